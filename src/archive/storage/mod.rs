@@ -1,13 +1,18 @@
 //! Where an archive is: in a directory or an object store.
 
+mod bucket;
+mod directory;
+mod http;
+
 use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::bucket::CloudBucket;
+use self::bucket::CloudBucket;
+use self::directory::Directory;
+pub use self::directory::scratch_in;
 use super::catalog::Catalog;
-use super::directory::Directory;
 use crate::secrets::without_secrets;
 
 /// See the module documentation.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tempfile::Builder;
 
-use super::name::ChainId;
+use crate::archive::name::ChainId;
 use crate::bbolt::sync_parent;
 
 /// A directory on file systems that nobody put there.

@@ -22,7 +22,7 @@ use object_store::{
 use tokio::io::{AsyncWriteExt, BufReader};
 
 use super::http::{Connector, Refused};
-use super::name::ChainId;
+use crate::archive::name::ChainId;
 use crate::secrets::without_secrets;
 
 /// How long a request is repeated.
