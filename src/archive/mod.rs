@@ -16,18 +16,21 @@ mod catalog;
 mod log_file;
 mod moment;
 mod name;
+mod place;
 mod reader;
 mod replay;
 mod retention;
 mod snapshot;
-mod storage;
+#[allow(dead_code, unused_imports)]
+pub mod storage;
 
 pub use catalog::{Catalog, Chain, Moment, Stretch, local};
 pub use log_file::{ArchivedEntry, pack, unpack};
 pub use moment::parse as parse_time;
 pub use name::{ChainId, LogName, Name, SnapshotName};
+pub use place::Place;
 pub use reader::{Piece, read};
 pub use replay::Replay;
 pub use retention::Retention;
 pub use snapshot::{index_and_revision, last_revision};
-pub use storage::{Place, scratch_in};
+pub use storage::scratch_in;

@@ -43,6 +43,11 @@ impl fmt::Display for ChainId {
     }
 }
 
+/// Whether a top-level directory of an archive holds a timeline.
+pub fn is_timeline(directory: &str) -> bool {
+    ChainId::parse(directory).is_some()
+}
+
 /// A snapshot in etcd's format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotName {

@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 use super::catalog::Chain;
 use super::log_file::{ArchivedEntry, entries, unpack};
 use super::name::LogName;
-use super::storage::Place;
+use super::place::Place;
 use crate::pb::archivepb::KnownHash;
 
 /// Files requested at once: a network file system may take long to answer, but answers many requests together.

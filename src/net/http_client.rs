@@ -64,6 +64,11 @@ pub struct HttpClient {
 impl HttpClient {
     /// Creates a client; it connects on first use. Proxies are taken from the environment.
     pub fn new(options: HttpOptions) -> Self {
+        Self::with_idle_timeout(options, IDLE_MAX)
+    }
+
+    /// Creates a client for servers that keep idle connections longer than etcd does.
+    pub fn with_idle_timeout(options: HttpOptions, idle_timeout: Duration) -> Self {
         // As in Go, there is no variable that applies to all protocols.
         let variable = |name: &str| {
             let value = std::env::var(name).or_else(|_| std::env::var(name.to_lowercase()));
@@ -73,10 +78,10 @@ impl HttpClient {
             .http(variable("HTTP_PROXY"))
             .https(variable("HTTPS_PROXY"))
             .no(variable("NO_PROXY"));
-        Self::with_proxies(options, proxies.build())
+        Self::with_proxies(options, idle_timeout, proxies.build())
     }
 
-    fn with_proxies(options: HttpOptions, proxies: Matcher) -> Self {
+    fn with_proxies(options: HttpOptions, idle_timeout: Duration, proxies: Matcher) -> Self {
         let proxies = Arc::new(proxies);
         let (pause_max, idle_max) = (options.pause_max, options.idle_connections_max);
         let mut connector = TimeoutConnector::new(Dialer {
@@ -88,7 +93,7 @@ impl HttpClient {
         connector.set_reset_reader_on_write(true);
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_MAX)
+            .pool_idle_timeout(idle_timeout)
             .pool_max_idle_per_host(idle_max)
             .build(connector);
         Self { client, proxies }
@@ -542,7 +547,7 @@ mod tests {
         })
         .await;
         let matcher = Matcher::builder().http(format!("http://me:secret@{}", proxy.authority()));
-        let client = HttpClient::with_proxies(options(), matcher.build());
+        let client = HttpClient::with_proxies(options(), IDLE_MAX, matcher.build());
         let far = Url::parse("http://etcd.example:2380").unwrap();
         let passed = text(&client, &far, "/version").await.unwrap();
         assert_eq!(
@@ -576,7 +581,8 @@ mod tests {
             .await;
         });
         let tls = Some(tls);
-        let client = HttpClient::with_proxies(HttpOptions { tls, ..options() }, proxy.build());
+        let client =
+            HttpClient::with_proxies(HttpOptions { tls, ..options() }, IDLE_MAX, proxy.build());
         let url = Url::parse("https://etcd.example:2380").unwrap();
         let answer = client.get(&url, "/version", 1000).await.unwrap();
         assert!(answer.headers().contains_key(DATE));

@@ -1,12 +1,19 @@
 //! Sends the requests of object stores with this program's own client: its TLS, its proxies, its time limits.
+//!
+//! The only limits are on connecting and on stalls. Those in the crate's `ClientOptions`, such as 30 s for a whole request, belong to
+//! its own client and do not apply.
 
 use std::fmt;
 use std::io;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use http::StatusCode;
+use bytes::Bytes;
+use http::Method;
+use http::response::Parts;
+use http_body::Body;
 use http_body_util::{BodyExt, Limited};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
@@ -14,119 +21,170 @@ use object_store::client::{
 };
 use object_store::{ClientConfigKey, ClientOptions};
 
+use super::failure::{ErrorResponse, RequestFailure, elements};
 use crate::net::{self, HttpOptions, Url};
+use crate::tls;
 
 /// Time limit for connecting.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest pause of a server.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Longer than the interval between log files, and shorter than the 20 s after which Amazon closes idle connections.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+const IDLE_CONNECTIONS_MAX: usize = 16;
 /// Size of an error's description.
 const DESCRIPTION_BYTES_MAX: usize = 64 << 10;
+/// Size of a page of a listing, or of the result of a POST.
+const RESULT_BYTES_MAX: usize = 32 << 20;
 
-/// Connects to the stores of one provider.
-#[derive(Clone, Copy, Debug)]
+/// Connects to one store. Clones share connections.
+#[derive(Clone)]
 pub(super) struct Connector {
-    /// Has to name the address at which machines of a cloud get the credentials of their role. Without credentials, the crate would
-    /// ask there unbidden, and elsewhere anybody may answer.
-    pub(super) metadata_variable: &'static str,
-}
-
-/// Why a request failed or was not sent.
-#[derive(Debug, PartialEq)]
-pub(super) enum Refused {
-    /// There are no credentials but those that nobody allowed to ask for.
-    NoCredentials,
-    /// The host would receive everything unencrypted.
-    Unencrypted(String),
-    /// The store's answer, with its own name for the error.
-    Answer(StatusCode, String),
-}
-
-impl fmt::Display for Refused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoCredentials => f.write_str("there are no credentials"),
-            Self::Unencrypted(host) => write!(f, "http://{host} is not encrypted"),
-            Self::Answer(status, code) if code.is_empty() => write!(f, "{status}"),
-            Self::Answer(status, code) => write!(f, "{status}, {code}"),
-        }
-    }
-}
-
-impl std::error::Error for Refused {}
-
-impl HttpConnector for Connector {
-    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let allows_http = options.get_config_value(&ClientConfigKey::AllowHttp);
-        Ok(HttpClient::new(Service {
-            client: net::HttpClient::new(HttpOptions {
-                dial_timeout: DIAL_TIMEOUT,
-                pause_max: PAUSE_MAX,
-                // Requests come from several runtimes, and a connection only lives as long as the one that opened it.
-                idle_connections_max: 0,
-                ..HttpOptions::default()
-            }),
-            allows_http: allows_http.as_deref() == Some("true"),
-            metadata_address: std::env::var(self.metadata_variable).unwrap_or_default(),
-        }))
-    }
-}
-
-struct Service {
     client: net::HttpClient,
     allows_http: bool,
+    /// The address at which this machine may get the credentials of its role. Without credentials, the crate would ask there
+    /// unbidden, and outside a cloud anybody may answer.
     metadata_address: String,
 }
 
-impl fmt::Debug for Service {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Service")
-    }
-}
-
-#[async_trait]
-impl HttpService for Service {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (head, body) = request.into_parts();
-        let host = head.uri.host().unwrap_or_default();
-        let is_tls = head.uri.scheme_str() == Some("https");
-        if let Some(refused) = self.refusal(host, is_tls) {
-            return Err(HttpError::new(HttpErrorKind::Unknown, refused));
-        }
-        let (scheme, port) = if is_tls { ("https", 443) } else { ("http", 80) };
-        let port = head.uri.port_u16().unwrap_or(port);
-        let server = Url::parse(&format!("{scheme}://{host}:{port}"));
-        let server = server.map_err(|text| failed(io::Error::other(text)))?;
-        let request = http::Request::from_parts(head, body);
-        let response = self.client.send(&server, request).await.map_err(failed)?;
-        let (head, body) = response.into_parts();
-        if head.status.is_success() {
-            let body = HttpResponseBody::new(body.map_err(failed));
-            return Ok(HttpResponse::from_parts(head, body));
-        }
-        let description = Limited::new(body, DESCRIPTION_BYTES_MAX).collect().await;
-        let description = description.map_or_else(|_| Vec::new(), |body| body.to_bytes().to_vec());
-        let refused = Refused::Answer(head.status, code(&String::from_utf8_lossy(&description)));
-        let kind = match is_temporary(head.status) {
-            // Will be repeated.
-            true => HttpErrorKind::Request,
-            false => HttpErrorKind::Unknown,
+impl Connector {
+    /// `stall`: how long a request may neither send nor receive a byte.
+    pub(super) fn new(
+        tls: Option<Arc<tls::Client>>,
+        stall: Duration,
+        metadata_address: &str,
+    ) -> Self {
+        let options = HttpOptions {
+            tls,
+            dial_timeout: DIAL_TIMEOUT,
+            pause_max: stall,
+            idle_connections_max: IDLE_CONNECTIONS_MAX,
+            local_address: None,
         };
-        Err(HttpError::new(kind, refused))
+        Self {
+            client: net::HttpClient::with_idle_timeout(options, IDLE_TIMEOUT),
+            allows_http: false,
+            metadata_address: metadata_address.to_owned(),
+        }
     }
-}
 
-impl Service {
-    fn refusal(&self, host: &str, is_tls: bool) -> Option<Refused> {
+    fn refusal(&self, host: &str, is_tls: bool) -> Option<RequestFailure> {
         if is_metadata(host) {
             let is_named = self.metadata_address.contains(host);
-            return (!is_named).then_some(Refused::NoCredentials);
+            return (!is_named).then_some(RequestFailure::NoCredentials);
         }
         let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
         let is_here = host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback());
         let is_open = !is_tls && !self.allows_http && !is_here;
-        is_open.then(|| Refused::Unencrypted(host.to_owned()))
+        is_open.then(|| RequestFailure::Unencrypted(host.to_owned()))
     }
+
+    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, RequestFailure> {
+        let uri = request.uri();
+        let host = uri.host().unwrap_or_default();
+        let is_tls = uri.scheme_str() == Some("https");
+        if let Some(refused) = self.refusal(host, is_tls) {
+            return Err(refused);
+        }
+        // Opening a bucket polls once to learn of a refusal, and must not connect.
+        tokio::task::yield_now().await;
+        let (scheme, port) = if is_tls { ("https", 443) } else { ("http", 80) };
+        let port = uri.port_u16().unwrap_or(port);
+        let server = Url::parse(&format!("{scheme}://{host}:{port}"));
+        let invalid = |text| RequestFailure::Send(io::Error::new(io::ErrorKind::Unsupported, text));
+        let server = server.map_err(invalid)?;
+        let mut query = uri.query().unwrap_or_default().split('&');
+        let is_listing = query.any(|pair| pair == "list-type=2");
+        let is_post = request.method() == Method::POST;
+
+        let response = self.client.send(&server, request).await;
+        let (head, body) = response.map_err(RequestFailure::Send)?.into_parts();
+        if !head.status.is_success() {
+            let body = collect(body, DESCRIPTION_BYTES_MAX)
+                .await?
+                .unwrap_or_default();
+            let body = String::from_utf8_lossy(&body);
+            let response = ErrorResponse::parse(head.status, &head.headers, &body);
+            return Err(RequestFailure::Response(response));
+        }
+        if !is_listing && !is_post {
+            let body = body.map_err(|error| wrapped(RequestFailure::Receive(error)));
+            return Ok(HttpResponse::from_parts(head, HttpResponseBody::new(body)));
+        }
+        let body = collect(body, RESULT_BYTES_MAX).await?;
+        let body = body.ok_or(RequestFailure::Protocol(
+            "the response is larger than 32 MiB",
+        ))?;
+        check_result(&head, &String::from_utf8_lossy(&body), is_listing)?;
+        Ok(HttpResponse::from_parts(head, body.into()))
+    }
+}
+
+impl fmt::Debug for Connector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Connector")
+    }
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let allows_http = options.get_config_value(&ClientConfigKey::AllowHttp);
+        Ok(HttpClient::new(Self {
+            allows_http: allows_http.as_deref() == Some("true"),
+            ..self.clone()
+        }))
+    }
+}
+
+#[async_trait]
+impl HttpService for Connector {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        self.send(request).await.map_err(wrapped)
+    }
+}
+
+/// `None`: the body is larger.
+async fn collect(
+    body: impl Body<Error = io::Error>,
+    bytes_max: usize,
+) -> Result<Option<Bytes>, RequestFailure> {
+    match Limited::new(body, bytes_max).collect().await {
+        Ok(body) => Ok(Some(body.to_bytes())),
+        Err(error) => match error.downcast::<io::Error>() {
+            Ok(error) => Err(RequestFailure::Receive(*error)),
+            Err(_) => Ok(None),
+        },
+    }
+}
+
+fn wrapped(failure: RequestFailure) -> HttpError {
+    HttpError::new(HttpErrorKind::Unknown, failure)
+}
+
+/// Finds the failures in a response with status 200. The crate takes any XML for a complete listing, and panics if a batch
+/// deletion reports an error for an unknown key.
+fn check_result(head: &Parts, body: &str, is_listing: bool) -> Result<(), RequestFailure> {
+    let errors = elements(body, "Error");
+    let errors = errors.map(|error| {
+        let mut response = ErrorResponse::parse(head.status, &head.headers, error);
+        if let Some(key) = elements(error, "Key").next() {
+            response.message = format!("{key}: {}", response.message);
+        }
+        response
+    });
+    if let Some(error) = errors.min_by_key(ErrorResponse::is_missing_file) {
+        return Err(RequestFailure::Response(error));
+    }
+    if is_listing && !body.contains("ListBucket") {
+        return Err(RequestFailure::Protocol(
+            "the response is not a listing: check that the endpoint is the store's API",
+        ));
+    }
+    let is_truncated = elements(body, "IsTruncated").any(|value| value == "true");
+    if is_truncated && elements(body, "NextContinuationToken").all(str::is_empty) {
+        return Err(RequestFailure::Protocol(
+            "the listing is incomplete: the store has to support ListObjectsV2",
+        ));
+    }
+    Ok(())
 }
 
 /// Whether machines of a cloud ask there for credentials.
@@ -138,39 +196,18 @@ fn is_metadata(host: &str) -> bool {
     }
 }
 
-fn is_temporary(status: StatusCode) -> bool {
-    status.is_server_error()
-        || [StatusCode::TOO_MANY_REQUESTS, StatusCode::REQUEST_TIMEOUT].contains(&status)
-}
-
-fn failed(error: io::Error) -> HttpError {
-    let kind = match error.kind() {
-        io::ErrorKind::ConnectionRefused => HttpErrorKind::Connect,
-        io::ErrorKind::TimedOut => HttpErrorKind::Timeout,
-        _ => HttpErrorKind::Interrupted,
-    };
-    HttpError::new(kind, error)
-}
-
-/// The name of an error in its description, which all providers write as `<Code>name</Code>`.
-fn code(description: &str) -> String {
-    let code = description.split("<Code>").nth(1).unwrap_or_default();
-    let is_letter = |c: &char| c.is_ascii_alphanumeric();
-    code.chars().take_while(is_letter).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn refusal(metadata_address: &str, url: &str, allows_http: bool) -> Option<Refused> {
-        let service = Service {
-            client: net::HttpClient::new(HttpOptions::default()),
+    fn refusal(metadata_address: &str, url: &str, allows_http: bool) -> Option<String> {
+        let connector = Connector {
             allows_http,
-            metadata_address: metadata_address.to_owned(),
+            ..Connector::new(None, DIAL_TIMEOUT, metadata_address)
         };
         let uri: http::Uri = url.parse().unwrap();
-        service.refusal(uri.host().unwrap(), uri.scheme_str() == Some("https"))
+        let refusal = connector.refusal(uri.host().unwrap(), uri.scheme_str() == Some("https"));
+        refusal.map(|refusal| refusal.to_string())
     }
 
     #[test]
@@ -183,11 +220,14 @@ mod tests {
         ] {
             let url = format!("http://{host}/latest/api/token");
             for named in ["", "http://127.0.0.1:1"] {
-                assert_eq!(refusal(named, &url, true), Some(Refused::NoCredentials));
+                assert_eq!(
+                    refusal(named, &url, true),
+                    Some(RequestFailure::NoCredentials.to_string())
+                );
             }
             assert_eq!(refusal(&format!("http://{host}"), &url, true), None);
         }
-        let open = Refused::Unencrypted("store.example".to_owned());
+        let open = RequestFailure::Unencrypted("store.example".to_owned()).to_string();
         assert_eq!(refusal("", "http://store.example", false), Some(open));
         for (url, allows_http) in [
             ("https://store.example", false),
@@ -197,13 +237,5 @@ mod tests {
         ] {
             assert_eq!(refusal("", url, allows_http), None, "{url}");
         }
-    }
-
-    #[test]
-    fn errors_are_known_by_their_names() {
-        let description = "<?xml?>\n<Error><Code>NoSuchBucket</Code><Message>no</Message></Error>";
-        assert_eq!(code(description), "NoSuchBucket");
-        assert_eq!(code("<Code>"), "");
-        assert_eq!(code("<html>502"), "");
     }
 }

@@ -1,0 +1,71 @@
+//! What the archive needs from a directory or an object store.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use tokio_util::sync::CancellationToken;
+
+/// Why an operation failed. The text is one line without secrets.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StorageError {
+    /// The store answered that this file does not exist.
+    #[error("{0}")]
+    Missing(String),
+    /// Anything else: says nothing about the file.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+/// Called with the cause whenever a failed request is about to be retried.
+pub type RetryNotice = Arc<dyn Fn(&str) + Send + Sync>;
+
+/// The files of an archive. Several runtimes may share one, and any future may be dropped.
+#[async_trait]
+pub trait Storage: Send + Sync {
+    /// Creates the location if it is a missing directory.
+    async fn prepare(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Paths and sizes of everything in the archive. A missing directory is `Missing`.
+    async fn list(&self) -> Result<Vec<(String, u64)>, StorageError>;
+
+    /// The size of one file.
+    async fn size(&self, name: &str) -> Result<u64, StorageError>;
+
+    /// Reads a file.
+    async fn get(&self, name: &str) -> Result<Bytes, StorageError>;
+
+    /// Writes a file, which appears once it is complete.
+    async fn put(&self, name: &str, content: Bytes) -> Result<(), StorageError>;
+
+    /// Copies a local file into the archive. Once `stop` is cancelled it aborts the upload (no parts stay) and fails within a few
+    /// seconds.
+    async fn upload(
+        &self,
+        name: &str,
+        from: &Path,
+        stop: &CancellationToken,
+    ) -> Result<(), StorageError>;
+
+    /// Where the file can be read on this machine: where it is, or `copy`, to which it is downloaded.
+    async fn download(&self, name: &str, copy: &Path) -> Result<PathBuf, StorageError>;
+
+    /// Deletes as many as it can, in order, and reports the first failure; a missing file is no failure.
+    async fn delete(&self, names: &[String]) -> Result<(), StorageError>;
+}
+
+/// Escapes control characters, so that names and a store's messages stay on one line and cannot drive a terminal.
+pub(super) fn escaped(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c {
+            '"' | '\'' | '\\' => shown.push(c),
+            _ => shown.extend(c.escape_debug()),
+        }
+    }
+    shown
+}
