@@ -1,25 +1,49 @@
-//! Reads times as people type them.
+//! Reads times as people type them, and as `date`, journalctl and systemctl print them.
+//!
+//! Nothing is guessed: zone abbreviations are ambiguous, so only those of UTC and of the local zone are accepted.
 
-use jiff::civil::{Date, DateTime, Time};
-use jiff::tz::TimeZone;
-use jiff::{Span, Timestamp, Zoned};
+use jiff::civil::{Date, Time};
+use jiff::fmt::temporal::DateTimeParser;
+use jiff::tz::{AmbiguousOffset, TimeZone};
+use jiff::{SignedDuration, Span, Timestamp, Zoned};
 
 /// Examples for errors.
-const FORMS: &str =
-    "write it like \"2026-12-23 10:15:30\", 2026-12-23T10:15:30Z or \"10 minutes ago\"";
+const FORMS: &str = "write it like \"2026-12-23 10:15:30\", 2026-12-23T10:15:30Z, @1798020930 or \"10 minutes ago\"";
+const ADD_OFFSET: &str = "add the offset from UTC, such as +01:00";
+
+const WEEKDAYS: &str = "Monday Tuesday Wednesday Thursday Friday Saturday Sunday";
+const MONTHS: &str =
+    "January February March April May June July August September October November December";
+/// Abbreviations that are also names in the time zone database, where some of them observe daylight saving time.
+const ABBREVIATED_ZONES: [&str; 7] = ["CET", "EET", "EST", "HST", "MET", "MST", "WET"];
+/// The longest gap between two leap years.
+const LEAP_YEARS_APART_MAX: i16 = 8;
 
 /// Reads a time, as of `now`, in whose time zone it is unless it names one. Times to come are refused.
 pub fn parse(text: &str, now: &Zoned) -> Result<Timestamp, String> {
     let text = text.trim();
-    let wrong = || format!("{text:?} is no time: {FORMS}");
-    let time = match relative(text, now) {
+    let time = match epoch(text).or_else(|| relative(text, now)) {
         Some(time) => time,
-        None => absolute(text, now).ok_or_else(wrong)??,
+        None => absolute(text, now).map_err(|why| format!("{text:?} {why}"))?,
     };
     match time > now.timestamp() {
         true => Err(format!("{text:?} has not come yet")),
         false => Ok(time),
     }
+}
+
+fn epoch(text: &str) -> Option<Timestamp> {
+    let number = text.strip_prefix('@')?;
+    let (seconds, fraction) = number.split_once(['.', ',']).unwrap_or((number, "0"));
+    if !is_number(seconds) || !is_number(fraction) {
+        return None;
+    }
+    let nanoseconds = format!("{fraction:0<9.9}").parse().ok()?;
+    Timestamp::new(seconds.parse().ok()?, nanoseconds).ok()
+}
+
+fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 fn relative(text: &str, now: &Zoned) -> Option<Timestamp> {
@@ -34,37 +58,179 @@ fn relative(text: &str, now: &Zoned) -> Option<Timestamp> {
     Some(now.checked_add(span).ok()?.timestamp())
 }
 
-/// `None`: in no known form. An error: there is no such time, or there are two.
-fn absolute(text: &str, now: &Zoned) -> Option<Result<Timestamp, String>> {
+/// An error continues a sentence that begins with the text.
+fn absolute(text: &str, now: &Zoned) -> Result<Timestamp, String> {
+    let malformed = || format!("is no time: {FORMS}");
+    // systemctl appends the age, rounded.
+    let text = match text.split_once(';') {
+        Some((time, age)) if age.ends_with(" ago") => time,
+        _ => text,
+    };
     if let Ok(time) = text.parse::<Timestamp>() {
-        return Some(Ok(time));
+        return Ok(time);
     }
-    let (rest, zone) = match text.rsplit_once(' ') {
-        Some((rest, zone)) if !zone.starts_with(|c: char| c.is_ascii_digit()) => {
-            // An offset belongs to the time it follows.
-            if let Ok(time) = format!("{rest}{zone}").parse::<Timestamp>() {
-                return Some(Ok(time));
+    let fields = TimeFields::read(text).ok_or_else(malformed)?;
+    let (zone, abbreviation) = match fields.zone {
+        None => (now.time_zone().clone(), None),
+        Some(name) => match named_zone(name) {
+            Some(zone) => (zone, None),
+            None if name.bytes().all(|byte| byte.is_ascii_alphabetic()) => {
+                (now.time_zone().clone(), Some(name))
             }
-            (rest, TimeZone::get(zone).ok()?)
-        }
-        _ => (text, now.time_zone().clone()),
+            None => return Err(malformed()),
+        },
     };
     let today = now.with_time_zone(zone.clone()).date();
-    let time = civil(rest, today)?;
-    let found = zone.to_ambiguous_zoned(time).unambiguous();
-    Some(found.map(|time| time.timestamp()).map_err(|_| {
-        format!(
-            "{text:?} does not exist, or exists twice, because the clocks were changed: add the offset from UTC, such as +01:00"
-        )
-    }))
+    let (date, time) = fields
+        .date(today)
+        .zip(fields.time())
+        .ok_or_else(malformed)?;
+    let weekday = date.weekday().to_monday_one_offset();
+    if fields.weekday.is_some_and(|named| named != weekday) {
+        let weekday = date.strftime("%A");
+        return Err(format!("names the wrong weekday: {date} is a {weekday}"));
+    }
+    let civil = date.to_datetime(time);
+    let offsets = match zone.to_ambiguous_timestamp(civil).offset() {
+        AmbiguousOffset::Unambiguous { offset } => vec![offset],
+        AmbiguousOffset::Fold { before, after } => vec![before, after],
+        AmbiguousOffset::Gap { .. } => Vec::new(),
+    };
+    let times = offsets.iter().map(|offset| offset.to_timestamp(civil));
+    let mut times: Vec<_> = times.collect::<Result<_, _>>().map_err(|_| malformed())?;
+    if let Some(name) = abbreviation {
+        times.retain(|time| name.eq_ignore_ascii_case(zone.to_offset_info(*time).abbreviation()));
+        if times.is_empty() {
+            return Err(format!(
+                "names the zone {name}, which is neither UTC nor the local zone at that time: instead, {ADD_OFFSET}"
+            ));
+        }
+    }
+    match times[..] {
+        [time] => Ok(time),
+        _ => Err(format!(
+            "does not exist, or exists twice, because the clocks were changed: {ADD_OFFSET}"
+        )),
+    }
 }
 
-fn civil(text: &str, today: Date) -> Option<DateTime> {
-    let is_time = !text.contains('-') && text.contains(':');
-    match is_time {
-        true => Some(today.to_datetime(text.parse::<Time>().ok()?)),
-        false => text.parse().ok(),
+/// UTC, an offset, or a name in the time zone database that is not an abbreviation.
+fn named_zone(name: &str) -> Option<TimeZone> {
+    let is_among = |names: &[&str]| names.iter().any(|it| it.eq_ignore_ascii_case(name));
+    if is_among(&["UTC", "GMT", "Z"]) {
+        return Some(TimeZone::UTC);
     }
+    if name.starts_with(['+', '-']) {
+        return DateTimeParser::new().parse_time_zone(name).ok();
+    }
+    TimeZone::get(name)
+        .ok()
+        .filter(|_| !is_among(&ABBREVIATED_ZONES))
+}
+
+/// The parts of a time. Locales differ in their order, but each is recognisable by its form.
+#[derive(Default)]
+struct TimeFields<'a> {
+    /// 1: Monday.
+    weekday: Option<i8>,
+    year: Option<i16>,
+    month: Option<i8>,
+    day: Option<i8>,
+    time: Option<Time>,
+    is_pm: Option<bool>,
+    zone: Option<&'a str>,
+}
+
+impl<'a> TimeFields<'a> {
+    /// `None`: a word is not understood, or a part occurs twice.
+    fn read(text: &'a str) -> Option<Self> {
+        // jiff would ignore a zone in brackets.
+        if text.contains('[') {
+            return None;
+        }
+        let mut fields = Self::default();
+        let mut follows_date = false;
+        for word in text.split_whitespace() {
+            let word = word.strip_suffix(',').unwrap_or(word);
+            let is_time = std::mem::take(&mut follows_date) || word.contains(':');
+            if !word.starts_with(|c: char| c.is_ascii_digit()) {
+                fields.read_name(word)?;
+            } else if let Some((date, time)) = word.split_once(['T', 't']) {
+                fields.read_date(date)?;
+                fields.read_time(time)?;
+            } else if is_time {
+                fields.read_time(word)?;
+            } else if word.len() <= 2 {
+                set(&mut fields.day, word.parse().ok()?)?;
+            } else if word.len() == 4 {
+                set(&mut fields.year, word.parse().ok()?)?;
+            } else {
+                fields.read_date(word)?;
+                follows_date = true;
+            }
+        }
+        Some(fields)
+    }
+
+    fn read_name(&mut self, word: &'a str) -> Option<()> {
+        let lower = word.to_ascii_lowercase();
+        let among = |names: &str| {
+            let is_meant = |name: &str| lower.len() >= 3 && name.to_lowercase().starts_with(&lower);
+            let mut numbered = (1..).zip(names.split(' '));
+            numbered.find_map(|(number, name)| is_meant(name).then_some(number))
+        };
+        match (among(WEEKDAYS), among(MONTHS), lower.as_str()) {
+            (Some(weekday), _, _) => set(&mut self.weekday, weekday),
+            (_, Some(month), _) => set(&mut self.month, month),
+            (_, _, "am" | "pm") => set(&mut self.is_pm, lower == "pm"),
+            // A zone follows what it applies to.
+            _ if self.time.is_none() && self.day.is_none() => None,
+            _ => set(&mut self.zone, word),
+        }
+    }
+
+    fn read_date(&mut self, word: &str) -> Option<()> {
+        let date: Date = word.parse().ok()?;
+        set(&mut self.year, date.year())?;
+        set(&mut self.month, date.month())?;
+        set(&mut self.day, date.day())
+    }
+
+    fn read_time(&mut self, word: &'a str) -> Option<()> {
+        let (time, zone) = word.split_at(word.find(['+', '-', 'Z', 'z']).unwrap_or(word.len()));
+        if !zone.is_empty() {
+            set(&mut self.zone, zone)?;
+        }
+        set(&mut self.time, time.parse().ok()?)
+    }
+
+    /// Without a year, the most recent such date.
+    fn date(&self, today: Date) -> Option<Date> {
+        match (self.year, self.month, self.day) {
+            (None, None, None) => self.time.map(|_| today),
+            (Some(year), Some(month), Some(day)) => Date::new(year, month, day).ok(),
+            (None, Some(month), Some(day)) => (0..=LEAP_YEARS_APART_MAX)
+                .filter_map(|back| Date::new(today.year() - back, month, day).ok())
+                .find(|date| *date <= today),
+            _ => None,
+        }
+    }
+
+    fn time(&self) -> Option<Time> {
+        let time = self.time.unwrap_or_default();
+        match (self.is_pm, time.hour()) {
+            (None, _) | (Some(false), 1..=11) | (Some(true), 12) => Some(time),
+            (Some(false), 12) | (Some(true), 1..=11) => {
+                Some(time.wrapping_add(SignedDuration::from_hours(12)))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// `None` if it was set before.
+fn set<T>(field: &mut Option<T>, value: T) -> Option<()> {
+    field.replace(value).is_none().then_some(())
 }
 
 #[cfg(test)]
@@ -112,6 +278,92 @@ mod tests {
         }
         for text in ["2026-03-29 02:30", "2026-10-25 02:30"] {
             assert!(utc(text).contains("add the offset from UTC"), "{text}");
+        }
+    }
+
+    fn in_berlin(text: &str) -> String {
+        let now: Zoned = "2026-12-25T20:00:00+01:00[Europe/Berlin]".parse().unwrap();
+        parse(text, &now).map_or_else(|error| error, |time| time.to_string())
+    }
+
+    #[test]
+    fn times_are_read_as_programs_print_them() {
+        for text in [
+            "Fri Dec 25 18:17:04 UTC 2026",
+            "Fri Dec 25 19:17:04 CET 2026",
+            "Fri Dec 25 07:17:04 PM CET 2026",
+            "Fri 25 Dec 2026 06:17:04 PM UTC",
+            "Fri 25 Dec 18:17:04 GMT 2026",
+            "Fri Dec 25 21:17:04 +03 2026",
+            "Sat Dec 26 12:02:04 AM +0545 2026",
+            "Fri Dec 25 12:17:04 PM -06 2026",
+            "Fri, 25 Dec 2026 13:17:04 -0500",
+            "2026-12-25T19:17:04+01:00",
+            "2026-12-25T19:17:04+0100",
+            "2026-12-25 19:17:04+01:00",
+            "Dec 25 19:17:04",
+            "Fri 2026-12-25 18:17:04 UTC",
+            "Fri 2026-12-25 19:17:04 CET; 1h 5min ago",
+            "20:17:04+02:00",
+            "@1798222624",
+        ] {
+            assert_eq!(in_berlin(text), "2026-12-25T18:17:04Z", "{text}");
+        }
+        for text in [
+            "2026-12-25T19:17:04,012345000+01:00",
+            "2026-12-25 19:17:04.012345000+01:00",
+            "2026-12-25T19:17:04.012345+0100",
+            "Dec 25 19:17:04.012345",
+            "@1798222624.012345",
+            "@1798222624.0123450009",
+        ] {
+            assert_eq!(in_berlin(text), "2026-12-25T18:17:04.012345Z", "{text}");
+        }
+        for (text, expected) in [
+            ("Sat Dec  5 01:00:00 CET 2026", "2026-12-05T00:00:00Z"),
+            ("Dec 05 01:00:00", "2026-12-05T00:00:00Z"),
+            ("Dec 31 01:00:00", "2025-12-31T00:00:00Z"),
+            ("Feb 29 01:00:00", "2024-02-29T00:00:00Z"),
+            ("Wed Jul  1 12:00:00 CEST 2026", "2026-07-01T10:00:00Z"),
+            ("Sun 2026-10-25 02:30:00 CEST", "2026-10-25T00:30:00Z"),
+            ("Sun 2026-10-25 02:30:00 CET", "2026-10-25T01:30:00Z"),
+        ] {
+            assert_eq!(in_berlin(text), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn nothing_is_guessed() {
+        for (text, expected) in [
+            ("2026-07-01 12:00 CET", "add the offset"),
+            ("2026-12-01 12:00 CEST", "add the offset"),
+            ("Wed Jul  1 12:00:00 EST 2026", "add the offset"),
+            ("2026-07-01 12:00 IST", "add the offset"),
+            ("Oct 25 02:30:00", "add the offset"),
+            ("Thu Dec 25 18:17:04 UTC 2026", "2026-12-25 is a Friday"),
+            ("Dec 25 23:00:00", "has not come yet"),
+            ("@99999999999", "has not come yet"),
+        ] {
+            assert!(in_berlin(text).contains(expected), "{}", in_berlin(text));
+        }
+        for text in [
+            " ",
+            "@",
+            "@1.",
+            "@-1",
+            "@99999999999999999999",
+            "1798222624",
+            "1798222624.012345",
+            "Fri",
+            "Dec 2026",
+            "Dec 25 13:00 PM",
+            "Dec 25 10:00 11:00",
+            "Dec 25 10:00+01:00 UTC",
+            "2026-12-25T10:00[Asia/Tokyo]",
+            "2026-12-25 10:00 Mars/Olympus",
+            "; 5min ago",
+        ] {
+            assert!(in_berlin(text).contains("is no time"), "{text}");
         }
     }
 }
