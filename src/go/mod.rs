@@ -13,7 +13,7 @@ mod size;
 
 pub use duration::{GoDuration, parse_duration};
 pub use number::{parse_bool, parse_int, parse_uint, push_float};
-pub use quote::{quote, unquote_prefix};
+pub use quote::{escape_controls, quote, unquote_prefix};
 pub use size::HumanBytes;
 
 /// The text of a system error in lower case without its number, for example `no such file or directory`.

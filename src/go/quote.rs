@@ -1,5 +1,6 @@
 //! Double-quoted strings as formatted and parsed by Go's `%q`.
 
+use std::borrow::Cow;
 use std::fmt::Write as _;
 
 /// Quotes bytes; everything but printable text is escaped.
@@ -17,6 +18,30 @@ pub fn quote(text: impl AsRef<[u8]>) -> String {
     }
     out.push('"');
     out
+}
+
+/// Text that is safe to print on one line of a terminal. Printable text is unchanged, quotes and backslashes included;
+/// everything else, such as control characters, bidi controls and invalid UTF-8, is escaped as by [`quote`].
+pub fn escape_controls(text: &[u8]) -> Cow<'_, str> {
+    let is_plain = |c: char| matches!(c, ' '..='~') || (!c.is_ascii() && is_printable(c));
+    if let Ok(text) = std::str::from_utf8(text)
+        && text.chars().all(is_plain)
+    {
+        return Cow::Borrowed(text);
+    }
+    let mut out = String::with_capacity(text.len());
+    for chunk in text.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            match is_plain(c) {
+                true => out.push(c),
+                false => push_char(&mut out, c),
+            }
+        }
+        for byte in chunk.invalid() {
+            let _ = write!(out, "\\x{byte:02x}");
+        }
+    }
+    Cow::Owned(out)
 }
 
 fn push_char(out: &mut String, c: char) {
@@ -131,6 +156,16 @@ mod tests {
                 Some((bytes.to_vec(), &b""[..]))
             );
         }
+    }
+
+    #[test]
+    fn only_what_is_not_printable_is_escaped() {
+        let plain = r#"/a "b" \n ü 😀"#;
+        assert!(matches!(escape_controls(plain.as_bytes()), Cow::Borrowed(text) if text == plain));
+        assert_eq!(
+            escape_controls(b"\"\x1b[31m\n\x7f\xc2\x9b\xe2\x80\xae\xff"),
+            r#""\x1b[31m\n\x7f\u009b\u202e\xff"#
+        );
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! `get --decode`: values in readable form. JSON is indented; protobuf values of Kubernetes are shown with kind,
 //! metadata and numbered fields; other bytes are quoted.
 
-use crate::go::quote;
+use crate::go::{escape_controls, quote};
 use crate::pb::{EncodedField, KeyValue};
 use prost::Message;
 use std::fmt::Write as _;
@@ -64,17 +64,36 @@ fn value(bytes: &[u8]) -> String {
         return object;
     }
     match serde_json::from_slice::<serde_json::Value>(bytes) {
-        Ok(json) if json.is_object() || json.is_array() => format!("{json:#}\n"),
+        Ok(json) if json.is_object() || json.is_array() => indented(&json),
         _ => format!("{}\n", plain(bytes)),
     }
+}
+
+/// serde_json escapes only ASCII controls below the space; the others get JSON's escapes here.
+fn indented(json: &serde_json::Value) -> String {
+    let mut out = String::new();
+    for c in format!("{json:#}\n").chars() {
+        if !is_control(c) {
+            out.push(c);
+            continue;
+        }
+        for unit in c.encode_utf16(&mut [0; 2]) {
+            let _ = write!(out, "\\u{unit:04x}");
+        }
+    }
+    out
+}
+
+/// Control characters and bidi controls, except those that lay out a value of several lines.
+fn is_control(c: char) -> bool {
+    let is_bidi = matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    is_bidi || (c.is_control() && c != '\n' && c != '\t')
 }
 
 /// Valid text unchanged, other bytes quoted.
 fn plain(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
-        Ok(text) if !text.contains(|c: char| c.is_control() && c != '\n' && c != '\t') => {
-            text.to_owned()
-        }
+        Ok(text) if !text.contains(is_control) => text.to_owned(),
         _ => quote(bytes),
     }
 }
@@ -82,7 +101,13 @@ fn plain(bytes: &[u8]) -> String {
 fn kubernetes(bytes: &[u8]) -> Option<String> {
     let envelope = Envelope::decode(bytes).ok()?;
     let kind = envelope.type_meta.unwrap_or_default();
-    let mut out = format!("apiVersion: {}\nkind: {}\n", kind.api_version, kind.kind);
+    let mut out = String::new();
+    let mut line = |name: &str, text: &str| {
+        let [name, text] = [name, text].map(|text| escape_controls(text.as_bytes()));
+        let _ = writeln!(out, "{name}: {text}");
+    };
+    line("apiVersion", &kind.api_version);
+    line("kind", &kind.kind);
     if let Ok(Object {
         metadata: Some(metadata),
     }) = Object::decode(envelope.raw.as_slice())
@@ -93,12 +118,12 @@ fn kubernetes(bytes: &[u8]) -> Option<String> {
             ("uid", &metadata.uid),
         ];
         for (name, text) in head.into_iter().filter(|(_, text)| !text.is_empty()) {
-            let _ = writeln!(out, "{name}: {text}");
+            line(name, text);
         }
         let mut labels: Vec<_> = metadata.labels.into_iter().collect();
         labels.sort();
         for (name, text) in labels {
-            let _ = writeln!(out, "label {name}: {text}");
+            line(&format!("label {name}"), &text);
         }
     }
     out.push_str(&fields(&envelope.raw, 0)?);
@@ -169,6 +194,34 @@ mod tests {
             shown.contains("1: {\n  1: \"web\"\n  3: \"default\"\n"),
             "{shown}"
         );
+    }
+
+    #[test]
+    fn control_characters_are_escaped_everywhere() {
+        let hostile = "\x1b\u{9b}\u{202e}\x7f\r";
+        let metadata = Metadata {
+            name: hostile.to_owned(),
+            labels: [(hostile.to_owned(), hostile.to_owned())].into(),
+            ..Default::default()
+        };
+        let envelope = Envelope {
+            type_meta: Some(TypeMeta {
+                api_version: hostile.to_owned(),
+                kind: "a\nkind: b".to_owned(),
+            }),
+            raw: Object {
+                metadata: Some(metadata),
+            }
+            .encode_to_vec(),
+        };
+        let object = value(&[KUBERNETES, &envelope.encode_to_vec()].concat());
+        assert!(object.contains("kind: a\\nkind: b\n"), "{object}");
+        let json = serde_json::json!({ hostile: [hostile] });
+        let indented = value(json.to_string().as_bytes());
+        assert_eq!(indented.parse::<serde_json::Value>().unwrap(), json);
+        for shown in [object, indented, value("a\u{202e}".as_bytes())] {
+            assert!(!shown.contains(|c| hostile.contains(c)), "{shown:?}");
+        }
     }
 
     #[test]
