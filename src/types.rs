@@ -32,6 +32,20 @@ impl RestoreId {
     }
 }
 
+/// The point in an archive from which a member was restored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Origin {
+    /// Of the archived cluster.
+    pub cluster_id: ClusterId,
+    /// Of the archived cluster.
+    pub restore_id: RestoreId,
+    pub timeline: u64,
+    /// Index of the last restored entry.
+    pub index: u64,
+    /// The revision after that entry.
+    pub revision: i64,
+}
+
 macro_rules! hexadecimal {
     ($($id:ident)+) => {
         $(impl fmt::Display for $id {

@@ -3,7 +3,9 @@
 use super::call::{Method, Repeat, has_passed, reworded, within};
 use super::{Client, Deadline, Error};
 use crate::pb::EncodedRangeResponse;
-use crate::pb::archivepb::{FollowRequest, FollowResponse};
+use crate::pb::archivepb::{
+    BarrierRequest, BarrierResponse, FollowRequest, FollowResponse, ReportRequest, ReportResponse,
+};
 use crate::pb::etcdserverpb::*;
 use crate::pb::inspectpb::{
     LevelRequest, LevelResponse, SamplesRequest, SamplesResponse, SpaceRequest, SpaceResponse,
@@ -95,6 +97,15 @@ calls! {
     level Safe "Inspection/Level" LevelRequest => LevelResponse;
     samples Safe "Inspection/Samples" SamplesRequest => SamplesResponse;
 }
+
+#[allow(dead_code, reason = "until the archiver calls them")]
+const _: () = {
+    calls! {
+        "archivepb";
+        barrier Unsent "Archive/Barrier" BarrierRequest => BarrierResponse;
+        report_backup Unsent "Archive/Report" ReportRequest => ReportResponse;
+    }
+};
 
 impl Client {
     /// Reads a single key.

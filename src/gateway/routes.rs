@@ -67,6 +67,8 @@ const ROUTES: &[(&str, &str)] = &[
     ("inspection/explain", "Inspection/Explain"),
     ("inspection/overview", "Inspection/Overview"),
     ("inspection/samples", "Inspection/Samples"),
+    ("archive/barrier", "Archive/Barrier"),
+    ("archive/report", "Archive/Report"),
 ];
 
 pub(super) type Routes = HashMap<&'static str, &'static Method>;

@@ -48,9 +48,11 @@ const HEALTH: [(&str, &str); 3] = [
     ("/grpc.health.v1.Health/List", UNARY),
     ("/grpc.health.v1.Health/Watch", SERVER_STREAM),
 ];
+/// Archivers call this service several times a second, however idle the cluster is.
+pub const ARCHIVE_SERVICE: &str = "archivepb.Archive";
 /// Services whose methods only appear after their first call.
 const LATE_SERVICES: [&str; 4] = [
-    "archivepb.Archive",
+    ARCHIVE_SERVICE,
     "inspectpb.Inspection",
     "v3electionpb.Election",
     "v3lockpb.Lock",
@@ -173,9 +175,10 @@ impl GrpcMethods {
             .find(|row| row.method == method && row.service == service)
     }
 
-    /// Number of unary calls so far.
+    /// Number of unary calls so far, without those of archivers.
     pub fn unary_started(&self) -> u64 {
         let unary = self.methods.iter().filter(|method| method.kind == UNARY);
+        let unary = unary.filter(|method| method.service != ARCHIVE_SERVICE);
         unary.map(|method| method.started.get()).sum()
     }
 

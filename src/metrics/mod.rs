@@ -25,7 +25,7 @@ mod value;
 mod tests;
 
 pub use family::{encode_delimited, encode_text};
-pub use grpc::{GrpcMethod, grpc_code_name};
+pub use grpc::{ARCHIVE_SERVICE, GrpcMethod, grpc_code_name};
 pub use process::Runtime;
 pub use request::Request;
 pub use table::{Metrics, global};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::net::HttpOptions;
 use crate::node::startup::beginning::Beginning;
-use crate::types::{ClusterId, MemberId, RestoreId};
+use crate::types::{ClusterId, MemberId, Origin, RestoreId};
 
 /// The identity of this member.
 #[derive(Clone, Debug)]
@@ -14,6 +14,8 @@ pub struct Identity {
     pub cluster_id: ClusterId,
     /// The snapshot from which the cluster was restored, if the log knows.
     pub restore_id: Option<RestoreId>,
+    /// The point in an archive from which this member was restored.
+    pub origin: Option<Origin>,
     pub name: String,
     /// Advertised client URLs.
     pub client_urls: Vec<String>,

@@ -16,6 +16,7 @@
 //! between members that have nothing to do with raft (`http`).
 
 mod append_reorderer;
+mod clock_offset;
 mod codec;
 #[cfg(any(test, feature = "fuzz"))]
 mod fuzz;

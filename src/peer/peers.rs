@@ -10,6 +10,7 @@ use futures_util::Stream;
 use http::HeaderValue;
 use parking_lot::RwLock;
 
+use super::clock_offset::ClockOffset;
 use super::local::{Local, Settings};
 use super::receiver::Receiver;
 use super::rejection::{MESSAGE_OF_REMOVED, MESSAGE_TO_OTHER, Rejection};
@@ -136,6 +137,16 @@ impl Peers {
     /// Since when the connection to a member has worked without errors.
     pub fn connected_since(&self, member: MemberId) -> Option<Instant> {
         self.member(member)?.status.active_since()
+    }
+
+    /// How far the clocks of the other members are from this one's. An unreachable member counts with its last offset.
+    pub fn clock_offset(&self) -> ClockOffset {
+        let remotes = self.0.remotes.read();
+        let offsets = remotes
+            .members
+            .values()
+            .map(|remote| *remote.clock_offset.lock());
+        offsets.fold(ClockOffset::default(), ClockOffset::widen)
     }
 
     /// Closes all connections for good.

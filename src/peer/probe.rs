@@ -7,6 +7,7 @@ use http::StatusCode;
 use jiff::{SignedDuration, Timestamp};
 use tokio::time::{MissedTickBehavior, interval_at};
 
+use super::clock_offset::ClockOffset;
 use super::greeting::{ANSWER_BYTES_MAX, PeerError};
 use super::remote::Remote;
 use crate::go::GoDuration;
@@ -72,7 +73,14 @@ pub(super) async fn run(remote: Arc<Remote>) {
     let mut measured = Measured::default();
     let mut told: Option<Instant> = None;
     loop {
-        times.tick().await;
+        tokio::select! {
+            _ = times.tick() => {}
+            () = remote.status.activation() => {
+                // Only for the clock offset: a member that is still starting may be slow, or not answer yet.
+                let _ = ask(&remote).await;
+                continue;
+            }
+        }
         let asked = Instant::now();
         let answer = ask(&remote).await;
         if let Ok(now) = &answer {
@@ -108,13 +116,18 @@ pub(super) async fn run(remote: Arc<Remote>) {
     }
 }
 
-/// Returns the remote time.
+/// Returns the remote time, and records the clock offset.
 async fn ask(remote: &Remote) -> Result<Timestamp, PeerError> {
     let url = remote.url();
     let posts = &remote.local.posts;
+    let asked = Instant::now();
     let answer = posts.get(&url, "/raft/probing", ANSWER_BYTES_MAX).await?;
     match read(answer.body()) {
-        Some(now) if answer.status() == StatusCode::OK => Ok(now),
+        Some(now) if answer.status() == StatusCode::OK => {
+            let local = Timestamp::now();
+            *remote.clock_offset.lock() = ClockOffset::of_probe(asked.elapsed(), local, now);
+            Ok(now)
+        }
         _ => Err(PeerError::of(&answer)),
     }
 }

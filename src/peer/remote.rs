@@ -9,6 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
+use super::clock_offset::ClockOffset;
 use super::greeting::PeerError;
 use super::local::Local;
 use super::queue::{Outlet, Sender};
@@ -24,6 +25,8 @@ pub(super) struct Remote {
     pub(super) local: Arc<Local>,
     pub(super) id: MemberId,
     pub(super) status: PeerStatus,
+    /// As of the last probe that it answered.
+    pub(super) clock_offset: Mutex<ClockOffset>,
     urls: Mutex<Urls>,
     /// Whether it goes on from the same data as this member, as far as it has said so.
     data: Mutex<Data>,
@@ -69,6 +72,7 @@ impl Remote {
         Self {
             id,
             status: PeerStatus::new(local.settings.member_id, id),
+            clock_offset: Mutex::default(),
             urls: Mutex::new(urls),
             data: Mutex::new(Data::Unknown),
             appends: Outlet::default(),

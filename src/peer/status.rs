@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use crate::metrics::{self, Counter, Gauge};
 use crate::types::MemberId;
@@ -12,6 +13,7 @@ use crate::types::MemberId;
 pub(super) struct PeerStatus {
     id: MemberId,
     since: Mutex<Option<Instant>>,
+    activated: Notify,
     active: Arc<Gauge>,
     disconnected: Arc<Counter>,
 }
@@ -23,6 +25,7 @@ impl PeerStatus {
         Self {
             id,
             since: Mutex::new(None),
+            activated: Notify::new(),
             active: metrics::global().active_peers.with(&labels),
             disconnected: metrics::global().disconnected_peers.with(&labels),
         }
@@ -34,6 +37,7 @@ impl PeerStatus {
         if since.is_none() {
             *since = Some(Instant::now());
             self.active.set(1);
+            self.activated.notify_one();
             tracing::info!("peer-id" = %self.id, "peer became active");
         }
     }
@@ -53,6 +57,11 @@ impl PeerStatus {
         } else {
             tracing::debug!("peer-id" = %self.id, error, "peer deactivated again");
         }
+    }
+
+    /// Resolves once for each time it became active, for a single waiter.
+    pub(super) async fn activation(&self) {
+        self.activated.notified().await;
     }
 
     pub(super) fn active_since(&self) -> Option<Instant> {

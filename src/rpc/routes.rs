@@ -60,6 +60,17 @@ macro_rules! admitting {
     };
 }
 
+/// Serves a unary call that an archiver repeats all day, also at learners. It is neither logged nor counted as a client request.
+macro_rules! periodic {
+    ($server:ident $slow:ident $call:ident, $handler:ident) => {
+        Box::pin(unary(
+            $call,
+            async move |context: &Context, request| $server.$handler(context, request).await,
+            |_, _, _, _| {},
+        ))
+    };
+}
+
 /// Serves a call with one request and any number of responses, until `$guard` ends it.
 macro_rules! server_stream {
     ($server:ident $slow:ident $call:ident, $handler:ident, $guard:ident) => {{
@@ -201,6 +212,8 @@ rpcs! {
     }
     "archivepb.Archive" {
         Follow Root server_stream(follow, endless_guard);
+        Barrier Root periodic(barrier);
+        Report Root periodic(report_backup);
     }
     "grpc.health.v1.Health" {
         HealthCheck "Check" Nothing unary(health_check);

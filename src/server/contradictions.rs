@@ -292,6 +292,7 @@ mod tests {
             member_id: MemberId(own.id),
             cluster_id: cluster_id(members.iter().map(|member| MemberId(member.id))),
             restore_id: None,
+            origin: None,
             name: own.name.clone(),
             client_urls: Vec::new(),
         };

@@ -11,7 +11,7 @@ use crate::disk::Disk;
 use crate::membership::{ConfigurationChange, Membership, MembershipError};
 use crate::pb::raftpb::{ConfState, Entry, EntryType, HardState};
 use crate::store::{Bucket, BucketWrite};
-use crate::types::{RestoreId, Revision};
+use crate::types::{Origin, RestoreId, Revision};
 use crate::wal::{Metadata, Options, Wal, WalError};
 
 /// The term of the entries that found a cluster.
@@ -48,11 +48,13 @@ impl Founding {
         disk: &Arc<dyn Disk>,
         dir: &Path,
         restore_id: RestoreId,
+        origin: Option<Origin>,
     ) -> Result<(), WalError> {
         let metadata = Metadata {
             node_id: self.own,
             cluster_id: self.cluster_id,
             restore_id: Some(restore_id),
+            origin,
         };
         let mut wal = Wal::create(disk.clone(), dir, metadata, Options::default())?;
         let entries: Vec<_> = (1..)

@@ -530,7 +530,9 @@ impl New<'_> {
     fn write_log(&self, disk: &Arc<dyn Disk>, restore_id: RestoreId) -> Result<(), BoxError> {
         let parent = self.wal_dir.parent().unwrap_or(self.wal_dir);
         create_dir_all(&**disk, parent).map_err(|error| path_error("mkdir", parent, &error))?;
-        Ok(self.founding.write_log(disk, self.wal_dir, restore_id)?)
+        Ok(self
+            .founding
+            .write_log(disk, self.wal_dir, restore_id, None)?)
     }
 }
 

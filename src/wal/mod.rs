@@ -46,7 +46,7 @@ pub use replay::{
 };
 
 use crate::pb::raftpb::ConfState;
-use crate::types::{ClusterId, MemberId, RestoreId};
+use crate::types::{ClusterId, MemberId, Origin, RestoreId};
 
 /// Size at which a new segment is started. Small in tests, which create many logs, partly in memory.
 pub const SEGMENT_BYTES: u64 = if cfg!(test) { 256 * 1024 } else { 64_000_000 };
@@ -58,6 +58,8 @@ pub struct Metadata {
     pub cluster_id: ClusterId,
     /// The snapshot from which the log goes on. `None`: the log is etcd's, or of a release that did not record it.
     pub restore_id: Option<RestoreId>,
+    /// `None`: this member was not restored from an archive, or by a release that did not record it.
+    pub origin: Option<Origin>,
 }
 
 /// Records that a snapshot of the state up to `index` exists outside the log. The default stands for the beginning of

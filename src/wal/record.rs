@@ -16,7 +16,7 @@ use prost::encoding::{encode_varint, encoded_len_varint};
 
 use super::{Metadata, WalSnapshot};
 use crate::pb::raftpb::{ConfState, Entry, EntryType, HardState};
-use crate::types::{ClusterId, MemberId, RestoreId};
+use crate::types::{ClusterId, MemberId, Origin, RestoreId};
 
 /// Size and alignment of a frame's length field.
 pub(super) const FRAME_BYTES: u64 = 8;
@@ -311,6 +311,23 @@ struct StoredMetadata {
     /// Not in etcd, which ignores it and repeats it in new segments. The number is far from those it may use one day.
     #[prost(fixed64, optional, tag = "1000")]
     restore_id: Option<u64>,
+    /// Not in etcd either.
+    #[prost(message, optional, tag = "1001")]
+    origin: Option<StoredOrigin>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+struct StoredOrigin {
+    #[prost(fixed64, tag = "1")]
+    cluster_id: u64,
+    #[prost(fixed64, tag = "2")]
+    restore_id: u64,
+    #[prost(fixed64, tag = "3")]
+    timeline: u64,
+    #[prost(uint64, tag = "4")]
+    index: u64,
+    #[prost(int64, tag = "5")]
+    revision: i64,
 }
 
 /// `walpb.Snapshot`.
@@ -380,6 +397,13 @@ pub(super) fn encode_metadata(metadata: Metadata) -> Bytes {
         node_id: Some(metadata.node_id.0),
         cluster_id: Some(metadata.cluster_id.0),
         restore_id: metadata.restore_id.map(|id| id.0),
+        origin: metadata.origin.map(|origin| StoredOrigin {
+            cluster_id: origin.cluster_id.0,
+            restore_id: origin.restore_id.0,
+            timeline: origin.timeline,
+            index: origin.index,
+            revision: origin.revision,
+        }),
     };
     stored.encode_to_vec().into()
 }
@@ -390,6 +414,13 @@ pub(super) fn decode_metadata(data: Bytes) -> Option<Metadata> {
         node_id: MemberId(stored.node_id()),
         cluster_id: ClusterId(stored.cluster_id()),
         restore_id: stored.restore_id.map(RestoreId),
+        origin: stored.origin.map(|origin| Origin {
+            cluster_id: ClusterId(origin.cluster_id),
+            restore_id: RestoreId(origin.restore_id),
+            timeline: origin.timeline,
+            index: origin.index,
+            revision: origin.revision,
+        }),
     })
 }
 

@@ -126,7 +126,11 @@ fn role(status: &StatusResponse) -> &'static str {
 }
 
 fn requests_per_second(before: &Reading, now: &Reading) -> Option<f64> {
-    let count = |reading: &Reading| reading.metrics.as_ref()?.value("grpc_server_handled_total");
+    let count = |reading: &Reading| {
+        let (metrics, name) = (reading.metrics.as_ref()?, "grpc_server_handled_total");
+        let of_archivers = metrics.value_of(name, "grpc_service", crate::metrics::ARCHIVE_SERVICE);
+        Some(metrics.value(name)? - of_archivers.unwrap_or(0.0))
+    };
     let seconds = now.at?.duration_since(before.at?).as_secs_f64();
     Some(((count(now)? - count(before)?) / seconds).max(0.0))
 }

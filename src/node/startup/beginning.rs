@@ -46,6 +46,7 @@ impl Beginning {
             node_id: self.member_id,
             cluster_id: self.cluster_id,
             restore_id: self.restore_id,
+            origin: None,
         }
     }
 

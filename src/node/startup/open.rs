@@ -136,6 +136,7 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
             member_id: metadata.node_id,
             cluster_id: metadata.cluster_id,
             restore_id: metadata.restore_id,
+            origin: metadata.origin,
             name: settings.name.clone(),
             client_urls: settings.client_urls.clone(),
         },

@@ -19,6 +19,13 @@ const METADATA: Metadata = Metadata {
     node_id: MemberId(0x8e9e_05c5_2164_694d),
     cluster_id: ClusterId(0xcdf8_1819_4e3a_8c32),
     restore_id: Some(RestoreId(0x2b11_aa3f_52d0_9e47)),
+    origin: Some(Origin {
+        cluster_id: ClusterId(1),
+        restore_id: RestoreId(2),
+        timeline: 3,
+        index: 4,
+        revision: 5,
+    }),
 };
 const SMALL: Options = Options {
     segment_bytes: 4096,
