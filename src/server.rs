@@ -2,6 +2,7 @@
 //! decisions about data are made here.
 
 mod announce;
+mod backup_metrics;
 mod bootstrap;
 mod check;
 mod contradictions;

@@ -79,3 +79,48 @@ tests:
         eval_time: 50m
         exp_samples:
           - {labels: 'ALERTS{alertname="EtcdCertificatesRejected", alertstate="firing", job="etcd", severity="warning", instance="n1", result="failure"}', value: 1}
+  # Backups: one job per situation.
+  - interval: 1m
+    input_series:
+      # Healthy, although one member is cut off.
+      - {series: 'etcd_backup_recovery_point_age_seconds{job="healthy", instance="n1", kind="continuous"}', values: '8x200'}
+      - {series: 'etcd_backup_recovery_point_age_seconds{job="healthy", instance="n2", kind="continuous"}', values: '8+60x200'}
+      - {series: 'etcd_backup_failing_archivers{job="healthy", instance="n1", kind="continuous"}', values: '0x200'}
+      - {series: 'etcd_backup_failing_archivers{job="healthy", instance="n2", kind="continuous"}', values: '1x200'}
+      - {series: 'etcd_backup_archivers{job="healthy", instance="n1", kind="continuous"}', values: '1x200'}
+      - {series: 'etcd_server_has_leader{job="healthy", instance="n1"}', values: '1x200'}
+      # It took hourly snapshots before.
+      - {series: 'etcd_backup_recovery_point_age_seconds{job="healthy", instance="n1", kind="snapshot"}', values: '9000+60x200'}
+      - {series: 'etcd_backup_snapshot_age_seconds{job="healthy", instance="n1", kind="snapshot"}', values: '9000+60x200'}
+      - {series: 'etcd_backup_recovery_point_age_seconds{job="dead", instance="n1", kind="continuous"}', values: '8+60x200'}
+      - {series: 'etcd_backup_recovery_point_age_seconds{job="emptied", instance="n1", kind="continuous"}', values: '8x99 +Inf +Inf +Inf'}
+      - {series: 'etcd_backup_recovery_point_age_seconds{job="hourly", instance="n1", kind="snapshot"}', values: '0+60x200'}
+      - {series: 'etcd_backup_snapshot_age_seconds{job="hourly", instance="n1", kind="snapshot"}', values: '0+60x200'}
+      - {series: 'etcd_backup_failing_archivers{job="failing", instance="n1", kind="continuous"}', values: '1x200'}
+      - {series: 'etcd_backup_archivers{job="restored", instance="n1", kind="snapshot"}', values: '1x10 stale'}
+      - {series: 'etcd_server_has_leader{job="restored", instance="n1"}', values: '1x200'}
+      - {series: 'etcd_backup_archivers{job="forgotten", instance="n1", kind="snapshot"}', values: '1x10 0x190'}
+      - {series: 'etcd_server_has_leader{job="forgotten", instance="n1"}', values: '1x200'}
+      - {series: 'etcd_backup_archivers{job="shut-down", instance="n1", kind="snapshot"}', values: '1x10 stale'}
+      - {series: 'etcd_server_has_leader{job="never", instance="n1"}', values: '1x200'}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="EtcdBackupStale", job="dead"}', value: 1}
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 102m
+        exp_samples:
+          - {labels: '{alertname="EtcdBackupStale", job="dead"}', value: 1}
+          - {labels: '{alertname="EtcdBackupStale", job="emptied"}', value: 1}
+          - {labels: '{alertname="EtcdBackupFailing", job="failing"}', value: 1}
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 140m
+        exp_samples:
+          - {labels: '{alertname="EtcdBackupStale", job="dead"}', value: 1}
+          - {labels: '{alertname="EtcdBackupSnapshotStale", job="hourly"}', value: 1}
+          - {labels: '{alertname="EtcdBackupFailing", job="failing"}', value: 1}
+          - {labels: '{alertname="EtcdBackupMissing", job="restored"}', value: 1}

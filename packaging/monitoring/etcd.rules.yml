@@ -63,3 +63,39 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot use its new certificates and continues with the old ones"
           action: "journalctl -u etcd names file and reason"
+      # A member that is cut off from the others hears no reports, so the best value of a cluster counts.
+      - alert: EtcdBackupStale
+        expr: min by (job) (etcd_backup_recovery_point_age_seconds{kind="continuous"}) > 120
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The continuous backup of {{ $labels.job }} has no recovery point from the last 2 minutes"
+          action: "etcdctl doctor names the archiver and its last error"
+      - alert: EtcdBackupSnapshotStale
+        # A continuous backup that is more recent makes up for missing snapshots.
+        expr: >
+          min by (job) (etcd_backup_snapshot_age_seconds{kind="snapshot"}) > 2 * 3600
+          unless min by (job) (etcd_backup_recovery_point_age_seconds) <= 2 * 3600
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The hourly backup of {{ $labels.job }} has no snapshot from the last 2 hours"
+          action: "etcdctl doctor names the host; there: journalctl -u etcd-backup"
+      - alert: EtcdBackupFailing
+        expr: min by (job, kind) (etcd_backup_failing_archivers) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "An archiver of {{ $labels.job }} keeps reporting an error"
+          action: "etcdctl doctor shows it"
+      - alert: EtcdBackupMissing
+        # Members that were restored from a snapshot file do not know that there were backups. Forgotten ones leave a 0.
+        expr: >
+          max by (job) (last_over_time(etcd_backup_archivers[7d])) > 0
+          and on (job) etcd_server_has_leader
+          unless on (job) etcd_backup_archivers
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} had backups, but none has reported since its members were restored or replaced"
+          action: "On the backup host: systemctl status etcd-backup"

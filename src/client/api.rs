@@ -8,8 +8,8 @@ use crate::pb::archivepb::{
 };
 use crate::pb::etcdserverpb::*;
 use crate::pb::inspectpb::{
-    LevelRequest, LevelResponse, SamplesRequest, SamplesResponse, SpaceRequest, SpaceResponse,
-    UsageRequest, UsageResponse,
+    BackupsRequest, BackupsResponse, LevelRequest, LevelResponse, SamplesRequest, SamplesResponse,
+    SpaceRequest, SpaceResponse, UsageRequest, UsageResponse,
 };
 use bytes::Bytes;
 use tonic::{Status, Streaming};
@@ -96,6 +96,7 @@ calls! {
     space Safe "Inspection/Space" SpaceRequest => SpaceResponse;
     level Safe "Inspection/Level" LevelRequest => LevelResponse;
     samples Safe "Inspection/Samples" SamplesRequest => SamplesResponse;
+    backups Safe "Inspection/Backups" BackupsRequest => BackupsResponse;
 }
 
 #[allow(dead_code, reason = "until the archiver calls them")]

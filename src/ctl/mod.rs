@@ -7,6 +7,7 @@
 mod alarm;
 mod archive;
 mod auth;
+mod backup_report;
 mod check;
 mod child;
 pub mod cli;

@@ -3,7 +3,7 @@
 use super::cli::{Command, Flag, Invocation};
 use super::download::download;
 use super::exit::{Failure, code};
-use super::{archive, print};
+use super::{archive, backup_report, print};
 use crate::client::log::Logger;
 
 const EXAMPLES: &str = "  # Save a snapshot of the local member
@@ -22,7 +22,13 @@ pub(super) static COMMAND: Command = Command {
     group: super::cli::groups::MAINTENANCE,
     short: "Saves snapshots of members",
     examples: EXAMPLES,
-    children: &[&SAVE, &archive::COMMAND, &RESTORE, &STATUS],
+    children: &[
+        &SAVE,
+        &archive::COMMAND,
+        &backup_report::COMMAND,
+        &RESTORE,
+        &STATUS,
+    ],
     ..Command::NEW
 };
 

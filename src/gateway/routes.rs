@@ -67,6 +67,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("inspection/explain", "Inspection/Explain"),
     ("inspection/overview", "Inspection/Overview"),
     ("inspection/samples", "Inspection/Samples"),
+    ("inspection/backups", "Inspection/Backups"),
     ("archive/barrier", "Archive/Barrier"),
     ("archive/report", "Archive/Report"),
 ];

@@ -9,7 +9,7 @@ use super::family::{Family, Series};
 use super::grpc::GrpcMethods;
 use super::process::{self, Runtime};
 use super::request::{RequestHistograms, SuccessHistograms, apply_labels, request_labels};
-use super::value::{Collect, Counter, Gauge, Histogram, Labelled};
+use super::value::{Collect, Counter, FloatGauge, Gauge, Histogram, Labelled};
 
 /// Bounds `start × 2^k`. Doubling is exact, so they equal the bounds etcd computes.
 const fn doubling<const N: usize>(start: f64) -> [f64; N] {
@@ -169,6 +169,10 @@ families! {
     scrapes_in_flight: Gauge = Gauge::new(), "promhttp_metric_handler_requests_in_flight", "Number of scrapes being served.";
 
     // Metrics that etcd does not have.
+    backup_archivers: Labelled<Gauge> = Labelled::new(&["kind"], Gauge::new), "etcd_backup_archivers", "Number of archivers that have reported to the cluster and have not been forgotten.";
+    backup_failing: Labelled<Gauge> = Labelled::new(&["kind"], Gauge::new), "etcd_backup_failing_archivers", "Number of archivers whose last report has an error; etcdctl doctor shows it.";
+    backup_recovery_point_age: Labelled<FloatGauge> = Labelled::new(&["kind"], FloatGauge::new), "etcd_backup_recovery_point_age_seconds", "Age of the newest point that can be restored from a backup; +Inf if there is none.";
+    backup_snapshot_age: Labelled<FloatGauge> = Labelled::new(&["kind"], FloatGauge::new), "etcd_backup_snapshot_age_seconds", "Age of the newest snapshot in a backup; +Inf if there is none.";
     build_info: Labelled<Gauge> = Labelled::new(&["release"], Gauge::new), "etcd_server_build_info", "1 for this implementation's release, which is in the label.";
     db_physical_size: Gauge = Gauge::new(), "etcd_disk_db_physical_size_bytes", "Size of the database file.";
     contradicted_settings: Labelled<Gauge> = Labelled::new(&["option"], Gauge::new), "etcd_server_contradicted_settings", "1 if the setting contradicts the member's data; the log says what to do.";

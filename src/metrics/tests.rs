@@ -66,7 +66,11 @@ const UNRECORDED: [&str; 12] = [
 ];
 
 /// Families that etcd does not have.
-const OURS: [&str; 13] = [
+const OURS: [&str; 17] = [
+    "etcd_backup_archivers",
+    "etcd_backup_failing_archivers",
+    "etcd_backup_recovery_point_age_seconds",
+    "etcd_backup_snapshot_age_seconds",
     "etcd_disk_damaged_values",
     "etcd_disk_db_physical_size_bytes",
     "etcd_disk_wal_lag_bytes",
@@ -119,6 +123,13 @@ fn use_all(metrics: &Metrics) {
         .inc();
     metrics.learner_promote_failures.with(&["why"]).inc();
     metrics.stream_failures.with(&["watch", "send"]).inc();
+    metrics.backup_archivers.with(&["snapshot"]).set(1);
+    metrics.backup_failing.with(&["snapshot"]).set(1);
+    metrics
+        .backup_recovery_point_age
+        .with(&["snapshot"])
+        .set(0.5);
+    metrics.backup_snapshot_age.with(&["snapshot"]).set(0.5);
     metrics.build_info.set_only(&["0.1.0"]);
     metrics.contradicted_settings.with(&["name"]).set(1);
     metrics.certificate_expiry.with(&["f", "s", "u"]).set(1);

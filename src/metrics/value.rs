@@ -198,6 +198,28 @@ impl Metric for Gauge {
     }
 }
 
+/// A gauge that need not be whole or finite.
+pub struct FloatGauge(AtomicU64);
+
+impl FloatGauge {
+    /// Starts as NaN: a concurrent scrape must not see a plausible value before the first one is set.
+    pub(super) const fn new() -> Self {
+        Self(AtomicU64::new(f64::NAN.to_bits()))
+    }
+
+    pub fn set(&self, value: f64) {
+        self.0.store(value.to_bits(), Relaxed);
+    }
+}
+
+impl Metric for FloatGauge {
+    const KIND: MetricType = MetricType::Gauge;
+    fn series(&self, label: Vec<LabelPair>) -> Series {
+        let value = f64::from_bits(self.0.load(Relaxed));
+        Series::number(MetricType::Gauge, label, value)
+    }
+}
+
 impl Metric for Histogram {
     const KIND: MetricType = MetricType::Histogram;
     fn series(&self, label: Vec<LabelPair>) -> Series {

@@ -21,6 +21,7 @@
 //! process stops: nothing is retried after an unknown outcome.
 
 mod answers;
+mod backups;
 mod clock;
 mod duties;
 mod error;
@@ -44,6 +45,7 @@ mod threads;
 mod watch_inbox;
 mod watches;
 
+pub use backups::{BackupTable, RejectedReport};
 pub use error::{Failure, NodeError, StartError};
 pub use farewell::FAREWELL_PATH;
 pub use handle::NodeHandle;

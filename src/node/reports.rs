@@ -71,6 +71,7 @@ impl NodeHandle {
         MemberReport {
             status: Some(self.status_response()),
             metrics: text,
+            backups: self.shared.backups.table().all().to_vec(),
         }
     }
 
@@ -91,7 +92,7 @@ impl NodeHandle {
         join_all(asking).await
     }
 
-    async fn ask_for_report(&self, member: &Member) -> Result<MemberReport, String> {
+    pub(super) async fn ask_for_report(&self, member: &Member) -> Result<MemberReport, String> {
         let mut request = Request::new(Bytes::new());
         *request.uri_mut() = Uri::from_static(REPORT_PATH);
         let reply = self.shared.ask(member, &request).await;

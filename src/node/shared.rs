@@ -8,6 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::auth::Tokens;
 use crate::lease::Expiry;
 use crate::net::HttpClient;
+use crate::node::backups::Backups;
 use crate::node::clock::{Clock, Timed};
 use crate::node::error::NodeError;
 use crate::node::messages::RaftInput;
@@ -65,6 +66,7 @@ pub(crate) struct Shared {
     pub(crate) leases: Timed<Expiry>,
     /// Added and ended by the `apply` thread; every use extends their lifetime.
     pub(crate) tokens: Timed<Tokens>,
+    pub(crate) backups: Backups,
     /// Requests to send clients to other members. Each is answered when their calls have ended.
     pub(crate) farewells: mpsc::Sender<oneshot::Sender<()>>,
     pub(crate) raft_status: Arc<RaftStatus>,

@@ -349,6 +349,24 @@ async fn a_member_that_is_away_is_found_again() {
 }
 
 #[tokio::test]
+async fn a_probe_replaces_the_clock_offset_and_an_unreachable_member_keeps_it() {
+    let (one, two) = pair().await;
+    let id = MemberId(2);
+    let hour = Duration::from_secs(3600);
+    let set_ahead = || one.peers.member(id).unwrap().clock_offset.lock().ahead = hour;
+    set_ahead();
+    until(|| one.peers.clock_offset().ahead < hour).await;
+    two.server.abort();
+    two.peers.stop();
+    until(|| one.peers.connected_since(id).is_none()).await;
+    set_ahead();
+    // Has it probed at once, in vain.
+    one.peers.member(id).unwrap().status.activate();
+    until(|| one.peers.connected_since(id).is_none()).await;
+    assert_eq!(one.peers.clock_offset().ahead, hour);
+}
+
+#[tokio::test]
 async fn a_snapshot_is_delivered_when_raft_has_it() {
     let (mut one, mut two) = pair().await;
     let piece = |_| Ok(Bytes::from(vec![1; 10_000]));

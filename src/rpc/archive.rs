@@ -101,9 +101,10 @@ impl Server {
     pub(super) async fn report_backup(
         &self,
         context: &Context,
-        _: ReportRequest,
+        request: ReportRequest,
     ) -> Result<ReportResponse, Status> {
         self.caller(context).await?;
+        self.node.report_backup(&request).await?;
         Ok(ReportResponse {})
     }
 }

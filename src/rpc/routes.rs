@@ -209,6 +209,7 @@ rpcs! {
         Leases User unary(leases);
         Overview User admitting(overview, slow::other);
         Samples User admitting(samples, slow::other);
+        Backups User admitting(backups, slow::other);
     }
     "archivepb.Archive" {
         Follow Root server_stream(follow, endless_guard);

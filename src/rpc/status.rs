@@ -8,7 +8,7 @@ use crate::locks::LockError;
 use crate::machine::{ApplyError, KeySpaceError};
 use crate::membership::{ChangeRefused, MembershipError};
 use crate::mvcc::{MvccError, RequestError};
-use crate::node::NodeError;
+use crate::node::{NodeError, RejectedReport};
 use crate::store::StoreError;
 
 /// Defines statuses with fixed texts.
@@ -74,6 +74,15 @@ pub(super) fn snapshot_too_slow() -> Status {
         "etcdserver: snapshot cancelled: because of writes in the meantime the database would outgrow its disk; \
          save it over a faster connection, or when there are fewer writes",
     )
+}
+
+impl From<RejectedReport> for Status {
+    fn from(error: RejectedReport) -> Self {
+        match error {
+            RejectedReport::InvalidName => Self::invalid_argument(error.to_string()),
+            RejectedReport::UnknownArchiver => Self::not_found(error.to_string()),
+        }
+    }
 }
 
 impl From<NodeError> for Status {

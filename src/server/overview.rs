@@ -8,9 +8,9 @@ use tokio::sync::Mutex;
 
 use crate::ctl::doctor;
 use crate::membership::Member;
-use crate::node::NodeHandle;
+use crate::node::{BackupTable, NodeHandle};
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
-use crate::pb::inspectpb::{MemberReport, MemberState, OverviewResponse, UsageEntry};
+use crate::pb::inspectpb::{Backup, MemberReport, MemberState, OverviewResponse, UsageEntry};
 use crate::rpc::Judge;
 use crate::types::MemberId;
 
@@ -83,7 +83,8 @@ impl Overview {
             leaderless_since: self.leaderless_since,
             may_fail: may_fail(&reports, leader),
             members,
-            findings: doctor::judge(&reports, alarms.clone(), None),
+            findings: doctor::judge(&without_errors(&reports), alarms.clone(), None),
+            backups: best_backups(&reports),
         };
         let full = OverviewResponse {
             findings: doctor::judge(&reports, alarms, largest.as_ref()),
@@ -159,6 +160,27 @@ impl Overview {
         }
         self.node.largest_prefix().await.ok()?
     }
+}
+
+/// Of each kind, the backup with the newest recovery point.
+fn best_backups(reports: &Reports) -> Vec<Backup> {
+    let mut table = BackupTable::default();
+    let reports = reports.iter().flat_map(|(_, report)| report);
+    table.merge(reports.flat_map(|report| report.backups.clone()));
+    let best = [table.best(false), table.best(true)].into_iter().flatten();
+    best.map(|backup| Backup {
+        error: String::new(),
+        ..backup.clone()
+    })
+    .collect()
+}
+
+fn without_errors(reports: &Reports) -> Reports {
+    let mut reports = reports.clone();
+    for report in reports.iter_mut().flat_map(|(_, report)| report) {
+        report.backups.iter_mut().for_each(Backup::conceal_error);
+    }
+    reports
 }
 
 /// How long a member needs to catch up if it goes on like this; 0: for ever, or it is not behind.

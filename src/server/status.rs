@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::backup_metrics;
 use super::contradictions::Expected;
 use super::filling::Filling;
 use crate::config::Config;
@@ -208,6 +209,7 @@ fn live_tasks() -> usize {
 fn gather(node: &NodeHandle, expected: &Expected, metrics: &Metrics) {
     let status = node.status();
     let view = node.view();
+    backup_metrics::gather(&node.backups(), metrics);
     metrics.current_revision.set(view.mvcc.revision());
     metrics.compact_revision.set(view.mvcc.compact_revision());
     metrics.auth_revision.set(view.auth.revision() as i64);

@@ -3,6 +3,7 @@
 #![allow(unreachable_pub)] // Modules of one test binary.
 
 mod archive;
+mod backup_health;
 mod browser;
 mod certificates;
 mod cluster;

@@ -7,7 +7,7 @@ use crate::ctl::global::Spec;
 use crate::ctl::prometheus::{Metrics, page};
 use crate::go::HumanBytes;
 use crate::pb::etcdserverpb as pb;
-use crate::pb::inspectpb::{SpaceRequest, UsageEntry};
+use crate::pb::inspectpb::{Backup, BackupsRequest, SpaceRequest, UsageEntry};
 use crate::tls;
 use futures_util::future::join_all;
 use std::sync::Arc;
@@ -103,6 +103,8 @@ pub(super) struct EndpointFacts {
     /// How far its clock is ahead of the local one.
     pub clock_ahead_seconds: Option<f64>,
     pub metrics: Option<Metrics>,
+    /// What it knows about the cluster's backups.
+    pub backups: Vec<Backup>,
 }
 
 impl EndpointFacts {
@@ -268,6 +270,10 @@ async fn ask_client(client: &Client, facts: &mut EndpointFacts, deadline: Deadli
             facts.connection_error = client.last_connection_error();
             return;
         }
+    }
+    // Before the read, which uses up the deadline if there is no leader. etcd and older releases lack the call.
+    if let Ok(answer) = client.backups(BackupsRequest {}, deadline).await {
+        facts.backups = answer.backups;
     }
     let start = Instant::now();
     match client.get("health", deadline).await {

@@ -3,6 +3,7 @@
 //! [`facts`] queries every member and judges nothing; [`rules`] judges and queries nothing, so each rule can be tested
 //! without a cluster. [`reported`] applies them to what members know of each other.
 
+mod backups;
 mod certificate;
 mod facts;
 mod finding;
@@ -28,7 +29,7 @@ pub(super) static COMMAND: Command = Command {
     long: "Diagnoses problems of a cluster and suggests fixes.
 
 Checks the endpoints and every member they list: connections, certificates, clocks, leader and
-quorum, alarms, space, disk and network latency, versions. Makes no changes.
+quorum, alarms, space, disk and network latency, versions, backups. Makes no changes.
 
 The exit code is 1 if something needs to be done, and 0 otherwise. Supported output formats are
 simple and json.",

@@ -75,6 +75,7 @@ fn facts((member, report): &(Member, Result<MemberReport, String>)) -> EndpointF
             facts.certificate = next_to_expire(&metrics);
             facts.status.clone_from(&report.status);
             facts.metrics = Some(metrics);
+            facts.backups.clone_from(&report.backups);
         }
         Err(reason) => facts.probe.unreachable = Some(reason.clone()),
     }
@@ -129,7 +130,7 @@ mod tests {
         };
         MemberReport {
             status: Some(status),
-            metrics: String::new(),
+            ..MemberReport::default()
         }
     }
 

@@ -1,5 +1,6 @@
 //! The rules that turn facts into findings. Each checks one thing; thresholds are etcd's recommendations.
 
+use super::backups;
 use super::certificate::Certificate;
 use super::facts::{EndpointFacts, Facts, seconds_now};
 use super::finding::{Finding, Severity};
@@ -75,6 +76,7 @@ pub(super) fn diagnose(facts: &Facts) -> Vec<Finding> {
     quorum(facts, &mut about);
     members(facts, &mut about);
     differences(facts, &mut about);
+    about.findings.extend(backups::diagnose(facts));
     about.findings.sort_by_key(|finding| finding.severity);
     about.findings
 }

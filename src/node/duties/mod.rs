@@ -1,5 +1,6 @@
 //! Tasks of a running member: what it does unasked, alone or with the other members.
 
+pub(crate) mod backup_reports;
 pub(crate) mod corruption;
 pub(crate) mod inbox;
 pub(crate) mod lease_clock;

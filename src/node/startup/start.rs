@@ -12,10 +12,12 @@ use crate::disk::{Disk, RealDisk};
 use crate::lease::Expiry;
 use crate::net::HttpClient;
 use crate::node::answers::answers;
+use crate::node::backups::Backups;
 use crate::node::clock::{Clock, Timed};
 use crate::node::duties::inbox::Inbox;
 use crate::node::duties::{
-    corruption, lease_clock, promotion, snapshot_receiver, snapshot_sender, space, tasks, versions,
+    backup_reports, corruption, lease_clock, promotion, snapshot_receiver, snapshot_sender, space,
+    tasks, versions,
 };
 use crate::node::error::{Failure, StartError, failed};
 use crate::node::handle::NodeHandle;
@@ -116,6 +118,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         read_pool: Arc::new(ReadPool::default()),
         frozen_views: FrozenViews::new(settings.quota_bytes),
         request_ids: RequestIds::new(identity.member_id, unix_milliseconds),
+        backups: Backups::open(&settings, &identity, clock),
         identity,
         clock,
         values: opened.values,
@@ -183,6 +186,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         Box::pin(lease_clock::run(node.clone())),
         Box::pin(versions::keep(node.clone())),
         Box::pin(promotion::keep(node.clone())),
+        Box::pin(backup_reports::keep(node.clone())),
     ];
     tasks.extend(chosen_tasks(&node));
     Ok(Running {

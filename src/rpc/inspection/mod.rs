@@ -17,10 +17,10 @@ use super::wire::Context;
 use crate::auth::{Access, Caller, Right};
 use crate::mvcc::{ALL_KEYS, Visible};
 use crate::pb::inspectpb::{
-    ExplainRequest, ExplainResponse, HistoryRequest, HistoryResponse, LevelRequest, LevelResponse,
-    OverviewRequest, OverviewResponse, SamplesRequest, SamplesResponse, SearchRequest,
-    SearchResponse, SessionRequest, SessionResponse, SpaceRequest, SpaceResponse, UsageRequest,
-    UsageResponse,
+    Backup, BackupsRequest, BackupsResponse, ExplainRequest, ExplainResponse, HistoryRequest,
+    HistoryResponse, LevelRequest, LevelResponse, OverviewRequest, OverviewResponse,
+    SamplesRequest, SamplesResponse, SearchRequest, SearchResponse, SessionRequest,
+    SessionResponse, SpaceRequest, SpaceResponse, UsageRequest, UsageResponse,
 };
 pub use judge::Judge;
 pub(super) use notes::Notes;
@@ -193,5 +193,22 @@ impl Server {
         self.visitor(context).await?;
         let samples = self.notes.samples(request.after);
         Ok(SamplesResponse { samples })
+    }
+
+    pub(super) async fn backups(
+        &self,
+        context: &Context,
+        _: BackupsRequest,
+    ) -> Result<BackupsResponse, Status> {
+        let caller = self.visitor(context).await?;
+        let mut backups = self.node.backups().all().to_vec();
+        let auth = self.node.view().auth.clone();
+        if auth
+            .check(&caller, Access::Read, ALL_KEYS, ALL_KEYS)
+            .is_err()
+        {
+            backups.iter_mut().for_each(Backup::conceal_error);
+        }
+        Ok(BackupsResponse { backups })
     }
 }

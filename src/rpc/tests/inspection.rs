@@ -144,3 +144,29 @@ fn leases_are_listed_with_the_keys_that_one_may_read() {
         assert_eq!(leases(&reader, false, 0).await, (vec![(1, 1), (2, 2)], 2));
     });
 }
+
+#[test]
+fn the_error_of_a_backup_is_for_those_who_may_read_all_keys() {
+    run(async |world| {
+        let report = crate::pb::archivepb::ReportRequest {
+            archiver: "host".to_owned(),
+            error: "s3://bucket is full".to_owned(),
+            ..Default::default()
+        };
+        let (code, text) = User::anonymous()
+            .exchange(world, "/archivepb.Archive/Report", framed(&report))
+            .await;
+        assert_eq!(code, "0", "{text}");
+        let (root, reader) = root_and(world, "reader", &[(Read, "/a/", "/a0")]).await;
+        for (user, sees) in [(&root, true), (&reader, false)] {
+            let known: BackupsResponse = ask(world, user, "Backups", &BackupsRequest {})
+                .await
+                .unwrap();
+            let error = &known.backups[0].error;
+            assert!(
+                !error.is_empty() && (*error == report.error) == sees,
+                "{error}"
+            );
+        }
+    });
+}

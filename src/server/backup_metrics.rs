@@ -1,0 +1,46 @@
+//! The metrics `etcd_backup_*`. Each kind of backup has its own series, which only exist once an archiver of that kind is known.
+
+use crate::metrics::Metrics;
+use crate::node::BackupTable;
+
+pub(super) fn gather(table: &BackupTable, metrics: &Metrics) {
+    for (is_snapshot_only, kind) in [(false, ["continuous"]), (true, ["snapshot"])] {
+        let active = || {
+            table
+                .active()
+                .filter(|it| it.is_snapshot_only == is_snapshot_only)
+        };
+        // 0 tells backups that were forgotten from those of which a restore has left no trace.
+        match table
+            .all()
+            .iter()
+            .any(|it| it.is_snapshot_only == is_snapshot_only)
+        {
+            true => metrics
+                .backup_archivers
+                .with(&kind)
+                .set(active().count() as i64),
+            false => metrics.backup_archivers.remove(&kind),
+        }
+        let Some(best) = table.best(is_snapshot_only) else {
+            metrics.backup_failing.remove(&kind);
+            metrics.backup_recovery_point_age.remove(&kind);
+            metrics.backup_snapshot_age.remove(&kind);
+            continue;
+        };
+        let failing = active().filter(|it| !it.error.is_empty()).count();
+        metrics.backup_failing.with(&kind).set(failing as i64);
+        let snapshot_age = active().filter_map(|it| it.snapshot_age_milliseconds).min();
+        for (family, age) in [
+            (
+                &metrics.backup_recovery_point_age,
+                best.recovery_point_age_milliseconds,
+            ),
+            (&metrics.backup_snapshot_age, snapshot_age),
+        ] {
+            family
+                .with(&kind)
+                .set(age.map_or(f64::INFINITY, |age| age as f64 / 1000.0));
+        }
+    }
+}
