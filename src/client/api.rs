@@ -11,6 +11,7 @@ use crate::pb::inspectpb::{
     BackupsRequest, BackupsResponse, LevelRequest, LevelResponse, SamplesRequest, SamplesResponse,
     SpaceRequest, SpaceResponse, UsageRequest, UsageResponse,
 };
+use crate::pb::inspectpb::{RevisionAtRequest, RevisionAtResponse};
 use bytes::Bytes;
 use tonic::{Status, Streaming};
 
@@ -93,6 +94,7 @@ calls! {
 calls! {
     "inspectpb";
     usage Safe "Inspection/Usage" UsageRequest => UsageResponse;
+    revision_at Safe "Inspection/RevisionAt" RevisionAtRequest => RevisionAtResponse;
     space Safe "Inspection/Space" SpaceRequest => SpaceResponse;
     level Safe "Inspection/Level" LevelRequest => LevelResponse;
     samples Safe "Inspection/Samples" SamplesRequest => SamplesResponse;

@@ -61,6 +61,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("inspection/level", "Inspection/Level"),
     ("inspection/search", "Inspection/Search"),
     ("inspection/history", "Inspection/History"),
+    ("inspection/revisionat", "Inspection/RevisionAt"),
     ("inspection/space", "Inspection/Space"),
     ("inspection/leases", "Inspection/Leases"),
     ("inspection/session", "Inspection/Session"),

@@ -203,6 +203,7 @@ rpcs! {
         Level Named admitting(level, slow::other);
         Search Named admitting(search, slow::other);
         History Named admitting(history, slow::other);
+        RevisionAt Named admitting(revision_at, slow::other);
         Space Named admitting(space, slow::other);
         Session Named admitting(session, slow::other);
         Explain Named admitting(explain, slow::other);

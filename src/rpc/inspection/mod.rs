@@ -6,6 +6,8 @@
 mod judge;
 mod leases;
 mod notes;
+mod revision_at;
+mod revision_search;
 mod times;
 
 use std::time::{Duration, Instant};

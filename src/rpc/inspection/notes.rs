@@ -1,5 +1,5 @@
 //! What a member notes about itself every few seconds: numbers for curves that begin before the visit, and which revision
-//! belongs to which time. All of it takes less than 50 kB.
+//! belongs to which time. All of it takes less than 60 kB.
 
 use std::collections::VecDeque;
 use std::io;
@@ -10,8 +10,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::times::{Moment, Times};
+use super::times::{Moment, Times, Unwritten};
 use crate::disk::{Access, Disk, DiskFile, RealDisk};
+use crate::machine::Published;
 use crate::metrics;
 use crate::node::NodeHandle;
 use crate::pb::inspectpb::Sample;
@@ -41,11 +42,7 @@ impl Notes {
     ) {
         let counted = || {
             let all = metrics::global();
-            let view = node.view();
-            let moment = Moment {
-                revision: view.mvcc.revision(),
-                time: view.time_milliseconds as i64,
-            };
+            let moment = present(&node.view());
             (all.grpc.unary_started(), moment, all.wal_fsync.snapshot())
         };
         let path = member_dir.join(FILE);
@@ -68,9 +65,9 @@ impl Notes {
         };
         let mut note = self.0.lock().times.note(before.1);
         loop {
-            if let (Some(open), Some((pair, offset))) = (&file, note) {
+            if let (Some(open), Some(note)) = (&file, note) {
                 let open = open.clone();
-                let written = tokio::task::spawn_blocking(move || open.write_at(&pair, offset));
+                let written = tokio::task::spawn_blocking(move || note.write(&*open));
                 if let Ok(Err(error)) = written.await {
                     forgets(error);
                     file = None;
@@ -112,8 +109,28 @@ impl Notes {
         let now = Moment {
             revision: latest,
             time: now_milliseconds(),
+            ..Moment::default()
         };
         self.0.lock().time_of(revision, now)
+    }
+
+    /// All moments that are noted, in order.
+    pub(super) fn moments(&self) -> Vec<Moment> {
+        let noted = self.0.lock();
+        let samples = noted.samples.iter().map(|(_, moment)| *moment);
+        let mut moments: Vec<_> = noted.times.iter().chain(samples).collect();
+        moments.sort_by_key(|moment| (moment.revision, moment.index));
+        moments
+    }
+}
+
+/// The moment of a view that was just taken.
+pub(super) fn present(view: &Published) -> Moment {
+    Moment {
+        revision: view.mvcc.revision(),
+        time: view.time_milliseconds as i64,
+        index: view.applied_index,
+        observed: now_milliseconds(),
     }
 }
 
@@ -125,7 +142,7 @@ fn open(path: &Path, now: Moment) -> io::Result<(Arc<dyn DiskFile>, Times)> {
 
 impl Noted {
     /// Returns what [`Times::note`] does.
-    fn add(&mut self, sample: Sample, moment: Moment) -> Option<([u8; 16], u64)> {
+    fn add(&mut self, sample: Sample, moment: Moment) -> Option<Unwritten> {
         if self.samples.capacity() == 0 {
             self.samples.reserve_exact(SAMPLES_MAX);
         }
@@ -159,11 +176,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_day_of_revisions_and_ten_minutes_of_numbers_fit_into_50_kb() {
+    fn a_day_of_revisions_and_ten_minutes_of_numbers_fit_into_60_kb() {
         let mut noted = Noted::default();
         let at = |time: i64| Moment {
             revision: time / 1_000,
             time,
+            ..Moment::default()
         };
         for time in (1..20_000).map(|tick| tick * 5_000) {
             let sample = Sample {
@@ -174,7 +192,7 @@ mod tests {
         }
         let bytes =
             noted.samples.capacity() * size_of::<(Sample, Moment)>() + noted.times.heap_bytes();
-        assert!(bytes < 50_000, "{bytes}");
+        assert!(bytes < 60_000, "{bytes}");
         let now = at(100_000_000);
         for age in [0, 3, 400, 4_000, 80_000] {
             let revision = now.revision - age;

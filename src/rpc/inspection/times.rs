@@ -3,6 +3,9 @@
 //! The pairs are also in a small file, so that they outlast a restart. Each has a place there until a later one needs it.
 //! Nobody waits for the disk: after a power cut, the last pairs may be missing, and the changes of these minutes have no
 //! time.
+//!
+//! A second area of the file has each pair's position in the log. Earlier releases neither read nor write it, so its records
+//! repeat the revision, which shows whether they still belong to the pair.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,6 +17,10 @@ const MOMENTS_MAX: usize = 1600;
 const MINUTE_MILLISECONDS: u64 = 60_000;
 /// Size of a pair in the file: two numbers, big-endian.
 const PAIR_BYTES: usize = 16;
+/// Offset of the second area.
+const POSITIONS_OFFSET: usize = MOMENTS_MAX * PAIR_BYTES;
+/// Size of a record there: revision, index and time of observation, big-endian.
+const POSITION_BYTES: usize = 24;
 
 /// A revision, and when it was there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,6 +28,27 @@ pub(super) struct Moment {
     pub(super) revision: i64,
     /// When it was proposed, in milliseconds since 1970; 0 if nobody knows.
     pub(super) time: i64,
+    /// The applied index; 0 if an earlier release noted it.
+    pub(super) index: u64,
+    /// When this member saw it, in milliseconds since 1970; 0 if an earlier release noted it.
+    pub(super) observed: i64,
+}
+
+/// A moment that is to be written to the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Unwritten {
+    moment: Moment,
+    place: usize,
+}
+
+impl Unwritten {
+    pub(super) fn write(self, file: &dyn DiskFile) -> io::Result<()> {
+        let Self { moment, place } = self;
+        file.write_at(&moment.encode(), (place * PAIR_BYTES) as u64)?;
+        let position = [moment.revision, moment.index as i64, moment.observed];
+        let offset = POSITIONS_OFFSET + place * POSITION_BYTES;
+        file.write_at(position.map(i64::to_be_bytes).as_flattened(), offset as u64)
+    }
 }
 
 /// The moments in order.
@@ -34,10 +62,13 @@ pub(super) struct Times {
 impl Times {
     /// Goes on with the pairs of a file. `now` is the present state.
     pub(super) fn read(file: &dyn DiskFile, now: Moment) -> io::Result<Self> {
-        let mut bytes = vec![0; MOMENTS_MAX * PAIR_BYTES];
+        let mut bytes = vec![0; POSITIONS_OFFSET + MOMENTS_MAX * POSITION_BYTES];
         let length = file.read_at(&mut bytes, 0)?;
-        let (pairs, _) = bytes[..length].as_chunks();
-        let found = pairs.iter().map(Moment::decode).enumerate();
+        let (pairs, _) = bytes[..length.min(POSITIONS_OFFSET)].as_chunks();
+        let (positions, _) = bytes[POSITIONS_OFFSET..].as_chunks();
+        let found = pairs.iter().zip(positions);
+        let found = found.map(|(pair, position)| Moment::decode(pair, position));
+        let found = found.enumerate();
         // All others were never written, or belong to another state.
         let is_past = |moment: &Moment| (1..=now.revision).contains(&moment.revision);
         let mut found: Vec<_> = found.filter(|(_, moment)| is_past(moment)).collect();
@@ -48,12 +79,19 @@ impl Times {
         Ok(Self { moments, place })
     }
 
-    /// Notes the present state. Returns what is to be written to the file, and at which offset.
-    pub(super) fn note(&mut self, now: Moment) -> Option<([u8; PAIR_BYTES], u64)> {
-        let last = self.moments.back();
-        if last.is_some_and(|last| last.revision == now.revision) {
-            return None;
+    /// Notes the present state. Returns what is to be written to the file.
+    pub(super) fn note(&mut self, now: Moment) -> Option<Unwritten> {
+        if let Some(last) = self.moments.back_mut()
+            && last.revision == now.revision
+        {
+            if last.index != 0 || now.index == 0 {
+                return None;
+            }
+            (last.index, last.observed) = (now.index, now.observed);
+            let (moment, place) = (*last, self.place);
+            return Some(Unwritten { moment, place });
         }
+        let last = self.moments.back();
         let before_last = self.moments.iter().nth_back(1);
         let is_same_minute = now.time != 0
             && before_last.is_some_and(|it| it.time.abs_diff(now.time) < MINUTE_MILLISECONDS);
@@ -66,7 +104,10 @@ impl Times {
             self.moments.pop_front();
         }
         self.moments.push_back(now);
-        Some((now.encode(), (self.place * PAIR_BYTES) as u64))
+        Some(Unwritten {
+            moment: now,
+            place: self.place,
+        })
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = Moment> {
@@ -87,11 +128,16 @@ impl Moment {
         pair
     }
 
-    fn decode(pair: &[u8; PAIR_BYTES]) -> Self {
+    fn decode(pair: &[u8; PAIR_BYTES], position: &[u8; POSITION_BYTES]) -> Self {
         let both = u128::from_be_bytes(*pair);
+        let revision = (both >> 64) as i64;
+        let number = |at: usize| i64::from_be_bytes(position.as_chunks().0[at]);
+        let known = |at| if number(0) == revision { number(at) } else { 0 };
         Self {
-            revision: (both >> 64) as i64,
+            revision,
             time: both as i64,
+            index: known(1) as u64,
+            observed: known(2),
         }
     }
 }
@@ -106,7 +152,36 @@ mod tests {
     const MINUTE: i64 = MINUTE_MILLISECONDS as i64;
 
     fn at(revision: i64, time: i64) -> Moment {
-        Moment { revision, time }
+        Moment {
+            revision,
+            time,
+            ..Moment::default()
+        }
+    }
+
+    #[test]
+    fn log_positions_outlast_a_restart_unless_an_earlier_release_replaced_their_pairs() {
+        let disk = SimulatedDisk::new();
+        let file = disk.open(Path::new("/times"), Access::Create).unwrap();
+        let positioned = |revision, time| Moment {
+            index: 70,
+            observed: 80,
+            ..at(revision, time)
+        };
+        let mut times = Times::default();
+        for moment in [positioned(2, MINUTE), positioned(3, 5 * MINUTE)] {
+            times.note(moment).unwrap().write(&*file).unwrap();
+        }
+        file.write_at(&at(4, 9).encode(), PAIR_BYTES as u64)
+            .unwrap();
+        let read = || Times::read(&*file, at(4, 0)).unwrap();
+        assert!(read().iter().eq([positioned(2, MINUTE), at(4, 9)]));
+        read()
+            .note(positioned(4, 0))
+            .unwrap()
+            .write(&*file)
+            .unwrap();
+        assert!(read().iter().eq([positioned(2, MINUTE), positioned(4, 9)]));
     }
 
     #[test]
@@ -118,8 +193,8 @@ mod tests {
         // Several times around in the file, with restarts at any place in it.
         for tick in 1..40_000 {
             latest = tick;
-            if let Some((pair, offset)) = times.note(at(tick, tick * MINUTE / 12)) {
-                file.write_at(&pair, offset).unwrap();
+            if let Some(note) = times.note(at(tick, tick * MINUTE / 12)) {
+                note.write(&*file).unwrap();
             }
             if tick % 9_973 == 0 {
                 let before: Vec<_> = times.iter().collect();
@@ -128,7 +203,10 @@ mod tests {
                 assert_eq!(times.note(at(tick, 0)), None);
             }
         }
-        assert_eq!(file.size().unwrap(), (MOMENTS_MAX * PAIR_BYTES) as u64);
+        assert_eq!(
+            file.size().unwrap(),
+            (MOMENTS_MAX * (PAIR_BYTES + POSITION_BYTES)) as u64
+        );
         let moments: Vec<_> = times.iter().collect();
         assert_eq!(moments.last().unwrap().revision, latest);
         let day = moments.last().unwrap().time - moments[0].time;
@@ -142,8 +220,7 @@ mod tests {
         let file = disk.open(Path::new("/times"), Access::Create).unwrap();
         let mut times = Times::read(&*file, at(1, 0)).unwrap();
         for moment in [at(1, 0), at(3, 5 * MINUTE)] {
-            let (pair, offset) = times.note(moment).unwrap();
-            file.write_at(&pair, offset).unwrap();
+            times.note(moment).unwrap().write(&*file).unwrap();
         }
         let mut times = Times::read(&*file, at(4, 0)).unwrap();
         times.note(at(4, 0)).unwrap();
