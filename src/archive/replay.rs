@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 
 use crate::bbolt;
 use crate::disk::{Disk, ScratchDisk, create_dir_all};
-use crate::machine::{Applied, Config, Effect, Machine};
+use crate::machine::{Applied, Config, Effect, Machine, Published};
 use crate::mvcc::{KvHash, MvccError};
 use crate::node::State;
 use crate::pb::archivepb::KnownHash;
@@ -108,6 +108,11 @@ impl Replay {
     /// The current revision.
     pub fn revision(&self) -> i64 {
         self.machine.revision()
+    }
+
+    /// The current state, readable for as long as this exists.
+    pub fn view(&self) -> Published {
+        self.machine.publish()
     }
 
     /// Applies the next entry.

@@ -4,8 +4,8 @@ use super::cli::Command;
 use super::cli::groups::{AUTHENTICATION, CONCURRENCY, KEY_VALUE, MAINTENANCE, UTILITY};
 use super::{
     alarm, auth, check, compaction, completion, defrag, del, doctor, downgrade, elect, endpoint,
-    get, global, lease, lock, man, member, mirror, move_leader, program, put, role, snapshot, top,
-    txn, usage, user, version, watch,
+    get, global, lease, lock, man, member, mirror, move_leader, program, put, restore, role,
+    snapshot, top, txn, usage, user, version, watch,
 };
 
 pub(super) static ROOT: Command = Command {
@@ -42,6 +42,7 @@ pub(super) static ROOT: Command = Command {
         &doctor::COMMAND,
         &top::COMMAND,
         &usage::COMMAND,
+        &restore::COMMAND,
         &man::COMMAND,
     ],
     ..Command::NEW

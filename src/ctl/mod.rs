@@ -6,6 +6,7 @@
 
 mod alarm;
 mod archive;
+pub(crate) mod archived;
 mod auth;
 mod backup_report;
 mod check;
@@ -43,6 +44,7 @@ pub(crate) mod progress;
 mod prometheus;
 mod prompt;
 mod put;
+mod restore;
 mod role;
 mod signals;
 mod snapshot;

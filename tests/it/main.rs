@@ -22,6 +22,7 @@ mod one_connection;
 mod options;
 mod proxy;
 mod restore;
+mod restore_prefix;
 mod rpc;
 mod secrets;
 mod takeover;

@@ -1,0 +1,162 @@
+//! Writes a plan in transactions, each guarded by the revisions of its keys as they were compared.
+//!
+//! The guards make a transaction safe to repeat. When they fail, the keys are read: one that is as wanted is done, whoever
+//! wrote it, which also covers lost responses; one with another revision is a conflict; the rest are written again.
+
+use std::collections::BTreeSet;
+
+use super::cluster::{Writable, is_too_large, is_transient};
+use super::plan::{Difference, Fate, Remedy, RestorePlan};
+use crate::client::{Error, text};
+use crate::ctl::exit::Failure;
+use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use crate::pb::etcdserverpb::request_op::Request;
+use crate::pb::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
+
+/// Number of keys in a transaction, until the server refuses that: its default limit.
+const BATCH_KEYS_MAX: usize = 128;
+/// The same for their size, somewhat below the default limit.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+/// What guard and operation add to the size of a key and its value, at most.
+const OVERHEAD_BYTES: usize = 48;
+/// Number of attempts in a row that settle no key.
+const ATTEMPTS_MAX: u32 = 15;
+
+/// Notes the fate of each write in the plan as it goes. `progress` gets the number of settled keys.
+pub(super) async fn apply(
+    cluster: &impl Writable,
+    plan: &mut RestorePlan,
+    progress: impl Fn(usize),
+) -> Result<(), Failure> {
+    let differences = plan.differences.iter_mut();
+    // The next one is last.
+    let mut pending: Vec<_> = differences.filter(|it| it.is_write()).rev().collect();
+    let total = pending.len();
+    let (mut keys_max, mut bytes_max) = (BATCH_KEYS_MAX, BATCH_BYTES_MAX);
+    let mut attempts = 0;
+    while !pending.is_empty() {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while let Some(next) = pending.pop_if(|next| {
+            batch.is_empty() || (batch.len() < keys_max && bytes + size(next) <= bytes_max)
+        }) {
+            bytes += size(next);
+            batch.push(next);
+        }
+        plan.was_started = true;
+        let written = write(cluster, &mut batch).await;
+        let keys = batch.len();
+        attempts += 1;
+        match written {
+            Err(error) if is_too_large(&error) => {
+                attempts = 0;
+                match error.is("etcdserver: too many operations in txn request") {
+                    true if keys == 1 => return Err(error.into()),
+                    true => keys_max = keys / 2,
+                    false if keys == 1 => batch[0].fate = Fate::TooLarge,
+                    false => bytes_max = bytes / 2,
+                }
+            }
+            Err(error) if !is_transient(&error) || attempts >= ATTEMPTS_MAX => {
+                return Err(error.into());
+            }
+            Err(_) => cluster.pause().await,
+            Ok(()) => {}
+        }
+        batch.retain(|difference| difference.fate == Fate::Pending);
+        if batch.len() < keys {
+            attempts = 0;
+        } else if attempts >= ATTEMPTS_MAX {
+            return Err(Failure::error(
+                "other clients keep changing the keys or their leases",
+            ));
+        }
+        pending.extend(batch.into_iter().rev());
+        progress(total - pending.len());
+    }
+    Ok(())
+}
+
+fn size(difference: &Difference) -> usize {
+    2 * difference.key.len() + difference.value.len() + OVERHEAD_BYTES
+}
+
+/// One attempt, which leaves pending what is to be tried again.
+async fn write(cluster: &impl Writable, batch: &mut [&mut Difference]) -> Result<(), Error> {
+    let request = TxnRequest {
+        compare: batch.iter().map(|it| guard(it)).collect(),
+        success: batch.iter().map(|it| operation(it)).collect(),
+        failure: Vec::new(),
+    };
+    match cluster.txn(request).await {
+        Ok(response) if response.succeeded => batch.iter_mut().for_each(|it| it.fate = Fate::Done),
+        // Not in the failure branch, which would make every request larger.
+        Ok(_) => {
+            for difference in batch {
+                difference.fate = examine(cluster, difference).await?;
+            }
+        }
+        Err(error) if error.is(text::LEASE_NOT_FOUND) => {
+            let leases: BTreeSet<_> = batch.iter().map(|it| it.lease_to_write()).collect();
+            for lease in leases.into_iter().filter(|lease| *lease != 0) {
+                if !cluster.has_lease(lease).await? {
+                    let attached = batch.iter_mut().filter(|it| it.lease_to_write() == lease);
+                    attached.for_each(|it| it.fate = Fate::LeaseExpired);
+                }
+            }
+        }
+        Err(error) => return Err(error),
+    }
+    Ok(())
+}
+
+async fn examine(cluster: &impl Writable, difference: &Difference) -> Result<Fate, Error> {
+    let request = RangeRequest {
+        key: difference.key.clone(),
+        ..RangeRequest::default()
+    };
+    let mut found = cluster.range(request).await?;
+    let pair = found.kvs.pop().map(|pair| pair.into_fields());
+    let is_as_wanted = match (&pair, difference.remedy) {
+        (pair, Remedy::Delete) => pair.is_none(),
+        (None, _) => false,
+        (Some(pair), _) => {
+            pair.value == difference.value && pair.lease == difference.lease_to_write()
+        }
+    };
+    Ok(match pair.map_or(0, |pair| pair.mod_revision) {
+        _ if is_as_wanted => Fate::Done,
+        revision if revision == difference.seen_revision => Fate::Pending,
+        _ => Fate::Conflict,
+    })
+}
+
+fn guard(difference: &Difference) -> Compare {
+    Compare {
+        key: difference.key.clone(),
+        target: CompareTarget::Mod as i32,
+        result: CompareResult::Equal as i32,
+        target_union: Some(TargetUnion::ModRevision(difference.seen_revision)),
+        ..Compare::default()
+    }
+}
+
+fn operation(difference: &Difference) -> RequestOp {
+    let key = difference.key.clone();
+    let request = match difference.remedy {
+        Remedy::Delete => Request::RequestDeleteRange(DeleteRangeRequest {
+            key,
+            ..DeleteRangeRequest::default()
+        }),
+        _ => Request::RequestPut(PutRequest {
+            key,
+            value: difference.value.clone(),
+            lease: difference.lease_to_write(),
+            ..PutRequest::default()
+        }),
+    };
+    RequestOp {
+        request: Some(request),
+    }
+}

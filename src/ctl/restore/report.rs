@@ -1,0 +1,189 @@
+//! What a restore prints: bounded lists for people, and everything as JSON. Values are never printed: they may be secrets.
+
+use std::fmt::Write as _;
+use std::io::{BufWriter, Write as _};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::json;
+
+use super::plan::{Difference, Fate, Remedy, RestorePlan};
+use super::source::{RestoredFrom, local};
+use crate::ctl::counted::counted;
+use crate::ctl::exit::Failure;
+use crate::go::quote;
+
+/// Number of keys in each list for people.
+const LISTED_MAX: usize = 25;
+
+/// The ways in which a write fails: heading and advice.
+const FAILURES: [(Fate, &str, &str); 3] = [
+    (
+        Fate::Conflict,
+        "changed by another client in the meantime",
+        "repeat the command to see the new difference",
+    ),
+    (
+        Fate::LeaseExpired,
+        "whose lease expired in the meantime",
+        "repeat the command with --expired-leases=skip or =detach",
+    ),
+    (
+        Fate::TooLarge,
+        "too large for a guarded transaction",
+        "raise --max-request-bytes of the server or of etcdctl",
+    ),
+];
+
+/// What would be written.
+pub(super) fn difference(origin: &RestoredFrom, plan: &RestorePlan) -> String {
+    let mut out = match origin.kind {
+        "history" => "Source: the cluster's history".to_owned(),
+        kind => format!("Source: the {kind}"),
+    };
+    if let Some(time) = origin.time {
+        let _ = write!(out, " at {}", local(time));
+    }
+    let _ = writeln!(out, ", revision {}", origin.revision);
+    for (remedy, is_lease_gone, sign, heading) in [
+        (Remedy::Create, false, '+', "to create"),
+        (
+            Remedy::Create,
+            true,
+            '+',
+            "to create as permanent, because the lease is gone",
+        ),
+        (Remedy::Update, false, '~', "to update"),
+        (
+            Remedy::Update,
+            true,
+            '~',
+            "to update as permanent, because the lease is gone",
+        ),
+        (Remedy::Delete, false, '-', "to delete"),
+        (
+            Remedy::Keep,
+            false,
+            '=',
+            "to keep although newer than the target (see --delete-newer)",
+        ),
+        (
+            Remedy::Skip,
+            true,
+            '!',
+            "to skip, because the lease is gone (see --expired-leases)",
+        ),
+    ] {
+        list(&mut out, plan, sign, heading, |it| {
+            it.remedy == remedy && it.is_lease_gone == is_lease_gone
+        });
+    }
+    let _ = writeln!(out, "{} unchanged", counted(plan.unchanged, "key"));
+    if plan.writes() == 0 {
+        out.push_str("Nothing to write\n");
+    }
+    out
+}
+
+/// What was written; empty if nothing was attempted.
+pub(super) fn result(plan: &RestorePlan) -> String {
+    let mut out = String::new();
+    if !plan.was_started {
+        return out;
+    }
+    for (fate, why, _) in FAILURES {
+        list(&mut out, plan, '!', &format!("{why}, not restored"), |it| {
+            it.fate == fate
+        });
+    }
+    let done = count(plan, |it| it.fate == Fate::Done);
+    let _ = writeln!(out, "Restored {done} of {}", counted(plan.writes(), "key"));
+    out
+}
+
+/// Why a restore that ran to its end is no success.
+pub(super) fn shortfall(plan: &RestorePlan, accepts_skipped: bool) -> Option<String> {
+    let failed =
+        FAILURES.map(|(fate, why, advice)| (count(plan, |it| it.fate == fate), why, advice));
+    let skipped = (
+        count(plan, |it| it.remedy == Remedy::Skip && !accepts_skipped),
+        "whose lease is gone",
+        "accept that with --expired-leases=skip, or make such keys permanent with --expired-leases=detach",
+    );
+    let reasons = failed.into_iter().chain([skipped]).filter(|it| it.0 > 0);
+    let reasons: Vec<_> = reasons
+        .map(|(keys, why, advice)| format!("{} {why} ({advice})", counted(keys, "key")))
+        .collect();
+    (!reasons.is_empty()).then(|| format!("not restored: {}", reasons.join("; ")))
+}
+
+fn count(plan: &RestorePlan, is_meant: impl Fn(&Difference) -> bool) -> usize {
+    plan.differences.iter().filter(|it| is_meant(it)).count()
+}
+
+fn list(
+    out: &mut String,
+    plan: &RestorePlan,
+    sign: char,
+    heading: &str,
+    is_meant: impl Fn(&Difference) -> bool,
+) {
+    let keys = count(plan, &is_meant);
+    if keys == 0 {
+        return;
+    }
+    let _ = writeln!(out, "{} {heading}:", counted(keys, "key"));
+    let meant = plan.differences.iter().filter(|it| is_meant(it));
+    for difference in meant.take(LISTED_MAX) {
+        let _ = write!(out, "  {sign} {}", quote(&difference.key));
+        if difference.lease != 0 {
+            let _ = write!(out, " (lease {:016x})", difference.lease);
+        }
+        out.push('\n');
+    }
+    if keys > LISTED_MAX {
+        let _ = writeln!(out, "  and {} more; -w json lists all", keys - LISTED_MAX);
+    }
+}
+
+/// One object on one line, written key by key. Keys are in base64, as in all of etcdctl's JSON.
+pub(super) fn json(origin: &RestoredFrom, plan: &RestorePlan) -> Result<(), Failure> {
+    let mut out = BufWriter::new(std::io::stdout().lock());
+    let empty = plan.empty.iter().map(|it| STANDARD.encode(&it.key));
+    write!(
+        out,
+        r#"{{"source":"{}","revision":{},"unchanged":{},"not_in_source":{},"keys":["#,
+        origin.kind,
+        origin.revision,
+        plan.unchanged,
+        json!(empty.collect::<Vec<_>>()),
+    )?;
+    for (at, difference) in plan.differences.iter().enumerate() {
+        let action = match difference.remedy {
+            Remedy::Create => "create",
+            Remedy::Update => "update",
+            Remedy::Delete => "delete",
+            Remedy::Keep => "keep",
+            Remedy::Skip => "skip",
+        };
+        let result = match difference.fate {
+            _ if !difference.is_write() => "none",
+            Fate::Pending => "pending",
+            Fate::Done => "done",
+            Fate::Conflict => "conflict",
+            Fate::LeaseExpired => "lease_expired",
+            Fate::TooLarge => "too_large",
+        };
+        write!(
+            out,
+            r#"{}{{"key":"{}","action":"{action}","mod_revision":{},"lease":{},"lease_gone":{},"result":"{result}"}}"#,
+            if at == 0 { "" } else { "," },
+            STANDARD.encode(&difference.key),
+            difference.seen_revision,
+            difference.lease,
+            difference.is_lease_gone,
+        )?;
+    }
+    writeln!(out, "]}}")?;
+    Ok(out.flush()?)
+}

@@ -1,0 +1,43 @@
+//! The keys that a restore is about: prefixes and single keys.
+
+use std::fmt;
+
+use bytes::Bytes;
+
+use crate::client::prefix_end;
+use crate::go::quote;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Selector {
+    pub(super) key: Bytes,
+    pub(super) is_prefix: bool,
+}
+
+impl Selector {
+    /// As in a range request.
+    pub(super) fn range_end(&self) -> Bytes {
+        match self.is_prefix {
+            true => prefix_end(&self.key).into(),
+            false => Bytes::new(),
+        }
+    }
+}
+
+impl fmt::Display for Selector {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.is_prefix {
+            true => write!(out, "key with the prefix {}", quote(&self.key)),
+            false => write!(out, "key {}", quote(&self.key)),
+        }
+    }
+}
+
+/// The same keys in order, each selected once.
+pub(super) fn disjoint(mut selectors: Vec<Selector>) -> Vec<Selector> {
+    selectors.sort_by_key(|selector| (selector.key.clone(), !selector.is_prefix));
+    selectors.dedup_by(|next, kept| match kept.is_prefix {
+        true => next.key.starts_with(&kept.key),
+        false => next == kept,
+    });
+    selectors
+}
