@@ -189,15 +189,16 @@ install:
 		install -D -m 0755 $(ETCD_BINARIES)/$$binary $(DESTDIR)$(PREFIX)/bin/$$binary || exit 1; \
 	done
 	packaging/assets $(ETCD_BINARIES) $(ASSETS)
-	install -D -m 0755 packaging/etcd-backup $(DESTDIR)$(LIBEXEC_DIR)/etcd-backup
-	sed -i 's|/usr/bin/|$(PREFIX)/bin/|' $(DESTDIR)$(LIBEXEC_DIR)/etcd-backup
+	install -D -m 0755 -t $(DESTDIR)$(LIBEXEC_DIR) packaging/etcd-backup packaging/etcd-backup-setup
+	sed -i 's|/usr/bin/|$(PREFIX)/bin/|' $(DESTDIR)$(LIBEXEC_DIR)/etcd-backup $(DESTDIR)$(LIBEXEC_DIR)/etcd-backup-setup
 	install -d $(DESTDIR)$(UNIT_DIR) $(DESTDIR)$(DOC_DIR)
 	for unit in etcd.service etcd@.service etcd.socket etcd-backup.service etcd-backup.timer \
-		etcd-gateway.service etcd-grpc-proxy.service; do \
+		etcd-backup-boot.service etcd-backup-now.service etcd-gateway.service etcd-grpc-proxy.service; do \
 		sed -e 's|/usr/bin/etcd |$(PREFIX)/bin/etcd |' -e 's|/usr/libexec/etcd/|$(LIBEXEC_DIR)/|' \
 			systemd/$$unit > $(DESTDIR)$(UNIT_DIR)/$$unit && \
 		chmod 0644 $(DESTDIR)$(UNIT_DIR)/$$unit || exit 1; \
 	done
+	ln -sfn /etc/systemd/system/etcd-backup.service.d $(DESTDIR)$(UNIT_DIR)/etcd-backup-now.service.d
 	[ "$(SYSTEMD_254)" != yes ] || for unit in etcd.service etcd@.service; do \
 		install -D -m 0644 systemd/etcd-systemd254.conf \
 			$(DESTDIR)$(UNIT_DIR)/$$unit.d/10-systemd254.conf || exit 1; \
@@ -211,7 +212,8 @@ install:
 		settings=$(DESTDIR)$(SYSCONF_DIR)/etcd/$${sample#packaging/}; \
 		if [ ! -L $$settings ] && cmp -s $$shared $$settings; then rm $$settings; fi; \
 		install -m 0644 $$sample $$shared && \
-		{ [ -e $$settings ] || install -D -m 0640 $$sample $$settings; } || exit 1; \
+		case $$sample in */backup.conf) mode=0600 ;; *) mode=0640 ;; esac && \
+		{ [ -e $$settings ] || install -D -m $$mode $$sample $$settings; } || exit 1; \
 	done
 	install -m 0644 README.md docs/*.md config/etcd.conf.yml $(DESTDIR)$(DOC_DIR)/
 	install -D -m 0644 -t $(DESTDIR)$(DOC_DIR)/monitoring packaging/monitoring/etcd.rules.yml \
@@ -228,11 +230,13 @@ install:
 	[ -n "$(DESTDIR)" ] || [ "$$(id -u)" -ne 0 ] || { \
 		systemd-sysusers $(SYSUSERS_DIR)/etcd.conf && \
 		systemd-tmpfiles --create $(TMPFILES_DIR)/etcd.conf && \
-		find $(SYSCONF_DIR)/etcd/config/etcd.conf $(SYSCONF_DIR)/etcd/backup.conf \
+		find $(SYSCONF_DIR)/etcd/config/etcd.conf \
 			$(SYSCONF_DIR)/etcd/gateway.conf $(SYSCONF_DIR)/etcd/grpc-proxy.conf \
 			-type f -group root -perm 0640 -exec chgrp etcd {} + && \
+		ETCD_BACKUP_SETTINGS=$(SYSCONF_DIR)/etcd/backup.conf $(LIBEXEC_DIR)/etcd-backup-setup protect && \
 		journalctl --update-catalog && \
-		{ [ ! -d /run/systemd/system ] || systemctl daemon-reload; }; }
+		{ [ ! -d /run/systemd/system ] || systemctl daemon-reload; } && \
+		$(LIBEXEC_DIR)/etcd-backup-setup restart; }
 
 ## packages   build the .deb and .rpm packages into $(PACKAGES)
 PACKAGES ?= target/packages
@@ -242,6 +246,7 @@ packages:
 ## lab-test   test the packages in $(PACKAGES) on booted machines; needs root and systemd-nspawn
 lab-test: deps
 	@packaging/deps lab
+	@packaging/deps minio
 	$(BUILD_RELEASE) --features bench --bin etcd-bench
 	PACKAGES=$(PACKAGES) ETCD_BENCH=$(RELEASE)/etcd-bench packaging/lab test
 

@@ -21,6 +21,7 @@ BuildRequires:  make
 BuildRequires:  systemd-rpm-macros
 %endif
 Requires:       systemd
+Recommends:     ca-certificates
 Provides:       etcdctl = %{version}-%{release}
 Provides:       etcdutl = %{version}-%{release}
 Provides:       user(etcd)
@@ -70,16 +71,18 @@ SYSUSERS
 %post
 %tmpfiles_create etcd.conf
 %journal_catalog_update
+%{_libexecdir}/etcd/etcd-backup-setup protect || :
 %systemd_post etcd.service etcd.socket etcd-backup.timer etcd-gateway.service etcd-grpc-proxy.service
 
 %preun
-%systemd_preun etcd.service etcd.socket etcd-backup.timer etcd-gateway.service etcd-grpc-proxy.service
+%systemd_preun etcd.service etcd.socket etcd-backup.timer etcd-backup-boot.service etcd-backup-now.service etcd-backup.service etcd-gateway.service etcd-grpc-proxy.service
 # If an etcd in Go takes this one's place, it finds the data in its own format.
 case $1:$(%{_bindir}/etcd --version 2>/dev/null) in
     *Rust*) ;;
     1:"etcd Version: 3."*)
         minor=$(%{_bindir}/etcd --version | sed -n 's/^etcd Version: 3\.\([0-9]*\).*/\1/p')
         active=$(systemctl is-active etcd.service || :)
+        systemctl stop etcd-backup.timer etcd-backup.service || :
         systemctl stop etcd.service || :
         for data in %{_sharedstatedir}/etcd %{_sharedstatedir}/etcd/*; do
             [ ! -e "$data/member/state.redb" ] ||
@@ -93,12 +96,18 @@ esac
 %postun
 %systemd_postun_with_restart etcd.service etcd-gateway.service etcd-grpc-proxy.service
 
+# Not in %%postun, which is that of the package being replaced, and whose macro would wait for the store.
+%posttrans
+[ ! -d /run/systemd/system ] || systemctl daemon-reload || :
+%{_libexecdir}/etcd/etcd-backup-setup restart || :
+
 %files
 %{_bindir}/etcd
 %{_bindir}/etcdctl
 %{_bindir}/etcdutl
 %dir %{_libexecdir}/etcd
 %{_libexecdir}/etcd/etcd-backup
+%{_libexecdir}/etcd/etcd-backup-setup
 %{_libexecdir}/etcd/etcdutl
 %{_unitdir}/etcd*
 %{_sysusersdir}/etcd.conf
@@ -109,7 +118,7 @@ esac
 %config(noreplace) %attr(0640, root, etcd) %{_sysconfdir}/etcd/config/etcd.conf
 # Settings of Fedora's package, which etcd.service reads as well. An upgrade would otherwise take them away.
 %ghost %attr(0644, root, root) %config(noreplace) %{_sysconfdir}/etcd/etcd.conf
-%config(noreplace) %attr(0640, root, etcd) %{_sysconfdir}/etcd/backup.conf
+%config(noreplace) %attr(0600, root, root) %{_sysconfdir}/etcd/backup.conf
 %config(noreplace) %attr(0640, root, etcd) %{_sysconfdir}/etcd/gateway.conf
 %config(noreplace) %attr(0640, root, etcd) %{_sysconfdir}/etcd/grpc-proxy.conf
 %dir %attr(0750, root, etcd) %{_sysconfdir}/etcd/pki
