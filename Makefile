@@ -49,7 +49,7 @@ FISH_COMPLETION_DIR ?= $(PREFIX)/share/fish/vendor_completions.d
 # yes: also install settings that require systemd 254 or newer.
 SYSTEMD_254 ?= no
 
-.PHONY: help run cluster build release profile test lint fmt sim crash power-cuts bit-flips watch lock doctor load clients suites robustness fuzz bench diff install ci packages lab-test clean
+.PHONY: help run cluster build release profile test lint fmt sim archive-sim crash power-cuts bit-flips watch lock doctor load clients suites robustness fuzz bench diff install ci packages lab-test clean
 
 help:
 	@sed -n 's/^## //p' $(MAKEFILE_LIST)
@@ -87,6 +87,10 @@ fmt:
 ## sim        simulate $(SEEDS) clusters with faults
 sim: deps
 	$(CARGO) test --quiet --test sim -- --seeds $(SEEDS)
+
+## archive-sim simulate the life cycles of $(SEEDS) archives
+archive-sim: deps
+	ARCHIVE_SEEDS=$(SEEDS) $(CARGO) test --quiet --lib life_cycle -- --nocapture
 
 ## crash      kill a member $(KILLS) times under load from 64 writers; nothing may be lost
 crash: deps

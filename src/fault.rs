@@ -32,9 +32,16 @@ pub enum Fault {
     SkipRevision,
     /// A watcher that needs compacted history is moved past it without being told.
     DropCompacted,
+    /// An archiver continues a timeline because cluster and restore have the same IDs.
+    AssumeContinuity,
+    /// Retention lets the snapshots of one timeline stand for those of another.
+    RetainAcrossTimelines,
+    /// A restore takes a log file that cannot be fetched for the end of the log.
+    UnavailableEndsLog,
 }
 
 impl Fault {
+    /// Those of a member; the others are for the simulation of the archive.
     pub const ALL: [Self; 13] = [
         Self::SkipFsync,
         Self::ForgetVote,

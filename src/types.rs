@@ -19,7 +19,7 @@ pub struct LeaseId(pub i64);
 
 /// Identifies the snapshot from which a cluster was restored; 0: it began without one. Formatted as lower-case
 /// hexadecimal.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RestoreId(pub u64);
 
 impl RestoreId {

@@ -1,5 +1,4 @@
-//! Files of log entries: one protobuf message, compressed with gzip, whose checksum and length at the end show that a file is
-//! whole.
+//! Log files: one protobuf message, compressed with gzip, whose checksum and length show that the file is complete.
 
 use std::io::{Read, Write};
 
@@ -9,9 +8,12 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use prost::Message;
 
+use super::clock::{Observed, TimeBounds};
 use super::name::LogName;
-use crate::machine::Request;
-use crate::pb::archivepb::LogFile;
+use super::position::{Digest, LogPosition, is_anchor};
+use super::storage::{Storage, StorageError};
+use crate::machine::{Command, Request};
+use crate::pb::archivepb::{Batch, KnownHash, LogFile};
 use crate::pb::raftpb::Entry;
 
 /// Size of a file's content, which is in memory as a whole. Writers stay far below.
@@ -22,8 +24,75 @@ const CONTENT_BYTES_MAX: u64 = 1 << 30;
 pub struct ArchivedEntry {
     pub entry: Entry,
     pub request: Option<Request>,
-    /// When it was proposed, in milliseconds since 1970; 0: after the entry before it.
-    pub time_milliseconds: u64,
+    pub time: TimeBounds,
+}
+
+impl ArchivedEntry {
+    /// `floor`: the earliest time of the entry before it. `None`: this is no entry.
+    pub(super) fn decode(data: Bytes, observed: Observed, floor: i64) -> Option<Self> {
+        let entry = Entry::decode(data).ok()?;
+        let request = Request::of_entry(&entry);
+        let time = observed.narrow(stamp(request.as_ref()), floor);
+        Some(Self {
+            entry,
+            request,
+            time,
+        })
+    }
+
+    /// The proposer's time in milliseconds since 1970; 0: it has none.
+    pub fn stamp(&self) -> i64 {
+        stamp(self.request.as_ref())
+    }
+
+    /// Whether it may change what a restore keeps. The time of other entries does not matter.
+    pub fn is_change(&self) -> bool {
+        self.request.as_ref().is_some_and(|request| {
+            !matches!(
+                request.command,
+                Command::ClusterMemberAttrSet(_) | Command::Authenticate(_) | Command::Range(_)
+            )
+        })
+    }
+}
+
+fn stamp(request: Option<&Request>) -> i64 {
+    let stamp = request.map_or(0, |request| request.header.time_milliseconds);
+    i64::try_from(stamp).unwrap_or(i64::MAX)
+}
+
+impl From<&Batch> for Observed {
+    fn from(batch: &Batch) -> Self {
+        Self {
+            bounds: TimeBounds {
+                earliest: batch.earliest_milliseconds.max(0),
+                latest: i64::try_from(batch.received_milliseconds).unwrap_or(i64::MAX),
+            },
+            skew: batch.skew_milliseconds.max(0),
+        }
+    }
+}
+
+/// Why a file of the archive cannot be used. Each text names the file.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FileError {
+    /// It could not be fetched, and may be intact.
+    #[error("{0}")]
+    Unavailable(String),
+    /// It is damaged, or was deleted.
+    #[error("{0}")]
+    Lost(String),
+}
+
+impl FileError {
+    pub(super) fn of(name: &impl std::fmt::Display, error: StorageError) -> Self {
+        match error {
+            StorageError::Missing(_) => Self::Lost(format!("{name} does not exist any more")),
+            StorageError::Unavailable(cause) => {
+                Self::Unavailable(format!("could not fetch {name}: {cause}"))
+            }
+        }
+    }
 }
 
 /// The content of a file as it is stored.
@@ -33,8 +102,100 @@ pub fn pack(file: &LogFile) -> std::io::Result<Bytes> {
     Ok(packed.finish()?.into())
 }
 
-/// Reads a file, which must be whole and be what its name says.
-pub fn unpack(name: &LogName, content: &[u8]) -> Result<LogFile, String> {
+/// A log file that is complete and is what its name says.
+#[derive(Debug)]
+pub struct DecodedLog {
+    pub name: LogName,
+    pub entries: Vec<ArchivedEntry>,
+    /// What the cluster's members computed around that time.
+    pub hashes: Vec<KnownHash>,
+    /// No change before then comes after its last entry; milliseconds since 1970.
+    pub covered: i64,
+}
+
+impl DecodedLog {
+    pub async fn fetch(storage: &dyn Storage, name: LogName) -> Result<Self, FileError> {
+        let content = storage.get(&name.to_string()).await;
+        let content = content.map_err(|error| FileError::of(&name, error))?;
+        Self::decode(name, &content, 0)
+    }
+
+    /// `floor`: the earliest time of the entry before the file, which format 1 does not record.
+    pub(super) fn decode(name: LogName, content: &[u8], floor: i64) -> Result<Self, FileError> {
+        let decoded = unpack(&name, content).and_then(|file| Self::of(name, file, floor));
+        decoded.map_err(|why| FileError::Lost(format!("{name} {why}")))
+    }
+
+    fn of(name: LogName, file: LogFile, floor: i64) -> Result<Self, String> {
+        let mut floor = name.proof.map_or(floor, |_| file.floor_milliseconds);
+        let mut entries = Vec::new();
+        for batch in &file.batches {
+            for data in &batch.entries {
+                let index = name.first_index + entries.len() as u64;
+                let archived = ArchivedEntry::decode(data.clone(), batch.into(), floor);
+                let archived = archived.filter(|archived| archived.entry.index == index);
+                let archived = archived.ok_or_else(|| format!("lacks entry {index}"))?;
+                floor = archived.time.earliest;
+                entries.push(archived);
+            }
+        }
+        let covered = match (name.proof, entries.last()) {
+            (Some(_), _) | (_, None) => file.covered_milliseconds,
+            // Format 1 has no barriers, so only the last entry shows how far it goes.
+            (None, Some(last)) => last.time.latest,
+        };
+        let log = Self {
+            name,
+            entries,
+            hashes: file.hashes,
+            covered,
+        };
+        let digest = name.proof.map(|proof| proof.digest);
+        match digest.is_none() || digest == log.digest_at(name.last_index, None) {
+            true => Ok(log),
+            false => Err("has other entries than its name says".to_owned()),
+        }
+    }
+
+    /// The entries up to one, and those after it.
+    pub(super) fn split_after(&self, index: u64) -> (&[ArchivedEntry], &[ArchivedEntry]) {
+        let at = self.entries.partition_point(|it| it.entry.index <= index);
+        self.entries.split_at(at)
+    }
+
+    /// The digest of one of its entries, or of the one before them. Format 1 needs an anchor for that, or the digest `before` the
+    /// file.
+    pub(super) fn digest_at(&self, index: u64, before: Option<Digest>) -> Option<Digest> {
+        if !(self.name.first_index - 1..=self.name.last_index).contains(&index) {
+            return None;
+        }
+        let (entries, _) = self.split_after(index);
+        let (start, entries) = match last_anchor(entries) {
+            Some(at) => (Digest::default(), &entries[at..]),
+            None => (self.name.proof.map(|it| it.previous).or(before)?, entries),
+        };
+        let then = |digest: Digest, it: &ArchivedEntry| digest.then(&it.entry, it.request.as_ref());
+        Some(entries.iter().fold(start, then))
+    }
+
+    /// Where it ends; `None`: it is of format 1 and has no anchor.
+    pub(super) fn end(&self) -> Option<LogPosition> {
+        self.name.end().or_else(|| {
+            Some(LogPosition {
+                index: self.name.last_index,
+                anchor: self.entries[last_anchor(&self.entries)?].entry.index,
+                digest: self.digest_at(self.name.last_index, None)?,
+            })
+        })
+    }
+}
+
+fn last_anchor(entries: &[ArchivedEntry]) -> Option<usize> {
+    let mut entries = entries.iter();
+    entries.rposition(|archived| is_anchor(archived.request.as_ref()))
+}
+
+fn unpack(name: &LogName, content: &[u8]) -> Result<LogFile, String> {
     if content.is_empty() {
         return Err("is empty".to_owned());
     }
@@ -42,67 +203,32 @@ pub fn unpack(name: &LogName, content: &[u8]) -> Result<LogFile, String> {
     let read = GzDecoder::new(content)
         .take(CONTENT_BYTES_MAX)
         .read_to_end(&mut unpacked);
-    read.map_err(|error| format!("was cut short or is damaged ({error})"))?;
+    read.map_err(|error| format!("is truncated or damaged ({error})"))?;
     let foreign = "is no log file of this archive";
     let file = LogFile::decode(Bytes::from(unpacked)).map_err(|_| foreign)?;
     let entries: usize = file.batches.iter().map(|batch| batch.entries.len()).sum();
-    let is_named = (file.cluster_id, file.restore_id, file.first_index)
-        == (
-            name.chain.cluster_id.0,
-            name.chain.restore_id.0,
-            name.first_index,
-        )
-        && name.last_index.checked_sub(name.first_index) == (entries as u64).checked_sub(1);
+    let timeline = name.timeline;
+    let is_named = (file.cluster_id, file.restore_id)
+        == (timeline.cluster_id.0, timeline.restore_id.0)
+        && file.first_index == name.first_index
+        && file.previous_digest == name.proof.map_or(0, |proof| proof.previous.0)
+        && name.first_index + entries as u64 == name.last_index + 1;
     match is_named {
         true => Ok(file),
         false => Err("has other entries than its name says".to_owned()),
     }
 }
 
-/// The entries of a file in order, decoded.
-pub fn entries(file: &LogFile) -> Result<Vec<ArchivedEntry>, String> {
-    let mut entries = Vec::new();
-    let mut index = file.first_index;
-    for batch in &file.batches {
-        let received = batch.received_milliseconds;
-        let first = entries.len();
-        for data in &batch.entries {
-            let entry = Entry::decode(data.clone()).ok();
-            let entry = entry.filter(|entry| entry.index == index);
-            let entry = entry.ok_or_else(|| format!("has no entry {index} in its place"))?;
-            index += 1;
-            let request = Request::of_entry(&entry);
-            let time = request.as_ref().map_or(0, |it| it.header.time_milliseconds);
-            entries.push(ArchivedEntry {
-                entry,
-                request,
-                // A clock that is fast must not hide what came after it.
-                time_milliseconds: time.min(received),
-            });
-        }
-        let batch = &mut entries[first..];
-        // Proposed by etcd in Go, as all around them.
-        if batch.iter().all(|entry| entry.time_milliseconds == 0) {
-            batch
-                .iter_mut()
-                .for_each(|entry| entry.time_milliseconds = received);
-        }
-    }
-    Ok(entries)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::archive::name::{ChainId, Name};
-    use crate::machine::Command;
-    use crate::pb::archivepb::Batch;
+    use crate::archive::name::{LogProof, TimelineId};
     use crate::pb::etcdserverpb::{PutRequest, RequestHeader};
-    use crate::types::{ClusterId, RestoreId};
 
     fn put(index: u64, time_milliseconds: u64) -> Bytes {
         let request = Request {
             header: RequestHeader {
+                id: index,
                 time_milliseconds,
                 ..RequestHeader::default()
             },
@@ -117,17 +243,13 @@ mod tests {
         entry.encode_to_vec().into()
     }
 
-    fn batch(received_milliseconds: u64, entries: &[(u64, u64)]) -> Batch {
-        Batch {
+    /// A file of format 1.
+    fn sample() -> (LogName, Bytes) {
+        let batch = |received_milliseconds, entries: &[(u64, u64)]| Batch {
             received_milliseconds,
-            entries: entries
-                .iter()
-                .map(|&(index, time)| put(index, time))
-                .collect(),
-        }
-    }
-
-    fn sample() -> (LogName, LogFile) {
+            entries: entries.iter().map(|it| put(it.0, it.1)).collect(),
+            ..Batch::default()
+        };
         let file = LogFile {
             cluster_id: 7,
             first_index: 5,
@@ -138,51 +260,58 @@ mod tests {
             ..LogFile::default()
         };
         let name = LogName {
-            chain: ChainId {
-                cluster_id: ClusterId(7),
-                restore_id: RestoreId(0),
-            },
+            timeline: TimelineId::parse("7-0").unwrap(),
             time: jiff::Timestamp::UNIX_EPOCH,
             first_index: 5,
             last_index: 9,
+            proof: None,
         };
-        (name, file)
+        (name, pack(&file).unwrap())
     }
 
     #[test]
-    fn entries_without_a_time_are_as_old_as_those_around_them() {
-        let (_, file) = sample();
-        let entries = entries(&file).unwrap();
-        let times: Vec<_> = entries.iter().map(|it| it.time_milliseconds).collect();
-        assert_eq!(times, [1_000, 1_000, 1_500, 0, 2_000]);
+    fn entries_without_a_plausible_time_get_an_interval() {
+        let (name, packed) = sample();
+        let entries = DecodedLog::decode(name, &packed, 400).unwrap().entries;
+        let times = entries.iter().map(|it| (it.time.earliest, it.time.latest));
+        assert_eq!(
+            times.collect::<Vec<_>>(),
+            [
+                (400, 1_000),
+                (400, 1_000),
+                (1_500, 1_500),
+                (1_500, 2_000),
+                (0, 2_000)
+            ]
+        );
     }
 
     #[test]
     fn a_file_is_read_whole_or_not_at_all() {
-        let (name, file) = sample();
-        let packed = pack(&file).unwrap();
-        assert_eq!(unpack(&name, &packed), Ok(file.clone()));
+        let (name, packed) = sample();
+        let read = |name, content: &[u8]| DecodedLog::decode(name, content, 0).map(|it| it.entries);
+        let entries = read(name, &packed).unwrap();
         for length in 0..packed.len() {
-            assert!(unpack(&name, &packed[..length]).is_err(), "{length} bytes");
+            assert!(read(name, &packed[..length]).is_err(), "{length} bytes");
         }
         for at in 0..packed.len() {
             let mut damaged = packed.to_vec();
             damaged[at] ^= 0x10;
-            // The head of a gzip file has bytes that mean nothing.
-            let read = unpack(&name, &damaged);
-            assert!(read.is_err() || read == Ok(file.clone()), "byte {at}");
+            // The gzip header has bytes that mean nothing.
+            let read = read(name, &damaged);
+            assert!(read.is_err() || read.unwrap() == entries, "byte {at}");
         }
-        let other = LogName {
+        let longer = LogName {
             last_index: 10,
             ..name
         };
-        assert!(
-            unpack(&other, &packed)
-                .unwrap_err()
-                .contains("than its name says")
-        );
-        let text = pack(&LogFile::default()).unwrap();
-        assert!(unpack(&name, &text).is_err());
-        assert!(Name::parse(&name.to_string()).is_some());
+        let of_another_history = LogName {
+            proof: Some(LogProof::default()),
+            ..name
+        };
+        for other in [longer, of_another_history] {
+            let refused = read(other, &packed).unwrap_err().to_string();
+            assert!(refused.contains("than its name says"), "{refused}");
+        }
     }
 }

@@ -1,36 +1,52 @@
-//! Archives: snapshots and the log behind them, from which the state of any moment can be restored.
+//! Archives: snapshots and the log after them, for point-in-time recovery (ADR 27, 32).
 //!
 //! ```text
-//!   etcdctl snapshot archive ── name, log_file ──► Place ── directory, or bucket ── http
-//!                                                    │
-//!   etcdutl snapshot restore --from ◄── Replay ◄── reader ── Catalog (which files, judged by their names)
+//!   member ──► archiver ──► storage: a directory or a bucket, with a subdirectory for each timeline
+//!                              │
+//!   Replay ◄── recovery ◄── reader ◄── selection ◄── catalog, agreement
 //! ```
 //!
 //! Files are written once, as a whole, and never changed. Snapshots are in etcd's format, and log files have the entries as they
 //! are in the log, so [`machine::Machine`](crate::machine::Machine) itself restores what lies between two snapshots. Several
-//! archivers may write to one place: their files overlap, and any that have the next entry will do.
+//! archivers may write to one timeline: their files overlap, and any that provably continues the history will do.
 //!
-//! Deliberately absent: a list of files that would have to be kept up to date, and encryption, which file systems have.
+//! Deliberately absent: an index of files, which could be out of date, and encryption, which stores have.
 
+mod agreement;
+mod archiver;
 mod catalog;
+mod clock;
 mod log_file;
 mod moment;
 mod name;
-mod place;
+mod position;
 mod reader;
+mod recovery;
 mod replay;
 mod retention;
+mod selection;
 mod snapshot;
-#[allow(dead_code, unused_imports)]
 pub mod storage;
+#[cfg(test)]
+mod tests;
+mod timeline;
+mod verification;
 
-pub use catalog::{Catalog, Chain, Moment, Stretch, local};
-pub use log_file::{ArchivedEntry, pack, unpack};
+pub use archiver::{Archiver, Downloaded, Entries, Environment, FollowError, News, Source, Spool};
+pub use catalog::Catalog;
+pub use clock::{TimeBounds, at_millisecond, local};
+pub use log_file::ArchivedEntry;
+#[cfg(test)]
+pub use log_file::pack;
 pub use moment::parse as parse_time;
-pub use name::{ChainId, LogName, Name, SnapshotName};
-pub use place::Place;
+#[cfg(test)]
+pub use name::LogName;
+pub use name::{Name, SnapshotName, TimelineId};
 pub use reader::{Piece, read};
+pub use recovery::{Archive, Recovered, Replayed};
 pub use replay::Replay;
 pub use retention::Retention;
+pub use selection::Wanted;
 pub use snapshot::{index_and_revision, last_revision};
-pub use storage::scratch_in;
+pub use timeline::{Stretch, Target, Timeline};
+pub use verification::verify;

@@ -1,18 +1,19 @@
-//! Reads log files in order, on a thread of its own and ahead of their user.
+//! Reads a timeline's log in order, on a thread of its own and ahead of its user, and proves that each file continues the one before.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use bytes::Bytes;
 use tokio::task::JoinHandle;
 
-use super::catalog::Chain;
-use super::log_file::{ArchivedEntry, entries, unpack};
-use super::name::LogName;
-use super::place::Place;
-use crate::pb::archivepb::KnownHash;
+use super::log_file::{DecodedLog, FileError};
+use super::name::{LogName, SnapshotName};
+use super::position::Digest;
+use super::storage::{Storage, StorageError};
+use super::timeline::Timeline;
 
-/// Files requested at once: a network file system may take long to answer, but answers many requests together.
+/// Files requested at once: a store may take long to answer, but answers many requests together.
 const REQUESTS_MAX: usize = 8;
 /// Files that wait, decoded, until they are used.
 const DECODED_MAX: usize = 2;
@@ -20,45 +21,52 @@ const DECODED_MAX: usize = 2;
 /// The next piece of a log.
 #[derive(Debug)]
 pub enum Piece {
-    /// Entries that follow those before, and hashes that the cluster had in that time.
-    Entries(Vec<ArchivedEntry>, Vec<KnownHash>),
-    /// A file that cannot be used, with the reason.
-    Unusable(String),
-    /// No usable file has the next entry.
-    End {
-        next_index: u64,
-        /// Whether there are later ones.
-        is_gap: bool,
-    },
+    /// A file, without the entries that came before.
+    Log(DecodedLog),
+    /// A file that cannot be used. Another archiver's file may have the same entries.
+    Lost(String),
+    /// A file could not be fetched. Nothing follows.
+    Unavailable(String),
+    /// No usable file has the next entry. Nothing follows.
+    End,
 }
 
-/// Reads the log from an entry on, to its end or to the first gap.
-pub fn read(place: Place, chain: Chain, next_index: u64) -> std::io::Result<Receiver<Piece>> {
+/// Reads the log after a snapshot, to its end or to the first gap.
+pub fn read(
+    storage: Arc<dyn Storage>,
+    timeline: Timeline,
+    after: &SnapshotName,
+) -> std::io::Result<Receiver<Piece>> {
     let (sender, pieces) = sync_channel(DECODED_MAX);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
+    let reading = Reading {
+        storage,
+        path: timeline.path_after(after.index).into(),
+        timeline,
+        requested: VecDeque::new(),
+        index: after.index,
+        digest: after.proof.map(|(digest, _)| digest),
+        term: 0,
+        floor: 0,
+    };
     let thread = std::thread::Builder::new().name("archive".to_owned());
-    thread.spawn(move || {
-        let reading = Reading {
-            place,
-            chain,
-            next_index,
-            requested: VecDeque::new(),
-            unusable: Vec::new(),
-        };
-        runtime.block_on(reading.run(&sender));
-    })?;
+    thread.spawn(move || runtime.block_on(reading.run(&sender)))?;
     Ok(pieces)
 }
 
 struct Reading {
-    place: Place,
-    chain: Chain,
-    next_index: u64,
-    /// Files on their way, each with the entry after the one before.
-    requested: VecDeque<(LogName, JoinHandle<Result<Bytes, String>>)>,
-    unusable: Vec<LogName>,
+    storage: Arc<dyn Storage>,
+    timeline: Timeline,
+    /// Files that are yet to be requested.
+    path: VecDeque<LogName>,
+    requested: VecDeque<(LogName, JoinHandle<Result<Bytes, StorageError>>)>,
+    /// The last entry that was passed on, and what is known of it.
+    index: u64,
+    digest: Option<Digest>,
+    term: u64,
+    floor: i64,
 }
 
 impl Reading {
@@ -66,30 +74,27 @@ impl Reading {
     async fn run(mut self, pieces: &SyncSender<Piece>) {
         loop {
             self.request();
-            let Some((log, content)) = self.requested.pop_front() else {
-                let is_gap = |log: &LogName| log.first_index > self.next_index;
-                let _ = pieces.send(Piece::End {
-                    next_index: self.next_index,
-                    is_gap: self.chain.logs.iter().any(is_gap),
-                });
+            let Some((name, content)) = self.requested.pop_front() else {
+                let _ = pieces.send(Piece::End);
                 return;
             };
-            let content = content.await.unwrap_or_else(|error| Err(error.to_string()));
-            let decoded = content.and_then(|content| {
-                let file = unpack(&log, &content)?;
-                Ok((entries(&file)?, file.hashes))
-            });
-            let piece = match decoded {
-                Ok((mut entries, hashes)) => {
-                    entries.retain(|archived| archived.entry.index >= self.next_index);
-                    self.next_index = log.last_index + 1;
-                    Piece::Entries(entries, hashes)
-                }
-                Err(why) => {
-                    // Another archiver may have written the same entries.
-                    self.unusable.push(log);
+            let content = content.await;
+            let content = content.map_err(|error| StorageError::Unavailable(error.to_string()));
+            let content = content
+                .flatten()
+                .map_err(|error| FileError::of(&name, error));
+            let log = content.and_then(|content| DecodedLog::decode(name, &content, self.floor));
+            let piece = match log.and_then(|log| self.join(log)) {
+                Ok(log) => Piece::Log(log),
+                Err(FileError::Lost(why)) => {
+                    self.timeline.logs.retain(|log| *log != name);
                     self.requested.clear();
-                    Piece::Unusable(format!("{log}: {why}"))
+                    self.path = self.timeline.path_after(self.index).into();
+                    Piece::Lost(why)
+                }
+                Err(FileError::Unavailable(why)) => {
+                    let _ = pieces.send(Piece::Unavailable(why));
+                    return;
                 }
             };
             if pieces.send(piece).is_err() {
@@ -98,16 +103,37 @@ impl Reading {
         }
     }
 
+    /// Moves to the end of a file, unless it is of another history.
+    fn join(&mut self, mut log: DecodedLog) -> Result<DecodedLog, FileError> {
+        let (before, after) = log.split_after(self.index);
+        let theirs = log.digest_at(self.index, None);
+        let differs = self.digest.zip(theirs).is_some_and(|(a, b)| a != b);
+        // All that format 1 can show where files do not overlap.
+        let goes_back = after
+            .first()
+            .is_some_and(|next| next.entry.term < self.term);
+        if differs || goes_back {
+            let (name, index) = (log.name, self.index);
+            return Err(FileError::Lost(format!(
+                "{name} is of another history: it does not continue entry {index}"
+            )));
+        }
+        let (known, skipped) = (self.digest.filter(|_| before.is_empty()), before.len());
+        self.index = log.name.last_index;
+        self.digest = log.digest_at(self.index, known);
+        if let Some(last) = log.entries.last() {
+            (self.term, self.floor) = (last.entry.term, last.time.earliest);
+        }
+        log.entries.drain(..skipped);
+        Ok(log)
+    }
+
     fn request(&mut self) {
-        while self.requested.len() < REQUESTS_MAX {
-            let last = self.requested.back();
-            let next_index = last.map_or(self.next_index, |(log, _)| log.last_index + 1);
-            let mut logs = self.chain.logs_with(next_index).into_iter();
-            let Some(log) = logs.find(|log| !self.unusable.contains(log)) else {
-                return;
-            };
-            let place = self.place.clone();
-            let content = async move { place.get(&log.to_string()).await };
+        while self.requested.len() < REQUESTS_MAX
+            && let Some(log) = self.path.pop_front()
+        {
+            let storage = self.storage.clone();
+            let content = async move { storage.get(&log.to_string()).await };
             self.requested.push_back((log, tokio::spawn(content)));
         }
     }

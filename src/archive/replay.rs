@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use crate::bbolt;
-use crate::disk::{Disk, ScratchDisk, create_dir_all};
+use crate::disk::{Disk, RealDisk, ScratchDisk, create_dir_all};
 use crate::machine::{Applied, Config, Effect, Machine, Published};
 use crate::mvcc::{KvHash, MvccError};
 use crate::node::State;
@@ -16,6 +16,7 @@ use crate::store::{Edit, Importer, Loaded, PAGE_CACHE_BYTES, Store, StoreError, 
 use crate::types::BoxError;
 
 use super::log_file::ArchivedEntry;
+use super::recovery::Replayed;
 
 /// Size of changes after which they are written to disk.
 const CHECKPOINT_BYTES: usize = 32 << 20;
@@ -165,5 +166,40 @@ impl Replay {
     pub fn finish(mut self) -> Result<(Store, Option<bbolt::File>), BoxError> {
         self.checkpoint()?;
         Ok((self.database.take()?, self.unchanged))
+    }
+}
+
+impl Replayed for Replay {
+    /// Verifies the checksum meanwhile.
+    fn load(snapshot: &Path, directory: &Path) -> Result<Result<Self, BoxError>, BoxError> {
+        let open = || bbolt::File::open(&RealDisk, snapshot);
+        let (file, verified) = (open()?, open()?);
+        if !bbolt::has_sha256(file.file_bytes()) {
+            return Err("it has no checksum at its end".into());
+        }
+        if directory.exists()
+            && let Err(error) = std::fs::remove_dir_all(directory)
+        {
+            return Ok(Err(error.into()));
+        }
+        std::thread::scope(|scope| {
+            let verifying =
+                std::thread::Builder::new().spawn_scoped(scope, || verified.verify_sha256());
+            let verifying = match verifying {
+                Ok(verifying) => verifying,
+                Err(error) => return Ok(Err(error.into())),
+            };
+            let replay = Self::begin(file, directory);
+            verifying.join().map_err(|_| "it cannot be verified")??;
+            Ok(replay)
+        })
+    }
+
+    fn position(&self) -> (u64, i64) {
+        (self.machine.applied_index(), self.revision())
+    }
+
+    fn advance(&mut self, entry: ArchivedEntry) -> Result<(), BoxError> {
+        self.apply(entry).map(drop)
     }
 }

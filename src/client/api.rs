@@ -101,14 +101,11 @@ calls! {
     backups Safe "Inspection/Backups" BackupsRequest => BackupsResponse;
 }
 
-#[allow(dead_code, reason = "until the archiver calls them")]
-const _: () = {
-    calls! {
-        "archivepb";
-        barrier Unsent "Archive/Barrier" BarrierRequest => BarrierResponse;
-        report_backup Unsent "Archive/Report" ReportRequest => ReportResponse;
-    }
-};
+calls! {
+    "archivepb";
+    barrier Unsent "Archive/Barrier" BarrierRequest => BarrierResponse;
+    report_backup Unsent "Archive/Report" ReportRequest => ReportResponse;
+}
 
 impl Client {
     /// Reads a single key.

@@ -112,6 +112,20 @@ impl Balancer {
         }
     }
 
+    /// Opens one connection to the first endpoint in place of the task that would keep it connected.
+    pub(super) async fn connect_once(&self) -> Result<(), String> {
+        let endpoint = self.endpoints().into_iter().next();
+        let endpoint = endpoint.ok_or("there is no endpoint")?;
+        let (connection, driver) = Connection::open(&endpoint, &self.options).await?;
+        self.shared.set_connection(&endpoint, Some(connection));
+        self.shared.was_connected.store(true, Ordering::Relaxed);
+        let task = self.tasks.lock().spawn(driver);
+        for slot in self.shared.slots.lock().iter_mut() {
+            slot.task = Some(task.clone());
+        }
+        Ok(())
+    }
+
     /// The error of the last failed connection attempt.
     pub(super) fn last_error(&self) -> Option<String> {
         self.shared.last_error.lock().clone()

@@ -109,6 +109,16 @@ struct Inner {
 impl Client {
     /// Creates a client. Connects only if there is a user to log in.
     pub async fn connect(config: ClientConfig) -> Result<Self, Error> {
+        Self::create(config, false).await
+    }
+
+    /// Creates a client with a single connection to the only endpoint, or fails with the cause. It never reconnects, so all calls
+    /// reach the same process.
+    pub async fn connect_once(config: ClientConfig) -> Result<Self, Error> {
+        Self::create(config, true).await
+    }
+
+    async fn create(config: ClientConfig, is_once: bool) -> Result<Self, Error> {
         if config.response_bytes_max < config.request_bytes_max
             && config.request_bytes_max != ClientConfig::REQUEST_BYTES_MAX
         {
@@ -126,6 +136,11 @@ impl Client {
             Duration::ZERO => None,
             timeout => Some(tokio::time::Instant::now() + timeout),
         };
+        if is_once {
+            let connected = within(deadline, client.inner.balancer.connect_once()).await;
+            let timeout = |_| Error::Local("no response to a connection attempt".to_owned());
+            connected.map_err(timeout)?.map_err(Error::Local)?;
+        }
         client.log_in(deadline).await?;
         Ok(client)
     }

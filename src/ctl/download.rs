@@ -24,6 +24,8 @@ pub(super) struct Saved {
     pub(super) is_stdout: bool,
     /// The storage version of the server, if it reports one.
     pub(super) version: String,
+    /// When its first bytes arrived.
+    pub(super) began: tokio::time::Instant,
 }
 
 /// Saves a snapshot of the only endpoint.
@@ -40,6 +42,16 @@ pub(super) async fn download(
     }
     let client = Client::connect(config).await;
     let client = client.map_err(|error| error.to_string())?;
+    download_with(&client, deadline, path).await
+}
+
+/// The same with a client that has one endpoint.
+pub(super) async fn download_with(
+    client: &Client,
+    deadline: Deadline,
+    path: &str,
+) -> Result<Saved, String> {
+    let endpoint = client.endpoints().join(" ");
     let (destination, file) = Destination::open(path)?;
     let log = Logger::plain();
     let is_stdout = match &destination {
@@ -54,7 +66,8 @@ pub(super) async fn download(
         connected.map_err(|error| error.to_string())?;
     }
     let start = Instant::now();
-    let (mut stream, first) = open(&client, deadline).await?;
+    let (mut stream, first) = open(client, deadline).await?;
+    let began = tokio::time::Instant::now();
     log.log(Line::info("fetching snapshot").with("endpoint", endpoint.as_str()));
     let version = first.version.clone();
     let mut writer = Writer {
@@ -63,7 +76,7 @@ pub(super) async fn download(
         tail: Vec::new(),
         size: 0,
     };
-    let copied = copy(&client, &mut stream, first, &mut writer, deadline).await;
+    let copied = copy(client, &mut stream, first, &mut writer, deadline).await;
     copied.map_err(|why| format!("could not write snapshot: {why}"))?;
     writer.check()?;
     let size = writer.size;
@@ -75,7 +88,11 @@ pub(super) async fn download(
         .with("etcd-version", version.as_str());
     log.log(line);
     log.log(Line::info("saved").with("path", path));
-    Ok(Saved { is_stdout, version })
+    Ok(Saved {
+        is_stdout,
+        version,
+        began,
+    })
 }
 
 /// Opens the stream and receives the first message.

@@ -1,18 +1,17 @@
 //! `backup`: shows what an archive can restore, and verifies that it does.
 
+use std::time::Duration;
+
+use jiff::Timestamp;
 use serde_json::json;
 
-use super::archived::{self, Source};
-use super::log::log;
-use crate::archive::{Catalog, Moment, Replay, SnapshotName, Stretch, local, unpack};
+use crate::archive::{self, Catalog, Stretch, Timeline, local};
 use crate::ctl::cli::{Command, Flag, Invocation};
 use crate::ctl::exit::Failure;
 use crate::ctl::print::json::push_value;
 use crate::ctl::print::{Printable, Printed, say};
-use crate::ctl::progress;
-use crate::logging::Line;
-use crate::pb::archivepb::KnownHash;
-use crate::types::BoxError;
+use crate::ctl::{archived, progress};
+use crate::go::GoDuration;
 
 pub(super) static COMMAND: Command = Command {
     name: "backup",
@@ -24,7 +23,7 @@ pub(super) static COMMAND: Command = Command {
 
 static LIST: Command = Command {
     name: "list",
-    short: "Prints which moments can be restored",
+    short: "Prints the timelines of an archive and their recovery points",
     flags: &[archived::FROM],
     run: Some(|invocation| Box::pin(list(invocation))),
     ..Command::NEW
@@ -33,7 +32,7 @@ static LIST: Command = Command {
 static VERIFY: Command = Command {
     name: "verify",
     short: "Restores the latest state to a temporary directory and compares it with the cluster's hashes",
-    flags: &[archived::FROM, archived::CHAIN, SCRATCH],
+    flags: &[archived::FROM, archived::CHAIN, SCRATCH, MAX_AGE],
     run: Some(|invocation| Box::pin(verify(invocation))),
     ..Command::NEW
 };
@@ -42,32 +41,51 @@ const SCRATCH: Flag = Flag::text(
     "scratch-dir",
     "where to restore to for a moment; it needs as much room as the database (default: $TMPDIR)",
 );
+const MAX_AGE: Flag = Flag::duration(
+    "max-age",
+    "fail if the latest recovery point is older than this",
+);
 
 async fn list(invocation: Invocation) -> Result<(), Failure> {
     let display = invocation.display(false)?;
-    let (_, catalog) = archived::open(&invocation).await?;
-    display.show(&catalog)
+    display.show(&archived::open(&invocation).await?.catalog)
+}
+
+/// What a restore accepts.
+fn offered(timeline: &Timeline) -> Vec<Stretch> {
+    match timeline.is_mixed() {
+        true => Vec::new(),
+        false => timeline.stretches(),
+    }
 }
 
 impl Printable for Catalog {
     fn json(&self, out: &mut String, _: bool) -> Printed {
-        let histories: Vec<_> = self
-            .chains
-            .iter()
-            .map(|chain| {
-                let stretches = chain.stretches();
-                let stretches = stretches.iter().map(|stretch| {
-                    json!({
-                        "from": stretch.first.time.to_string(),
-                        "to": stretch.last_time.to_string(),
-                        "firstRevision": stretch.first.revision,
-                        "firstIndex": stretch.first.index,
-                        "lastIndex": stretch.last_index,
-                    })
-                });
-                json!({ "id": chain.id.to_string(), "stretches": stretches.collect::<Vec<_>>() })
+        let stretch = |stretch: &Stretch| {
+            let uncertain = stretch.uncertain.iter();
+            let uncertain = uncertain
+                .map(|(from, to)| json!({ "from": from.to_string(), "to": to.to_string() }));
+            json!({
+                "from": stretch.first.time.to_string(),
+                "to": stretch.last_time.to_string(),
+                "firstRevision": stretch.first.revision,
+                "firstIndex": stretch.first.index,
+                "lastIndex": stretch.last_index,
+                "uncertain": uncertain.collect::<Vec<_>>(),
             })
-            .collect();
+        };
+        let history = |timeline: &Timeline| {
+            let parent = timeline.parent().map(|(id, index, revision)| {
+                json!({ "id": id.to_string(), "forkIndex": index, "forkRevision": revision })
+            });
+            json!({
+                "id": timeline.id.to_string(),
+                "stretches": offered(timeline).iter().map(stretch).collect::<Vec<_>>(),
+                "parent": parent,
+                "highestRevision": timeline.highest_revision(),
+            })
+        };
+        let histories: Vec<_> = self.timelines.iter().map(history).collect();
         let unusable = self.unusable.iter();
         let unusable: Vec<_> = unusable
             .map(|(path, reason)| json!({ "path": path, "reason": reason }))
@@ -83,121 +101,89 @@ impl Printable for Catalog {
     }
 
     fn rows(&self) -> Vec<Vec<String>> {
-        let mut rows = Vec::new();
-        for chain in &self.chains {
-            let id = chain.id.to_string();
-            let mut before: Option<Stretch> = None;
-            for stretch in chain.stretches() {
-                let (from, to) = (local(stretch.first.time), local(stretch.last_time));
-                if let Some(before) = before {
-                    let (first, last) = (before.last_index + 1, stretch.first.index);
-                    let gap = format!("no: entries {first} to {last} are missing");
-                    let ended = local(before.last_time);
-                    rows.push(vec![id.clone(), ended, from.clone(), "-".to_owned(), gap]);
-                }
-                let what = match stretch.last_index == stretch.first.index {
-                    true => "this snapshot",
-                    false => "every moment",
-                };
-                let revision = stretch.first.revision.to_string();
-                rows.push(vec![id.clone(), from, to, revision, what.to_owned()]);
-                before = Some(stretch);
-            }
-        }
-        rows
+        self.timelines.iter().flat_map(rows).collect()
     }
 }
 
+fn rows(timeline: &Timeline) -> Vec<Vec<String>> {
+    let mut rows = Vec::new();
+    let mut row = |from, to, revision: Option<i64>, what: &str| {
+        let revision = revision.map_or_else(|| "-".to_owned(), |it| it.to_string());
+        let id = timeline.id.to_string();
+        rows.push(vec![id, local(from), local(to), revision, what.to_owned()]);
+    };
+    let gap = |first, last| format!("no: entries {first} to {last} are missing");
+    let mut before: Option<Stretch> = None;
+    for stretch in offered(timeline) {
+        let first = stretch.first;
+        if let Some(before) = before {
+            row(
+                before.last_time,
+                first.time,
+                None,
+                &gap(before.last_index + 1, first.index),
+            );
+        }
+        let what = match stretch.last_time == first.time && stretch.last_index == first.index {
+            true => "this snapshot",
+            false => "every moment",
+        };
+        let (mut from, mut revision) = (first.time, Some(first.revision));
+        for &(begins, ends) in &stretch.uncertain {
+            row(from, begins, revision.take(), what);
+            row(
+                begins,
+                ends,
+                None,
+                "by revision only: the times of changes are uncertain",
+            );
+            from = ends;
+        }
+        row(from, stretch.last_time, revision, what);
+        before = Some(stretch);
+    }
+    let ends = timeline.ends().unwrap_or_default();
+    match before {
+        Some(last) if last.last_index < timeline.last_index() => {
+            row(
+                last.last_time,
+                ends,
+                None,
+                &gap(last.last_index + 1, timeline.last_index()),
+            );
+        }
+        None if timeline.is_mixed() => row(ends, ends, None, "no: it mixes two histories"),
+        None if timeline.ends().is_some() => row(ends, ends, None, "no: it has no usable snapshot"),
+        _ => {}
+    }
+    rows
+}
+
 async fn verify(invocation: Invocation) -> Result<(), Failure> {
-    let source = Source::open(&invocation, Moment::Latest).await?;
-    let scratch = match invocation.flags.text("scratch-dir").as_str() {
+    // Before the restore, which may take longer than the limit.
+    let now = Timestamp::now();
+    let archive = archived::open(&invocation).await?;
+    let flags = &invocation.flags;
+    let scratch = match flags.text("scratch-dir").as_str() {
         "" => tempfile::tempdir(),
         directory => tempfile::tempdir_in(directory),
     }?;
-    let verified = check(&source, scratch.path())
-        .await
-        .map_err(Failure::error)?;
+    let shown = progress::spinner("restoring");
+    let verified = archive::verify(&archive, archived::chain(&invocation), scratch.path()).await;
+    let verified = verified.map_err(Failure::error)?;
+    drop(shown);
+    let age = Duration::try_from(now.duration_since(verified.time)).unwrap_or_default();
+    if flags.is_given("max-age") && age > flags.duration("max-age") {
+        return Err(Failure::error(format!(
+            "the latest recovery point, {}, is {} old: is the archiver running? See `journalctl -u etcd-backup`",
+            local(verified.time),
+            GoDuration::from(Duration::from_secs(age.as_secs()))
+        )));
+    }
     say(format!(
         "restored revision {} of {}; {} of the cluster's hashes compared, all equal",
         verified.revision,
         local(verified.time),
         verified.hashes
-    ))?;
-    if verified.hashes == 0 {
-        log(Line::warn(
-            "nothing to compare with: no hash was recorded since the snapshot",
-        ));
-    }
-    Ok(())
-}
-
-struct Verified {
-    revision: i64,
-    time: jiff::Timestamp,
-    hashes: usize,
-}
-
-/// Begins at the snapshot before the latest, so that the log that leads from one to the other is verified, too.
-async fn check(source: &Source, scratch: &std::path::Path) -> Result<Verified, BoxError> {
-    let _shown = progress::spinner("restoring");
-    let stretches = source.chain.stretches();
-    let whole_since = stretches.last().map_or(0, |last| last.first.index);
-    let snapshots = source.chain.snapshots.iter().rev().take(2);
-    let mut snapshots: Vec<_> = (snapshots.filter(|name| name.index >= whole_since)).collect();
-    let Some(name) = snapshots.pop() else {
-        return Err("there is no snapshot".into());
-    };
-    let unusable = |name: &SnapshotName, why| format!("{name}: {why}");
-    for latest in snapshots {
-        let verified = source.verify(latest, scratch).await;
-        verified.map_err(|why| unusable(latest, why))?;
-    }
-    let replay = source.begin(name, scratch).await;
-    let mut replay = replay.map_err(|why| unusable(name, why))?;
-    let mut time = name.time;
-    let (mut unknown, mut hashes) = (Vec::new(), 0);
-    // A hash is in the file of the archiver that asked for it, and another one may have archived the same entries.
-    for log in source.chain.doubled(name.index + 1) {
-        let content = source.place.get(&log.to_string()).await;
-        if let Ok(file) = content.and_then(|content| unpack(&log, &content)) {
-            unknown.extend(file.hashes);
-        }
-    }
-    let missing = source.visit_all(name.index + 1, &mut |entries, known| {
-        unknown.extend(known);
-        hashes += compare(&replay, &mut unknown)?;
-        for archived in entries {
-            let milliseconds = archived.time_milliseconds as i64;
-            time = time.max(jiff::Timestamp::from_millisecond(milliseconds)?);
-            replay.apply(archived)?;
-            hashes += compare(&replay, &mut unknown)?;
-        }
-        Ok(true)
-    })?;
-    if let Some(index) = missing {
-        return Err(format!("entry {index} is missing, but there are later ones").into());
-    }
-    Ok(Verified {
-        revision: replay.revision(),
-        time,
-        hashes,
-    })
-}
-
-/// Compares the state with the hashes for which it has come far enough, and removes these. Returns their number.
-fn compare(replay: &Replay, unknown: &mut Vec<KnownHash>) -> Result<usize, BoxError> {
-    let mut equal = 0;
-    let mut later = Vec::new();
-    for known in unknown.drain(..) {
-        match replay.compare(&known)? {
-            None => later.push(known),
-            Some(true) => equal += 1,
-            Some(false) => {
-                let revision = known.revision;
-                return Err(format!("revision {revision} has another hash in the cluster").into());
-            }
-        }
-    }
-    *unknown = later;
-    Ok(equal)
+    ))
 }

@@ -4,22 +4,26 @@
 //! That needs the state before it, which a member has only if its log goes back to the beginning of the cluster. Otherwise the
 //! requests themselves have to do.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use jiff::Timestamp;
 use serde_json::json;
 
-use super::archived::{self, Source};
 use super::log::log;
 use super::member_log::MemberLog;
-use crate::archive::{ArchivedEntry, Moment, Replay, local};
+use crate::archive::{
+    Archive, ArchivedEntry, Piece, Replay, Stretch, TimeBounds, Timeline, TimelineId,
+    at_millisecond, local, read,
+};
 use crate::client::prefix_end;
+use crate::ctl::archived;
 use crate::ctl::cli::{Command, Flag, Invocation};
 use crate::ctl::exit::Failure;
 use crate::ctl::print::json::push_value;
 use crate::ctl::print::{Printable, Printed};
+use crate::go::escape_controls;
 use crate::logging::Line;
 use crate::machine::{Command as Asked, Request};
 use crate::pb::etcdserverpb::{RequestOp, request_op};
@@ -52,7 +56,9 @@ pub(super) static COMMAND: Command = Command {
 struct Changed {
     /// `None`: it was asked for, and perhaps refused.
     revision: Option<i64>,
-    key: String,
+    key: Bytes,
+    /// `None`: from a member's own log.
+    timeline: Option<TimelineId>,
     /// `None`: etcd in Go does not say.
     time: Option<Timestamp>,
     /// Empty without authentication.
@@ -65,6 +71,8 @@ struct History {
     key: Vec<u8>,
     /// The key after them, as in requests.
     end: Vec<u8>,
+    /// The timeline being read.
+    timeline: Option<TimelineId>,
     /// The time of the latest entry.
     time: Option<Timestamp>,
     /// Keys that were last put with a lease, for when the state is not known.
@@ -94,35 +102,118 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
     let mut history = History {
         key,
         end,
+        timeline: None,
         time: None,
         leased: BTreeMap::new(),
         found: Vec::new(),
     };
-    let read = match wal_dir {
-        Some(wal_dir) => history.read_member(&wal_dir),
+    let lacking = match wal_dir {
+        Some(wal_dir) => history.read_member(&wal_dir).map(|()| None),
         None => {
-            let source = Source::open(&invocation, Moment::Latest).await?;
-            history.read_archive(&source).await
+            let archive = archived::open(&invocation).await?;
+            history
+                .read_archive(&archive, archived::chain(&invocation))
+                .await
         }
     };
-    read.map_err(Failure::error)?;
-    display.show(&history)
+    let lacking = lacking.map_err(Failure::error)?;
+    display.show(&history)?;
+    match lacking {
+        None => Ok(()),
+        Some(why) => Err(Failure::error(format!(
+            "further changes may be missing: {why}"
+        ))),
+    }
 }
 
 impl History {
-    async fn read_archive(&mut self, source: &Source) -> Result<(), BoxError> {
-        for stretch in source.chain.stretches() {
-            let scratch = tempfile::tempdir()?;
-            let mut replay = source.begin(&stretch.first, scratch.path()).await?;
-            self.time = Some(stretch.first.time);
-            source.visit_all(stretch.first.index + 1, &mut |entries, _| {
-                for archived in entries {
-                    self.replay(&mut replay, archived)?;
-                }
-                Ok(true)
-            })?;
+    /// Searches all timelines. Returns why some of their changes could not be read.
+    async fn read_archive(
+        &mut self,
+        archive: &Archive,
+        chain: Option<String>,
+    ) -> Result<Option<String>, BoxError> {
+        let timelines = archive.catalog.selected(chain.as_deref())?;
+        if timelines
+            .iter()
+            .all(|timeline| timeline.snapshots.is_empty())
+        {
+            return Err("the archive has no usable snapshot".into());
         }
-        Ok(())
+        let mut lacking = None;
+        for timeline in &timelines {
+            self.timeline = Some(timeline.id);
+            let before = self.found.len();
+            let stretches = timeline.stretches();
+            for stretch in stretches.iter().filter(|it| it.last_index > it.first.index) {
+                let read = self.read_stretch(archive, timeline, stretch).await?;
+                lacking = lacking.or(read.err());
+            }
+            // Retention leaves bare snapshots, so any other gap is a loss.
+            for stretch in stretches
+                .iter()
+                .rev()
+                .skip(1)
+                .filter(|it| it.last_index > it.first.index)
+            {
+                log(Line::warn("changes in a gap of the archive are not shown")
+                    .display("chain", timeline.id.selector())
+                    .display("after", local(stretch.last_time)));
+            }
+            if let Some(last) = stretches
+                .last()
+                .filter(|it| it.last_index < timeline.last_index())
+            {
+                let (id, next) = (timeline.id, last.last_index + 1);
+                lacking.get_or_insert(format!("timeline {id} lacks entry {next}"));
+            }
+            // The table has no column for it, because scripts parse that.
+            if let ([_, _, ..], [first, ..], Some(last)) =
+                (&timelines[..], &self.found[before..], self.found.last())
+            {
+                log(
+                    Line::info("found changes in a timeline; --chain selects it")
+                        .display("chain", timeline.id.selector())
+                        .with("first-revision", first.revision.unwrap_or_default())
+                        .with("last-revision", last.revision.unwrap_or_default()),
+                );
+            }
+        }
+        // Two archivers may have kept one history in two timelines.
+        let mut seen = HashSet::new();
+        self.found
+            .retain(|it| seen.insert((it.revision, it.key.clone(), it.time, it.operation.clone())));
+        Ok(lacking)
+    }
+
+    /// The inner error says why it was not read to its end.
+    async fn read_stretch(
+        &mut self,
+        archive: &Archive,
+        timeline: &Timeline,
+        stretch: &Stretch,
+    ) -> Result<Result<(), String>, BoxError> {
+        let scratch = tempfile::tempdir()?;
+        let mut replay: Replay = match archive.load(&stretch.first, scratch.path()).await {
+            Ok(replay) => replay?,
+            Err(unusable) => return Ok(Err(unusable.to_string())),
+        };
+        self.time = Some(stretch.first.time);
+        let pieces = read(archive.storage.clone(), timeline.clone(), &stretch.first)?;
+        let mut lost = None;
+        loop {
+            match pieces.recv()? {
+                Piece::Log(file) => {
+                    lost = None;
+                    for archived in file.entries {
+                        self.replay(&mut replay, archived)?;
+                    }
+                }
+                Piece::Lost(why) => lost = Some(why),
+                Piece::Unavailable(why) => return Ok(Err(why)),
+                Piece::End => return Ok(lost.map_or(Ok(()), Err)),
+            }
+        }
     }
 
     fn read_member(&mut self, wal_dir: &Path) -> Result<(), BoxError> {
@@ -138,11 +229,10 @@ impl History {
                 certain = Some(self.found.len());
             }
             let request = Request::of_entry(&entry);
-            let time_milliseconds = request.as_ref().map_or(0, |it| it.header.time_milliseconds);
             let archived = ArchivedEntry {
                 entry,
                 request,
-                time_milliseconds,
+                time: TimeBounds::default(),
             };
             match &mut replay {
                 Some(replay) => self.replay(replay, archived)?,
@@ -165,18 +255,19 @@ impl History {
         Ok(())
     }
 
-    /// Sets the time to that of an entry, if it has one.
-    fn see_time(&mut self, archived: &ArchivedEntry) -> Result<(), BoxError> {
-        if archived.time_milliseconds > 0 {
-            let time = Timestamp::from_millisecond(archived.time_milliseconds as i64)?;
-            self.time = Some(time);
+    /// Sets the time to that of an entry, if it has one: its proposer's where that is plausible, else the latest possible.
+    fn see_time(&mut self, archived: &ArchivedEntry) {
+        let (stamp, latest) = (archived.stamp(), archived.time.latest);
+        let is_plausible = latest == 0 || stamp.abs_diff(latest) < 1000;
+        let time = if is_plausible { stamp } else { latest };
+        if time > 0 {
+            self.time = Some(at_millisecond(time));
         }
-        Ok(())
     }
 
     /// Applies an entry, and finds out what it has changed.
     fn replay(&mut self, replay: &mut Replay, archived: ArchivedEntry) -> Result<(), BoxError> {
-        self.see_time(&archived)?;
+        self.see_time(&archived);
         let request = archived.request.as_ref();
         let user = request.map_or(String::new(), |it| it.header.username.clone());
         let lease = request.and_then(|request| match &request.command {
@@ -189,7 +280,8 @@ impl History {
             if self.overlaps(&row.key, &[]) {
                 self.found.push(Changed {
                     revision: Some(row.revision.main),
-                    key: String::from_utf8_lossy(&row.key).into_owned(),
+                    key: row.key.clone(),
+                    timeline: self.timeline,
                     time: self.time,
                     user: user.clone(),
                     operation: operation(row, lease),
@@ -201,7 +293,7 @@ impl History {
 
     /// Finds out what an entry has asked for, without the state that it was applied to.
     fn read_request(&mut self, archived: &ArchivedEntry) -> Result<(), BoxError> {
-        self.see_time(archived)?;
+        self.see_time(archived);
         let Some(request) = &archived.request else {
             return Ok(());
         };
@@ -225,7 +317,8 @@ impl History {
         }
         let changed = asked.into_iter().map(|(key, operation)| Changed {
             revision: None,
-            key: String::from_utf8_lossy(&key).into_owned(),
+            key,
+            timeline: None,
             time: self.time,
             user: request.header.username.clone(),
             operation,
@@ -316,10 +409,11 @@ impl Printable for History {
         let changes = self.found.iter().map(|changed| {
             json!({
                 "revision": changed.revision,
-                "key": changed.key,
+                "key": String::from_utf8_lossy(&changed.key),
                 "time": changed.time.map(|time| time.to_string()),
                 "user": changed.user,
                 "operation": changed.operation,
+                "timeline": changed.timeline.map(|id| id.to_string()),
             })
         });
         push_value(out, &changes.collect::<serde_json::Value>())
@@ -332,13 +426,14 @@ impl Printable for History {
     fn rows(&self) -> Vec<Vec<String>> {
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         let row = |changed: &Changed| {
-            let user = Some(changed.user.clone()).filter(|user| !user.is_empty());
+            let user = Some(escape_controls(changed.user.as_bytes()).into_owned())
+                .filter(|user| !user.is_empty());
             vec![
                 or_dash(changed.revision.map(|revision| revision.to_string())),
                 or_dash(changed.time.map(local)),
                 or_dash(user),
                 changed.operation.clone(),
-                changed.key.clone(),
+                escape_controls(&changed.key).into_owned(),
             ]
         };
         self.found.iter().map(row).collect()
@@ -374,6 +469,7 @@ mod tests {
         let mut history = History {
             key: b"a/".to_vec(),
             end: b"a0".to_vec(),
+            timeline: None,
             time: None,
             leased: BTreeMap::new(),
             found: Vec::new(),
@@ -386,7 +482,7 @@ mod tests {
             let archived = ArchivedEntry {
                 entry: Entry::default(),
                 request: Some(Request { header, command }),
-                time_milliseconds: 0,
+                time: TimeBounds::default(),
             };
             history.read_request(&archived).unwrap();
         }

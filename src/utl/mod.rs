@@ -7,11 +7,11 @@
 //! A modified file is written next to the old one, synced and renamed, while the old one is locked: an interruption at
 //! any time leaves one complete file.
 //!
-//! Deliberately absent: environment variables, network access.
+//! Deliberately absent: `ETCDUTL_*` variables, and connections to members.
 
-mod archived;
 mod backup;
 mod bootstrap;
+mod bump;
 mod database;
 mod defrag;
 mod diagnosis;
@@ -25,8 +25,10 @@ mod log;
 mod member;
 mod member_log;
 mod migrate;
+mod other_members;
 mod restore;
 mod restore_id;
+mod restore_source;
 mod status;
 mod take_over;
 #[cfg(test)]

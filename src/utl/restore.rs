@@ -20,25 +20,26 @@ use crate::archive::{Replay, last_revision};
 use crate::bbolt::{
     BboltError, File, RowSource, SHA256_BYTES, has_sha256, verify_sha256, write_beside,
 };
+use crate::ctl::archived;
 use crate::ctl::cli::{Command, Flag, Invocation};
 use crate::ctl::exit::Failure;
 use crate::ctl::progress::{self, Shown};
 use crate::disk::{Access, Disk, RealDisk, create_dir_all};
 use crate::go::{path_error, quote};
 use crate::logging::Line;
-use crate::secrets::without_secrets;
 use crate::store::{
     Bucket, BucketRow, BucketWrite, Change, Checkpoint, Edit, Frozen, Importer, Mark,
     PAGE_CACHE_BYTES, RevisionRow, Store, Unfinished,
 };
-use crate::types::{BoxError, RestoreId, Revision};
+use crate::types::{BoxError, Origin, RestoreId, Revision};
 
-use super::archived::{self, Source};
 use super::bootstrap::{self, Founding};
+use super::bump::{self, Bump, Raised};
 use super::database::NATIVE_FILE;
 use super::log::log;
 use super::member::{TERM, compacted_until};
-use super::{diagnosis, go_member, restore_id};
+use super::restore_source::RestoreSource;
+use super::{diagnosis, go_member, other_members, restore_id};
 
 pub(super) static COMMAND: Command = Command {
     name: "restore",
@@ -72,10 +73,7 @@ pub(super) static COMMAND: Command = Command {
             "accepted for compatibility; has no effect",
         )
         .or("10737418240"),
-        Flag::uint(
-            "bump-revision",
-            "amount by which to raise the revision; requires --mark-compacted",
-        ),
+        bump::FLAG,
         Flag::bool(
             "mark-compacted",
             "mark all revisions up to the raised one as compacted; requires --bump-revision",
@@ -95,13 +93,16 @@ pub(super) static COMMAND: Command = Command {
         archived::FROM,
         archived::AT,
         archived::REVISION,
+        archived::INDEX,
         archived::CHAIN,
+        archived::ACCEPT_EARLIER,
     ],
     run: Some(|invocation| Box::pin(async move { run(&invocation).await })),
     ..Command::NEW
 };
 
 async fn run(invocation: &Invocation) -> Result<(), Failure> {
+    let bump = Bump::of(invocation)?;
     let is_archived = invocation.flags.is_given("from");
     match is_archived {
         true => invocation.takes(
@@ -111,12 +112,6 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
         false => invocation.takes(1..=1, "snapshot restore requires exactly one argument")?,
     }
     let flags = &invocation.flags;
-    let bump = flags.uint("bump-revision");
-    if (bump > 0) != flags.bool("mark-compacted") {
-        return Err(Failure::args(
-            "--mark-compacted required if --revision-bump > 0",
-        ));
-    }
     let go = match flags.text("format").as_str() {
         "native" => false,
         "go" => true,
@@ -140,11 +135,8 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
         &flags.text("name"),
     )
     .map_err(Failure::error)?;
-    let source = Source::find(invocation).await?;
-    let snapshot = match is_archived {
-        true => without_secrets(&flags.text("from")).into_owned(),
-        false => invocation.text(0),
-    };
+    let source = RestoreSource::of(invocation).await?;
+    let snapshot = source.text();
     let say = |message: &'static str| {
         log(Line::info(message)
             .with("path", snapshot.as_str())
@@ -166,33 +158,42 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let member_dir = places.member_dir().map_err(Failure::error)?;
     let mark = Unfinished::mark(disk.clone(), &member_dir).map_err(Failure::error)?;
-    let restored: Result<(), BoxError> = async {
+    let restored: Result<_, BoxError> = async {
         remove_remains(&*disk, &member_dir)?;
         let scratch = member_dir.join("archived");
         let verify = |shown: &Shown| check_sha256(&path, flags.bool("skip-hash-check"), shown);
-        let origin = match &source {
-            Some(source) => Origin::Archive(source.state(&scratch).await?),
+        // Here, so that it and the database in it belong to the owner of the data directory.
+        create_dir_all(&*disk, &scratch).map_err(|error| path_error("mkdir", &scratch, &error))?;
+        let located = source.locate(&scratch).await;
+        let located = located.map_err(|failure| failure.message.unwrap_or_default())?;
+        let content = match located.replay {
+            Some(replay) => Content::Archive(replay),
             None => {
                 if go {
                     verify(&progress::bytes(path.metadata()?.len()))?;
                 }
-                Origin::Snapshot(File::open(&RealDisk, &path)?)
+                Content::Snapshot(File::open(&RealDisk, &path)?)
             }
         };
         log(Line::info(
             "Trimming membership information from the backend...",
         ));
-        let raised = match (bump, &origin) {
-            (0, _) => None,
-            (bump, Origin::Snapshot(file)) => Some(raise(last_revision(file)?.unwrap_or(0), bump)?),
-            (bump, Origin::Archive(replay)) => Some(raise(replay.revision(), bump)?),
+        let latest = match &content {
+            Content::Snapshot(file) => last_revision(file),
+            Content::Archive(replay) => Ok(Some(replay.revision())),
+        };
+        let raised = match latest {
+            // Its checksum or its import says what is wrong with it.
+            Err(_) if bump == Bump::None => Raised::default(),
+            latest => bump.raise(latest?.unwrap_or(0), located.known)?,
         };
         log_members(&founding);
         let _shown = progress::spinner(format!("restoring to {}", places.data_text));
         let wal_dir = std::path::absolute(&places.wal)?;
         let member = New {
             founding: &founding,
-            raised,
+            raised: &raised,
+            origin: located.origin,
             member_dir: &member_dir,
             wal_dir: &wal_dir,
             disable_auth: flags.bool("disable-auth"),
@@ -202,44 +203,49 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
             true => disk.remove_dir_all(&scratch),
             false => Ok(()),
         };
-        match origin {
-            Origin::Snapshot(file) => {
+        let written = match content {
+            Content::Snapshot(file) => {
                 remove_scratch()?;
                 match go {
                     true => {
-                        let restore_id = restore_id::of(&file, raised, false)?;
+                        let restore_id = restore_id::of(&file, raised.revision, false)?;
                         member.write_for_go(&file, restore_id, &disk)
                     }
                     false => member.write(&file, || verify(&Shown::nothing()), &disk, mark),
                 }
             }
-            Origin::Archive(replay) if go => {
+            Content::Archive(replay) if go => {
                 let (restore_id, file) = member.snapshot_of(replay, &scratch)?;
                 remove_scratch()?;
                 member.write_for_go(&file, restore_id, &disk)
             }
-            Origin::Archive(replay) => {
+            Content::Archive(replay) => {
                 member.adopt(replay, &disk, mark)?;
                 Ok(remove_scratch()?)
             }
-        }
+        };
+        written.map(|()| (located.arguments, raised.amount))
     }
     .await;
-    if let Err(reason) = restored {
+    let (state, amount) = restored.map_err(|reason| {
         // Frees the disk space. The mark remains.
         let _ = remove_remains(&*disk, &member_dir);
         log(
             Line::warn("etcd will not start from this directory until a restore succeeds or the directory is removed")
                 .with("data-dir", places.data_text.as_str()),
         );
-        return Err(Failure::error(reason));
-    }
+        Failure::error(reason)
+    })?;
     say("restored snapshot");
-    Ok(())
+    // The same flags give the same result everywhere otherwise, and etcd prints nothing.
+    match is_archived || bump == Bump::Auto {
+        true => other_members::print(invocation, &founding, &state, amount),
+        false => Ok(()),
+    }
 }
 
 /// What a state is restored from.
-enum Origin {
+enum Content {
     Snapshot(File),
     /// The state of a moment in an archive.
     Archive(Replay),
@@ -274,25 +280,6 @@ pub(super) fn check_sha256(path: &Path, skip: bool, shown: &Shown) -> Result<(),
         shown.add(buffer.len() as u64);
         Ok(file.read_at(buffer, offset).map_err(in_words)?)
     })
-}
-
-/// A revision far above all others, up to which everything will count as compacted.
-fn raise(latest: i64, bump: u64) -> Result<Revision, BoxError> {
-    let main = i64::try_from(bump)
-        .ok()
-        .and_then(|bump| latest.checked_add(bump));
-    let Some(main) = main else {
-        return Err(format!(
-            "revision {latest} cannot be raised by {bump}: the result is too large"
-        )
-        .into());
-    };
-    log(Line::info("bumping latest revision")
-        .with("latest-revision", latest)
-        .with("bump-amount", bump)
-        .with("new-latest-revision", main));
-    log(Line::info("marking revision compacted").with("revision", main));
-    Ok(Revision::new(main, 0))
 }
 
 /// The directories of the new member.
@@ -387,7 +374,8 @@ const MEMBERS: [Bucket; 2] = [Bucket::Members, Bucket::MembersRemoved];
 /// A member to be created in a marked directory.
 pub(super) struct New<'a> {
     pub(super) founding: &'a Founding,
-    pub(super) raised: Option<Revision>,
+    pub(super) raised: &'a Raised,
+    pub(super) origin: Option<Origin>,
     pub(super) member_dir: &'a Path,
     pub(super) wal_dir: &'a Path,
     pub(super) disable_auth: bool,
@@ -414,7 +402,7 @@ impl New<'_> {
         // All three read everything, and take seconds for each gigabyte.
         let (restore_id, imported) = thread::scope(|scope| {
             let verifying = thread::Builder::new().spawn_scoped(scope, verify)?;
-            let identity = || restore_id::of(file, self.raised, self.disable_auth);
+            let identity = || restore_id::of(file, self.raised.revision, self.disable_auth);
             let identity = thread::Builder::new().spawn_scoped(scope, identity)?;
             let imported = importer.import(file, &edit);
             // The others may fail because of what this one finds.
@@ -482,8 +470,8 @@ impl New<'_> {
         disable_auth: bool,
     ) -> Result<RestoreId, BoxError> {
         match unchanged {
-            Some(snapshot) => restore_id::of(snapshot, self.raised, disable_auth),
-            None => restore_id::of_state(state, self.raised, disable_auth),
+            Some(snapshot) => restore_id::of(snapshot, self.raised.revision, disable_auth),
+            None => restore_id::of_state(state, self.raised.revision, disable_auth),
         }
     }
 
@@ -505,7 +493,7 @@ impl New<'_> {
         disk: &Arc<dyn Disk>,
     ) -> Result<(), BoxError> {
         let snap_dir = self.member_dir.join("snap");
-        let database = go_member::write(file, self.founding, self.raised, &snap_dir)?;
+        let database = go_member::write(file, self.founding, self.raised.revision, &snap_dir)?;
         self.write_log(disk, restore_id)?;
         Ok(database.install()?)
     }
@@ -520,7 +508,7 @@ impl New<'_> {
             buckets: members,
             ..Checkpoint::default()
         };
-        if let Some(revision) = self.raised {
+        if let Some(revision) = self.raised.revision {
             then.buckets.push(compacted_until(revision));
             then.changes.push(Arc::from([without_content(revision)]));
         }
@@ -528,11 +516,12 @@ impl New<'_> {
     }
 
     fn write_log(&self, disk: &Arc<dyn Disk>, restore_id: RestoreId) -> Result<(), BoxError> {
+        self.raised.admit(restore_id)?;
         let parent = self.wal_dir.parent().unwrap_or(self.wal_dir);
         create_dir_all(&**disk, parent).map_err(|error| path_error("mkdir", parent, &error))?;
         Ok(self
             .founding
-            .write_log(disk, self.wal_dir, restore_id, None)?)
+            .write_log(disk, self.wal_dir, restore_id, self.origin)?)
     }
 }
 

@@ -200,7 +200,8 @@ mod tests {
         let mark = Unfinished::mark(disk.clone(), member_dir).unwrap();
         let member = restore::New {
             founding: &founding,
-            raised: None,
+            raised: &Default::default(),
+            origin: None,
             member_dir,
             wal_dir: &member_dir.join("wal"),
             disable_auth,

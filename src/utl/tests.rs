@@ -356,7 +356,8 @@ fn restore_on(disk: &SimulatedDisk, file: &File) -> (Result<(), String>, bool) {
     let restored = restore::remove_remains(&*disk, member_dir).and_then(|()| {
         let member = restore::New {
             founding: &founding.unwrap(),
-            raised: None,
+            raised: &Default::default(),
+            origin: None,
             member_dir,
             wal_dir: &member_dir.join("wal"),
             disable_auth: true,

@@ -1,6 +1,7 @@
 //! An archive restores the state of any moment, whatever failed while it was written.
 
 mod object_store;
+mod timelines;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -391,15 +392,16 @@ fn every_moment_is_restored_as_it_was_acknowledged() {
     let own = etcdutl(&[], &["log", &data_dir, "--key=k0"]).expect("log");
     assert_eq!(own, log);
 
-    // A file that was cut is passed over: the other archiver may have the same entries, and before them all is as it was.
+    // A truncated file is passed over only if the other archiver has the same entries.
     let logs = files(&to, ".log.gz");
     let cut = logs.last().expect("log files");
     let content = fs::read(cut).expect("file");
     fs::write(cut, &content[..content.len() / 2]).expect("write");
     fs::write(to.join("notes.txt"), "mine").expect("write");
-    let found = restored(&[], &archive, &[]).expect("restored");
-    let mut prefixes = (0..=changes.len()).rev().map(|at| model(&changes[..at]));
-    assert!(prefixes.any(|state| state == found), "{found:?}");
+    match restored(&[], &archive, &[]) {
+        Ok(found) => assert_eq!(found, model(&changes)),
+        Err(refused) => assert!(refused.contains("lacks entry"), "{refused}"),
+    }
     let list = etcdutl(&[], &["backup", "list", &archive, "-w=json"]).expect("list");
     assert!(
         list.contains(r#"{"path":"notes.txt","reason":"is not a file of the archive"}"#),

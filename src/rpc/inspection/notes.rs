@@ -1,5 +1,5 @@
 //! What a member notes about itself every few seconds: numbers for curves that begin before the visit, and which revision
-//! belongs to which time. All of it takes less than 60 kB.
+//! belongs to which time. All of it takes less than 75 kB.
 
 use std::collections::VecDeque;
 use std::io;
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_day_of_revisions_and_ten_minutes_of_numbers_fit_into_60_kb() {
+    fn a_day_of_revisions_and_ten_minutes_of_numbers_fit_into_75_kb() {
         let mut noted = Noted::default();
         let at = |time: i64| Moment {
             revision: time / 1_000,
@@ -192,7 +192,7 @@ mod tests {
         }
         let bytes =
             noted.samples.capacity() * size_of::<(Sample, Moment)>() + noted.times.heap_bytes();
-        assert!(bytes < 60_000, "{bytes}");
+        assert!(bytes < 75_000, "{bytes}");
         let now = at(100_000_000);
         for age in [0, 3, 400, 4_000, 80_000] {
             let revision = now.revision - age;

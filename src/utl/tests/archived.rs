@@ -1,16 +1,18 @@
-//! Restores moments of an archive that begins with a snapshot of etcd.
+//! Restores recovery points of an archive of format 1 that begins with a snapshot of etcd.
 
 use prost::Message;
 
 use super::*;
-use crate::archive::{ChainId, LogName, SnapshotName, index_and_revision, pack};
+use crate::archive::{LogName, SnapshotName, TimelineId, index_and_revision, pack};
 use crate::machine::{Command, Request};
 use crate::pb::archivepb::{Batch, LogFile};
 use crate::pb::etcdserverpb::{LeaseGrantRequest, PutRequest, RequestHeader};
 use crate::pb::raftpb::Entry;
 use crate::types::RestoreId;
 
-const CHAIN: ChainId = ChainId {
+const TIMELINE: TimelineId = TimelineId {
+    generation: 0,
+    nonce: 0,
     cluster_id: ClusterId(0xa),
     restore_id: RestoreId(0),
 };
@@ -56,7 +58,8 @@ impl Written {
     /// `offset`: number of entries behind the first snapshot.
     fn snapshot(&self, minute: i64, offset: u64, content: &[u8]) {
         let name = SnapshotName {
-            chain: CHAIN,
+            timeline: TIMELINE,
+            proof: None,
             time: at(minute),
             revision: 98 + offset as i64,
             index: self.index + offset,
@@ -85,17 +88,19 @@ impl Written {
         });
         let entries: Vec<Bytes> = entries.collect();
         let name = LogName {
-            chain: CHAIN,
+            timeline: TIMELINE,
+            proof: None,
             time: at(minute + entries.len() as i64 - 1),
             first_index,
             last_index: first_index + entries.len() as u64 - 1,
         };
         let file = LogFile {
-            cluster_id: CHAIN.cluster_id.0,
+            cluster_id: TIMELINE.cluster_id.0,
             first_index,
             batches: vec![Batch {
                 received_milliseconds: at(60).as_millisecond() as u64,
                 entries,
+                ..Batch::default()
             }],
             ..LogFile::default()
         };
@@ -147,6 +152,12 @@ fn a_moment_is_restored_from_a_snapshot_of_etcd_and_the_log_behind_it() {
         early.starts_with("there is no snapshot from before that; it has 2020-02-0"),
         "{early}"
     );
+    let late = archive.restore("--at=2020-02-02T10:05:00Z").unwrap_err();
+    assert!(late.contains("its timeline ends before that"), "{late}");
+    for empty in ["--at=", "--revision=0"] {
+        let refused = archive.restore(empty).unwrap_err();
+        assert!(refused.contains("leave it out"), "{refused}");
+    }
     let both = archive.restore("--at=now --revision=5").unwrap_err();
     assert!(both.contains("exclude each other"), "{both}");
 }
@@ -206,13 +217,56 @@ fn nobody_restores_across_a_gap() {
     archive.log(0, 1, vec![put("a1", 0), put("a2", 0)]);
     archive.log(3, 4, vec![put("a4", 0)]);
     assert_eq!(archive.restore("--at=2020-02-02T10:01:30Z"), Ok((99, 19)));
-    for flags in ["--at=2020-02-02T10:04:30Z", "--revision=102"] {
+    for flags in ["--at=2020-02-02T10:04:00Z", "--revision=102", ""] {
         let refused = archive.restore(flags).unwrap_err();
         let missing = format!("lacks entry {}", archive.index + 3);
-        assert!(refused.contains(&missing), "{refused}");
+        let names_nearest = refused.contains("is revision 100 at 2020-02-0");
+        assert!(refused.contains(&missing) && names_nearest, "{refused}");
+        let accepted = archive.restore(format!("{flags} --accept-earlier").trim());
+        assert_eq!(accepted, Ok((100, 20)));
     }
-    assert_eq!(archive.restore(""), Ok((100, 20)));
     // The file of another archiver closes it.
     archive.log(1, 2, vec![put("a2", 0), put("a3", 0), put("a4", 0)]);
     assert_eq!(archive.restore("--revision=102"), Ok((102, 22)));
+}
+
+#[test]
+fn a_truncated_last_file_fails_the_restore_and_the_verification() {
+    let archive = Written::new();
+    archive.log(0, 1, vec![put("a1", 0)]);
+    let verify = || call(&archive.directory, "backup verify --from=$/archive");
+    let refused = verify().unwrap_err().message.unwrap();
+    assert!(refused.contains("no hash of the cluster"), "{refused}");
+
+    let (first, last) = (archive.index + 2, archive.index + 3);
+    let name = format!("a-0/etcd-20200202T100300Z-entries{first}-{last}.log.gz");
+    archive.write(&name, b"\x1f\x8b");
+    for flags in ["", "--at=2020-02-02T10:02:00Z"] {
+        let refused = archive.restore(flags).unwrap_err();
+        assert!(refused.contains("lacks entry"), "{refused}");
+    }
+    let refused = verify().unwrap_err().message.unwrap();
+    assert!(refused.contains("is truncated or damaged"), "{refused}");
+}
+
+#[test]
+fn two_histories_in_one_directory_of_format_1_are_refused() {
+    let archive = Written::new();
+    archive.snapshot(-30, 40, &unpack(SNAPSHOT));
+    let refused = archive.restore("").unwrap_err();
+    assert!(refused.contains("files of two histories"), "{refused}");
+}
+
+#[test]
+fn the_revision_goes_past_the_archive_or_the_bump_is_refused() {
+    let archive = Written::new();
+    archive.log(0, 1, vec![put("a1", 0), put("a2", 0), put("a3", 0)]);
+    let revision = |bump: &str| {
+        let restored = archive.restore(&format!("--revision=99 --bump-revision={bump}"));
+        restored.map(|(revision, _)| revision)
+    };
+    assert_eq!(revision("auto"), Ok(2_000_000_000));
+    assert_eq!(revision("3 --mark-compacted"), Ok(102));
+    let refused = revision("2 --mark-compacted").unwrap_err();
+    assert!(refused.contains("may have seen revision 101"), "{refused}");
 }

@@ -1,0 +1,162 @@
+//! Whether files that were written independently have the same history.
+//!
+//! One archiver's files form a chain of digests. Where a chain ends, another archiver's file may span that entry; if it has the
+//! same digest there, everything before is the same, too. So one fetch for each end decides, however long the overlap is.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::catalog::{CONFLICTING, Catalog};
+use super::clock::TOLERANCE_MILLISECONDS;
+use super::log_file::{DecodedLog, FileError};
+use super::name::{LogName, Name, TimelineId};
+use super::storage::Storage;
+use super::timeline::Timeline;
+
+/// The outcome of a comparison.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Agreement {
+    /// No readable file has the entry.
+    Unknown,
+    Same,
+    Different,
+}
+
+/// Compares the end of a file with the files of a timeline that span or adjoin it.
+async fn compare(
+    storage: &dyn Storage,
+    end: &LogName,
+    timeline: &Timeline,
+) -> Result<Agreement, FileError> {
+    let Some(position) = end.end() else {
+        return Ok(Agreement::Unknown);
+    };
+    let index = position.index;
+    let spans = |log: &&LogName| (log.first_index - 1..=log.last_index).contains(&index);
+    let mut agreement = Agreement::Unknown;
+    for log in timeline.logs.iter().filter(spans).filter(|log| *log != end) {
+        let (digest, is_early) = match log.proof {
+            Some(proof) if log.last_index == index => (Some(proof.digest), false),
+            _ => match DecodedLog::fetch(storage, *log).await {
+                Ok(log) => {
+                    // A clone may have changed while the original was idle.
+                    let idle_until = end.time.as_millisecond() - TOLERANCE_MILLISECONDS;
+                    let next = log.split_after(index).1.first();
+                    let is_early = next.is_some_and(|next| next.time.latest < idle_until)
+                        && timeline.uncertainty_at(end.time).is_none();
+                    (log.digest_at(index, None), is_early)
+                }
+                Err(FileError::Lost(_)) => continue,
+                Err(unavailable) => return Err(unavailable),
+            },
+        };
+        agreement = agreement.max(match digest {
+            None => Agreement::Unknown,
+            Some(digest) if digest == position.digest && !is_early => Agreement::Same,
+            Some(_) => Agreement::Different,
+        });
+    }
+    Ok(agreement)
+}
+
+/// Whether one of two timelines is provably a prefix of the other.
+pub(super) async fn is_same_history(
+    storage: &dyn Storage,
+    one: &Timeline,
+    other: &Timeline,
+) -> Result<bool, FileError> {
+    let mut both = [one, other];
+    both.sort_by_key(|timeline| timeline.last_index());
+    let [shorter, longer] = both;
+    let tip = shorter.tip();
+    match tip.filter(|tip| tip.last_index == shorter.last_index()) {
+        Some(tip) => Ok(compare(storage, &tip, longer).await? == Agreement::Same),
+        None => Ok(false),
+    }
+}
+
+/// Where the log stood still while a snapshot had later entries. This shows two clusters even if their files do not overlap.
+fn overtaken(timeline: &Timeline) -> Option<u64> {
+    let is_overtaken = |log: &&LogName| {
+        let until = log.time.as_millisecond() - TOLERANCE_MILLISECONDS;
+        let mut snapshots = timeline.snapshots.iter().filter(|it| it.proof.is_some());
+        log.proof.is_some()
+            && snapshots.any(|it| it.index > log.last_index && it.time.as_millisecond() < until)
+            && timeline.uncertainty_at(log.time).is_none()
+    };
+    let logs = timeline.logs.iter().filter(is_overtaken);
+    logs.map(|log| log.last_index).min()
+}
+
+/// The last entry on which the files of a timeline agree, if they do not agree throughout.
+async fn find_conflict(
+    storage: &dyn Storage,
+    timeline: &Timeline,
+) -> Result<Option<u64>, FileError> {
+    // The latest file for each position, and the positions from which a chain goes on.
+    let (mut ends, mut continued) = (BTreeMap::new(), BTreeMap::new());
+    for log in &timeline.logs {
+        let Some(proof) = log.proof else { continue };
+        let end: &mut &LogName = ends.entry((log.last_index, proof.digest)).or_insert(log);
+        if log.time > end.time {
+            *end = log;
+        }
+        if !log.is_idle() {
+            let time = continued.entry((log.first_index - 1, proof.previous));
+            let time = time.or_insert(log.time);
+            *time = log.time.min(*time);
+        }
+    }
+    let mut conflict = overtaken(timeline);
+    let mut compared = BTreeSet::new();
+    for (position, &end) in &ends {
+        if continued
+            .get(position)
+            .is_some_and(|next| *next >= end.time)
+        {
+            continue;
+        }
+        let mut end = end;
+        // Back along this chain, to where the others agree with it.
+        while compared.insert(end.to_string())
+            && compare(storage, end, timeline).await? == Agreement::Different
+        {
+            let is_before = |log: &&LogName| !log.is_idle() && log.end() == end.end();
+            let last = timeline.logs.iter().find(is_before).unwrap_or(end);
+            let index = last.first_index - 1;
+            conflict = Some(conflict.map_or(index, |before: u64| before.min(index)));
+            match last
+                .proof
+                .and_then(|proof| ends.get(&(index, proof.previous)))
+            {
+                Some(before) => end = before,
+                None => break,
+            }
+        }
+    }
+    Ok(conflict)
+}
+
+impl Catalog {
+    /// Finds out whether two clusters wrote to a timeline, as a running clone of a member can with an archiver of its own. What they
+    /// wrote after they diverged becomes unusable.
+    pub async fn check_agreement(
+        &mut self,
+        storage: &dyn Storage,
+        id: TimelineId,
+    ) -> Result<(), FileError> {
+        let Some(timeline) = self.timelines.iter_mut().find(|it| it.id == id) else {
+            return Ok(());
+        };
+        let Some(index) = find_conflict(storage, timeline).await? else {
+            return Ok(());
+        };
+        timeline.conflict = Some(index);
+        let snapshots = timeline.snapshots.extract_if(.., |it| it.index > index);
+        let logs = timeline.logs.extract_if(.., |it| it.last_index > index);
+        for name in snapshots.map(Name::Snapshot).chain(logs.map(Name::Log)) {
+            self.unusable.push((name.to_string(), CONFLICTING));
+            timeline.unusable.push(name);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,118 @@
+//! The archiver: keeps hourly snapshots of a cluster, and every change between them, until it is stopped.
+//!
+//! ```text
+//!   member ──► follower (resume, session, collector) ──► outbox ──► store
+//!                  │ snapshot                                         ▲
+//!                  └────────────► maintenance: audit, upload, retention
+//!   member ◄── health
+//! ```
+//!
+//! Whatever fails is tried again. While the store is unreachable, files wait on this machine; while the members are, their own log
+//! has what is missing. Whenever a member's log cannot be proved to continue the archive, a new timeline starts.
+
+mod backoff;
+mod collector;
+mod context;
+mod environment;
+mod follower;
+mod health;
+mod maintenance;
+mod member;
+mod outbox;
+mod resume;
+mod session;
+
+use std::cell::{Cell, RefCell};
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use self::context::ArchiverContext;
+pub use self::environment::{Downloaded, Entries, Environment, FollowError, News, Source};
+use self::follower::Follower;
+use self::health::{Activity, Health};
+use self::maintenance::Maintenance;
+use self::outbox::Outbox;
+pub use self::outbox::Spool;
+use super::retention::Retention;
+use super::storage::Storage;
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// Time for sending the last files when the archiver stops.
+const FLUSH_MAX: Duration = Duration::from_secs(10);
+
+/// See the module documentation.
+pub struct Archiver {
+    pub environment: Rc<dyn Environment>,
+    pub store: Arc<dyn Storage>,
+    /// The causes of the store's failed requests, which it is still retrying.
+    pub retries: watch::Receiver<String>,
+    pub spool: Spool,
+    /// Where snapshots are downloaded to.
+    pub scratch: PathBuf,
+    /// `None`: nothing is deleted.
+    pub retention: Option<Retention>,
+}
+
+impl Archiver {
+    /// Archives until `stop`. `keep` asks for a snapshot that retention leaves alone. Only fails if the spool cannot be read.
+    pub async fn run(mut self, stop: CancellationToken, keep: &Notify) -> Result<(), String> {
+        let environment = self.environment;
+        let health = Rc::new(Health::new(environment.clone()));
+        let outbox = Outbox::open(
+            self.store.clone(),
+            self.spool,
+            environment.clone(),
+            health.clone(),
+        );
+        let context = ArchiverContext {
+            outbox: outbox.await?,
+            environment,
+            store: self.store,
+            health,
+            scratch: self.scratch,
+            stop,
+            timeline: watch::Sender::new(None),
+            has_resumed: Cell::new(false),
+        };
+        let connected = RefCell::new(None);
+        let (orders, ordered) = mpsc::channel(1);
+        let archiving = async {
+            let follower = Follower::new(&context, &connected, ordered);
+            let maintenance = Maintenance::new(&context, orders, self.retention);
+            futures_util::future::join(follower.run(), maintenance.run(keep)).await;
+            let _ = timeout(FLUSH_MAX, context.outbox.drained()).await;
+        };
+        let retrying = async {
+            while self.retries.changed().await.is_ok() {
+                let cause = self.retries.borrow_and_update().clone();
+                context.health.fails(Activity::Sending, &cause);
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            () = Box::pin(archiving) => {}
+            () = context.outbox.keep_sending() => {}
+            () = retrying => {}
+            () = keep_reporting(&context.health, &connected) => {}
+        }
+        context.outbox.close().await;
+        Ok(())
+    }
+}
+
+async fn keep_reporting(health: &Health, connected: &RefCell<Option<Rc<dyn Source>>>) {
+    loop {
+        sleep(REPORT_INTERVAL).await;
+        let source = connected.borrow().clone();
+        if let Some((source, report)) = source.zip(health.report()) {
+            source.report(report).await;
+        }
+    }
+}

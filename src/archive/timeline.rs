@@ -1,0 +1,202 @@
+//! The files of one timeline, and the recovery points that their names promise.
+
+use jiff::Timestamp;
+
+use super::name::{LinkName, LogName, Name, SnapshotName, TimelineId};
+
+/// By how much two archivers' snapshots may be out of order: their members lag, and their downloads take time.
+const LAG_SECONDS_MAX: i64 = 10;
+
+/// The files of one linear history.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Timeline {
+    pub id: TimelineId,
+    /// By index.
+    pub snapshots: Vec<SnapshotName>,
+    /// By first index. Those of several archivers may overlap.
+    pub logs: Vec<LogName>,
+    pub links: Vec<LinkName>,
+    /// Snapshots and log files that cannot be used, but show how far the history went.
+    pub unusable: Vec<Name>,
+    /// After this entry, two clusters wrote different ones.
+    pub conflict: Option<u64>,
+}
+
+/// Recovery points without a gap.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stretch {
+    pub first: SnapshotName,
+    /// The last entry.
+    pub last_index: u64,
+    /// The last time that can be restored.
+    pub last_time: Timestamp,
+    /// Between these times, ends excluded, only revisions can be restored. In order.
+    pub uncertain: Vec<(Timestamp, Timestamp)>,
+}
+
+/// What to restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    Latest,
+    /// The state after the change with this revision.
+    Revision(i64),
+    /// The state with every change that was made by then, and no other.
+    Time(Timestamp),
+    /// The state after this entry.
+    Index(u64),
+}
+
+impl Target {
+    /// Whether the target may be reached from a snapshot.
+    pub(super) fn is_after(self, snapshot: &SnapshotName) -> bool {
+        match self {
+            Self::Latest => true,
+            Self::Revision(revision) => snapshot.revision <= revision,
+            Self::Time(time) => snapshot.time <= time,
+            Self::Index(index) => snapshot.index <= index,
+        }
+    }
+}
+
+impl Timeline {
+    pub(super) fn sort(&mut self) {
+        self.snapshots.sort_by_key(|it| (it.index, it.time));
+        self.logs
+            .sort_by_key(|it| (it.first_index, it.last_index, it.time));
+    }
+
+    /// The timeline it forked from, with the last entry and revision that both are known to share.
+    pub fn parent(&self) -> Option<(TimelineId, u64, i64)> {
+        let mut links = self.links.iter();
+        links.find_map(|link| link.fork.map(|fork| (link.to, fork.0, fork.1)))
+    }
+
+    fn all_snapshots(&self) -> impl Iterator<Item = &SnapshotName> {
+        let unusable = self.unusable.iter().filter_map(|name| match name {
+            Name::Snapshot(snapshot) => Some(snapshot),
+            _ => None,
+        });
+        self.snapshots.iter().chain(unusable)
+    }
+
+    fn all_logs(&self) -> impl Iterator<Item = &LogName> {
+        let unusable = self.unusable.iter().filter_map(|name| match name {
+            Name::Log(log) => Some(log),
+            _ => None,
+        });
+        self.logs.iter().chain(unusable)
+    }
+
+    /// The time of its first snapshot.
+    pub(super) fn begins(&self) -> Option<Timestamp> {
+        self.all_snapshots().map(|it| it.time).min()
+    }
+
+    /// Until when its log shows that it was the cluster's history.
+    pub(super) fn followed_until(&self) -> Option<Timestamp> {
+        self.all_logs().map(|it| it.time).max()
+    }
+
+    /// The time of its last file.
+    pub fn ends(&self) -> Option<Timestamp> {
+        let snapshots = self.all_snapshots().map(|it| it.time);
+        snapshots.chain(self.followed_until()).max()
+    }
+
+    /// The last entry that is known to have existed.
+    pub fn last_index(&self) -> u64 {
+        let snapshots = self.all_snapshots().map(|it| it.index);
+        let logs = self.all_logs().map(|it| it.last_index);
+        snapshots.chain(logs).max().unwrap_or(0)
+    }
+
+    /// No archived change has a higher revision.
+    pub fn highest_revision(&self) -> i64 {
+        let snapshots = self.all_snapshots().map(|it| (it.index, it.revision));
+        let logs = self.all_logs();
+        let logs = logs.filter_map(|it| Some((it.last_index, it.proof?.revision)));
+        let (index, revision) = snapshots.chain(logs).max().unwrap_or_default();
+        // Log files of format 1 name no revision, and each entry may have added one.
+        let at_end = revision.saturating_add_unsigned(self.last_index() - index);
+        let snapshots = self.all_snapshots().map(|it| it.revision);
+        snapshots.fold(at_end, i64::max)
+    }
+
+    /// The period around a time in which it is not known which changes had been made.
+    pub(super) fn uncertainty_at(&self, time: Timestamp) -> Option<(Timestamp, Timestamp)> {
+        let mut windows = self.all_logs().filter_map(|log| log.proof?.uncertain);
+        windows.find(|(from, to)| *from < time && time < *to)
+    }
+
+    /// The log file that goes furthest.
+    pub(super) fn tip(&self) -> Option<LogName> {
+        let logs = self.logs.iter();
+        logs.max_by_key(|it| (it.last_index, it.time)).copied()
+    }
+
+    /// The fewest files that have the entries after `index`, up to the first gap.
+    pub(super) fn path_after(&self, mut index: u64) -> Vec<LogName> {
+        let mut path = Vec::new();
+        let mut logs = self.logs.iter().peekable();
+        loop {
+            let adjoining = std::iter::from_fn(|| logs.next_if(|log| log.first_index <= index + 1));
+            let longest = adjoining.max_by_key(|log| log.last_index);
+            let Some(log) = longest.filter(|log| log.last_index > index) else {
+                return path;
+            };
+            index = log.last_index;
+            path.push(*log);
+        }
+    }
+
+    /// What can be restored, oldest first.
+    pub fn stretches(&self) -> Vec<Stretch> {
+        let mut stretches: Vec<Stretch> = Vec::new();
+        for &first in &self.snapshots {
+            let before = stretches.last();
+            if before.is_none_or(|before| before.last_index < first.index) {
+                stretches.push(self.stretch_from(first));
+            }
+        }
+        stretches
+    }
+
+    fn stretch_from(&self, first: SnapshotName) -> Stretch {
+        let path = self.path_after(first.index);
+        let last_index = path.last().map_or(first.index, |log| log.last_index);
+        let logs = self.logs.iter();
+        let logs = logs.filter(|log| (first.index..=last_index).contains(&log.last_index));
+        let mut last_time = logs.map(|log| log.time).fold(first.time, Ord::max);
+        let mut windows: Vec<_> = self
+            .all_logs()
+            .filter_map(|log| log.proof?.uncertain)
+            .collect();
+        windows.sort();
+        let mut uncertain: Vec<(Timestamp, Timestamp)> = Vec::new();
+        for (from, to) in windows.into_iter().filter(|(_, to)| *to > first.time) {
+            match uncertain.last_mut() {
+                Some(before) if before.1 >= from => before.1 = before.1.max(to),
+                _ => uncertain.push((from.max(first.time), to)),
+            }
+        }
+        while let Some((from, _)) = uncertain.pop_if(|(_, to)| *to > last_time) {
+            last_time = last_time.min(from);
+        }
+        Stretch {
+            first,
+            last_index,
+            last_time,
+            uncertain,
+        }
+    }
+
+    /// Whether snapshots of format 1 show that it mixes two histories: a later one has fewer entries.
+    pub fn is_mixed(&self) -> bool {
+        let is_reversed = |pair: &[SnapshotName]| {
+            let is_unproved = pair.iter().all(|snapshot| snapshot.proof.is_none());
+            let is_older = pair[0].time.as_second() > pair[1].time.as_second() + LAG_SECONDS_MAX;
+            is_unproved && (is_older || pair[0].revision > pair[1].revision)
+        };
+        self.snapshots.windows(2).any(is_reversed)
+    }
+}

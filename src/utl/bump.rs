@@ -1,0 +1,259 @@
+//! Keeps the revision from going backwards unnoticed in a restore. Clients that have seen a later one, such as kube-apiserver,
+//! would keep their caches and miss changes until the cluster has caught up with them.
+
+use std::path::Path;
+
+use super::log::log;
+use crate::archive::{Catalog, TimelineId};
+use crate::ctl::cli::{Flag, Invocation};
+use crate::ctl::exit::Failure;
+use crate::go::{parse_uint, quote};
+use crate::logging::Line;
+use crate::types::{BoxError, RestoreId, Revision};
+
+/// `auto` goes to a multiple of this, at least this far past what is known: clients may have seen changes that were never archived.
+/// Members therefore get the same revision even if the archive grows between their restores.
+const MARGIN: i64 = 1_000_000_000;
+
+pub(super) const FLAG: Flag = Flag::text(
+    "bump-revision",
+    "amount by which to raise the revision, which requires --mark-compacted; auto: past every revision in the backups",
+)
+.offering(&["auto"]);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Bump {
+    None,
+    By(u64),
+    Auto,
+}
+
+/// The revisions in the backups that a restore comes from.
+#[derive(Clone, Debug, Default)]
+pub(super) struct KnownRevisions {
+    /// Of the cluster being restored.
+    highest: i64,
+    /// Of anything at that location.
+    highest_of_any: i64,
+    /// Restores that the cluster has been through; `None`: the backups do not tell.
+    restores: Option<Vec<RestoreId>>,
+}
+
+/// The revision of the new cluster.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Raised {
+    /// `None`: it stays.
+    pub(super) revision: Option<Revision>,
+    /// The number for `--bump-revision` that gives the same result.
+    pub(super) amount: u64,
+    /// If it is too low: the highest known revision, and the restores that may be repeated nevertheless.
+    too_low: Option<(i64, Vec<RestoreId>)>,
+}
+
+impl KnownRevisions {
+    /// `exact`: the last revision of the timeline, if a replay has found it. Names may give an upper bound only.
+    pub(super) fn of_archive(catalog: &Catalog, id: TimelineId, exact: Option<i64>) -> Self {
+        let highest = |timeline: &crate::archive::Timeline| {
+            let exact = exact.filter(|_| timeline.id == id);
+            exact.unwrap_or_else(|| timeline.highest_revision())
+        };
+        let family = catalog.family(id);
+        Self {
+            highest: family.iter().copied().map(highest).max().unwrap_or(0),
+            highest_of_any: catalog.timelines.iter().map(highest).max().unwrap_or(0),
+            restores: Some(family.iter().map(|it| it.id.restore_id).collect()),
+        }
+    }
+
+    /// Of the hourly snapshots beside one, which have their revisions in their names.
+    pub(super) fn beside(snapshot: &Path) -> Self {
+        let revision = |path: &Path| {
+            let name = path.file_name()?.to_str()?.strip_prefix("etcd-")?;
+            let (_, rest) = name.strip_suffix(".db")?.split_once("Z-rev")?;
+            rest.split('-').next()?.parse::<i64>().ok()
+        };
+        let path = std::path::absolute(snapshot).unwrap_or_default();
+        let directory = path.parent().filter(|_| revision(&path).is_some());
+        let files = directory.and_then(|directory| directory.read_dir().ok());
+        let files = files.into_iter().flatten().flatten();
+        let highest = files
+            .filter_map(|file| revision(&file.path()))
+            .max()
+            .unwrap_or(0);
+        Self {
+            highest,
+            highest_of_any: highest,
+            restores: None,
+        }
+    }
+}
+
+impl Bump {
+    pub(super) fn of(invocation: &Invocation) -> Result<Self, Failure> {
+        let flags = &invocation.flags;
+        let bump = match flags.text(FLAG.name).as_str() {
+            _ if !flags.is_given(FLAG.name) => Self::None,
+            "auto" if flags.bool("mark-compacted") || !flags.is_given("mark-compacted") => {
+                return Ok(Self::Auto);
+            }
+            "auto" => Self::Auto,
+            text => match parse_uint(text, 0) {
+                Ok(0) => Self::None,
+                Ok(amount) => Self::By(amount),
+                Err(why) => {
+                    let text = quote(text);
+                    let message =
+                        format!("invalid argument {text} for \"--bump-revision\" flag: {why}");
+                    return Err(invocation.misused(&message));
+                }
+            },
+        };
+        match (bump != Self::None) == flags.bool("mark-compacted") {
+            true => Ok(bump),
+            false => Err(Failure::args(
+                "--mark-compacted required if --revision-bump > 0",
+            )),
+        }
+    }
+
+    /// Decides the revision of a cluster that is restored from `latest`.
+    pub(super) fn raise(self, latest: i64, known: KnownRevisions) -> Result<Raised, BoxError> {
+        let amount = match self {
+            Self::None => {
+                if latest.max(1) < known.highest {
+                    warn_of_regression(latest, known.highest);
+                }
+                return Ok(Raised::default());
+            }
+            Self::By(amount) => amount,
+            Self::Auto => {
+                if known.highest_of_any == 0 {
+                    log(Line::warn(
+                        "nothing is known of later revisions than this snapshot's: if the cluster has been restored since it was \
+                         taken, give --bump-revision a number that goes past them",
+                    ));
+                }
+                let highest = known.highest_of_any.max(latest);
+                let target = (highest / MARGIN + 2)
+                    .unsigned_abs()
+                    .saturating_mul(MARGIN as u64);
+                target - latest.unsigned_abs()
+            }
+        };
+        let Some(main) = latest.checked_add_unsigned(amount) else {
+            return Err(format!(
+                "revision {latest} cannot be raised by {amount}: the result is too large"
+            )
+            .into());
+        };
+        log(Line::info("bumping latest revision")
+            .with("latest-revision", latest)
+            .with("bump-amount", amount)
+            .with("new-latest-revision", main));
+        log(Line::info("marking revision compacted").with("revision", main));
+        let is_too_low = main <= known.highest;
+        // Those snapshots may be of the cluster that this member is about to join.
+        if is_too_low && known.restores.is_none() {
+            warn_of_regression(main, known.highest);
+        }
+        Ok(Raised {
+            revision: Some(Revision::new(main, 0)),
+            amount,
+            too_low: known
+                .restores
+                .filter(|_| is_too_low)
+                .map(|ids| (known.highest, ids)),
+        })
+    }
+}
+
+impl Raised {
+    /// Refuses a revision that is too low, unless this may be a further member of a cluster that was restored in the same way.
+    pub(super) fn admit(&self, restore_id: RestoreId) -> Result<(), BoxError> {
+        let (Some(revision), Some((highest, restores))) = (self.revision, &self.too_low) else {
+            return Ok(());
+        };
+        if !restores.contains(&restore_id) {
+            return Err(format!(
+                "--bump-revision={} leads to revision {}, but clients may have seen revision {highest}: use --bump-revision=auto",
+                self.amount, revision.main
+            )
+            .into());
+        }
+        log(Line::warn(
+            "this repeats an earlier restore, whose cluster has a later revision by now. That is right for a further member of \
+             that cluster; to replace it, restore again with --bump-revision=auto",
+        )
+        .with("revision", revision.main)
+        .with("highest-revision", *highest));
+        Ok(())
+    }
+}
+
+fn warn_of_regression(revision: i64, highest: i64) {
+    log(Line::warn(
+        "the revision goes backwards, so clients such as kube-apiserver keep stale caches and miss changes: unless they are all \
+         restarted, restore again with --bump-revision=auto",
+    )
+    .with("revision", revision)
+    .with("highest-revision", highest));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn known(highest: i64, highest_of_any: i64) -> KnownRevisions {
+        KnownRevisions {
+            highest,
+            highest_of_any,
+            restores: Some(vec![RestoreId(7)]),
+        }
+    }
+
+    #[test]
+    fn auto_goes_past_everything_and_its_amount_gives_the_same_revision() {
+        for (highest, expected) in [
+            (5, 2 * MARGIN),
+            (MARGIN - 1, 2 * MARGIN),
+            (2 * MARGIN + 3, 4 * MARGIN),
+        ] {
+            let auto = Bump::Auto.raise(5, known(5, highest)).unwrap();
+            assert_eq!(auto.revision.unwrap().main, expected);
+            let again = Bump::By(auto.amount).raise(5, known(5, highest)).unwrap();
+            assert_eq!(again.revision, auto.revision);
+        }
+        assert!(Bump::Auto.raise(5, known(5, i64::MAX)).is_err());
+    }
+
+    #[test]
+    fn too_small_an_amount_is_only_for_a_further_member() {
+        let admit = |amount, id| {
+            Bump::By(amount)
+                .raise(5, known(20, 900))
+                .unwrap()
+                .admit(RestoreId(id))
+        };
+        let refused = admit(15, 8).unwrap_err().to_string();
+        assert!(refused.contains("may have seen revision 20"), "{refused}");
+        assert!(admit(16, 8).is_ok() && admit(15, 7).is_ok());
+    }
+
+    #[test]
+    fn hourly_snapshots_know_of_each_other() {
+        let directory = tempfile::tempdir().unwrap();
+        let names = [
+            "etcd-20261223T100000Z-rev5.db",
+            "etcd-20261223T110000Z-rev90-kept.db",
+            "other.db",
+        ];
+        let paths = names.map(|name| directory.path().join(name));
+        paths
+            .iter()
+            .for_each(|path| std::fs::write(path, "").unwrap());
+        assert_eq!(
+            paths.map(|path| KnownRevisions::beside(&path).highest),
+            [90, 90, 0]
+        );
+    }
+}

@@ -1,0 +1,238 @@
+//! Archives of clusters that are restored, and those of an earlier release.
+
+use std::os::unix::fs::{MetadataExt, chown};
+
+use super::*;
+
+fn etcdctl(member: &Member, arguments: &[&str]) -> Result<String, String> {
+    let output = Command::new(env!("CARGO_BIN_EXE_etcdctl"))
+        .args(["--endpoints", &member.endpoint])
+        .args(arguments)
+        .output();
+    let output = output.expect("etcdctl");
+    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    match output.status.success() {
+        true => Ok(text(&output.stdout)),
+        false => Err(text(&output.stderr)),
+    }
+}
+
+fn put(member: &Member, key: &str) {
+    etcdctl(member, &["put", key, "value"]).expect("put");
+}
+
+fn keys(archive: &str, arguments: &[&str]) -> String {
+    let state = restored(&[], archive, arguments).expect("restored");
+    state.into_keys().collect::<Vec<_>>().join(" ")
+}
+
+/// Runs an archiver until it has saved a snapshot and `work` is done.
+fn archiving(member: &Member, directory: &Path, work: impl FnOnce()) {
+    let (to, state) = (directory.join("archive"), directory.join("state"));
+    fs::create_dir_all(&state).expect("directory");
+    let _ = fs::remove_file(state.join("log"));
+    let endpoints = [member.endpoint.clone()];
+    let running = archiver(&[], &endpoints, to.to_str().expect("path"), &state);
+    let log = || fs::read_to_string(state.join("log")).unwrap_or_default();
+    until("a snapshot", || log().contains("\nsaved "));
+    work();
+    stop(running);
+}
+
+fn histories(archive: &str) -> Vec<serde_json::Value> {
+    let list = etcdutl(&[], &["backup", "list", archive, "-w=json"]).expect("list");
+    let list: serde_json::Value = serde_json::from_str(&list).expect("JSON");
+    list["histories"].as_array().expect("histories").clone()
+}
+
+/// `tests/archive/format-1.tar.gz` has what b865dbd wrote: the archive, the archiver's state, and the member's data with one more
+/// change.
+#[test]
+fn an_archive_of_format_1_is_restored_and_continued() {
+    let directory = tempfile::tempdir().expect("temporary directory");
+    let packed = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/archive/format-1.tar.gz");
+    let mut tar = Command::new("tar");
+    let unpacked = tar
+        .args(["-xzf", packed, "-C"])
+        .arg(directory.path())
+        .status();
+    assert!(unpacked.expect("tar").success());
+    let archive = format!("--from={}/archive", directory.path().display());
+    let has_old_points = || {
+        assert_eq!(
+            keys(&archive, &["--at=2026-12-25T18:32:35.514Z"]),
+            "a/0 a/1 a/2 a/3"
+        );
+        assert_eq!(keys(&archive, &["--revision=3"]), "a/0 a/1");
+        assert_eq!(
+            keys(&archive, &["--revision=6", "--chain=cdf818194e3a8c32-0"]),
+            "a/0 a/2 a/3"
+        );
+    };
+    has_old_points();
+    assert_eq!(keys(&archive, &[]), "a/0 a/2 a/3 b/1");
+    let verified = etcdutl(&[], &["backup", "verify", &archive]).expect("verified");
+    assert!(verified.starts_with("restored revision 7 "), "{verified}");
+    let stale = etcdutl(&[], &["backup", "verify", &archive, "--max-age=1m"]).expect_err("stale");
+    assert!(stale.contains("is the archiver running?"), "{stale}");
+
+    let mut member = Member::start(&[]);
+    member.terminate();
+    fs::remove_dir_all(member.data_dir()).expect("remove");
+    fs::rename(directory.path().join("data"), member.data_dir()).expect("rename");
+    member.restart();
+    archiving(&member, directory.path(), || put(&member, "new"));
+    has_old_points();
+    assert_eq!(histories(&archive).len(), 1);
+    assert_eq!(
+        keys(&archive, &["--at=2026-12-25T18:32:49.112Z"]),
+        "a/0 a/2 a/3 b/1 unarchived"
+    );
+    assert_eq!(keys(&archive, &[]), "a/0 a/2 a/3 b/1 new unarchived");
+    etcdutl(&[], &["backup", "verify", &archive, "--max-age=1h"]).expect("verified");
+}
+
+#[test]
+fn each_restore_of_the_same_point_starts_a_timeline() {
+    let directory = tempfile::tempdir().expect("temporary directory");
+    let archive = format!("--from={}/archive", directory.path().display());
+    let mut member = Member::start(&[]);
+    archiving(&member, directory.path(), || {
+        put(&member, "good/1");
+        etcdctl(&member, &["del", "good/1"]).expect("deleted");
+    });
+    for (key, bump) in [("abandoned", "0"), ("real", "0"), ("bumped", "auto")] {
+        member.terminate();
+        fs::remove_dir_all(member.data_dir()).expect("remove");
+        let flags = [
+            format!("--data-dir={}", member.data_dir().display()),
+            format!("--initial-cluster=default=http://{}", member.peer_endpoint),
+            format!(
+                "--initial-advertise-peer-urls=http://{}",
+                member.peer_endpoint
+            ),
+            format!("--bump-revision={bump}"),
+        ];
+        let restore = ["snapshot", "restore", &archive, "--revision=2"];
+        etcdutl(
+            &[],
+            &[&restore[..], &flags.each_ref().map(String::as_str)].concat(),
+        )
+        .expect("restored");
+        member.restart();
+        archiving(&member, directory.path(), || put(&member, key));
+        assert_eq!(keys(&archive, &[]).replace(key, "").trim(), "good/1");
+        assert!(keys(&archive, &[]).contains(key));
+    }
+    let histories = histories(&archive);
+    assert_eq!(histories.len(), 4, "{histories:?}");
+    for restored in &histories[1..] {
+        assert_eq!(restored["parent"]["id"], histories[0]["id"]);
+        assert_eq!(restored["parent"]["forkRevision"], 2);
+    }
+    assert_eq!(histories[3]["highestRevision"], 2_000_000_001);
+
+    let asked = restored(&[], &archive, &["--revision=3"]).expect_err("ambiguous");
+    assert_eq!(asked.matches("--chain=").count(), 3, "{asked}");
+    let chain = format!("--chain={}", histories[1]["id"].as_str().expect("ID"));
+    assert_eq!(
+        keys(&archive, &["--revision=3", &chain]),
+        "abandoned good/1"
+    );
+    let log = etcdutl(&[], &["log", &archive, "--key=", "--prefix"]).expect("log");
+    assert_eq!(log.lines().count(), 5, "{log}");
+
+    // A key of an abandoned timeline comes back into the running cluster.
+    let online = [
+        "restore",
+        "--prefix=aband",
+        &archive,
+        &chain,
+        "--revision=3",
+        "--yes",
+    ];
+    etcdctl(&member, &online).expect("restored");
+    assert_eq!(
+        etcdctl(&member, &["get", "abandoned"]).expect("get"),
+        "abandoned\nvalue\n"
+    );
+}
+
+#[test]
+fn the_commands_printed_for_other_members_restore_the_same_state() {
+    let directory = tempfile::tempdir().expect("temporary directory");
+    let member = Member::start(&[]);
+    put(&member, "a\x1b[31m\nb");
+    let to = format!("{}/my archive", directory.path().display());
+    etcdctl(&member, &["snapshot", "archive", &to, "--once"]).expect("saved");
+    assert_eq!(files(Path::new(&to), "-kept.db").len(), 1);
+
+    let data = directory.path().join("data");
+    fs::create_dir(&data).expect("directory");
+    // Only root can give it away, and only root could leave files there that the service cannot open.
+    let _ = chown(&data, Some(2379), Some(2379));
+    let cluster = "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2";
+    let (from, data_dir) = (
+        format!("--from={to}"),
+        format!("--data-dir={}", data.display()),
+    );
+    let own = [
+        "--name=a",
+        "--initial-advertise-peer-urls=http://127.0.0.1:1",
+    ];
+    let restore = [
+        "snapshot",
+        "restore",
+        &from,
+        &data_dir,
+        cluster,
+        "--bump-revision=auto",
+    ];
+    let printed = etcdutl(&[], &[&restore[..], &own].concat()).expect("restored");
+    let owner = |path: &Path| path.metadata().expect("metadata").uid();
+    assert_eq!(owner(&data.join("member/state.redb")), owner(&data));
+    let hash = || {
+        etcdutl(
+            &[],
+            &["hashkv", &format!("{}/member/state.redb", data.display())],
+        )
+        .expect("hash")
+    };
+    let first = hash();
+
+    fs::remove_dir_all(&data).expect("remove");
+    let command = printed.strip_prefix("# On b:\netcdutl").expect("a command");
+    assert!(
+        command.contains("--bump-revision=1999999998 ") && command.contains("--name=b "),
+        "{command}"
+    );
+    let mut shell = Command::new("sh");
+    let output = shell
+        .args([
+            "-c",
+            &format!("\"$0\"{command}"),
+            env!("CARGO_BIN_EXE_etcdutl"),
+        ])
+        .output();
+    assert!(output.expect("sh").status.success());
+    assert_eq!(hash(), first);
+
+    let own_log = [
+        "log",
+        &format!("--data-dir={}", member.data_dir().display()),
+        "--key=a",
+        "--prefix",
+    ];
+    let log = etcdutl(&[], &own_log).expect("log");
+    assert!(log.ends_with(", create, a\\x1b[31m\\nb\n"), "{log}");
+}
+
+#[test]
+fn one_snapshot_fails_with_the_cause() {
+    let directory = tempfile::tempdir().expect("temporary directory");
+    let mut member = Member::start(&[]);
+    member.terminate();
+    let to = directory.path().to_str().expect("path");
+    let refused = etcdctl(&member, &["snapshot", "archive", to, "--once"]).expect_err("no member");
+    assert!(refused.contains("connection refused"), "{refused}");
+}
