@@ -94,9 +94,9 @@ pub(super) fn nearest(timelines: &[&Timeline], target: Target) -> String {
         Target::Latest | Target::Time(_) => (0, time),
     };
     let before = before.iter().max_by_key(|it| order(it.last_time, it));
-    let after = after.iter().min_by_key(|it| order(it.first.time, it));
+    let after = after.iter().min_by_key(|it| order(it.first_time, it));
     let said = |stretch: &Stretch| {
-        let (from, to) = (local(stretch.first.time), local(stretch.last_time));
+        let (from, to) = (local(stretch.first_time), local(stretch.last_time));
         let revision = stretch.first.revision;
         match from == to {
             true => format!("{from} (revision {revision})"),

@@ -3,7 +3,7 @@
 //! ```text
 //! CLUSTER-RESTORE-tGENERATION.NONCE/
 //!   etcd-TIME-revR-entryI-DIGEST-SIZEb[-kept].db
-//!   etcd-TIME-entriesFIRST-LAST-revR-anchorA-PREVIOUS-DIGEST-SIZEb[-skewMS][-uncertainFROM.TO].log.gz
+//!   etcd-TIME-entriesFIRST-LAST-revR-anchorA-PREVIOUS-DIGEST-SIZEb[-skewMS][-uncertainFROM.TO][-repeatedFROM.TO].log.gz
 //!   etcd-TIME-parent-TIMELINE-entryI-revR.txt
 //!   etcd-TIME-replaces-TIMELINE.txt
 //! ```
@@ -143,6 +143,8 @@ pub struct LogProof {
     pub skew: i64,
     /// Between these times it is not known which of its changes had been made.
     pub uncertain: Option<(Timestamp, Timestamp)>,
+    /// All clocks were set back, so these times occurred twice.
+    pub repeated: Option<(Timestamp, Timestamp)>,
 }
 
 impl LogName {
@@ -274,7 +276,9 @@ fn parse_log(timeline: TimelineId, time: Timestamp, text: &str) -> Option<LogNam
         for field in fields {
             if let Some((from, to)) = field.split_once('.') {
                 let second = |text, prefix| Timestamp::from_second(number(text, prefix)?).ok();
-                proof.uncertain = second(Some(from), "uncertain").zip(second(Some(to), ""));
+                let period = |prefix| second(Some(from), prefix).zip(second(Some(to), ""));
+                proof.uncertain = proof.uncertain.or(period("uncertain"));
+                proof.repeated = period("repeated");
             } else {
                 proof.skew = number(Some(field), "skew")?;
             }
@@ -326,8 +330,10 @@ impl fmt::Display for LogName {
             if proof.skew > 0 {
                 write!(f, "-skew{}", proof.skew)?;
             }
-            if let Some((from, to)) = proof.uncertain {
-                write!(f, "-uncertain{}.{}", from.as_second(), to.as_second())?;
+            for (name, period) in [("uncertain", proof.uncertain), ("repeated", proof.repeated)] {
+                if let Some((from, to)) = period {
+                    write!(f, "-{name}{}.{}", from.as_second(), to.as_second())?;
+                }
             }
         }
         f.write_str(".log.gz")
@@ -373,7 +379,9 @@ mod tests {
         };
         assert_eq!((old.revision, old.index, old.proof), (100, 123, None));
         assert!(old.is_kept && old.timeline.generation == 0);
-        let rest = format!("entries4-9-rev7-anchor8-{DIGESTS}-60b-skew3-uncertain10.20.log.gz");
+        let rest = format!(
+            "entries4-9-rev7-anchor8-{DIGESTS}-60b-skew3-uncertain10.20-repeated5.9.log.gz"
+        );
         let Some(Name::Log(log)) = parse("cdf8-5-t2.0000000a", &rest) else {
             panic!()
         };

@@ -129,7 +129,7 @@ impl Archive {
         let timelines = self.catalog.selected(wanted.chain.as_deref())?;
         Ok(format!(
             "{why}. The nearest earlier recovery point is revision {revision} at {time}: add --accept-earlier to restore it. \
-             Around the target, {}",
+             By the names of its files, {}",
             nearest(&timelines, wanted.target)
         ))
     }
@@ -200,6 +200,7 @@ impl Archive {
                 deferred: Vec::new(),
                 read_index: name.index,
                 covered: 0,
+                lost: None,
             };
             return replaying.run(last_index).await;
         }
@@ -234,6 +235,8 @@ struct Replaying<'a, S> {
     read_index: u64,
     /// No change before then comes after it.
     covered: i64,
+    /// Why the file with the next entry could not be used.
+    lost: Option<String>,
 }
 
 impl<S: Replayed> Replaying<'_, S> {
@@ -270,6 +273,7 @@ impl<S: Replayed> Replaying<'_, S> {
                 Piece::Log(log) => log,
                 Piece::Lost(why) => {
                     (self.archive.warn)(&why);
+                    self.lost = Some(why);
                     continue;
                 }
                 Piece::Unavailable(_) if is_planted(Fault::UnavailableEndsLog) => {
@@ -280,6 +284,7 @@ impl<S: Replayed> Replaying<'_, S> {
                 Piece::Unavailable(why) => return Err(RecoveryError::Failed(why)),
                 Piece::End => return Ok(None),
             };
+            self.lost = None;
             for archived in log.entries {
                 if archived.is_change() && self.excludes(&archived) {
                     return Ok(Some(archived));
@@ -344,7 +349,13 @@ impl<S: Replayed> Replaying<'_, S> {
             Some(index) if index <= self.read_index => Some(format!(
                 "two clusters wrote different entries to this timeline after entry {index}"
             )),
-            _ => Some(format!("the archive lacks entry {next}")),
+            _ => {
+                let cause = self.lost.as_ref().map(|why| format!(", because {why}"));
+                Some(format!(
+                    "the archive lacks entry {next}{}",
+                    cause.unwrap_or_default()
+                ))
+            }
         };
         let (_, revision) = self.found.state.position();
         Ok(match self.target {

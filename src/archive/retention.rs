@@ -11,7 +11,7 @@ use jiff::tz::TimeZone;
 
 use super::catalog::Catalog;
 use super::name::{Name, SnapshotName, TimelineId};
-use super::timeline::Timeline;
+use super::timeline::{Timeline, is_from_future};
 use crate::fault::{Fault, is_planted};
 
 /// Number of hours, days and weeks of which something is kept.
@@ -28,7 +28,23 @@ type Period = fn(Timestamp) -> i64;
 impl Retention {
     /// The files that the archiver of a timeline deletes.
     pub fn surplus(&self, catalog: &Catalog, own: TimelineId) -> Vec<String> {
-        let lineage = lineage(catalog, own);
+        // A snapshot from the future would take the place of real ones, so it neither counts nor is deleted.
+        let now = catalog
+            .timeline(own)
+            .and_then(Timeline::tip)
+            .map(|tip| tip.time);
+        let has_no_snapshot = |id| {
+            catalog
+                .timeline(id)
+                .is_some_and(|it| it.snapshots.is_empty())
+        };
+        let mut lineage: Vec<_> = lineage(catalog, own).into_iter().cloned().collect();
+        for timeline in &mut lineage {
+            timeline
+                .snapshots
+                .retain(|it| now.is_none_or(|now| !is_from_future(it, now)));
+        }
+        lineage.retain(|it| !it.snapshots.is_empty() || it.id != own && has_no_snapshot(it.id));
         let snapshots = lineage.iter().flat_map(|timeline| &timeline.snapshots);
         let times = snapshots.filter(|it| !it.is_kept).map(|it| it.time);
         let periods: [(Period, usize); 3] =
@@ -49,10 +65,14 @@ impl Retention {
             return Vec::new();
         };
         let mut surplus = Vec::new();
-        for timeline in lineage {
+        for timeline in &lineage {
             let mut needed = window_snapshots(timeline, window, timeline.id == own);
             let base = needed.iter().map(|snapshot| snapshot.index).min();
             needed.extend(timeline.snapshots.last());
+            let bounding = timeline
+                .uncertainties()
+                .filter_map(|(.., snapshot)| snapshot);
+            needed.extend(bounding.filter(|it| base.is_some_and(|base| it.index > base)));
             for (period, numbers) in &retained {
                 for number in numbers {
                     let mut snapshots = timeline.snapshots.iter();
@@ -292,5 +312,16 @@ mod tests {
         assert_eq!(count("a-1"), (1, 1));
         assert_eq!([count("a-2"), count("b-0")], [(200, 200); 2]);
         assert_eq!(count("a-3"), (2200, 2200));
+    }
+
+    #[test]
+    fn a_snapshot_from_the_future_takes_no_place() {
+        let mut files = archive(0..10);
+        let before = KEEP.surplus(&Catalog::new(files.clone()), own());
+        files.push((
+            "a-0/etcd-20280101T000000Z-rev15-entry15-00000000000000ab-9b.db".to_owned(),
+            9,
+        ));
+        assert_eq!(KEEP.surplus(&Catalog::new(files), own()), before);
     }
 }

@@ -132,6 +132,11 @@ fn candidates<'a>(timelines: &[&'a Timeline], target: Target) -> Vec<&'a Timelin
             let Some(newest) = timelines.last() else {
                 return Vec::new();
             };
+            // An archiver of format 1 does not number its timelines.
+            let later = timelines
+                .iter()
+                .filter(|it| it.id.generation == 0 && it.begins() > newest.ends());
+            let newest = later.max_by_key(|it| it.ends()).unwrap_or(newest);
             let begins = newest.begins().or(newest.ends());
             those(&|it| it.id == newest.id || it.followed_until() > begins)
         }
@@ -181,9 +186,13 @@ fn no_snapshot(timelines: &[&Timeline], target: Target) -> RecoveryError {
     let nearest = nearest(timelines, target);
     RecoveryError::NotCovered(match (target, timelines.last()) {
         (Target::Latest, Some(newest)) if has_base(timelines, target) => format!(
-            "the newest timeline, {}, has no usable snapshot; {nearest}. To restore an earlier timeline, add --accept-earlier",
+            "the newest timeline, {}, has no usable snapshot; {nearest}. A restore with --accept-earlier takes an earlier timeline",
             newest.id
         ),
+        (_, None) => {
+            "this location has no archive: check it, and name the directory above the timelines"
+                .to_owned()
+        }
         _ => format!("there is no snapshot from before that; {nearest}"),
     })
 }
@@ -240,6 +249,17 @@ mod tests {
             let selected = select(&restored, target, None).await;
             assert!(selected.starts_with(expected), "{target:?}: {selected}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_timeline_of_format_1_may_be_the_newest() {
+        let downgraded = catalog(&[
+            "a-0-t1.00000001 00 s5",
+            "a-0-t1.00000001 10 6-50",
+            "a-1 11 s7",
+            "a-1 20 8-30",
+        ]);
+        assert_eq!(select(&downgraded, Target::Latest, None).await, "a-1");
     }
 
     #[tokio::test]

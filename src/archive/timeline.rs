@@ -7,6 +7,13 @@ use super::name::{LinkName, LogName, Name, SnapshotName, TimelineId};
 /// By how much two archivers' snapshots may be out of order: their members lag, and their downloads take time.
 const LAG_SECONDS_MAX: i64 = 10;
 
+/// A snapshot that is dated this much after the present got its time from a wrong clock.
+const FUTURE_SECONDS_MIN: i64 = 600;
+
+pub(super) fn is_from_future(snapshot: &SnapshotName, now: Timestamp) -> bool {
+    snapshot.proof.is_some() && snapshot.time.as_second() > now.as_second() + FUTURE_SECONDS_MIN
+}
+
 /// The files of one linear history.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Timeline {
@@ -26,10 +33,14 @@ pub struct Timeline {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stretch {
     pub first: SnapshotName,
+    /// The first time that can be restored.
+    pub first_time: Timestamp,
     /// The last entry.
     pub last_index: u64,
     /// The last time that can be restored.
     pub last_time: Timestamp,
+    /// From there until this time, only revisions can.
+    pub logged_until: Timestamp,
     /// Between these times, ends excluded, only revisions can be restored. In order.
     pub uncertain: Vec<(Timestamp, Timestamp)>,
 }
@@ -122,10 +133,35 @@ impl Timeline {
         snapshots.fold(at_end, i64::max)
     }
 
-    /// The period around a time in which it is not known which changes had been made.
+    /// The periods in which it is not known which changes had been made, each with the snapshot that ends it early.
+    pub(super) fn uncertainties(
+        &self,
+    ) -> impl Iterator<Item = (Timestamp, Timestamp, Option<&SnapshotName>)> {
+        let proofs = self
+            .all_logs()
+            .filter_map(|log| Some((log.last_index, log.proof?)));
+        proofs.flat_map(|(index, proof)| {
+            let uncertain = proof.uncertain.map(|(from, to)| {
+                // It has all of these changes, so they were made by then.
+                let later = self
+                    .snapshots
+                    .iter()
+                    .filter(|it| it.index >= index && it.time < to);
+                let first = later.min_by_key(|it| it.time);
+                (from, first.map_or(to, |it| it.time), first)
+            });
+            let repeated = proof.repeated.map(|(from, to)| (from, to, None));
+            uncertain
+                .into_iter()
+                .chain(repeated)
+                .filter(|(from, to, _)| from < to)
+        })
+    }
+
+    /// One of them around a time.
     pub(super) fn uncertainty_at(&self, time: Timestamp) -> Option<(Timestamp, Timestamp)> {
-        let mut windows = self.all_logs().filter_map(|log| log.proof?.uncertain);
-        windows.find(|(from, to)| *from < time && time < *to)
+        let mut periods = self.uncertainties().map(|(from, to, _)| (from, to));
+        periods.find(|(from, to)| *from < time && time < *to)
     }
 
     /// The log file that goes furthest.
@@ -166,17 +202,24 @@ impl Timeline {
         let last_index = path.last().map_or(first.index, |log| log.last_index);
         let logs = self.logs.iter();
         let logs = logs.filter(|log| (first.index..=last_index).contains(&log.last_index));
-        let mut last_time = logs.map(|log| log.time).fold(first.time, Ord::max);
+        // A wrong clock may have dated the first snapshot later than others.
+        let snapshots = self
+            .snapshots
+            .iter()
+            .filter(|it| (first.index..=last_index).contains(&it.index));
+        let first_time = snapshots.map(|it| it.time).fold(first.time, Ord::min);
+        let logged_until = logs.map(|log| log.time).fold(first_time, Ord::max);
+        let mut last_time = logged_until;
         let mut windows: Vec<_> = self
-            .all_logs()
-            .filter_map(|log| log.proof?.uncertain)
+            .uncertainties()
+            .map(|(from, to, _)| (from, to))
             .collect();
         windows.sort();
         let mut uncertain: Vec<(Timestamp, Timestamp)> = Vec::new();
-        for (from, to) in windows.into_iter().filter(|(_, to)| *to > first.time) {
+        for (from, to) in windows.into_iter().filter(|(_, to)| *to > first_time) {
             match uncertain.last_mut() {
                 Some(before) if before.1 >= from => before.1 = before.1.max(to),
-                _ => uncertain.push((from.max(first.time), to)),
+                _ => uncertain.push((from.max(first_time), to)),
             }
         }
         while let Some((from, _)) = uncertain.pop_if(|(_, to)| *to > last_time) {
@@ -184,8 +227,10 @@ impl Timeline {
         }
         Stretch {
             first,
+            first_time,
             last_index,
             last_time,
+            logged_until,
             uncertain,
         }
     }

@@ -27,10 +27,13 @@ use super::cli::{Command, Invocation};
 use super::exit::Failure;
 use super::print::{Format, complain, emit};
 use super::{progress, prompt, signals};
+use crate::client::text;
 use cluster::Connected;
 use options::RestoreOptions;
 use plan::RestorePlan;
 use source::RestoreSource;
+
+const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
 pub(super) static COMMAND: Command = Command {
     name: "restore",
@@ -138,9 +141,18 @@ fn verdict(
 ) -> Result<(), Failure> {
     if let Err(failure) = written {
         return Err(match (plan.was_started, &failure.message) {
-            (true, Some(message)) => Failure::error(format!(
-                "{message}; the restore is incomplete: repeat the command to finish it"
-            )),
+            (true, Some(message)) => {
+                let remedy = match message.as_str() {
+                    text::PERMISSION_DENIED => {
+                        "it needs write permission on these keys and on all keys that share a lease with them"
+                    }
+                    NO_SPACE => {
+                        "free space until `etcdctl alarm list` is empty, then repeat the command"
+                    }
+                    _ => "repeat the command to finish it",
+                };
+                Failure::error(format!("{message}; the restore is incomplete: {remedy}"))
+            }
             _ => failure,
         });
     }

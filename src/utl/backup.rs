@@ -5,6 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::json;
 
+use super::log::log;
 use crate::archive::{self, Catalog, Stretch, Timeline, local};
 use crate::ctl::cli::{Command, Flag, Invocation};
 use crate::ctl::exit::Failure;
@@ -12,6 +13,7 @@ use crate::ctl::print::json::push_value;
 use crate::ctl::print::{Printable, Printed, say};
 use crate::ctl::{archived, progress};
 use crate::go::GoDuration;
+use crate::logging::Line;
 
 pub(super) static COMMAND: Command = Command {
     name: "backup",
@@ -48,7 +50,13 @@ const MAX_AGE: Flag = Flag::duration(
 
 async fn list(invocation: Invocation) -> Result<(), Failure> {
     let display = invocation.display(false)?;
-    display.show(&archived::open(&invocation).await?.catalog)
+    let catalog = archived::open(&invocation).await?.catalog;
+    if catalog.timelines.is_empty() {
+        log(Line::warn(
+            "this location has no archive: check it, and name the directory above the timelines",
+        ));
+    }
+    display.show(&catalog)
 }
 
 /// What a restore accepts.
@@ -66,7 +74,7 @@ impl Printable for Catalog {
             let uncertain = uncertain
                 .map(|(from, to)| json!({ "from": from.to_string(), "to": to.to_string() }));
             json!({
-                "from": stretch.first.time.to_string(),
+                "from": stretch.first_time.to_string(),
                 "to": stretch.last_time.to_string(),
                 "firstRevision": stretch.first.revision,
                 "firstIndex": stretch.first.index,
@@ -105,6 +113,8 @@ impl Printable for Catalog {
     }
 }
 
+const BY_REVISION: &str = "by revision only: the times of changes are uncertain";
+
 fn rows(timeline: &Timeline) -> Vec<Vec<String>> {
     let mut rows = Vec::new();
     let mut row = |from, to, revision: Option<i64>, what: &str| {
@@ -119,27 +129,26 @@ fn rows(timeline: &Timeline) -> Vec<Vec<String>> {
         if let Some(before) = before {
             row(
                 before.last_time,
-                first.time,
+                stretch.first_time,
                 None,
                 &gap(before.last_index + 1, first.index),
             );
         }
-        let what = match stretch.last_time == first.time && stretch.last_index == first.index {
-            true => "this snapshot",
-            false => "every moment",
-        };
-        let (mut from, mut revision) = (first.time, Some(first.revision));
+        let what =
+            match stretch.last_time == stretch.first_time && stretch.last_index == first.index {
+                true => "this snapshot",
+                false => "every moment",
+            };
+        let (mut from, mut revision) = (stretch.first_time, Some(first.revision));
         for &(begins, ends) in &stretch.uncertain {
             row(from, begins, revision.take(), what);
-            row(
-                begins,
-                ends,
-                None,
-                "by revision only: the times of changes are uncertain",
-            );
+            row(begins, ends, None, BY_REVISION);
             from = ends;
         }
         row(from, stretch.last_time, revision, what);
+        if stretch.logged_until > stretch.last_time {
+            row(stretch.last_time, stretch.logged_until, None, BY_REVISION);
+        }
         before = Some(stretch);
     }
     let ends = timeline.ends().unwrap_or_default();

@@ -149,6 +149,9 @@ impl History {
                 let read = self.read_stretch(archive, timeline, stretch).await?;
                 lacking = lacking.or(read.err());
             }
+            if stretches.is_empty() && timeline.logs.iter().any(|log| !log.is_idle()) {
+                lacking.get_or_insert(format!("timeline {} has no usable snapshot", timeline.id));
+            }
             // Retention leaves bare snapshots, so any other gap is a loss.
             for stretch in stretches
                 .iter()

@@ -95,6 +95,7 @@ pub(super) struct Collector {
     batches: Vec<Batch>,
     bytes: usize,
     uncertain: Option<TimeBounds>,
+    repeated: Option<TimeBounds>,
     hashes: Vec<KnownHash>,
 }
 
@@ -113,6 +114,7 @@ impl Collector {
             batches: Vec::new(),
             bytes: 0,
             uncertain: None,
+            repeated: None,
             hashes: Vec::new(),
         };
         this.add_barrier(barrier);
@@ -160,24 +162,13 @@ impl Collector {
         let now = barrier.observed.bounds;
         let expected = self.last_barrier.latest_at(barrier.answered);
         if now.earliest > expected.saturating_add(TOLERANCE_MILLISECONDS) {
-            self.doubt(self.reached, now.latest);
+            widen(&mut self.uncertain, self.reached, now.latest);
         }
         if self.tip.covered > now.latest.saturating_add(TOLERANCE_MILLISECONDS) {
-            self.doubt(
-                now.earliest,
-                expected.max(self.tip.covered + TOLERANCE_MILLISECONDS),
-            );
+            let before = expected.max(self.tip.covered + TOLERANCE_MILLISECONDS);
+            widen(&mut self.repeated, now.earliest, before);
             (self.tip.covered, self.reached) = (now.earliest, now.earliest);
         }
-    }
-
-    /// Notes that the state between two times is not known.
-    fn doubt(&mut self, earliest: i64, latest: i64) {
-        let window = self
-            .uncertain
-            .get_or_insert(TimeBounds { earliest, latest });
-        window.earliest = window.earliest.min(earliest);
-        window.latest = window.latest.max(latest);
     }
 
     fn reach_barriers(&mut self) {
@@ -234,7 +225,7 @@ impl Collector {
             self.tip.revision = self.tip.revision.saturating_add(1);
             let earliest = earliest.saturating_add(TOLERANCE_MILLISECONDS);
             if earliest < latest {
-                self.doubt(earliest, latest);
+                widen(&mut self.uncertain, earliest, latest);
             }
         }
         self.floor = earliest;
@@ -272,6 +263,7 @@ impl Collector {
                 bytes: 0,
                 skew: tip.skew,
                 uncertain: self.uncertain.take().map(window),
+                repeated: self.repeated.take().map(window),
             }),
         };
         self.bytes = 0;
@@ -291,4 +283,10 @@ impl Collector {
             current_at: self.current_at.take(),
         }
     }
+}
+
+fn widen(period: &mut Option<TimeBounds>, earliest: i64, latest: i64) {
+    let period = period.get_or_insert(TimeBounds { earliest, latest });
+    period.earliest = period.earliest.min(earliest);
+    period.latest = period.latest.max(latest);
 }

@@ -26,8 +26,9 @@ pub(super) struct ArchiverContext {
     pub(super) stop: CancellationToken,
     /// The timeline being written. The follower sets it; maintenance takes it away if another cluster writes there, too.
     pub(super) timeline: watch::Sender<Option<TimelineId>>,
-    /// Set by the follower after each connection, and cleared by maintenance.
-    pub(super) has_resumed: Cell<bool>,
+    /// Set by the follower, and cleared by maintenance. After a reconnect, another archiver may still be sending entries that were
+    /// rolled back; after clocks were corrected, files may be dated wrongly.
+    pub(super) wants_audit: Cell<bool>,
 }
 
 /// Asks the follower for a snapshot that provably belongs to its timeline.

@@ -103,7 +103,7 @@ impl<'a> Follower<'a> {
                 context.health.is_restorable.set(Some(false));
             }
         }
-        context.has_resumed.set(true);
+        context.wants_audit.set(true);
         let session = LogSession::new(context, upstream, collector);
         let (tip, result) = session.run(&mut self.orders).await;
         (self.tip, self.has_followed) = (Some(tip), true);

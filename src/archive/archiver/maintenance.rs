@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -12,7 +13,7 @@ use crate::archive::catalog::Catalog;
 use crate::archive::name::{LogName, Name, SnapshotName, TimelineId};
 use crate::archive::retention::Retention;
 use crate::archive::storage::StorageError;
-use crate::archive::timeline::Timeline;
+use crate::archive::timeline::{Timeline, is_from_future};
 
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(3600);
 /// Time between two looks at the latest snapshot and log file, and between two listings.
@@ -42,8 +43,9 @@ struct Tended {
     /// The snapshot from which its latest point is restored.
     base: Option<SnapshotName>,
     audit_at: Instant,
-    /// An additional audit, once the first files after a reconnect are in the store.
+    /// An additional audit, once the first files after a reconnect or a change of clocks are in the store.
     recheck_at: Option<Instant>,
+    needs_snapshot: bool,
     is_pruned: bool,
     retry_at: Instant,
     retry_pause: Duration,
@@ -91,21 +93,17 @@ impl<'a> Maintenance<'a> {
                 base: None,
                 audit_at: Instant::now(),
                 recheck_at: None,
+                needs_snapshot: false,
                 is_pruned: false,
                 retry_at: Instant::now(),
                 retry_pause: SNAPSHOT_PAUSE_MIN,
             });
-            // Another archiver may have been sending entries of a history that was rolled back.
-            if context.has_resumed.take() {
+            if context.wants_audit.take() {
                 tended.recheck_at = Some(next);
             }
-            if tended
-                .recheck_at
-                .take_if(|at| *at <= Instant::now())
-                .is_some()
-            {
-                tended.audit_at = Instant::now();
-            }
+            tended.audit_at = tended
+                .audit_at
+                .min(tended.recheck_at.unwrap_or(tended.audit_at));
             if self.check(tended).await && self.is_snapshot_due(tended) && self.save(tended).await {
                 next = Instant::now();
             }
@@ -168,6 +166,10 @@ impl<'a> Maintenance<'a> {
     async fn audit(&mut self, tended: &mut Tended) -> Result<(), String> {
         let (context, id) = (self.context, tended.id);
         let health = &context.health;
+        let is_recheck = tended
+            .recheck_at
+            .take_if(|at| *at <= Instant::now())
+            .is_some();
         // Before the listing, which need not have later files.
         let sent = context.outbox.last_sent().filter(|log| log.timeline == id);
         let sent_index = sent.map_or(0, |log| log.last_index);
@@ -187,12 +189,25 @@ impl<'a> Maintenance<'a> {
                 .send_if_modified(|own| own.take_if(|own| *own == id).is_some());
             return Ok(());
         }
+        // Once the clocks agree, a snapshot that they dated wrongly does not count.
+        let now = Some(context.environment.now()).filter(|_| !health.is_failing(Activity::Clocks));
         let base = timeline.and_then(|timeline| {
-            let latest = *timeline.snapshots.last()?;
-            let path = timeline.path_after(latest.index);
-            let reach = path.last().map_or(latest.index, |log| log.last_index);
-            (reach >= sent_index).then_some(latest)
+            let leads_on = |snapshot: &&SnapshotName| {
+                let path = timeline.path_after(snapshot.index);
+                path.last().map_or(snapshot.index, |log| log.last_index) >= sent_index
+            };
+            let latest = timeline.snapshots.last().filter(leads_on)?;
+            let mut snapshots = timeline.snapshots.iter();
+            let dated = snapshots.rfind(|it| now.is_none_or(|now| !is_from_future(it, now)));
+            let dated = dated.filter(leads_on);
+            tended.needs_snapshot |= dated.is_none();
+            Some(*dated.unwrap_or(latest))
         });
+        if let (true, Some(timeline), Some(now)) = (is_recheck, timeline, now) {
+            // Without one, nothing would show that the changes of that time have been made by now.
+            let is_open = |(_, to, _): (_, Timestamp, _)| to.as_second() > now.as_second() + 60;
+            tended.needs_snapshot |= timeline.uncertainties().any(is_open);
+        }
         if base.is_none() && tended.base.is_some() {
             let cause = format!(
                 "files of timeline {id} were deleted or damaged, so a new snapshot is needed"
@@ -249,7 +264,8 @@ impl<'a> Maintenance<'a> {
         let has_base = tended.base.is_some_and(|base| base.proof.is_some());
         let age = self.context.health.snapshot.get().map(Past::age);
         let is_recent = has_base && age.is_some_and(|age| age < SNAPSHOT_INTERVAL);
-        (self.keeps_next || !is_recent) && tended.retry_at <= Instant::now()
+        (self.keeps_next || tended.needs_snapshot || !is_recent)
+            && tended.retry_at <= Instant::now()
     }
 
     /// Returns whether there is a new snapshot.
@@ -258,7 +274,7 @@ impl<'a> Maintenance<'a> {
         match self.take_snapshot(tended.id).await {
             Ok(None) => false,
             Ok(Some(name)) => {
-                self.keeps_next = false;
+                (self.keeps_next, tended.needs_snapshot) = (false, false);
                 self.set_base(tended, Some(name));
                 context.environment.tell(News::Saved(&name));
                 (tended.audit_at, tended.is_pruned) = (Instant::now(), false);

@@ -78,7 +78,7 @@ impl Archiver {
             scratch: self.scratch,
             stop,
             timeline: watch::Sender::new(None),
-            has_resumed: Cell::new(false),
+            wants_audit: Cell::new(false),
         };
         let connected = RefCell::new(None);
         let (orders, ordered) = mpsc::channel(1);

@@ -79,6 +79,7 @@ impl<'a> LogSession<'a> {
         mut self,
         orders: &mut mpsc::Receiver<SnapshotOrder>,
     ) -> (Tip, Result<(), String>) {
+        self.judge_clocks();
         let result = self.follow(orders).await.map_err(|error| error.to_string());
         if self.collector.has_news() {
             self.close_file().await;
@@ -159,9 +160,20 @@ impl<'a> LogSession<'a> {
             return Err("the member sends no entries".to_owned());
         }
         self.collector.add_barrier(barrier);
+        self.context
+            .health
+            .works(Activity::Following, "following a member again");
+        self.judge_clocks();
+        Ok(())
+    }
+
+    fn judge_clocks(&self) {
         let health = &self.context.health;
-        health.works(Activity::Following, "following a member again");
-        match barrier.observed.skew > TOLERANCE_MILLISECONDS {
+        let is_skewed = self.collector.last_barrier().observed.skew > TOLERANCE_MILLISECONDS;
+        if !is_skewed && health.is_failing(Activity::Clocks) {
+            self.context.wants_audit.set(true);
+        }
+        match is_skewed {
             true => health.fails(
                 Activity::Clocks,
                 "the clocks of the members and of this machine differ by more than a second, so changes can be restored by \
@@ -169,7 +181,6 @@ impl<'a> LogSession<'a> {
             ),
             false => health.works(Activity::Clocks, "the clocks agree again"),
         }
-        Ok(())
     }
 
     fn add(

@@ -35,7 +35,9 @@ pub fn open(location: &str, notice: RetryNotice) -> Result<Arc<dyn Storage>, Str
         return Ok(Arc::new(bucket));
     }
     let path = location.strip_prefix("file://").unwrap_or(location);
-    if path.contains("://") {
+    // A URL that lacks a slash would become a relative directory.
+    let scheme = path.split_once(":/").map(|(scheme, _)| scheme);
+    if path.contains("://") || scheme.is_some_and(|scheme| !scheme.contains('/')) {
         let location = interface::escaped(&without_secrets(location));
         return Err(format!(
             "{location}: name a directory, or a URL that begins with s3://, gs:// or az://"

@@ -790,6 +790,6 @@ fn other_locations_are_refused_without_their_secrets() {
     let open = |location| super::open(location, Arc::new(|_| {})).map(drop);
     let refused = open("ftp://u:secret@h/x").unwrap_err();
     assert!(refused.contains("name a directory") && !refused.contains("secret"));
-    assert!(open(" ").is_err());
+    assert!(open(" ").is_err() && open("s3:/bucket/x").is_err());
     assert_eq!(open("file:///srv/backup"), Ok(()));
 }

@@ -123,7 +123,7 @@ pub(super) fn offered(catalog: &Catalog) -> Vec<(TimelineId, Timestamp, Timestam
     let mut offered = Vec::new();
     for timeline in &catalog.timelines {
         for stretch in timeline.stretches() {
-            let mut from = stretch.first.time;
+            let mut from = stretch.first_time;
             for (begins, ends) in stretch.uncertain {
                 offered.push((timeline.id, from, begins));
                 from = ends;

@@ -228,6 +228,34 @@ pub(super) fn run_with_clock_steps(seed: u64, offset: i64) -> Counts {
     })
 }
 
+/// The clock of an archiver is more than a year ahead for a while. Returns how often a time shortly after that was refused.
+pub(super) fn run_with_archiver_ahead(seed: u64) -> Counts {
+    in_virtual_time(async {
+        let mut world = World::new(seed, false);
+        (0..world.processes.len()).for_each(|at| world.start(at));
+        for offset in [10_000 * HOUR, 0] {
+            world.processes[0].host.clock_offset.set(offset);
+            world.happen(Event::WriteThroughGo).await;
+            sleep(Duration::from_secs(40)).await;
+        }
+        let time = at_millisecond(world.clock.now());
+        world.happen(Event::Write).await;
+        sleep(Duration::from_secs(10)).await;
+        let archive = open(&world.files(), Trouble::None).await.unwrap();
+        for (id, _, _) in invariants::offered(&archive.catalog) {
+            let wanted = wanted(Target::Time(time), Some(id));
+            match archive
+                .recover::<Model>(&wanted, world.scratch.path())
+                .await
+            {
+                Ok(_) => world.counts.restored += 1,
+                Err(_) => world.counts.refused += 1,
+            }
+        }
+        world.counts
+    })
+}
+
 fn in_virtual_time(run: impl Future<Output = Counts>) -> Counts {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build().unwrap();

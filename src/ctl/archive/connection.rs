@@ -80,6 +80,10 @@ fn follow_error(endpoint: &str, status: &Status) -> FollowError {
         Code::Unimplemented => {
             format!("{endpoint} is etcd in Go, which cannot send its log: name another endpoint")
         }
+        Code::PermissionDenied => format!(
+            "{endpoint}: {}: the archiver's user needs the role root",
+            status.message()
+        ),
         _ => format!("{endpoint}: {}", status.message()),
     })
 }
