@@ -200,8 +200,9 @@ impl Timeline {
     fn stretch_from(&self, first: SnapshotName) -> Stretch {
         let path = self.path_after(first.index);
         let last_index = path.last().map_or(first.index, |log| log.last_index);
-        let logs = self.logs.iter();
-        let logs = logs.filter(|log| (first.index..=last_index).contains(&log.last_index));
+        // The files that a restore relies on.
+        let at_end = self.logs.iter().filter(|log| log.last_index == last_index);
+        let logs = path.iter().chain(at_end);
         // A wrong clock may have dated the first snapshot later than others.
         let snapshots = self
             .snapshots
