@@ -58,7 +58,7 @@ impl Retention {
         });
         let snapshots = lineage.iter().flat_map(|timeline| &timeline.snapshots);
         let hours: BTreeSet<_> = snapshots.clone().map(|it| hour(it.time)).collect();
-        let oldest = hours.into_iter().rev().take(self.hours).last();
+        let oldest = hours.into_iter().rev().take(self.hours).min();
         // Every point from then on can be restored.
         let window = oldest.and_then(|hour| Timestamp::from_second(hour * 3600).ok());
         let Some(window) = window.or(snapshots.map(|it| it.time).max()) else {

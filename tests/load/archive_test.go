@@ -338,7 +338,8 @@ func (a *archive) run() {
 	var faults faults
 	must(t, parallel(archiveMoments, 2, func(i int) error {
 		e := []*era{before, after}[i%2]
-		at := e.first.Add(rand.N(e.last.Sub(e.first))).Truncate(time.Millisecond)
+		// The last archived state may have lasted a little longer than the archive can prove.
+		at := e.first.Add(rand.N(e.last.Sub(e.first) - time.Second)).Truncate(time.Millisecond)
 		if wrong := e.differs(a.state(ctx, at), at); wrong != "" {
 			faults.add("wrong states", "at %v: %s", at, wrong)
 		}

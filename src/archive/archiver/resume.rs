@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::collector::{Barrier, Collector, Tip};
 use super::context::ArchiverContext;
+use super::environment::News;
 use super::member::{Overlap, Upstream};
 use crate::archive::catalog::Catalog;
 use crate::archive::clock::second_after;
@@ -198,7 +199,10 @@ impl<'a> Resumption<'a> {
         context
             .outbox
             .push(Name::Log(name), content, closed.current_at);
-        context.notice(&text);
+        context.environment.tell(match reason {
+            Discontinuity::Gap => News::Lost(&text),
+            Discontinuity::NoTimeline | Discontinuity::Diverged => News::Notice(&text),
+        });
         Ok(collector)
     }
 
