@@ -12,6 +12,7 @@ use crate::pb::authpb;
 use crate::pb::authpb::permission::Type::{self, Read, Readwrite, Write};
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::*;
+use crate::pb::inspectpb::{KeySpan, RevisionAtRequest};
 use crate::rpc::routes::RPCS;
 
 /// Everybody's password.
@@ -322,6 +323,13 @@ fn no_method_forgets_to_ask_who_calls() {
                         ..RangeRequest::default()
                     })
                 }
+                "RevisionAt" => framed(&RevisionAtRequest {
+                    spans: vec![KeySpan {
+                        key: "k".into(),
+                        ..KeySpan::default()
+                    }],
+                    time: 1,
+                }),
                 _ => framed(&RangeRequest::default()),
             };
             let call = async |user: &User| user.exchange(world, path, request.clone()).await;
