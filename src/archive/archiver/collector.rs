@@ -147,7 +147,12 @@ impl Collector {
         self.hashes.push(hash);
     }
 
-    pub(super) fn add_barrier(&mut self, barrier: Barrier) {
+    pub(super) fn add_barrier(&mut self, mut barrier: Barrier) {
+        // A long round trip hides a difference between clocks, so it cannot show that one has ended.
+        if milliseconds(barrier.answered - barrier.sent) > TOLERANCE_MILLISECONDS {
+            let known = self.last_barrier.observed.skew.max(self.tip.skew);
+            barrier.observed.skew = barrier.observed.skew.max(known);
+        }
         self.notice_step(&barrier);
         self.last_barrier = barrier;
         if self.pending.len() == PENDING_MAX {
