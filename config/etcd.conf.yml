@@ -186,7 +186,13 @@
 # periodic to keep history by time, revision to keep a number of revisions.
 #auto-compaction-mode: "periodic"
 
-# Deprecation stage of the v2 store; always write-only. No effect: there is no v2 store. Default: write-only.
+# Let automatic compaction remove history before its retention ends if that averts the NOSPACE alarm.
+#auto-compaction-early: true
+
+# Take over the data of etcd in Go even if it has keys of the v2 API, which are then lost.
+#drop-v2-keys: false
+
+# Deprecation stage of the v2 store, which this server lacks. Stages after write-only imply drop-v2-keys. Default: write-only.
 #v2-deprecation: ""
 
 ### Security
@@ -286,7 +292,7 @@
 
 ### Profiling and Monitoring
 
-# Serve profiles under /debug/pprof/.
+# Serve a CPU profile at /debug/pprof/profile to every client that can connect.
 #enable-pprof: false
 
 # basic, or extensive to add latency histograms of every call.
@@ -320,19 +326,19 @@
 
 ### Distributed tracing
 
-# Export OpenTelemetry traces. Not supported yet.
+# Export OpenTelemetry traces with OTLP over gRPC.
 #enable-distributed-tracing: false
 
-# Address of the trace collector. Not supported yet.
+# host:port of the trace collector.
 #distributed-tracing-address: "localhost:4317"
 
-# Service name in traces; the same on all members. Not supported yet.
+# Service name in traces; the same on all members.
 #distributed-tracing-service-name: "etcd"
 
-# Instance id in traces; unique to each member. Not supported yet.
+# Instance id in traces; unique to each member.
 #distributed-tracing-instance-id: ""
 
-# Number of traces to sample per million. Not supported yet.
+# Calls to sample per million; a call with a traceparent follows its caller.
 #distributed-tracing-sampling-rate: 0
 
 ### Features

@@ -54,7 +54,9 @@ make install DESTDIR=%{buildroot} PREFIX=%{_prefix} SYSCONF_DIR=%{_sysconfdir} \
     TMPFILES_DIR=%{_tmpfilesdir} CATALOG_DIR=%{_journalcatalogdir} MAN_DIR=%{_mandir} \
     SHARE_DIR=%{_datadir}/etcd DOC_DIR=%{_docdir}/etcd-server %{?etcd_binaries:ETCD_BINARIES=%{etcd_binaries}} \
     SYSTEMD_254=%{?fedora:yes}%{!?fedora:%[0%{?rhel} >= 10 ? "yes" : "no"]}
-strip %{buildroot}%{_bindir}/*
+strip %{buildroot}%{_bindir}/etcdctl %{buildroot}%{_bindir}/etcdutl
+# The server keeps its symbol table, from which --enable-pprof names the functions.
+strip --strip-debug %{buildroot}%{_bindir}/etcd
 # It is still there when another etcd has replaced the programs, but not yet this package.
 mv %{buildroot}%{_bindir}/etcdutl %{buildroot}%{_libexecdir}/etcd/
 ln -rs %{buildroot}%{_libexecdir}/etcd/etcdutl %{buildroot}%{_bindir}/etcdutl

@@ -41,11 +41,11 @@ mod store;
 mod systemd;
 mod takeover;
 mod tls;
+mod traces;
 mod types;
 mod utl;
 mod wal;
 mod watch;
 
-pub use ctl::main as etcdctl;
 pub use server::main as etcd;
-pub use utl::main as etcdutl;
+pub use utl::{etcdctl, main as etcdutl};

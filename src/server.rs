@@ -37,6 +37,7 @@ use crate::proxy;
 use crate::rpc::TokenKind;
 use crate::secrets::without_secrets;
 use crate::systemd::{self, Notifier};
+use crate::traces;
 use crate::types::MemberId;
 use ending::Stop;
 use listeners::Listeners;
@@ -118,6 +119,7 @@ fn serve(config: Config) -> ExitCode {
     let result = match runtime {
         Ok(runtime) => {
             let result = runtime.block_on(member(&config));
+            runtime.block_on(traces::flush());
             // Its tasks use the database.
             runtime.shutdown_timeout(TASKS_MAX);
             result.map(|older_version| {
@@ -143,6 +145,9 @@ async fn member(config: &Config) -> Result<Option<Version>, Stop> {
     crate::failpoint::start().map_err(Stop::Configuration)?;
     if config.storage.memory_mlock {
         memory::lock().map_err(Stop::Configuration)?;
+    }
+    if let Some(options) = &config.tracing {
+        traces::start(options).map_err(Stop::Configuration)?;
     }
     settings::check_data_dir(config)?;
     let has_begun = settings::has_begun(config)?;

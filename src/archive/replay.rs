@@ -8,10 +8,11 @@ use std::thread::JoinHandle;
 
 use crate::bbolt;
 use crate::disk::{Disk, RealDisk, ScratchDisk, create_dir_all};
-use crate::machine::{Applied, Config, Effect, Machine, Published};
+use crate::machine::{Applied, Config, Effect, Machine, Published, Request};
 use crate::mvcc::{KvHash, MvccError};
 use crate::node::State;
 use crate::pb::archivepb::KnownHash;
+use crate::pb::raftpb::Entry;
 use crate::store::{Edit, Importer, Loaded, PAGE_CACHE_BYTES, Store, StoreError, Values};
 use crate::types::BoxError;
 
@@ -80,6 +81,11 @@ impl Replay {
         Self::of(store, &Loaded::default(), None)
     }
 
+    /// The same on a database, which receives the changes.
+    pub fn resume(store: Store, loaded: &Loaded) -> Result<Self, BoxError> {
+        Self::of(store, loaded, None)
+    }
+
     fn of(store: Store, loaded: &Loaded, unchanged: Option<bbolt::File>) -> Result<Self, BoxError> {
         let reader = store.reader();
         let revision = loaded.current_revision();
@@ -118,9 +124,17 @@ impl Replay {
 
     /// Applies the next entry.
     pub fn apply(&mut self, archived: ArchivedEntry) -> Result<Applied, BoxError> {
-        let ArchivedEntry { entry, request, .. } = archived;
+        self.apply_entry(&archived.entry, archived.request)
+    }
+
+    /// The same for an entry of a member's log.
+    pub fn apply_entry(
+        &mut self,
+        entry: &Entry,
+        request: Option<Request>,
+    ) -> Result<Applied, BoxError> {
         self.unchanged = None;
-        let applied = self.machine.apply(&entry, request)?;
+        let applied = self.machine.apply(entry, request)?;
         if matches!(applied.effect, Some(Effect::CompactionScheduled { .. })) {
             self.prune();
         }

@@ -4,6 +4,8 @@ use std::fs::{self, File as OsFile};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
+use sha2::{Digest, Sha256};
+
 use super::{Layout, RowSource, WriteError};
 use crate::disk::{Access, Disk, RealDisk, follow_links, open_file};
 
@@ -18,6 +20,22 @@ pub struct Beside {
 
 /// Writes a bbolt file next to `path`.
 pub fn write_beside<S: RowSource>(source: &S, path: &Path) -> Result<Beside, WriteError<S::Error>> {
+    write(source, path, None)
+}
+
+/// Writes a snapshot next to `path`: a bbolt file and its checksum.
+pub fn write_snapshot_beside<S: RowSource>(
+    source: &S,
+    path: &Path,
+) -> Result<Beside, WriteError<S::Error>> {
+    write(source, path, Some(Sha256::new()))
+}
+
+fn write<S: RowSource>(
+    source: &S,
+    path: &Path,
+    digest: Option<Sha256>,
+) -> Result<Beside, WriteError<S::Error>> {
     let path = follow_links(path);
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
@@ -25,7 +43,7 @@ pub fn write_beside<S: RowSource>(source: &S, path: &Path) -> Result<Beside, Wri
         temporary: temporary.into(),
         path,
     };
-    write_new(source, &beside.temporary)?;
+    write_new(source, &beside.temporary, digest)?;
     Ok(beside)
 }
 
@@ -48,20 +66,48 @@ impl Drop for Beside {
     }
 }
 
-fn write_new<S: RowSource>(source: &S, path: &Path) -> Result<(), WriteError<S::Error>> {
+/// A file, and the checksum of what is written to it if one is wanted.
+struct Hashed {
+    file: OsFile,
+    digest: Option<Sha256>,
+}
+
+impl Write for Hashed {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.file.write(bytes)?;
+        if let Some(digest) = &mut self.digest {
+            digest.update(&bytes[..written]);
+        }
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+fn write_new<S: RowSource>(
+    source: &S,
+    path: &Path,
+    digest: Option<Sha256>,
+) -> Result<(), WriteError<S::Error>> {
     let named = |error: io::Error| WriteError::File {
         path: path.to_owned(),
         error,
     };
     let layout = Layout::plan(source)?;
     let file = open_file(path, Access::Replace).map_err(named)?;
-    let mut out = BufWriter::with_capacity(BUFFER_BYTES, file);
+    let mut out = BufWriter::with_capacity(BUFFER_BYTES, Hashed { file, digest });
     match layout.write(source, &mut out) {
         Err(WriteError::Write(error)) => return Err(named(error)),
         written => written?,
     }
     out.flush().map_err(named)?;
-    out.get_ref().sync_all().map_err(named)
+    let Hashed { file, digest } = out.get_mut();
+    if let Some(digest) = digest.take() {
+        file.write_all(&digest.finalize()).map_err(named)?;
+    }
+    file.sync_all().map_err(named)
 }
 
 /// Makes a file's name durable.

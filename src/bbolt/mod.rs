@@ -28,10 +28,11 @@ mod sha256;
 #[cfg(test)]
 mod tests;
 
-pub use beside::{Beside, sync_parent, write_beside};
+pub use beside::{Beside, sync_parent, write_beside, write_snapshot_beside};
 pub use buckets::Bucket;
 pub use error::{BboltError, WriteError};
 pub use file::File;
 pub use layout::{Builder, Layout, RowSource, RowTooLarge, RowVisitor, SizeVisitor};
+pub use page::has_magic;
 pub use rows::Rows;
 pub use sha256::{SHA256_BYTES, Sha256Mismatch, has_sha256, verify_sha256};

@@ -160,3 +160,9 @@ fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
 pub(super) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     array_at(bytes, at).map(u64::from_le_bytes)
 }
+
+/// Whether the beginning of a file is that of a bbolt file.
+pub fn has_magic(start: &[u8]) -> bool {
+    let meta = start.get(HEADER_BYTES..).unwrap_or_default();
+    meta.starts_with(&META_MAGIC.to_le_bytes())
+}

@@ -5,7 +5,7 @@
 
 use super::endpoint::Endpoint;
 use super::request_body::RequestBody;
-use crate::net::{Gathered, Stream, address_text, dial};
+use crate::net::{ForwardProxies, Gathered, Stream, address_text, dial};
 use crate::tls::{self, handshake_error_text};
 use http_body_util::BodyExt;
 use http_body_util::combinators::MapErr;
@@ -28,6 +28,7 @@ use tonic::body::Body;
 pub(super) struct ConnectionOptions {
     /// `None`: plaintext.
     pub tls: Option<Arc<tls::Client>>,
+    pub proxies: Option<Arc<ForwardProxies>>,
     /// With calls open, a ping is sent after this much inactivity.
     pub keepalive_time: Duration,
     /// The connection is closed if a ping is not answered within this time.
@@ -74,9 +75,11 @@ impl Connection {
     ) -> Result<(Self, Driver), String> {
         let dialing = |error: String| format!("transport: Error while dialing: {error}");
         let address = endpoint.address.clone().map_err(dialing)?;
-        let mut stream = dial(&address, None, CONNECT_TIMEOUT)
-            .await
-            .map_err(|error| dialing(error.to_string()))?;
+        let stream = match &options.proxies {
+            Some(proxies) => proxies.dial(&address, CONNECT_TIMEOUT).await,
+            None => dial(&address, None, CONNECT_TIMEOUT).await,
+        };
+        let mut stream = stream.map_err(|error| dialing(error.to_string()))?;
         let peer = Arc::new(Peer {
             remote: stream
                 .remote()

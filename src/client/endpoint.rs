@@ -57,9 +57,13 @@ impl Endpoint {
             }
             _ => (Security::Optional, text),
         };
+        let address = match security {
+            Security::Optional => Address::parse(authority),
+            _ => Address::from_authority(authority),
+        };
         Self {
             text: text.to_owned(),
-            address: Address::parse(authority).map_err(|reason| format!("dial tcp: {reason}")),
+            address: address.map_err(|reason| format!("dial tcp: {reason}")),
             authority: authority.to_owned(),
             security,
         }
@@ -90,7 +94,11 @@ impl Endpoint {
             (Address::Unix(_), false) => "unix",
             (Address::Unix(_), true) => "unixs",
         };
-        Url::parse(&format!("{scheme}://{}", self.address.as_ref()?))
+        let address = match self.address.as_ref()? {
+            tcp @ Address::Tcp(..) => tcp.to_string().replace('%', "%25"),
+            unix => unix.to_string(),
+        };
+        Url::parse(&format!("{scheme}://{address}"))
     }
 
     /// The text without its scheme.
@@ -162,6 +170,16 @@ mod tests {
                 (Ok(address), authority, security),
                 "{text}"
             );
+        }
+    }
+
+    #[test]
+    fn an_ipv6_address_can_have_a_zone() {
+        for text in ["https://[fe80::1%25lo]:1", "[fe80::1%lo]:1"] {
+            let endpoint = Endpoint::parse(text);
+            assert_eq!(endpoint.address, Ok(tcp("fe80::1%lo", 1)));
+            assert_eq!(endpoint.server_name(), "fe80::1");
+            assert_eq!(endpoint.url(true).unwrap().address(), endpoint.address);
         }
     }
 

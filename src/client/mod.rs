@@ -71,6 +71,8 @@ pub struct ClientConfig {
     pub response_bytes_max: usize,
     /// `None`: plaintext.
     pub tls: Option<Arc<crate::tls::Client>>,
+    /// `None`: connections are direct.
+    pub proxies: Option<Arc<crate::net::ForwardProxies>>,
     pub credentials: Credentials,
     pub logger: log::Logger,
 }
@@ -210,6 +212,7 @@ impl Client {
         let options = connection::ConnectionOptions {
             // The first endpoint determines it for all.
             tls: first.tls(config.tls.clone())?,
+            proxies: config.proxies.clone(),
             keepalive_time: config.keepalive_time,
             keepalive_timeout: config.keepalive_timeout,
         };

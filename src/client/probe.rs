@@ -1,7 +1,7 @@
 //! Probing an endpoint: is it reachable, does it speak TLS, and with which certificate?
 
 use super::endpoint::Endpoint;
-use crate::net::{Stream, dial};
+use crate::net::{ForwardProxies, Stream};
 use crate::tls::{self, Distrust};
 use rustls::pki_types::CertificateDer;
 use std::io::ErrorKind;
@@ -54,7 +54,8 @@ pub async fn probe(endpoint: &Endpoint, tls: Option<&tls::Client>) -> Probe {
 }
 
 async fn connect(endpoint: &Endpoint) -> Result<Stream, String> {
-    let connected = dial(endpoint.address.as_ref()?, None, STEP_TIMEOUT).await;
+    let proxies = ForwardProxies::from_environment();
+    let connected = proxies.dial(endpoint.address.as_ref()?, STEP_TIMEOUT).await;
     connected.map_err(|error| match error.kind() {
         ErrorKind::TimedOut => "no answer to the connection attempt".to_owned(),
         _ => error.to_string(),

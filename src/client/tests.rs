@@ -218,6 +218,7 @@ fn config(endpoints: &[&str]) -> ClientConfig {
         keepalive_timeout: Duration::from_secs(6),
         request_bytes_max: ClientConfig::REQUEST_BYTES_MAX,
         response_bytes_max: ClientConfig::RESPONSE_BYTES_MAX,
+        proxies: None,
         tls: None,
         credentials: Credentials::None,
         logger: log::Logger::silent(),

@@ -54,11 +54,10 @@ impl Settings {
         let retention = text(&GoDuration::from_nanos(retention));
         let checks = self.gates("feature-gates").enabled("InitialCorruptCheck");
         let endpoints = self.texts("discovery-endpoints").join(",");
-        let rust = concat!("rust", env!("CARGO_PKG_RUST_VERSION"));
         let fields = [
             ("etcd-version", COMPATIBLE_VERSION.into()),
             ("git-sha", GIT_SHA.into()),
-            ("go-version", rust.into()),
+            ("go-version", env!("COMPILER").into()),
             ("go-os", std::env::consts::OS.into()),
             ("go-arch", architecture().into()),
             ("max-cpu-set", cpus.into()),

@@ -142,7 +142,9 @@ fn note_the_rest(
 /// The variable that was probably meant, such as `ETCD_LISTEN_CLIENT_URLS` by one without the last letter.
 fn similar(name: &str) -> Option<String> {
     const LETTERS_PER_MISTAKE: usize = 8;
-    let variables = OPTIONS.iter().filter(|option| option.on_command_line);
+    let variables = OPTIONS
+        .iter()
+        .filter(|option| option.on_command_line && !option.support.is_legacy());
     let variables = variables.map(|option| option.variable());
     let distances = variables.map(|variable| (levenshtein(name, &variable), variable));
     let (distance, variable) = distances.min()?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use super::options::Support;
 use crate::go::parse_bool;
 
 /// A feature gate of etcd 3.7.
@@ -14,6 +15,7 @@ pub struct Gate {
     /// Whether it is enabled by default.
     pub default: bool,
     pub meaning: &'static str,
+    pub support: Support,
 }
 
 /// The maturity of a gate.
@@ -31,6 +33,14 @@ const fn gate(name: &'static str, stage: Stage, meaning: &'static str) -> Gate {
         stage,
         default: matches!(stage, Stage::Beta),
         meaning,
+        support: Support::Served,
+    }
+}
+
+impl Gate {
+    const fn no_effect(mut self, reason: &'static str) -> Self {
+        self.support = Support::NoEffect(reason);
+        self
     }
 }
 
@@ -50,7 +60,8 @@ pub const GATES: &[Gate] = &[
         "FastLeaseKeepAlive",
         Stage::Beta,
         "renew leases without waiting for apply",
-    ),
+    )
+    .no_effect("a lease that exists is always renewed without waiting"),
     gate(
         "InitialCorruptCheck",
         Stage::Alpha,
@@ -65,12 +76,14 @@ pub const GATES: &[Gate] = &[
         "LeaseCheckpointPersist",
         Stage::Alpha,
         "store the time leases have left",
-    ),
+    )
+    .no_effect("LeaseCheckpoint always stores it"),
     gate(
         "PriorityRequest",
         Stage::Alpha,
         "lease revocation passes an overloaded queue",
-    ),
+    )
+    .no_effect("revocations have no priority: one that is refused is retried"),
     gate(
         "SetMemberLocalAddr",
         Stage::Alpha,
@@ -84,8 +97,9 @@ pub const GATES: &[Gate] = &[
     gate(
         "TxnModeWriteWithSharedBuffer",
         Stage::Beta,
-        "no effect; accepted for compatibility",
-    ),
+        "write transactions read from a shared buffer",
+    )
+    .no_effect("there is no such buffer"),
 ];
 
 impl Stage {
@@ -109,6 +123,11 @@ impl FeatureGates {
     pub fn enabled(&self, name: &str) -> bool {
         let default = || GATES.iter().any(|gate| gate.name == name && gate.default);
         self.switched.get(name).copied().unwrap_or_else(default)
+    }
+
+    /// Whether a gate was set, by its name or by a collective gate.
+    pub fn is_set(&self, name: &str) -> bool {
+        self.switched.contains_key(name)
     }
 
     /// Applies the settings in `text` (`A=true,B=false`).

@@ -59,7 +59,7 @@ pub(super) fn flags() -> String {
             if option.kind == Kind::Gates {
                 for gate in super::gates::GATES {
                     let (name, meaning, on) = (gate.name, gate.meaning, gate.default);
-                    let _ = writeln!(text, "    {name}={on}: {meaning}");
+                    let _ = writeln!(text, "    {name}={on}: {meaning}.{}", remark(gate.support));
                 }
             }
         }
@@ -73,9 +73,8 @@ pub(super) fn flags() -> String {
 /// A note in help and sample files on options that have no effect in this release.
 pub(super) fn remark(support: Support) -> String {
     match support {
-        Support::Served => String::new(),
         Support::NoEffect(reason) => format!(" No effect: {reason}."),
-        Support::Later => " Not supported yet.".to_owned(),
+        _ => String::new(),
     }
 }
 

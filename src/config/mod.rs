@@ -32,6 +32,7 @@ mod gather;
 mod help;
 mod initial_cluster;
 mod inspect;
+mod legacy;
 mod model;
 pub mod options;
 mod process;

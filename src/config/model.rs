@@ -16,6 +16,7 @@ use crate::client::TlsOptions;
 use crate::logging;
 use crate::net::Url;
 use crate::node::AutoCompaction;
+use crate::traces::TraceOptions;
 
 /// The complete configuration of a member.
 #[derive(Clone, Debug)]
@@ -46,6 +47,8 @@ pub struct Config {
     /// bcrypt cost of new password hashes, as given.
     pub bcrypt_cost: u64,
     pub log: logging::Options,
+    /// `None`: no spans are exported.
+    pub tracing: Option<TraceOptions>,
     pub feature_gates: FeatureGates,
     /// Warnings from validation. etcd logs them twice: while it reads its flags (see [`super::Run::notes`]) and again
     /// after `Initialize and start etcd server`.
@@ -110,6 +113,10 @@ pub struct Storage {
     pub bootstrap_defrag_threshold_mib: u64,
     /// Pause before each step of a compaction.
     pub compaction_pause: Duration,
+    /// Whether automatic compaction may remove history early to avert the NOSPACE alarm.
+    pub compacts_early: bool,
+    /// Whether data of etcd in Go is taken over although it has keys of the v2 API.
+    pub drops_v2_keys: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -148,6 +155,8 @@ pub struct Cluster {
     /// Suffix of the SRV service names.
     pub discovery_domain_suffix: String,
     pub discovery_service: DiscoveryService,
+    /// Whether only the removed v2 discovery says who the members of a new cluster are.
+    pub needs_v2_discovery: bool,
 }
 
 /// An etcd through which the members of a new cluster find each other.

@@ -94,8 +94,31 @@ pub enum Support {
     Served,
     /// Irrelevant here: logs the reason and starts.
     NoEffect(&'static str),
-    /// To be supported in a later release: logs that and starts.
-    Later,
+    /// Of etcd 3.4 to 3.6: has this name now.
+    Renamed(&'static str),
+    /// Of etcd 3.4 to 3.6: is this feature gate now.
+    Gate(&'static str),
+    /// Of etcd 3.4 to 3.6: if true, sets this option to this value.
+    Implies(&'static str, &'static str),
+    /// Of etcd 3.4 to 3.6: has no effect, for this reason.
+    Removed(&'static str),
+}
+
+impl Support {
+    /// Whether etcd 3.7 no longer has the option.
+    pub fn is_legacy(self) -> bool {
+        !matches!(self, Self::Served | Self::NoEffect(_))
+    }
+
+    /// What to write instead.
+    pub fn successor(self) -> Option<String> {
+        match self {
+            Self::Renamed(name) => Some(name.to_owned()),
+            Self::Gate(gate) => Some(format!("feature gate {gate}")),
+            Self::Implies(name, value) => Some(format!("{name}={value}")),
+            Self::Served | Self::NoEffect(_) | Self::Removed(_) => None,
+        }
+    }
 }
 
 /// A supported option with the same name in a file.
@@ -155,12 +178,6 @@ impl Opt {
     /// With an effective default other than the flag's.
     pub const fn effectively(mut self, text: &'static str) -> Self {
         self.effective = Some(text);
-        self
-    }
-
-    /// To be supported in a later release; logged and ignored.
-    pub const fn later(mut self) -> Self {
-        self.support = Support::Later;
         self
     }
 

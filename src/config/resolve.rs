@@ -8,19 +8,21 @@ use super::help::COMPATIBLE_VERSION;
 use super::model::{
     Cluster, Config, DiscoveryService, Http, Listen, Member, Raft, Rpc, Storage, Tls,
 };
-use super::protection;
 use super::secrets::concealed_words;
 use super::settings::Settings;
 use super::validate::{self, ConfigError};
 use super::value::Value;
+use super::{legacy, protection};
 use crate::client::TlsOptions;
 use crate::go::parse_duration;
 use crate::logging::Line;
 use crate::net::Url;
 use crate::node::AutoCompaction;
+use crate::traces::TraceOptions;
 
 /// 2 GiB, the meaning of `--quota-backend-bytes=0`.
 const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
+const V2_DROPPING: [&str; 3] = ["write-only-skip-check", "write-only-drop-data", "gone"];
 /// Minimum of `--raft-read-timeout` and `--raft-write-timeout`.
 const PEER_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
@@ -80,7 +82,8 @@ pub(super) fn resolve(
     notes: &mut Vec<Line>,
 ) -> Result<Config, ConfigError> {
     let mut warnings = Vec::new();
-    let checked = validate::check(&settings, &mut warnings);
+    let checked = legacy::translate(&mut settings, notes)
+        .and_then(|()| validate::check(&settings, &mut warnings));
     notes.extend(warnings.iter().cloned());
     if let (Ok(_), Some(path)) = (&checked, path) {
         let line = Line::info(
@@ -222,6 +225,13 @@ fn build(settings: Settings, checked: validate::Checked, warnings: Vec<Line>) ->
         log: checked.log,
         corrupt_check_interval: s.duration("corrupt-check-time"),
         compact_hash_check_interval: s.duration("compact-hash-check-time"),
+        tracing: s.bool("enable-distributed-tracing").then(|| TraceOptions {
+            address: s.text("distributed-tracing-address").to_owned(),
+            service_name: s.text("distributed-tracing-service-name").to_owned(),
+            instance_id: s.text("distributed-tracing-instance-id").to_owned(),
+            samples_per_million: u32::try_from(s.int("distributed-tracing-sampling-rate"))
+                .unwrap_or(0),
+        }),
         feature_gates: s.gates("feature-gates").clone(),
         warnings,
         settings,
@@ -272,6 +282,12 @@ fn storage(s: &Settings) -> Storage {
         memory_mlock: s.bool("memory-mlock"),
         bootstrap_defrag_threshold_mib: s.uint("bootstrap-defrag-threshold-megabytes"),
         compaction_pause: s.duration("compaction-sleep-interval"),
+        compacts_early: s.bool("auto-compaction-early"),
+        // With the other stages, the operator has told etcd 3.6 the same.
+        drops_v2_keys: s.bool("drop-v2-keys")
+            || s.texts("v2-deprecation")
+                .iter()
+                .any(|stage| V2_DROPPING.contains(&&**stage)),
     }
 }
 
@@ -289,6 +305,9 @@ fn cluster(s: &Settings) -> Cluster {
         discovery_domain: s.text("discovery-srv").to_owned(),
         discovery_domain_suffix: s.text("discovery-srv-name").to_owned(),
         discovery_service: discovery_service(s),
+        needs_v2_discovery: !s.text("discovery").is_empty()
+            && !s.is_set("initial-cluster")
+            && !s.text("initial-cluster").is_empty(),
     }
 }
 

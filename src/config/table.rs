@@ -1,6 +1,6 @@
 //! The option table, the single source for flags, `ETCD_*` variables, file keys, help, samples, man page and docs.
 //!
-//! Help and samples use the same order. To support a `.later()` option, remove that call.
+//! Help and samples use the same order.
 
 use Group::{
     Auth, Clustering, Features, Hidden, Logging, Member, Monitoring, Security, Tracing, Unsafe,
@@ -10,13 +10,23 @@ use Kind::{
     Uint, Uint32, Uint64, UrlSet,
 };
 
-use super::options::{Group, Opt, opt};
+use Support::{Gate, Implies, Removed, Renamed};
+
+use super::options::{Group, Opt, Support, opt};
 use super::value::Kind;
 
 const fn ignored(name: &'static str) -> Opt {
     opt(name, Ignored, "", Hidden, "Accepted and ignored.").not_in_file()
 }
 
+const fn legacy(name: &'static str, kind: Kind, support: Support) -> Opt {
+    Opt {
+        support,
+        ..opt(name, kind, "", Hidden, "Of an earlier version of etcd.")
+    }
+}
+
+const NO_V2: &str = "the v2 API is not served";
 /// For options of etcd's storage engine.
 const NO_BBOLT: &str = "the storage engine here is not bbolt and schedules its own commits";
 /// For options of etcd's connections to itself.
@@ -27,6 +37,7 @@ const V2_STAGES: &[&str] = &[
     "write-only-skip-check",
     "write-only-drop-data",
     "gone",
+    "not-yet",
 ];
 /// The default rotation as etcd's help shows it.
 pub const LOG_ROTATION: &str =
@@ -126,10 +137,13 @@ pub const OPTIONS: &[Opt] = &[
     opt("pre-vote", Bool, "true", Clustering, "Run a pre-vote round before an election, so that a returning member does not disturb the cluster."),
     opt("auto-compaction-retention", Text, "0", Clustering, "History to keep: hours or a duration in periodic mode, revisions in revision mode (0: all)."),
     opt("auto-compaction-mode", Text, "periodic", Clustering, "periodic to keep history by time, revision to keep a number of revisions."),
-    opt("v2-deprecation", Stages(V2_STAGES), "", Clustering, "Deprecation stage of the v2 store; always write-only.")
+    opt("auto-compaction-early", Bool, "true", Clustering, "Let automatic compaction remove history before its retention ends if that averts the NOSPACE alarm.")
+        .beyond(),
+    opt("drop-v2-keys", Bool, "false", Clustering, "Take over the data of etcd in Go even if it has keys of the v2 API, which are then lost.")
+        .beyond(),
+    opt("v2-deprecation", Stages(V2_STAGES), "", Clustering, "Deprecation stage of the v2 store, which this server lacks. Stages after write-only imply drop-v2-keys.")
         .effectively("write-only")
-        .no_effect("there is no v2 store")
-        .deprecated("--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring user input."),
+        .deprecated("--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring user input. Later stages only imply --drop-v2-keys."),
     //
     opt("cert-file", Text, "", Security, "Certificate presented to clients.").key("client-transport-security.cert-file"),
     opt("key-file", Text, "", Security, "Key of cert-file.").key("client-transport-security.key-file"),
@@ -187,7 +201,7 @@ pub const OPTIONS: &[Opt] = &[
     opt("bcrypt-cost", Uint, "10", Auth, "bcrypt cost of password hashes, 4 to 31."),
     opt("auth-token-ttl", Uint, "300", Auth, "Seconds after which an unused simple token expires."),
     //
-    opt("enable-pprof", Bool, "false", Monitoring, "Serve profiles under /debug/pprof/."),
+    opt("enable-pprof", Bool, "false", Monitoring, "Serve a CPU profile at /debug/pprof/profile to every client that can connect."),
     opt("metrics", Text, "basic", Monitoring, "basic, or extensive to add latency histograms of every call."),
     opt("listen-metrics-urls", UrlSet, "", Monitoring, "Additional URLs for /metrics and health checks; https uses the certificate for clients."),
     //
@@ -199,11 +213,11 @@ pub const OPTIONS: &[Opt] = &[
     opt("log-rotation-config-json", Text, LOG_ROTATION, Logging, "Log rotation: megabytes per file, days and number of files to keep (0: all), local time in names, gzip."),
     opt("warning-unary-request-duration", Duration, "300ms", Logging, "Log unary calls that take longer than this."),
     //
-    opt("enable-distributed-tracing", Bool, "false", Tracing, "Export OpenTelemetry traces.").later(),
-    opt("distributed-tracing-address", Text, "localhost:4317", Tracing, "Address of the trace collector.").later(),
-    opt("distributed-tracing-service-name", Text, "etcd", Tracing, "Service name in traces; the same on all members.").later(),
-    opt("distributed-tracing-instance-id", Text, "", Tracing, "Instance id in traces; unique to each member.").later(),
-    opt("distributed-tracing-sampling-rate", Int, "0", Tracing, "Number of traces to sample per million.").later(),
+    opt("enable-distributed-tracing", Bool, "false", Tracing, "Export OpenTelemetry traces with OTLP over gRPC."),
+    opt("distributed-tracing-address", Text, "localhost:4317", Tracing, "host:port of the trace collector."),
+    opt("distributed-tracing-service-name", Text, "etcd", Tracing, "Service name in traces; the same on all members."),
+    opt("distributed-tracing-instance-id", Text, "", Tracing, "Instance id in traces; unique to each member."),
+    opt("distributed-tracing-sampling-rate", Int, "0", Tracing, "Calls to sample per million; a call with a traceparent follows its caller."),
     //
     opt("corrupt-check-time", Duration, "0s", Features, "Interval between comparisons of all members' data (0: never)."),
     opt("compact-hash-check-time", Duration, "1m", Features, "Interval between comparisons of all members' compaction hashes."),
@@ -242,6 +256,45 @@ pub const OPTIONS: &[Opt] = &[
     ignored("vv"),
     ignored("test.coverprofile"),
     ignored("test.outputdir"),
+    // Of etcd 3.4 to 3.6.
+    legacy("experimental-backend-bbolt-freelist-type", Text, Renamed("backend-bbolt-freelist-type")),
+    legacy("experimental-bootstrap-defrag-threshold-megabytes", Uint, Renamed("bootstrap-defrag-threshold-megabytes")),
+    legacy("experimental-compact-hash-check-time", Duration, Renamed("compact-hash-check-time")),
+    legacy("experimental-compaction-batch-limit", Int, Renamed("compaction-batch-limit")),
+    legacy("experimental-compaction-sleep-interval", Duration, Renamed("compaction-sleep-interval")),
+    legacy("experimental-corrupt-check-time", Duration, Renamed("corrupt-check-time")),
+    legacy("experimental-distributed-tracing-address", Text, Renamed("distributed-tracing-address")),
+    legacy("experimental-distributed-tracing-instance-id", Text, Renamed("distributed-tracing-instance-id")),
+    legacy("experimental-distributed-tracing-sampling-rate", Int, Renamed("distributed-tracing-sampling-rate")),
+    legacy("experimental-distributed-tracing-service-name", Text, Renamed("distributed-tracing-service-name")),
+    legacy("experimental-downgrade-check-time", Duration, Renamed("downgrade-check-time")),
+    legacy("experimental-enable-distributed-tracing", Bool, Renamed("enable-distributed-tracing")),
+    legacy("experimental-memory-mlock", Bool, Renamed("memory-mlock")),
+    legacy("experimental-peer-skip-client-san-verification", Bool, Renamed("peer-skip-client-san-verification")),
+    legacy("experimental-snapshot-catchup-entries", Uint64, Renamed("snapshot-catchup-entries")).key("experimental-snapshot-catch-up-entries"),
+    legacy("experimental-warning-apply-duration", Duration, Renamed("warning-apply-duration")),
+    legacy("experimental-warning-unary-request-duration", Duration, Renamed("warning-unary-request-duration")),
+    legacy("experimental-watch-progress-notify-interval", Duration, Renamed("watch-progress-notify-interval")),
+    legacy("experimental-compact-hash-check-enabled", Bool, Gate("CompactHashCheck")),
+    legacy("experimental-enable-lease-checkpoint", Bool, Gate("LeaseCheckpoint")),
+    legacy("experimental-enable-lease-checkpoint-persist", Bool, Gate("LeaseCheckpointPersist")),
+    legacy("experimental-initial-corrupt-check", Bool, Gate("InitialCorruptCheck")),
+    legacy("experimental-stop-grpc-service-on-defrag", Bool, Gate("StopGRPCServiceOnDefrag")),
+    legacy("experimental-txn-mode-write-with-shared-buffer", Bool, Gate("TxnModeWriteWithSharedBuffer")),
+    legacy("log-output", TextSet, Renamed("log-outputs")).list(),
+    legacy("debug", Bool, Implies("log-level", "debug")),
+    legacy("log-package-levels", Text, Removed("there is only log-level")),
+    legacy("enable-v2", Bool, Removed(NO_V2)),
+    legacy("experimental-enable-v2v3", Text, Removed(NO_V2)),
+    legacy("discovery", Text, Removed("a member with data needs no discovery, and one without refuses to start")),
+    legacy("discovery-proxy", Text, Removed("there is no v2 discovery")),
+    legacy("next-cluster-version-compatible", Bool, Removed("cluster-version-max limits the version of the cluster")),
+    legacy("proxy", Text, Removed("there is no v2 proxy, so only off is accepted")),
+    legacy("proxy-dial-timeout", Uint, Removed("there is no v2 proxy")),
+    legacy("proxy-failure-wait", Uint, Removed("there is no v2 proxy")),
+    legacy("proxy-read-timeout", Uint, Removed("there is no v2 proxy")),
+    legacy("proxy-refresh-interval", Uint, Removed("there is no v2 proxy")),
+    legacy("proxy-write-timeout", Uint, Removed("there is no v2 proxy")),
 ];
 
 /// The index of an option in [`OPTIONS`].

@@ -14,6 +14,8 @@ use goldenscript::{Argument, Block, Command, Context};
 use nix::errno::Errno;
 use proptest::prelude::*;
 
+mod compatibility;
+
 use super::options::Group;
 use super::settings::Origin;
 use super::table::OPTIONS;
@@ -27,7 +29,7 @@ fn table_is_etcds() {
     let golden = include_str!("testdata/flags.txt");
     let mut ours = OPTIONS
         .iter()
-        .filter(|option| option.on_command_line && !option.beyond);
+        .filter(|option| option.on_command_line && !option.beyond && !option.support.is_legacy());
     for line in golden.lines().filter(|line| !line.starts_with('#')) {
         let [name, kind, default, variable] =
             line.split(" | ").collect::<Vec<_>>().try_into().unwrap();
@@ -509,6 +511,7 @@ scripts!(
     derived,
     validation,
     not_served,
+    legacy,
     inspect,
     saved,
     units,

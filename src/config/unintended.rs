@@ -121,7 +121,7 @@ fn meant(name: &str, value: &str) -> Option<(String, String)> {
     let option = OPTIONS.iter().find(|option| {
         let variable = option.variable();
         // A single word in capitals, such as NAME, may be meant for another program.
-        let is_clear = bare.contains(['-', '_']) || bare != upper;
+        let is_clear = (bare.contains(['-', '_']) || bare != upper) && !option.support.is_legacy();
         variable == upper || (is_clear && variable.strip_prefix("ETCD_") == Some(&upper))
     })?;
     let variable = option.variable();

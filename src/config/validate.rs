@@ -2,12 +2,13 @@
 
 use std::net::IpAddr;
 
+use super::gates::GATES;
 use super::options::Support;
 use super::settings::Settings;
 use super::table::OPTIONS;
 use crate::go::quote;
 use crate::logging::{self, GoDuration, Line};
-use crate::net::url;
+use crate::net::{Address, url};
 
 /// Maximum election timeout in milliseconds.
 const ELECTION_MS_MAX: u64 = 50_000;
@@ -23,7 +24,11 @@ pub struct ConfigError {
     pub fix: &'static str,
 }
 
-fn invalid(option: &'static str, fix: &'static str, text: impl Into<String>) -> ConfigError {
+pub(super) fn invalid(
+    option: &'static str,
+    fix: &'static str,
+    text: impl Into<String>,
+) -> ConfigError {
     ConfigError {
         text: text.into(),
         option,
@@ -47,13 +52,6 @@ pub(super) struct Checked {
 
 /// Performs all checks that need no access to the system.
 pub(super) fn check(s: &Settings, warnings: &mut Vec<Line>) -> Result<Checked, ConfigError> {
-    if s.text("discovery-fallback") == "proxy" {
-        return Err(invalid(
-            "discovery-fallback",
-            "use exit",
-            "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",
-        ));
-    }
     let log = log_options(s)?;
     check_bind_urls(s, "listen-peer-urls")?;
     check_bind_urls(s, "listen-client-urls")?;
@@ -71,7 +69,7 @@ pub(super) fn check(s: &Settings, warnings: &mut Vec<Line>) -> Result<Checked, C
         ));
     }
     check_compaction_mode(s)?;
-    check_features(s, warnings)?;
+    check_features(s)?;
     if s.text("name") == "default" {
         warnings.push(
             Line::warn(
@@ -91,7 +89,6 @@ fn log_options(s: &Settings) -> Result<logging::Options, ConfigError> {
     let refused = |text: String| invalid("logger", "use zap", text);
     match s.text("logger") {
         "zap" => {}
-        "capnslog" => return Err(refused("--logger=capnslog is removed in v3.5".to_owned())),
         other => return Err(refused(format!("unknown logger option {}", quote(other)))),
     }
     let rotation = s
@@ -257,7 +254,7 @@ fn check_compaction_mode(s: &Settings) -> Result<(), ConfigError> {
     ))
 }
 
-fn check_features(s: &Settings, warnings: &mut Vec<Line>) -> Result<(), ConfigError> {
+fn check_features(s: &Settings) -> Result<(), ConfigError> {
     let rate = s.int("distributed-tracing-sampling-rate");
     if s.bool("enable-distributed-tracing") && !(0..=1_000_000).contains(&rate) {
         let reason = if rate < 0 {
@@ -274,21 +271,21 @@ fn check_features(s: &Settings, warnings: &mut Vec<Line>) -> Result<(), ConfigEr
             text,
         ));
     }
+    let address = s.text("distributed-tracing-address");
+    if s.bool("enable-distributed-tracing")
+        && let Err(reason) = Address::parse(address)
+    {
+        let text = format!("--distributed-tracing-address: {reason}");
+        return Err(invalid(
+            "distributed-tracing-address",
+            "write host:port, without a scheme",
+            text,
+        ));
+    }
     let gates = s.gates("feature-gates");
-    match (
-        gates.enabled("LeaseCheckpoint"),
-        gates.enabled("LeaseCheckpointPersist"),
-    ) {
-        (true, false) => warnings.push(Line::warn(
-            "Detected that checkpointing is enabled without persistence. Consider enabling \
-             feature gate LeaseCheckpointPersist",
-        )),
-        (false, true) => {
-            let text = "enabling feature gate LeaseCheckpointPersist requires enabling feature \
-                        gate LeaseCheckpoint";
-            return Err(invalid("feature-gates", "add LeaseCheckpoint=true", text));
-        }
-        _ => {}
+    if gates.enabled("LeaseCheckpointPersist") && !gates.enabled("LeaseCheckpoint") {
+        let text = "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint";
+        return Err(invalid("feature-gates", "add LeaseCheckpoint=true", text));
     }
     let check_time = s.nanos("compact-hash-check-time");
     if check_time <= 0 {
@@ -363,17 +360,24 @@ pub(super) fn not_served(s: &Settings) -> Vec<Line> {
                 .with("value", option.shown(&row.value))
                 .display("origin", &row.origin)
         };
-        match option.support {
-            Support::Served => {}
-            Support::NoEffect(_) if option.deprecation.is_some() => {}
-            Support::NoEffect(reason) => {
-                lines.push(line("option has no effect").with("reason", reason));
-            }
-            Support::Later => {
-                lines.push(line(
-                    "option is not supported by this release yet; it has no effect",
-                ));
-            }
+        if let (Support::NoEffect(reason), None) = (option.support, option.deprecation) {
+            lines.push(line("option has no effect").with("reason", reason));
+        }
+        if option.name.starts_with("distributed-tracing-") && !s.bool("enable-distributed-tracing")
+        {
+            lines.push(
+                line("option has no effect")
+                    .with("reason", "enable-distributed-tracing is not set"),
+            );
+        }
+    }
+    for gate in GATES
+        .iter()
+        .filter(|gate| s.gates("feature-gates").is_set(gate.name))
+    {
+        if let Support::NoEffect(reason) = gate.support {
+            let line = Line::warn("feature gate has no effect").with("gate", gate.name);
+            lines.push(line.with("reason", reason));
         }
     }
     lines

@@ -1,6 +1,6 @@
 //! `defrag`, member by member.
 
-use super::cli::{Command, Invocation};
+use super::cli::{Command, Flag, Invocation};
 use super::endpoint::{CLUSTER, endpoints};
 use super::exit::{Failure, reported};
 use super::print::{complain, say};
@@ -13,12 +13,16 @@ pub(super) static COMMAND: Command = Command {
     name: "defrag",
     group: super::cli::groups::MAINTENANCE,
     short: "Defragments the members' databases to release free space",
+    flags: &[Flag::text("data-dir", "deprecated: use `etcdutl defrag --data-dir`").beyond()],
     persistent: &[CLUSTER],
     run: Some(|invocation| Box::pin(run(invocation))),
     ..Command::NEW
 };
 
 async fn run(mut invocation: Invocation) -> Result<(), Failure> {
+    if !invocation.flags.text("data-dir").is_empty() {
+        return super::offline::run(invocation, &["defrag"]).await;
+    }
     let (spec, _) = invocation.spec().await?;
     let mut succeeded = true;
     for endpoint in endpoints(&invocation).await? {

@@ -13,7 +13,7 @@ use crate::client::{Client, ClientConfig, Credentials, Deadline, TlsOptions, dis
 use crate::config::{secret, without_password};
 use crate::go::GoDuration;
 use crate::logging::Line;
-use crate::net::Resolver;
+use crate::net::{ForwardProxies, Resolver};
 use crate::secrets::without_secrets;
 use clap::ValueEnum;
 use std::os::unix::ffi::OsStrExt;
@@ -185,6 +185,7 @@ impl Invocation {
             request_bytes_max: limit("max-request-bytes", ClientConfig::REQUEST_BYTES_MAX),
             response_bytes_max: limit("max-recv-bytes", ClientConfig::RESPONSE_BYTES_MAX),
             tls: None,
+            proxies: Some(ForwardProxies::from_environment().into()),
             credentials,
             logger: Logger::client("etcd-client"),
         };

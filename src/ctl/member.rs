@@ -221,9 +221,11 @@ async fn awaited(client: &Client, learner: &pb::Member, deadline: Deadline) -> S
         Err(_) => None,
     };
     match (own, applied(client).await) {
-        (Some(own), Some(all)) => {
-            format!("it has caught up: it is at entry {own} of {all}")
-        }
+        (Some(own), Some(all)) => format!(
+            "it has caught up: it is at entry {own} of {all}. A leader that runs etcd in Go with authentication needs \
+             etcdctl member promote {:x}",
+            learner.id
+        ),
         _ => "it can be reached and has caught up".to_owned(),
     }
 }

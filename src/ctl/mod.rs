@@ -38,6 +38,7 @@ mod member_change;
 mod member_replace;
 mod mirror;
 mod move_leader;
+mod offline;
 pub(crate) mod print;
 mod program;
 pub(crate) mod progress;
@@ -69,6 +70,7 @@ static PROGRAM: Program = Program {
 };
 
 /// Runs the program with the arguments of the process; returns the exit code.
-pub fn main() -> u8 {
+pub fn main(etcdutl: &'static Program) -> u8 {
+    offline::set_program(etcdutl);
     PROGRAM.main()
 }

@@ -1,9 +1,9 @@
 //! `snapshot save`: saves the database of one member to a file.
 
-use super::cli::{Command, Flag, Invocation};
+use super::cli::{Command, Invocation};
 use super::download::download;
 use super::exit::{Failure, code};
-use super::{archive, backup_report, print};
+use super::{archive, backup_report, offline, print};
 use crate::client::log::Logger;
 
 const EXAMPLES: &str = "  # Save a snapshot of the local member
@@ -26,8 +26,8 @@ pub(super) static COMMAND: Command = Command {
         &SAVE,
         &archive::COMMAND,
         &backup_report::COMMAND,
-        &RESTORE,
-        &STATUS,
+        &offline::RESTORE,
+        &offline::STATUS,
     ],
     ..Command::NEW
 };
@@ -40,44 +40,6 @@ static SAVE: Command = Command {
     run: Some(|invocation| Box::pin(save(invocation))),
     ..Command::NEW
 };
-
-/// etcd moved these to `etcdutl`. Most instructions on restoring a backup are older than that.
-static RESTORE: Command = Command {
-    name: "restore",
-    short: "Moved to `etcdutl snapshot restore`",
-    flags: &[
-        Flag::text("data-dir", ""),
-        Flag::text("wal-dir", ""),
-        Flag::text("initial-cluster", ""),
-        Flag::text("initial-cluster-token", ""),
-        Flag::text("initial-advertise-peer-urls", ""),
-        Flag::text("name", ""),
-        Flag::bool("skip-hash-check", ""),
-        Flag::text("bump-revision", ""),
-        Flag::bool("mark-compacted", ""),
-    ],
-    ..MOVED
-};
-
-static STATUS: Command = Command {
-    name: "status",
-    short: "Moved to `etcdutl snapshot status`",
-    ..MOVED
-};
-
-const MOVED: Command = Command {
-    run: Some(|invocation| Box::pin(async move { Err(moved(&invocation)) })),
-    hidden: true,
-    beyond: true,
-    ..Command::NEW
-};
-
-fn moved(invocation: &Invocation) -> Failure {
-    let command = invocation.path.command().name;
-    Failure::error(format!(
-        "etcdctl only saves snapshots: use `etcdutl snapshot {command}` with the same arguments"
-    ))
-}
 
 async fn save(mut invocation: Invocation) -> Result<(), Failure> {
     invocation.takes(1..=1, "snapshot save expects one argument <filename>")?;

@@ -97,6 +97,7 @@ fn client_config(service: &DiscoveryService) -> Result<ClientConfig, Error> {
         keepalive_timeout: service.keepalive_timeout,
         request_bytes_max: ClientConfig::REQUEST_BYTES_MAX,
         response_bytes_max: ClientConfig::RESPONSE_BYTES_MAX,
+        proxies: None,
         tls: service.tls.load()?,
         credentials,
         // Failed attempts are logged here.

@@ -1,7 +1,7 @@
 //! The file system as the storage modules see it: a few operations with explicit durability.
 //!
 //! There are two implementations: [`RealDisk`], and [`SimulatedDisk`], which can lose power between any two calls and
-//! whose calls can be made to fail. The write-ahead log and `state.redb` run on either, so the behaviour after a power
+//! whose calls can be made to fail. The write-ahead log and the database run on either, so the behaviour after a power
 //! failure is tested on production code.
 //!
 //! Durability is what POSIX guarantees:
@@ -13,6 +13,7 @@
 //! and asynchronous calls.
 
 mod links;
+mod overlay;
 mod owner;
 mod real;
 mod scratch;
@@ -23,6 +24,7 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 
 pub use links::follow_links;
+pub use overlay::Overlay;
 pub use owner::{hand_over_directory, open_or_create, resemble};
 pub use real::{RealDisk, open_file, operations};
 pub use scratch::ScratchDisk;
@@ -61,13 +63,21 @@ pub trait Disk: Debug + Send + Sync + 'static {
     fn create_dir(&self, path: &Path) -> io::Result<()>;
     /// The names in a directory, sorted.
     fn names(&self, dir: &Path) -> io::Result<Vec<String>>;
-    /// Renames within a directory, replacing a file or an empty directory of the new name.
+    /// Renames atomically, replacing a file or an empty directory of the new name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     /// Removes a directory with its contents.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Makes the names in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
+    /// Creates a symbolic link, atomically replacing a file of that name.
+    fn symlink(&self, _target: &Path, _link: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Space left on the file system of a path; `None` if unknown.
+    fn free_bytes(&self, _: &Path) -> Option<u64> {
+        None
+    }
 }
 
 /// Durably creates a directory and its missing parents. It may already exist, possibly not yet durable, from an

@@ -12,7 +12,8 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
 
-use nix::unistd::geteuid;
+use nix::fcntl::AtFlags;
+use nix::unistd::{fchownat, geteuid};
 
 /// Opens a file, or creates it for the owner of its directory.
 pub fn open_or_create(path: &Path, options: &OpenOptions) -> io::Result<File> {
@@ -33,6 +34,18 @@ pub fn open_or_create(path: &Path, options: &OpenOptions) -> io::Result<File> {
 pub fn hand_over_directory(path: &Path) {
     if let Ok(directory) = open_itself(path, libc::O_DIRECTORY) {
         give_to_owner_of(parent_of(path), &directory);
+    }
+}
+
+/// Gives a new symbolic link to the owner of its directory.
+pub(super) fn hand_over_link(path: &Path) {
+    let link = open_itself(path, libc::O_PATH);
+    if let (true, Ok(link), Ok(like)) = (geteuid().is_root(), link, parent_of(path).metadata())
+        // Somebody else may have put a hard link to another file there.
+        && link.metadata().is_ok_and(|found| found.is_symlink())
+    {
+        let (user, group) = (Some(like.uid().into()), Some(like.gid().into()));
+        let _ = fchownat(&link, "", user, group, AtFlags::AT_EMPTY_PATH);
     }
 }
 

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, FcntlArg, fallocate, fcntl};
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, fstatfs};
+use nix::sys::statvfs::statvfs;
 use nix::sys::uio::pwritev;
 
 use super::{Access, BLOCK_BYTES, Disk, DiskFile, owner};
@@ -84,6 +85,20 @@ impl Disk for RealDisk {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         File::open(dir)?.sync_all()
+    }
+
+    fn symlink(&self, target: &Path, link: &Path) -> io::Result<()> {
+        let temporary = link.with_extension("link");
+        let _ = std::fs::remove_file(&temporary);
+        std::os::unix::fs::symlink(target, &temporary)?;
+        owner::hand_over_link(&temporary);
+        std::fs::rename(temporary, link)
+    }
+
+    fn free_bytes(&self, path: &Path) -> Option<u64> {
+        // Some file systems in user space report nothing but zeros.
+        let stat = statvfs(path).ok().filter(|stat| stat.blocks() > 0)?;
+        Some(stat.blocks_available().saturating_mul(stat.fragment_size()))
     }
 }
 
@@ -270,10 +285,14 @@ fn reserve(file: &File, flags: FallocateFlags, offset: u64, bytes: u64) -> io::R
     if bytes == 0 {
         return Ok(true);
     }
+    let (mut done, mut step) = (0, bytes);
     loop {
-        match fallocate(file, flags, off_t(offset)?, off_t(bytes)?) {
-            Ok(()) => return Ok(true),
-            Err(Errno::EINTR) => {}
+        let length = step.min(bytes - done);
+        match fallocate(file, flags, off_t(offset + done)?, off_t(length)?) {
+            Ok(()) if done + length == bytes => return Ok(true),
+            Ok(()) => done += length,
+            // tmpfs starts over after a signal, and the profiler sends one every 10 ms.
+            Err(Errno::EINTR) => step = step.min(1 << 20),
             Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => return Ok(false),
             Err(errno) => return Err(errno.into()),
         }

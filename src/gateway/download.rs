@@ -13,6 +13,7 @@ use http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_TY
 use http::{Method, Request, Uri};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
 use prost::Message;
 use tonic::Status;
 
@@ -25,45 +26,47 @@ use crate::net::reply::Reply;
 use crate::pb::etcdserverpb::SnapshotResponse;
 use crate::pb::schema;
 use crate::rpc::{FRAME_HEAD_BYTES, ReplyBody};
-use crate::types::BoxError;
 
 const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 /// Maximum size of the form. Tokens are the longest part.
 const FORM_BYTES_MAX: usize = 64 << 10;
 
-/// Whether a form asks for a snapshot.
-pub(super) fn is_wanted<B>(method: &schema::Method, request: &Request<B>) -> bool {
+/// Whether a request for a snapshot claims to be a form. Those of `curl -d` do, too, whatever they contain.
+pub(super) fn may_be_form<B>(method: &schema::Method, request: &Request<B>) -> bool {
     let content_type = request.headers().get(CONTENT_TYPE);
     method.path == SNAPSHOT
-        && request.method() == Method::POST
         && content_type.is_some_and(|kind| kind == "application/x-www-form-urlencoded")
 }
 
+pub(super) async fn read_form(body: Incoming) -> Result<Bytes, Status> {
+    let form = Limited::new(body, FORM_BYTES_MAX).collect().await;
+    form.map(|form| form.to_bytes())
+        .map_err(|_| Status::invalid_argument("the form is incomplete or too long"))
+}
+
+/// The field `token`, which is empty without authentication. `None`: the body is not the form for a download.
+pub(super) fn token(form: &[u8]) -> Option<String> {
+    if form.trim_ascii_start().starts_with(b"{") {
+        return None;
+    }
+    let field = url::form_urlencoded::parse(form).find(|(name, _)| name == "token");
+    field.map(|(_, token)| token.into_owned())
+}
+
 /// Begins the download. `common_name` is that of the certificate, if it identifies the user.
-pub(super) async fn begin<B>(
+pub(super) async fn begin(
     calls: &Calls,
     remote: &RemoteEnd,
     common_name: Option<Arc<str>>,
-    form: B,
-) -> Reply
-where
-    B: http_body::Body<Data = Bytes, Error: Into<BoxError>>,
-{
-    let Ok(form) = Limited::new(form, FORM_BYTES_MAX).collect().await else {
-        return refuse(&Status::invalid_argument(
-            "the form is incomplete or too long",
-        ));
-    };
-    let form = form.to_bytes();
-    let mut fields = url::form_urlencoded::parse(&form);
-    let token = fields.find(|(name, value)| name == "token" && !value.is_empty());
+    token: &str,
+) -> Reply {
     let empty = Full::new(Bytes::from_static(&[0; FRAME_HEAD_BYTES]));
     let mut request = Request::new(empty.boxed_unsync());
     *request.method_mut() = Method::POST;
     *request.uri_mut() = Uri::from_static(SNAPSHOT);
     request.headers_mut().insert(CONTENT_TYPE, GRPC);
-    if let Some((_, token)) = token
-        && let Ok(token) = HeaderValue::try_from(&*token)
+    if !token.is_empty()
+        && let Ok(token) = HeaderValue::try_from(token)
     {
         request.headers_mut().insert(AUTHORIZATION, token);
     }

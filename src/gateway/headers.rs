@@ -10,13 +10,16 @@ use tonic::Status;
 const METADATA_PREFIX: &str = "grpc-metadata-";
 /// Prefix of metadata that belong to gRPC itself, such as the compression of messages.
 const RESERVED_PREFIX: &str = "grpc-";
+const PASSED_ON: [&str; 3] = ["authorization", "traceparent", "tracestate"];
 const BEARER: &str = "Bearer";
 
-/// Metadata: the client's token, and whatever it marks as such. Other headers are not passed on.
+/// Metadata: the client's token and trace context, and whatever it marks as such. Other headers are not passed on.
 pub(super) fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
-    if let Some(token) = headers.get(AUTHORIZATION) {
-        metadata.insert(AUTHORIZATION, token.clone());
+    for name in PASSED_ON {
+        if let Some(value) = headers.get(name) {
+            metadata.insert(name, value.clone());
+        }
     }
     for (name, value) in headers {
         let name = name.as_str().strip_prefix(METADATA_PREFIX);

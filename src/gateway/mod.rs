@@ -35,7 +35,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderName, Method, Request, StatusCode, Uri};
 use http_body::Frame;
-use http_body_util::{BodyExt, StreamBody};
+use http_body_util::{BodyExt, Either, Full, StreamBody};
 use hyper::body::Incoming;
 use percent_encoding::percent_decode_str;
 use tokio::time::Instant;
@@ -121,14 +121,24 @@ impl Gateway {
         if request.method() != Method::POST {
             return refuse(&Status::unimplemented("Method Not Allowed"));
         }
-        if download::is_wanted(method, &request) {
-            return download::begin(&self.calls, &remote, name, request.into_body()).await;
-        }
         let timeout = match headers::timeout(request.headers()) {
             Ok(timeout) => timeout,
             Err(status) => return refuse(&status),
         };
+        let may_be_form = download::may_be_form(method, &request);
         let (parts, body) = request.into_parts();
+        let body = if may_be_form {
+            let form = match download::read_form(body).await {
+                Ok(form) => form,
+                Err(status) => return refuse(&status),
+            };
+            if let Some(token) = download::token(&form) {
+                return download::begin(&self.calls, &remote, name, &token).await;
+            }
+            Either::Left(Full::new(form))
+        } else {
+            Either::Right(body)
+        };
         let call = Call {
             method,
             remote: remote.address,

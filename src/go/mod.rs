@@ -6,11 +6,13 @@
 use std::io;
 use std::path::Path;
 
+mod csv;
 mod duration;
 mod number;
 mod quote;
 mod size;
 
+pub use csv::parse_csv;
 pub use duration::{GoDuration, parse_duration};
 pub use number::{parse_bool, parse_int, parse_uint, push_float};
 pub use quote::{escape_controls, quote, unquote_prefix};

@@ -182,7 +182,7 @@ pub(super) fn serve_http<A, F>(
         let (answer, shutdown) = (answer.clone(), shutdown.clone());
         async move {
             if !is_http2 {
-                run_http1(io, &shutdown, answer).await;
+                run_http1(io, &shutdown, &remote, answer).await;
             } else if remote.secure {
                 run_http2(io, &Http2Settings::default(), &shutdown, &remote, answer).await;
             }

@@ -17,6 +17,7 @@ use super::console;
 use super::debug;
 use super::health;
 use super::member::ServedMember;
+use super::profile::profiles;
 use super::scrape;
 use crate::net::reply::{Body, JSON, Reply, method_not_allowed, not_found, ok};
 use crate::tls;
@@ -103,7 +104,7 @@ pub fn serve_clients<M, G, F, B>(
             let any = |request| answer_any(&endpoints, traffic, &remote, &grpc, request);
             if !is_http2 {
                 if traffic.http {
-                    run_http1(io, &shutdown, any).await;
+                    run_http1(io, &shutdown, &remote, any).await;
                 }
             } else if remote.secure && traffic.http {
                 run_http2(io, settings, &shutdown, &remote, any).await;
@@ -219,7 +220,9 @@ pub(super) async fn route<M: ServedMember, B>(
     match request.uri().path() {
         "/version" => version(&endpoints.member, endpoints.server_version, request),
         "/debug/vars" => debug::vars(&endpoints.member, &endpoints.command_line, request),
-        path if path.starts_with("/debug/pprof/") && endpoints.profiles => debug::profiles(),
+        path if path.starts_with("/debug/pprof/") && endpoints.profiles => {
+            profiles(request.uri()).await
+        }
         path if path.starts_with(console::ROOT) && endpoints.console => console::file(request),
         "/console" if endpoints.console => redirect(console::ROOT, None),
         "/" if endpoints.console && console::is_visit(request) => redirect(console::ROOT, None),

@@ -1,7 +1,6 @@
 //! Runs HTTP on an accepted connection.
 
 use std::convert::Infallible;
-use std::error::Error;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -21,10 +20,11 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::authority::AnyAuthority;
 use super::late_pongs::LatePongs;
+use super::rejections::{Resets, log_http1_error, log_http2_error, log_reset};
 use super::shutdown::Shutdown;
 use super::socket::writes_to;
-use crate::metrics;
 use crate::net::{Stream, address_text};
 use crate::types::BoxError;
 
@@ -133,8 +133,12 @@ impl Takeover {
 }
 
 /// Runs HTTP/1 until the client closes or the server stops, or another protocol takes over.
-pub(super) async fn run_http1<S, H, F, B>(io: S, shutdown: &Shutdown, handler: H)
-where
+pub(super) async fn run_http1<S, H, F, B>(
+    io: S,
+    shutdown: &Shutdown,
+    remote: &RemoteEnd,
+    handler: H,
+) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     H: Fn(Request<Incoming>) -> F + Send,
     F: Future<Output = Response<B>> + Send,
@@ -156,9 +160,10 @@ where
         .title_case_headers(true);
     let connection = builder.serve_connection(TokioIo::new(io), service);
     let mut connection = pin!(connection.with_upgrades());
-    // An error was caused by the client, and there is nobody to report it to.
     tokio::select! {
-        _ = connection.as_mut() => {}
+        end = connection.as_mut() => if let Err(error) = end {
+            log_http1_error(remote.address, &error);
+        },
         () = shutdown.stopping() => {
             connection.as_mut().graceful_shutdown();
             let _ = connection.await;
@@ -194,7 +199,10 @@ pub(super) async fn run_http2<S, H, F, B>(
             Ok::<_, Infallible>(reply)
         }
     });
-    let io = TokioIo::new(LatePongs::new(InTurns { io, read_bytes: 0 }));
+    let address = remote.address;
+    let io = AnyAuthority::new(InTurns { io, read_bytes: 0 });
+    let io = Resets::new(io, move |reason| log_reset(address, reason));
+    let io = TokioIo::new(LatePongs::new(io));
     let connection = settings.builder().serve_connection(io, service);
     let mut connection = pin!(connection);
     let end = tokio::select! {
@@ -209,7 +217,7 @@ pub(super) async fn run_http2<S, H, F, B>(
         }
     };
     if let Err(error) = end {
-        tell_if_closed(remote, &error);
+        log_http2_error(address, &error);
     }
 }
 
@@ -243,23 +251,6 @@ impl<S: AsyncRead + Unpin> AsyncRead for InTurns<S> {
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for InTurns<S> {
     writes_to!(io);
-}
-
-/// Logs that h2 closed a connection because its client exceeded a limit or violated the protocol. All other errors are
-/// disconnects by the client, which need no report.
-fn tell_if_closed(remote: &RemoteEnd, error: &hyper::Error) {
-    let error = error
-        .source()
-        .and_then(|source| source.downcast_ref::<h2::Error>());
-    let Some(error) = error.filter(|error| error.is_go_away() && error.is_library()) else {
-        return;
-    };
-    metrics::global().connections_closed.inc();
-    tracing::warn!(
-        "remote-addr" = remote.text(),
-        %error,
-        "closed a connection because its client exceeded an HTTP/2 limit; spread its calls over several connections"
-    );
 }
 
 /// The calls of a connection. Each one without a reply has a copy.
@@ -310,25 +301,18 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
+    use crate::http::frames::{END_HEADERS, HEADERS, RST_STREAM as RESET, frame};
+    use crate::metrics;
 
     // Frame types and flags, and HPACK-encoded request headers.
     const DATA: u8 = 0;
-    const HEADERS: u8 = 1;
-    const RESET: u8 = 3;
     const SETTINGS: u8 = 4;
     const GO_AWAY: u8 = 7;
     const END_STREAM: u8 = 1;
-    const END_HEADERS: u8 = 4;
     const CALL: &[u8] = b"\x83\x86\x84\x01\x01h";
     const CALL_THAT_IS_NOT_READ: &[u8] = b"\x83\x86\x85\x01\x01h";
     /// Announces a body of one byte but ends the stream: h2 resets it.
     const MALFORMED_CALL: &[u8] = b"\x83\x86\x84\x01\x01h\x0f\x0d\x011";
-
-    fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-        let length = (payload.len() as u32).to_be_bytes();
-        let head = [&length[1..], &[kind, flags], &stream.to_be_bytes()].concat();
-        [&head, payload].concat()
-    }
 
     /// Sends all frames before the server reads the first, followed by a call. Returns an error if the server closed
     /// the connection.

@@ -1,12 +1,12 @@
-//! `/debug`: variables of the process, and a hint on how to get profiles.
+//! `/debug/vars`: variables of the process.
 
 use http::header::{CONTENT_TYPE, HeaderValue};
-use http::{Method, Request, StatusCode};
+use http::{Method, Request};
 use nix::sys::resource::{Resource, getrlimit};
 use serde_json::{Value, json};
 
 use super::member::ServedMember;
-use crate::net::reply::{Reply, chunked, error, method_not_allowed};
+use crate::net::reply::{Reply, chunked, method_not_allowed};
 
 /// Serves `/debug/vars` in the format of Go's `expvar`.
 pub(super) fn vars<B>(
@@ -47,13 +47,4 @@ fn memory() -> Value {
     let page = page.map_or(4096, |bytes| bytes as u64);
     let bytes = |at: usize| pages.get(at).map_or(0, |pages| pages * page);
     json!({ "Alloc": bytes(1), "HeapAlloc": bytes(1), "HeapSys": bytes(5), "Sys": bytes(5), "NumGC": 0 })
-}
-
-/// Serves everything below `/debug/pprof/`.
-pub fn profiles() -> Reply {
-    error(
-        StatusCode::NOT_IMPLEMENTED,
-        "etcd: this server has no built-in profiler. Use perf on its machine: \
-         perf record -g -p \"$(pidof etcd)\" -- sleep 30 && perf report",
-    )
 }

@@ -11,23 +11,27 @@
 //! The endpoints access the member through the trait `ServedMember`, implemented by `NodeHandle` and by tests.
 //!
 //! Invariants: connections never outlive `Shutdown::finish`; no endpoint here waits for anything but a linearizable
-//! read; a plaintext port never responds to a TLS hello, nor a TLS port to plaintext.
+//! read or a profile; a plaintext port never responds to a TLS hello, nor a TLS port to plaintext.
 //!
-//! Deliberately absent: the gRPC services (module `rpc`), the JSON API (`gateway`), raft streams between peers, profiling
-//! (`perf` does it better), and enforcement of `grpc-keepalive-min-time` with `GOAWAY too_many_pings`: hyper answers
+//! Deliberately absent: the gRPC services (module `rpc`), the JSON API (`gateway`), raft streams between peers, and
+//! enforcement of `grpc-keepalive-min-time` with `GOAWAY too_many_pings`: hyper answers
 //! pings below any layer that could count them, and so cheaply that counting would be pointless.
 
 mod accept;
 mod access;
+mod authority;
 mod bind;
 pub mod client_endpoints;
 mod connection;
 mod console;
 mod debug;
+mod frames;
 mod health;
 mod late_pongs;
 mod member;
 pub mod peer_endpoints;
+mod profile;
+mod rejections;
 mod requests;
 mod san;
 mod scrape;
@@ -42,7 +46,7 @@ pub use accept::{Places, Serving};
 pub use access::{Access, CorsHeaders};
 pub use bind::{Bound, bind};
 pub use connection::{Http2Settings, RemoteEnd, Takeover};
-pub use debug::profiles;
+pub use profile::profiles;
 pub use requests::serve_requests;
 pub use scrape::metrics as scrape_metrics;
 pub use shutdown::Shutdown;

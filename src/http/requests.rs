@@ -32,7 +32,7 @@ pub fn serve_requests<A, F, B>(
             let answer = |request| answer(&remote, request);
             match is_http2 {
                 true => run_http2(Gathered::new(io), &http2, &shutdown, &remote, answer).await,
-                false => run_http1(io, &shutdown, answer).await,
+                false => run_http1(io, &shutdown, &remote, answer).await,
             }
         }
     };

@@ -5,6 +5,8 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
+use super::frames::PREFACE as HTTP2_PREFACE;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protocol {
     /// A request line of HTTP/1.0 or 1.1.
@@ -17,7 +19,6 @@ pub(super) enum Protocol {
     Unknown,
 }
 
-const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Type of TLS handshake records.
 const TLS_HANDSHAKE: u8 = 0x16;
 /// Longest request line accepted.

@@ -1,6 +1,7 @@
 //! The `--log-*` options, validated before any file is opened.
 
 use serde::Deserialize;
+use serde_json::{Map, Value};
 
 use super::level::Level;
 
@@ -156,7 +157,20 @@ fn parse_rotation(outputs: &[String], json: &str) -> Result<Rotation, String> {
                 .to_owned(),
         );
     }
-    serde_json::from_str(json).map_err(|error| {
+    // Go matches names in any case, lets the last one win, and ignores null.
+    let fields = serde_json::from_str::<Option<Map<String, Value>>>(json);
+    let rotation = fields.and_then(|fields| {
+        let fields = fields
+            .into_iter()
+            .flatten()
+            .filter(|(_, value)| !value.is_null());
+        serde_json::from_value(
+            fields
+                .map(|(name, value)| (name.to_lowercase(), value))
+                .collect(),
+        )
+    });
+    rotation.map_err(|error| {
         if error.is_data() {
             format!("invalid log rotation config: {error}")
         } else if error.is_eof() {
@@ -202,7 +216,7 @@ mod tests {
     fn rotation_needs_one_file() {
         let one = parse(
             &["/x"],
-            Some(r#"{"maxsize": 2, "compress": true, "other": 1}"#),
+            Some(r#"{"MaxSize": 2, "compress": true, "maxAge": null, "other": 1}"#),
         )
         .unwrap();
         let expected = Rotation {

@@ -40,7 +40,7 @@ use crate::store::{Bucket, BucketWrite, Change, Checkpoint};
 use crate::types::{LeaseId, Revision};
 
 pub use admit::cost_bytes;
-pub use request::{Command, Request, changes_v2_key};
+pub use request::{Command, Request, V2Change};
 
 /// Pages of an empty database in the size model: etcd's meta pages and bucket roots.
 const EMPTY_PAGES: i64 = 6;

@@ -56,10 +56,37 @@ impl Request {
     }
 }
 
-/// Whether an entry changes a key of etcd's v2 API, which has no effect here.
-pub fn changes_v2_key(entry: &Entry) -> bool {
-    let is_change = |old: OldRequest| old.method != "QGET" && old.path.starts_with("/1/");
-    OldRequest::of_entry(entry).is_some_and(is_change)
+/// A change to a key of etcd's v2 API, which has no effect here.
+pub enum V2Change {
+    Set {
+        path: String,
+        is_directory: bool,
+    },
+    /// Only deletions without a condition.
+    Delete {
+        path: String,
+        is_recursive: bool,
+    },
+}
+
+impl V2Change {
+    pub fn of_entry(entry: &Entry) -> Option<Self> {
+        let old = OldRequest::of_entry(entry)?;
+        let path = old.path.strip_prefix("/1/")?.to_owned();
+        match old.method.as_str() {
+            "PUT" | "POST" => Some(Self::Set {
+                path,
+                is_directory: old.is_directory || old.method == "POST",
+            }),
+            "DELETE" if old.previous_value.is_empty() && old.previous_index == 0 => {
+                Some(Self::Delete {
+                    path,
+                    is_recursive: old.is_recursive,
+                })
+            }
+            _ => None,
+        }
+    }
 }
 
 fn header(id: u64) -> RequestHeader {
@@ -84,8 +111,16 @@ struct OldRequest {
     method: String,
     #[prost(string, tag = "3")]
     path: String,
-    #[prost(string, tag = "4")]
-    value: String,
+    #[prost(bytes = "bytes", tag = "4")]
+    value: Bytes,
+    #[prost(bool, tag = "5")]
+    is_directory: bool,
+    #[prost(bytes = "bytes", tag = "6")]
+    previous_value: Bytes,
+    #[prost(uint64, tag = "7")]
+    previous_index: u64,
+    #[prost(bool, tag = "12")]
+    is_recursive: bool,
 }
 
 #[derive(Deserialize)]
@@ -112,11 +147,12 @@ impl OldRequest {
             return None;
         }
         let command = if self.path == "/0/version" {
-            Command::ClusterVersionSet(ClusterVersionSetRequest { ver: self.value })
+            let ver = String::from_utf8(self.value.into()).ok()?;
+            Command::ClusterVersionSet(ClusterVersionSetRequest { ver })
         } else {
             let id = self.path.strip_prefix("/0/members/")?;
             let member_id = u64::from_str_radix(id.strip_suffix("/attributes")?, 16).ok()?;
-            let attributes: OldAttributes = serde_json::from_str(&self.value).ok()?;
+            let attributes: OldAttributes = serde_json::from_slice(&self.value).ok()?;
             Command::ClusterMemberAttrSet(ClusterMemberAttrSetRequest {
                 member_id,
                 member_attributes: Some(Attributes {
@@ -201,7 +237,8 @@ mod tests {
                 id: 9,
                 method: method.to_owned(),
                 path: path.to_owned(),
-                value: value.to_owned(),
+                value: value.to_owned().into(),
+                ..OldRequest::default()
             };
             let mut data = request.encode_to_vec();
             // The other fields are written although they are empty.
@@ -247,12 +284,13 @@ mod tests {
                 id: 9,
                 method: method.to_owned(),
                 path: path.to_owned(),
-                value: String::new(),
+                ..OldRequest::default()
             };
-            changes_v2_key(&Entry {
+            let entry = Entry {
                 data: request.encode_to_vec().into(),
                 ..Entry::default()
-            })
+            };
+            V2Change::of_entry(&entry).is_some()
         };
         assert!(changes("PUT", "/1/key") && changes("DELETE", "/1/key"));
         assert!(!changes("QGET", "/1/key") && !changes("PUT", "/0/version"));

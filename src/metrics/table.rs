@@ -64,7 +64,7 @@ macro_rules! families {
 families! {
     cluster_version: Labelled<Gauge> = Labelled::new(&["cluster_version"], Gauge::new), "etcd_cluster_version", "Which version is running. 1 for the current cluster version, which is in the label.";
     auth_revision: Gauge = Gauge::new(), "etcd_debugging_auth_revision", "Revision of users and roles.";
-    backend_commit_rebalance: Histogram = Histogram::new(MILLISECONDS), "etcd_debugging_disk_backend_commit_rebalance_duration_seconds", "Checkpoint time spent rebalancing the database's trees.";
+    backend_commit_rebalance: Histogram = Histogram::new(MILLISECONDS), "etcd_debugging_disk_backend_commit_rebalance_duration_seconds", "Always empty: the database has no such step.";
     backend_commit_spill: Histogram = Histogram::new(MILLISECONDS), "etcd_debugging_disk_backend_commit_spill_duration_seconds", "Checkpoint time spent preparing the transaction.";
     backend_commit_write: Histogram = Histogram::new(MILLISECONDS), "etcd_debugging_disk_backend_commit_write_duration_seconds", "Checkpoint time spent writing and syncing.";
     lease_granted: Counter = Counter::new(), "etcd_debugging_lease_granted_total", "Number of granted leases.";
@@ -91,7 +91,7 @@ families! {
     watch_loop_progress: Histogram = Histogram::new(MILLISECONDS), "etcd_debugging_server_watch_send_loop_progress_duration_seconds", "Time to send progress notifications on a watch stream.";
     watch_loop_event: Histogram = Histogram::new(MILLISECONDS), "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds", "Time to send events on a watch stream, per event.";
     watch_loop: Histogram = Histogram::new(MILLISECONDS), "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds", "Time to send events on a watch stream, per response.";
-    snap_marshalling: Histogram = Histogram::new(MILLISECONDS), "etcd_debugging_snap_save_marshalling_duration_seconds", "Time to encode a snapshot record.";
+    snap_marshalling: Histogram = Histogram::new(MILLISECONDS), "etcd_debugging_snap_save_marshalling_duration_seconds", "Always empty: a snapshot record is encoded as part of its write.";
     snap_save: Histogram = Histogram::new(MILLISECONDS), "etcd_debugging_snap_save_total_duration_seconds", "Time to save a snapshot record.";
     store_expires: Counter = Counter::new(), "etcd_debugging_store_expires_total", "Always 0: there is no v2 store.";
     store_watch_requests: Counter = Counter::new(), "etcd_debugging_store_watch_requests_total", "Always 0: there is no v2 store.";
@@ -102,7 +102,7 @@ families! {
     defrag_inflight: Gauge = Gauge::new(), "etcd_disk_defrag_inflight", "1 while the database is being defragmented.";
     wal_fsync: Histogram = Histogram::new(MILLISECONDS), "etcd_disk_wal_fsync_duration_seconds", "Duration of fsyncs of the write-ahead log.";
     wal_write_bytes: Gauge = Gauge::new(), "etcd_disk_wal_write_bytes_total", "Bytes written to the write-ahead log.";
-    wal_write: Histogram = Histogram::new(MILLISECONDS), "etcd_disk_wal_write_duration_seconds", "Duration of writes to the write-ahead log.";
+    wal_write: Histogram = Histogram::new(MILLISECONDS), "etcd_disk_wal_write_duration_seconds", "Duration of writes to the write-ahead log. Small ones are a single step with their fsync, and only count as that.";
     proxy_cache_hits: Gauge = Gauge::new(), "etcd_grpc_proxy_cache_hits_total", "gRPC proxy: number of cache hits.";
     proxy_cache_keys: Gauge = Gauge::new(), "etcd_grpc_proxy_cache_keys_total", "gRPC proxy: number of cached responses.";
     proxy_cache_misses: Gauge = Gauge::new(), "etcd_grpc_proxy_cache_misses_total", "gRPC proxy: number of cache misses.";
@@ -164,7 +164,7 @@ families! {
     server_version: Labelled<Gauge> = Labelled::new(&["server_version"], Gauge::new), "etcd_server_version", "1 for the compatible etcd version, which is in the label.";
     snap_db_fsync: Histogram = Histogram::new(MILLISECONDS), "etcd_snap_db_fsync_duration_seconds", "Time to sync a received database.";
     snap_db_save: Histogram = Histogram::new(SNAPSHOT_TRANSFER), "etcd_snap_db_save_total_duration_seconds", "Time to receive and save a database.";
-    snap_fsync: Histogram = Histogram::new(MILLISECONDS), "etcd_snap_fsync_duration_seconds", "Time to sync a snapshot record.";
+    snap_fsync: Histogram = Histogram::new(MILLISECONDS), "etcd_snap_fsync_duration_seconds", "Time to write and sync a snapshot record.";
     scrapes: Labelled<Counter> = Labelled::new(&["code"], Counter::new), "promhttp_metric_handler_requests_total", "Number of scrapes by status.";
     scrapes_in_flight: Gauge = Gauge::new(), "promhttp_metric_handler_requests_in_flight", "Number of scrapes being served.";
 

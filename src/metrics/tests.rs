@@ -288,3 +288,25 @@ fn values_held_elsewhere_are_asked_for_at_each_gather() {
     metrics.scraped("200");
     assert!(text(&metrics).contains("promhttp_metric_handler_requests_total{code=\"200\"} 1\n"));
 }
+
+#[test]
+fn the_page_of_differences_names_every_constant_metric() {
+    let page = include_str!("../../docs/compatibility.md");
+    let families = fresh().gather();
+    let constant: Vec<_> = families
+        .iter()
+        .filter(|it| {
+            it.help
+                .as_deref()
+                .is_some_and(|help| help.starts_with("Always"))
+        })
+        .collect();
+    assert!(constant.len() > 5);
+    for family in constant {
+        assert!(
+            page.contains(&format!("`{}`", family.name())),
+            "{}",
+            family.name()
+        );
+    }
+}

@@ -34,6 +34,7 @@ mod operations;
 mod prune;
 mod range;
 mod read;
+mod reclaim;
 mod record;
 mod search;
 mod stream;

@@ -29,10 +29,17 @@ impl Address {
         Ok(Self::Tcp(host.to_owned(), port))
     }
 
+    /// Parses the `host:port` of a URL, in which the `%` before the zone of an IPv6 address is escaped.
+    pub fn from_authority(text: &str) -> Result<Self, String> {
+        Self::parse(&text.replacen("%25", "%", 1))
+    }
+
     /// The name expected in a certificate: the host, or the last part of a path up to a colon.
     pub fn server_name(&self) -> &str {
         match self {
-            Self::Tcp(host, _) => host,
+            Self::Tcp(host, _) => host
+                .split_once('%')
+                .map_or(host, |(address, _zone)| address),
             Self::Unix(path) => {
                 let name = path.file_name().and_then(|name| name.to_str());
                 let name = name.unwrap_or_default();

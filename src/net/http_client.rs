@@ -19,13 +19,11 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper_timeout::TimeoutConnector;
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::legacy::connect::{Connected, Connection};
-use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tower::Service;
 
-use super::{Address, Stream, Url, dial};
+use super::{Address, ForwardProxies, Stream, Url, dial};
 use crate::go::os_error_text;
 use crate::tls;
 use crate::types::BoxError;
@@ -58,7 +56,7 @@ pub struct HttpOptions {
 #[derive(Clone)]
 pub struct HttpClient {
     client: Client<TimeoutConnector<Dialer>, UnsyncBoxBody<Bytes, BoxError>>,
-    proxies: Arc<Matcher>,
+    proxies: Arc<ForwardProxies>,
 }
 
 impl HttpClient {
@@ -69,19 +67,10 @@ impl HttpClient {
 
     /// Creates a client for servers that keep idle connections longer than etcd does.
     pub fn with_idle_timeout(options: HttpOptions, idle_timeout: Duration) -> Self {
-        // As in Go, there is no variable that applies to all protocols.
-        let variable = |name: &str| {
-            let value = std::env::var(name).or_else(|_| std::env::var(name.to_lowercase()));
-            value.unwrap_or_default()
-        };
-        let proxies = Matcher::builder()
-            .http(variable("HTTP_PROXY"))
-            .https(variable("HTTPS_PROXY"))
-            .no(variable("NO_PROXY"));
-        Self::with_proxies(options, idle_timeout, proxies.build())
+        Self::with_proxies(options, idle_timeout, ForwardProxies::from_environment())
     }
 
-    fn with_proxies(options: HttpOptions, idle_timeout: Duration, proxies: Matcher) -> Self {
+    fn with_proxies(options: HttpOptions, idle_timeout: Duration, proxies: ForwardProxies) -> Self {
         let proxies = Arc::new(proxies);
         let (pause_max, idle_max) = (options.pause_max, options.idle_connections_max);
         let mut connector = TimeoutConnector::new(Dialer {
@@ -115,8 +104,8 @@ impl HttpClient {
             head.headers
                 .insert(HOST, HeaderValue::from_static("localhost"));
         } else if !url.is_tls()
-            && let Some(proxy) = proxy_for(&self.proxies, &head.uri)
-            && let Some(login) = proxy.basic_auth()
+            && let Some(proxy) = self.proxies.of(&head.uri)
+            && let Some(login) = proxy.login()
         {
             head.headers.insert(PROXY_AUTHORIZATION, login.clone());
         }
@@ -168,15 +157,6 @@ fn target(url: &Url, path: &Uri) -> Result<Uri, BoxError> {
     Ok(target.build()?)
 }
 
-/// The proxy for a URI. Requests to the local host never use one.
-fn proxy_for(proxies: &Matcher, uri: &Uri) -> Option<Intercept> {
-    let host = uri.host()?.trim_matches(['[', ']']);
-    let is_here = host
-        .parse()
-        .map_or(host == "localhost", |ip: IpAddr| ip.is_loopback());
-    (!is_here).then(|| proxies.intercept(uri)).flatten()
-}
-
 /// Returns the first system error, or error of this program, among the causes.
 fn in_gos_words(error: &(dyn Error + 'static), end: &str) -> io::Error {
     let ended = || io::Error::new(io::ErrorKind::UnexpectedEof, end.to_owned());
@@ -211,7 +191,7 @@ fn broken(error: hyper::Error) -> io::Error {
 #[derive(Clone)]
 struct Dialer {
     options: Arc<HttpOptions>,
-    proxies: Arc<Matcher>,
+    proxies: Arc<ForwardProxies>,
 }
 
 impl Service<Uri> for Dialer {
@@ -238,12 +218,20 @@ impl Dialer {
                 let path = String::from_utf8(hex::decode(authority).map_err(io::Error::other)?);
                 Address::Unix(path.map_err(io::Error::other)?.into())
             }
-            false => Address::parse(authority).map_err(io::Error::other)?,
+            false => Address::from_authority(authority).map_err(io::Error::other)?,
         };
         let is_encrypted = ["https", "unixs"].contains(&scheme);
-        let stream = match proxy_for(&self.proxies, &uri) {
+        let stream = match self.proxies.of(&uri) {
             None => self.dial(&address).await?,
-            Some(proxy) => self.dial_through(proxy, uri, is_encrypted).await?,
+            Some(proxy) if is_encrypted => {
+                let (from, time_limit) = (self.options.local_address, self.options.dial_timeout);
+                proxy.tunnel(uri, from, time_limit).await?
+            }
+            // Plaintext requests are sent to the proxy itself.
+            Some(proxy) => match self.dial(&proxy.address()?).await? {
+                Stream::Tcp(stream) => Stream::Proxied(stream),
+                other => other,
+            },
         };
         if !is_encrypted {
             return Ok(stream);
@@ -268,38 +256,6 @@ impl Dialer {
             self.options.dial_timeout,
         )
         .await
-    }
-
-    /// Plain requests are sent to the proxy itself; for others it opens a tunnel.
-    async fn dial_through(&self, proxy: Intercept, uri: Uri, tunnel: bool) -> io::Result<Stream> {
-        let place = proxy.uri();
-        if place.scheme_str() != Some("http") {
-            let text = format!("proxy {place}: only http:// is supported");
-            return Err(io::Error::new(io::ErrorKind::Unsupported, text));
-        }
-        let host = place.host().unwrap_or_default().trim_matches(['[', ']']);
-        let address = Address::Tcp(host.to_owned(), place.port_u16().unwrap_or(80));
-        if !tunnel {
-            return Ok(match self.dial(&address).await? {
-                Stream::Tcp(stream) => Stream::Proxied(stream),
-                other => other,
-            });
-        }
-        let dialer = self.clone();
-        let dial = tower::service_fn(move |_: Uri| {
-            let (dialer, address) = (dialer.clone(), address.clone());
-            async move { dialer.dial(&address).await.map(TokioIo::new) }
-        });
-        let mut tunnel = Tunnel::new(place.clone(), dial);
-        if let Some(login) = proxy.basic_auth() {
-            tunnel = tunnel.with_auth(login.clone());
-        }
-        let opened = tokio::time::timeout(self.options.dial_timeout, tunnel.call(uri)).await;
-        match opened {
-            Ok(Ok(stream)) => Ok(stream.into_inner()),
-            Ok(Err(error)) => Err(in_gos_words(&error, "EOF")),
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")),
-        }
     }
 }
 
@@ -326,6 +282,10 @@ mod tests {
     use super::*;
 
     type Reply = Response<UnsyncBoxBody<Bytes, Infallible>>;
+
+    fn proxies(variable: &str, url: String) -> ForwardProxies {
+        ForwardProxies::from_variables(|name| (name == variable).then(|| url.clone()))
+    }
 
     fn options() -> HttpOptions {
         HttpOptions {
@@ -546,8 +506,11 @@ mod tests {
             ))
         })
         .await;
-        let matcher = Matcher::builder().http(format!("http://me:secret@{}", proxy.authority()));
-        let client = HttpClient::with_proxies(options(), IDLE_MAX, matcher.build());
+        let matcher = proxies(
+            "HTTP_PROXY",
+            format!("http://me:secret@{}", proxy.authority()),
+        );
+        let client = HttpClient::with_proxies(options(), IDLE_MAX, matcher);
         let far = Url::parse("http://etcd.example:2380").unwrap();
         let passed = text(&client, &far, "/version").await.unwrap();
         assert_eq!(
@@ -563,7 +526,10 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (server, tls) = tls_for("etcd.example", directory.path());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let proxy = Matcher::builder().https(format!("http://{}", listener.local_addr().unwrap()));
+        let proxy = proxies(
+            "HTTPS_PROXY",
+            format!("http://{}", listener.local_addr().unwrap()),
+        );
         tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut head = Vec::new();
@@ -581,8 +547,7 @@ mod tests {
             .await;
         });
         let tls = Some(tls);
-        let client =
-            HttpClient::with_proxies(HttpOptions { tls, ..options() }, IDLE_MAX, proxy.build());
+        let client = HttpClient::with_proxies(HttpOptions { tls, ..options() }, IDLE_MAX, proxy);
         let url = Url::parse("https://etcd.example:2380").unwrap();
         let answer = client.get(&url, "/version", 1000).await.unwrap();
         assert!(answer.headers().contains_key(DATE));

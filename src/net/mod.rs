@@ -10,6 +10,7 @@
 mod address;
 mod dial;
 mod dns;
+mod forward_proxy;
 mod gathered;
 mod http_client;
 pub mod reply;
@@ -20,6 +21,7 @@ pub mod url;
 pub use address::Address;
 pub use dial::{dial, keep_alive};
 pub use dns::{Resolver, ServiceRecord};
+pub use forward_proxy::ForwardProxies;
 pub use gathered::Gathered;
 pub use http_client::{HttpClient, HttpOptions, ResponseBody};
 pub use stream::{Stream, address_text};

@@ -85,7 +85,7 @@ impl Url {
             true => Ok(Address::Unix(
                 format!("{}{}", self.authority, self.path).into(),
             )),
-            false => Address::parse(&self.authority),
+            false => Address::from_authority(&self.authority),
         }
     }
 

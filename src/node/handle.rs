@@ -16,6 +16,7 @@ use crate::node::error::{NodeError, StartError, failed};
 use crate::node::messages::{ApplyInput, RaftInput, Then, Waiter};
 use crate::node::passwords::Passwords;
 use crate::node::proposal_meter::ProposalMeter;
+use crate::node::proposal_trace::{ProposalTrace, Stages};
 use crate::node::queue::Sender;
 use crate::node::reads::frozen_views::FrozenView;
 use crate::node::reads::read_pool::{ClientAddress, LongRead};
@@ -31,6 +32,7 @@ use crate::peer::Peers;
 use crate::raft::Proposal;
 use crate::store::Values;
 use crate::systemd::Progress;
+use crate::traces::Waiting;
 use crate::types::{LeaseId, MemberId};
 use crate::wal::LogFollower;
 use crate::{bbolt, metrics};
@@ -107,7 +109,9 @@ impl NodeHandle {
     ) -> impl Future<Output = Result<Response, NodeError>> + Send + use<> {
         let meter = ProposalMeter::begin((&command).into(), Instant::now());
         // Sent before waiting. Otherwise the command would be kept in memory as long as the caller waits.
-        let sent = self.send_proposal(term, caller, command);
+        let trace = ProposalTrace::begin();
+        let stages = trace.as_ref().map(|trace| trace.stages.clone());
+        let sent = self.send_proposal(term, caller, command, stages);
         async move {
             let result = match sent {
                 // The raft thread enforces the timeout, so no timer is needed here.
@@ -115,6 +119,7 @@ impl NodeHandle {
                 Err(error) => Err(error),
             };
             meter.end(&result);
+            drop(trace);
             result
         }
     }
@@ -124,6 +129,7 @@ impl NodeHandle {
         only_in_term: Option<u64>,
         caller: Caller,
         command: Command,
+        stages: Option<Stages>,
     ) -> Result<oneshot::Receiver<Result<Response, NodeError>>, NodeError> {
         let id = self.next_request_id();
         let mut header = caller.into_header(id, &self.shared.published.load().auth);
@@ -140,6 +146,7 @@ impl NodeHandle {
             data,
             waiter: Box::new(Waiter {
                 request: Some(request),
+                stages,
                 reply,
             }),
             only_in_term,
@@ -157,6 +164,7 @@ impl NodeHandle {
 
     /// The same, and shows in any case that the raft thread works.
     pub async fn read_index_from_raft(&self) -> Result<(), NodeError> {
+        let _span = Waiting::begin("read index");
         let (reply, answer) = oneshot::channel();
         self.send(RaftInput::Read(reply))?;
         // The raft thread enforces the timeout.

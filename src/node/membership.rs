@@ -79,6 +79,7 @@ impl NodeHandle {
             data: change.encode(id),
             waiter: Box::new(Waiter {
                 request: None,
+                stages: None,
                 reply,
             }),
             only_in_term: None,

@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 use crate::machine::{Machine, Request, Response};
 use crate::mvcc::KvHash;
 use crate::node::error::NodeError;
+use crate::node::proposal_trace::Stages;
 use crate::node::startup::state::{Received, State};
 use crate::pb::raftpb::{ConfChange, ConfState, Entry, Message, Snapshot};
 use crate::raft::{CoreStatus, Driver, Fetch, Proposal, Write};
@@ -19,6 +20,8 @@ pub(crate) struct Waiter {
     /// The decoded data of the entry, so that the apply thread need not decode it again. `None` for membership changes.
     pub(crate) request: Option<Request>,
     pub(crate) reply: Reply,
+    /// Only if the call is traced.
+    pub(crate) stages: Option<Stages>,
 }
 
 /// Receives the response to a request.

@@ -32,6 +32,7 @@ mod membership;
 mod messages;
 mod passwords;
 mod proposal_meter;
+mod proposal_trace;
 mod queue;
 mod reads;
 mod reports;

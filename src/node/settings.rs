@@ -79,6 +79,8 @@ pub struct Settings {
     pub learners_max: usize,
     pub corruption_checks: CorruptionChecks,
     pub auto_compaction: Option<AutoCompaction>,
+    /// Whether automatic compaction may remove history early to avert the NOSPACE alarm.
+    pub compacts_early: bool,
     /// Pause before each step of a compaction.
     pub compaction_pause: Duration,
     /// Interval at which the leader records the remaining time of long leases; `None`: never.
@@ -89,6 +91,8 @@ pub struct Settings {
     pub page_cache_bytes_max: usize,
     /// Defragment the database at startup if that frees at least this much; 0: never.
     pub bootstrap_defrag_threshold_bytes: u64,
+    /// Whether data of etcd in Go is taken over although it has keys of the v2 API.
+    pub drops_v2_keys: bool,
     /// Do not fsync the log.
     pub unsafe_no_fsync: bool,
     /// Settings for passwords and tokens.

@@ -60,6 +60,8 @@ pub(crate) fn settings(directory: &std::path::Path) -> Settings {
         value_cache_bytes_max: 1 << 20,
         page_cache_bytes_max: 8 << 20,
         bootstrap_defrag_threshold_bytes: 0,
+        compacts_early: true,
+        drops_v2_keys: false,
         unsafe_no_fsync: false,
         logins: Logins::default(),
     }
@@ -494,7 +496,11 @@ fn snapshots_have_files_at_the_same_entries_as_in_etcd() {
                 .1;
             u64::from_str_radix(index, 16).unwrap()
         };
-        names.iter().map(index).collect::<Vec<_>>()
+        names
+            .iter()
+            .filter(|name| *name != "db")
+            .map(index)
+            .collect::<Vec<_>>()
     };
     runtime().block_on(async {
         let mut running = start(Settings {
@@ -589,7 +595,8 @@ fn automatic_compaction_does_not_wait_until_the_database_is_full() {
             // The size is taken ten times a second.
             tokio::time::sleep(Duration::from_millis(250)).await;
             let patience = tokio::time::Instant::now() + Duration::from_secs(60);
-            while node.view().size_bytes > 32 << 20 {
+            // Less than the next four values are free.
+            while node.view().size_bytes > 36 << 20 {
                 assert!(tokio::time::Instant::now() < patience, "history stays");
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }

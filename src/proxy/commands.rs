@@ -93,7 +93,7 @@ static GRPC_PROXY: Command = Command {
                 "namespace",
                 "prefix put in front of all keys, which clients do not see",
             ),
-            Flag::bool("enable-pprof", "serve a hint on profiling at /debug/pprof/"),
+            Flag::bool("enable-pprof", "serve a CPU profile at /debug/pprof/profile"),
             Flag::text("data-dir", "directory for the certificate of --auto-tls")
                 .or("default.proxy"),
             Flag::int("max-send-bytes", "maximum request size in bytes").or("1572864"),

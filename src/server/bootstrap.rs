@@ -56,7 +56,12 @@ fn failure(text: impl Into<String>, fix: &'static str) -> StartRefusal {
 pub(super) async fn initial_cluster(config: &Config) -> Result<InitialCluster, StartRefusal> {
     let cluster = &config.cluster;
     let text = |error: String| format!("error setting up initial cluster: {error}");
-    if uses_discovery_service(config) {
+    if cluster.needs_v2_discovery {
+        let reason =
+            "--discovery was removed in etcd 3.7, and this member would found a cluster of its own";
+        let fix = "use --discovery-token with --discovery-endpoints, --discovery-srv or --initial-cluster";
+        Err(mistake(text(reason.to_owned()), fix))
+    } else if uses_discovery_service(config) {
         let (name, urls) = (&config.member.name, &cluster.advertise_peer_urls);
         Ok(InitialCluster::of(name, urls))
     } else if !cluster.discovery_domain.is_empty() {

@@ -59,6 +59,8 @@ pub(super) fn node(config: &Config) -> Result<node::Settings, Stop> {
         learners_max: usize::try_from(config.cluster.learners_max).unwrap_or(1),
         corruption_checks: corruption_checks(config),
         auto_compaction,
+        compacts_early: config.storage.compacts_early,
+        drops_v2_keys: config.storage.drops_v2_keys,
         compaction_pause: config.storage.compaction_pause,
         lease_checkpoint_interval: config
             .feature_gates

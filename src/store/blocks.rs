@@ -59,6 +59,13 @@ const HEAD_CONTENT_AT: usize = 24;
 /// Maximum number of redb's bytes in a copy. redb uses 320.
 const HEAD_CONTENT_BYTES: usize = 480;
 
+/// Whether the first block of a file has the magic number in either copy of the head.
+pub(super) fn has_head(block: &[u8; BLOCK_BYTES]) -> bool {
+    HEAD_COPIES
+        .iter()
+        .any(|at| block[*at..].starts_with(&HEAD_MAGIC))
+}
+
 /// The error for a damaged block, wrapped in an [`io::Error`].
 #[derive(Debug, thiserror::Error)]
 #[error("damaged at offset {offset}: {reason}")]

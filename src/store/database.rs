@@ -30,6 +30,13 @@ pub(super) struct Database {
     first_error: OnceLock<StoreError>,
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum Opening {
+    Trusting,
+    Verifying,
+    WrittenBehind,
+}
+
 impl Database {
     /// Opens the database in `file`, which must have this format.
     pub(super) fn open(
@@ -37,12 +44,31 @@ impl Database {
         paths: &DatabasePaths,
         cache_bytes: usize,
     ) -> Result<Self, StoreError> {
+        Self::open_as(file, paths, cache_bytes, Opening::Trusting)
+    }
+
+    /// The same after verifying the checksums in redb's trees. Those of the blocks are not enough for a file that was copied
+    /// while it changed: each block may be intact, but from another commit.
+    pub(super) fn open_verified(
+        file: Box<dyn DiskFile>,
+        paths: &DatabasePaths,
+        cache_bytes: usize,
+    ) -> Result<Self, StoreError> {
+        Self::open_as(file, paths, cache_bytes, Opening::Verifying)
+    }
+
+    fn open_as(
+        file: Box<dyn DiskFile>,
+        paths: &DatabasePaths,
+        cache_bytes: usize,
+        opening: Opening,
+    ) -> Result<Self, StoreError> {
         let path = paths.path();
         let bytes = file.size().map_err(|error| StoreError::io(&path, error))?;
         if bytes == 0 {
             return Err(StoreError::damaged(&path, Some(0), "the file is empty"));
         }
-        let database = Self::attach(file, paths, cache_bytes, false)?;
+        let database = Self::attach(file, paths, cache_bytes, opening)?;
         database.check_format()?;
         Ok(database)
     }
@@ -54,7 +80,12 @@ impl Database {
         cache_bytes: usize,
         behind: bool,
     ) -> Result<Self, StoreError> {
-        let database = Self::attach(file, paths, cache_bytes, behind)?;
+        let opening = if behind {
+            Opening::WrittenBehind
+        } else {
+            Opening::Trusting
+        };
+        let database = Self::attach(file, paths, cache_bytes, opening)?;
         let txn = database.begin_write()?;
         database.check(|| {
             txn.open_table(ROWS)?;
@@ -75,7 +106,7 @@ impl Database {
         file: Box<dyn DiskFile>,
         paths: &DatabasePaths,
         cache_bytes: usize,
-        behind: bool,
+        opening: Opening,
     ) -> Result<Self, StoreError> {
         let path = paths.path();
         let failed = |error| StoreError::io(&path, error);
@@ -83,7 +114,8 @@ impl Database {
         let (traffic, is_draft) = (file.traffic(), file.is_draft());
         let mut builder = redb::Builder::new();
         builder.set_cache_size(cache_bytes);
-        let redb = match behind {
+        builder.set_check_integrity_on_open(opening == Opening::Verifying);
+        let redb = match opening == Opening::WrittenBehind {
             true => builder.create_with_backend(WrittenBehind::new(file).map_err(failed)?),
             false => builder.create_with_backend(file),
         };

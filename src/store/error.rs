@@ -10,6 +10,7 @@ use super::blocks::DamagedBlock;
 use super::damage::shown;
 use crate::bbolt::BboltError;
 use crate::disk::REBUILD;
+use crate::go::HumanBytes;
 use crate::types::Revision;
 
 /// Why stored state could not be read or written.
@@ -41,6 +42,18 @@ pub enum StoreError {
         offset: Option<u64>,
         reason: String,
     },
+    /// A file that may be a copy is not the state of any one moment.
+    #[error(
+        "{} is torn or damaged ({reason}): it may have been copied while its member wrote to it. Use another copy, or a \
+         snapshot from etcdctl snapshot save", .path.display()
+    )]
+    Torn { path: PathBuf, reason: String },
+    /// A defragmentation would take the disk space that the member needs.
+    #[error(
+        "not enough disk space to copy the database and keep a reserve for the log: {} needed, {} free",
+        HumanBytes(*needed_bytes), HumanBytes(*free_bytes)
+    )]
+    NoRoomForCopy { needed_bytes: u64, free_bytes: u64 },
     /// A record is missing, or its checksum does not match. Everything else can still be read and written.
     #[error(
         "the value of key {:?} at revision {} is damaged on disk: delete the key or put it again, then compact the \

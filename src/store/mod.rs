@@ -13,6 +13,7 @@
 //! - `schema`: the tables. `checkpoint`: writes a checkpoint in one transaction. `blocks`: the checksummed file
 //!   underneath redb.
 //! - [`Frozen`]: the complete state as of one checkpoint, for hashes and snapshots.
+//! - `location`: where in a member's directory the file is.
 //! - `successor`: a database that replaces the current one after defragmentation or `import`.
 //!
 //! # Invariants
@@ -20,7 +21,7 @@
 //! - After an error every later call fails with the same error; the process stops. The exception are damaged records:
 //!   only reads of such a record fail.
 //! - A row without a record means that the record is damaged: `rows` and `records` get and lose theirs together.
-//! - The file `state.redb` is complete at any time: a database is built under another name, then renamed.
+//! - The database file is complete at any time: a database is built under another name, then renamed.
 //!
 //! Deliberately absent: retries, repair, redb's `compact` and savepoints.
 
@@ -37,6 +38,7 @@ mod frozen;
 mod gathered;
 mod import;
 mod loaded;
+mod location;
 mod paths;
 mod reader;
 mod revisions;
@@ -59,6 +61,10 @@ pub use foreign::ForeignRevisions;
 pub use frozen::{Frozen, Hashing, Snapshot};
 pub use import::{Edit, Imported, Importer, applied_index};
 pub use loaded::{BucketRow, Loaded};
+pub use location::{
+    database_path, is_native, locate, move_into_place, move_out_of_place, remove_link, staged_path,
+};
+pub use paths::received_path;
 pub use reader::Reader;
 pub use store::{Defragmented, Size, Store};
 pub use unfinished::{Mark, Unfinished};

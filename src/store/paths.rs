@@ -6,8 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{Damage, StoreError};
-use crate::disk::{Access, Disk, DiskFile, follow_links};
+use super::{Damage, StoreError, location};
+use crate::disk::{Access, Disk, DiskFile, RealDisk};
 use crate::types::RestoreId;
 
 /// Added to the name of a database being built to replace the current one.
@@ -24,6 +24,7 @@ const STAT_BLOCK_BYTES: u64 = 512;
 #[derive(Clone, Debug)]
 pub(super) struct DatabasePaths {
     disk: Arc<dyn Disk>,
+    member_dir: PathBuf,
     /// The file. In the member's directory there may be a link to it instead.
     path: PathBuf,
     /// The successor, which takes its name.
@@ -34,17 +35,43 @@ pub(super) struct DatabasePaths {
 }
 
 impl DatabasePaths {
-    pub(super) const FILE: &'static str = "state.redb";
-
-    pub(super) fn new(disk: Arc<dyn Disk>, directory: &Path) -> Self {
-        let path = follow_links(&directory.join(Self::FILE));
+    pub(super) fn new(disk: Arc<dyn Disk>, member_dir: &Path) -> Self {
+        let path = location::locate(&*disk, member_dir);
         Self {
             disk,
+            member_dir: member_dir.to_owned(),
             new_path: with_suffix(&path, NEW),
             path,
             damage: Arc::default(),
             restore_id: None,
         }
+    }
+
+    /// For a file that belongs to no member.
+    pub(super) fn of_file(path: &Path) -> Self {
+        Self {
+            disk: Arc::new(RealDisk),
+            member_dir: PathBuf::new(),
+            new_path: with_suffix(path, NEW),
+            path: path.to_owned(),
+            damage: Arc::default(),
+            restore_id: None,
+        }
+    }
+
+    /// See [`location::move_into_place`].
+    pub(super) fn move_into_place(&mut self) -> Result<Option<PathBuf>, StoreError> {
+        let moved = location::move_into_place(&*self.disk, &self.member_dir);
+        let place = location::database_path(&self.member_dir);
+        let superseded = moved.map_err(|error| StoreError::io(&place, error))?;
+        self.path = location::locate(&*self.disk, &self.member_dir);
+        self.new_path = with_suffix(&self.path, NEW);
+        Ok(superseded)
+    }
+
+    /// Space left on its file system; `None` if unknown.
+    pub(super) fn free_bytes(&self) -> Option<u64> {
+        self.disk.free_bytes(&self.path)
     }
 
     /// The same place, whose databases belong to a restore.
@@ -59,7 +86,7 @@ impl DatabasePaths {
     /// The same place, with another file name for the successor: defragmentation may be building one as well.
     pub(super) fn of_received(&self) -> Self {
         Self {
-            new_path: with_suffix(&self.path, RECEIVED),
+            new_path: received_path(&self.path),
             ..self.clone()
         }
     }
@@ -172,6 +199,11 @@ impl DatabasePaths {
             Err(error) => Err(StoreError::io(path, error)),
         }
     }
+}
+
+/// Where a snapshot from the leader is until it replaces the database at `path`.
+pub fn received_path(path: &Path) -> PathBuf {
+    with_suffix(path, RECEIVED)
 }
 
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {

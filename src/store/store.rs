@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::checkpoint::Transaction;
-use super::database::{CurrentDatabase, Database};
+use super::database::{CurrentDatabase, Database, PAGE_CACHE_BYTES};
 use super::loaded::load;
+use super::location;
 use super::paths::DatabasePaths;
 use super::successor::{Defragmentation, Finished, Successor};
 use super::{Checkpoint, Damage, DiskUse, Frozen, Imported, Importer, Loaded, Reader, StoreError};
-use crate::disk::Disk;
+use crate::disk::{Access, Disk, Overlay};
 use crate::failpoint;
 use crate::types::RestoreId;
 
@@ -77,8 +78,7 @@ impl Store {
 
     /// Whether there is a database in a directory.
     pub fn exists(disk: &dyn Disk, directory: &Path) -> bool {
-        let names = disk.names(directory);
-        names.is_ok_and(|names| names.iter().any(|name| name == DatabasePaths::FILE))
+        location::exists(disk, directory)
     }
 
     /// Opens the database and reads everything except the revisions.
@@ -90,6 +90,34 @@ impl Store {
         let paths = DatabasePaths::new(disk, directory);
         let file = paths.open()?;
         let database = Database::open(file, &paths, cache_bytes)?;
+        Self::loaded(database, paths, cache_bytes)
+    }
+
+    /// Opens a file of any name, such as a copy, after verifying all of it. The file never changes: writes stay in memory.
+    pub fn open_copy(disk: &dyn Disk, path: &Path) -> Result<(Self, Loaded), StoreError> {
+        let failed = |error| StoreError::io(path, error);
+        // Only a file that is open for writing can be locked.
+        let file = match disk.open(path, Access::Write) {
+            Ok(file) if file.try_lock().is_ok_and(|locked| !locked) => {
+                return Err(StoreError::InUse(path.to_owned()));
+            }
+            opened => opened.or_else(|_| disk.open(path, Access::Read)),
+        };
+        let file = Box::new(file.and_then(Overlay::new).map_err(failed)?);
+        let paths = DatabasePaths::of_file(path);
+        let opened = Database::open_verified(file, &paths, PAGE_CACHE_BYTES)
+            .and_then(|database| Self::loaded(database, paths, PAGE_CACHE_BYTES));
+        opened.map_err(|error| match error {
+            StoreError::Damaged { path, reason, .. } => StoreError::Torn { path, reason },
+            other => other,
+        })
+    }
+
+    fn loaded(
+        database: Database,
+        paths: DatabasePaths,
+        cache_bytes: usize,
+    ) -> Result<(Self, Loaded), StoreError> {
         let loaded = load(&database)?;
         let paths = paths.of_restore(loaded.restore_id);
         let content_bytes = database.content_bytes()?;
@@ -116,6 +144,12 @@ impl Store {
             defragmentation: None,
             replaced: Vec::new(),
         }
+    }
+
+    /// Moves the file to `snap/db` unless it is there. No successor may exist. Returns where another database that had this name is
+    /// kept.
+    pub fn move_into_place(&mut self) -> Result<Option<PathBuf>, StoreError> {
+        self.paths.move_into_place()
     }
 
     /// Creates a reader for any number of threads. It remains valid when the database is replaced.
@@ -216,6 +250,11 @@ impl Store {
         Ok(Defragmented::Wholly)
     }
 
+    /// Ends a defragmentation and removes its copy.
+    pub fn abandon_defragmentation(&mut self) {
+        self.defragmentation = None;
+    }
+
     /// Copies the next part to the smaller database; returns it when it is complete.
     fn copy_step(&mut self, current: &Database) -> Result<Option<Finished>, StoreError> {
         let mut defragmentation = match self.defragmentation.take() {
@@ -271,6 +310,11 @@ impl Store {
     /// Path of the database file.
     pub fn path(&self) -> PathBuf {
         self.paths.path()
+    }
+
+    /// Space left on the database's file system; `None` if unknown.
+    pub fn free_bytes(&self) -> Option<u64> {
+        self.paths.free_bytes()
     }
 
     /// The current size of the database.

@@ -1,5 +1,6 @@
 //! Tests of the whole store: everything written can be read, also after a restart.
 
+mod copies;
 mod crash;
 mod damage;
 mod sample;

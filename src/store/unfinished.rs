@@ -3,13 +3,14 @@
 //! A restore takes a while, and what an interrupted one leaves behind does not look like a complete member: a server
 //! started on it would found a new, empty cluster. Before anything else, a note is therefore written to `snap/db`,
 //! where etcd has its database. This server recognises the note. etcd finds no valid database in it and refuses to
-//! start, whereas without the file it would start a new cluster. The note is removed at the very end.
+//! start, whereas without the file it would start a new cluster. The database replaces the note at the very end.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use super::StoreError;
+use super::location::{database_path, is_in_place};
 use crate::disk::{Access, Disk, DiskFile, create_dir_all};
 
 /// Contents of the file.
@@ -28,20 +29,20 @@ pub enum Mark {
     Interrupted,
     /// A database of etcd.
     Database,
+    /// A database of this server.
+    Native,
 }
 
 /// The mark of a restore in progress, indicated by the lock on the file.
 #[derive(Debug)]
 pub struct Unfinished {
-    disk: Arc<dyn Disk>,
-    path: PathBuf,
     _lock: Box<dyn DiskFile>,
 }
 
 impl Unfinished {
     /// Marks a member directory, creating it if necessary. It may already be marked.
     pub fn mark(disk: Arc<dyn Disk>, member_dir: &Path) -> Result<Self, StoreError> {
-        let path = note_path(member_dir);
+        let path = database_path(member_dir);
         let directory = member_dir.join("snap");
         let mark = || -> io::Result<Option<Box<dyn DiskFile>>> {
             create_dir_all(&*disk, &directory)?;
@@ -55,22 +56,21 @@ impl Unfinished {
             Ok(Some(file))
         };
         match mark().map_err(|error| StoreError::io(&path, error))? {
-            Some(lock) => Ok(Self {
-                disk,
-                path,
-                _lock: lock,
-            }),
+            Some(lock) => Ok(Self { _lock: lock }),
             None => Err(StoreError::InUse(path)),
         }
     }
 
     pub fn find(disk: &dyn Disk, member_dir: &Path) -> Result<Mark, StoreError> {
-        let path = note_path(member_dir);
+        let path = database_path(member_dir);
         let find = || {
             let file = match disk.open(&path, Access::Write) {
                 Err(error) if NOT_THERE.contains(&error.kind()) => return Ok(Mark::None),
                 file => file?,
             };
+            if is_in_place(disk, member_dir) {
+                return Ok(Mark::Native);
+            }
             // Whatever a power failure has left of the note, no database is that small.
             if file.size()? > NOTE.len() as u64 {
                 return Ok(Mark::Database);
@@ -82,15 +82,4 @@ impl Unfinished {
         };
         find().map_err(|error| StoreError::io(&path, error))
     }
-
-    /// Removes the mark because the directory is complete.
-    pub fn clear(self) -> Result<(), StoreError> {
-        let removed = self.disk.remove_file(&self.path);
-        removed.map_err(|error| StoreError::io(&self.path, error))
-    }
-}
-
-/// The path of the mark. A restore for etcd replaces it with the database.
-fn note_path(member_dir: &Path) -> PathBuf {
-    member_dir.join("snap").join("db")
 }

@@ -7,16 +7,17 @@
 //! - [`read`] finds out what a directory holds, without changing anything: a [`GoMember`], or a [`Refusal`] that says
 //!   what to do. It copes with whatever state etcd was left in.
 //! - `members` decides who belongs to the cluster. Neither of etcd's two lists is right in all versions.
-//! - [`GoMember::import`] builds `state.redb` from it.
+//! - [`GoMember::import`] builds this server's database from it.
 //! - [`write`] goes the other way.
 //! - [`snap_file`] reads and writes etcd's `.snap` files.
 //!
-//! Deliberately absent: keys of the v2 API.
+//! Deliberately absent: keys of the v2 API. Data that has any is refused, unless the operator agrees to lose them.
 
 mod members;
 mod read;
 mod refusal;
 pub mod snap_file;
+mod v2_keys;
 mod write;
 
 pub use read::{Found, GoMember, lock, read};

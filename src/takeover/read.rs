@@ -4,14 +4,12 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use nix::sys::statvfs::statvfs;
-
 use super::Refusal;
 use super::members::{self, History, Lists};
 use super::snap_file;
+use super::v2_keys::V2Keys;
 use crate::bbolt::{BboltError, File};
 use crate::disk::{Access, Disk, DiskFile};
-use crate::machine::changes_v2_key;
 use crate::membership::{Member, Membership};
 use crate::pb::raftpb::{ConfState, Entry};
 use crate::store::{Bucket, Checkpoint, Edit, Imported, Importer, StoreError, applied_index};
@@ -24,7 +22,7 @@ const NEWEST_MINOR: u64 = 7;
 /// etcd 3.4 allows a single learner, and its database does not say who votes.
 const LEARNERS_MAX: usize = 1;
 
-/// `state.redb` needs up to this part more than etcd's database, and this much at least.
+/// This server's database needs up to this part more than etcd's database, and this much at least.
 const OVERHEAD_DIVISOR: u64 = 2;
 const SPACE_BYTES_MIN: u64 = 1 << 20;
 
@@ -58,6 +56,8 @@ pub struct GoMember {
     /// The same with names and addresses.
     pub members: Vec<Member>,
     removed: BTreeSet<u64>,
+    /// The first keys of the v2 API, if there are any.
+    v2_keys: Option<String>,
     /// What the new data does not have, or has corrected, in sentences.
     pub notes: Vec<String>,
 }
@@ -153,15 +153,18 @@ fn member(log: &Log<'_>, database: Database, snap_dir: &Path) -> Result<GoMember
         Some(_) => usize::MAX,
         None => LEARNERS_MAX,
     };
-    let (history, has_v2_keys) = match log.history(recovered, &start, applied, snap_dir) {
+    let (history, v2_keys) = match log.history(recovered, &start, applied, snap_dir) {
         Some((file, entries)) => {
-            let has_v2_keys = file.as_ref().is_some_and(|file| file.has_v2_keys)
-                || entries.iter().any(changes_v2_key);
+            let mut v2_keys = file
+                .as_ref()
+                .map(|file| file.v2_keys.clone())
+                .unwrap_or_default();
+            v2_keys.follow(&entries);
             let mut history = History::new(file, learners_max);
             history.follow(entries.iter().take_while(|entry| entry.index <= applied));
-            (Some(history), has_v2_keys)
+            (Some(history), v2_keys)
         }
-        None => (None, false),
+        None => (None, V2Keys::default()),
     };
     let conf_state = match (&database.conf_state, &history) {
         (Some(conf_state), _) => conf_state.clone(),
@@ -207,8 +210,11 @@ fn member(log: &Log<'_>, database: Database, snap_dir: &Path) -> Result<GoMember
             "the log ends at entry {last_index}, before the database: it goes on behind entry {applied}"
         ));
     }
-    if has_v2_keys {
-        notes.push("the keys of the v2 API are left out: it is not served".to_owned());
+    let v2_keys = v2_keys.shown();
+    if let Some(keys) = &v2_keys {
+        notes.push(format!(
+            "the keys of the v2 API are left out: it is not served ({keys})"
+        ));
     }
     Ok(GoMember {
         metadata,
@@ -221,12 +227,13 @@ fn member(log: &Log<'_>, database: Database, snap_dir: &Path) -> Result<GoMember
         conf_state,
         members,
         removed,
+        v2_keys,
         notes,
     })
 }
 
 impl GoMember {
-    /// Builds `state.redb` from the database. It is not installed yet.
+    /// Builds this server's database. It is not installed yet.
     pub fn import(&self, importer: &Importer) -> Result<Imported, StoreError> {
         let edit = Edit {
             without: vec![Bucket::Members, Bucket::MembersRemoved],
@@ -257,13 +264,19 @@ impl GoMember {
         wal.sync().map(drop)
     }
 
+    /// Refuses data with keys of the v2 API, unless they may be dropped.
+    pub fn check_v2_keys(&self, may_drop: bool) -> Result<(), Refusal> {
+        match &self.v2_keys {
+            Some(keys) if !may_drop => Err(Refusal::V2Keys(keys.clone())),
+            _ => Ok(()),
+        }
+    }
+
     /// Refuses a file system without space for the new database.
-    pub fn check_space(&self, directory: &Path) -> Result<(), Refusal> {
-        // Unknown for a simulated disk.
-        let Ok(stat) = statvfs(directory) else {
+    pub fn check_space(&self, disk: &dyn Disk, directory: &Path) -> Result<(), Refusal> {
+        let Some(free_bytes) = disk.free_bytes(directory) else {
             return Ok(());
         };
-        let free_bytes = stat.blocks_available() * stat.fragment_size();
         let needed_bytes = |pages: u64| {
             let content_bytes = pages.saturating_mul(self.file.page_bytes());
             let needed_bytes = content_bytes.saturating_add(content_bytes / OVERHEAD_DIVISOR);

@@ -11,6 +11,7 @@ use prost::Message;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+use super::v2_keys::V2Keys;
 use crate::disk::{Access, Disk};
 use crate::membership::Member;
 use crate::pb::raftpb::{ConfState, Snapshot};
@@ -31,8 +32,7 @@ struct Checked {
 pub(super) struct SnapFile {
     pub(super) members: Vec<Member>,
     pub(super) removed: Vec<u64>,
-    /// Whether it also has keys of users of the v2 API.
-    pub(super) has_v2_keys: bool,
+    pub(super) v2_keys: V2Keys,
 }
 
 /// Durably writes the file of a snapshot. `membership` is in the format of [`Membership::to_tree`].
@@ -113,9 +113,11 @@ fn decode(content: Bytes, index: u64, term: u64) -> Option<SnapFile> {
             .flat_map(BTreeMap::keys)
             .map(|id| u64::from_str_radix(id, 16).ok())
             .collect::<Option<_>>()?,
-        has_v2_keys: users
-            .and_then(|users| users.children)
-            .is_some_and(|keys| !keys.is_empty()),
+        v2_keys: V2Keys(
+            (users.and_then(|users| users.children).into_iter().flatten())
+                .map(|(name, key)| (name, key.children.is_some()))
+                .collect(),
+        ),
     })
 }
 
@@ -158,7 +160,14 @@ struct Stores {
 #[derive(Deserialize)]
 struct Users {
     #[serde(rename = "Children")]
-    children: Option<BTreeMap<String, IgnoredAny>>,
+    children: Option<BTreeMap<String, UserKey>>,
+}
+
+#[derive(Deserialize)]
+struct UserKey {
+    /// Only directories have them.
+    #[serde(rename = "Children")]
+    children: Option<IgnoredAny>,
 }
 
 #[derive(Deserialize)]

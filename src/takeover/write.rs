@@ -1,8 +1,8 @@
 //! Writes the files from which etcd in Go goes on as the same member.
 //!
 //! The log stays: its format is etcd's. It gets a record of a snapshot at the last entry of the database, the same state
-//! is written to etcd's `snap/db`, and a `.snap` file names the members for etcd 3.5 and 3.6. `state.redb` is set aside
-//! last. Until then this server can start from the directory as before, and an interrupted attempt can be repeated.
+//! is written in etcd's format, and a `.snap` file names the members for etcd 3.5 and 3.6. The two databases change
+//! places last. Until then this server can start from the directory as before, and an interrupted attempt can be repeated.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,10 +18,12 @@ use crate::disk::{Disk, RealDisk, create_dir_all};
 use crate::machine::{Command, Request};
 use crate::membership::{Downgrade, Membership};
 use crate::pb::raftpb::Entry;
-use crate::store::{Bucket, Frozen, Loaded, PAGE_CACHE_BYTES, Store, StoreError};
+use crate::store::{self, Bucket, Frozen, Loaded, PAGE_CACHE_BYTES, Store, StoreError};
 use crate::wal::{self, Wal, WalError};
 
-/// The name under which `state.redb` is kept.
+/// etcd's database until it takes its place. etcd removes files with this prefix.
+const NEW_FILE: &str = "db.tmp.migrate";
+/// The name under which this server's database is kept.
 const FORMER_FILE: &str = "state.redb.before-migrate";
 /// The oldest etcd that can go on from here.
 pub const OLDEST: Version = Version::new(3, 5, 0);
@@ -105,7 +107,7 @@ pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Writ
     create_dir_all(&*disk, &snap_dir)?;
     let frozen = store.frozen()?;
     let state = ForGo::new(&frozen, &loaded, &membership, target);
-    let database = write_beside(&state, &snap_dir.join("db"))?;
+    let database = write_beside(&state, &snap_dir.join(NEW_FILE))?;
     if let Some((revision, key)) = store.damage().records().first() {
         return Err(Obstacle::Damaged {
             key: String::from_utf8_lossy(key).into_owned(),
@@ -125,11 +127,13 @@ pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Writ
     wal.sync()?;
     drop(wal);
     database.install()?;
+    store::move_out_of_place(&*disk, member_dir)?;
+    disk.rename(&snap_dir.join(NEW_FILE), &store::database_path(member_dir))?;
+    disk.sync_dir(&snap_dir)?;
     drop(frozen);
-    let path = store.path();
     store.close()?;
     let former_file = member_dir.join(FORMER_FILE);
-    fs::rename(path, &former_file)?;
+    fs::rename(store::staged_path(member_dir), &former_file)?;
     sync_parent(&former_file)?;
     Ok(Written {
         former_file,

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::pki_types::UnixTime;
-use rustls::{AlertDescription, CertificateError, InvalidMessage, PeerIncompatible};
+use rustls::{
+    AlertDescription, CertificateError, InvalidMessage, PeerIncompatible, PeerMisbehaved,
+};
 
 use super::flaw::{FileError, Malformed, file_name};
 use crate::go::os_error_text;
@@ -185,6 +187,11 @@ pub fn handshake_error_text(error: &io::Error) -> String {
         }
         rustls::Error::InvalidCertificate(reason) => certificate_text(reason),
         rustls::Error::PeerIncompatible(reason) => incompatible_text(reason),
+        // rustls has no option to ignore the name, and the handshake's transcript forbids removing it.
+        rustls::Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName) => {
+            "tls: the client's server name (SNI) is not a host name: configure it without port, brackets or commas"
+                .to_owned()
+        }
         other => format!("tls: {other}"),
     }
 }

@@ -29,6 +29,19 @@ impl Certificate<'_> {
         }
     }
 
+    /// Whether it is valid for an entry of a list of allowed hosts. As in Go, an entry that is no host name, such as
+    /// `*.example.com`, only matches the same text in a certificate.
+    pub(super) fn has_allowed_name(&self, entry: &str) -> bool {
+        let bare = entry.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
+        let address = bare.and_then(|bare| bare.parse::<IpAddr>().ok());
+        match address.map_or_else(|| ServerName::try_from(entry), |it| Ok(it.into())) {
+            Ok(host) => self.is_for_host(&host),
+            Err(_) => self.names.iter().flatten().any(|name| {
+                matches!(name, Name::Dns(name) if !entry.is_empty() && name.eq_ignore_ascii_case(entry))
+            }),
+        }
+    }
+
     /// The DNS names and IP addresses it is valid for.
     pub fn hosts(&self) -> Vec<String> {
         let names = self.names.iter().flatten();
@@ -71,5 +84,36 @@ fn matches(pattern: &str, host: &str) -> bool {
             parent.is_some_and(|parent| parent.eq_ignore_ascii_case(domain))
         }
         None => pattern.eq_ignore_ascii_case(host),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn allowed_hosts_match_as_in_go() {
+        let names = ["*.etcd.example", "db.example", "::1"].map(str::to_owned);
+        let certified = rcgen::generate_simple_self_signed(names).unwrap();
+        let certificate = Certificate::parse(certified.cert.der()).unwrap();
+        for entry in [
+            "*.etcd.example",
+            "*.ETCD.example",
+            "n1.etcd.example",
+            "::1",
+            "[::1]",
+        ] {
+            assert!(certificate.has_allowed_name(entry), "{entry}");
+        }
+        for entry in [
+            "*.example",
+            "*",
+            "etcd.example",
+            "a.b.etcd.example",
+            "[db.example]",
+            "",
+        ] {
+            assert!(!certificate.has_allowed_name(entry), "{entry}");
+        }
     }
 }

@@ -22,7 +22,7 @@ pub(super) enum Allowed {
     /// The certificate's subject must have one of these common names.
     CommonNames(Vec<String>),
     /// The certificate must be valid for one of these names or addresses.
-    HostNames(Vec<ServerName<'static>>),
+    HostNames(Vec<String>),
 }
 
 impl Allowed {
@@ -31,13 +31,7 @@ impl Allowed {
         Ok(match (common_names.is_empty(), host_names.is_empty()) {
             (true, true) => Self::Any,
             (false, true) => Self::CommonNames(common_names.to_vec()),
-            (true, false) => Self::HostNames(
-                // What is neither a name nor an address matches no certificate.
-                host_names
-                    .iter()
-                    .filter_map(|name| ServerName::try_from(name.clone()).ok())
-                    .collect(),
-            ),
+            (true, false) => Self::HostNames(host_names.to_vec()),
             (false, false) => {
                 return Err(TlsError::TwoAllowLists {
                     cns: common_names.to_vec(),
@@ -55,10 +49,7 @@ impl Allowed {
         // This error makes a Go client print "bad certificate", and carries the names to the log.
         Err(Error::InvalidCertificate(
             CertificateError::NotValidForNameContext {
-                expected: match self {
-                    Self::HostNames(names) if !names.is_empty() => names[0].clone(),
-                    _ => ServerName::IpAddress(std::net::Ipv4Addr::UNSPECIFIED.into()),
-                },
+                expected: ServerName::IpAddress(std::net::Ipv4Addr::UNSPECIFIED.into()),
                 presented: certificate.hosts(),
             },
         ))
@@ -70,7 +61,7 @@ impl Allowed {
             Self::CommonNames(names) => {
                 names.contains(&certificate.common_name().unwrap_or_default())
             }
-            Self::HostNames(names) => names.iter().any(|name| certificate.is_for_host(name)),
+            Self::HostNames(names) => names.iter().any(|name| certificate.has_allowed_name(name)),
         }
     }
 }

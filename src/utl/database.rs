@@ -12,14 +12,12 @@ use crate::ctl::print::complain;
 use crate::disk::RealDisk;
 use crate::go::path_error;
 use crate::logging::{Level, Line};
-use crate::store::{Loaded, PAGE_CACHE_BYTES, Store, StoreError};
+use crate::store::{self, Loaded, PAGE_CACHE_BYTES, Store, StoreError};
 use crate::types::BoxError;
 
 use super::diagnosis;
 use super::log::log;
 
-/// The file name of this server's database.
-pub(super) const NATIVE_FILE: &str = "state.redb";
 /// Interval between attempts to lock a file.
 const LOCK_INTERVAL: Duration = Duration::from_millis(50);
 /// The reason that etcd logs if a database stays locked.
@@ -41,18 +39,17 @@ pub(super) struct GoFile {
     _lock: OsFile,
 }
 
-/// The path of a member's database: this server's if it exists, otherwise where etcd would have it.
+/// The path of a member's database, of either etcd.
 pub(super) fn path_of(data_dir: &str) -> PathBuf {
-    let native = Path::new(data_dir).join("member").join(NATIVE_FILE);
-    match native.exists() {
-        true => native,
-        false => Path::new(data_dir).join("member").join("snap").join("db"),
+    let member_dir = Path::new(data_dir).join("member");
+    match Store::exists(&RealDisk, &member_dir) {
+        true => store::locate(&RealDisk, &member_dir),
+        false => store::database_path(&member_dir),
     }
 }
 
-/// Whether a file is this server's database, judging by its name.
 pub(super) fn is_native(path: &Path) -> bool {
-    path.file_name().is_some_and(|name| name == NATIVE_FILE)
+    store::is_native(&RealDisk, path)
 }
 
 /// Fails with `stat x: no such file or directory` if a file does not exist.
@@ -62,17 +59,43 @@ pub(super) fn require_file(path: &Path) -> Result<(), BoxError> {
     Ok(())
 }
 
-/// Opens a database, waiting for its lock up to `--timeout`.
-///
+/// Opens the database of a stopped member, to change it.
+pub(super) fn open_member(invocation: &Invocation, data_dir: &str) -> Result<Database, Failure> {
+    let member_dir = std::path::absolute(data_dir)
+        .map_err(Failure::error)?
+        .join("member");
+    let (path, deadline) = (path_of(data_dir), deadline(invocation));
+    let opened = match Store::exists(&RealDisk, &member_dir) {
+        true => open_native(deadline, || {
+            Store::open(Arc::new(RealDisk), &member_dir, PAGE_CACHE_BYTES)
+        })?,
+        false => open_go(&path, deadline),
+    };
+    or_panic(opened, &path, false)
+}
+
+/// Opens a snapshot, a database or a copy of one, to read it.
+pub(super) fn open_file(invocation: &Invocation, path: &Path) -> Result<Database, Failure> {
+    let opened = match is_native(path) {
+        true => open_native(deadline(invocation), || Store::open_copy(&RealDisk, path))?,
+        false => open_go(path, deadline(invocation)),
+    };
+    or_panic(opened, path, true)
+}
+
+/// Until when to wait for the lock of a database.
+fn deadline(invocation: &Invocation) -> Option<Instant> {
+    let timeout = invocation.flags.duration("timeout");
+    (!timeout.is_zero()).then(|| Instant::now() + timeout)
+}
+
 /// etcd panics if it does not get the lock or the file is not a database; this fails in the same way, but without a
 /// stack trace. `quiet` suppresses the log line.
-pub(super) fn open(invocation: &Invocation, path: &Path, quiet: bool) -> Result<Database, Failure> {
-    let timeout = u64::try_from(invocation.flags.int("timeout")).unwrap_or_default();
-    let deadline = (timeout > 0).then(|| Instant::now() + Duration::from_nanos(timeout));
-    let opened = match is_native(path) {
-        true => open_native(path, deadline)?,
-        false => open_go(path, deadline),
-    };
+fn or_panic(
+    opened: Result<Database, String>,
+    path: &Path,
+    quiet: bool,
+) -> Result<Database, Failure> {
     opened.map_err(|reason| {
         if !quiet {
             let line = Line::new(Level::Panic, "failed to open database");
@@ -92,13 +115,11 @@ pub(super) fn open(invocation: &Invocation, path: &Path, quiet: bool) -> Result<
 }
 
 fn open_native(
-    path: &Path,
     deadline: Option<Instant>,
+    open: impl Fn() -> Result<(Store, Loaded), StoreError>,
 ) -> Result<Result<Database, String>, Failure> {
-    let directory = std::path::absolute(path).map_err(Failure::error)?;
-    let directory = directory.parent().unwrap_or(Path::new("/"));
     loop {
-        match Store::open(Arc::new(RealDisk), directory, PAGE_CACHE_BYTES) {
+        match open() {
             Ok(opened) => return Ok(Ok(Database::Native(Box::new(opened)))),
             Err(StoreError::InUse(_)) if is_over(deadline) => return Ok(Err(TIMEOUT.to_owned())),
             Err(StoreError::InUse(_)) => std::thread::sleep(LOCK_INTERVAL),

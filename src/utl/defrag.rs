@@ -38,7 +38,7 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
     };
     let path = database::path_of(&data_dir);
     database::require_file(&path).map_err(in_words)?;
-    let database = database::open(invocation, &path, false)?;
+    let database = database::open_member(invocation, &data_dir)?;
     defragment(database, &path).map_err(in_words)
 }
 

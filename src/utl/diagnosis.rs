@@ -73,8 +73,8 @@ fn cause(head: &[u8], reason: &str) -> String {
         return "is a tar archive: extract the snapshot first (`tar -xf FILE`)".to_owned();
     }
     if head.starts_with(NATIVE) {
-        return "is the database of a member, not a snapshot: save one with `etcdctl snapshot save`. \
-                To inspect the database, name it state.redb"
+        return "is the database of a member, not a snapshot. `etcdutl snapshot restore --skip-hash-check` accepts it; \
+                `etcdutl snapshot save --data-dir` also includes the member's log"
             .to_owned();
     }
     if has(BBOLT) {

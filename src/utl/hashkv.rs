@@ -36,7 +36,7 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
     let display = invocation.display(false)?;
     let path = PathBuf::from(invocation.text(0));
     database::require_file(&path).map_err(Failure::error)?;
-    let database = database::open(invocation, &path, true)?;
+    let database = database::open_file(invocation, &path)?;
     let shown = progress::spinner(format!("hashing {}", path.display()));
     let hash = hash(database, invocation.flags.int("rev"));
     drop(shown);

@@ -39,6 +39,7 @@ pub(super) static COMMAND: Command = Command {
             "tell whether this etcd would take over the data of etcd in Go, without changing anything",
         )
         .beyond(),
+        Flag::bool("drop-v2-keys", "with --dry-run: as if the server had this flag").beyond(),
         Flag::text(
             "to",
             "write the data of this etcd for etcd in Go: 3.5, 3.6 or 3.7",
@@ -81,7 +82,7 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
     let data_dir = flags.text("data-dir");
     let path = database::path_of(&data_dir);
     database::require_file(&path).map_err(Failure::error)?;
-    match database::open(invocation, &path, false)? {
+    match database::open_member(invocation, &data_dir)? {
         Database::Native(_) => refuse_native(&target, &data_dir),
         Database::Go(go) => {
             let wal_dir = Path::new(&data_dir).join("member").join("wal");

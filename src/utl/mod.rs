@@ -1,6 +1,6 @@
 //! `etcdutl`: works on data directories and snapshots without a server.
 //!
-//! There are two kinds of files: databases of etcd, which are bbolt files like all snapshots, and `state.redb` of this
+//! There are two kinds of files: databases of etcd, which are bbolt files like all snapshots, and those of this
 //! server. [`database`] opens both; each command documents what it does with which. Output, errors and exit codes are
 //! etcd's, and so are the log lines on stderr and their order.
 //!
@@ -29,6 +29,7 @@ mod other_members;
 mod restore;
 mod restore_id;
 mod restore_source;
+mod save;
 mod status;
 mod take_over;
 #[cfg(test)]
@@ -49,6 +50,11 @@ static PROGRAM: Program = Program {
 /// Runs the program with the arguments of the process; returns the exit code.
 pub fn main() -> u8 {
     PROGRAM.main()
+}
+
+/// Runs `etcdctl`, which has some of these commands as well. It cannot name them itself, because they are built on it.
+pub fn etcdctl() -> u8 {
+    crate::ctl::main(&PROGRAM)
 }
 
 static ROOT: Command = Command {
@@ -81,7 +87,7 @@ static ROOT: Command = Command {
 static SNAPSHOT: Command = Command {
     name: "snapshot",
     short: "Inspects and restores snapshots",
-    children: &[&restore::COMMAND, &status::COMMAND],
+    children: &[&restore::COMMAND, &save::COMMAND, &status::COMMAND],
     ..Command::NEW
 };
 

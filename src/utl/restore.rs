@@ -28,14 +28,13 @@ use crate::disk::{Access, Disk, RealDisk, create_dir_all};
 use crate::go::{path_error, quote};
 use crate::logging::Line;
 use crate::store::{
-    Bucket, BucketRow, BucketWrite, Change, Checkpoint, Edit, Frozen, Importer, Mark,
+    self, Bucket, BucketRow, BucketWrite, Change, Checkpoint, Edit, Frozen, Importer, Mark,
     PAGE_CACHE_BYTES, RevisionRow, Store, Unfinished,
 };
 use crate::types::{BoxError, Origin, RestoreId, Revision};
 
 use super::bootstrap::{self, Founding};
 use super::bump::{self, Bump, Raised};
-use super::database::NATIVE_FILE;
 use super::log::log;
 use super::member::{TERM, compacted_until};
 use super::restore_source::RestoreSource;
@@ -150,14 +149,19 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
     };
     say("restoring snapshot");
     let path = PathBuf::from(&snapshot);
+    let mut copy = None;
     if !is_archived {
         // With a wrong file name, no restore is attempted.
         OsFile::open(&path).map_err(|error| Failure::error(path_error("open", &path, &error)))?;
-        diagnosis::check(&path, !flags.bool("skip-hash-check")).map_err(Failure::error)?;
+        if flags.bool("skip-hash-check") && store::is_native(&RealDisk, &path) {
+            copy = Some(open_copy(&path).map_err(Failure::error)?);
+        } else {
+            diagnosis::check(&path, !flags.bool("skip-hash-check")).map_err(Failure::error)?;
+        }
     }
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let member_dir = places.member_dir().map_err(Failure::error)?;
-    let mark = Unfinished::mark(disk.clone(), &member_dir).map_err(Failure::error)?;
+    let _mark = Unfinished::mark(disk.clone(), &member_dir).map_err(Failure::error)?;
     let restored: Result<_, BoxError> = async {
         remove_remains(&*disk, &member_dir)?;
         let scratch = member_dir.join("archived");
@@ -166,9 +170,10 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
         create_dir_all(&*disk, &scratch).map_err(|error| path_error("mkdir", &scratch, &error))?;
         let located = source.locate(&scratch).await;
         let located = located.map_err(|failure| failure.message.unwrap_or_default())?;
-        let content = match located.replay {
-            Some(replay) => Content::Archive(replay),
-            None => {
+        let content = match (located.replay, copy) {
+            (Some(replay), _) => Content::Archive(replay),
+            (None, Some(copy)) => Content::Snapshot(as_snapshot(&copy.frozen()?, &scratch)?),
+            (None, None) => {
                 if go {
                     verify(&progress::bytes(path.metadata()?.len()))?;
                 }
@@ -211,7 +216,7 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
                         let restore_id = restore_id::of(&file, raised.revision, false)?;
                         member.write_for_go(&file, restore_id, &disk)
                     }
-                    false => member.write(&file, || verify(&Shown::nothing()), &disk, mark),
+                    false => member.write(&file, || verify(&Shown::nothing()), &disk),
                 }
             }
             Content::Archive(replay) if go => {
@@ -220,7 +225,7 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
                 member.write_for_go(&file, restore_id, &disk)
             }
             Content::Archive(replay) => {
-                member.adopt(replay, &disk, mark)?;
+                member.adopt(replay, &disk)?;
                 Ok(remove_scratch()?)
             }
         };
@@ -236,12 +241,37 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
         );
         Failure::error(reason)
     })?;
+    // The member is complete: next to its database, the mark is ignored, and the server would replace it as well.
+    if !go && let Err(error) = store::move_into_place(&*disk, &member_dir) {
+        let place = store::database_path(&member_dir);
+        log(
+            Line::warn("the database is moved into place when etcd starts")
+                .with("error", path_error("rename", &place, &error)),
+        );
+    }
     say("restored snapshot");
     // The same flags give the same result everywhere otherwise, and etcd prints nothing.
     match is_archived || bump == Bump::Auto {
         true => other_members::print(invocation, &founding, &state, amount),
         false => Ok(()),
     }
+}
+
+/// Opens a copy of a member's database.
+fn open_copy(path: &Path) -> Result<Store, BoxError> {
+    let (copy, loaded) = Store::open_copy(&RealDisk, path)?;
+    log(Line::warn(
+        "restoring a database without its log: unless its member was stopped cleanly, the last seconds of changes are \
+         missing. etcdutl snapshot save --data-dir includes them",
+    )
+    .with("revision", loaded.current_revision()));
+    Ok(copy)
+}
+
+fn as_snapshot(state: &Frozen, scratch: &Path) -> Result<File, BoxError> {
+    let path = scratch.join("snapshot.db");
+    write_beside(state, &path)?.install()?;
+    Ok(File::open(&RealDisk, &path)?)
 }
 
 /// What a state is restored from.
@@ -388,7 +418,6 @@ impl New<'_> {
         file: &File,
         verify: impl FnOnce() -> Result<(), BoxError> + Send,
         disk: &Arc<dyn Disk>,
-        mark: Unfinished,
     ) -> Result<(), BoxError> {
         let mut then = self.beginning()?;
         if self.disable_auth {
@@ -413,18 +442,11 @@ impl New<'_> {
         imported.set_restore_id(restore_id)?;
         self.write_log(disk, restore_id)?;
         imported.install()?.close()?;
-        // The member is complete; next to its database, the mark is ignored.
-        let _ = mark.clear();
         Ok(())
     }
 
     /// The same with a database that needs no import.
-    fn adopt(
-        &self,
-        replay: Replay,
-        disk: &Arc<dyn Disk>,
-        mark: Unfinished,
-    ) -> Result<(), BoxError> {
+    fn adopt(&self, replay: Replay, disk: &Arc<dyn Disk>) -> Result<(), BoxError> {
         let (mut database, unchanged) = replay.finish()?;
         let state = database.frozen()?;
         let restore_id = self.replayed_id(&state, unchanged.as_ref(), self.disable_auth)?;
@@ -456,9 +478,8 @@ impl New<'_> {
         database.close()?;
         let synced = file.sync_data();
         synced.map_err(|error| path_error("fsync", &written, &error))?;
-        disk.rename(&written, &self.member_dir.join(NATIVE_FILE))?;
+        disk.rename(&written, &store::staged_path(self.member_dir))?;
         disk.sync_dir(self.member_dir)?;
-        let _ = mark.clear();
         Ok(())
     }
 
@@ -480,9 +501,7 @@ impl New<'_> {
         let (database, unchanged) = replay.finish()?;
         let state = database.frozen()?;
         let restore_id = self.replayed_id(&state, unchanged.as_ref(), false)?;
-        let path = scratch.join("snapshot.db");
-        write_beside(&state, &path)?.install()?;
-        Ok((restore_id, File::open(&RealDisk, &path)?))
+        Ok((restore_id, as_snapshot(&state, scratch)?))
     }
 
     /// Creates a member for etcd. Its database replaces the mark.

@@ -197,7 +197,7 @@ mod tests {
         let cluster = format!("default={url}");
         let founding = bootstrap::found("default", &cluster, "etcd-cluster", url).unwrap();
         let member_dir = &directory.join("member");
-        let mark = Unfinished::mark(disk.clone(), member_dir).unwrap();
+        let _mark = Unfinished::mark(disk.clone(), member_dir).unwrap();
         let member = restore::New {
             founding: &founding,
             raised: &Default::default(),
@@ -207,7 +207,7 @@ mod tests {
             disable_auth,
         };
         let verify = || Ok(());
-        member.write(&snapshot(), verify, disk, mark).unwrap();
+        member.write(&snapshot(), verify, disk).unwrap();
     }
 
     #[test]

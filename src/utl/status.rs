@@ -51,7 +51,7 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
     let path = &PathBuf::from(invocation.text(0));
     database::require_file(path).map_err(Failure::error)?;
     if database::is_native(path)
-        && let Database::Native(native) = database::open(invocation, path, true)?
+        && let Database::Native(native) = database::open_file(invocation, path)?
     {
         let frozen = native.0.frozen().map_err(Failure::error)?;
         let layout = Layout::plan(&frozen).map_err(Failure::error)?;

@@ -32,7 +32,11 @@ pub(super) fn tell(invocation: &Invocation) -> Result<(), Failure> {
             data_dir.display()
         ),
         Found::Member(member) => {
-            member.check_space(&member_dir).map_err(Failure::error)?;
+            let may_drop = invocation.flags.bool("drop-v2-keys");
+            member.check_v2_keys(may_drop).map_err(Failure::error)?;
+            member
+                .check_space(&RealDisk, &member_dir)
+                .map_err(Failure::error)?;
             print!("{}", text(&member, &data_dir));
         }
     }

@@ -20,7 +20,7 @@ use crate::disk::{Disk, Fault, RealDisk, SimulatedDisk};
 use crate::membership::ConfigurationChange;
 use crate::node::StartError;
 use crate::node::tests::settings;
-use crate::store::{Bucket, BucketWrite, PAGE_CACHE_BYTES, Store, Unfinished};
+use crate::store::{Bucket, BucketWrite, Mark, PAGE_CACHE_BYTES, Store, Unfinished};
 use crate::types::{ClusterId, MemberId};
 use crate::wal::{self, WalSnapshot};
 
@@ -257,11 +257,11 @@ fn a_rewritten_database_keeps_owner_mode_and_place() {
     let directory = directory_with("snap.db", &unpack(SNAPSHOT));
     let own = directory.path().metadata().unwrap();
     let uid = if own.uid() == 0 { 4711 } else { own.uid() };
-    for (format, file) in [("native", "state.redb"), ("go", "snap/db")] {
+    for format in ["native", "go"] {
         let restored =
             format!("snapshot restore $/snap.db --format={format} --data-dir $/{format}");
         call(&directory, &restored).unwrap();
-        let link = directory.path().join(format).join("member").join(file);
+        let link = directory.path().join(format).join("member/snap/db");
         let elsewhere = directory.path().join(format!("disk-{format}"));
         fs::create_dir(&elsewhere).unwrap();
         let database = elsewhere.join(link.file_name().unwrap());
@@ -301,8 +301,9 @@ fn a_file_that_is_no_snapshot_is_named_with_the_remedy() {
     put("no-checksum", &whole[..whole.len() - 32]);
     fs::create_dir(directory.path().join("dir")).unwrap();
     call(&directory, "snapshot restore $/whole --data-dir $/member").unwrap();
-    let native = directory.path().join("member/member/state.redb");
-    fs::copy(native, directory.path().join("native")).unwrap();
+    let native = directory.path().join("member/member/snap/db");
+    let refusal = diagnosis::check(&native, true).unwrap_err();
+    assert!(refusal.contains("--skip-hash-check"), "{refusal}");
     for (name, what) in [
         (
             "gz",
@@ -317,7 +318,6 @@ fn a_file_that_is_no_snapshot_is_named_with_the_remedy() {
         ("cut", "was cut short or is damaged"),
         ("cut-early", "was cut short or is damaged"),
         ("dir", "is a directory: name the snapshot in it"),
-        ("native", "is the database of a member, not a snapshot"),
     ] {
         let head = format!("invalid database: $/{name} {what}");
         for (command, expected) in [("snapshot status", 1), ("hashkv", 2)] {
@@ -349,7 +349,7 @@ fn restore_on(disk: &SimulatedDisk, file: &File) -> (Result<(), String>, bool) {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let member_dir = Path::new("/data/member");
     let founding = bootstrap::found("default", DEFAULT_CLUSTER, "etcd-cluster", DEFAULT_URL);
-    let mark = match Unfinished::mark(disk.clone(), member_dir) {
+    let _mark = match Unfinished::mark(disk.clone(), member_dir) {
         Ok(mark) => mark,
         Err(error) => return (Err(error.to_string()), false),
     };
@@ -362,10 +362,12 @@ fn restore_on(disk: &SimulatedDisk, file: &File) -> (Result<(), String>, bool) {
             wal_dir: &member_dir.join("wal"),
             disable_auth: true,
         };
-        member.write(file, || Ok(()), &disk, mark)
+        member.write(file, || Ok(()), &disk)
     });
     if restored.is_err() {
         let _ = restore::remove_remains(&*disk, member_dir);
+    } else {
+        let _ = crate::store::move_into_place(&*disk, member_dir);
     }
     (restored.map_err(|error| error.to_string()), true)
 }
@@ -400,6 +402,11 @@ fn no_interruption_of_a_restore_ends_in_an_empty_cluster() {
                     Ok(1) if !marked => {}
                     Err(StartError::Refused(text)) if text.contains("was interrupted") => {}
                     other => panic!("{fault:?} at call {calls}: {other:?}, {restored:?}"),
+                }
+                // The command refuses the directory of a complete member.
+                if Unfinished::find(&disk, Path::new("/data/member")).unwrap() == Mark::Native {
+                    assert_eq!(start(&disk).unwrap(), 98, "call {calls}");
+                    continue;
                 }
                 let (again, _) = restore_on(&disk, &file);
                 assert_eq!((again, start(&disk).unwrap()), (Ok(()), 98), "call {calls}");
@@ -449,11 +456,7 @@ fn a_member_without_its_log_or_its_database_is_not_a_new_one() {
             "wal",
             "the log directory /data/member/wal is missing",
         ),
-        (
-            &restored,
-            "state.redb",
-            "/data/member/state.redb is missing",
-        ),
+        (&restored, "snap/db", "/data/member/snap/db is missing"),
     ] {
         let disk = disk.fork();
         let path = Path::new("/data/member").join(lost);
@@ -621,7 +624,7 @@ fn defragmentation_keeps_every_row_and_gives_space_back() {
 
     fs::write(directory.path().join("snap.db"), unpack(SNAPSHOT)).unwrap();
     call(&directory, "snapshot restore $/snap.db --data-dir $/ours").unwrap();
-    let database = directory.path().join("ours/member/state.redb");
+    let database = directory.path().join("ours/member/snap/db");
     call(&directory, "defrag --data-dir $/ours").unwrap();
     assert_eq!(hash(&database), (HASH, 98, 40));
 

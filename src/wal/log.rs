@@ -192,12 +192,14 @@ impl Wal {
     }
 
     /// Writes what was appended, unless that is a single step with making it durable. [`Wal::sync`] does so, too; this is for
-    /// callers that measure both.
-    pub fn write(&mut self) -> Result<(), WalError> {
-        self.unless_poisoned(|wal| match wal.is_one_step() {
-            true => Ok(()),
-            false => wal.write_appended(),
-        })
+    /// callers that measure both. Returns whether anything was written.
+    pub fn write(&mut self) -> Result<bool, WalError> {
+        self.unless_poisoned(
+            |wal| match wal.is_one_step() || wal.encoder.bytes().is_empty() {
+                true => Ok(false),
+                false => wal.write_appended().map(|()| true),
+            },
+        )
     }
 
     /// Makes everything appended so far durable. Starts a new segment if the last one is full, and returns it.

@@ -66,7 +66,7 @@ pub enum WatchRefused {
     DuplicateId,
 }
 
-/// Changes for some watchers of one stream: one part for each, to be sent as a separate response.
+/// Changes for some watchers of one stream, in parts that are sent as separate responses.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Events {
     /// The revision in the headers of the responses.
@@ -79,7 +79,7 @@ pub struct Events {
     pub parts: Vec<Part>,
 }
 
-/// One watcher's part of [`Events`].
+/// Whole revisions of one watcher in [`Events`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part {
     pub watch_id: i64,

@@ -14,6 +14,9 @@ use crate::mvcc::{MvccError, View};
 use crate::pb::etcdserverpb::WatchCreateRequest;
 use crate::store::{Change, RevisionRow, StoreError};
 
+/// Maximum size of the events in a response with several revisions. gRPC clients accept 4 MiB by default.
+pub(super) const PART_BYTES_MAX: usize = if cfg!(test) { 50 } else { 2 << 20 };
+
 /// A stream's slot in the hub; reused after the stream is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct StreamId(pub u32);
@@ -74,6 +77,8 @@ pub(super) struct Scratch {
     /// Watcher and event, ordered by event.
     pub(super) hits: Vec<(u32, u32)>,
     pub(super) fields: Vec<Bytes>,
+    /// The main revision of each field.
+    revisions: Vec<i64>,
     streams: Vec<u32>,
 }
 
@@ -381,8 +386,18 @@ impl Hub {
             hits.sort_by_key(|(watcher, _)| *watcher);
         }
         for share in hits.chunk_by(|a, b| a.0 == b.0) {
-            self.allot(share);
+            let mut rest = share;
+            while !rest.is_empty() {
+                let count = match several {
+                    true => self.scratch.fitting_hits(rest, &fields),
+                    false => rest.len(),
+                };
+                let (part, later) = rest.split_at(count);
+                self.allot(part);
+                rest = later;
+            }
         }
+        self.scratch.revisions.clear();
         hits.clear();
         self.scratch.hits = hits;
 
@@ -441,6 +456,21 @@ impl Stream {
 }
 
 impl Scratch {
+    /// How many of a watcher's first hits go into one response: whole revisions, and at least one.
+    fn fitting_hits(&self, hits: &[(u32, u32)], fields: &[Bytes]) -> usize {
+        let revision = |hit: &(u32, u32)| self.revisions[hit.1 as usize];
+        let (mut count, mut bytes) = (0, 0);
+        for hits in hits.chunk_by(|a, b| revision(a) == revision(b)) {
+            let sizes = hits.iter().map(|hit| fields[hit.1 as usize].len());
+            bytes += sizes.sum::<usize>();
+            if count > 0 && bytes > PART_BYTES_MAX {
+                break;
+            }
+            count += hits.len();
+        }
+        count
+    }
+
     /// Encodes the event of one change for the hits from `first_hit` on, which say whether the previous pair is wanted:
     /// with and without that pair, as needed.
     pub(super) fn encode(
@@ -462,6 +492,7 @@ impl Scratch {
                         None
                     };
                     self.fields.push(encode_event(row, record, prev.as_deref()));
+                    self.revisions.push(row.revision.main);
                     self.fields.len() as u32 - 1
                 }
             };

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use prost::Message;
 
-use super::hub::Counts;
+use super::hub::{Counts, PART_BYTES_MAX};
 use super::*;
 use crate::mvcc::{CompactMarks, Loader, Mvcc, View};
 use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, WatchCreateRequest, WatchResponse};
@@ -250,6 +250,11 @@ impl World {
                         .extend(response.events.iter().map(crate::pb::Event::fields));
                     let last = watcher.heard.last().unwrap().kv.as_ref().unwrap().fields();
                     assert!(last.mod_revision <= events.revision);
+                    let first = response.events[0].fields().kv.unwrap().fields();
+                    assert!(
+                        encoded.len() <= PART_BYTES_MAX || first.mod_revision == last.mod_revision,
+                        "a response is larger than it has to be"
+                    );
                     watcher.last_in_part.push(last.mod_revision);
                     assert!(
                         watcher.last_in_part.is_sorted_by(|a, b| a < b),

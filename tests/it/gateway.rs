@@ -84,3 +84,32 @@ fn it_can_be_turned_off() {
     let (head, _) = http::exchange(&member.endpoint, &request);
     assert_eq!(head[0], "HTTP/1.1 404 Not Found");
 }
+
+#[test]
+fn only_the_form_of_the_console_gets_a_snapshot_as_a_file() {
+    let member = Member::start(&[]);
+    let form = "Content-Type: application/x-www-form-urlencoded\r\n";
+    for (body, expected) in [
+        ("{}", "application/json"),
+        ("", "application/json"),
+        (r#" {"a":"&token="}"#, "application/json"),
+        ("token=", "application/octet-stream"),
+    ] {
+        let mut stream = TcpStream::connect(&member.endpoint).expect("connect");
+        let request = post("/v3/maintenance/snapshot", form, body);
+        stream.write_all(request.as_bytes()).expect("send");
+        let mut response = Vec::new();
+        stream.read_to_end(&mut response).expect("response");
+        let response = String::from_utf8_lossy(&response);
+        let (head, body) = response.split_once("\r\n\r\n").expect("head");
+        assert!(head.starts_with("HTTP/1.1 200 OK"), "{head}");
+        assert!(
+            head.contains(&format!("\nContent-Type: {expected}")),
+            "{head}"
+        );
+        assert_eq!(
+            body.contains(r#"{"result":"#),
+            expected == "application/json"
+        );
+    }
+}

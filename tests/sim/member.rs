@@ -193,6 +193,8 @@ impl Member {
             value_cache_bytes_max: 0,
             page_cache_bytes_max: 1 << 20,
             bootstrap_defrag_threshold_bytes: 0,
+            compacts_early: true,
+            drops_v2_keys: false,
             unsafe_no_fsync: false,
             logins: Logins::default(),
         };

@@ -15,7 +15,7 @@ const LAYERS: &[&[&str]] = &[
     &["bbolt", "store", "wal"],
     &["alarm", "auth", "lease", "membership", "mvcc"],
     &["machine", "raft", "watch"],
-    &["logging", "metrics", "net", "systemd", "tls"],
+    &["logging", "metrics", "net", "systemd", "tls", "traces"],
     &["peer", "takeover"],
     &["locks", "node"],
     &["http", "rpc"],

@@ -38,6 +38,8 @@ impl MemberConnection {
             // The archiver reports a failure once, not with each attempt.
             logger: Logger::silent(),
             dial_timeout: CALL_MAX,
+            // `HTTPS_PROXY` is for the object store here.
+            proxies: None,
             ..config.map_err(|failure| failure.message.unwrap_or_default())?
         };
         let client = Client::connect_once(config).await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Arg;
-use crate::go::{parse_bool, parse_duration, parse_int, parse_uint, quote};
+use crate::go::{parse_bool, parse_csv, parse_duration, parse_int, parse_uint, quote};
 
 pub struct Flag {
     pub name: &'static str,
@@ -127,7 +127,7 @@ impl Flag {
             FlagKind::Bool => FlagValue::Bool(parse_bool(&text)?),
             FlagKind::Text => FlagValue::Text(given.to_vec()),
             FlagKind::List if given.is_empty() => FlagValue::List(Vec::new()),
-            FlagKind::List => FlagValue::List(text.split(',').map(str::to_owned).collect()),
+            FlagKind::List => FlagValue::List(parse_csv(&text)?),
             FlagKind::Int => FlagValue::Int(parse_int(&text, 0)?),
             FlagKind::Uint => FlagValue::Uint(parse_uint(&text, 0)?),
             FlagKind::Duration => FlagValue::Int(parse_duration(&text)?),
@@ -367,6 +367,8 @@ mod tests {
         );
         assert!(flags.bool("interactive"));
         assert_eq!(flags.text("write-out"), "fields");
+        let (flags, _) = parse(r#"--endpoints="x:1","y:2""#).unwrap();
+        assert_eq!(flags.list("endpoints"), ["x:1", "y:2"]);
         let (flags, _) = parse("--prefix=false --endpoints=").unwrap();
         assert!(!flags.bool("prefix") && flags.is_given("prefix"));
         assert_eq!(flags.list("endpoints"), Vec::<String>::new());

@@ -140,8 +140,11 @@ pub(super) async fn gather(spec: &Spec, timeout: Duration) -> Result<Facts, Fail
         let file = spec.tls.cert.clone();
         facts.client_certificate = Certificate::read(&file).map(|certificate| (file, certificate));
     }
+    // A learner does not list the members.
+    let is_voter = |status: &pb::StatusResponse| !status.is_learner;
     let mut endpoints = facts.endpoints.iter();
-    if let Some(answering) = endpoints.find(|endpoint| endpoint.status.is_some())
+    if let Some(answering) =
+        endpoints.find(|endpoint| endpoint.status.as_ref().is_some_and(is_voter))
         && let Some((client, _)) = quiet_client(&spec.at(&answering.endpoint), tls, timeout).await
     {
         let deadline = || Some(tokio::time::Instant::now() + timeout);

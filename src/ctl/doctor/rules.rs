@@ -341,6 +341,8 @@ fn member(facts: &EndpointFacts, status: &pb::StatusResponse, about: &mut About)
         );
     } else if let Some(error) = &facts.read_error
         && !is_about_the_user(facts, error)
+        // Learners serve no linearizable reads.
+        && !status.is_learner
     {
         about.critical(
             "read-failed",

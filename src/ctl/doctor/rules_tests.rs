@@ -266,6 +266,11 @@ fn faults_of_members() {
             status(facts, index).leader = 0;
         }
     });
+    seeded(&[], |facts| {
+        status(facts, 2).is_learner = true;
+        facts.endpoints[2].read_error =
+            Some("etcdserver: rpc not supported for learner".to_owned());
+    });
     seeded(&["read-failed"], |facts| {
         facts.endpoints[0].read_error = Some("etcdserver: request timed out".to_owned());
     });

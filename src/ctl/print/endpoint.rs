@@ -114,7 +114,6 @@ impl Printable for Vec<Answer<StatusResponse>> {
             fields::plain(out, "Leader", response.leader)?;
             fields::plain(out, "IsLearner", response.is_learner)?;
             fields::plain(out, "RaftIndex", response.raft_index)?;
-            fields::plain(out, "RaftTerm", response.raft_term)?;
             fields::plain(out, "RaftAppliedIndex", response.raft_applied_index)?;
             let errors = response.errors.join(" ");
             fields::plain(out, "Errors", format_args!("[{errors}]"))?;

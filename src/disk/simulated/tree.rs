@@ -165,22 +165,28 @@ impl Tree {
 
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         let ((dir, old), (other, new)) = (self.parent(from)?, self.parent(to)?);
-        if dir != other {
-            return Err(errno(libc::EXDEV));
-        }
         let names = self.directory(dir)?;
         let id = *names.get(&old).ok_or_else(|| errno(libc::ENOENT))?;
-        if let Some(replaced) = names.get(&new)
+        if let Some(replaced) = self.directory(other)?.get(&new)
             && self
                 .directory(*replaced)
                 .is_ok_and(|names| !names.is_empty())
         {
             return Err(errno(libc::ENOTEMPTY));
         }
-        self.change_names(dir, |names| {
-            names.remove(&old);
+        if dir == other {
+            return self.change_names(dir, |names| {
+                names.remove(&old);
+                names.insert(new, id);
+            });
+        }
+        // Directories survive a power failure independently here, so only a durable rename between two is atomic.
+        self.change_names(other, |names| {
             names.insert(new, id);
-        })
+        })?;
+        self.unlink(from)?;
+        self.sync_parent(to)?;
+        self.sync_parent(from)
     }
 
     pub(super) fn remove_file(&mut self, path: &Path) -> io::Result<()> {

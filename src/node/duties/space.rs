@@ -13,50 +13,93 @@ use crate::types::MemberId;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Share of the quota below which writes are accepted again. With less room, the next ones would raise the alarm again.
 const ROOM_PERCENT: i64 = 90;
-/// Share of the quota at which automatic compaction does not wait for its time. Less than what the log warns of.
+/// Share of the quota from which a database counts as about to be full if it grows so fast that…
 const EARLY_PERCENT: i64 = 75;
-/// If that has not helped, because the keys themselves take the space: by how much of the quota the size must grow until
-/// the next attempt.
-const GROWTH_PERCENT: i64 = 5;
+/// …it is full within this many intervals. From [`ROOM_PERCENT`] on, any growth counts.
+const EARLY_INTERVALS: i64 = 10;
+/// Share of the quota that history must take to be worth losing.
+const HISTORY_PERCENT_MIN: i64 = 1;
 
 /// Never ends.
 pub(crate) async fn keep(node: NodeHandle, quota_bytes: i64) {
-    let percent = |percent: i64| quota_bytes / 100 * percent;
-    let mut early_bytes = percent(EARLY_PERCENT);
+    let mut earlier_bytes = None;
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let size_bytes = node.view().size_bytes;
-        if size_bytes < percent(EARLY_PERCENT) {
-            // Keys were removed, so what fills the database next may be history again.
-            early_bytes = percent(EARLY_PERCENT);
+        let view = node.view();
+        let size_bytes = view.size_bytes;
+        let fill = Fill {
+            quota_bytes,
+            size_bytes,
+            growth_bytes: size_bytes - earlier_bytes.replace(size_bytes).unwrap_or(size_bytes),
+            history_bytes: view.mvcc.everything().total().history_bytes as i64,
+            has_alarm: view
+                .alarms
+                .list(AlarmType::Nospace as i32)
+                .into_iter()
+                .next()
+                .is_some(),
+        };
+        drop(view);
+        if fill.needs_compaction() && compact_early(&node, fill).await {
+            // Writers may refill within one interval what this has freed.
+            earlier_bytes = Some(size_bytes - fill.history_bytes / 2);
         }
-        if size_bytes >= early_bytes && compact_early(&node, quota_bytes).await {
-            let left_bytes = node.view().size_bytes;
-            early_bytes = percent(EARLY_PERCENT).max(left_bytes + percent(GROWTH_PERCENT));
-        }
-        if size_bytes < percent(ROOM_PERCENT) {
+        if size_bytes < fill.percent(ROOM_PERCENT) {
             end_alarms(&node, quota_bytes).await;
         }
     }
 }
 
-/// Removes the older half of the history before writes are refused. Only where history is compacted automatically:
-/// elsewhere somebody may need it. Returns whether it is gone.
-async fn compact_early(node: &NodeHandle, quota_bytes: i64) -> bool {
-    let shared = &node.shared;
-    if shared.settings.auto_compaction.is_none() || shared.raft_status.role() != Role::Leader {
+/// How full the database is.
+#[derive(Clone, Copy, Debug)]
+struct Fill {
+    quota_bytes: i64,
+    size_bytes: i64,
+    /// In the last interval.
+    growth_bytes: i64,
+    /// What a compaction of everything would free.
+    history_bytes: i64,
+    has_alarm: bool,
+}
+
+impl Fill {
+    fn percent(self, percent: i64) -> i64 {
+        self.quota_bytes / 100 * percent
+    }
+
+    /// Whether writes are about to be refused, or are, and a compaction helps.
+    fn needs_compaction(self) -> bool {
+        let room_bytes = self.percent(ROOM_PERCENT);
+        let helps = if self.has_alarm {
+            self.size_bytes >= room_bytes && self.size_bytes - self.history_bytes < room_bytes
+        } else if self.size_bytes >= room_bytes {
+            self.growth_bytes > 0
+        } else {
+            self.size_bytes >= self.percent(EARLY_PERCENT)
+                && self.size_bytes + EARLY_INTERVALS * self.growth_bytes >= self.quota_bytes
+        };
+        helps && self.history_bytes >= self.percent(HISTORY_PERCENT_MIN)
+    }
+}
+
+/// Removes the older half of the history's bytes. Only where history is compacted automatically: elsewhere somebody may need it.
+/// Returns whether it is gone.
+async fn compact_early(node: &NodeHandle, fill: Fill) -> bool {
+    let (settings, role) = (&node.shared.settings, node.shared.raft_status.role());
+    if settings.auto_compaction.is_none() || !settings.compacts_early || role != Role::Leader {
         return false;
     }
-    let view = node.view();
-    let (first, last) = (view.mvcc.compact_revision().max(0), view.mvcc.revision());
-    let revision = first + (last - first) / 2;
-    if revision <= first {
+    let view = node.view().mvcc.clone();
+    let found = tokio::task::spawn_blocking(move || view.revision_freeing_half()).await;
+    let Ok(Some(revision)) = found else {
         return false;
-    }
-    tracing::info!(
+    };
+    tracing::warn!(
         revision,
-        "current-db-size-bytes" = view.size_bytes,
-        "quota-size-bytes" = quota_bytes,
+        "current-db-size-bytes" = fill.size_bytes,
+        "history-bytes" = fill.history_bytes,
+        "quota-size-bytes" = fill.quota_bytes,
+        fix = "raise --quota-backend-bytes or lower --auto-compaction-retention; --auto-compaction-early=false turns this off",
         "compacting history earlier than configured, because the database fills up"
     );
     compact(node, revision, true).await
@@ -86,4 +129,35 @@ fn is_judged_here(node: &NodeHandle, member: MemberId) -> bool {
     member == node.identity().member_id
         || shared.raft_status.role() == Role::Leader
             && shared.peers.connected_since(member).is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_is_only_lost_early_where_that_keeps_writes_going() {
+        for (size_bytes, growth_bytes, history_bytes, has_alarm, expected) in [
+            (800, 0, 400, false, false),
+            (800, 5, 400, false, false),
+            (800, 20, 400, false, true),
+            (800, 500, 0, false, false),
+            (500, 400, 400, false, false),
+            (950, 0, 400, false, false),
+            (950, 1, 400, false, true),
+            (950, 1, 9, false, false),
+            (1_000, 0, 400, true, true),
+            (1_000, 0, 50, true, false),
+            (850, 0, 400, true, false),
+        ] {
+            let fill = Fill {
+                quota_bytes: 1_000,
+                size_bytes,
+                growth_bytes,
+                history_bytes,
+                has_alarm,
+            };
+            assert_eq!(fill.needs_compaction(), expected, "{fill:?}");
+        }
+    }
 }

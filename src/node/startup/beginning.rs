@@ -349,7 +349,7 @@ mod tests {
     /// A snapshot restored on one of several members would found a second cluster.
     #[test]
     fn a_member_that_lacks_files_is_replaced() {
-        for lost in ["/data/member/wal", "/data/member/state.redb"] {
+        for lost in ["/data/member/wal", "/data/member/snap/db"] {
             let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
             let founding = Beginning::found(MemberId(2), members(3));
             let mut opened = begin(&disk, Some(founding)).unwrap();
@@ -361,7 +361,7 @@ mod tests {
             let voters = &opened.restored.conf_state;
             opened.wal.append_snapshot(3, 1, voters).unwrap();
             drop(opened);
-            match lost.ends_with("redb") {
+            match lost.ends_with("db") {
                 true => disk.remove_file(Path::new(lost)).unwrap(),
                 false => disk.remove_dir_all(Path::new(lost)).unwrap(),
             }

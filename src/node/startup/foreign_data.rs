@@ -21,7 +21,7 @@ pub fn refuse_others_data(disk: &dyn Disk, member_dir: &Path) -> Result<(), Star
             return Ok(());
         }
         let reason = match find(disk, other)? {
-            Mark::None => continue,
+            Mark::None | Mark::Native => continue,
             // It is taken over when the member starts.
             Mark::Database if other == member_dir => return Ok(()),
             Mark::UnderWay => {

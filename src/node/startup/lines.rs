@@ -19,7 +19,7 @@ use crate::wal::Metadata;
 /// The checkpoint database has been opened; it contains entries up to `applied_index`.
 pub(crate) fn database_opened(member_dir: &Path, took: Duration, applied_index: u64) {
     tracing::info!(
-        path = %member_dir.join("state.redb").display(),
+        path = %crate::store::database_path(member_dir).display(),
         took = %GoDuration::from(took),
         "opened backend db"
     );

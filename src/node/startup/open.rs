@@ -21,7 +21,7 @@ use crate::node::startup::state::{State, finish_install};
 use crate::node::startup::take_over::{refuse_without_log, take_over};
 use crate::node::threads::defragmentation::Defragmentation;
 use crate::raft::Restored;
-use crate::store::{Defragmented, Loaded, Store, StoreError, Values};
+use crate::store::{Defragmented, Loaded, Store, StoreError, Values, database_path};
 use crate::types::RestoreId;
 use crate::wal::{self, Metadata, Recovered, Wal, WalSnapshot};
 
@@ -58,6 +58,7 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
     if let Some(found) = &mut found {
         finish_install(disk, settings, found)?;
         let (store, loaded) = found;
+        move_into_place(store)?;
         defragment(store, settings.bootstrap_defrag_threshold_bytes).map_err(failed)?;
         lines::database_opened(&settings.member_dir, began.elapsed(), loaded.applied_index);
     }
@@ -84,7 +85,8 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
         None => {
             let cache_bytes = settings.page_cache_bytes_max;
             let store = Store::create(disk.clone(), &settings.member_dir, cache_bytes);
-            let store = store.map_err(failed)?;
+            let mut store = store.map_err(failed)?;
+            move_into_place(&mut store)?;
             lines::database_opened(&settings.member_dir, began.elapsed(), 0);
             (store, Loaded::default())
         }
@@ -185,12 +187,22 @@ fn open_store(
         if marks.iter().any(|mark| mark.index > 0) {
             return Err(failed(format!(
                 "{} is missing, but the log in {} continues from a snapshot: put the file back, or {REBUILD}",
-                member_dir.join("state.redb").display(),
+                database_path(member_dir).display(),
                 settings.wal_dir.display()
             )));
         }
     }
     Ok(None)
+}
+
+fn move_into_place(store: &mut Store) -> Result<(), StartError> {
+    if let Some(superseded) = store.move_into_place().map_err(failed)? {
+        tracing::warn!(
+            kept = %superseded.display(),
+            "member/state.redb was a file, not a link, and replaces member/snap/db; remove the former database if it is not needed"
+        );
+    }
+    Ok(())
 }
 
 /// Releases unused space before the member starts serving, if there is at least `threshold_bytes`; 0: never.
@@ -230,7 +242,7 @@ fn do_not_match(settings: &Settings) -> StartError {
     StartError::Refused(format!(
         "{} and the log in {} do not belong together: etcdutl snapshot restore has created one of them, but not the other. \
          Use the --data-dir and --wal-dir that were given to it (without --wal-dir, the log is in the data directory)",
-        settings.member_dir.join("state.redb").display(),
+        database_path(&settings.member_dir).display(),
         settings.wal_dir.display()
     ))
 }
@@ -251,7 +263,7 @@ fn open_log(
             return Err(failed(format!(
                 "the log directory {} is missing or empty, but {} exists: put the log files back, or {REBUILD}",
                 dir.display(),
-                settings.member_dir.join("state.redb").display(),
+                database_path(&settings.member_dir).display(),
             )));
         }
         let parent = dir.parent().unwrap_or(dir);

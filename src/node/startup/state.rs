@@ -84,7 +84,7 @@ impl State {
             };
             if known.is_none() {
                 return Err(failed(format!(
-                    "state.redb: row {:?} of bucket {} cannot be read",
+                    "the database: row {:?} of bucket {} cannot be read",
                     row.key,
                     row.bucket.name()
                 )));
@@ -343,7 +343,7 @@ mod tests {
     async fn refuses_bad_snapshots(leader: &Running, follower: &Running) {
         let is_unchanged = || {
             let snap_dir = follower.handle.shared.settings.member_dir.join("snap");
-            let is_clean = RealDisk.names(&snap_dir).unwrap().is_empty();
+            let is_clean = RealDisk.names(&snap_dir).unwrap() == ["db"];
             is_clean && !follower.handle.shared.importer.has_imported().unwrap()
         };
         let unread = || stream::once(async { panic!("it is read") });

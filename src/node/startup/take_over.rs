@@ -1,7 +1,7 @@
-//! Starts from the data of etcd in Go: `state.redb` is built from its database, and the log goes on.
+//! Starts from the data of etcd in Go: this server's database is built from etcd's, and the log goes on.
 //!
 //! The new database appears under its name when it is complete, so an interruption leaves the data as it was, and the
-//! next start begins again. etcd's own files are then moved aside. A refusal changes nothing.
+//! next start begins again. etcd's own files are then moved aside, which makes room at `snap/db`. A refusal changes nothing.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use crate::disk::{Disk, DiskFile, create_dir_all};
 use crate::node::error::{StartError, failed};
 use crate::node::settings::Settings;
 use crate::node::startup::state::State;
-use crate::store::{Importer, Mark, Store, StoreError, Unfinished, Values};
+use crate::store::{self, Importer, Mark, Store, StoreError, Unfinished, Values};
 use crate::takeover::{self, Found, GoMember, Refusal};
 
 /// The directory for etcd's database and snapshot files, beside the new database.
@@ -86,7 +86,9 @@ fn convert(
     member: &GoMember,
     lock: Option<Box<dyn DiskFile>>,
 ) -> Result<(), StartError> {
-    member.check_space(&settings.member_dir)?;
+    member.check_v2_keys(settings.drops_v2_keys)?;
+    member.check_space(&**disk, &settings.member_dir)?;
+    store::remove_link(&**disk, &settings.member_dir).map_err(failed)?;
     tracing::info!(
         path = %member.database.display(),
         version = member.version,

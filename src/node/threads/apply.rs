@@ -218,10 +218,13 @@ impl Applier {
         let mut changes = Vec::new();
         let log_bytes_before = self.checkpoint.bytes;
         for (entry, waiter) in entries {
-            let (request, reply) = match waiter {
-                Some(waiter) => (waiter.request, Some(waiter.reply)),
-                None => (Request::of_entry(&entry), None),
+            let (request, reply, stages) = match waiter {
+                Some(waiter) => (waiter.request, Some(waiter.reply), waiter.stages),
+                None => (Request::of_entry(&entry), None, None),
             };
+            if let Some(stages) = &stages {
+                stages.applying(entry.index, &self.shared.wal_status.syncs);
+            }
             self.checkpoint.bytes += entry.data.len();
             if request.is_some() {
                 failpoint::hit("beforeApplyOneEntryNormal");
@@ -237,6 +240,9 @@ impl Applier {
                 self.meter.end(measured, &entry, &applied.result);
             }
             self.carry_out(&applied);
+            if let Some(stages) = stages {
+                stages.applied();
+            }
             if let Some(batch) = applied.changes {
                 changes.push(batch);
             }

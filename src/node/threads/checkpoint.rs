@@ -16,6 +16,7 @@ use crate::node::queue::{Receiver, Sender, queue};
 use crate::node::shared::Shared;
 use crate::node::startup::state::{Received, State};
 use crate::node::threads::defragmentation::Defragmentation;
+use crate::node::threads::shrink::ShrinkPolicy;
 use crate::pb::raftpb::ConfState;
 use crate::store::{Checkpoint, Defragmented, Store, StoreError};
 use crate::takeover::snap_file;
@@ -28,11 +29,6 @@ const TASKS_MAX: usize = 1;
 /// checkpointed.
 const UNMARKED_LOG_BYTES_MAX: usize = 16 << 20;
 
-/// Free space in the file that is worth a defragmentation without anybody asking for it.
-const FREE_BYTES_MIN: u64 = 64 << 20;
-/// The pause after a defragmentation, as a multiple of its duration.
-const DEFRAGMENTATION_PAUSES: u32 = 9;
-
 pub(crate) struct CheckpointLoop {
     disk: Arc<dyn Disk>,
     store: Store,
@@ -42,8 +38,7 @@ pub(crate) struct CheckpointLoop {
     unmarked_log_bytes: usize,
     /// The defragmentation in progress.
     defragmentation: Option<Defragmentation>,
-    /// The next one without a caller does not begin before.
-    rests_until: Instant,
+    shrink: ShrinkPolicy,
 }
 
 impl CheckpointLoop {
@@ -57,10 +52,10 @@ impl CheckpointLoop {
             disk,
             store,
             tasks,
+            shrink: ShrinkPolicy::new(shared.settings.wal_segment_bytes, Instant::now()),
             shared,
             unmarked_log_bytes: 0,
             defragmentation: None,
-            rests_until: Instant::now(),
         };
         (this, sender)
     }
@@ -104,8 +99,6 @@ impl CheckpointLoop {
         metrics
             .backend_commit_spill
             .observe_duration(written.prepare);
-        // The database balances its trees while it is filled.
-        metrics.backend_commit_rebalance.observe(0.0);
         metrics.checkpoint_lag_bytes.add(-(log_bytes as i64));
         self.shared.frozen_views.written(written.bytes);
         self.measure();
@@ -144,25 +137,28 @@ impl CheckpointLoop {
                 Then::Freeze(reply) => {
                     let _ = reply.send(self.store.frozen().map_err(NodeError::from));
                 }
+                // Nobody has to wait for the end: only the file is still too large.
                 Then::Defragment(reply) => {
-                    let store = &self.store;
-                    self.defragmentation
-                        .get_or_insert_with(|| Defragmentation::begin(store));
-                    // Nobody has to wait for the end: only the file is still too large.
-                    let _ = reply.send(Ok(()));
+                    drop(reply.send(self.begin_defragmentation().map_err(NodeError::from)))
                 }
             }
         }
-        if self.defragmentation.is_none() && self.is_loose() && Instant::now() >= self.rests_until {
-            self.defragmentation = Some(Defragmentation::begin(&self.store));
+        let size = self.store.size().unwrap_or_default();
+        if self.shrink.is_due(size, Instant::now())
+            && let Err(error) = self.begin_defragmentation()
+        {
+            self.shrink.failed(Instant::now());
+            tracing::warn!(path = %self.store.path().display(), %error, "the database file is not shrunk; its free space is reused");
         }
     }
 
-    /// Whether more than half of the file is free, and much.
-    fn is_loose(&self) -> bool {
-        let needed_bytes = self.shared.published.load().size_bytes.unsigned_abs();
-        let size = self.store.size();
-        size.is_ok_and(|size| size.allocated_bytes > 2 * needed_bytes + FREE_BYTES_MIN)
+    fn begin_defragmentation(&mut self) -> Result<(), StoreError> {
+        if self.defragmentation.is_none() {
+            self.shrink
+                .admit(self.store.size()?, self.store.free_bytes())?;
+            self.defragmentation = Some(Defragmentation::begin(&self.store));
+        }
+        Ok(())
     }
 
     /// Runs a database operation and signals the watchdog, as the apply thread may be waiting for it.
@@ -186,15 +182,26 @@ impl CheckpointLoop {
     }
 
     fn defragment_step(&mut self) -> Result<(), StoreError> {
-        let outcome = match self.step(Store::defragment_step)? {
+        let stepped = match self.shrink.admit_step(self.store.free_bytes()) {
+            Ok(()) => self.step(Store::defragment_step)?,
+            Err(error) => {
+                self.store.abandon_defragmentation();
+                Defragmented::GivenUp(error)
+            }
+        };
+        let outcome = match stepped {
             Defragmented::Partly => return Ok(()),
             Defragmented::Wholly => Ok(()),
             Defragmented::GivenUp(error) => Err(error),
         };
         self.measure();
         if let Some(defragmentation) = self.defragmentation.take() {
+            let is_copied = outcome.is_ok();
             let took = defragmentation.end(&self.store, outcome);
-            self.rests_until = Instant::now() + DEFRAGMENTATION_PAUSES * took;
+            match self.store.size() {
+                Ok(size) if is_copied => self.shrink.copied(size, took, Instant::now()),
+                _ => self.shrink.failed(Instant::now()),
+            }
         }
         Ok(())
     }

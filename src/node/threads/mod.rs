@@ -6,5 +6,6 @@ pub(crate) mod defragmentation;
 pub(crate) mod fetch;
 pub(crate) mod heartbeats;
 pub(crate) mod raft;
+mod shrink;
 pub(crate) mod wal;
 pub(crate) mod watch;

@@ -156,6 +156,11 @@ impl RaftLoop {
         let mut next = Some(first);
         let mut count = 0;
         while let Some(mut input) = next.take() {
+            if let RaftInput::Propose(proposal) = &input
+                && let Some(stages) = &proposal.waiter.stages
+            {
+                stages.taken();
+            }
             if let Some(held) = &mut self.held_writes {
                 input = held.hold(input).unwrap_or(RaftInput::Wake);
             }

@@ -6,7 +6,7 @@ pub(crate) mod status;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use flume::RecvTimeoutError;
 
@@ -17,7 +17,7 @@ use crate::node::threads::apply::Shortcut;
 use crate::node::threads::wal::commits::Commits;
 use crate::types::BoxError;
 use crate::wal::{Wal, WalError};
-use crate::{failpoint, metrics};
+use crate::{failpoint, metrics, traces};
 
 /// Maximum number of writes waiting for this thread.
 const TASKS_MAX: usize = 256;
@@ -87,8 +87,7 @@ impl WalLoop {
         let metrics = metrics::global();
         let mut last_ready = None;
         let mut messages = Vec::new();
-        let mut must_sync = false;
-        let mut snapshot_began = None;
+        let mut first_index = None;
         let mut go_on = true;
         let mut next = Some(first);
         let mut count = 0;
@@ -106,7 +105,7 @@ impl WalLoop {
                     }
                     let bytes = self.wal.append(write.hard_state.as_ref(), &write.entries)?;
                     metrics.wal_write_bytes.add(bytes as i64);
-                    must_sync = true;
+                    first_index = first_index.or(write.entries.first().map(|entry| entry.index));
                     last_ready = Some(write.number);
                 }
                 WalTask::Snapshot {
@@ -115,12 +114,12 @@ impl WalLoop {
                     conf_state,
                     kept_behind,
                 } => {
-                    let began = *snapshot_began.insert(Instant::now());
+                    let began = Instant::now();
                     self.wal.append_snapshot(index, term, &conf_state)?;
-                    metrics.snap_marshalling.observe_duration(began.elapsed());
-                    must_sync = true;
+                    metrics.snap_fsync.observe_duration(began.elapsed());
                     self.wal.release_to(kept_behind);
                     self.purge()?;
+                    metrics.snap_save.observe_duration(began.elapsed());
                 }
                 WalTask::Stop => {
                     go_on = false;
@@ -132,14 +131,16 @@ impl WalLoop {
                 next = self.tasks.try_recv().ok();
             }
         }
-        if must_sync {
+        if last_ready.is_some() {
             let began = Instant::now();
-            self.wal.write()?;
-            metrics.wal_write.observe_duration(began.elapsed());
-            let took = self.sync()?;
-            if let Some(began) = snapshot_began {
-                metrics.snap_fsync.observe_duration(took);
-                metrics.snap_save.observe_duration(began.elapsed());
+            if self.wal.write()? {
+                metrics.wal_write.observe_duration(began.elapsed());
+            }
+            self.sync()?;
+            if let Some(first) = first_index.filter(|_| traces::is_enabled()) {
+                let now = SystemTime::now();
+                let syncs = &self.shared.wal_status.syncs;
+                syncs.push(first..=self.wal.last_index(), now - began.elapsed()..now);
             }
         }
         failpoint::hit("raftAfterSave");
@@ -192,7 +193,7 @@ impl WalLoop {
         Ok(())
     }
 
-    fn sync(&mut self) -> Result<Duration, WalError> {
+    fn sync(&mut self) -> Result<(), WalError> {
         let began = Instant::now();
         if let Some(segment) = self.wal.sync()? {
             tracing::info!(path = %segment.display(), "created a new WAL segment");
@@ -207,6 +208,6 @@ impl WalLoop {
                 "slow fdatasync"
             );
         }
-        Ok(took)
+        Ok(())
     }
 }

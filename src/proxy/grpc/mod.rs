@@ -169,6 +169,7 @@ async fn connect(flags: &Flags, endpoints: Vec<String>) -> Result<Client, String
         keepalive_timeout: flags.duration("dial-keepalive-timeout"),
         request_bytes_max: ClientConfig::REQUEST_BYTES_MAX,
         response_bytes_max: ClientConfig::RESPONSE_BYTES_MAX,
+        proxies: None,
         tls: tls.load().map_err(|error| error.to_string())?,
         credentials: Credentials::None,
         logger: Logger::silent(),

@@ -44,7 +44,9 @@ impl Pages {
             "/proxy/metrics" => scrape_metrics(request),
             "/health" => health(request, read(&self.client)).await,
             "/proxy/health" => health(request, read_and_watch(&self.client)).await,
-            path if path.starts_with("/debug/pprof/") && self.profiles => crate::http::profiles(),
+            path if path.starts_with("/debug/pprof/") && self.profiles => {
+                crate::http::profiles(request.uri()).await
+            }
             _ => not_found(),
         }
     }

@@ -21,6 +21,7 @@ use super::messages::{Messages, decode_reason};
 use super::reply::{MessageSource, Outgoing, Reply, ReplyBody, SourceBody};
 use crate::auth::Right;
 use crate::metrics::GrpcMethod;
+use crate::traces::CallSpan;
 
 /// The text for an expired deadline.
 const DEADLINE_EXCEEDED: &str = "context deadline exceeded";
@@ -60,12 +61,16 @@ struct Counted {
     method: &'static GrpcMethod,
     started: Instant,
     code: Code,
+    span: Option<CallSpan>,
 }
 
 impl Drop for Counted {
     fn drop(&mut self) {
         let seconds = self.started.elapsed().as_secs_f64();
         self.method.handled(self.code, seconds);
+        if let Some(span) = &self.span {
+            span.end(self.code);
+        }
     }
 }
 
@@ -80,6 +85,7 @@ impl<B: Body<Data = Bytes> + Unpin> Call<B> {
         let (parts, body) = request.into_parts();
         let head = Head::read(&parts)?;
         method.counters.started.inc();
+        let span = CallSpan::begin(method.path, &parts.headers, remote);
         Ok(Self {
             context: Context {
                 headers: parts.headers,
@@ -95,6 +101,7 @@ impl<B: Body<Data = Bytes> + Unpin> Call<B> {
                 started: Instant::now(),
                 // Stays if the call is dropped because its client has gone.
                 code: Code::Cancelled,
+                span,
             },
         })
     }
@@ -149,11 +156,15 @@ where
     let result = {
         // Pinned in place and therefore not moved, which would double its share of the call's memory.
         let mut run = std::pin::pin!(run);
+        let run = poll_fn(|cx| {
+            let _entered = counted.span.as_ref().map(CallSpan::enter);
+            run.as_mut().poll(cx)
+        });
         match deadline {
-            None => run.as_mut().await,
+            None => run.await,
             Some(deadline) => tokio::select! {
                 biased;
-                result = run.as_mut() => result,
+                result = run => result,
                 () = deadline => Err(Status::deadline_exceeded(DEADLINE_EXCEEDED)),
             },
         }

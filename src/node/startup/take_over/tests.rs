@@ -3,6 +3,8 @@
 //! `tests/takeover` has a few of each kind. `ETCD_DIRECTORIES=path cargo test --lib take_over` also runs all below
 //! `path`: directories with an `expected.json` and the data of members `m1`, `m2`, ….
 
+mod earlier_releases;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,6 +25,7 @@ use crate::node::tests::settings;
 use crate::node::{Settings, StartError};
 use crate::pb::etcdserverpb::RangeRequest;
 use crate::pb::raftpb::ConfState;
+use crate::takeover::{self, Found};
 
 /// Copies a directory, leaving out what is only reserved.
 fn copy(from: &Path, to: &Path) {
@@ -52,6 +55,7 @@ pub(crate) fn member_settings(directory: &Path, name: &str) -> Settings {
             false => own.wal_dir.clone(),
         },
         beginning: None,
+        drops_v2_keys: true,
         wal_segment_bytes: 64_000_000,
         ..own
     }
@@ -532,6 +536,7 @@ fn no_interruption_of_a_take_over_is_more_than_a_delay() {
     let member = simulated(directory.path());
     let settings = Settings {
         beginning: None,
+        drops_v2_keys: true,
         ..settings(Path::new("/data"))
     };
     let hash = |disk: &SimulatedDisk| {
@@ -557,11 +562,10 @@ fn no_interruption_of_a_take_over_is_more_than_a_delay() {
                     344_836_743,
                     "{fault:?} at call {calls}"
                 );
+                let names = disk.names(Path::new("/data/member")).unwrap();
                 assert!(
-                    disk.names(Path::new("/data/member"))
-                        .unwrap()
-                        .iter()
-                        .any(|name| name == FORMER_FILES)
+                    names.contains(&FORMER_FILES.to_owned()),
+                    "{fault:?} at call {calls}: {names:?}"
                 );
             }
             calls += 1;
@@ -586,4 +590,34 @@ fn repeated_take_overs_keep_the_first_files_and_the_last() {
     let content = |name: &str| disk.content(&member_dir.join(name).join("db"));
     assert_eq!(content(names[1]).unwrap(), b"first");
     assert_eq!(content(names[2]).unwrap(), b"third");
+}
+
+#[test]
+fn only_data_with_v2_keys_needs_the_operators_consent() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut refused = Vec::new();
+    for state in own_directories(directory.path()) {
+        let settings = member_settings(&state, "m1");
+        let Ok(Found::Member(member)) =
+            takeover::read(&RealDisk, &settings.member_dir, &settings.wal_dir)
+        else {
+            continue;
+        };
+        if member.check_v2_keys(false).is_err() {
+            let before = listing(&state);
+            let error = start(&Settings {
+                drops_v2_keys: false,
+                ..settings
+            })
+            .err()
+            .unwrap();
+            assert!(
+                matches!(&error, StartError::Refused(text) if text.contains("--drop-v2-keys")),
+                "{error}"
+            );
+            assert_eq!(listing(&state), before);
+            refused.push(state.file_name().unwrap().to_owned());
+        }
+    }
+    assert_eq!(refused, ["etcd-3.4.13-v2"]);
 }

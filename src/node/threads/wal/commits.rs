@@ -90,6 +90,7 @@ mod tests {
             };
             let waiter = Waiter {
                 request: None,
+                stages: None,
                 reply,
             };
             let deadline = now + Duration::from_secs(index);

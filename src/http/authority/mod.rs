@@ -1,0 +1,229 @@
+//! Accepts any `:authority`, as grpc-go does.
+//!
+//! `h2` resets a stream whose `:authority` is not a URI authority, and has no option for that. etcd's Go client up to 3.5.0
+//! sends `#initially=[…]`, gRPC's C core a list of addresses or the path of a socket. Nothing in etcd reads the value, so it
+//! is replaced before `h2` reads it.
+//!
+//! Bytes are inspected in the reader's buffer. They are only copied if a header block arrives in pieces or has to change.
+//! After a framing error everything passes unchanged, and `h2` closes the connection.
+
+mod hpack;
+#[cfg(test)]
+mod tests;
+
+use std::borrow::Cow;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, Bytes};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::frames::{
+    CONTINUATION, END_HEADERS, FrameHeader, HEADERS, PADDED, PAYLOAD_BYTES_MAX, PREFACE, PRIORITY,
+};
+use super::socket::writes_to;
+use hpack::Authorities;
+
+/// Maximum number of frames of a header block. `h2` accepts 82, for 1 MiB of headers.
+const BLOCK_FRAMES_MAX: usize = 128;
+const PRIORITY_BYTES: usize = 5;
+
+/// The server's end of an HTTP/2 connection, on which every `:authority` is valid.
+pub(super) struct AnyAuthority<S> {
+    io: S,
+    scanner: Scanner,
+    /// Inspected, and not read yet.
+    ready: Bytes,
+    /// The beginning of a frame header or of a header block.
+    incomplete: Vec<u8>,
+}
+
+impl<S> AnyAuthority<S> {
+    pub(super) fn new(io: S) -> Self {
+        Self {
+            io,
+            scanner: Scanner {
+                opaque_bytes: PREFACE.len(),
+                authorities: Authorities::default(),
+            },
+            ready: Bytes::new(),
+            incomplete: Vec::new(),
+        }
+    }
+
+    /// Inspects bytes that have arrived. Returns how many of the first can be read as they are; the others are kept.
+    fn inspect(&mut self, arrived: &[u8]) -> usize {
+        let mut kept = std::mem::take(&mut self.incomplete);
+        let is_in_place = kept.is_empty();
+        if !is_in_place {
+            kept.extend(arrived);
+        }
+        let mut rest = if is_in_place { arrived } else { &kept };
+        let (mut in_place, mut ready) = (0, Vec::new());
+        while let Some((consumed, replacement)) = self.scanner.next(rest) {
+            let (original, behind) = rest.split_at(consumed);
+            match replacement {
+                Some(frames) => ready.extend(frames),
+                None if is_in_place && ready.is_empty() => in_place += consumed,
+                None => ready.extend(original),
+            }
+            rest = behind;
+        }
+        self.ready = ready.into();
+        // A large block that arrives in many pieces is not copied each time.
+        self.incomplete = match rest.len() == kept.len() {
+            true => kept,
+            false => rest.to_vec(),
+        };
+        in_place
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for AnyAuthority<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        while self.ready.is_empty() {
+            ready!(Pin::new(&mut self.io).poll_read(context, buffer))?;
+            let arrived = &buffer.filled()[before..];
+            if arrived.is_empty() {
+                return Poll::Ready(Ok(()));
+            }
+            let in_place = self.inspect(arrived);
+            buffer.set_filled(before + in_place);
+            if in_place > 0 {
+                return Poll::Ready(Ok(()));
+            }
+        }
+        let length = self.ready.len().min(buffer.remaining());
+        buffer.put_slice(&self.ready[..length]);
+        self.ready.advance(length);
+        if self.ready.is_empty() {
+            // Frees the memory.
+            self.ready = Bytes::new();
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for AnyAuthority<S> {
+    writes_to!(io);
+}
+
+/// Finds the header blocks in what a client sends.
+struct Scanner {
+    /// What remains of the preface, or of a frame of another type.
+    opaque_bytes: usize,
+    authorities: Authorities,
+}
+
+impl Scanner {
+    /// Consumes some of the first bytes: returns their number, and their replacement if they need one. `None`: more bytes are
+    /// needed.
+    fn next(&mut self, bytes: &[u8]) -> Option<(usize, Option<Vec<u8>>)> {
+        if self.opaque_bytes == 0 {
+            let header = FrameHeader::parse(bytes)?;
+            if header.kind != HEADERS {
+                self.opaque_bytes = FrameHeader::BYTES + header.length;
+            } else {
+                match HeaderBlock::parse(bytes) {
+                    Ok(block) => {
+                        let sanitized = self.authorities.sanitize(&block.fields);
+                        return Some((block.bytes, sanitized.map(|fields| block.frames(&fields))));
+                    }
+                    Err(NoBlock::Incomplete) => return None,
+                    Err(NoBlock::Malformed) => self.opaque_bytes = usize::MAX,
+                }
+            }
+        }
+        let consumed = self.opaque_bytes.min(bytes.len());
+        self.opaque_bytes -= consumed;
+        (consumed > 0).then_some((consumed, None))
+    }
+}
+
+/// A HEADERS frame with its CONTINUATION frames.
+struct HeaderBlock<'a> {
+    first: FrameHeader,
+    priority: &'a [u8],
+    /// In HPACK.
+    fields: Cow<'a, [u8]>,
+    /// Size of all frames.
+    bytes: usize,
+}
+
+enum NoBlock {
+    Incomplete,
+    Malformed,
+}
+
+impl<'a> HeaderBlock<'a> {
+    fn parse(bytes: &'a [u8]) -> Result<Self, NoBlock> {
+        let mut rest = bytes;
+        let (first, mut payload) = next_frame(&mut rest)?;
+        if first.flags & PADDED != 0 {
+            let padding = *payload.split_off_first().ok_or(NoBlock::Malformed)?;
+            let length = payload.len().checked_sub(padding.into());
+            payload = &payload[..length.ok_or(NoBlock::Malformed)?];
+        }
+        let priority = match first.flags & PRIORITY {
+            0 => &[],
+            _ => (payload.split_off(..PRIORITY_BYTES)).ok_or(NoBlock::Malformed)?,
+        };
+        let (mut flags, mut continued) = (first.flags, Vec::new());
+        while flags & END_HEADERS == 0 {
+            let (header, fragment) = next_frame(&mut rest)?;
+            if (header.kind, header.stream) != (CONTINUATION, first.stream)
+                || continued.len() >= BLOCK_FRAMES_MAX
+            {
+                return Err(NoBlock::Malformed);
+            }
+            continued.push(fragment);
+            flags = header.flags;
+        }
+        Ok(Self {
+            first,
+            priority,
+            fields: match continued.is_empty() {
+                true => payload.into(),
+                false => [payload, &continued.concat()].concat().into(),
+            },
+            bytes: bytes.len() - rest.len(),
+        })
+    }
+
+    /// The frames of this block with other fields.
+    fn frames(&self, fields: &[u8]) -> Vec<u8> {
+        let payload = [self.priority, fields].concat();
+        let mut fragments = payload.chunks(PAYLOAD_BYTES_MAX).peekable();
+        let mut header = self.first;
+        header.flags &= !(PADDED | END_HEADERS);
+        let mut out = Vec::new();
+        while let Some(fragment) = fragments.next() {
+            header.length = fragment.len();
+            if fragments.peek().is_none() {
+                header.flags |= END_HEADERS;
+            }
+            header.write(&mut out);
+            out.extend(fragment);
+            (header.kind, header.flags) = (CONTINUATION, 0);
+        }
+        out
+    }
+}
+
+fn next_frame<'a>(rest: &mut &'a [u8]) -> Result<(FrameHeader, &'a [u8]), NoBlock> {
+    let header = FrameHeader::parse(rest).ok_or(NoBlock::Incomplete)?;
+    if header.length > PAYLOAD_BYTES_MAX {
+        return Err(NoBlock::Malformed);
+    }
+    let frame = rest.split_off(..FrameHeader::BYTES + header.length);
+    Ok((
+        header,
+        &frame.ok_or(NoBlock::Incomplete)?[FrameHeader::BYTES..],
+    ))
+}

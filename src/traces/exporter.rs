@@ -1,0 +1,56 @@
+//! The OTLP exporter, with a log line when the collector fails or recovers.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use opentelemetry_otlp::WithExportConfig;
+use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::error::OTelSdkResult;
+use opentelemetry_sdk::trace::{SpanData, SpanExporter};
+
+#[derive(Debug)]
+pub(super) struct Exporter {
+    otlp: opentelemetry_otlp::SpanExporter,
+    address: String,
+    is_failing: AtomicBool,
+}
+
+impl Exporter {
+    /// As in etcd, the connection has no TLS.
+    pub(super) fn new(address: &str) -> Result<Self, String> {
+        let otlp = opentelemetry_otlp::SpanExporter::builder()
+            .with_tonic()
+            .with_endpoint(format!("http://{address}"))
+            .build();
+        Ok(Self {
+            otlp: otlp.map_err(|error| format!("cannot export traces to {address}: {error}"))?,
+            address: address.to_owned(),
+            is_failing: AtomicBool::new(false),
+        })
+    }
+}
+
+impl SpanExporter for Exporter {
+    async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
+        let exported = self.otlp.export(batch).await;
+        let was_failing = self.is_failing.swap(exported.is_err(), Ordering::Relaxed);
+        match (&exported, was_failing) {
+            (Err(error), false) => tracing::warn!(
+                address = self.address,
+                %error,
+                "cannot export traces; spans are dropped until the collector is reachable"
+            ),
+            (Ok(()), true) => tracing::info!(address = self.address, "exporting traces again"),
+            _ => {}
+        }
+        exported
+    }
+
+    fn shutdown_with_timeout(&self, timeout: Duration) -> OTelSdkResult {
+        self.otlp.shutdown_with_timeout(timeout)
+    }
+
+    fn set_resource(&mut self, resource: &Resource) {
+        self.otlp.set_resource(resource);
+    }
+}

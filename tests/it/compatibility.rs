@@ -1,0 +1,163 @@
+//! What scripts, runbooks and clients that were written for etcd rely on.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::{Command, Output};
+use std::time::{Duration, Instant};
+
+use crate::http;
+use crate::member::Member;
+
+const ETCDCTL: &str = env!("CARGO_BIN_EXE_etcdctl");
+const ETCDUTL: &str = env!("CARGO_BIN_EXE_etcdutl");
+
+/// Whether the program succeeded, and what it printed.
+fn run(program: &str, arguments: &[&str]) -> (bool, String) {
+    let Output {
+        status,
+        stdout,
+        stderr,
+    } = Command::new(program)
+        .args(arguments)
+        .output()
+        .expect("program");
+    (
+        status.success(),
+        String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned(),
+    )
+}
+
+fn ok(program: &str, arguments: &[&str]) -> String {
+    let (is_success, text) = run(program, arguments);
+    assert!(is_success, "{arguments:?}: {text}");
+    text
+}
+
+pub fn etcdctl(member: &Member, arguments: &[&str]) -> String {
+    ok(
+        ETCDCTL,
+        &[&["--endpoints", &member.endpoint], arguments].concat(),
+    )
+}
+
+pub fn wait_for_line(member: &Member, text: &str) -> String {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        let log = member.log();
+        if let Some(line) = log.lines().find(|line| line.contains(text)) {
+            return line.to_owned();
+        }
+        assert!(Instant::now() < deadline, "no {text:?} in:\n{log}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+#[test]
+fn a_copied_database_and_a_dead_members_directory_are_backups() {
+    let mut member = Member::start(&[]);
+    let directory = tempfile::tempdir().expect("temporary directory");
+    let path = |name: &str| directory.path().join(name).display().to_string();
+    let data_dir = member.data_dir().display().to_string();
+    let save = ["snapshot", "save", &path("saved"), "--data-dir", &data_dir];
+    etcdctl(&member, &["put", "early", "1"]);
+    let (is_success, text) = run(ETCDUTL, &save);
+    assert!(!is_success && text.contains("in use"), "{text}");
+    member.terminate();
+    let database = member.data_dir().join("member/snap/db");
+    fs::copy(&database, path("copy")).expect("copy");
+    member.restart();
+    etcdctl(&member, &["put", "late", "2"]);
+    member.kill();
+
+    let before = fs::read(&database).expect("database");
+    assert!(ok(ETCDUTL, &save).contains("Revision 3\n"));
+    assert!(fs::read(&database).expect("database") == before);
+    let status = ok(
+        ETCDCTL,
+        &[
+            "--endpoints=unused:1",
+            "snapshot",
+            "status",
+            "-w",
+            "json",
+            &path("copy"),
+        ],
+    );
+    assert!(
+        status.contains(r#""revision":2,"#) && status.contains("Deprecated"),
+        "{status}"
+    );
+
+    let urls = format!(
+        "--initial-advertise-peer-urls=http://{}",
+        member.peer_endpoint
+    );
+    let cluster = format!("--initial-cluster=default=http://{}", member.peer_endpoint);
+    let restore = [
+        "snapshot",
+        "restore",
+        "--data-dir",
+        &data_dir,
+        &urls,
+        &cluster,
+    ];
+    fs::remove_dir_all(&data_dir).expect("remove");
+    let (is_success, text) = run(ETCDCTL, &[&restore[..], &[&path("copy")]].concat());
+    assert!(!is_success && text.contains("--skip-hash-check"), "{text}");
+    let text = ok(
+        ETCDCTL,
+        &[&restore[..], &[&path("copy"), "--skip-hash-check"]].concat(),
+    );
+    assert!(text.contains(r#"{"revision": 2}"#), "{text}");
+    member.restart();
+    assert_eq!(etcdctl(&member, &["get", "", "--prefix"]), "early\n1\n");
+    member.kill();
+
+    fs::remove_dir_all(&data_dir).expect("remove");
+    ok(ETCDUTL, &[&restore[..], &[&path("saved")]].concat());
+    member.restart();
+    assert_eq!(
+        etcdctl(&member, &["get", "", "--prefix"]),
+        "early\n1\nlate\n2\n"
+    );
+}
+
+/// Sends a request without a body, whose HPACK block ends with these fields. Returns the type of the first frame of its stream.
+fn first_frame(member: &Member, fields: &[u8]) -> u8 {
+    let block = [b"\x83\x86\x84", fields].concat();
+    let mut stream = TcpStream::connect(&member.endpoint).expect("connect");
+    let start = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    let headers = [0, 0, block.len() as u8, 1, 5, 0, 0, 0, 1];
+    stream
+        .write_all(&[&start[..], &headers, &block].concat())
+        .expect("send");
+    loop {
+        let mut header = [0; 9];
+        stream.read_exact(&mut header).expect("frame");
+        if header[8] == 1 {
+            return header[3];
+        }
+        stream
+            .read_exact(&mut vec![0; header[2].into()])
+            .expect("payload");
+    }
+}
+
+#[test]
+fn any_authority_is_served_and_what_a_library_rejects_is_logged_once() {
+    const HEADERS: u8 = 1;
+    const RST_STREAM: u8 = 3;
+    let member = Member::start(&[]);
+    assert_eq!(first_frame(&member, b"\x41\x10#initially=[a:1]"), HEADERS);
+    for _ in 0..3 {
+        assert_eq!(
+            first_frame(&member, b"\x00\x0aconnection\x05close"),
+            RST_STREAM
+        );
+    }
+    http::exchange(&member.endpoint, "GET / HTTP/1.1\r\nno colon\r\n\r\n");
+    wait_for_line(&member, "the HTTP/1 request is malformed");
+    assert!(wait_for_line(&member, "PROTOCOL_ERROR").contains("127.0.0.1"));
+    assert_eq!(member.log().matches("rejected a request").count(), 2);
+}
