@@ -130,8 +130,8 @@ load: deps
 		-etcd $(abspath $(or $(ETCD),$(RELEASE)/etcd)) -seconds $(SECONDS) \
 		$(if $(PROXY),-proxy $(abspath $(PROXY)))
 
-## clients    test the server (or ETCD=path) with clients of other languages and Patroni; CLIENT=name,
-##            THROUGH=gateway or grpc-proxy
+## clients    test the server (or ETCD=path) with clients of other languages, old clients, Patroni and Kubernetes;
+##            CLIENT=name, THROUGH=gateway or grpc-proxy
 clients: deps
 	@packaging/deps clients $(CLIENT)
 	$(if $(ETCD),,$(BUILD_RELEASE) --bin etcd)
