@@ -1,6 +1,7 @@
 //! Finds out what a data directory of etcd holds, without changing anything.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -86,8 +87,11 @@ pub fn lock(
 pub fn read(disk: &dyn Disk, member_dir: &Path, wal_dir: &Path) -> Result<Found, Refusal> {
     let snap_dir = member_dir.join("snap");
     let path = snap_dir.join("db");
-    let names = disk.names(&snap_dir).unwrap_or_default();
-    if !names.iter().any(|name| name == "db") {
+    let is_absent = match disk.names(&snap_dir) {
+        Ok(names) => !names.iter().any(|name| name == "db"),
+        Err(error) => [ErrorKind::NotFound, ErrorKind::NotADirectory].contains(&error.kind()),
+    };
+    if is_absent {
         return Ok(Found::Nothing);
     }
     let mut database = Database::open(disk, path, member_dir)?;

@@ -74,9 +74,7 @@ fn open(path: &Path) -> File {
 
 fn hash(path: &Path) -> (u32, i64, i64) {
     let source = match database::is_native(path) {
-        true => Database::Native(Box::new(
-            Store::open(Arc::new(RealDisk), path.parent().unwrap(), PAGE_CACHE_BYTES).unwrap(),
-        )),
+        true => Database::Native(Box::new(Store::open_copy(&RealDisk, path).unwrap())),
         false => database::open_go(path, None).unwrap(),
     };
     let hash = hashkv::hash(source, 0).unwrap();

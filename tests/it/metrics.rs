@@ -47,6 +47,12 @@ const OURS: [&str; 8] = [
     "etcd_watch_lag_revisions",
 ];
 
+/// Steps that etcd has and this server lacks: rebalancing, and a separate write call for a small batch.
+const UNOBSERVED: [&str; 2] = [
+    "etcd_debugging_disk_backend_commit_rebalance_duration_seconds_count",
+    "etcd_disk_wal_write_duration_seconds_count",
+];
+
 /// Maximum waiting time on a busy machine.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
@@ -375,6 +381,7 @@ fn one_of_everything_is_counted_as_etcd_counts_it() {
         let is = page.values.get(series).copied();
         let was = before.values.get(series).copied().unwrap_or_default();
         let right = match wanted {
+            _ if ours && UNOBSERVED.contains(&series) => is == Some(0.0),
             "more" => is.is_some_and(|is| is > was),
             "some" => is.is_some_and(|is| is > 0.0),
             number => is == number.parse().ok(),
