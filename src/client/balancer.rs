@@ -61,6 +61,11 @@ impl Balancer {
         }
     }
 
+    pub(super) fn unconnected_copy(&self) -> Self {
+        let endpoints = self.endpoints().into_iter().map(Arc::unwrap_or_clone);
+        Self::new(endpoints.collect(), self.options.clone())
+    }
+
     pub(super) fn endpoints(&self) -> Vec<Arc<Endpoint>> {
         let slots = self.shared.slots.lock();
         slots.iter().map(|slot| slot.endpoint.clone()).collect()
@@ -97,6 +102,17 @@ impl Balancer {
             if let Some(connection) = self.take_turn() {
                 return connection;
             }
+            // The sender lives as long as `self`.
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// Completes once there is a connection, without taking a turn.
+    pub(super) async fn connected_now(&self) {
+        self.start();
+        let mut changes = self.shared.changes.subscribe();
+        let is_open = |slot: &Slot| slot.connection.as_ref().is_some_and(Connection::is_open);
+        while !self.shared.slots.lock().iter().any(is_open) {
             // The sender lives as long as `self`.
             let _ = changes.changed().await;
         }

@@ -25,6 +25,23 @@ impl Client {
         }
     }
 
+    /// The same client with connections of its own to the current endpoints.
+    pub fn with_own_connections(&self) -> Self {
+        let inner = super::Inner {
+            config: self.inner.config.clone(),
+            balancer: Arc::new(self.inner.balancer.unconnected_copy()),
+            token: parking_lot::Mutex::new(self.inner.token.lock().clone()),
+        };
+        Self {
+            inner: Arc::new(inner),
+        }
+    }
+
+    /// Waits until a server is connected.
+    pub async fn ready(&self) {
+        self.inner.balancer.connected_now().await;
+    }
+
     /// Sends a call to the next server once one is connected. `request` is asked for headers and messages, and again if the
     /// server has certainly not seen the call; if it has nothing more to give, the call fails.
     pub async fn forward(

@@ -40,7 +40,7 @@ pub use probe::{Probe, probe};
 pub use request_body::RequestBody;
 pub use session::{Session, TTL_SECONDS_DEFAULT};
 pub use tls::TlsOptions;
-pub use watch::{WatchStream, Watcher};
+pub use watch::Watcher;
 
 pub use crate::mvcc::{ALL_KEYS, prefix_end};
 

@@ -653,6 +653,21 @@ async fn progress_answers_go_to_every_watcher() {
 }
 
 #[tokio::test]
+async fn a_watcher_dropped_during_its_creation_keeps_its_id() {
+    let (script, client) = one().await;
+    let id =
+        |watch_id, response: Result<_, _>| response.map(|it| pb::WatchResponse { watch_id, ..it });
+    let first = vec![id(0, created(1)), id(0, events(&[2], false))];
+    let second = vec![id(1, created(2)), id(1, events(&[3], false))];
+    // The request between the two is the cancellation.
+    script.streams.lock().extend([first, vec![], second]);
+    let stream = client.watch_stream(false);
+    drop(stream.watch(Default::default()).await);
+    let mut second = stream.watch(Default::default()).await;
+    assert_eq!(watched(&mut second, 1).await, [3]);
+}
+
+#[tokio::test]
 async fn a_dropped_watcher_is_cancelled_on_the_server() {
     let (script, client) = one().await;
     script

@@ -14,10 +14,10 @@ use crate::pb::Event;
 use crate::pb::etcdserverpb as pb;
 use pb::WatchResponse;
 use pb::watch_request::RequestUnion;
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tonic::{Code, Status, Streaming};
 
 /// Responses buffered per consumer.
@@ -63,39 +63,36 @@ impl WatchResponse {
 #[derive(Clone)]
 pub struct WatchStream {
     commands: mpsc::Sender<Command>,
-    is_connected: Arc<AtomicBool>,
+    dropped: Arc<Notify>,
 }
 
 /// The events of one watch. Dropping it ends the watch.
 pub struct Watcher {
     responses: mpsc::Receiver<WatchResponse>,
-    /// Keeps the task alive and tells it when this watcher is dropped.
-    commands: mpsc::Sender<Command>,
+    /// Keeps the task alive.
+    stream: WatchStream,
 }
 
 enum Command {
     Watch(pb::WatchCreateRequest, mpsc::Sender<WatchResponse>),
     Progress,
-    Dropped,
 }
 
 impl Client {
     /// Opens a stream for watches. `require_leader`: it ends when the server loses its leader.
     pub fn watch_stream(&self, require_leader: bool) -> WatchStream {
         let (commands, receiver) = mpsc::channel(REQUESTS_MAX);
-        let is_connected = Arc::new(AtomicBool::new(false));
+        let dropped = Arc::new(Notify::new());
         let task = Task {
             client: self.clone(),
             require_leader,
             commands: receiver,
             watchers: Vec::new(),
-            is_connected: is_connected.clone(),
+            dropped: dropped.clone(),
+            requests: VecDeque::new(),
         };
         tokio::spawn(task.run());
-        WatchStream {
-            commands,
-            is_connected,
-        }
+        WatchStream { commands, dropped }
     }
 
     /// Starts a watch on a stream of its own.
@@ -108,22 +105,13 @@ impl WatchStream {
     /// Starts a watch. A start revision of 0 means from now on.
     pub async fn watch(&self, request: pb::WatchCreateRequest) -> Watcher {
         let (sender, responses) = mpsc::channel(RESPONSES_MAX);
+        let watcher = Watcher {
+            responses,
+            stream: self.clone(),
+        };
         // If the task has ended, the sender is dropped here, which ends the watcher too.
         let _ = self.commands.send(Command::Watch(request, sender)).await;
-        Watcher {
-            responses,
-            commands: self.commands.clone(),
-        }
-    }
-
-    /// Whether watches can still be started. It ends when the server refuses it.
-    pub fn is_open(&self) -> bool {
-        !self.commands.is_closed()
-    }
-
-    /// Whether a server has accepted all watchers: events come as soon as they happen.
-    pub fn is_connected(&self) -> bool {
-        self.is_connected.load(Ordering::Relaxed)
+        watcher
     }
 
     /// Requests a progress notification for all watchers.
@@ -142,8 +130,7 @@ impl Watcher {
 impl Drop for Watcher {
     fn drop(&mut self) {
         self.responses.close();
-        // If the queue is full, the task is busy and will notice the closed channel when it next sends a response.
-        let _ = self.commands.try_send(Command::Dropped);
+        self.stream.dropped.notify_one();
     }
 }
 
@@ -163,7 +150,9 @@ struct Task {
     require_leader: bool,
     commands: mpsc::Receiver<Command>,
     watchers: Vec<Registration>,
-    is_connected: Arc<AtomicBool>,
+    dropped: Arc<Notify>,
+    /// Not sent yet. Waiting for room would keep the stream from being opened or read.
+    requests: VecDeque<RequestUnion>,
 }
 
 /// Why a stream ended.
@@ -182,7 +171,6 @@ impl Task {
         };
         loop {
             let end = self.serve(first.take()).await;
-            self.is_connected.store(false, Ordering::Relaxed);
             match end {
                 End::Unused => return,
                 End::Broken(status) if is_final(&status) && status.code() != Code::Cancelled => {
@@ -202,28 +190,33 @@ impl Task {
         for watcher in &mut self.watchers {
             (watcher.id, watcher.partial) = (None, Vec::new());
         }
-        self.register_next(&requests).await;
+        self.requests
+            .retain(|request| matches!(request, RequestUnion::ProgressRequest(_)));
+        self.register_next();
         if let Some(command) = first {
-            self.obey(command, &requests).await;
+            self.obey(command);
         }
-        let client = self.client.clone();
+        let (client, dropped) = (self.client.clone(), self.dropped.clone());
         let opening = client.streams(WATCH, receiver, self.require_leader);
         tokio::pin!(opening);
         let mut stream: Option<Streaming<WatchResponse>> = None;
         loop {
             tokio::select! {
                 command = self.commands.recv() => match command {
-                    Some(command) => {
-                        self.obey(command, &requests).await;
-                    }
+                    Some(command) => self.obey(command),
                     None => return End::Unused,
                 },
+                () = dropped.notified() => self.remove_dropped(),
+                // A broken stream is noticed when it is read.
+                Ok(room) = requests.reserve(), if !self.requests.is_empty() => {
+                    room.send(pb::WatchRequest { request_union: self.requests.pop_front() });
+                }
                 opened = &mut opening, if stream.is_none() => match opened {
                     Ok(opened) => stream = Some(opened),
                     Err(status) => return End::Broken(status),
                 },
                 message = next_message(&mut stream) => match message {
-                    Ok(Some(response)) => self.handle(response, &requests).await,
+                    Ok(Some(response)) => self.handle(response).await,
                     Ok(None) => return End::Broken(Status::unavailable("the stream ended")),
                     Err(status) => return End::Broken(status),
                 },
@@ -231,85 +224,79 @@ impl Task {
         }
     }
 
-    async fn obey(&mut self, command: Command, requests: &mpsc::Sender<pb::WatchRequest>) {
+    fn obey(&mut self, command: Command) {
         match command {
             Command::Watch(request, responses) => {
-                let registering = self.watchers.iter().any(|watcher| watcher.id.is_none());
+                let is_registering = self.pending().is_some();
                 self.watchers.push(Registration {
                     request,
                     id: None,
                     responses,
                     partial: Vec::new(),
                 });
-                if !registering {
-                    self.register_next(requests).await;
+                if !is_registering {
+                    self.register_next();
                 }
             }
             Command::Progress => {
                 let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-                send(requests, progress).await;
-            }
-            Command::Dropped => {
-                for watcher in self
-                    .watchers
-                    .extract_if(.., |watcher| watcher.responses.is_closed())
-                {
-                    if let Some(id) = watcher.id {
-                        cancel(requests, id).await;
-                    }
+                if self.requests.back() != Some(&progress) {
+                    self.requests.push_back(progress);
                 }
             }
         }
     }
 
-    async fn register_next(&self, requests: &mpsc::Sender<pb::WatchRequest>) {
-        if let Some(next) = self.watchers.iter().find(|watcher| watcher.id.is_none()) {
-            send(requests, RequestUnion::CreateRequest(next.request.clone())).await;
+    /// The watcher whose create request is in flight: the first without an ID. The next `created` response is for it, so it
+    /// keeps its place until then, even if it is dropped.
+    fn pending(&self) -> Option<usize> {
+        self.watchers.iter().position(|it| it.id.is_none())
+    }
+
+    fn register_next(&mut self) {
+        if let Some(next) = self.pending() {
+            let request = self.watchers[next].request.clone();
+            self.requests
+                .push_back(RequestUnion::CreateRequest(request));
         }
     }
 
-    async fn handle(&mut self, response: WatchResponse, requests: &mpsc::Sender<pb::WatchRequest>) {
+    /// Cancels the dropped watchers that have an ID. The others follow once they have one.
+    fn remove_dropped(&mut self) {
+        let dropped =
+            (self.watchers).extract_if(.., |it| it.id.is_some() && it.responses.is_closed());
+        let cancel = |watch_id| RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id });
+        self.requests
+            .extend(dropped.filter_map(|watcher| watcher.id).map(cancel));
+    }
+
+    async fn handle(&mut self, response: WatchResponse) {
         if response.created {
             self.created(response).await;
-            self.register_next(requests).await;
-            let is_complete = self.watchers.iter().all(|watcher| watcher.id.is_some());
-            self.is_connected.store(is_complete, Ordering::Relaxed);
-            return;
+            self.remove_dropped();
+            return self.register_next();
         }
         if response.watch_id == EVERY_WATCHER {
-            for watcher in self
-                .watchers
-                .iter_mut()
-                .filter(|watcher| watcher.id.is_some())
-            {
+            for watcher in self.watchers.iter_mut().filter(|it| it.id.is_some()) {
                 watcher.deliver(response.clone()).await;
             }
             return;
         }
-        let found = self
-            .watchers
-            .iter()
-            .position(|w| w.id == Some(response.watch_id));
-        let Some(index) = found else {
-            return cancel(requests, response.watch_id).await;
-        };
+        let found = (self.watchers.iter()).position(|it| it.id == Some(response.watch_id));
+        let Some(index) = found else { return };
         let (canceled, compacted) = (response.canceled, response.compact_revision != 0);
         let has_reason = !response.cancel_reason.is_empty();
         if !canceled || compacted || has_reason {
             self.watchers[index].deliver(response).await;
         }
         if canceled {
-            self.watchers.swap_remove(index);
+            self.watchers.remove(index);
         }
     }
 
     /// Handles the response to the pending registration.
     async fn created(&mut self, response: WatchResponse) {
-        let Some(index) = self
-            .watchers
-            .iter()
-            .position(|watcher| watcher.id.is_none())
-        else {
+        let Some(index) = self.pending() else {
             return;
         };
         if response.watch_id == EVERY_WATCHER
@@ -352,7 +339,7 @@ impl Registration {
         if !response.canceled {
             self.request.start_revision = self.request.start_revision.max(seen + 1);
         }
-        // A dropped watcher is removed when its `Dropped` arrives.
+        // A dropped watcher is removed when the task is notified.
         let _ = self.responses.send(response).await;
     }
 
@@ -373,21 +360,4 @@ async fn next_message(
         Some(stream) => stream.message().await,
         None => std::future::pending().await,
     }
-}
-
-async fn cancel(requests: &mpsc::Sender<pb::WatchRequest>, watch_id: i64) {
-    send(
-        requests,
-        RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }),
-    )
-    .await;
-}
-
-async fn send(requests: &mpsc::Sender<pb::WatchRequest>, request: RequestUnion) {
-    // A broken stream is noticed when it is read.
-    let _ = requests
-        .send(pb::WatchRequest {
-            request_union: Some(request),
-        })
-        .await;
 }

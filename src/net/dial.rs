@@ -56,7 +56,7 @@ async fn dial_tcp(
         |kind, reason: &str| io::Error::new(kind, format!("dial tcp: lookup {host}: {reason}"));
     let addresses = match timeout_at(deadline, lookup_host((host, port))).await {
         Ok(Ok(addresses)) => addresses.collect::<Vec<_>>(),
-        Ok(Err(error)) => return Err(failed(error.kind(), &os_error_text(&error))),
+        Ok(Err(error)) => return Err(failed(kind(&error), &os_error_text(&error))),
         Err(_) => return Err(failed(io::ErrorKind::TimedOut, "i/o timeout")),
     };
     let mut last = failed(io::ErrorKind::NotFound, "no such host");
@@ -93,7 +93,15 @@ fn named(error: &io::Error, what: fmt::Arguments<'_>) -> io::Error {
         (io::ErrorKind::TimedOut, None) => format!("{what}: i/o timeout"),
         _ => format!("{what}: connect: {}", os_error_text(error)),
     };
-    io::Error::new(error.kind(), text)
+    io::Error::new(kind(error), text)
+}
+
+/// The kind of an error. A lack of descriptors or buffers, which has none, is `QuotaExceeded`.
+fn kind(error: &io::Error) -> io::ErrorKind {
+    match error.raw_os_error() {
+        Some(libc::EMFILE | libc::ENFILE | libc::ENOBUFS) => io::ErrorKind::QuotaExceeded,
+        _ => error.kind(),
+    }
 }
 
 #[cfg(test)]

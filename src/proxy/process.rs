@@ -77,9 +77,8 @@ fn read_environment(flags: &mut Flags, command: &str) -> Result<Vec<String>, Fai
 /// File descriptors for everything except connections.
 const FILES_MAX: u64 = 64;
 
-/// How many connections there can be if each needs `files` descriptors. Raises the limit to the maximum first, as Go
-/// programs do.
-pub(super) fn connections_max(files: u64) -> usize {
+/// File descriptors for connections and pipes. Raises the limit to the maximum first, as Go programs do.
+pub(super) fn descriptors_max() -> usize {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else {
         return 1;
     };
@@ -87,6 +86,5 @@ pub(super) fn connections_max(files: u64) -> usize {
         Ok(()) => hard,
         Err(_) => soft,
     };
-    let connections = limit.saturating_sub(FILES_MAX) / files;
-    usize::try_from(connections.max(1)).unwrap_or(usize::MAX)
+    limit.saturating_sub(FILES_MAX).clamp(1, 1 << 30) as usize
 }

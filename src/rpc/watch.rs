@@ -51,8 +51,9 @@ pub(super) struct Watch<B> {
     credentials: Credentials,
     /// A create request whose permissions are being checked. Further requests wait.
     checking: Option<Checking>,
-    /// Errors of rejected create requests that have not been sent yet.
-    forbidden: Vec<Status>,
+    /// The error of a rejected create request. It has no watch ID, so it waits for the responses to earlier ones, and
+    /// further requests wait for it.
+    forbidden: Option<Status>,
     stream: WatchStream,
     /// The rest of a delivery.
     writing: Option<Writing>,
@@ -94,7 +95,7 @@ impl Server {
             creates_open: 0,
             credentials: Credentials::of(context),
             checking: None,
-            forbidden: Vec::new(),
+            forbidden: None,
             stream: self.node.watches().open(),
             writing: None,
             interval: None,
@@ -114,12 +115,12 @@ impl<B: Body<Data = Bytes> + Unpin + Send> MessageSource for Watch<B> {
                 return Poll::Ready(Err(status));
             }
             this.poll_interval(cx);
-            let waiting = this.creates_open >= CREATES_OPEN_MAX;
+            let waiting = this.is_backlogged();
             if !this.poll_deliveries(cx, out) {
                 return Poll::Ready(Err(status::stopped()));
             }
             // Sending responses may have made room for requests.
-            if out.is_full() || !waiting || this.creates_open >= CREATES_OPEN_MAX {
+            if out.is_full() || !waiting || this.is_backlogged() {
                 return Poll::Pending;
             }
         }
@@ -127,6 +128,10 @@ impl<B: Body<Data = Bytes> + Unpin + Send> MessageSource for Watch<B> {
 }
 
 impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
+    fn is_backlogged(&self) -> bool {
+        self.creates_open >= CREATES_OPEN_MAX || self.forbidden.is_some()
+    }
+
     fn poll_requests(&mut self, cx: &mut TaskContext<'_>) -> Poll<Result<(), Status>> {
         loop {
             if let Some(checking) = &mut self.checking {
@@ -134,10 +139,10 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
                 self.checking = None;
                 match checked {
                     Ok(create) => self.stream.create(create),
-                    Err(status) => self.forbidden.push(status),
+                    Err(status) => self.forbidden = Some(status),
                 }
             }
-            if self.requests_over || self.creates_open >= CREATES_OPEN_MAX {
+            if self.requests_over || self.is_backlogged() {
                 return Poll::Ready(Ok(()));
             }
             match std::task::ready!(self.requests.poll_next::<WatchRequest>(cx)) {
@@ -195,13 +200,13 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
     /// Writes available deliveries until `out` is full; false if the member stops.
     fn poll_deliveries(&mut self, cx: &mut TaskContext<'_>, out: &mut Outgoing) -> bool {
         let (mut started, mut events) = (None, 0);
-        for status in self.forbidden.drain(..) {
-            self.creates_open -= 1;
-            let name = metrics::grpc_code_name(status.code());
-            let reason = format!("rpc error: code = {name} desc = {}", status.message());
-            out.message(&refused(self.server.header(), reason));
-        }
         while !out.is_full() {
+            if let Some(status) = self.forbidden.take_if(|_| self.creates_open == 1) {
+                self.creates_open -= 1;
+                let name = metrics::grpc_code_name(status.code());
+                let reason = format!("rpc error: code = {name} desc = {}", status.message());
+                out.message(&refused(self.server.header(), reason));
+            }
             if let Some(writing) = &mut self.writing {
                 started.get_or_insert_with(Instant::now);
                 events += writing.write_part(out, self.server.limits.message_bytes_max());

@@ -1,10 +1,21 @@
 //! `etcd gateway` and `etcd grpc-proxy` between real members and clients.
 
-use std::io::{BufRead, BufReader, Write};
+mod clients;
+mod connection;
+mod differential;
+mod history;
+
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use etcd::internals::pb::etcdserverpb::{
+    PutRequest, PutResponse, RangeRequest, RangeResponse, RangeStreamResponse,
+};
+
+use self::connection::Connection;
 use super::http::{exchange, get};
 use super::member::{Member, free_port};
 
@@ -22,12 +33,21 @@ impl Drop for Proxy {
 
 /// Starts one of the commands, with its endpoint in a variable, and waits until it is ready.
 fn start(command: &str, endpoints: &str, flags: &[&str]) -> Proxy {
+    start_program(
+        Path::new(env!("CARGO_BIN_EXE_etcd")),
+        command,
+        endpoints,
+        flags,
+    )
+}
+
+fn start_program(program: &Path, command: &str, endpoints: &str, flags: &[&str]) -> Proxy {
     let address = format!("127.0.0.1:{}", free_port());
     let variable = format!(
         "ETCD_{}_ENDPOINTS",
         command.to_uppercase().replace('-', "_")
     );
-    let mut child = Command::new(env!("CARGO_BIN_EXE_etcd"))
+    let mut child = Command::new(program)
         .args([command, "start", "--listen-addr", &address])
         .args(flags)
         .env(variable, endpoints)
@@ -95,13 +115,19 @@ fn threads_of_a_gateway_interrupt_nobody() {
 
 #[test]
 fn a_gateway_leads_to_a_member_that_can_be_reached() {
-    let member = Member::start(&[]);
+    let mut member = Member::start(&[]);
     let nobody = format!("127.0.0.1:{}", free_port());
     let endpoints = format!("http://{nobody},{}", member.endpoint);
     let gateway = start("gateway", &endpoints, &[]);
     for _ in 0..4 {
         assert!(get(&gateway.address, "/version").contains("etcdserver"));
     }
+    // With none left, the inactive ones are tried before their delay is over.
+    member.kill();
+    let mut turned_away = TcpStream::connect(&gateway.address).expect("connect");
+    assert!(!matches!(turned_away.read(&mut [0]), Ok(1)));
+    member.restart();
+    assert!(get(&gateway.address, "/version").contains("etcdserver"));
 }
 
 #[test]
@@ -187,6 +213,83 @@ fn users_and_codes_pass_through_a_proxy() {
     assert!(body.contains("\"key\":\"YQ==\""), "{body}");
     let (_, body) = call(&member.endpoint, "kv/range", &token, whole);
     assert!(body.contains("\"key\":\"dGVhbS9h\""), "{body}");
+}
+
+#[test]
+fn a_namespace_hides_the_inspection_service() {
+    let member = Member::start(&[]);
+    for (flags, status) in [
+        (&[][..], "200 OK"),
+        (&["--namespace=team/"], "501 Not Implemented"),
+    ] {
+        let proxy = start("grpc-proxy", &member.endpoint, flags);
+        let answer = call(
+            &proxy.address,
+            "inspection/history",
+            "",
+            r#"{"key":"YQ=="}"#,
+        );
+        assert_eq!(answer.0, format!("HTTP/1.1 {status}"), "{}", answer.1);
+    }
+}
+
+#[test]
+fn a_write_waits_until_the_owner_of_its_key_has_given_it_up() {
+    let member = Member::start(&[]);
+    let proxy = start(
+        "grpc-proxy",
+        &member.endpoint,
+        &["--experimental-leasing-prefix=n"],
+    );
+    // The note `na` on the key `a`.
+    let (note, key) = (r#"{"key":"bmE="}"#, r#"{"key":"YQ=="}"#);
+    call(&member.endpoint, "kv/put", "", note);
+    let mut owner = watch(&member.endpoint, r#"{"key":"bmE=","start_revision":"3"}"#);
+    let address = proxy.address.clone();
+    let writer = std::thread::spawn(move || call(&address, "kv/put", "", key));
+    assert!(
+        owner.any(|line| line.contains(r#""value":"UkVWT0tF""#)),
+        "no REVOKE"
+    );
+    assert!(
+        !call(&member.endpoint, "kv/range", "", key)
+            .1
+            .contains("kvs")
+    );
+    call(&member.endpoint, "kv/deleterange", "", note);
+    assert!(writer.join().unwrap().1.contains(r#""revision":"5""#));
+}
+
+/// A member serves 128 long reads per connection.
+#[tokio::test]
+async fn unread_streams_of_one_client_do_not_delay_another() {
+    let member = Member::start(&[]);
+    let proxy = start("grpc-proxy", &member.endpoint, &[]);
+    let (stuck, other) = (
+        Connection::to(&proxy.address),
+        Connection::to(&proxy.address),
+    );
+    for number in 0..40 {
+        let put = PutRequest {
+            key: format!("/a/{number}").into(),
+            value: vec![0; 200_000].into(),
+            ..Default::default()
+        };
+        other.call::<_, PutResponse>("KV/Put", put).await.unwrap();
+    }
+    let (key, range_end) = connection::range("/a/");
+    let list = RangeRequest {
+        key,
+        range_end,
+        ..Default::default()
+    };
+    let mut unread = Vec::new();
+    for _ in 0..130 {
+        let opened = stuck.stream::<_, RangeStreamResponse>("KV/RangeStream", list.clone());
+        unread.push(opened.await.unwrap());
+    }
+    let listed: RangeResponse = other.call("KV/Range", list).await.unwrap();
+    assert_eq!(listed.count, 40);
 }
 
 #[test]

@@ -11,7 +11,7 @@ const EXIT_CONFIG: i32 = 78;
 /// Maximum time until a member that waits for the others is accepted.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-fn run(program: &str, arguments: &[&str]) -> String {
+pub fn run(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output();
     let output = output.expect("program starts");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -20,14 +20,14 @@ fn run(program: &str, arguments: &[&str]) -> String {
     text
 }
 
-fn etcdctl(member: &Member, arguments: &[&str]) -> String {
+pub fn etcdctl(member: &Member, arguments: &[&str]) -> String {
     let endpoint = format!("--endpoints={}", member.endpoint);
     let arguments = [&[endpoint.as_str()], arguments].concat();
     run(env!("CARGO_BIN_EXE_etcdctl"), &arguments)
 }
 
 /// Restores a snapshot to the data directory of member `number`.
-fn restore(members: &[Member], number: usize, snapshot: &str) {
+pub fn restore(members: &[Member], number: usize, snapshot: &str) {
     let url = |member: &Member| format!("http://{}", member.peer_endpoint);
     let cluster = members.iter().enumerate();
     let cluster: Vec<_> = cluster

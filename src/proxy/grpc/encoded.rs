@@ -56,8 +56,27 @@ pub(super) fn framed(message: &[u8]) -> Bytes {
     framed.freeze()
 }
 
+pub(super) fn decoded<M: Message + Default>(message: Bytes) -> Result<M, Status> {
+    let text = "grpc: error unmarshalling request: proto: cannot parse invalid wire-format data";
+    M::decode(message).map_err(|_| Status::internal(text))
+}
+
+type Translate = Box<dyn Fn(Bytes) -> Result<Bytes, Status> + Send>;
+
 /// Passes on the messages of a stream while they arrive.
-pub(super) struct Requests<B>(pub(super) Messages<B>);
+pub(super) struct Requests<B> {
+    messages: Messages<B>,
+    translate: Translate,
+}
+
+impl<B> Requests<B> {
+    pub(super) fn new(messages: Messages<B>, translate: Translate) -> Self {
+        Self {
+            messages,
+            translate,
+        }
+    }
+}
 
 impl<B: Body<Data = Bytes> + Unpin> Body for Requests<B> {
     type Data = Bytes;
@@ -67,7 +86,8 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Requests<B> {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let message = ready!(self.0.poll_encoded(cx));
+        let message = ready!(self.messages.poll_encoded(cx));
+        let message = message.map(|message| (self.translate)(message?));
         Poll::Ready(message.map(|message| Ok(Frame::data(framed(&message?)))))
     }
 }

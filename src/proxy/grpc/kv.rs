@@ -1,56 +1,31 @@
-//! Reads and writes of keys. Most are passed on as they are; a namespace and the order of revisions need a look into them.
+//! The KV service. Its messages are only decoded for a namespace, for ordering, and for the leasing protocol.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
 use http::HeaderMap;
+use http_body_util::Full;
 use prost::Message;
 use tonic::Status;
 
-use super::cache::Cache;
-use super::encoded::{Encoded, revision};
+use super::encoded::{Encoded, decoded, framed};
 use super::leasing::Leasing;
 use super::namespace::{HasKeys, Namespace};
+use super::ordering::HighWaterMark;
 use super::upstream::Upstream;
-use crate::pb::etcdserverpb::{RangeRequest, RangeResponse};
-
-/// Attempts to get a response that is not older than earlier ones, and the pause between them.
-const ORDERED_ATTEMPTS_MAX: usize = 50;
-const ORDERED_PAUSE: Duration = Duration::from_millis(10);
+use crate::pb::etcdserverpb::{RangeRequest, RangeStreamResponse};
 
 pub(super) struct Kv {
     pub(super) upstream: Arc<Upstream>,
     pub(super) namespace: Namespace,
-    pub(super) cache: Cache,
-    /// Keys that proxies own, if they do.
-    pub(super) leasing: Option<Arc<Leasing>>,
-    /// The latest revision that a client has seen, if responses must not fall back behind it.
-    pub(super) seen: Option<AtomicI64>,
+    pub(super) leasing: Option<Leasing>,
+    pub(super) ordering: Option<HighWaterMark>,
 }
 
 impl Kv {
-    /// Reads keys, from the cache if that has a current response.
-    pub(super) async fn range(
-        &self,
-        path: &'static str,
-        headers: &HeaderMap,
-        request: Encoded,
-    ) -> Result<Encoded, Status> {
-        let read = self.cache.read(headers, &request.0);
-        if let Some(reply) = read.as_ref().and_then(|read| self.cache.answer(read)) {
-            return Ok(Encoded(reply));
-        }
-        let reply = self.call::<RangeRequest, RangeResponse>(path, headers, request);
-        let reply = reply.await?;
-        if let Some(read) = read {
-            self.cache.keep(read, &reply.0);
-        }
-        Ok(reply)
-    }
-
-    /// Changes keys. `Q` and `R` are request and response.
-    pub(super) async fn change<Q, R>(
+    /// Makes a unary call. `Q` and `R` are request and response.
+    pub(super) async fn call<Q, R>(
         &self,
         path: &'static str,
         headers: &HeaderMap,
@@ -60,72 +35,58 @@ impl Kv {
         Q: HasKeys + Message + Default,
         R: HasKeys + Message + Default,
     {
-        let sent = request.0.clone();
-        let reply = self.call::<Q, R>(path, headers, request).await?;
-        self.cache.wrote(path, &sent, &reply.0);
-        Ok(reply)
-    }
-
-    async fn call<Q, R>(
-        &self,
-        path: &'static str,
-        headers: &HeaderMap,
-        request: Encoded,
-    ) -> Result<Encoded, Status>
-    where
-        Q: HasKeys + Message + Default,
-        R: HasKeys + Message + Default,
-    {
-        let request = self.translated::<Q>(request)?;
-        let leased = match &self.leasing {
-            Some(leasing) => leasing.call(path, headers, &request.0).await?,
-            None => None,
-        };
-        let reply = match leased {
-            Some(reply) => reply,
-            None => self.ordered(path, headers, request).await?,
-        };
-        self.translated::<R>(reply)
-    }
-
-    /// A message with the keys that the other side knows.
-    pub(super) fn translated<M>(&self, message: Encoded) -> Result<Encoded, Status>
-    where
-        M: HasKeys + Message + Default,
-    {
-        if self.namespace.is_everything() {
-            return Ok(message);
-        }
-        let mut message = M::decode(message.0).map_err(|_| {
-            let text =
-                "grpc: error unmarshalling request: proto: cannot parse invalid wire-format data";
-            Status::internal(text)
-        })?;
-        message.translate(&self.namespace);
-        Ok(Encoded(message.encode_to_vec().into()))
-    }
-
-    /// Repeats a call whose response is older than one before, which another server sent. Writes have the latest revision
-    /// and are never repeated.
-    async fn ordered(
-        &self,
-        path: &'static str,
-        headers: &HeaderMap,
-        request: Encoded,
-    ) -> Result<Encoded, Status> {
-        for _ in 0..ORDERED_ATTEMPTS_MAX {
-            let reply = self.upstream.unary(path, headers, &request.0).await?;
-            let Some(seen) = &self.seen else {
-                return Ok(Encoded(reply));
-            };
-            let revision = revision(&reply);
-            if seen.fetch_max(revision, Ordering::Relaxed) <= revision {
-                return Ok(Encoded(reply));
+        let request = self.namespace.translated::<Q>(request.0)?;
+        let send = || self.send(path, headers, &request);
+        let reply = match &self.ordering {
+            Some(mark) => {
+                mark.call(&self.upstream, (path, headers, &request), send)
+                    .await?
             }
-            tokio::time::sleep(ORDERED_PAUSE).await;
+            None => send().await?,
+        };
+        self.namespace.translated::<R>(reply).map(Encoded)
+    }
+
+    async fn send(
+        &self,
+        path: &'static str,
+        headers: &HeaderMap,
+        request: &Bytes,
+    ) -> Result<Bytes, Status> {
+        if let Some(leasing) = &self.leasing
+            && let Some(reply) = leasing.call(path, headers, request).await?
+        {
+            return Ok(reply);
         }
-        Err(Status::unknown(
-            "etcdclient: no cluster members have a revision higher than the previously received revision",
-        ))
+        self.upstream.unary(path, headers, request).await
+    }
+
+    pub(super) fn range_stream(
+        self: Arc<Self>,
+        path: &'static str,
+        headers: &HeaderMap,
+        request: Encoded,
+    ) -> Result<impl Stream<Item = Result<Encoded, Status>> + use<>, Status> {
+        let mut request: RangeRequest = decoded(request.0)?;
+        request.translate(&self.namespace);
+        // A stale stream could not be repeated: its revision comes last.
+        request.serializable &= self.ordering.is_none();
+        let body = tonic::body::Body::new(Full::new(framed(&request.encode_to_vec())));
+        let replies = self.upstream.stream(path, headers, body);
+        Ok(replies.map(move |reply| {
+            let reply = reply?.0;
+            if let Some(mark) = &self.ordering {
+                let range = decoded::<RangeStreamResponse>(reply.clone())?.range_response;
+                mark.raise(
+                    range
+                        .and_then(|range| range.header)
+                        .unwrap_or_default()
+                        .revision,
+                );
+            }
+            self.namespace
+                .translated::<RangeStreamResponse>(reply)
+                .map(Encoded)
+        }))
     }
 }

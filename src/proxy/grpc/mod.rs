@@ -1,21 +1,23 @@
 //! `etcd grpc-proxy start`: many clients share a few connections to the cluster.
 //!
 //! Calls are passed on as they are (`upstream`), with the caller's token, and responses come back with their codes. What the
-//! proxy has to look into is `services`' table: watches, which clients share (`watch`), and keys, if clients see a part of them
-//! only (`namespace`) or responses must not get older (`kv`).
+//! proxy has to look into is in `routes`: watches, which clients share (`watch`), and keys, if clients see a part of them
+//! only (`namespace`) or responses must not get older (`ordering`).
 //!
 //! The name in a client's certificate cannot be passed on: etcd's protocol has no place for it. So users need tokens, and
 //! the proxy's own certificate may have no name.
 //!
 //! Deliberately absent: state. A proxy can be stopped at any time, and clients go on at another.
 
-mod cache;
 mod encoded;
 mod kv;
 mod leasing;
 mod members;
 mod namespace;
+mod ordering;
 mod pages;
+mod pool;
+mod routes;
 mod services;
 mod settings;
 mod upstream;
@@ -24,7 +26,6 @@ mod watch;
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,7 +35,7 @@ use http_body_util::Either;
 use hyper::body::Incoming;
 
 use super::endpoints::discover;
-use super::process::connections_max;
+use super::process::descriptors_max;
 use crate::client::log::Logger;
 use crate::client::{Client, ClientConfig, Credentials, Endpoint};
 use crate::ctl::cli::Flags;
@@ -46,20 +47,20 @@ use crate::net::reply::Reply;
 use crate::net::{Address, HttpClient, HttpOptions, Resolver};
 use crate::pb::etcdserverpb::MemberListRequest;
 use crate::systemd::Notifier;
-use cache::Cache;
 use kv::Kv;
 use leasing::Leasing;
 use members::Members;
+use ordering::HighWaterMark;
 use pages::Pages;
+use pool::Pool;
 use services::Services;
 use settings::Listen;
 use upstream::Upstream;
-use watch::Hub;
 
 /// Time limit for logging in, which the proxy does not do, and for connecting to members' pages.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// File descriptors of the connections for one client: those to the cluster are shared.
-const FILES_PER_CLIENT: u64 = 1;
+/// One in this many file descriptors is kept for the connections of the [`Pool`].
+const UPSTREAM_SHARE: usize = 8;
 
 /// Runs the proxy. Returns why it cannot.
 pub(super) fn start(flags: Flags) -> Pin<Box<dyn Future<Output = String> + Send>> {
@@ -86,27 +87,29 @@ async fn run(flags: &Flags) -> Result<Infallible, String> {
     let limit = |name| usize::try_from(flags.int(name)).unwrap_or(usize::MAX);
     let upstream = Arc::new(Upstream {
         client: client.clone(),
+        streams: Pool::new(client.clone()),
         send_bytes_max: limit("max-send-bytes"),
         receive_bytes_max: limit("max-recv-bytes"),
     });
-    let hub = Arc::new(Hub::new(upstream.clone(), namespace.clone()));
     let notes = flags.bytes("experimental-leasing-prefix");
     let leasing = (!notes.is_empty()).then(|| {
-        let (notes, _) = namespace.range(&notes.into(), &Bytes::new());
-        Leasing::start(upstream.clone(), notes, namespace.0.len())
+        tracing::warn!(
+            "--experimental-leasing-prefix only makes writes wait for proxies that own keys; this proxy owns none and \
+             forwards all reads"
+        );
+        Leasing {
+            upstream: upstream.clone(),
+            notes: namespace.range(&notes.into(), &Bytes::new()).0,
+            namespace_bytes: namespace.0.len(),
+        }
     });
+    let is_ordered = flags.bool("experimental-serializable-ordering");
     let kv = Kv {
         upstream,
         leasing,
-        cache: Cache::new(hub.clone()),
-        seen: flags
-            .bool("experimental-serializable-ordering")
-            .then(AtomicI64::default),
+        ordering: is_ordered.then(HighWaterMark::default),
         namespace,
     };
-    if let Some(seen) = &kv.seen {
-        recover_order(&client, seen).await;
-    }
     let members = Arc::new(Members::new(
         client.clone(),
         flags.text("advertise-client-url"),
@@ -118,10 +121,10 @@ async fn run(flags: &Flags) -> Result<Infallible, String> {
     tokio::spawn(async move { registered.register(ttl_seconds).await });
     let interval = flags.duration("endpoints-auto-sync-interval");
     if !interval.is_zero() {
-        tokio::spawn(follow_members(client.clone(), interval));
+        tokio::spawn(follow_members(kv.upstream.clone(), interval));
     }
     let logs_calls = flags.bool("experimental-enable-grpc-logging");
-    let services = Services::new(kv, hub, members, logs_calls);
+    let services = Services::new(kv, members, logs_calls);
     let pages = Arc::new(pages(flags, client, &endpoints)?);
     serve(bound, listen, services, pages)?;
     tracing::info!(address = flags.text("listen-addr"), "started gRPC proxy");
@@ -177,30 +180,14 @@ async fn connect(flags: &Flags, endpoints: Vec<String>) -> Result<Client, String
     client.await.map_err(|error| error.to_string())
 }
 
-/// Waits until the latest revision is known: what clients have seen before the proxy started is not older.
-async fn recover_order(client: &Client, seen: &AtomicI64) {
-    tracing::info!("waiting for linearized read from cluster to recover ordering");
-    loop {
-        match client.get("_", None).await {
-            Ok(response) => {
-                let revision = response.header.unwrap_or_default().revision;
-                seen.store(revision, std::sync::atomic::Ordering::Relaxed);
-                return;
-            }
-            Err(error) => tracing::warn!(%error, "ordering recovery failed, retrying in 1s"),
-        }
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
-}
-
 /// Goes on with the endpoints that the members of the cluster advertise.
-async fn follow_members(client: Client, interval: Duration) {
+async fn follow_members(upstream: Arc<Upstream>, interval: Duration) {
     let mut known = Vec::new();
     loop {
         tokio::time::sleep(interval).await;
         let deadline = Some(tokio::time::Instant::now() + DIAL_TIMEOUT);
         let request = MemberListRequest { linearizable: true };
-        let listed = match client.member_list(request, deadline).await {
+        let listed = match upstream.client.member_list(request, deadline).await {
             Ok(listed) => listed.members,
             Err(error) => {
                 tracing::info!(%error, "Auto sync endpoints failed.");
@@ -212,7 +199,7 @@ async fn follow_members(client: Client, interval: Duration) {
         found.sort_unstable();
         if !found.is_empty() && found != known {
             tracing::info!(endpoints = %List(&found), "resolved endpoints of the cluster");
-            client.set_endpoints(&found);
+            upstream.streams.set_endpoints(&found);
             known = found;
         }
     }
@@ -245,7 +232,7 @@ fn serve(
     services: Services,
     pages: Arc<Pages>,
 ) -> Result<(), String> {
-    let places = connections_max(FILES_PER_CLIENT);
+    let places = descriptors_max().div_ceil(UPSTREAM_SHARE) * (UPSTREAM_SHARE - 1);
     let serving = Serving::new(Places {
         clients: places,
         metrics: places,

@@ -1,14 +1,19 @@
 //! Clients that see only the keys with a certain prefix, and see them without it.
 
 use bytes::{Bytes, BytesMut};
+use prost::Message;
+use tonic::Status;
 
+use super::encoded::decoded;
 use crate::client::prefix_end;
 use crate::pb::KeyValue;
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::response_op::Response;
+use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, LeaseTimeToLiveResponse, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
+    RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse, WatchRequest,
+    WatchResponse,
 };
 
 /// The prefix; empty: clients see everything.
@@ -23,6 +28,19 @@ pub(super) trait HasKeys {
 impl Namespace {
     pub(super) fn is_everything(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// An encoded message with the keys that the other side knows.
+    pub(super) fn translated<M: HasKeys + Message + Default>(
+        &self,
+        message: Bytes,
+    ) -> Result<Bytes, Status> {
+        if self.is_everything() {
+            return Ok(message);
+        }
+        let mut message: M = decoded(message)?;
+        message.translate(self);
+        Ok(message.encode_to_vec().into())
     }
 
     /// A client's range as the cluster knows it. The end of all keys becomes that of the namespace.
@@ -89,6 +107,31 @@ impl HasKeys for TxnRequest {
                 Request::RequestDeleteRange(delete) => delete.translate(namespace),
                 Request::RequestTxn(txn) => txn.translate(namespace),
             }
+        }
+    }
+}
+
+impl HasKeys for WatchRequest {
+    fn translate(&mut self, namespace: &Namespace) {
+        if let Some(RequestUnion::CreateRequest(create)) = &mut self.request_union {
+            // An empty key stands for the first one.
+            let first = Bytes::from_static(&[0]);
+            let key = if create.key.is_empty() {
+                &first
+            } else {
+                &create.key
+            };
+            (create.key, create.range_end) = namespace.range(key, &create.range_end);
+        }
+    }
+}
+
+impl HasKeys for WatchResponse {
+    fn translate(&mut self, namespace: &Namespace) {
+        for event in &mut self.events {
+            let mut fields = std::mem::take(event).into_fields();
+            namespace.leave(fields.kv.iter_mut().chain(&mut fields.prev_kv));
+            *event = fields.into();
         }
     }
 }

@@ -10,20 +10,23 @@ use futures_util::StreamExt;
 use hashbrown::HashMap;
 use http::{Request, Response};
 use http_body::Body;
-use http_body_util::Full;
 use tonic::Status;
 
-use super::encoded::{Encoded, Requests, framed};
+use super::encoded::{Encoded, Requests};
 use super::kv::Kv;
 use super::members::Members;
+use super::routes::Route;
 use super::upstream::Upstream;
-use super::watch::{Hub, Watching};
+use super::watch::{Hubs, Watching};
 use crate::auth::Right;
 use crate::logging::GoDuration;
 use crate::metrics;
 use crate::pb::etcdserverpb::*;
 use crate::pb::schema::METHODS;
-use crate::rpc::wire::{Call, Context, FromStream, Method, ReplyBody, refuse, stream, unary};
+use crate::rpc::wire::{
+    Call, Context, FromStream, MessageSource, Messages, Method, ReplyBody, refuse, server_stream,
+    stream, unary,
+};
 
 type Running = Pin<Box<dyn Future<Output = Response<ReplyBody>> + Send>>;
 
@@ -34,48 +37,16 @@ const HEALTH: [(&str, bool); 3] = [
     ("/grpc.health.v1.Health/Watch", true),
 ];
 
-/// What is done with a call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Route {
-    /// Passed on as it is.
-    Unary,
-    Stream,
-    Watch,
-    MemberList,
-    Range,
-    RangeStream,
-    Put,
-    DeleteRange,
-    Txn,
-    TimeToLive,
-}
-
-impl Route {
-    fn of(path: &str, is_stream: bool) -> Self {
-        match path {
-            "/etcdserverpb.Watch/Watch" => Self::Watch,
-            "/etcdserverpb.Cluster/MemberList" => Self::MemberList,
-            "/etcdserverpb.KV/Range" => Self::Range,
-            "/etcdserverpb.KV/RangeStream" => Self::RangeStream,
-            "/etcdserverpb.KV/Put" => Self::Put,
-            "/etcdserverpb.KV/DeleteRange" => Self::DeleteRange,
-            "/etcdserverpb.KV/Txn" => Self::Txn,
-            "/etcdserverpb.Lease/LeaseTimeToLive" => Self::TimeToLive,
-            _ if is_stream => Self::Stream,
-            _ => Self::Unary,
-        }
-    }
-}
-
 /// All services. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Services(Arc<Inner>);
 
 struct Inner {
-    routes: HashMap<&'static str, (Route, Method)>,
+    /// With each method, whether it has a stream.
+    routes: HashMap<&'static str, (Route, Method, bool)>,
     upstream: Arc<Upstream>,
-    kv: Kv,
-    hub: Arc<Hub>,
+    kv: Arc<Kv>,
+    hubs: Hubs,
     members: Arc<Members>,
     /// Whether every call is logged.
     logs_calls: bool,
@@ -85,7 +56,7 @@ struct Inner {
 const REQUEST_OVERHEAD_BYTES: usize = 512 << 10;
 
 impl Services {
-    pub(super) fn new(kv: Kv, hub: Arc<Hub>, members: Arc<Members>, logs_calls: bool) -> Self {
+    pub(super) fn new(kv: Kv, members: Arc<Members>, logs_calls: bool) -> Self {
         let receive_bytes_max = kv.upstream.send_bytes_max + REQUEST_OVERHEAD_BYTES;
         let known = METHODS.iter().map(|method| {
             let is_stream = method.has_many_requests || method.has_many_responses;
@@ -99,13 +70,13 @@ impl Services {
                 // Left to the cluster.
                 right: Right::Nothing,
             };
-            Some((path, (Route::of(path, is_stream), method)))
+            Some((path, (Route::of(path), method, is_stream)))
         });
         Self(Arc::new(Inner {
             routes: routes.collect(),
             upstream: kv.upstream.clone(),
-            hub,
-            kv,
+            hubs: Hubs::start(&kv.upstream, kv.namespace.0.len()),
+            kv: Arc::new(kv),
             members,
             logs_calls,
         }))
@@ -122,18 +93,25 @@ impl Services {
         B: Body<Data = Bytes> + Unpin + Send + 'static,
     {
         let path = request.uri().path();
-        let Some((route, method)) = self.0.routes.get(path).copied() else {
+        let Some((route, method, is_stream)) = self.0.routes.get(path).copied() else {
             let service = path.trim_start_matches('/').split('/').next();
             let text = format!("unknown service {}", service.unwrap_or_default());
             return Box::pin(std::future::ready(refuse(Status::unimplemented(text))));
         };
+        if route == Route::Unscoped && !self.0.kv.namespace.is_everything() {
+            // With this code, clients use what they would with etcd in Go.
+            let text = format!(
+                "grpc-proxy: {path} is not available behind --namespace; connect to a member"
+            );
+            return Box::pin(std::future::ready(refuse(Status::unimplemented(text))));
+        }
         match Call::begin(request, remote, None, method) {
-            Ok(call) => self.run(route, call),
+            Ok(call) => self.run(route, is_stream, call),
             Err(reply) => Box::pin(std::future::ready(reply)),
         }
     }
 
-    fn run<B>(&self, route: Route, call: Call<B>) -> Running
+    fn run<B>(&self, route: Route, is_stream: bool, call: Call<B>) -> Running
     where
         B: Body<Data = Bytes> + Unpin + Send + 'static,
     {
@@ -156,62 +134,85 @@ impl Services {
             ($request:ident $response:ident) => {
                 unary!(|context, request| {
                     let headers = &context.headers;
-                    inner
-                        .kv
-                        .change::<$request, $response>(path, headers, request)
+                    inner.kv.call::<$request, $response>(path, headers, request)
                 })
             };
         }
         match route {
-            Route::Unary => unary!(|context, request| inner.pass_on(path, context, request)),
+            Route::Forwarded | Route::Unscoped if is_stream => {
+                streams(call, |context, requests| {
+                    let body = tonic::body::Body::new(Requests::new(requests, Box::new(Ok)));
+                    Ok(FromStream::new(inner.upstream.stream(
+                        path,
+                        &context.headers,
+                        body,
+                    )))
+                })
+            }
             Route::MemberList if inner.members.are_proxies() => {
                 unary!(|_context, _request| inner.members.list())
             }
-            Route::MemberList => unary!(|context, request| inner.pass_on(path, context, request)),
-            Route::Range => {
-                unary!(|context, request| inner.kv.range(path, &context.headers, request))
+            Route::Forwarded | Route::Unscoped | Route::MemberList => {
+                unary!(|context, request| inner.pass_on(path, context, request))
             }
+            Route::Range => keys!(RangeRequest RangeResponse),
             Route::Put => keys!(PutRequest PutResponse),
             Route::DeleteRange => keys!(DeleteRangeRequest DeleteRangeResponse),
             Route::Txn => keys!(TxnRequest TxnResponse),
             Route::TimeToLive => unary!(|context, request| async {
                 let reply = inner.pass_on(path, context, request).await?;
-                inner.kv.translated::<LeaseTimeToLiveResponse>(reply)
+                let namespace = &inner.kv.namespace;
+                namespace
+                    .translated::<LeaseTimeToLiveResponse>(reply.0)
+                    .map(Encoded)
             }),
-            Route::Stream => Box::pin(std::future::ready(stream(
+            Route::RangeStream => Box::pin(server_stream(
                 call,
                 std::future::pending(),
-                |context, requests| {
-                    let body = tonic::body::Body::new(Requests(requests));
-                    let replies = inner.upstream.stream(path, &context.headers, body);
-                    Ok(FromStream::new(replies))
+                async move |context: &Context, request: Encoded| {
+                    (inner.kv.clone()).range_stream(path, &context.headers, request)
                 },
-            ))),
-            Route::RangeStream => {
-                Box::pin(crate::rpc::wire::server_stream(
-                    call,
-                    std::future::pending(),
-                    async move |context: &Context, request: Encoded| {
-                        let request = inner.kv.translated::<RangeRequest>(request)?;
-                        let body = tonic::body::Body::new(Full::new(framed(&request.0)));
-                        let replies = inner.upstream.stream(path, &context.headers, body);
-                        Ok(replies
-                            .map(move |reply| inner.kv.translated::<RangeStreamResponse>(reply?)))
-                    },
-                ))
-            }
-            Route::Watch => Box::pin(std::future::ready(stream(
-                call,
-                std::future::pending(),
-                |context, requests| {
-                    Ok(Watching::new(inner.hub.clone(), &context.headers, requests))
-                },
-            ))),
+            )),
+            Route::Watch => inner.watch(call),
         }
     }
 }
 
+/// Runs a call with a stream of requests.
+fn streams<B, S>(
+    call: Call<B>,
+    handler: impl FnOnce(&Context, Messages<B>) -> Result<S, Status>,
+) -> Running
+where
+    B: Body<Data = Bytes> + Unpin,
+    S: MessageSource + 'static,
+{
+    Box::pin(std::future::ready(stream(
+        call,
+        std::future::pending(),
+        handler,
+    )))
+}
+
 impl Inner {
+    fn watch<B: Body<Data = Bytes> + Unpin + Send + 'static>(&self, call: Call<B>) -> Running {
+        let (path, namespace) = (call.method.path, self.kv.namespace.clone());
+        if let Some(hub) = self.hubs.of(&call.context.headers) {
+            return streams(call, |_, requests| {
+                Ok(Watching::new(hub, namespace, requests))
+            });
+        }
+        streams(call, |context, requests| {
+            let inward = namespace.clone();
+            let translate = Box::new(move |request| inward.translated::<WatchRequest>(request));
+            let body = tonic::body::Body::new(Requests::new(requests, translate));
+            let replies = self.upstream.stream(path, &context.headers, body);
+            Ok(FromStream::new(replies.map(move |reply| {
+                namespace.translated::<WatchResponse>(reply?.0).map(Encoded)
+            })))
+        })
+    }
+
     async fn pass_on(
         &self,
         path: &'static str,

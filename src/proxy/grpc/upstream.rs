@@ -10,18 +10,23 @@ use bytes::Bytes;
 use futures_util::Stream;
 use http::header::{ACCEPT_ENCODING, CONNECTION, CONTENT_LENGTH, HOST, HeaderName};
 use http::uri::PathAndQuery;
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::Full;
 use prost::Message;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::encoded::{Encoded, Replies, framed};
+use super::pool::Pool;
 use crate::client::{Client, ForwardedBody};
+use crate::pb::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
+
+pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
+pub(super) const TXN: &str = "/etcdserverpb.KV/Txn";
 
 /// Calls that change nothing and are repeated if a connection breaks.
 const REPEATABLE: [&str; 11] = [
-    "/etcdserverpb.KV/Range",
+    RANGE,
     "/etcdserverpb.Lease/LeaseTimeToLive",
     "/etcdserverpb.Lease/LeaseLeases",
     "/etcdserverpb.Cluster/MemberList",
@@ -48,7 +53,9 @@ const OWN_HEADERS: [HeaderName; 6] = [
 ];
 
 pub(super) struct Upstream {
+    /// For unary calls.
     pub(super) client: Client,
+    pub(super) streams: Pool,
     /// Maximum size of a request.
     pub(super) send_bytes_max: usize,
     /// Maximum size of a response.
@@ -102,19 +109,29 @@ impl Upstream {
         R::decode(reply).map_err(|error| Status::internal(error.to_string()))
     }
 
-    /// Makes a call with a stream of requests or responses.
-    pub(super) fn stream(
-        self: &Arc<Self>,
-        path: &'static str,
+    /// The header of a linearizable read of a key.
+    pub(super) async fn latest(
+        &self,
         headers: &HeaderMap,
-        requests: Body,
-    ) -> Relay {
-        let upstream = self.clone();
+        key: Bytes,
+    ) -> Result<ResponseHeader, Status> {
+        let request = RangeRequest {
+            key,
+            count_only: true,
+            ..Default::default()
+        };
+        let response: RangeResponse = self.ask(RANGE, headers, &request).await?;
+        Ok(response.header.unwrap_or_default())
+    }
+
+    /// Makes a call with a stream of requests or responses.
+    pub(super) fn stream(&self, path: &'static str, headers: &HeaderMap, requests: Body) -> Relay {
+        let (client, bytes_max) = (self.streams.get(), self.receive_bytes_max);
         let mut request = Some(request(headers, requests));
         Relay::Opening(Box::pin(async move {
             let path = PathAndQuery::from_static(path);
-            let response = upstream.client.forward(&path, || request.take()).await?;
-            Replies::new(response, upstream.receive_bytes_max)
+            let response = client.forward(&path, || request.take()).await?;
+            Ok((Replies::new(response, bytes_max)?, client))
         }))
     }
 
@@ -150,6 +167,11 @@ fn is_broken(status: &Status) -> bool {
     status.code() == Code::Unavailable && !status.message().starts_with("etcdserver:")
 }
 
+/// What a client has logged in with.
+pub(super) fn token(headers: &HeaderMap) -> Option<&HeaderValue> {
+    headers.get("token").or(headers.get("authorization"))
+}
+
 /// A request with the headers of a client's.
 fn request(headers: &HeaderMap, messages: Body) -> Request<Body> {
     let mut request = Request::new(messages);
@@ -161,12 +183,14 @@ fn request(headers: &HeaderMap, messages: Body) -> Request<Body> {
     request
 }
 
-type Opening = Pin<Box<dyn Future<Output = Result<Replies<ForwardedBody>, Status>> + Send>>;
+/// With the client, which counts the stream.
+type Opened = (Replies<ForwardedBody>, Arc<Client>);
+type Opening = Pin<Box<dyn Future<Output = Result<Opened, Status>> + Send>>;
 
 /// The responses of a stream, passed on as fast as the client takes them.
 pub(super) enum Relay {
     Opening(Opening),
-    Open(Replies<ForwardedBody>),
+    Open(Opened),
 }
 
 impl Stream for Relay {
@@ -179,7 +203,7 @@ impl Stream for Relay {
                     let replies = ready!(opening.as_mut().poll(cx))?;
                     *self = Self::Open(replies);
                 }
-                Self::Open(replies) => {
+                Self::Open((replies, _)) => {
                     let next = ready!(replies.poll_next(cx));
                     return Poll::Ready(next.map(|message| message.map(Encoded)));
                 }

@@ -29,15 +29,16 @@ impl Endpoints {
         }
     }
 
-    /// An endpoint that is not known to be out of reach.
-    pub(super) fn choose(&self) -> Option<(usize, Address)> {
+    /// An endpoint that has not been tried: an inactive one only if no active one is left.
+    pub(super) fn choose(&self, tried: &[usize]) -> Option<(usize, Address)> {
         let mut state = self.state.lock();
-        let at = choose(&self.records, &mut state, &mut rand::rng())?;
+        let at = choose(&self.records, &mut state, tried, &mut rand::rng())?;
         Some((at, self.address(at)))
     }
 
-    pub(super) fn set_active(&self, at: usize, active: bool) {
-        self.state.lock().active[at] = active;
+    /// Returns whether that is a change.
+    pub(super) fn set_active(&self, at: usize, active: bool) -> bool {
+        std::mem::replace(&mut self.state.lock().active[at], active) != active
     }
 
     pub(super) fn inactive(&self) -> Vec<(usize, Address)> {
@@ -56,10 +57,16 @@ impl Endpoints {
     }
 }
 
-fn choose(records: &[ServiceRecord], state: &mut State, random: &mut impl Rng) -> Option<usize> {
-    let active = (0..records.len()).filter(|at| state.active[*at]);
-    let best = active.clone().map(|at| records[at].priority).min()?;
-    let candidates = active.filter(|at| records[*at].priority == best);
+fn choose(
+    records: &[ServiceRecord],
+    state: &mut State,
+    tried: &[usize],
+    random: &mut impl Rng,
+) -> Option<usize> {
+    let untried = (0..records.len()).filter(|at| !tried.contains(at));
+    let rank = |at: usize| (!state.active[at], records[at].priority);
+    let best = untried.clone().map(rank).min()?;
+    let candidates = untried.filter(|at| rank(*at) == best);
     let (weighted, weightless): (Vec<_>, Vec<_>) =
         candidates.partition(|at| records[*at].weight > 0);
     let takes_turns = weighted.is_empty()
@@ -99,7 +106,7 @@ mod tests {
         let mut random = StdRng::seed_from_u64(1);
         let mut shares = vec![0; records.len()];
         for _ in 0..10_000 {
-            if let Some(at) = choose(&records, &mut state, &mut random) {
+            if let Some(at) = choose(&records, &mut state, &[], &mut random) {
                 shares[at] += 1;
             }
         }
@@ -110,7 +117,7 @@ mod tests {
     fn priority_comes_first_and_weights_share() {
         assert_eq!(shares(&[(0, 0), (0, 0), (1, 9)], &[]), [5000, 5000, 0]);
         assert_eq!(shares(&[(0, 0), (0, 0), (1, 9)], &[0, 1]), [0, 0, 10_000]);
-        assert_eq!(shares(&[(0, 1), (1, 1)], &[0, 1]), [0, 0]);
+        assert_eq!(shares(&[(0, 1), (1, 1)], &[0, 1]), [10_000, 0]);
         let [heavy, light, weightless] = shares(&[(0, 30), (0, 10), (0, 0)], &[])[..] else {
             panic!("there are three");
         };

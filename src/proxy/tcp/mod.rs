@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
 use super::endpoints::discover;
-use super::process::connections_max;
+use super::process::descriptors_max;
 use crate::ctl::cli::Flags;
 use crate::http::{Bound, bind};
 use crate::logging::{GoDuration, List};
@@ -34,8 +34,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY_DEFAULT: Duration = Duration::from_secs(300);
 /// Pause after a failed accept: the cause, such as too many open files, persists for a while.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
-/// Sockets per client. Pipes need more, but without one bytes are copied all the same.
-const FILES_PER_CLIENT: u64 = 2;
+const SOCKETS_PER_CLIENT: usize = 2;
 
 /// Messages that arrive no longer interrupt whoever is running. On a busy machine, clients and members can so write what they
 /// have, and it is passed on together; an idle processor still takes up each message at once (ADR 30).
@@ -131,7 +130,8 @@ async fn serve(
     retry_delay: Duration,
 ) -> Result<std::convert::Infallible, String> {
     let relay = Arc::new(relay);
-    let places = Arc::new(Semaphore::new(connections_max(FILES_PER_CLIENT)));
+    let clients_max = pipe::reserve(descriptors_max()) / SOCKETS_PER_CLIENT;
+    let places = Arc::new(Semaphore::new(clients_max.max(1)));
     loop {
         // Further clients wait in the queue of the socket.
         let place = places.clone().acquire_owned().await;
@@ -158,23 +158,41 @@ async fn serve(
     }
 }
 
-/// Connects to an endpoint; `None` if there is none left.
+/// Connects to an endpoint; `None` if all have failed.
 async fn connect(endpoints: &Endpoints, retry_delay: Duration) -> Option<TcpStream> {
-    while let Some((at, address)) = endpoints.choose() {
+    let mut tried = Vec::new();
+    while let Some((at, address)) = endpoints.choose(&tried) {
+        tried.push(at);
         match dial_endpoint(&address).await {
-            Ok(stream) => return Some(stream),
-            Err(error) => {
-                endpoints.set_active(at, false);
-                tracing::warn!(
-                    %address,
-                    interval = %GoDuration::from(retry_delay),
-                    %error,
-                    "deactivated endpoint"
-                );
+            Ok(stream) => {
+                activate(endpoints, at, &address);
+                return Some(stream);
             }
+            Err(error) if is_local(&error) => {
+                tracing::warn!(%address, %error, "the gateway lacks a file descriptor, memory or a local port for a connection");
+            }
+            Err(error) if endpoints.set_active(at, false) => tracing::warn!(
+                %address,
+                interval = %GoDuration::from(retry_delay),
+                %error,
+                "deactivated endpoint"
+            ),
+            Err(_) => {}
         }
     }
     None
+}
+
+/// Whether a failure to connect says nothing about the endpoint.
+fn is_local(error: &io::Error) -> bool {
+    use io::ErrorKind::{AddrNotAvailable, OutOfMemory, QuotaExceeded};
+    matches!(error.kind(), AddrNotAvailable | OutOfMemory | QuotaExceeded)
+}
+
+fn activate(endpoints: &Endpoints, at: usize, address: &Address) {
+    if endpoints.set_active(at, true) {
+        tracing::info!(%address, "activated");
+    }
 }
 
 async fn dial_endpoint(address: &Address) -> io::Result<TcpStream> {
@@ -190,10 +208,7 @@ async fn retry(endpoints: Arc<Endpoints>, interval: Duration) {
         tokio::time::sleep(interval).await;
         for (at, address) in endpoints.inactive() {
             match dial_endpoint(&address).await {
-                Ok(_) => {
-                    endpoints.set_active(at, true);
-                    tracing::info!(%address, "activated");
-                }
+                Ok(_) => activate(&endpoints, at, &address),
                 Err(error) => tracing::warn!(
                     %address,
                     interval = %GoDuration::from(interval),

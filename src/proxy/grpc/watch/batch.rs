@@ -4,8 +4,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int64};
 
-use crate::pb::etcdserverpb::{ResponseHeader, WatchResponse};
-use crate::pb::{Event, EventType, KeyValue};
+use crate::pb::etcdserverpb::WatchResponse;
+use crate::pb::{Event, KeyValue};
 use crate::rpc::wire::Outgoing;
 
 /// Field numbers of `WatchResponse`.
@@ -20,7 +20,6 @@ const FRAGMENT_BYTES: usize = 2;
 const RESPONSE_BYTES_MAX: usize = 2 << 20;
 
 pub(super) struct Batch {
-    pub(super) header: ResponseHeader,
     /// The header as a field of every response.
     header_field: Bytes,
     changes: Vec<Change>,
@@ -30,7 +29,6 @@ pub(super) struct Batch {
 
 struct Change {
     revision: i64,
-    is_delete: bool,
     /// The event as a field of a response, with and without the pair before it.
     whole: Bytes,
     plain: Bytes,
@@ -42,8 +40,6 @@ pub(super) struct Wishes {
     pub(super) watch_id: i64,
     /// The first revision.
     pub(super) next: i64,
-    pub(super) no_puts: bool,
-    pub(super) no_deletes: bool,
     pub(super) previous_pair: bool,
     pub(super) fragments: bool,
 }
@@ -57,10 +53,14 @@ impl Batch {
         let bytes = changes.iter().map(Change::bytes).sum();
         (!changes.is_empty()).then(|| Self {
             header_field: field(HEADER, &header),
-            header,
             changes,
             bytes,
         })
+    }
+
+    /// The revision of its first event.
+    pub(super) fn first(&self) -> i64 {
+        self.changes.first().map_or(0, |change| change.revision)
     }
 
     /// The revision of its last event. All events of a revision are in the same batch.
@@ -74,14 +74,10 @@ impl Batch {
 
     /// Writes the response for a watcher, if it has events for it.
     pub(super) fn write(&self, wishes: &Wishes, out: &mut Outgoing) {
-        let is_wanted = |change: &&Change| {
-            change.revision >= wishes.next
-                && match change.is_delete {
-                    true => !wishes.no_deletes,
-                    false => !wishes.no_puts,
-                }
-        };
-        let wanted = self.changes.iter().filter(is_wanted);
+        let wanted = self
+            .changes
+            .iter()
+            .filter(|change| change.revision >= wishes.next);
         let wanted: Vec<&Bytes> = wanted
             .map(|change| match wishes.previous_pair {
                 true => &change.whole,
@@ -153,7 +149,6 @@ fn change(event: Event, prefix_bytes: usize) -> Change {
     };
     Change {
         revision: pair.mod_revision,
-        is_delete: event.r#type() == EventType::Delete,
         whole,
         plain,
     }
@@ -173,6 +168,7 @@ fn field(number: u32, message: &impl Message) -> Bytes {
 pub(super) mod tests {
     use super::*;
     use crate::metrics;
+    use crate::pb::etcdserverpb::ResponseHeader;
     use crate::pb::{EventFields, KeyValueFields};
     use crate::rpc::wire::FRAME_HEAD_BYTES;
 
@@ -209,7 +205,7 @@ pub(super) mod tests {
     }
 
     /// What a watcher receives.
-    fn written(batch: &Batch, wishes: Wishes) -> Vec<WatchResponse> {
+    pub(in super::super) fn written(batch: &Batch, wishes: Wishes) -> Vec<WatchResponse> {
         let method = metrics::global().grpc.method("/etcdserverpb.Watch/Watch");
         let mut out = Outgoing::new(false, method.unwrap());
         batch.write(&wishes, &mut out);
@@ -252,16 +248,6 @@ pub(super) mod tests {
             ..all
         };
         assert_eq!(revisions(later), [(6, true), (7, true)]);
-        let puts = Wishes {
-            no_deletes: true,
-            ..later
-        };
-        assert_eq!(revisions(puts), [(6, true)]);
-        let deletes = Wishes {
-            no_puts: true,
-            ..all
-        };
-        assert_eq!(revisions(deletes), [(7, false)]);
         assert_eq!(written(&batch, all)[0].watch_id, 3);
         let future = Wishes { next: 8, ..all };
         assert_eq!(written(&batch, future), []);

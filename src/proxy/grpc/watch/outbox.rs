@@ -1,57 +1,39 @@
-//! The queue between feeds and a client's stream.
+//! The queue of a client's stream.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
 use tokio::sync::mpsc;
+use tonic::Status;
 
-use super::batch::Batch;
-use crate::pb::etcdserverpb::{ResponseHeader, WatchResponse};
+use super::batch::{Batch, Wishes};
+use crate::pb::etcdserverpb::WatchResponse;
 
-/// What may wait for a client before it leaves its feeds.
-const WAITING_BYTES_MAX: usize = 8 << 20;
+/// What may wait for a client before its watchers are paused.
+const WAITING_BYTES_MAX: usize = if cfg!(test) { 2_000 } else { 8 << 20 };
 /// Counted for each delivery in addition to its events.
 const DELIVERY_BYTES: usize = 256;
 
-/// What a feed tells its streams.
-#[derive(Clone)]
 pub(super) enum Delivery {
-    Events(Arc<Batch>),
-    /// There are no further events up to this revision.
-    Progress {
-        header: ResponseHeader,
-        /// Whether somebody has asked for it.
-        is_asked: bool,
-    },
-    /// The server has ended the watch.
-    Ended(Arc<WatchResponse>),
-    /// The stream has left the feed, because it does not read or the feed is over. Its watchers have to join again.
-    Left,
+    Events(Arc<Batch>, Wishes),
+    Response(WatchResponse),
+    /// The client has read everything from before the pause of its watchers.
+    Resume,
+    End(Status),
 }
 
-impl Delivery {
-    /// What it takes up while it waits.
-    fn bytes(&self) -> usize {
-        match self {
-            Self::Events(batch) => DELIVERY_BYTES + batch.bytes,
-            Self::Progress { .. } | Self::Ended(_) => DELIVERY_BYTES,
-            // There is always room for it.
-            Self::Left => 0,
-        }
-    }
-}
-
-/// The end for feeds.
-#[derive(Clone)]
+/// The sending end.
 pub(super) struct Outbox {
-    deliveries: mpsc::UnboundedSender<(u64, Delivery)>,
+    deliveries: mpsc::UnboundedSender<(Delivery, usize)>,
     waiting_bytes: Arc<AtomicUsize>,
+    /// A batch for several watchers of the stream takes its memory once.
+    last_batch: Weak<Batch>,
 }
 
-/// The end for the stream.
+/// The receiving end.
 pub(super) struct Inbox {
-    deliveries: mpsc::UnboundedReceiver<(u64, Delivery)>,
+    deliveries: mpsc::UnboundedReceiver<(Delivery, usize)>,
     waiting_bytes: Arc<AtomicUsize>,
 }
 
@@ -61,6 +43,7 @@ pub(super) fn queue() -> (Outbox, Inbox) {
     let outbox = Outbox {
         deliveries: sender,
         waiting_bytes: waiting_bytes.clone(),
+        last_batch: Weak::new(),
     };
     let inbox = Inbox {
         deliveries: receiver,
@@ -70,23 +53,31 @@ pub(super) fn queue() -> (Outbox, Inbox) {
 }
 
 impl Outbox {
-    /// Adds a delivery of a member of a feed. False: the member has left, because the stream is gone or does not read.
-    pub(super) fn send(&self, member: u64, delivery: Delivery) -> bool {
-        if self.waiting_bytes.load(Ordering::Relaxed) > WAITING_BYTES_MAX {
-            let _ = self.deliveries.send((member, Delivery::Left));
-            return false;
+    pub(super) fn is_full(&self) -> bool {
+        self.waiting_bytes.load(Ordering::Relaxed) > WAITING_BYTES_MAX
+    }
+
+    /// Adds a delivery, also if the queue is full.
+    pub(super) fn send(&mut self, delivery: Delivery) {
+        let mut bytes = DELIVERY_BYTES;
+        if let Delivery::Events(batch, _) = &delivery
+            && self.last_batch.as_ptr() != Arc::as_ptr(batch)
+        {
+            self.last_batch = Arc::downgrade(batch);
+            bytes += batch.bytes;
         }
-        let bytes = delivery.bytes();
         self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.deliveries.send((member, delivery)).is_ok()
+        // A stream that is dropped removes its watchers itself.
+        let _ = self.deliveries.send((delivery, bytes));
     }
 }
 
 impl Inbox {
-    pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<(u64, Delivery)>> {
+    pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Delivery>> {
         let next = ready!(self.deliveries.poll_recv(cx));
-        let bytes = next.as_ref().map_or(0, |(_, delivery)| delivery.bytes());
-        self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        Poll::Ready(next)
+        Poll::Ready(next.map(|(delivery, bytes)| {
+            self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            delivery
+        }))
     }
 }
