@@ -186,7 +186,7 @@
 # periodic to keep history by time, revision to keep a number of revisions.
 #auto-compaction-mode: "periodic"
 
-# Let automatic compaction remove history before its retention ends if that averts the NOSPACE alarm.
+# Let automatic compaction remove history before its retention ends when the quota is about to be exceeded.
 #auto-compaction-early: true
 
 # Take over the data of etcd in Go even if it has keys of the v2 API, which are then lost.

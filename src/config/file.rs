@@ -254,6 +254,8 @@ fn value_of(at: usize, path: &str, node: &YamlNode, so_far: &Value) -> Result<Va
         {
             Some(Value::Text(number.to_string()))
         }
+        // `off` without quotes.
+        (_, YamlNode::Bool(false)) if option.name == "proxy" => Some(Value::Text("off".to_owned())),
         (Kind::Bool, _) => None,
         (kind, YamlNode::Text(text)) => return from_text(kind, path, text, so_far),
         _ => None,

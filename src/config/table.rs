@@ -137,7 +137,7 @@ pub const OPTIONS: &[Opt] = &[
     opt("pre-vote", Bool, "true", Clustering, "Run a pre-vote round before an election, so that a returning member does not disturb the cluster."),
     opt("auto-compaction-retention", Text, "0", Clustering, "History to keep: hours or a duration in periodic mode, revisions in revision mode (0: all)."),
     opt("auto-compaction-mode", Text, "periodic", Clustering, "periodic to keep history by time, revision to keep a number of revisions."),
-    opt("auto-compaction-early", Bool, "true", Clustering, "Let automatic compaction remove history before its retention ends if that averts the NOSPACE alarm.")
+    opt("auto-compaction-early", Bool, "true", Clustering, "Let automatic compaction remove history before its retention ends when the quota is about to be exceeded.")
         .beyond(),
     opt("drop-v2-keys", Bool, "false", Clustering, "Take over the data of etcd in Go even if it has keys of the v2 API, which are then lost.")
         .beyond(),

@@ -80,13 +80,16 @@ pub trait Disk: Debug + Send + Sync + 'static {
     }
 }
 
+/// The directory that holds a path, also if that is a bare name.
+pub fn parent_of(path: &Path) -> &Path {
+    let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
+    parent.unwrap_or(Path::new("."))
+}
+
 /// Durably creates a directory and its missing parents. It may already exist, possibly not yet durable, from an
 /// interrupted attempt.
 pub fn create_dir_all(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    let parent = match dir.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
-    };
+    let parent = parent_of(dir);
     match disk.create_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound && parent != dir => {

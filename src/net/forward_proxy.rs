@@ -16,7 +16,11 @@ use super::stream::Stream;
 
 /// Which proxy is used for which server.
 #[derive(Debug)]
-pub struct ForwardProxies(Matcher);
+pub struct ForwardProxies {
+    matcher: Matcher,
+    /// For each port that `NO_PROXY` names, a matcher that also exempts the hosts listed with it.
+    by_port: Vec<(u16, Matcher)>,
+}
 
 impl ForwardProxies {
     /// As in Go, there is no variable that applies to all protocols.
@@ -31,11 +35,33 @@ impl ForwardProxies {
                 .or_else(|| get(&name.to_lowercase()))
                 .unwrap_or_default()
         };
-        let matcher = Matcher::builder()
-            .http(variable("HTTP_PROXY"))
-            .https(variable("HTTPS_PROXY"))
-            .no(variable("NO_PROXY"));
-        Self(matcher.build())
+        // The library knows no ports, and applies `*` to names only.
+        let exempt = variable("NO_PROXY");
+        let entries =
+            exempt
+                .split(',')
+                .map(|entry| match (entry.trim(), Address::parse(entry.trim())) {
+                    ("*", _) => ("*,0.0.0.0/0,::/0".to_owned(), None),
+                    (_, Ok(Address::Tcp(host, port))) => (host, Some(port)),
+                    (entry, _) => (entry.to_owned(), None),
+                });
+        let entries: Vec<_> = entries.collect();
+        let matcher = |port: Option<u16>| {
+            let applying = entries
+                .iter()
+                .filter(|(_, only)| only.is_none() || *only == port);
+            let hosts: Vec<_> = applying.map(|(host, _)| host.as_str()).collect();
+            let builder = Matcher::builder().http(variable("HTTP_PROXY"));
+            builder
+                .https(variable("HTTPS_PROXY"))
+                .no(hosts.join(","))
+                .build()
+        };
+        let ports = entries.iter().filter_map(|(_, port)| *port);
+        Self {
+            matcher: matcher(None),
+            by_port: ports.map(|port| (port, matcher(Some(port)))).collect(),
+        }
     }
 
     /// The proxy for a URI. The local host never has one.
@@ -44,7 +70,16 @@ impl ForwardProxies {
         let is_here = host
             .parse()
             .map_or(host == "localhost", |ip: IpAddr| ip.is_loopback());
-        let proxy = (!is_here).then(|| self.0.intercept(uri));
+        let port = uri
+            .port_u16()
+            .unwrap_or(if uri.scheme_str() == Some("https") {
+                443
+            } else {
+                80
+            });
+        let special = self.by_port.iter().find(|(named, _)| *named == port);
+        let matcher = special.map_or(&self.matcher, |(_, matcher)| matcher);
+        let proxy = (!is_here).then(|| matcher.intercept(uri));
         proxy.flatten().map(ForwardProxy)
     }
 
@@ -124,16 +159,28 @@ mod tests {
         let proxy = listener.local_addr().unwrap();
         let proxies = ForwardProxies::from_variables(|name| match name {
             "https_proxy" => Some(format!("http://{proxy}")),
-            "NO_PROXY" => Some("10.0.0.0/8,.internal".to_owned()),
+            "NO_PROXY" => Some("10.0.0.0/8,.internal,192.0.2.1:7".to_owned()),
             _ => None,
         });
-        for exempt in ["localhost:1", "[::1]:1", "10.1.2.3:1", "a.internal:1"] {
+        for exempt in [
+            "localhost:1",
+            "[::1]:1",
+            "10.1.2.3:1",
+            "a.internal:1",
+            "a.internal:7",
+            "192.0.2.1:7",
+        ] {
             assert!(
                 proxies
                     .of(&format!("https://{exempt}").parse().unwrap())
                     .is_none()
             );
         }
+        let uri = "https://192.0.2.1:1".parse().unwrap();
+        let all_exempt = ForwardProxies::from_variables(|name| {
+            Some(if name == "NO_PROXY" { "*" } else { "http://p" }.to_owned())
+        });
+        assert!(proxies.of(&uri).is_some() && all_exempt.of(&uri).is_none());
         tokio::spawn(async move {
             for status in ["200 OK", "403 Forbidden"] {
                 let (mut stream, _) = listener.accept().await.unwrap();

@@ -35,6 +35,8 @@ pub const NEWEST: Version = Version::new(3, 7, 0);
 /// Why the data could not be written for etcd. The member can still be started as before.
 #[derive(Debug, thiserror::Error)]
 pub enum Obstacle {
+    #[error("the directory is in the format of etcd in Go already")]
+    MigratedAlready,
     #[error("this member has not applied anything yet: start it once, then stop it")]
     NothingApplied,
     #[error("log files are missing: see --wal-dir")]
@@ -74,6 +76,9 @@ pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Writ
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let member_dir = &std::path::absolute(member_dir)?;
     let wal_dir = &std::path::absolute(wal_dir)?;
+    if !Store::exists(&*disk, member_dir) && store::database_path(member_dir).exists() {
+        return Err(Obstacle::MigratedAlready);
+    }
     let (store, loaded) = Store::open(disk.clone(), member_dir, PAGE_CACHE_BYTES)?;
     let (index, term) = (loaded.applied_index, loaded.applied_term);
     let conf_state = loaded.conf_state.clone();

@@ -93,7 +93,8 @@ pub(super) fn save(member_dir: &Path, wal_dir: &Path, to: &Path) -> Result<i64, 
     let start =
         wal::newest_snapshot(&RealDisk, wal_dir, applied).map_err(|error| in_log(&error))?;
     let start = start.ok_or_else(|| in_log(&format_args!("it starts after entry {applied}")))?;
-    let recovered = wal::read(&RealDisk, wal_dir, &start).map_err(|error| in_log(&error))?;
+    let (recovered, is_torn) =
+        wal::read_with_end(&RealDisk, wal_dir, &start).map_err(|error| in_log(&error))?;
     if loaded.restore_id.is_some() && loaded.restore_id != recovered.metadata.restore_id {
         return Err(in_log(&"it belongs to another restore").into());
     }
@@ -104,6 +105,12 @@ pub(super) fn save(member_dir: &Path, wal_dir: &Path, to: &Path) -> Result<i64, 
             "it ends at entry {last}, before entry {reached}"
         ))
         .into());
+    }
+    if is_torn {
+        log(Line::warn(
+            "the log ends with an incomplete write. After a crash, that was never acknowledged; if the directory is a \
+             copy, the copy may have been interrupted and the snapshot lacks the later changes",
+        ));
     }
     let mut replay = Replay::resume(store, &loaded)?;
     for entry in recovered.entries.iter().filter(|it| it.index > applied) {

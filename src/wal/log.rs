@@ -64,7 +64,7 @@ impl Wal {
         options: Options,
     ) -> Result<Self, WalError> {
         require_vacant(&*disk, dir)?;
-        let parent = dir.parent().unwrap_or(Path::new("/"));
+        let parent = crate::disk::parent_of(dir);
         match disk.create_dir(dir) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             created => created.map_err(io_error("create", dir))?,

@@ -42,7 +42,8 @@ pub use follower::LogFollower;
 pub use log::Wal;
 pub use reader::LogReader;
 pub use replay::{
-    Decoded, Recovered, decode_segment, exists, metadata, newest_snapshot, read, valid_snapshots,
+    Decoded, Recovered, decode_segment, exists, metadata, newest_snapshot, read, read_with_end,
+    valid_snapshots,
 };
 
 use crate::pb::raftpb::ConfState;

@@ -63,10 +63,19 @@ pub fn metadata(disk: &dyn Disk, dir: &Path) -> Result<Metadata, WalError> {
 
 /// Reads a log without locking or changing it, up to the point where it is currently being written.
 pub fn read(disk: &dyn Disk, dir: &Path, at: &WalSnapshot) -> Result<Recovered, WalError> {
+    read_with_end(disk, dir, at).map(|(recovered, _)| recovered)
+}
+
+/// The same, and whether the log ends with an incomplete write.
+pub fn read_with_end(
+    disk: &dyn Disk,
+    dir: &Path,
+    at: &WalSnapshot,
+) -> Result<(Recovered, bool), WalError> {
     let names = segment::needed(dir, &segment::list(disk, dir)?, at.index)?;
     let segments = open_all(disk, dir, &names, Access::Read)?;
-    let (replay, _) = Replay::run(dir, &segments, Keep::Behind(at.index))?;
-    replay.finish(dir, at)
+    let (replay, ending) = Replay::run(dir, &segments, Keep::Behind(at.index))?;
+    Ok((replay.finish(dir, at)?, ending.torn))
 }
 
 /// The snapshot records from which a member can start: those up to the last commit index written.

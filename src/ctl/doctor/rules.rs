@@ -73,6 +73,7 @@ pub(super) fn diagnose(facts: &Facts) -> Vec<Finding> {
         validity(certificate, "the client certificate", fix, &mut about);
     }
     alarms(facts, &mut about);
+    only_learners(facts, &mut about);
     quorum(facts, &mut about);
     members(facts, &mut about);
     differences(facts, &mut about);
@@ -115,6 +116,21 @@ impl About {
             problem: problem.into(),
             fix: fix.into(),
         });
+    }
+}
+
+/// A learner neither lists the members nor notices that the leader is gone.
+fn only_learners(facts: &Facts, about: &mut About) {
+    let mut statuses = (facts.endpoints.iter())
+        .filter_map(|it| it.status.as_ref())
+        .peekable();
+    if statuses.peek().is_some() && statuses.all(|status| status.is_learner) {
+        about.subject = "the cluster".to_owned();
+        about.warning(
+            "only-learners",
+            "only learners have responded, so leader, quorum and members were not examined",
+            "add a voting member to --endpoints",
+        );
     }
 }
 

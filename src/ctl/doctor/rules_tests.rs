@@ -328,6 +328,11 @@ fn faults_of_members() {
             ..member_of(4)
         });
     });
+    seeded(&["only-learners"], |facts| {
+        facts.endpoints.truncate(1);
+        facts.members.clear();
+        status(facts, 0).is_learner = true;
+    });
     seeded(&["advertised-elsewhere"], |facts| {
         facts.endpoints[1].advertised_by = Some(3);
     });

@@ -266,7 +266,7 @@ fn open_log(
                 database_path(&settings.member_dir).display(),
             )));
         }
-        let parent = dir.parent().unwrap_or(dir);
+        let parent = crate::disk::parent_of(dir);
         create_dir_all(&**disk, parent)
             .map_err(|error| failed(format!("create {}: {error}", parent.display())))?;
         let metadata = match &settings.beginning {
