@@ -20,7 +20,7 @@ pub fn run(program: &str, arguments: &[&str]) -> String {
     text
 }
 
-pub fn etcdctl(member: &Member, arguments: &[&str]) -> String {
+fn etcdctl(member: &Member, arguments: &[&str]) -> String {
     let endpoint = format!("--endpoints={}", member.endpoint);
     let arguments = [&[endpoint.as_str()], arguments].concat();
     run(env!("CARGO_BIN_EXE_etcdctl"), &arguments)

@@ -126,7 +126,7 @@ impl Caller {
                 8..20 => this.read().await,
                 _ => this.write(0).await,
             }
-            sleep(Duration::from_millis(this.random.random_range(0..60))).await;
+            sleep(Duration::from_millis(this.random.random_range(0..80))).await;
         }
     }
 
@@ -364,7 +364,7 @@ impl Watcher {
                     run.check_error(&error, true);
                 }
             }
-            sleep(Duration::from_millis(40)).await;
+            sleep(Duration::from_millis(70)).await;
         }
     }
 

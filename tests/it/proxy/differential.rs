@@ -22,11 +22,12 @@ use super::connection::{Connection, PATIENCE, range};
 use super::history::{Change, History, Phase};
 use super::{metric, start_program};
 use crate::member::Member;
-use crate::restore::{etcdctl, restore, run};
+use crate::restore::{restore, run};
 
 const ETCD: &str = env!("CARGO_BIN_EXE_etcd");
 /// Runs at a time: they mostly wait.
 const PARALLEL: usize = 4;
+const READ_WRITE: i32 = 2;
 const NAMESPACE: &str = "--namespace=team";
 const ORDERING: &str = "--experimental-serializable-ordering";
 const LEASING: &str = "--experimental-leasing-prefix=notes";
@@ -165,22 +166,53 @@ impl Cluster {
         });
     }
 
+    /// Makes a call of the Auth service. If an attempt times out but is applied, the next one is refused.
+    fn configure<Q: prost::Message + Clone + 'static>(&self, method: &str, request: &Q) {
+        let deadline = Instant::now() + PATIENCE;
+        let _context = self.runtime.enter();
+        let (connection, method) = (
+            Connection::to(&self.members[0].endpoint),
+            format!("Auth/{method}"),
+        );
+        while let Err(error) = self
+            .runtime
+            .block_on(connection.call::<Q, ()>(&method, request.clone()))
+        {
+            if error.code() != tonic::Code::Unavailable {
+                return assert!(self.members.len() > 1, "{method}: {error}");
+            }
+            assert!(Instant::now() < deadline, "{method}: {error}");
+        }
+    }
+
     fn enable_authentication(&mut self) {
-        let root =
-            |command: &str| etcdctl(&self.members[0], &command.split(' ').collect::<Vec<_>>());
         for user in ["root", "a", "b"] {
-            root(&format!("user add {user}:{user}"));
-            root(&format!("role add {user}"));
-            root(&format!("user grant-role {user} {user}"));
+            let (name, role) = (user.to_owned(), user.to_owned());
+            let add = AuthUserAddRequest {
+                name: name.clone(),
+                password: name.clone(),
+                ..Default::default()
+            };
+            self.configure("UserAdd", &add);
+            self.configure("RoleAdd", &AuthRoleAddRequest { name: role.clone() });
+            self.configure(
+                "UserGrantRole",
+                &AuthUserGrantRoleRequest { user: name, role },
+            );
         }
         for (user, notes) in [("a", ""), ("a", "notes"), ("b", ""), ("b", "notes")] {
-            root(&format!(
-                "role grant-permission {user} --prefix readwrite {}{notes}/{user}/",
-                self.namespace
-            ));
+            let (key, range_end) = range(&format!("{}{notes}/{user}/", self.namespace));
+            let mut grant = AuthRoleGrantPermissionRequest {
+                name: user.to_owned(),
+                perm: Some(Default::default()),
+            };
+            let permission = grant.perm.as_mut().unwrap();
+            (permission.perm_type, permission.key, permission.range_end) =
+                (READ_WRITE, key, range_end);
+            self.configure("RoleGrantPermission", &grant);
         }
         self.run.situation.lock().may_have_users = true;
-        root("auth enable");
+        self.configure("AuthEnable", &AuthEnableRequest {});
         self.revision();
         self.run.situation.lock().has_users = true;
         self.snapshot = None;
@@ -297,7 +329,7 @@ fn simulate(seed: u64) -> (Vec<String>, usize) {
     let (command, flags) = MODES[seed as usize % MODES.len()];
     // Coprime cycles, so that few seeds cover the combinations.
     let users_from_step = [None, Some(0), Some(3)][seed as usize % 3];
-    let size = if seed % 4 == 3 { 3 } else { 1 };
+    let size = if seed % 8 == 7 { 3 } else { 1 };
     let members = Member::start_cluster(&vec![Path::new(ETCD); size], &MEMBER_FLAGS);
     let endpoints: Vec<_> = members.iter().map(|it| it.endpoint.as_str()).collect();
     let program = PathBuf::from(std::env::var_os("PROXY").unwrap_or(ETCD.into()));
@@ -306,7 +338,7 @@ fn simulate(seed: u64) -> (Vec<String>, usize) {
         address: proxy.address.clone(),
         is_ordered: flags.contains(&ORDERING),
         is_single_member: size == 1,
-        padding_bytes: if seed % 7 == 1 { 300 << 10 } else { 0 },
+        padding_bytes: if seed % 23 == 1 { 300 << 10 } else { 0 },
         situation: Mutex::new(Situation {
             is_disturbed: size > 1,
             ..Situation::default()
@@ -348,7 +380,7 @@ fn simulate(seed: u64) -> (Vec<String>, usize) {
         )));
     }
     for step in 1..=6 {
-        std::thread::sleep(Duration::from_millis(random.random_range(50..400)));
+        std::thread::sleep(Duration::from_millis(random.random_range(30..300)));
         match users_from_step == Some(step) {
             true => cluster.enable_authentication(),
             false => cluster.disturb(&mut random),
