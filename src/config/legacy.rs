@@ -8,10 +8,9 @@ use super::value::Value;
 use crate::logging::Line;
 
 /// Removed values of options that still exist: option, value, and the value in its place.
-pub(super) const VALUES: [(&str, &str, &str); 3] = [
+pub(super) const VALUES: [(&str, &str, &str); 2] = [
     ("logger", "capnslog", "zap"),
     ("discovery-fallback", "proxy", "exit"),
-    ("v2-deprecation", "not-yet", "write-only"),
 ];
 
 const REMOVED: &str = "option was removed; it has no effect";

@@ -37,7 +37,6 @@ const V2_STAGES: &[&str] = &[
     "write-only-skip-check",
     "write-only-drop-data",
     "gone",
-    "not-yet",
 ];
 /// The default rotation as etcd's help shows it.
 pub const LOG_ROTATION: &str =

@@ -1,4 +1,4 @@
-//! Writes a member directory for etcd: its database, and the snapshot file from which its raft starts.
+//! Writes the database of a restored member for etcd.
 
 use std::path::Path;
 
@@ -6,35 +6,23 @@ use bytes::Bytes;
 use serde_json::json;
 
 use crate::bbolt::{Beside, File, write_beside};
-use crate::disk::RealDisk;
 use crate::store::{Bucket, BucketWrite};
-use crate::takeover::snap_file;
 use crate::types::{BoxError, Revision};
 
 use super::bootstrap::Founding;
 use super::edited::Edited;
 use super::member::{TERM, compacted_until};
 
-/// Writes the snapshot file and `db` into an existing directory; `db` still has to be installed under its name.
+/// Writes `db` into an existing directory; it still has to be installed under its name.
 pub(super) fn write(
     file: &File,
     founding: &Founding,
     raised: Option<Revision>,
     snap_dir: &Path,
 ) -> Result<Beside, BoxError> {
-    let (members, rows) = founding.membership()?;
+    let (_, rows) = founding.membership()?;
     let edited = edited(file, founding, rows, raised)?;
-    let database = write_beside(&edited, &snap_dir.join("db"))?;
-    let at = (founding.index(), TERM);
-    snap_file::write(
-        &RealDisk,
-        snap_dir,
-        at,
-        founding.conf_state(),
-        members.to_tree(),
-    )
-    .map_err(|error| format!("write a .snap file in {}: {error}", snap_dir.display()))?;
-    Ok(database)
+    Ok(write_beside(&edited, &snap_dir.join("db"))?)
 }
 
 fn edited<'a>(

@@ -31,6 +31,7 @@ use crate::store::{
     self, Bucket, BucketRow, BucketWrite, Change, Checkpoint, Edit, Frozen, Importer, Mark,
     PAGE_CACHE_BYTES, RevisionRow, Store, Unfinished,
 };
+use crate::takeover::snap_file;
 use crate::types::{BoxError, Origin, RestoreId, Revision};
 
 use super::bootstrap::{self, Founding};
@@ -171,7 +172,7 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
         let located = source.locate(&scratch).await;
         let located = located.map_err(|failure| failure.message.unwrap_or_default())?;
         let content = match (located.replay, copy) {
-            (Some(replay), _) => Content::Archive(replay),
+            (Some(replay), _) => Content::Archive(Box::new(replay)),
             (None, Some(copy)) => Content::Snapshot(as_snapshot(&copy.frozen()?, &scratch)?),
             (None, None) => {
                 if go {
@@ -220,12 +221,12 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
                 }
             }
             Content::Archive(replay) if go => {
-                let (restore_id, file) = member.snapshot_of(replay, &scratch)?;
+                let (restore_id, file) = member.snapshot_of(*replay, &scratch)?;
                 remove_scratch()?;
                 member.write_for_go(&file, restore_id, &disk)
             }
             Content::Archive(replay) => {
-                member.adopt(replay, &disk)?;
+                member.adopt(*replay, &disk)?;
                 Ok(remove_scratch()?)
             }
         };
@@ -278,7 +279,7 @@ fn as_snapshot(state: &Frozen, scratch: &Path) -> Result<File, BoxError> {
 enum Content {
     Snapshot(File),
     /// The state of a moment in an archive.
-    Archive(Replay),
+    Archive(Box<Replay>),
 }
 
 fn log_members(founding: &Founding) {
@@ -536,6 +537,12 @@ impl New<'_> {
 
     fn write_log(&self, disk: &Arc<dyn Disk>, restore_id: RestoreId) -> Result<(), BoxError> {
         self.raised.admit(restore_id)?;
+        // etcd's raft starts from this file, and its tools read the log from there.
+        let (founding, snap_dir) = (self.founding, self.member_dir.join("snap"));
+        let (at, members) = ((founding.index(), TERM), founding.membership()?.0.to_tree());
+        create_dir_all(&**disk, &snap_dir)
+            .and_then(|()| snap_file::write(&**disk, &snap_dir, at, founding.conf_state(), members))
+            .map_err(|error| format!("write a .snap file in {}: {error}", snap_dir.display()))?;
         let parent = self.wal_dir.parent().unwrap_or(self.wal_dir);
         create_dir_all(&**disk, parent).map_err(|error| path_error("mkdir", parent, &error))?;
         Ok(self

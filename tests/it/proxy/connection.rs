@@ -50,7 +50,8 @@ impl Connection {
         let (requests, mut responses) = self.stream(method, request).await?;
         drop(requests);
         let response = tokio::time::timeout(PATIENCE, responses.message()).await;
-        let response = response.map_err(|_| Status::aborted("no response"))??;
+        let response =
+            response.map_err(|_| Status::aborted(format!("no response to {method}")))??;
         response.ok_or_else(|| Status::unavailable("no message"))
     }
 
@@ -80,7 +81,7 @@ impl Connection {
         Ok((
             sender,
             opened
-                .map_err(|_| Status::aborted("no response"))??
+                .map_err(|_| Status::aborted(format!("no headers for {method}")))??
                 .into_inner(),
         ))
     }

@@ -5,6 +5,7 @@
 //! program as the proxy. A seed fixes the scenario and each
 //! client's choices, not the timing of the processes.
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -38,12 +39,10 @@ const MODES: [(&str, &[&str]); 5] = [
     ("grpc-proxy", &[LEASING, NAMESPACE, ORDERING]),
     ("gateway", &[]),
 ];
-const MEMBER_FLAGS: [&str; 5] = [
+const MEMBER_FLAGS: [&str; 3] = [
     "--bcrypt-cost=4",
     "--auth-token-ttl=1",
     "--watch-progress-notify-interval=200ms",
-    "--heartbeat-interval=40",
-    "--election-timeout=400",
 ];
 
 /// The members, and what happens to them.
@@ -423,7 +422,11 @@ fn a_proxy_gives_the_answers_of_a_direct_connection() {
             let outcome = std::panic::catch_unwind(|| simulate(seed));
             let (violations, compared) = outcome.unwrap_or_else(|_| (vec!["panic".to_owned()], 0));
             events.fetch_add(compared, Ordering::Relaxed);
-            for violation in violations.iter().take(5) {
+            let mut kinds = HashSet::new();
+            for violation in violations
+                .iter()
+                .filter(|it| kinds.insert(it.split(':').next()))
+            {
                 println!("seed {seed}: {violation}");
             }
             failed.lock().extend(violations.first().map(|_| seed));
