@@ -236,28 +236,49 @@ fn a_namespace_hides_the_inspection_service() {
 #[test]
 fn a_write_waits_until_the_owner_of_its_key_has_given_it_up() {
     let member = Member::start(&[]);
-    let proxy = start(
-        "grpc-proxy",
-        &member.endpoint,
-        &["--experimental-leasing-prefix=n"],
-    );
-    // The note `na` on the key `a`.
-    let (note, key) = (r#"{"key":"bmE="}"#, r#"{"key":"YQ=="}"#);
-    call(&member.endpoint, "kv/put", "", note);
-    let mut owner = watch(&member.endpoint, r#"{"key":"bmE=","start_revision":"3"}"#);
+    let flags = ["--namespace=t", "--experimental-leasing-prefix=n"];
+    let proxy = start("grpc-proxy", &member.endpoint, &flags);
+    let direct = |path: &str, body: &str| call(&member.endpoint, path, "", body).1;
+    // The key `ta`, and the note `tna` on it.
+    let (key, note) = (r#"{"key":"dGE="}"#, r#"{"key":"dG5h"}"#);
+    direct("kv/put", key);
+    direct("kv/put", note);
+    let mut owner = watch(&member.endpoint, r#"{"key":"dG5h","start_revision":"4"}"#);
     let address = proxy.address.clone();
-    let writer = std::thread::spawn(move || call(&address, "kv/put", "", key));
+    let from_a = r#"{"key":"YQ==","range_end":"AA=="}"#;
+    let writer = std::thread::spawn(move || call(&address, "kv/deleterange", "", from_a));
     assert!(
         owner.any(|line| line.contains(r#""value":"UkVWT0tF""#)),
         "no REVOKE"
     );
-    assert!(
-        !call(&member.endpoint, "kv/range", "", key)
-            .1
-            .contains("kvs")
+    assert!(direct("kv/range", key).contains("kvs"));
+    direct("kv/deleterange", note);
+    assert!(writer.join().unwrap().1.contains(r#""deleted":"1""#));
+}
+
+#[test]
+fn shared_watches_prefer_a_member_with_a_leader_but_need_none() {
+    let program = Path::new(env!("CARGO_BIN_EXE_etcd"));
+    let mut minority = Member::start_cluster(
+        &[program; 2],
+        &["--heartbeat-interval=50", "--election-timeout=500"],
     );
-    call(&member.endpoint, "kv/deleterange", "", note);
-    assert!(writer.join().unwrap().1.contains(r#""revision":"5""#));
+    minority.truncate(1);
+    while metric(&minority[0].endpoint, "etcd_server_has_leader ") != "0" {
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    let alone = start("grpc-proxy", &minority[0].endpoint, &[]);
+    assert!(watch(&alone.address, r#"{"key":"YQ=="}"#).any(|line| line.contains("created")));
+
+    // It stands for the majority, since a proxy does not compare its endpoints.
+    let majority = Member::start(&[]);
+    let endpoints = format!("{},{}", minority[0].endpoint, majority.endpoint);
+    call(&majority.endpoint, "kv/put", "", r#"{"key":"YQ=="}"#);
+    for _ in 0..4 {
+        let proxy = start("grpc-proxy", &endpoints, &[]);
+        let mut lines = watch(&proxy.address, r#"{"key":"YQ==","start_revision":"2"}"#);
+        assert!(lines.any(|line| line.contains("events")));
+    }
 }
 
 /// A member serves 128 long reads per connection.

@@ -31,8 +31,8 @@ pub(super) struct Leasing {
     pub(super) upstream: Arc<Upstream>,
     /// The prefix of notes, as the cluster knows it.
     pub(super) notes: Bytes,
-    /// Length of the namespace, which notes have in front as well.
-    pub(super) namespace_bytes: usize,
+    /// Notes have it in front as well.
+    pub(super) namespace: Bytes,
 }
 
 impl Leasing {
@@ -67,7 +67,7 @@ impl Leasing {
 
     /// The note on a key.
     fn note(&self, key: &[u8]) -> Bytes {
-        let key = key.get(self.namespace_bytes..).unwrap_or_default();
+        let key = key.get(self.namespace.len()..).unwrap_or_default();
         BytesMut::from_iter(self.notes.iter().chain(key)).freeze()
     }
 
@@ -84,7 +84,10 @@ impl Leasing {
         }
         let notes = written.iter().map(|(key, end)| match &end[..] {
             [] => (self.note(key), Bytes::new()),
-            [0] => (self.note(key), prefix_end(&self.notes).into()),
+            // The end of all keys, or of the namespace.
+            end if end == [0] || !end.starts_with(&self.namespace) => {
+                (self.note(key), prefix_end(&self.notes).into())
+            }
             end => (self.note(key), self.note(end)),
         });
         let notes: Vec<_> = notes.collect();

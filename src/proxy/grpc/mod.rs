@@ -100,7 +100,7 @@ async fn run(flags: &Flags) -> Result<Infallible, String> {
         Leasing {
             upstream: upstream.clone(),
             notes: namespace.range(&notes.into(), &Bytes::new()).0,
-            namespace_bytes: namespace.0.len(),
+            namespace: namespace.0.clone(),
         }
     });
     let is_ordered = flags.bool("experimental-serializable-ordering");

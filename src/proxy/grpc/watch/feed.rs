@@ -11,7 +11,7 @@ use crate::pb::Event;
 use crate::pb::etcdserverpb::watch_create_request::FilterType;
 use crate::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 
-/// Recent events that a feed keeps for watchers that start in the past.
+/// Recent events that a feed keeps for watchers that join it from a catch-up feed or after a pause.
 const RECENT_BYTES_MAX: usize = if cfg!(test) { 800 } else { 256 << 10 };
 
 /// A client's stream, and the watch ID on it.

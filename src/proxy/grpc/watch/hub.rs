@@ -27,6 +27,11 @@ const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Interval of [`Sharing::tick`], and the delay before a retry.
 const TICK: Duration = Duration::from_millis(50);
 
+/// A member without a leader may be partitioned from the others, and would stall every watcher. So it only gets the stream
+/// after this many attempts to find a better one, and only for a while.
+const LEADERLESS_ATTEMPTS: usize = 6;
+const LEADERLESS_DURATION: Duration = Duration::from_secs(5);
+
 /// One for streams that continue without a leader, and one for those that end.
 pub struct Hubs([Arc<Hub>; 2]);
 
@@ -36,26 +41,19 @@ pub struct Hub {
     pub(super) is_needed: Notify,
     is_disabled: AtomicBool,
     upstream: Arc<Upstream>,
-    /// Those of a client that does not identify itself.
-    headers: HeaderMap,
+    requires_leader: bool,
 }
 
 impl Hubs {
     /// Keys lose their first `prefix_bytes`.
     pub fn start(upstream: &Arc<Upstream>, prefix_bytes: usize) -> Self {
         Self([false, true].map(|requires_leader| {
-            let mut headers = HeaderMap::new();
-            headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-            headers.insert(TE, HeaderValue::from_static("trailers"));
-            if requires_leader {
-                headers.insert("hasleader", HeaderValue::from_static("true"));
-            }
             let hub = Arc::new(Hub {
                 sharing: Mutex::new(Sharing::new(prefix_bytes)),
                 is_needed: Notify::new(),
                 is_disabled: AtomicBool::new(false),
                 upstream: upstream.clone(),
-                headers,
+                requires_leader,
             });
             tokio::spawn(hub.clone().run());
             hub
@@ -72,14 +70,25 @@ impl Hubs {
 
 impl Hub {
     async fn run(self: Arc<Self>) {
+        let mut leaderless = 0;
         loop {
             while self.sharing.lock().is_idle() {
                 self.is_needed.notified().await;
             }
-            let ended = self.serve().await;
+            let ended = if leaderless < LEADERLESS_ATTEMPTS {
+                self.serve(&anonymous(true)).await
+            } else {
+                leaderless = 0;
+                let served =
+                    tokio::time::timeout(LEADERLESS_DURATION, self.serve(&anonymous(false))).await;
+                served.unwrap_or(Ok(()))
+            };
             self.sharing.lock().disconnect();
             let Err(status) = ended else { continue };
             match status.code() {
+                _ if status.message() == text::NO_LEADER && !self.requires_leader => {
+                    leaderless += 1
+                }
                 Code::Unavailable | Code::Internal | Code::Cancelled
                     if status.message() != text::NO_LEADER => {}
                 // One client's large events, or the kind of endpoint, would end everybody's watches again and again.
@@ -101,16 +110,16 @@ impl Hub {
     }
 
     /// Serves the watchers on one stream, until none is left.
-    async fn serve(&self) -> Result<(), Status> {
+    async fn serve(&self, headers: &HeaderMap) -> Result<(), Status> {
         // Requests would accumulate meanwhile.
         self.upstream.client.ready().await;
         let (sender, requests) = mpsc::unbounded_channel::<WatchRequest>();
         let frames = UnboundedReceiverStream::new(requests)
             .map(|request| Ok::<_, Status>(Frame::data(framed(&request.encode_to_vec()))));
         let body = tonic::body::Body::new(StreamBody::new(frames));
-        let mut responses = self.upstream.stream(WATCH, &self.headers, body);
+        let mut responses = self.upstream.stream(WATCH, headers, body);
         let is_resumed = self.sharing.lock().connect(sender);
-        let mut latest = pin!(self.latest().fuse());
+        let mut latest = pin!(self.latest(headers).fuse());
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -138,12 +147,23 @@ impl Hub {
     }
 
     /// The header of a linearizable read, once there is a quorum; `None` if it is refused, as the watchers then are.
-    async fn latest(&self) -> Option<ResponseHeader> {
+    async fn latest(&self, headers: &HeaderMap) -> Option<ResponseHeader> {
         loop {
-            match self.upstream.latest(&self.headers, vec![0].into()).await {
+            match self.upstream.latest(headers, vec![0].into()).await {
                 Err(status) if status.code() == Code::Unavailable => tokio::time::sleep(TICK).await,
                 answered => return answered.ok(),
             }
         }
     }
+}
+
+/// The headers of a client that does not identify itself.
+fn anonymous(requires_leader: bool) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    headers.insert(TE, HeaderValue::from_static("trailers"));
+    if requires_leader {
+        headers.insert("hasleader", HeaderValue::from_static("true"));
+    }
+    headers
 }

@@ -1,6 +1,6 @@
 //! Which watcher is served by which upstream watch. Knows no clock and does no I/O.
 //!
-//! A topic has one live feed, which starts at the member's current revision. Watchers that start before its recent events are
+//! A topic has one live feed, which starts at the member's current revision. Watchers that start before its latest event are
 //! served by a catch-up feed, until that has reached them. A watcher whose client does not read is paused, and continues in the
 //! same way.
 //!
@@ -302,6 +302,7 @@ impl Sharing {
         let Some((stream_id, watch_id)) = asker else {
             return Ok(());
         };
+        let mut may_replay = true;
         if let Some(stream) = self.streams.get_mut(&stream_id)
             && let Some(watcher) = stream.watchers.get_mut(&watch_id)
             && !std::mem::replace(&mut watcher.is_created, true)
@@ -309,13 +310,15 @@ impl Sharing {
             if watcher.wishes.next == 0 {
                 watcher.wishes.next = first;
             }
+            // Only the member knows whether past events have been compacted.
+            may_replay = watcher.wishes.next >= first;
             stream.next_watch_id += i64::from(stream.next_watch_id == watch_id);
             stream.outbox.send(Delivery::Response(WatchResponse {
                 watch_id,
                 ..response
             }));
         }
-        self.attach((stream_id, watch_id));
+        self.attach_to_feed((stream_id, watch_id), may_replay);
         Ok(())
     }
 
@@ -378,6 +381,11 @@ impl Sharing {
 
     /// Adds a watcher without a feed to one that has its next event.
     fn attach(&mut self, id: WatcherId) {
+        self.attach_to_feed(id, true);
+    }
+
+    /// `may_replay`: whether its first events may be among the feed's recent ones.
+    fn attach_to_feed(&mut self, id: WatcherId, may_replay: bool) {
         let Some(watcher) = self.watcher(id) else {
             return;
         };
@@ -386,7 +394,11 @@ impl Sharing {
             return;
         };
         let floor = |id: &i64| self.feeds.get(id).map_or(0, |feed| feed.floor);
-        let covers = |id: &i64| self.feeds.get(id).is_some_and(|feed| feed.covers(next));
+        let covers = |id: &i64| {
+            self.feeds.get(id).is_some_and(|feed| {
+                feed.covers(next) && (may_replay || feed.since(next).is_empty())
+            })
+        };
         let Some(live) = feeds.live.filter(|live| floor(live) > 0) else {
             return self.probe(id);
         };

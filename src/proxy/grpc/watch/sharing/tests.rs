@@ -299,6 +299,19 @@ fn a_stream_ends_after_a_rollback_but_not_for_a_member_that_lags() {
 }
 
 #[test]
+fn recent_events_are_not_served_after_their_compaction() {
+    let mut world = World::new(2);
+    world.create(0, 0);
+    world.settle();
+    world.revision = 3;
+    world.settle();
+    world.compacted = 3;
+    world.create(1, 2);
+    world.settle();
+    assert!(world.clients[1].watchers.is_empty());
+}
+
+#[test]
 fn an_endpoint_that_assigns_its_own_watch_ids_is_not_trusted() {
     let mut world = World::new(1);
     world.create(0, 0);
