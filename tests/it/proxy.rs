@@ -264,7 +264,9 @@ fn shared_watches_prefer_a_member_with_a_leader_but_need_none() {
         &["--heartbeat-interval=50", "--election-timeout=500"],
     );
     minority.truncate(1);
+    let deadline = std::time::Instant::now() + connection::PATIENCE;
     while metric(&minority[0].endpoint, "etcd_server_has_leader ") != "0" {
+        assert!(std::time::Instant::now() < deadline, "the leader stays");
         std::thread::sleep(Duration::from_millis(50));
     }
     let alone = start("grpc-proxy", &minority[0].endpoint, &[]);
