@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::options::Support;
+use super::support::Support;
 use crate::go::parse_bool;
 
 /// A feature gate of etcd 3.7.

@@ -2,7 +2,8 @@
 
 use std::fmt::Write as _;
 
-use super::options::{Group, Support};
+use super::options::Group;
+use super::support::Support;
 use super::table::OPTIONS;
 use super::value::Kind;
 

@@ -1,7 +1,8 @@
 //! Settings of etcd 3.4 to 3.6 that 3.7 has removed. This server takes over their data, so it accepts their configuration.
 
-use super::options::{Opt, Support};
+use super::options::Opt;
 use super::settings::{Setting, Settings};
+use super::support::Support;
 use super::table::{OPTIONS, position};
 use super::validate::{ConfigError, invalid};
 use super::value::Value;

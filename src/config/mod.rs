@@ -43,6 +43,7 @@ mod sample;
 mod secrets;
 mod settings;
 mod sources;
+mod support;
 pub mod table;
 #[cfg(test)]
 mod tests;

@@ -12,7 +12,8 @@ use Kind::{
 
 use Support::{Gate, Implies, Removed, Renamed};
 
-use super::options::{Group, Opt, Support, opt};
+use super::options::{Group, Opt, opt};
+use super::support::Support;
 use super::value::Kind;
 
 const fn ignored(name: &'static str) -> Opt {

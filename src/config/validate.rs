@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use super::gates::GATES;
-use super::options::Support;
 use super::settings::Settings;
+use super::support::Support;
 use super::table::OPTIONS;
 use crate::go::quote;
 use crate::logging::{self, GoDuration, Line};

@@ -2,7 +2,8 @@
 
 use super::super::gates::GATES;
 use super::super::legacy::VALUES;
-use super::super::options::{Opt, Support};
+use super::super::options::Opt;
+use super::super::support::Support;
 use super::*;
 
 #[test]

@@ -15,7 +15,7 @@ mod tests;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -28,7 +28,6 @@ use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{
     ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use progress::ProgressRequests;
 
 /// The ID in responses that concern no watcher, or all of them.
 const NO_WATCH_ID: i64 = -1;
@@ -86,6 +85,17 @@ struct TopicFeeds {
     watchers: usize,
     live: Option<i64>,
     catching_up: Vec<i64>,
+}
+
+#[derive(Default)]
+struct ProgressRequests {
+    /// Streams whose request is in flight. Later ones wait, since the response may be older than their request.
+    asked: HashSet<u64>,
+    waiting: HashSet<u64>,
+    /// The request says nothing about feeds that were started after it.
+    last_feed: i64,
+    /// Whether there was a tick since it was sent.
+    is_overdue: bool,
 }
 
 /// What clients ask for.

@@ -3,22 +3,9 @@
 //! A member ignores a progress request while any watch of the stream is behind. On the shared stream that may be another
 //! client's, so requests are repeated until they are answered.
 
-use hashbrown::HashSet;
-
 use super::{NO_WATCH_ID, SharedWatcher, Sharing, Source};
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{ResponseHeader, WatchProgressRequest, WatchResponse};
-
-#[derive(Default)]
-pub(super) struct ProgressRequests {
-    /// Streams whose request is in flight. Later ones wait, since the response may be older than their request.
-    asked: HashSet<u64>,
-    waiting: HashSet<u64>,
-    /// The request says nothing about feeds that were started after it.
-    last_feed: i64,
-    /// Whether there was a tick since it was sent.
-    is_overdue: bool,
-}
 
 impl Sharing {
     pub(in super::super) fn request_progress(&mut self, stream: u64) {
