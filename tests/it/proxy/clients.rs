@@ -338,6 +338,8 @@ pub struct Watcher {
     cancelled: Vec<i64>,
     /// The revision of the latest response to a progress request.
     progress: i64,
+    /// Catching up with large values may take long on a busy machine; only silence is a failure.
+    last_event: Instant,
 }
 
 impl Watcher {
@@ -391,6 +393,7 @@ impl Watcher {
             watches: BTreeMap::new(),
             cancelled: Vec::new(),
             progress: 0,
+            last_event: Instant::now(),
         })
     }
 
@@ -425,10 +428,10 @@ impl Watcher {
 
     /// Reads until a progress notification confirms that nothing is missing.
     async fn finish(&mut self) -> Result<(), Status> {
-        let deadline = Instant::now() + PATIENCE;
+        self.last_event = Instant::now();
         while self.run.phase_since(self.opened) != Phase::Restoring {
             self.read_for(30).await?;
-            if Instant::now() > deadline {
+            if self.last_event.elapsed() > PATIENCE {
                 return Err(Status::aborted("a stream does not reach the last revision"));
             }
             let Some(last) = self
@@ -549,6 +552,7 @@ impl Watcher {
             self.progress = if id == -1 { revision } else { self.progress };
         } else {
             let watch = self.watches.get_mut(&id).ok_or_else(stray)?;
+            self.last_event = Instant::now();
             for event in &response.events {
                 let change = Change::of(event);
                 let is_own = change.key.starts_with(&watch.prefix);
