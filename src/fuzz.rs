@@ -9,18 +9,19 @@ use bytes::Bytes;
 use prost::Message;
 use prost::encoding::encode_varint;
 
-use crate::auth::Tokens;
-use crate::bbolt;
 use crate::config::{self, Sources};
-use crate::gateway::{read_json, read_websocket};
-use crate::mvcc::{check_delete, check_put, check_range, check_range_stream, check_txn};
-use crate::pb::etcdserverpb as pb;
-use crate::pb::text::Redacted;
-use crate::peer::read_stream;
-use crate::raft::eraftpb::{ConfChange, ConfState, Entry, EntryType, HardState};
-use crate::raft::{Config, Core, Restored};
-use crate::rpc::{read_messages, verify_token};
-use crate::{tls, wal};
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_base::pb::text::Redacted;
+use etcd_core::auth::Tokens;
+use etcd_core::mvcc::{check_delete, check_put, check_range, check_range_stream, check_txn};
+use etcd_core::raft::eraftpb::{ConfChange, ConfState, Entry, EntryType, HardState};
+use etcd_core::raft::{Config, Core, Restored};
+use etcd_member::gateway::{read_json, read_websocket};
+use etcd_member::peer::read_stream;
+use etcd_member::rpc::{read_messages, verify_token};
+use etcd_platform::tls;
+use etcd_storage::bbolt;
+use etcd_storage::wal;
 
 /// A fuzz target with its name, which is also the name of its corpus.
 pub type Target = (&'static str, fn(&[u8]));

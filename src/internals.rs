@@ -2,64 +2,64 @@
 //! compiler reports what nothing uses.
 
 pub mod bbolt {
-    pub use crate::bbolt::File;
+    pub use etcd_storage::bbolt::File;
 }
 pub mod client {
-    pub use crate::client::RequestBody;
+    pub use etcd_client::RequestBody;
 }
 pub mod disk {
-    pub use crate::disk::{Disk, Fault, SimulatedDisk};
+    pub use etcd_base::disk::{Disk, Fault, SimulatedDisk};
 }
 pub mod failpoint {
-    pub use crate::failpoint::NAMES;
+    pub use etcd_base::failpoint::NAMES;
 }
 pub mod fault {
-    pub use crate::fault::{Fault, plant};
+    pub use etcd_base::fault::{Fault, plant};
 }
 pub mod lease {
-    pub use crate::lease::Expiry;
+    pub use etcd_core::lease::Expiry;
 }
 pub mod machine {
-    pub use crate::machine::{
+    pub use etcd_core::machine::{
         Applied, ApplyError, Command, Effect, Machine, Published, Request, Response,
     };
 }
 pub mod membership {
-    pub use crate::membership::Member;
+    pub use etcd_core::membership::Member;
 }
 pub mod metrics {
-    pub use crate::metrics::grpc_code_name;
+    pub use etcd_platform::metrics::grpc_code_name;
 }
 pub mod mvcc {
-    pub use crate::mvcc::{KvHash, MvccError};
+    pub use etcd_core::mvcc::{KvHash, MvccError};
 }
 pub mod net {
-    pub use crate::net::{Gathered, HttpOptions};
+    pub use etcd_platform::net::{Gathered, HttpOptions};
 }
 pub mod node {
-    pub use crate::node::{Beginning, CorruptionChecks, Logins, Received, Settings, open};
+    pub use etcd_member::node::{Beginning, CorruptionChecks, Logins, Received, Settings, open};
 }
 pub mod pb {
-    pub use crate::pb::{Event, EventType, KeyValue, KeyValueFields, etcdserverpb, inspectpb};
+    pub use etcd_base::pb::{Event, EventType, KeyValue, KeyValueFields, etcdserverpb, inspectpb};
 }
 pub mod raft {
-    pub use crate::raft::{
+    pub use etcd_core::raft::{
         Actions, Config, Core, CoreStatus, Driver, FETCH_BYTES_MAX, Fetch, Proposal, Rejected,
         Restored, Role, Write, eraftpb,
     };
 }
 pub mod store {
-    pub use crate::store::{Change, Checkpoint, Snapshot, Store, StoreError, Values};
+    pub use etcd_storage::store::{Change, Checkpoint, Snapshot, Store, StoreError, Values};
 }
 pub mod tls {
-    pub use crate::tls::{Client, ClientOptions};
+    pub use etcd_platform::tls::{Client, ClientOptions};
 }
 pub mod types {
-    pub use crate::types::{LeaseId, MemberId};
+    pub use etcd_base::types::{LeaseId, MemberId};
 }
 pub mod wal {
-    pub use crate::wal::{Decoded, LogReader, Wal, WalError, decode_segment};
+    pub use etcd_storage::wal::{Decoded, LogReader, Wal, WalError, decode_segment};
 }
 pub mod watch {
-    pub use crate::watch::{Delivery, Events, Hub, Outbox, StreamId};
+    pub use etcd_core::watch::{Delivery, Events, Hub, Outbox, StreamId};
 }

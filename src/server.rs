@@ -28,18 +28,18 @@ use tokio::sync::oneshot;
 
 use crate::config::{self, Config, Done, Start};
 use crate::discovery;
-use crate::http::Shutdown;
-use crate::logging;
-use crate::metrics;
-use crate::net::HttpClient;
-use crate::node::{NodeHandle, Running};
-use crate::proxy;
-use crate::rpc::TokenKind;
-use crate::secrets::without_secrets;
-use crate::systemd::{self, Notifier};
-use crate::traces;
-use crate::types::MemberId;
 use ending::Stop;
+use etcd_base::secrets::without_secrets;
+use etcd_base::types::MemberId;
+use etcd_member::http::Shutdown;
+use etcd_member::node::{NodeHandle, Running};
+use etcd_member::rpc::TokenKind;
+use etcd_platform::logging;
+use etcd_platform::metrics;
+use etcd_platform::net::HttpClient;
+use etcd_platform::systemd::{self, Notifier};
+use etcd_platform::traces;
+use etcd_proxy as proxy;
 use listeners::Listeners;
 
 /// Number of threads for blocking calls: starting and stopping the member, and name resolution. Long reads have their
@@ -142,7 +142,7 @@ async fn member(config: &Config) -> Result<Option<Version>, Stop> {
     let notifier = Arc::new(Notifier::default());
     announce::initializing(config);
     #[cfg(feature = "failpoints")]
-    crate::failpoint::start().map_err(Stop::Configuration)?;
+    etcd_base::failpoint::start().map_err(Stop::Configuration)?;
     if config.storage.memory_mlock {
         memory::lock().map_err(Stop::Configuration)?;
     }
@@ -173,9 +173,9 @@ async fn member(config: &Config) -> Result<Option<Version>, Stop> {
         announce::initial_cluster_ignored(config);
     }
     notifier.status("replaying the log");
-    let opening = tokio::task::spawn_blocking(move || crate::node::start(settings));
+    let opening = tokio::task::spawn_blocking(move || etcd_member::node::start(settings));
     let mut running = tokio::select! {
-        started = waiting(&notifier, Duration::ZERO, crate::disk::operations, opening) => {
+        started = waiting(&notifier, Duration::ZERO, etcd_base::disk::operations, opening) => {
             started.map_err(|error| Stop::Failure(error.to_string()))??
         }
         // Replay cannot be interrupted; it only reads the log.

@@ -12,9 +12,9 @@ use super::resolve::{auto_compaction, quota_bytes, snapshot_count};
 use super::settings::Settings;
 use super::table::{OPTIONS, position};
 use super::value::Value;
-use crate::logging::{FieldValue, GoDuration, Line};
-use crate::net::Url;
-use crate::node::AutoCompaction;
+use etcd_member::node::AutoCompaction;
+use etcd_platform::logging::{FieldValue, GoDuration, Line};
+use etcd_platform::net::Url;
 
 impl Settings {
     /// The line, to be logged once it is known whether the member has data. `local_address` is the source address for

@@ -6,8 +6,8 @@
 
 use super::settings::{Origin, Settings};
 use super::table::{OPTIONS, position_of_flag};
-use crate::go::quote;
-use crate::secrets::CONCEALED;
+use etcd_base::go::quote;
+use etcd_base::secrets::CONCEALED;
 
 /// The result of parsing the arguments.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 
 use std::{fmt, io};
 
-use crate::logging::Line;
+use etcd_platform::logging::Line;
 
 /// The process failed; a restart may help.
 pub const EXIT_FAILURE: u8 = 1;

@@ -12,8 +12,8 @@ use strsim::levenshtein;
 
 use super::settings::{Origin, Settings};
 use super::table::OPTIONS;
-use crate::go::quote;
-use crate::logging::Line;
+use etcd_base::go::quote;
+use etcd_platform::logging::Line;
 
 /// The environment in its original order. Invalid UTF-8 is replaced.
 pub(super) type Variables = Vec<(String, String)>;

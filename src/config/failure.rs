@@ -13,8 +13,8 @@ use super::sources::Sources;
 use super::table::OPTIONS;
 use super::validate::ConfigError;
 use super::value::Kind;
-use crate::go::quote;
-use crate::logging::Line;
+use etcd_base::go::quote;
+use etcd_platform::logging::Line;
 
 /// What went wrong while the configuration was read.
 #[derive(Debug)]

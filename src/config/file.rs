@@ -13,8 +13,8 @@ use super::settings::{Origin, Settings};
 use super::table::OPTIONS;
 use super::value::{Kind, Value};
 use super::yaml::{self, YamlNode, YamlText};
-use crate::logging::Line;
-use crate::net::url;
+use etcd_platform::logging::Line;
+use etcd_platform::net::url;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FileError {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::support::Support;
-use crate::go::parse_bool;
+use etcd_base::go::parse_bool;
 
 /// A feature gate of etcd 3.7.
 #[derive(Clone, Copy, Debug)]

@@ -7,7 +7,7 @@ use super::model::Config;
 use super::settings::Settings;
 use super::sources::Sources;
 use super::{environment, file, resolve, table, unintended};
-use crate::logging::Line;
+use etcd_platform::logging::Line;
 
 /// The settings as given, before validation.
 pub(super) struct Gathered {
@@ -108,7 +108,7 @@ fn read_file_into(
     let bytes = (sources.read_file)(path).map_err(|error| file::LocatedFileError {
         error: file::FileError::Open {
             path: path.display().to_string(),
-            reason: crate::go::os_error_text(&error),
+            reason: etcd_base::go::os_error_text(&error),
             kind: error.kind(),
         },
         path: path.to_owned(),

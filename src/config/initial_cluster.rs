@@ -9,10 +9,10 @@ use std::fmt;
 use std::net::ToSocketAddrs;
 use std::time::{Duration, Instant};
 
-use crate::go::{os_error_text, quote};
-use crate::logging::Line;
-use crate::membership::{Member, member_id};
-use crate::net::{Url, url};
+use etcd_base::go::{os_error_text, quote};
+use etcd_core::membership::{Member, member_id};
+use etcd_platform::logging::Line;
+use etcd_platform::net::{Url, url};
 
 /// Timeout and interval of name resolution.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -342,8 +342,8 @@ mod tests {
             assert_eq!(found, ids.into_iter().collect());
             let ids = members
                 .iter()
-                .map(|member| crate::types::MemberId(member.id));
-            assert_eq!(crate::membership::cluster_id(ids).0, cluster_id);
+                .map(|member| etcd_base::types::MemberId(member.id));
+            assert_eq!(etcd_core::membership::cluster_id(ids).0, cluster_id);
         }
     }
 }

@@ -22,7 +22,7 @@ use super::table::OPTIONS;
 use super::unit::{self, Unit};
 use super::value::Kind;
 use super::{command_line, sample};
-use crate::logging::{Level, Line};
+use etcd_platform::logging::{Level, Line};
 
 /// Reads `etcd discovery check …`: returns what the member would read.
 pub(super) fn discovery<'a>(sources: &Sources<'a>) -> Result<Sources<'a>, Done> {

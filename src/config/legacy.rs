@@ -6,7 +6,7 @@ use super::support::Support;
 use super::table::{OPTIONS, position};
 use super::validate::{ConfigError, invalid};
 use super::value::Value;
-use crate::logging::Line;
+use etcd_platform::logging::Line;
 
 /// Removed values of options that still exist: option, value, and the value in its place.
 pub(super) const VALUES: [(&str, &str, &str); 2] = [

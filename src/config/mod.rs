@@ -15,7 +15,7 @@
 //! Deliberately absent: drop-in directories, includes, variables in values. Changes take effect at the next start; only
 //! log level and certificates can change at run time.
 
-use crate::logging::Line;
+use etcd_platform::logging::Line;
 use failure::Misconfiguration;
 use gather::gather;
 

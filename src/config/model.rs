@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use super::gates::FeatureGates;
 use super::settings::Settings;
-use crate::client::TlsOptions;
-use crate::logging;
-use crate::net::Url;
-use crate::node::AutoCompaction;
-use crate::traces::TraceOptions;
+use etcd_client::TlsOptions;
+use etcd_member::node::AutoCompaction;
+use etcd_platform::logging;
+use etcd_platform::net::Url;
+use etcd_platform::traces::TraceOptions;
 
 /// The complete configuration of a member.
 #[derive(Clone, Debug)]

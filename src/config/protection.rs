@@ -3,8 +3,8 @@
 
 use super::model::{Config, Tls};
 use super::settings::Settings;
-use crate::logging::Line;
-use crate::net::Url;
+use etcd_platform::logging::Line;
+use etcd_platform::net::Url;
 
 /// The options for the connections of clients, or of other members.
 struct Side {

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::done::{EXIT_CONFIG, EXIT_USAGE};
 use super::options::Opt;
-use crate::logging::Line;
+use etcd_platform::logging::Line;
 
 /// The result of examining a configuration.
 #[derive(Debug)]

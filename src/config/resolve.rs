@@ -13,12 +13,12 @@ use super::settings::Settings;
 use super::validate::{self, ConfigError};
 use super::value::Value;
 use super::{legacy, protection};
-use crate::client::TlsOptions;
-use crate::go::parse_duration;
-use crate::logging::Line;
-use crate::net::Url;
-use crate::node::AutoCompaction;
-use crate::traces::TraceOptions;
+use etcd_base::go::parse_duration;
+use etcd_client::TlsOptions;
+use etcd_member::node::AutoCompaction;
+use etcd_platform::logging::Line;
+use etcd_platform::net::Url;
+use etcd_platform::traces::TraceOptions;
 
 /// 2 GiB, the meaning of `--quota-backend-bytes=0`.
 const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;

@@ -2,7 +2,7 @@
 
 use super::options::Opt;
 use super::table::{OPTIONS, position};
-use crate::secrets::{CONCEALED, file_name, without_secrets};
+use etcd_base::secrets::{CONCEALED, file_name, without_secrets};
 
 impl Opt {
     /// Whether values have a password or a token in them.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::gates::FeatureGates;
 use super::table::{OPTIONS, position};
 use super::value::Value;
-use crate::net::Url;
+use etcd_platform::net::Url;
 
 /// The origin of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]

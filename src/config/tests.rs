@@ -21,7 +21,7 @@ use super::settings::Origin;
 use super::table::OPTIONS;
 use super::value::Kind;
 use super::*;
-use crate::logging::Level;
+use etcd_platform::logging::Level;
 
 /// The table has etcd's flags, with the same types, defaults, variables and order.
 #[test]

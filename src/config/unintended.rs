@@ -14,8 +14,8 @@ use super::settings::{Origin, Settings};
 use super::sources::Sources;
 use super::table::OPTIONS;
 use super::value::Value;
-use crate::logging::Line;
-use crate::secrets::without_secrets;
+use etcd_base::secrets::without_secrets;
+use etcd_platform::logging::Line;
 
 /// Variables that the unit passes on as flags.
 const FLAGS: [&str; 2] = ["DAEMON_ARGS", "ETCD_OPTIONS"];

@@ -257,7 +257,7 @@ pub(super) fn add_file(
 ) -> Result<(), String> {
     let failed = |reason: String| format!("read {}: {reason}", path.display());
     let bytes = (sources.read_file)(path);
-    let bytes = bytes.map_err(|error| failed(crate::go::os_error_text(&error)))?;
+    let bytes = bytes.map_err(|error| failed(etcd_base::go::os_error_text(&error)))?;
     let parsed = environment_file::parse(&bytes).map_err(|reason| failed(reason.to_string()))?;
     for assignment in parsed.assignments {
         set(variables, &assignment.name, &assignment.value);

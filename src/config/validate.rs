@@ -6,9 +6,9 @@ use super::gates::GATES;
 use super::settings::Settings;
 use super::support::Support;
 use super::table::OPTIONS;
-use crate::go::quote;
-use crate::logging::{self, GoDuration, Line};
-use crate::net::{Address, url};
+use etcd_base::go::quote;
+use etcd_platform::logging::{self, GoDuration, Line};
+use etcd_platform::net::{Address, url};
 
 /// Maximum election timeout in milliseconds.
 const ELECTION_MS_MAX: u64 = 50_000;

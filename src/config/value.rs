@@ -3,8 +3,8 @@
 use std::fmt;
 
 use super::gates::FeatureGates;
-use crate::go::{GoDuration, parse_bool, parse_duration, parse_int, parse_uint, quote};
-use crate::net::{Url, url};
+use etcd_base::go::{GoDuration, parse_bool, parse_duration, parse_int, parse_uint, quote};
+use etcd_platform::net::{Url, url};
 
 /// The type of a value, which determines how its text is parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use std::fmt;
 
-use crate::go::{parse_int, parse_uint};
+use etcd_base::go::{parse_int, parse_uint};
 
 /// A YAML value. Mappings keep the order of the file.
 #[derive(Clone, Debug, PartialEq)]

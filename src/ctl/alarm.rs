@@ -1,15 +1,16 @@
 //! `alarm list` and `alarm disarm`.
 
-use super::cli::{Command, Invocation};
-use super::exit::Failure;
-use crate::client::{Client, Deadline, Error};
-use crate::pb::etcdserverpb::alarm_request::AlarmAction;
-use crate::pb::etcdserverpb::{AlarmRequest, AlarmResponse};
+use crate::ctl::GlobalFlags;
+use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
+use etcd_base::pb::etcdserverpb::{AlarmRequest, AlarmResponse};
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Invocation};
+use etcd_client::{Client, Deadline, Error};
 
 pub(super) static COMMAND: Command = Command {
     name: "alarm",
     usage: "<subcommand>",
-    group: super::cli::groups::MAINTENANCE,
+    group: etcd_cli::groups::MAINTENANCE,
     short: "Shows and disarms alarms. `etcdctl alarm --help` lists the subcommands",
     long: "Shows and disarms alarms",
     children: &[&DISARM, &LIST],

@@ -14,10 +14,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, watch};
 
 use self::host::ArchiverHost;
-use super::cli::{Command, Flag, Invocation};
-use super::exit::Failure;
 use super::signals;
-use crate::archive::{Archiver, Retention, Spool, storage};
+use crate::ctl::GlobalFlags;
+use etcd_archive::{Archiver, Retention, Spool, storage};
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
 
 /// Longest wait for the location at the start. A network file system that is unreachable may never answer.
 const PREPARE_MAX: Duration = Duration::from_secs(10);

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use jiff::Zoned;
 use parking_lot::Mutex;
 
-use super::cli::{Flag, Invocation};
-use super::exit::Failure;
 use super::print::complain;
-use crate::archive::{Archive, Recovered, Replay, Target, Wanted, local, parse_time, storage};
-use crate::logging::{Line, console_line};
+use etcd_archive::{Archive, Recovered, Replay, Target, Wanted, local, parse_time, storage};
+use etcd_cli::exit::Failure;
+use etcd_cli::{Flag, Invocation};
+use etcd_platform::logging::{Line, console_line};
 
 pub(crate) const FROM: Flag = Flag::text(
     "from",

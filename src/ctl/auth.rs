@@ -2,18 +2,19 @@
 
 use bytes::Bytes;
 
-use super::cli::{Command, Flag, Invocation};
-use super::exit::Failure;
 use super::{get, print, role};
-use crate::auth::{self, Access};
-use crate::client::{ALL_KEYS, Client, Deadline, Error, text};
-use crate::go::quote;
-use crate::pb::etcdserverpb as pb;
+use crate::ctl::GlobalFlags;
+use etcd_base::go::quote;
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_client::{ALL_KEYS, Client, Deadline, Error, text};
+use etcd_core::auth::{self, Access};
 
 pub(super) static COMMAND: Command = Command {
     name: "auth",
     usage: "<enable or disable>",
-    group: super::cli::groups::AUTHENTICATION,
+    group: etcd_cli::groups::AUTHENTICATION,
     short: "Turns authentication on and off. `etcdctl auth --help` lists the subcommands",
     long: "Turns authentication on and off",
     children: &[&ENABLE, &DISABLE, &STATUS, &EXPLAIN],

@@ -2,11 +2,12 @@
 
 use tonic::Code;
 
-use super::cli::{Command, Flag, Invocation};
-use super::exit::Failure;
 use super::print;
-use crate::client::Error;
-use crate::pb::archivepb::ReportRequest;
+use crate::ctl::GlobalFlags;
+use etcd_base::pb::archivepb::ReportRequest;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_client::Error;
 
 pub(super) static COMMAND: Command = Command {
     name: "report",

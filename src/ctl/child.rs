@@ -1,8 +1,8 @@
 //! Runs a user's command and reports its failure in Go's words.
 
-use super::cli::Arg;
-use super::exit::Failure;
-use crate::go::{os_error_text, quote};
+use etcd_base::go::{os_error_text, quote};
+use etcd_cli::Arg;
+use etcd_cli::exit::Failure;
 use std::ffi::OsStr;
 use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;

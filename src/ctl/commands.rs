@@ -1,12 +1,12 @@
 //! The command tree of `etcdctl`: commands in the order suggestions use.
 
-use super::cli::Command;
-use super::cli::groups::{AUTHENTICATION, CONCURRENCY, KEY_VALUE, MAINTENANCE, UTILITY};
 use super::{
     alarm, auth, check, compaction, completion, defrag, del, doctor, downgrade, elect, endpoint,
-    get, global, lease, lock, man, member, mirror, move_leader, program, put, restore, role,
-    snapshot, top, txn, usage, user, version, watch,
+    get, global, lease, lock, man, member, mirror, move_leader, put, restore, role, snapshot, top,
+    txn, usage, user, version, watch,
 };
+use etcd_cli::Command;
+use etcd_cli::groups::{AUTHENTICATION, CONCURRENCY, KEY_VALUE, MAINTENANCE, UTILITY};
 
 pub(super) static ROOT: Command = Command {
     name: "etcdctl",
@@ -38,7 +38,7 @@ pub(super) static ROOT: Command = Command {
         &completion::COMMAND,
         &downgrade::COMMAND,
         &version::OPTIONS,
-        &program::HELP,
+        &etcd_cli::HELP_COMMAND,
         &doctor::COMMAND,
         &top::COMMAND,
         &usage::COMMAND,

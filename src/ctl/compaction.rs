@@ -2,18 +2,19 @@
 
 use futures_util::future::join_all;
 
-use super::cli::{Command, Flag, Invocation};
-use super::exit::Failure;
 use super::global::Spec;
 use super::print;
-use crate::client::{Deadline, text};
-use crate::go::parse_int;
-use crate::pb::etcdserverpb::CompactionRequest;
+use crate::ctl::GlobalFlags;
+use etcd_base::go::parse_int;
+use etcd_base::pb::etcdserverpb::CompactionRequest;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_client::{Deadline, text};
 
 pub(super) static COMMAND: Command = Command {
     name: "compaction",
     usage: "[options] <revision>",
-    group: super::cli::groups::KEY_VALUE,
+    group: etcd_cli::groups::KEY_VALUE,
     short: "Removes the history before a revision",
     flags: &[Flag::bool(
         "physical",

@@ -1,17 +1,18 @@
 //! `defrag`, member by member.
 
-use super::cli::{Command, Flag, Invocation};
 use super::endpoint::{CLUSTER, endpoints};
-use super::exit::{Failure, reported};
 use super::print::{complain, say};
 use super::progress;
-use crate::go::GoDuration;
-use crate::pb::etcdserverpb::DefragmentRequest;
+use crate::ctl::GlobalFlags;
+use etcd_base::go::GoDuration;
+use etcd_base::pb::etcdserverpb::DefragmentRequest;
+use etcd_cli::exit::{Failure, reported};
+use etcd_cli::{Command, Flag, Invocation};
 use std::time::Instant;
 
 pub(super) static COMMAND: Command = Command {
     name: "defrag",
-    group: super::cli::groups::MAINTENANCE,
+    group: etcd_cli::groups::MAINTENANCE,
     short: "Defragments the members' databases to release free space",
     flags: &[Flag::text("data-dir", "deprecated: use `etcdutl defrag --data-dir`").beyond()],
     persistent: &[CLUSTER],

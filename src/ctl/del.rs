@@ -1,11 +1,12 @@
 //! `del`.
 
-use super::cli::{Arg, Command, Flag, Flags, Invocation};
-use super::exit::Failure;
 use super::get::{self, CHOOSE_ONE, TOO_MANY_ARGUMENTS, range};
 use super::print::complain;
-use crate::go::quote;
-use crate::pb::etcdserverpb::DeleteRangeRequest;
+use crate::ctl::GlobalFlags;
+use etcd_base::go::quote;
+use etcd_base::pb::etcdserverpb::DeleteRangeRequest;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Arg, Command, Flag, Flags, Invocation};
 use std::time::Duration;
 
 /// Delay before a range is deleted, so that the user can interrupt.
@@ -14,7 +15,7 @@ const SECOND_THOUGHTS: Duration = Duration::from_secs(2);
 pub(super) static COMMAND: Command = Command {
     name: "del",
     usage: "[options] <key> [range_end]",
-    group: super::cli::groups::KEY_VALUE,
+    group: etcd_cli::groups::KEY_VALUE,
     short: "Removes a key or a range of keys [key, range_end)",
     flags: &[
         get::PREFIX,

@@ -3,8 +3,8 @@
 //! A file appears under its name only once it is complete, so it is written next to it and renamed. A pipe or a device
 //! must not be replaced like that: its reader would wait for ever, and under its name there would be an ordinary file.
 
-use crate::disk::follow_links;
-use crate::go::os_error_text;
+use etcd_base::disk::follow_links;
+use etcd_base::go::os_error_text;
 use std::fs::{File, Metadata, OpenOptions};
 use std::io::{ErrorKind, IsTerminal};
 use std::os::fd::AsFd;

@@ -1,14 +1,15 @@
 //! `downgrade validate`, `enable` and `cancel`.
 
-use super::cli::{Command, Invocation};
-use super::exit::Failure;
-use crate::pb::etcdserverpb::DowngradeRequest;
-use crate::pb::etcdserverpb::downgrade_request::DowngradeAction;
+use crate::ctl::GlobalFlags;
+use etcd_base::pb::etcdserverpb::DowngradeRequest;
+use etcd_base::pb::etcdserverpb::downgrade_request::DowngradeAction;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Invocation};
 
 pub(super) static COMMAND: Command = Command {
     name: "downgrade",
     usage: "<TARGET_VERSION>",
-    group: super::cli::groups::MAINTENANCE,
+    group: etcd_cli::groups::MAINTENANCE,
     short: "Prepares a cluster for an older version. `etcdctl downgrade --help` lists the subcommands",
     long: "Prepares a cluster for an older version",
     children: &[&VALIDATE, &ENABLE, &CANCEL],

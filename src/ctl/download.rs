@@ -5,12 +5,12 @@
 
 use super::destination::Destination;
 use super::progress;
-use crate::bbolt::{SHA256_BYTES, has_sha256};
-use crate::client::log::Logger;
-use crate::client::{Client, ClientConfig, Deadline, Error, within};
-use crate::go::{GoDuration, HumanBytes, os_error_text};
-use crate::logging::Line;
-use crate::pb::etcdserverpb::SnapshotResponse;
+use etcd_base::go::{GoDuration, HumanBytes, os_error_text};
+use etcd_base::pb::etcdserverpb::SnapshotResponse;
+use etcd_client::log::Logger;
+use etcd_client::{Client, ClientConfig, Deadline, Error, within};
+use etcd_platform::logging::Line;
+use etcd_storage::bbolt::{SHA256_BYTES, has_sha256};
 use sha2::{Digest, Sha256};
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;

@@ -1,17 +1,18 @@
 //! `elect`: campaigns in an election, or observes it.
 
-use super::cli::{Command, Flag, Invocation};
-use super::exit::Failure;
 use super::print::Display;
 use super::signals;
-use crate::client::{Candidate, Client, Session, TTL_SECONDS_DEFAULT};
-use crate::locks::Observer;
-use crate::pb::etcdserverpb::RangeResponse;
+use crate::ctl::GlobalFlags;
+use etcd_base::locks::Observer;
+use etcd_base::pb::etcdserverpb::RangeResponse;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_client::{Candidate, Client, Session, TTL_SECONDS_DEFAULT};
 
 pub(super) static COMMAND: Command = Command {
     name: "elect",
     usage: "<election-name> [proposal]",
-    group: super::cli::groups::CONCURRENCY,
+    group: etcd_cli::groups::CONCURRENCY,
     short: "Campaigns in an election, or observes it",
     flags: &[Flag::bool("listen", "only observe the election").short('l')],
     run: Some(|invocation| Box::pin(run(invocation))),

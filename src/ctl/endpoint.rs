@@ -1,15 +1,16 @@
 //! `endpoint health`, `status` and `hashkv`: one client per endpoint.
 
 use super::alarm::alarms;
-use super::cli::{Command, Flag, Invocation};
-use super::exit::{Failure, code, reported};
 use super::global::Spec;
 use super::print::{Answer, EndpointHealth, complain};
-use crate::client::log::Logger;
-use crate::client::{Client, ClientConfig, Error, text};
-use crate::go::GoDuration;
-use crate::pb::etcdserverpb as pb;
-use crate::secrets::without_secrets;
+use crate::ctl::GlobalFlags;
+use etcd_base::go::GoDuration;
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_base::secrets::without_secrets;
+use etcd_cli::exit::{Failure, code, reported};
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_client::log::Logger;
+use etcd_client::{Client, ClientConfig, Error, text};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -23,7 +24,7 @@ pub(super) const CLUSTER: Flag = Flag::bool(
 pub(super) static COMMAND: Command = Command {
     name: "endpoint",
     usage: "<subcommand>",
-    group: super::cli::groups::MAINTENANCE,
+    group: etcd_cli::groups::MAINTENANCE,
     short: "Checks endpoints individually. `etcdctl endpoint --help` lists the subcommands",
     long: "Checks endpoints individually",
     persistent: &[CLUSTER],

@@ -4,18 +4,18 @@
 //! ignore `ETCDCTL_COMMAND_TIMEOUT`, and commands without a client ignore the environment entirely. This is etcd's
 //! behaviour, and scripts rely on it.
 
-use super::cli::{Flag, FlagKind, FlagValue, Invocation};
-use super::exit::{Failure, code};
 use super::print::{Display, Format, complain};
 use super::prompt;
-use crate::client::log::Logger;
-use crate::client::{Client, ClientConfig, Credentials, Deadline, TlsOptions, discover_endpoints};
 use crate::config::{secret, without_password};
-use crate::go::GoDuration;
-use crate::logging::Line;
-use crate::net::{ForwardProxies, Resolver};
-use crate::secrets::without_secrets;
 use clap::ValueEnum;
+use etcd_base::go::GoDuration;
+use etcd_base::secrets::without_secrets;
+use etcd_cli::exit::{Failure, code};
+use etcd_cli::{Flag, FlagKind, FlagValue, Invocation};
+use etcd_client::log::Logger;
+use etcd_client::{Client, ClientConfig, Credentials, Deadline, TlsOptions, discover_endpoints};
+use etcd_platform::logging::Line;
+use etcd_platform::net::{ForwardProxies, Resolver};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -148,31 +148,52 @@ impl Spec {
     }
 }
 
-impl Invocation {
+/// Interprets the global flags of an invocation.
+pub(crate) trait GlobalFlags {
     /// Creates a client from flags and environment; also returns the output format.
-    pub async fn connect(&mut self) -> Result<(Client, Display), Failure> {
+    async fn connect(&mut self) -> Result<(Client, Display), Failure>;
+
+    /// Reads the environment and returns the client's settings and the output format.
+    async fn spec(&mut self) -> Result<(Spec, Display), Failure>;
+
+    /// Settings with the timeouts and limits that the flags say.
+    fn spec_for(&self, endpoints: Vec<String>, tls: TlsOptions, credentials: Credentials) -> Spec;
+
+    /// The deadline of this command, counted from now.
+    fn deadline(&self) -> Deadline;
+
+    /// The endpoints: discovered through DNS, or from `--endpoints`.
+    async fn endpoints(&self) -> Result<Vec<String>, Failure>;
+
+    fn tls_options(&self) -> Result<TlsOptions, Failure>;
+
+    /// The credentials; prompts for a missing password.
+    fn credentials(&self) -> Result<Credentials, Failure>;
+
+    /// The value of a duration flag; negative ones count as zero.
+    fn duration(&self, name: &str) -> Duration;
+
+    /// The output options.
+    fn display(&self, hex: bool) -> Result<Display, Failure>;
+}
+
+impl GlobalFlags for Invocation {
+    async fn connect(&mut self) -> Result<(Client, Display), Failure> {
         let (spec, display) = self.spec().await?;
         Ok((spec.connect().await?, display))
     }
 
-    /// Reads the environment and returns the client's settings and the output format.
-    pub async fn spec(&mut self) -> Result<(Spec, Display), Failure> {
-        self.read_environment()?;
+    async fn spec(&mut self) -> Result<(Spec, Display), Failure> {
+        read_environment(self)?;
         if self.flags.bool("debug") {
-            self.print_settings();
+            print_settings(self);
         }
         let endpoints = self.endpoints().await?;
         let spec = self.spec_for(endpoints, self.tls_options()?, self.credentials()?);
         Ok((spec, self.display(self.flags.bool("hex"))?))
     }
 
-    /// Settings with the timeouts and limits that the flags say.
-    pub fn spec_for(
-        &self,
-        endpoints: Vec<String>,
-        tls: TlsOptions,
-        credentials: Credentials,
-    ) -> Spec {
+    fn spec_for(&self, endpoints: Vec<String>, tls: TlsOptions, credentials: Credentials) -> Spec {
         let limit = |flag: &str, default: usize| match usize::try_from(self.flags.int(flag)) {
             Ok(bytes @ 1..) => bytes,
             _ => default,
@@ -192,19 +213,17 @@ impl Invocation {
         Spec { client, tls }
     }
 
-    /// The deadline of this command, counted from now.
-    pub fn deadline(&self) -> Deadline {
+    fn deadline(&self) -> Deadline {
         Some(Instant::now() + self.duration("command-timeout"))
     }
 
-    /// The endpoints: discovered through DNS, or from `--endpoints`.
-    pub async fn endpoints(&self) -> Result<Vec<String>, Failure> {
+    async fn endpoints(&self) -> Result<Vec<String>, Failure> {
         let domain = self.flags.text("discovery-srv");
         if !domain.is_empty() {
             let resolver = Resolver::of_system().map_err(Failure::error)?;
             let suffix = self.flags.text("discovery-srv-name");
             let found = discover_endpoints(&resolver, &domain, &suffix).await?;
-            let found = self.without_insecure(found);
+            let found = without_insecure(self, found);
             if !found.is_empty() {
                 return Ok(found);
             }
@@ -215,7 +234,7 @@ impl Invocation {
         Ok(given.collect())
     }
 
-    pub fn tls_options(&self) -> Result<TlsOptions, Failure> {
+    fn tls_options(&self) -> Result<TlsOptions, Failure> {
         for name in ["cert", "key", "cacert"] {
             if self.flags.is_given(name) && self.flags.bytes(name).is_empty() {
                 return Err(Failure::args(format!(
@@ -237,8 +256,7 @@ impl Invocation {
         })
     }
 
-    /// The credentials; prompts for a missing password.
-    pub fn credentials(&self) -> Result<Credentials, Failure> {
+    fn credentials(&self) -> Result<Credentials, Failure> {
         let token = self.flags.text("auth-jwt-token");
         if !token.is_empty() {
             return Ok(Credentials::Token(token));
@@ -247,13 +265,11 @@ impl Invocation {
         user_and_password(self.flags.text("user"), password, "Password: ")
     }
 
-    /// The value of a duration flag; negative ones count as zero.
-    pub fn duration(&self, name: &str) -> Duration {
+    fn duration(&self, name: &str) -> Duration {
         self.flags.duration(name)
     }
 
-    /// The output options.
-    pub fn display(&self, hex: bool) -> Result<Display, Failure> {
+    fn display(&self, hex: bool) -> Result<Display, Failure> {
         let unsupported = |_| Failure::new(code::BAD_FEATURE, "unsupported output format");
         Ok(Display {
             format: Format::from_str(&self.flags.text("write-out"), false).map_err(unsupported)?,
@@ -261,77 +277,77 @@ impl Invocation {
             value_only: false,
         })
     }
+}
 
-    fn without_insecure(&self, endpoints: Vec<String>) -> Vec<String> {
-        if self.flags.bool("insecure-discovery") {
-            return endpoints;
-        }
-        let (insecure, secure): (Vec<_>, Vec<_>) = endpoints
-            .into_iter()
-            .partition(|endpoint| endpoint.starts_with("http://"));
-        for endpoint in insecure {
-            complain(format_args!(
-                "ignoring discovered insecure endpoint {endpoint:?}"
-            ));
-        }
-        secure
+fn without_insecure(invocation: &Invocation, endpoints: Vec<String>) -> Vec<String> {
+    if invocation.flags.bool("insecure-discovery") {
+        return endpoints;
     }
-
-    /// Sets every inherited flag that was not given from its variable, ignoring invalid values.
-    fn read_environment(&mut self) -> Result<(), Failure> {
-        let (mut used, mut shadowed) = (Vec::new(), Vec::new());
-        for flag in self.path.inherited_flags() {
-            let variable = variable_of(flag.name);
-            let value = std::env::var_os(&variable).unwrap_or_default();
-            if self.flags.is_given(flag.name) {
-                shadowed.push(variable);
-            } else if !value.is_empty() {
-                let _ = self.flags.set(flag, value.as_bytes());
-                used.push(variable);
-            }
-        }
-        if self.path.command().name == "watch" {
-            used.extend(WATCH_VARIABLES.map(str::to_owned));
-        }
-        for (variable, value) in std::env::vars_os() {
-            let variable = variable.to_string_lossy().into_owned();
-            if shadowed.contains(&variable) {
-                let line = Line::fatal(SHADOWED).with("environment-variable", variable);
-                Logger::plain().log(line);
-                return Err(Failure::silent(code::ERROR));
-            }
-            if variable.starts_with(PREFIX) && (value.is_empty() || !used.contains(&variable)) {
-                // Without its value, which may be a password.
-                let line = Line::warn("unrecognized environment variable");
-                Logger::plain().log(line.with("environment-variable", variable));
-            }
-        }
-        Ok(())
+    let (insecure, secure): (Vec<_>, Vec<_>) = endpoints
+        .into_iter()
+        .partition(|endpoint| endpoint.starts_with("http://"));
+    for endpoint in insecure {
+        complain(format_args!(
+            "ignoring discovered insecure endpoint {endpoint:?}"
+        ));
     }
+    secure
+}
 
-    fn print_settings(&self) {
-        let mut flags: Vec<_> = self.path.inherited_flags().collect();
-        flags.sort_by_key(|flag| flag.name);
-        for flag in flags {
-            let value = match self.flags.get(flag.name) {
-                FlagValue::Bool(value) => value.to_string(),
-                FlagValue::Text(text) => {
-                    let text = String::from_utf8_lossy(&text);
-                    match flag.name {
-                        "user" => without_password(&text),
-                        "password" | "auth-jwt-token" => secret(&text),
-                        _ => text.into_owned(),
-                    }
-                }
-                FlagValue::List(list) => format!("[{}]", list.join(",")),
-                FlagValue::Int(number) if flag.kind == FlagKind::Duration => {
-                    GoDuration::from_nanos(number).to_string()
-                }
-                FlagValue::Int(number) => number.to_string(),
-                FlagValue::Uint(number) => number.to_string(),
-            };
-            complain(format_args!("{}={value}", variable_of(flag.name)));
+/// Sets every inherited flag that was not given from its variable, ignoring invalid values.
+fn read_environment(invocation: &mut Invocation) -> Result<(), Failure> {
+    let (mut used, mut shadowed) = (Vec::new(), Vec::new());
+    for flag in invocation.path.inherited_flags() {
+        let variable = variable_of(flag.name);
+        let value = std::env::var_os(&variable).unwrap_or_default();
+        if invocation.flags.is_given(flag.name) {
+            shadowed.push(variable);
+        } else if !value.is_empty() {
+            let _ = invocation.flags.set(flag, value.as_bytes());
+            used.push(variable);
         }
+    }
+    if invocation.path.command().name == "watch" {
+        used.extend(WATCH_VARIABLES.map(str::to_owned));
+    }
+    for (variable, value) in std::env::vars_os() {
+        let variable = variable.to_string_lossy().into_owned();
+        if shadowed.contains(&variable) {
+            let line = Line::fatal(SHADOWED).with("environment-variable", variable);
+            Logger::plain().log(line);
+            return Err(Failure::silent(code::ERROR));
+        }
+        if variable.starts_with(PREFIX) && (value.is_empty() || !used.contains(&variable)) {
+            // Without its value, which may be a password.
+            let line = Line::warn("unrecognized environment variable");
+            Logger::plain().log(line.with("environment-variable", variable));
+        }
+    }
+    Ok(())
+}
+
+fn print_settings(invocation: &Invocation) {
+    let mut flags: Vec<_> = invocation.path.inherited_flags().collect();
+    flags.sort_by_key(|flag| flag.name);
+    for flag in flags {
+        let value = match invocation.flags.get(flag.name) {
+            FlagValue::Bool(value) => value.to_string(),
+            FlagValue::Text(text) => {
+                let text = String::from_utf8_lossy(&text);
+                match flag.name {
+                    "user" => without_password(&text),
+                    "password" | "auth-jwt-token" => secret(&text),
+                    _ => text.into_owned(),
+                }
+            }
+            FlagValue::List(list) => format!("[{}]", list.join(",")),
+            FlagValue::Int(number) if flag.kind == FlagKind::Duration => {
+                GoDuration::from_nanos(number).to_string()
+            }
+            FlagValue::Int(number) => number.to_string(),
+            FlagValue::Uint(number) => number.to_string(),
+        };
+        complain(format_args!("{}={value}", variable_of(flag.name)));
     }
 }
 

@@ -1,16 +1,17 @@
 //! `lease grant`, `revoke`, `timetolive`, `list` and `keep-alive`.
 
-use super::cli::{Command, Flag, Invocation};
-use super::exit::{Failure, code};
 use super::print::{Format, Remaining, header_fields, say};
-use crate::client::Error;
-use crate::go::parse_int;
-use crate::pb::etcdserverpb as pb;
+use crate::ctl::GlobalFlags;
+use etcd_base::go::parse_int;
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_cli::exit::{Failure, code};
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_client::Error;
 
 pub(super) static COMMAND: Command = Command {
     name: "lease",
     usage: "<subcommand>",
-    group: super::cli::groups::KEY_VALUE,
+    group: etcd_cli::groups::KEY_VALUE,
     short: "Grants, renews and revokes leases. `etcdctl lease --help` lists the subcommands",
     long: "Grants, renews and revokes leases",
     children: &[&GRANT, &REVOKE, &TIME_TO_LIVE, &LIST, &KEEP_ALIVE],

@@ -1,14 +1,15 @@
 //! `lock`: holds a lock until a signal arrives, or while a command runs.
 
-use super::cli::{Command, Flag, Invocation};
-use super::exit::Failure;
 use super::{child, signals};
-use crate::client::{Candidate, Session};
+use crate::ctl::GlobalFlags;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_client::{Candidate, Session};
 
 pub(super) static COMMAND: Command = Command {
     name: "lock",
     usage: "<lockname> [exec-command arg1 arg2 ...]",
-    group: super::cli::groups::CONCURRENCY,
+    group: etcd_cli::groups::CONCURRENCY,
     short: "Acquires a lock and holds it",
     flags: &[Flag::int(
         "ttl",

@@ -1,8 +1,8 @@
 //! The hidden command `__man DIRECTORY`, which generates man pages from the command tables for packagers.
 
-use super::cli::{Command, Invocation, clap};
-use super::exit::Failure;
 use crate::config::COMPATIBLE_VERSION;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Invocation, clap};
 
 pub(crate) static COMMAND: Command = Command {
     name: "__man",

@@ -1,19 +1,20 @@
 //! `member add`, `remove`, `update`, `promote` and `list`.
 
-use super::cli::{Command, Flag, Invocation};
-use super::exit::Failure;
 use super::get::is_serializable;
 use super::member_address;
 use super::member_change::{check_urls, peer_urls, say_how_to_start};
 use super::print::{MemberChange, complain};
-use crate::client::{Client, Deadline};
-use crate::go::parse_uint;
-use crate::pb::etcdserverpb as pb;
+use crate::ctl::GlobalFlags;
+use etcd_base::go::parse_uint;
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_client::{Client, Deadline};
 
 pub(super) static COMMAND: Command = Command {
     name: "member",
     usage: "<subcommand>",
-    group: super::cli::groups::MAINTENANCE,
+    group: etcd_cli::groups::MAINTENANCE,
     short: "Adds, removes and lists members. `etcdctl member --help` lists the subcommands",
     long: "Adds, removes and lists members",
     children: &[

@@ -6,7 +6,7 @@
 use std::io;
 use std::time::Duration;
 
-use crate::net::{HttpClient, HttpOptions, Url, dial};
+use etcd_platform::net::{HttpClient, HttpOptions, Url, dial};
 
 /// Timeout of each step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::exit::Failure;
 use super::print::{Display, Format, say};
 use super::progress;
-use crate::client::Error;
-use crate::go::quote;
-use crate::net::Url;
-use crate::pb::etcdserverpb as pb;
+use etcd_base::go::quote;
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_cli::exit::Failure;
+use etcd_client::Error;
+use etcd_platform::net::Url;
 
 const TOO_EARLY: &str = "etcdserver: unhealthy cluster";
 /// Interval between attempts.

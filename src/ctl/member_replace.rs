@@ -5,14 +5,15 @@
 
 use std::time::Duration;
 
-use super::cli::{Command, Flag, Invocation};
-use super::exit::Failure;
 use super::global::Spec;
 use super::member_change::{check_urls, once_settled, peer_urls, say_how_to_start};
 use super::print::{Display, MemberChange, complain};
 use super::{member_address, progress};
-use crate::client::{Client, text};
-use crate::pb::etcdserverpb as pb;
+use crate::ctl::GlobalFlags;
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_client::{Client, text};
 
 /// Timeout for checking whether a member is up.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

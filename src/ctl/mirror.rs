@@ -1,12 +1,13 @@
 //! `make-mirror`: copies a prefix to another cluster, then replicates its changes until a signal arrives.
 
-use super::cli::{Command, Flag, Invocation};
-use super::exit::Failure;
 use super::global::{self, Spec};
 use super::{get, print, progress};
-use crate::client::{Client, Error, TlsOptions};
-use crate::pb::etcdserverpb as pb;
-use crate::pb::{EventFields, EventType, KeyValue, KeyValueFields};
+use crate::ctl::GlobalFlags;
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_base::pb::{EventFields, EventType, KeyValue, KeyValueFields};
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_client::{Client, Error, TlsOptions};
 use pb::request_op::Request;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -19,7 +20,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 pub(super) static COMMAND: Command = Command {
     name: "make-mirror",
     usage: "[options] <destination>",
-    group: super::cli::groups::UTILITY,
+    group: etcd_cli::groups::UTILITY,
     short: "Mirrors keys to another cluster",
     flags: &[
         Flag::text("prefix", "mirror only keys with this prefix"),
@@ -189,7 +190,7 @@ impl Mirror {
         };
         let mut watcher = self.source.watch(request).await;
         while let Some(response) = watcher.next().await {
-            if let Some(error) = response.error() {
+            if let Some(error) = Error::of_watch(&response) {
                 return Err(error);
             }
             self.repeat(response.events).await?;
@@ -198,7 +199,7 @@ impl Mirror {
     }
 
     /// Writes changes, grouping those of one revision into one transaction as far as possible.
-    async fn repeat(&self, events: Vec<crate::pb::Event>) -> Result<(), Error> {
+    async fn repeat(&self, events: Vec<etcd_base::pb::Event>) -> Result<(), Error> {
         let mut operations: Vec<pb::RequestOp> = Vec::new();
         let mut revision = 0;
         for event in events {

@@ -11,20 +11,17 @@ mod auth;
 mod backup_report;
 mod check;
 mod child;
-pub mod cli;
 mod commands;
 mod compaction;
 pub(crate) mod completion;
-mod counted;
 mod defrag;
 mod del;
 mod destination;
-pub mod doctor;
+mod doctor;
 mod downgrade;
 mod download;
 mod elect;
 mod endpoint;
-pub mod exit;
 mod get;
 mod global;
 mod hints;
@@ -40,9 +37,7 @@ mod mirror;
 mod move_leader;
 mod offline;
 pub(crate) mod print;
-mod program;
 pub(crate) mod progress;
-mod prometheus;
 mod prompt;
 mod put;
 mod restore;
@@ -57,9 +52,9 @@ pub(crate) mod version;
 mod watch;
 mod words;
 
-pub(crate) use cli::Program;
-pub(crate) use global::WRITE_OUT;
-pub(crate) use program::HELP;
+pub(crate) use global::{GlobalFlags, WRITE_OUT};
+
+use etcd_cli::Program;
 
 static PROGRAM: Program = Program {
     root: &commands::ROOT,

@@ -1,15 +1,16 @@
 //! `move-leader`.
 
-use super::cli::{Command, Invocation};
-use super::exit::Failure;
 use super::print::Format;
-use crate::go::parse_uint;
-use crate::pb::etcdserverpb::{MoveLeaderRequest, StatusRequest};
+use crate::ctl::GlobalFlags;
+use etcd_base::go::parse_uint;
+use etcd_base::pb::etcdserverpb::{MoveLeaderRequest, StatusRequest};
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Invocation};
 
 pub(super) static COMMAND: Command = Command {
     name: "move-leader",
     usage: "<transferee-member-id>",
-    group: super::cli::groups::MAINTENANCE,
+    group: etcd_cli::groups::MAINTENANCE,
     short: "Transfers leadership to another member",
     run: Some(|invocation| Box::pin(run(invocation))),
     ..Command::NEW

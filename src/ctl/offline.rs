@@ -2,9 +2,9 @@
 
 use std::sync::OnceLock;
 
-use super::cli::{Arg, Command, Flag, FlagValue, Invocation, Program};
-use super::exit::Failure;
 use super::print::complain;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Arg, Command, Flag, FlagValue, Invocation, Program};
 
 static ETCDUTL: OnceLock<&Program> = OnceLock::new();
 

@@ -3,9 +3,9 @@
 //! If standard input is not a terminal, etcd reads a line from it and reports (through `stty`) that it could not
 //! disable the echo.
 
-use super::exit::Failure;
 use super::input::require_utf8;
 use super::print::complain;
+use etcd_cli::exit::Failure;
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use std::fs::File;
 use std::io::{Read, Write};

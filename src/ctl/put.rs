@@ -1,16 +1,17 @@
 //! `put`.
 
-use super::cli::{Arg, Command, Flag, Flags, Invocation};
-use super::exit::Failure;
 use super::print::complain;
-use crate::go::parse_int;
-use crate::pb::etcdserverpb::PutRequest;
+use crate::ctl::GlobalFlags;
+use etcd_base::go::parse_int;
+use etcd_base::pb::etcdserverpb::PutRequest;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Arg, Command, Flag, Flags, Invocation};
 use std::io::Read;
 
 pub(super) static COMMAND: Command = Command {
     name: "put",
     usage: "[options] <key> <value> (<value> can also be given from stdin)",
-    group: super::cli::groups::KEY_VALUE,
+    group: etcd_cli::groups::KEY_VALUE,
     short: "Writes a key",
     long: "Writes a key.
 

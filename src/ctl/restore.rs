@@ -23,12 +23,13 @@ mod tests;
 
 use std::io::{IsTerminal, Write};
 
-use super::cli::{Command, Invocation};
-use super::exit::Failure;
 use super::print::{Format, complain, emit};
 use super::{progress, prompt, signals};
-use crate::client::text;
+use crate::ctl::GlobalFlags;
 use cluster::Connected;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Invocation};
+use etcd_client::text;
 use options::RestoreOptions;
 use plan::RestorePlan;
 use source::RestoreSource;
@@ -38,7 +39,7 @@ const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 pub(super) static COMMAND: Command = Command {
     name: "restore",
     usage: "--prefix <prefix> (--at <time> | --revision <revision> | --snapshot <file>) [options]",
-    group: super::cli::groups::KEY_VALUE,
+    group: etcd_cli::groups::KEY_VALUE,
     short: "Restores keys of a running cluster to an earlier state",
     long: "Restores keys of a running cluster to an earlier state, taken from the cluster's own history, from
 an archive (--from) or from a snapshot file. Shows the difference first and writes only when

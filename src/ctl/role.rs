@@ -1,18 +1,19 @@
 //! `role add`, `delete`, `get`, `list`, `grant-permission` and `revoke-permission`. None has a timeout.
 
-use super::cli::{Arg, Command, Flags, Invocation};
-use super::exit::Failure;
 use super::get;
 use super::print::{self, RoleGet};
-use crate::client::ALL_KEYS;
-use crate::pb::authpb::Permission;
-use crate::pb::authpb::permission::Type;
-use crate::pb::etcdserverpb as pb;
+use crate::ctl::GlobalFlags;
+use etcd_base::pb::authpb::Permission;
+use etcd_base::pb::authpb::permission::Type;
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Arg, Command, Flags, Invocation};
+use etcd_client::ALL_KEYS;
 
 pub(super) static COMMAND: Command = Command {
     name: "role",
     usage: "<subcommand>",
-    group: super::cli::groups::AUTHENTICATION,
+    group: etcd_cli::groups::AUTHENTICATION,
     short: "Manages roles. `etcdctl role --help` lists the subcommands",
     long: "Manages roles",
     children: &[&ADD, &DELETE, &GET, &LIST, &GRANT, &REVOKE],

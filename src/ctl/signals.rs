@@ -1,6 +1,6 @@
 //! SIGINT and SIGTERM for commands that have to clean up before they exit.
 
-use super::exit::Failure;
+use etcd_cli::exit::Failure;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 

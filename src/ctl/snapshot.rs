@@ -1,10 +1,11 @@
 //! `snapshot save`: saves the database of one member to a file.
 
-use super::cli::{Command, Invocation};
 use super::download::download;
-use super::exit::{Failure, code};
 use super::{archive, backup_report, offline, print};
-use crate::client::log::Logger;
+use crate::ctl::GlobalFlags;
+use etcd_cli::exit::{Failure, code};
+use etcd_cli::{Command, Invocation};
+use etcd_client::log::Logger;
 
 const EXAMPLES: &str = "  # Save a snapshot of the local member
   etcdctl snapshot save /backup/etcd.db
@@ -19,7 +20,7 @@ const EXAMPLES: &str = "  # Save a snapshot of the local member
 pub(super) static COMMAND: Command = Command {
     name: "snapshot",
     usage: "<subcommand>",
-    group: super::cli::groups::MAINTENANCE,
+    group: etcd_cli::groups::MAINTENANCE,
     short: "Saves snapshots of members",
     examples: EXAMPLES,
     children: &[

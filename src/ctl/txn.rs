@@ -1,13 +1,14 @@
 //! `txn`: reads three sections from standard input, each ended by an empty line: comparisons, requests to run if all of
 //! them hold, and requests to run otherwise. The end of a file also ends its last section, and those it lacks are empty.
 
-use super::cli::{Command, Flag, Invocation, find, help};
-use super::exit::{Failure, code};
 use super::input::Lines;
 use super::print::complain;
 use super::{del, get, print, put, words};
-use crate::go::{parse_int, quote, unquote_prefix};
-use crate::pb::etcdserverpb as pb;
+use crate::ctl::GlobalFlags;
+use etcd_base::go::{parse_int, quote, unquote_prefix};
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_cli::exit::{Failure, code};
+use etcd_cli::{Command, Flag, Invocation, find, help};
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
 use std::io::Read;
@@ -15,7 +16,7 @@ use std::io::Read;
 pub(super) static COMMAND: Command = Command {
     name: "txn",
     usage: "[options]",
-    group: super::cli::groups::KEY_VALUE,
+    group: etcd_cli::groups::KEY_VALUE,
     short: "Runs several requests in one transaction",
     long: "Reads a transaction from standard input and executes it.
 

@@ -1,10 +1,11 @@
 //! `usage`: what fills the database.
 
-use super::cli::{Command, Flag, Invocation};
-use super::exit::Failure;
-use crate::client::{ALL_KEYS, prefix_end};
-use crate::pb::inspectpb::UsageRequest;
-use crate::pb::inspectpb::usage_request::Order;
+use crate::ctl::GlobalFlags;
+use etcd_base::pb::inspectpb::UsageRequest;
+use etcd_base::pb::inspectpb::usage_request::Order;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_client::{ALL_KEYS, prefix_end};
 
 const ORDERS: [(&str, Order); 4] = [
     ("size", Order::Size),
@@ -16,7 +17,7 @@ const ORDERS: [(&str, Order); 4] = [
 pub(super) static COMMAND: Command = Command {
     name: "usage",
     usage: "[options] [prefix]",
-    group: super::cli::groups::KEY_VALUE,
+    group: etcd_cli::groups::KEY_VALUE,
     short: "Shows what fills the database",
     long: "Shows what fills the database: the number of keys under each prefix, the size of their current
 values and of their history, which compaction removes, and how often they have changed since the

@@ -1,17 +1,18 @@
 //! `user add`, `delete`, `get`, `list`, `passwd`, `grant-role` and `revoke-role`. None has a timeout.
 
-use super::cli::{Command, Flag, Invocation};
-use super::exit::Failure;
 use super::print::{RoleGet, UserGet, say};
 use super::prompt;
 use super::role::one_name;
-use crate::pb::authpb::UserAddOptions;
-use crate::pb::etcdserverpb as pb;
+use crate::ctl::GlobalFlags;
+use etcd_base::pb::authpb::UserAddOptions;
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
 
 pub(super) static COMMAND: Command = Command {
     name: "user",
     usage: "<subcommand>",
-    group: super::cli::groups::AUTHENTICATION,
+    group: etcd_cli::groups::AUTHENTICATION,
     short: "Manages users. `etcdctl user --help` lists the subcommands",
     long: "Manages users",
     children: &[

@@ -1,13 +1,13 @@
 //! `version` and `options`.
 
-use super::cli::{Command, Invocation, help};
-use super::exit::Failure;
 use super::{global, print};
 use crate::config::COMPATIBLE_VERSION;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Invocation, help};
 
 pub(crate) static COMMAND: Command = Command {
     name: "version",
-    group: super::cli::groups::UTILITY,
+    group: etcd_cli::groups::UTILITY,
     short: "Prints the versions of this program and its API",
     run: Some(|invocation| Box::pin(run(invocation))),
     ..Command::NEW
@@ -15,7 +15,7 @@ pub(crate) static COMMAND: Command = Command {
 
 pub(super) static OPTIONS: Command = Command {
     name: "options",
-    group: super::cli::groups::UTILITY,
+    group: etcd_cli::groups::UTILITY,
     short: "Lists the flags that all commands have",
     run: Some(|invocation| Box::pin(options(invocation))),
     ..Command::NEW

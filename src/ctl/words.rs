@@ -3,8 +3,8 @@
 //! A word is a double-quoted string with escapes, a single-quoted string without, or a run of non-whitespace characters
 //! that does not start with a quote. Unmatched quotes are skipped.
 
-use super::exit::{Failure, code};
-use crate::go::unquote_prefix;
+use etcd_base::go::unquote_prefix;
+use etcd_cli::exit::{Failure, code};
 
 pub(super) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, Failure> {
     let mut words = Vec::new();

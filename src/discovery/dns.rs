@@ -7,8 +7,8 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 
 use crate::config::{Config, InitialCluster};
-use crate::logging::{Line, emit};
-use crate::net::{Address, Resolver, Url};
+use etcd_platform::logging::{Line, emit};
+use etcd_platform::net::{Address, Resolver, Url};
 
 /// What to ask for, and who asks.
 #[derive(Clone, Copy, Debug)]
@@ -264,7 +264,7 @@ pub(super) async fn explain(resolver: &Resolver, query: Query<'_>) -> Result<Str
             Ok(text)
         }
         Err(reason) => {
-            let advertised = crate::net::url::join(query.advertised);
+            let advertised = etcd_platform::net::url::join(query.advertised);
             let _ = writeln!(
                 text,
                 "error: {reason}\n  fix: this member advertises {advertised}; have a record whose host \
@@ -314,7 +314,7 @@ mod tests {
     impl Asked {
         async fn by(advertised: &str) -> Self {
             let (resolver, server) = Resolver::of_zone(ZONE).await;
-            let advertised = crate::net::url::parse_list(advertised).unwrap();
+            let advertised = etcd_platform::net::url::parse_list(advertised).unwrap();
             Self {
                 resolver,
                 server,

@@ -11,7 +11,7 @@ pub use dns::{Query, members_in_dns};
 pub use service::join;
 
 use crate::config::{Config, Done, EXIT_FAILURE, EXIT_USAGE};
-use crate::net::Resolver;
+use etcd_platform::net::Resolver;
 
 /// `etcd discovery check`: what DNS says to a member with this configuration.
 pub fn check(config: &Config) -> Done {

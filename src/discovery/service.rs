@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::client::{Client, ClientConfig, Credentials, Deadline, Error, log::Logger, prefix_end};
 use crate::config::{DiscoveryService, InitialCluster};
-use crate::logging::{GoDuration, Line, emit};
-use crate::pb::KeyValue;
-use crate::pb::etcdserverpb as pb;
-use crate::types::MemberId;
+use etcd_base::pb::KeyValue;
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_base::types::MemberId;
+use etcd_client::{Client, ClientConfig, Credentials, Deadline, Error, log::Logger, prefix_end};
+use etcd_platform::logging::{GoDuration, Line, emit};
 
 /// Pauses double until they are 2 to the power of this many seconds.
 const DOUBLED_PAUSES_MAX: u32 = 8;
@@ -311,8 +311,8 @@ mod tests {
     use futures_util::future::join_all;
 
     use super::*;
-    use crate::client::TlsOptions;
-    use crate::rpc::tests::World;
+    use etcd_client::TlsOptions;
+    use etcd_member::test_support::TestMember;
 
     fn service(endpoint: &str, token: &str) -> DiscoveryService {
         DiscoveryService {
@@ -344,9 +344,9 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn the_first_to_register_make_up_the_cluster() {
-        let etcd = World::new().await;
+        let etcd = TestMember::new().await;
         let service = service(&etcd.listen().await, "t");
-        etcd.put("/_etcd/registry/t/_config/size", "3").await;
+        etcd.write("/_etcd/registry/t/_config/size", "3").await;
         let member = async |id: u64| {
             let own = format!("m{id}=http://h{id}:1,m{id}=http://h{id}:2");
             join_as(&service, id, &own).await
@@ -366,7 +366,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn refusals_are_etcds() {
-        let etcd = World::new().await;
+        let etcd = TestMember::new().await;
         let endpoint = etcd.listen().await;
         for (token, size, other, error) in [
             ("text", "x", "b=http://b:1", "discovery: size key is bad"),
@@ -374,8 +374,8 @@ mod tests {
             ("url", "2", "b=nonsense", "discovery: invalid peer URL"),
         ] {
             let key = format!("/_etcd/registry/{token}");
-            etcd.put(&format!("{key}/_config/size"), size).await;
-            etcd.put(&format!("{key}/members/2"), other).await;
+            etcd.write(&format!("{key}/_config/size"), size).await;
+            etcd.write(&format!("{key}/members/2"), other).await;
             let refused = join_as(&service(&endpoint, token), 1, "a=http://a:1").await;
             assert_eq!(refused, Err(DiscoveryError::NotJoined(error.to_owned())));
         }
@@ -383,8 +383,8 @@ mod tests {
         let missing = "discovery: size key not found".to_owned();
         assert_eq!(refused, Err(DiscoveryError::NotJoined(missing)));
 
-        etcd.put("/_etcd/registry/two/_config/size", "2").await;
-        etcd.put("/_etcd/registry/two/members/2", "b=http://a:1")
+        etcd.write("/_etcd/registry/two/_config/size", "2").await;
+        etcd.write("/_etcd/registry/two/members/2", "b=http://a:1")
             .await;
         let refused = join_as(&service(&endpoint, "two"), 1, "a=http://a:1").await;
         let text = "discovery cluster a=http://a:1,b=http://a:1 has duplicate url";

@@ -2,8 +2,8 @@
 
 use super::contradictions::Expected;
 use crate::config::Config;
-use crate::logging::{self, HumanBytes, Line};
-use crate::node::NodeHandle;
+use etcd_member::node::NodeHandle;
+use etcd_platform::logging::{self, HumanBytes, Line};
 
 /// The name of the component with a quota.
 const QUOTA_NAME: &str = "v3-applier";

@@ -1,7 +1,7 @@
 //! The metrics `etcd_backup_*`. Each kind of backup has its own series, which only exist once an archiver of that kind is known.
 
-use crate::metrics::Metrics;
-use crate::node::BackupTable;
+use etcd_member::node::BackupTable;
+use etcd_platform::metrics::Metrics;
 
 pub(super) fn gather(table: &BackupTable, metrics: &Metrics) {
     for (is_snapshot_only, kind) in [(false, ["continuous"]), (true, ["snapshot"])] {

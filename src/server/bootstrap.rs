@@ -8,12 +8,12 @@ use std::time::Duration;
 use super::running_cluster::{RunningCluster, ask_members};
 use crate::config::{Config, EXIT_CONFIG, EXIT_FAILURE, InitialCluster, Mismatch, same_places};
 use crate::discovery::{self, Query, members_in_dns};
-use crate::logging;
-use crate::membership::Member;
-use crate::net::{HttpClient, Resolver, Url};
-use crate::node::Beginning;
-use crate::tls;
-use crate::types::{MemberId, RestoreId};
+use etcd_base::types::{MemberId, RestoreId};
+use etcd_core::membership::Member;
+use etcd_member::node::Beginning;
+use etcd_platform::logging;
+use etcd_platform::net::{HttpClient, Resolver, Url};
+use etcd_platform::tls;
 
 /// How long a founding member waits for a response that shows that the cluster already exists.
 const FOUNDER_PATIENCE: Duration = Duration::from_secs(1);
@@ -334,8 +334,8 @@ pub(super) mod tests {
 
     use super::*;
     use crate::config::{Sources, Start, start};
-    use crate::net::HttpOptions;
-    use crate::types::ClusterId;
+    use etcd_base::types::ClusterId;
+    use etcd_platform::net::HttpOptions;
 
     /// The responses of a running member: the member list, the cluster version, and whether a downgrade is in progress.
     struct Answers {
@@ -427,7 +427,7 @@ pub(super) mod tests {
             .await
             .unwrap();
         assert!(began.is_founding);
-        let itself = crate::membership::member_id(&["http://127.0.0.1:1".to_owned()], "t");
+        let itself = etcd_core::membership::member_id(&["http://127.0.0.1:1".to_owned()], "t");
         assert_eq!(began.member_id, itself);
         assert_eq!(began.members.len(), 2);
     }
@@ -435,7 +435,8 @@ pub(super) mod tests {
     #[tokio::test]
     async fn a_member_that_lost_its_data_founds_no_second_cluster() {
         let (listener, url) = port().await;
-        let own = crate::membership::member_id(&["http://127.0.0.1:1".to_owned()], "etcd-cluster");
+        let own =
+            etcd_core::membership::member_id(&["http://127.0.0.1:1".to_owned()], "etcd-cluster");
         let itself = listed(own.0, "http://127.0.0.1:1", "\"http://c:1\"");
         serve(
             listener,

@@ -17,10 +17,10 @@ use nix::unistd::{Gid, Group, Uid, User, geteuid, initgroups, setgid, setuid};
 
 use super::{Stop, bootstrap, listeners, memory, peer_client, settings};
 use crate::config::{self, Check, Config, Done, Problem, Unit, exit_code_of};
-use crate::disk::{Access, Disk, RealDisk};
-use crate::logging::{self, Level, Line, LogError, Output};
-use crate::net::{HttpClient, Url};
-use crate::rpc::TokenKind;
+use etcd_base::disk::{Access, Disk, RealDisk};
+use etcd_member::rpc::TokenKind;
+use etcd_platform::logging::{self, Level, Line, LogError, Output};
+use etcd_platform::net::{HttpClient, Url};
 
 /// State of a listening socket in `/proc/net/tcp`.
 const LISTENING: &str = "0A";

@@ -8,10 +8,10 @@
 //! cannot ever have been true of this cluster.
 
 use crate::config::{Config, InitialCluster};
-use crate::membership::{Member, Membership, cluster_id, member_id};
-use crate::node::Identity;
-use crate::systemd::{Finding, Urgency};
-use crate::types::MemberId;
+use etcd_base::types::MemberId;
+use etcd_core::membership::{Member, Membership, cluster_id, member_id};
+use etcd_member::node::Identity;
+use etcd_platform::systemd::{Finding, Urgency};
 
 /// The token of clusters that were given none.
 const DEFAULT_TOKEN: &str = "etcd-cluster";
@@ -277,7 +277,7 @@ impl Expected {
 mod tests {
     use super::super::bootstrap::tests::config;
     use super::*;
-    use crate::membership::ConfigurationChange;
+    use etcd_core::membership::ConfigurationChange;
 
     const LIST: &str = "--initial-cluster=a=http://a:1,b=http://b:1,c=http://c:1";
     const EXISTING: &str = "--initial-cluster-state=existing";

@@ -10,9 +10,9 @@ use nix::errno::Errno;
 
 use super::bootstrap::StartRefusal;
 use crate::config::{EXIT_CONFIG, EXIT_FAILURE};
-use crate::logging::{self, Line};
-use crate::node::{Failure, StartError};
-use crate::systemd::Notifier;
+use etcd_member::node::{Failure, StartError};
+use etcd_platform::logging::{self, Line};
+use etcd_platform::systemd::Notifier;
 
 const NOT_STARTED: &str = "the server cannot start";
 

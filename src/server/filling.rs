@@ -2,10 +2,10 @@
 
 use jiff::Timestamp;
 
-use crate::go::HumanBytes;
-use crate::node::NodeHandle;
-use crate::pb::inspectpb::UsageEntry;
-use crate::systemd::{Finding, Urgency};
+use etcd_base::go::HumanBytes;
+use etcd_base::pb::inspectpb::UsageEntry;
+use etcd_member::node::NodeHandle;
+use etcd_platform::systemd::{Finding, Urgency};
 
 /// Share of the quota from which an administrator is told.
 const TOLD_PERCENT: i64 = 80;
@@ -93,14 +93,14 @@ impl Filling {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::auth::Caller;
-    use crate::node::tests::{put, runtime, settings};
+    use etcd_core::auth::Caller;
+    use etcd_member::test_support::{put, runtime, settings};
 
     #[test]
     fn a_database_that_fills_up_names_what_fills_it() {
         let directory = tempfile::tempdir().unwrap();
         runtime().block_on(async {
-            let mut running = crate::node::start(settings(directory.path())).unwrap();
+            let mut running = etcd_member::node::start(settings(directory.path())).unwrap();
             running.spawn_tasks();
             running.ready().await.unwrap();
             let node = running.handle.clone();

@@ -10,14 +10,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Stop, overview};
 use crate::config::{self, Config, Tls};
-use crate::gateway::{Backend, json_api};
-use crate::http::client_endpoints::{Endpoints, Traffic, serve_clients, serve_metrics};
-use crate::http::peer_endpoints::{PeerEndpoints, serve_peers};
-use crate::http::{self, Access, Bound, Http2Settings, Places};
-use crate::logging::List;
-use crate::net::{Address, Url};
-use crate::node::NodeHandle;
-use crate::{rpc, systemd, tls};
+use etcd_member::gateway::{Backend, json_api};
+use etcd_member::http::client_endpoints::{Endpoints, Traffic, serve_clients, serve_metrics};
+use etcd_member::http::peer_endpoints::{PeerEndpoints, serve_peers};
+use etcd_member::http::{self, Access, Bound, Http2Settings, Places};
+use etcd_member::node::NodeHandle;
+use etcd_member::rpc;
+use etcd_platform::logging::List;
+use etcd_platform::net::{Address, Url};
+use etcd_platform::systemd;
+use etcd_platform::tls;
 
 /// Streams without an end go on for this time after clients have been asked to leave, so that writes move to other
 /// members first, and thousands of watches do not delay them there.

@@ -3,7 +3,7 @@
 use nix::sys::mman::{MlockAllFlags, mlockall};
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
 
-use crate::go::os_error_text;
+use etcd_base::go::os_error_text;
 
 /// The number of `CAP_IPC_LOCK`, which lifts the limit on locked memory.
 const LOCK_CAPABILITY: u32 = 14;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::{Stop, listeners};
 use crate::config::Config;
-use crate::net::HttpOptions;
-use crate::tls;
+use etcd_platform::net::HttpOptions;
+use etcd_platform::tls;
 
 /// Time to connect, in addition to an election timeout.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);

@@ -14,11 +14,11 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::config::COMPATIBLE_VERSION;
-use crate::go::quote;
-use crate::membership::Member;
-use crate::net::{HttpClient, Url};
-use crate::peer::{RESTORE_ID, known_restore_id, question};
-use crate::types::{ClusterId, MemberId, RestoreId};
+use etcd_base::go::quote;
+use etcd_base::types::{ClusterId, MemberId, RestoreId};
+use etcd_core::membership::Member;
+use etcd_member::peer::{RESTORE_ID, known_restore_id, question};
+use etcd_platform::net::{HttpClient, Url};
 
 /// Maximum size of a response.
 const ANSWER_BYTES_MAX: usize = 1 << 20;

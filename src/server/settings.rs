@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::{Stop, bootstrap};
 use crate::config::{Config, EXIT_CONFIG, exit_code_of};
-use crate::disk::{RealDisk, create_dir_all};
-use crate::node;
+use etcd_base::disk::{RealDisk, create_dir_all};
+use etcd_member::node;
 
 /// Size of the record cache, not counting records that are not durable yet.
 const VALUE_CACHE_BYTES: usize = 4 << 20;
@@ -51,7 +51,7 @@ pub(super) fn node(config: &Config) -> Result<node::Settings, Stop> {
             Ok(count) => count,
         },
         catch_up_entries: config.raft.snapshot_catchup_entries,
-        wal_segment_bytes: crate::wal::SEGMENT_BYTES,
+        wal_segment_bytes: etcd_storage::wal::SEGMENT_BYTES,
         wal_segments_max: usize::try_from(config.raft.wal_files_max).unwrap_or(usize::MAX),
         request_bytes_max: usize::try_from(config.rpc.request_bytes_max).unwrap_or(usize::MAX),
         warning_apply_duration: config.rpc.warning_apply_duration,
@@ -111,7 +111,7 @@ fn logins(config: &Config) -> node::Logins {
 }
 
 /// URLs as they are written to the log and sent to other members.
-fn texts(urls: &[crate::net::Url]) -> Vec<String> {
+fn texts(urls: &[etcd_platform::net::Url]) -> Vec<String> {
     urls.iter().map(ToString::to_string).collect()
 }
 
@@ -140,7 +140,7 @@ pub(super) fn unusable(directory: &Path, error: &io::Error) -> Stop {
     let text = format!(
         "cannot access data directory: mkdir {}: {}{hint}",
         directory.display(),
-        crate::go::os_error_text(error)
+        etcd_base::go::os_error_text(error)
     );
     match exit_code_of(error.kind()) {
         EXIT_CONFIG => Stop::Configuration(text),

@@ -7,14 +7,14 @@ use super::backup_metrics;
 use super::contradictions::Expected;
 use super::filling::Filling;
 use crate::config::Config;
-use crate::logging;
-use crate::membership::Membership;
-use crate::metrics::{self, HistogramSnapshot, Metrics, Runtime};
-use crate::node::{NodeHandle, Role};
-use crate::pb::etcdserverpb::AlarmType;
-use crate::systemd::{Finding, Notifier, StatusText, Urgency};
-use crate::tls;
-use crate::types::MemberId;
+use etcd_base::pb::etcdserverpb::AlarmType;
+use etcd_base::types::MemberId;
+use etcd_core::membership::Membership;
+use etcd_member::node::{NodeHandle, Role};
+use etcd_platform::logging;
+use etcd_platform::metrics::{self, HistogramSnapshot, Metrics, Runtime};
+use etcd_platform::systemd::{Finding, Notifier, StatusText, Urgency};
+use etcd_platform::tls;
 
 /// Update interval of the status line.
 const INTERVAL: Duration = Duration::from_secs(2);

@@ -9,11 +9,11 @@ use std::time::Duration;
 use semver::Version;
 
 use crate::config::Config;
-use crate::disk;
-use crate::membership::Membership;
-use crate::metrics;
-use crate::systemd::Notifier;
-use crate::takeover;
+use etcd_base::disk;
+use etcd_core::membership::Membership;
+use etcd_member::takeover;
+use etcd_platform::metrics;
+use etcd_platform::systemd::Notifier;
 
 /// The service manager is asked for this much more time…
 const EXTENSION: Duration = Duration::from_secs(30);
@@ -81,7 +81,7 @@ fn extend_timeout(notifier: &Notifier, ended: Receiver<()>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::membership::Downgrade;
+    use etcd_core::membership::Downgrade;
 
     #[test]
     fn data_is_left_for_the_version_that_the_cluster_has_come_down_to() {

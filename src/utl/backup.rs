@@ -6,14 +6,15 @@ use jiff::Timestamp;
 use serde_json::json;
 
 use super::log::log;
-use crate::archive::{self, Catalog, Stretch, Timeline, local};
-use crate::ctl::cli::{Command, Flag, Invocation};
-use crate::ctl::exit::Failure;
+use crate::ctl::GlobalFlags;
 use crate::ctl::print::json::push_value;
 use crate::ctl::print::{Printable, Printed, say};
 use crate::ctl::{archived, progress};
-use crate::go::GoDuration;
-use crate::logging::Line;
+use etcd_archive::{self as archive, Catalog, Stretch, Timeline, local};
+use etcd_base::go::GoDuration;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_platform::logging::Line;
 
 pub(super) static COMMAND: Command = Command {
     name: "backup",

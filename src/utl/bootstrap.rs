@@ -1,9 +1,9 @@
 //! The members of the cluster that a snapshot is restored for, validated like a server does at its first start.
 
 use crate::config::InitialCluster;
-use crate::membership::{Member, cluster_id};
-use crate::net::url;
-use crate::types::{BoxError, ClusterId, MemberId};
+use etcd_base::types::{BoxError, ClusterId, MemberId};
+use etcd_core::membership::{Member, cluster_id};
+use etcd_platform::net::url;
 
 use super::log::log;
 

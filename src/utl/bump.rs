@@ -4,12 +4,12 @@
 use std::path::Path;
 
 use super::log::log;
-use crate::archive::{Catalog, TimelineId};
-use crate::ctl::cli::{Flag, Invocation};
-use crate::ctl::exit::Failure;
-use crate::go::{parse_uint, quote};
-use crate::logging::Line;
-use crate::types::{BoxError, RestoreId, Revision};
+use etcd_archive::{Catalog, TimelineId};
+use etcd_base::go::{parse_uint, quote};
+use etcd_base::types::{BoxError, RestoreId, Revision};
+use etcd_cli::exit::Failure;
+use etcd_cli::{Flag, Invocation};
+use etcd_platform::logging::Line;
 
 /// `auto` goes to a multiple of this, at least this far past what is known: clients may have seen changes that were never archived.
 /// Members therefore get the same revision even if the archive grows between their restores.
@@ -53,7 +53,7 @@ pub(super) struct Raised {
 impl KnownRevisions {
     /// `exact`: the last revision of the timeline, if a replay has found it. Names may give an upper bound only.
     pub(super) fn of_archive(catalog: &Catalog, id: TimelineId, exact: Option<i64>) -> Self {
-        let highest = |timeline: &crate::archive::Timeline| {
+        let highest = |timeline: &etcd_archive::Timeline| {
             let exact = exact.filter(|_| timeline.id == id);
             exact.unwrap_or_else(|| timeline.highest_revision())
         };

@@ -5,15 +5,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::bbolt::File;
-use crate::ctl::cli::Invocation;
-use crate::ctl::exit::Failure;
 use crate::ctl::print::complain;
-use crate::disk::RealDisk;
-use crate::go::path_error;
-use crate::logging::{Level, Line};
-use crate::store::{self, Loaded, PAGE_CACHE_BYTES, Store, StoreError};
-use crate::types::BoxError;
+use etcd_base::disk::RealDisk;
+use etcd_base::go::path_error;
+use etcd_base::types::BoxError;
+use etcd_cli::Invocation;
+use etcd_cli::exit::Failure;
+use etcd_platform::logging::{Level, Line};
+use etcd_storage::bbolt::File;
+use etcd_storage::store::{self, Loaded, PAGE_CACHE_BYTES, Store, StoreError};
 
 use super::diagnosis;
 use super::log::log;

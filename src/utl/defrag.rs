@@ -3,15 +3,15 @@
 use std::path::Path;
 use std::time::Instant;
 
-use crate::bbolt::File;
-use crate::ctl::cli::{Command, Flag, Invocation};
-use crate::ctl::exit::Failure;
 use crate::ctl::progress;
-use crate::disk::RealDisk;
-use crate::go::{GoDuration, HumanBytes};
-use crate::logging::Line;
-use crate::store::Size;
-use crate::types::BoxError;
+use etcd_base::disk::RealDisk;
+use etcd_base::go::{GoDuration, HumanBytes};
+use etcd_base::types::BoxError;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_platform::logging::Line;
+use etcd_storage::bbolt::File;
+use etcd_storage::store::Size;
 
 use super::database::{self, Database};
 use super::edited::{Edited, write_file};

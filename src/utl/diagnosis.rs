@@ -5,9 +5,9 @@
 
 use std::path::Path;
 
-use crate::bbolt::{BboltError, File, has_sha256};
-use crate::disk::{Access, Disk, RealDisk};
-use crate::go::path_error;
+use etcd_base::disk::{Access, Disk, RealDisk};
+use etcd_base::go::path_error;
+use etcd_storage::bbolt::{BboltError, File, has_sha256};
 
 /// How files of other programs begin, what they are, and the command that unpacks them to standard output.
 const PACKED: [(&[u8], &str, &str); 6] = [

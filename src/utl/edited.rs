@@ -6,9 +6,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use crate::bbolt::{self, BboltError, File, RowSource, RowVisitor, SizeVisitor, write_beside};
-use crate::store::{Bucket, BucketWrite};
-use crate::types::BoxError;
+use etcd_base::types::BoxError;
+use etcd_storage::bbolt::{
+    self, BboltError, File, RowSource, RowVisitor, SizeVisitor, write_beside,
+};
+use etcd_storage::store::{Bucket, BucketWrite};
 
 /// Name of the bucket of revisions.
 pub(super) const KEY_BUCKET: &str = "key";

@@ -2,9 +2,9 @@
 
 use semver::Version;
 
-use crate::go::parse_int;
+use etcd_base::go::parse_int;
 
-pub(super) use crate::takeover::{FIRST_NOTED, OLDEST};
+pub(super) use etcd_member::takeover::{FIRST_NOTED, OLDEST};
 
 /// Parses `X.Y.Z`, ignoring anything after `-` or `+`. The error is that of etcd's library.
 pub(super) fn parse(text: &str) -> Result<Version, String> {

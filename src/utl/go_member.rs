@@ -5,9 +5,9 @@ use std::path::Path;
 use bytes::Bytes;
 use serde_json::json;
 
-use crate::bbolt::{Beside, File, write_beside};
-use crate::store::{Bucket, BucketWrite};
-use crate::types::{BoxError, Revision};
+use etcd_base::types::{BoxError, Revision};
+use etcd_storage::bbolt::{Beside, File, write_beside};
+use etcd_storage::store::{Bucket, BucketWrite};
 
 use super::bootstrap::Founding;
 use super::edited::Edited;

@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use crate::ctl::cli::{Command, Flag, Invocation};
-use crate::ctl::exit::Failure;
+use crate::ctl::GlobalFlags;
 use crate::ctl::print::json::push_value;
 use crate::ctl::print::{Out, Printable, Printed, fields};
 use crate::ctl::progress;
-use crate::mvcc::{CompactMarks, KvHash, Loader, MvccError};
-use crate::store::{ForeignRevisions, RevisionSource, Values};
-use crate::types::Revision;
+use etcd_base::types::Revision;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_core::mvcc::{CompactMarks, KvHash, Loader, MvccError};
+use etcd_storage::store::{ForeignRevisions, RevisionSource, Values};
 
 use super::database::{self, Database};
 

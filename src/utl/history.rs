@@ -13,22 +13,23 @@ use serde_json::json;
 
 use super::log::log;
 use super::member_log::MemberLog;
-use crate::archive::{
+use crate::ctl::GlobalFlags;
+use crate::ctl::archived;
+use crate::ctl::print::json::push_value;
+use crate::ctl::print::{Printable, Printed};
+use etcd_archive::{
     Archive, ArchivedEntry, Piece, Replay, Stretch, TimeBounds, Timeline, TimelineId,
     at_millisecond, local, read,
 };
-use crate::client::prefix_end;
-use crate::ctl::archived;
-use crate::ctl::cli::{Command, Flag, Invocation};
-use crate::ctl::exit::Failure;
-use crate::ctl::print::json::push_value;
-use crate::ctl::print::{Printable, Printed};
-use crate::go::escape_controls;
-use crate::logging::Line;
-use crate::machine::{Command as Asked, Request};
-use crate::pb::etcdserverpb::{RequestOp, request_op};
-use crate::store::RevisionRow;
-use crate::types::BoxError;
+use etcd_base::go::escape_controls;
+use etcd_base::pb::etcdserverpb::{RequestOp, request_op};
+use etcd_base::types::BoxError;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_client::prefix_end;
+use etcd_core::machine::{Command as Asked, Request};
+use etcd_platform::logging::Line;
+use etcd_storage::store::RevisionRow;
 
 pub(super) static COMMAND: Command = Command {
     name: "log",
@@ -446,10 +447,10 @@ impl Printable for History {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pb::etcdserverpb::{
+    use etcd_base::pb::etcdserverpb::{
         DeleteRangeRequest, LeaseRevokeRequest, PutRequest, RequestHeader, TxnRequest,
     };
-    use crate::pb::raftpb::Entry;
+    use etcd_base::pb::raftpb::Entry;
 
     fn put(key: &str, lease: i64) -> PutRequest {
         PutRequest {

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::bootstrap::Founding;
-use crate::disk::Disk;
-use crate::membership::{ConfigurationChange, Membership, MembershipError};
-use crate::pb::raftpb::{ConfState, Entry, EntryType, HardState};
-use crate::store::{Bucket, BucketWrite};
-use crate::types::{Origin, RestoreId, Revision};
-use crate::wal::{Metadata, Options, Wal, WalError};
+use etcd_base::disk::Disk;
+use etcd_base::pb::raftpb::{ConfState, Entry, EntryType, HardState};
+use etcd_base::types::{Origin, RestoreId, Revision};
+use etcd_core::membership::{ConfigurationChange, Membership, MembershipError};
+use etcd_storage::store::{Bucket, BucketWrite};
+use etcd_storage::wal::{Metadata, Options, Wal, WalError};
 
 /// The term of the entries that found a cluster.
 pub(super) const TERM: u64 = 1;

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use crate::disk::RealDisk;
-use crate::pb::raftpb::{Entry, EntryType};
-use crate::types::RestoreId;
-use crate::wal::{self, Recovered, WalError, WalSnapshot};
+use etcd_base::disk::RealDisk;
+use etcd_base::pb::raftpb::{Entry, EntryType};
+use etcd_base::types::RestoreId;
+use etcd_storage::wal::{self, Recovered, WalError, WalSnapshot};
 
 /// What a member's log still has.
 pub(super) struct MemberLog {

@@ -9,14 +9,14 @@ use std::path::Path;
 use bytes::Bytes;
 use semver::Version;
 
-use crate::bbolt::File;
 use crate::config::COMPATIBLE_VERSION;
-use crate::ctl::cli::{Command, Flag, Invocation};
-use crate::ctl::exit::Failure;
 use crate::ctl::progress;
-use crate::logging::Line;
-use crate::store::{Bucket, BucketWrite};
-use crate::types::BoxError;
+use etcd_base::types::BoxError;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_platform::logging::Line;
+use etcd_storage::bbolt::File;
+use etcd_storage::store::{Bucket, BucketWrite};
 
 use super::database::{self, Database};
 use super::edited::{Edited, write_file};

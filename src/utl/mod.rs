@@ -36,8 +36,9 @@ mod take_over;
 mod tests;
 mod wal_version;
 
-use crate::ctl::cli::{Command, Flag};
-use crate::ctl::{HELP, Program, WRITE_OUT, completion, man, version};
+use crate::ctl::{WRITE_OUT, completion, man, version};
+use etcd_cli::{Command, Flag};
+use etcd_cli::{HELP_COMMAND, Program};
 
 static PROGRAM: Program = Program {
     root: &ROOT,
@@ -77,7 +78,7 @@ static ROOT: Command = Command {
         &COMPLETION,
         &migrate::COMMAND,
         &man::COMMAND,
-        &HELP,
+        &HELP_COMMAND,
         &backup::COMMAND,
         &history::COMMAND,
     ],

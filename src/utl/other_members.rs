@@ -1,11 +1,11 @@
 //! The commands with which the other members of a cluster restore exactly what the first one did.
 
 use super::bootstrap::Founding;
-use crate::archive::{Recovered, Replay, Replayed, Target};
-use crate::ctl::cli::Invocation;
-use crate::ctl::exit::Failure;
 use crate::ctl::print::say;
-use crate::secrets::without_secrets;
+use etcd_archive::{Recovered, Replay, Replayed, Target};
+use etcd_base::secrets::without_secrets;
+use etcd_cli::Invocation;
+use etcd_cli::exit::Failure;
 
 /// Flags that are the same for all members if they were given.
 const SHARED: [&str; 5] = [
@@ -79,7 +79,7 @@ pub(super) fn print(
             .chain(&own)
             .map(|word| shell_word(word))
             .collect();
-        let name = crate::go::escape_controls(member.name.as_bytes());
+        let name = etcd_base::go::escape_controls(member.name.as_bytes());
         say(format_args!(
             "# On {name}:\netcdutl snapshot restore {}",
             words.join(" ")

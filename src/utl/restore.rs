@@ -16,23 +16,23 @@ use std::thread;
 
 use bytes::Bytes;
 
-use crate::archive::{Replay, last_revision};
-use crate::bbolt::{
+use crate::ctl::archived;
+use crate::ctl::progress::{self, Shown};
+use etcd_archive::{Replay, last_revision};
+use etcd_base::disk::{Access, Disk, RealDisk, create_dir_all};
+use etcd_base::go::{path_error, quote};
+use etcd_base::types::{BoxError, Origin, RestoreId, Revision};
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_member::takeover::snap_file;
+use etcd_platform::logging::Line;
+use etcd_storage::bbolt::{
     BboltError, File, RowSource, SHA256_BYTES, has_sha256, verify_sha256, write_beside,
 };
-use crate::ctl::archived;
-use crate::ctl::cli::{Command, Flag, Invocation};
-use crate::ctl::exit::Failure;
-use crate::ctl::progress::{self, Shown};
-use crate::disk::{Access, Disk, RealDisk, create_dir_all};
-use crate::go::{path_error, quote};
-use crate::logging::Line;
-use crate::store::{
+use etcd_storage::store::{
     self, Bucket, BucketRow, BucketWrite, Change, Checkpoint, Edit, Frozen, Importer, Mark,
     PAGE_CACHE_BYTES, RevisionRow, Store, Unfinished,
 };
-use crate::takeover::snap_file;
-use crate::types::{BoxError, Origin, RestoreId, Revision};
 
 use super::bootstrap::{self, Founding};
 use super::bump::{self, Bump, Raised};

@@ -9,9 +9,9 @@ use std::thread;
 
 use sha2::{Digest, Sha256};
 
-use crate::bbolt::{File, RowSource};
-use crate::store::{Bucket, Frozen};
-use crate::types::{BoxError, RestoreId, Revision};
+use etcd_base::types::{BoxError, RestoreId, Revision};
+use etcd_storage::bbolt::{File, RowSource};
+use etcd_storage::store::{Bucket, Frozen};
 
 use super::edited::KEY_BUCKET;
 
@@ -146,15 +146,16 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::disk::{Disk, RealDisk, SimulatedDisk};
-    use crate::node::tests::settings;
-    use crate::node::{Settings, StartError};
-    use crate::store::{BucketWrite, Unfinished};
     use crate::utl::edited::{Edited, write_file};
     use crate::utl::{bootstrap, restore};
+    use etcd_base::disk::{Disk, RealDisk, SimulatedDisk};
+    use etcd_member::node::{Settings, StartError};
+    use etcd_member::test_support::settings;
+    use etcd_storage::store::{BucketWrite, Unfinished};
 
     fn snapshot() -> File {
-        let packed: &[u8] = include_bytes!("../bbolt/testdata/snapshot.db.gz");
+        let packed: &[u8] =
+            include_bytes!("../../crates/storage/src/bbolt/testdata/snapshot.db.gz");
         let mut content = Vec::new();
         let mut packed = flate2::read::GzDecoder::new(packed);
         packed.read_to_end(&mut content).unwrap();
@@ -221,7 +222,7 @@ mod tests {
                 wal_dir: log.join("member/wal"),
                 ..settings(data)
             };
-            crate::node::open(&disk, &settings).map(drop)
+            etcd_member::node::open(&disk, &settings).map(drop)
         };
         for directory in [founded, restored, other] {
             start(directory, directory).unwrap();

@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 
 use super::bump::KnownRevisions;
 use super::other_members;
-use crate::archive::{Archive, Name, Replay, Replayed, SnapshotName, Wanted};
 use crate::ctl::archived;
-use crate::ctl::cli::Invocation;
-use crate::ctl::exit::Failure;
-use crate::secrets::without_secrets;
-use crate::types::Origin;
+use etcd_archive::{Archive, Name, Replay, Replayed, SnapshotName, Wanted};
+use etcd_base::secrets::without_secrets;
+use etcd_base::types::Origin;
+use etcd_cli::Invocation;
+use etcd_cli::exit::Failure;
 
 pub(super) enum RestoreSource {
     File(PathBuf),

@@ -7,18 +7,18 @@ use std::path::{Path, PathBuf};
 
 use super::log::log;
 use super::take_over::places;
-use crate::archive::Replay;
-use crate::bbolt::write_snapshot_beside;
-use crate::ctl::cli::{Command, Flag, Invocation};
-use crate::ctl::exit::Failure;
 use crate::ctl::print::say;
 use crate::ctl::progress;
-use crate::disk::RealDisk;
-use crate::logging::Line;
-use crate::machine::Request;
-use crate::store::{self, Store};
-use crate::types::BoxError;
-use crate::wal;
+use etcd_archive::Replay;
+use etcd_base::disk::RealDisk;
+use etcd_base::types::BoxError;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_core::machine::Request;
+use etcd_platform::logging::Line;
+use etcd_storage::bbolt::write_snapshot_beside;
+use etcd_storage::store::{self, Store};
+use etcd_storage::wal;
 
 pub(super) static COMMAND: Command = Command {
     name: "save",

@@ -7,16 +7,17 @@ use std::path::{Path, PathBuf};
 use prost::Message;
 use serde_json::json;
 
-use crate::bbolt::{BboltError, File, Layout, RowSource as Rows};
-use crate::ctl::cli::{Command, Invocation};
-use crate::ctl::exit::Failure;
+use crate::ctl::GlobalFlags;
 use crate::ctl::print::complain;
 use crate::ctl::print::json::push_value;
 use crate::ctl::print::{Out, Printable, Printed, fields};
-use crate::disk::RealDisk;
-use crate::go::HumanBytes;
-use crate::pb::KeyValueFields;
-use crate::types::Revision;
+use etcd_base::disk::RealDisk;
+use etcd_base::go::HumanBytes;
+use etcd_base::pb::KeyValueFields;
+use etcd_base::types::Revision;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Invocation};
+use etcd_storage::bbolt::{BboltError, File, Layout, RowSource as Rows};
 
 use super::database::{self, Database};
 use super::diagnosis;

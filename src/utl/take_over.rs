@@ -4,12 +4,12 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::ctl::cli::Invocation;
-use crate::ctl::exit::Failure;
-use crate::disk::RealDisk;
-use crate::store::Store;
-use crate::takeover::{self, Found, GoMember};
-use crate::types::MemberId;
+use etcd_base::disk::RealDisk;
+use etcd_base::types::MemberId;
+use etcd_cli::Invocation;
+use etcd_cli::exit::Failure;
+use etcd_member::takeover::{self, Found, GoMember};
+use etcd_storage::store::Store;
 
 pub(super) fn tell(invocation: &Invocation) -> Result<(), Failure> {
     let data_dir = PathBuf::from(invocation.flags.text("data-dir"));

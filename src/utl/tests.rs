@@ -13,21 +13,21 @@ use super::database::{self, Database};
 use super::edited::{Edited, write_file};
 use super::status::{SnapshotStatus, status_of_file, status_of_path};
 use super::{PROGRAM, bootstrap, diagnosis, hashkv, restore};
-use crate::bbolt::File;
-use crate::ctl::exit::Failure;
 use crate::ctl::progress::Shown;
-use crate::disk::{Disk, Fault, RealDisk, SimulatedDisk};
-use crate::membership::ConfigurationChange;
-use crate::node::StartError;
-use crate::node::tests::settings;
-use crate::store::{Bucket, BucketWrite, Mark, PAGE_CACHE_BYTES, Store, Unfinished};
-use crate::types::{ClusterId, MemberId};
-use crate::wal::{self, WalSnapshot};
+use etcd_base::disk::{Disk, Fault, RealDisk, SimulatedDisk};
+use etcd_base::types::{ClusterId, MemberId};
+use etcd_cli::exit::Failure;
+use etcd_core::membership::ConfigurationChange;
+use etcd_member::node::StartError;
+use etcd_member::test_support::settings;
+use etcd_storage::bbolt::File;
+use etcd_storage::store::{Bucket, BucketWrite, Mark, PAGE_CACHE_BYTES, Store, Unfinished};
+use etcd_storage::wal::{self, WalSnapshot};
 
 mod archived;
 
-const SNAPSHOT: &[u8] = include_bytes!("../bbolt/testdata/snapshot.db.gz");
-const STOPPED: &[u8] = include_bytes!("../bbolt/testdata/stopped.db.gz");
+const SNAPSHOT: &[u8] = include_bytes!("../../crates/storage/src/bbolt/testdata/snapshot.db.gz");
+const STOPPED: &[u8] = include_bytes!("../../crates/storage/src/bbolt/testdata/stopped.db.gz");
 /// HashKV of the snapshot at its last revision, 98.
 const HASH: u32 = 1_363_779_293;
 /// The same after a restore that raised the revision by 100.
@@ -338,7 +338,7 @@ fn a_file_that_is_no_snapshot_is_named_with_the_remedy() {
 /// The revision with which a member starts.
 fn start(disk: &SimulatedDisk) -> Result<i64, StartError> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    let opened = crate::node::open(&disk, &settings(Path::new("/data")))?;
+    let opened = etcd_member::node::open(&disk, &settings(Path::new("/data")))?;
     Ok(opened.state.machine.publish().mvcc.revision())
 }
 
@@ -365,7 +365,7 @@ fn restore_on(disk: &SimulatedDisk, file: &File) -> (Result<(), String>, bool) {
     if restored.is_err() {
         let _ = restore::remove_remains(&*disk, member_dir);
     } else {
-        let _ = crate::store::move_into_place(&*disk, member_dir);
+        let _ = etcd_storage::store::move_into_place(&*disk, member_dir);
     }
     (restored.map_err(|error| error.to_string()), true)
 }
@@ -477,7 +477,9 @@ fn a_restore_that_fails_leaves_a_mark_and_can_be_repeated() {
         assert_eq!(names(&member.join("snap")), ["db"]);
         let settings = settings(&directory.path().join(data));
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        let refused = crate::node::open(&disk, &settings).map(drop).unwrap_err();
+        let refused = etcd_member::node::open(&disk, &settings)
+            .map(drop)
+            .unwrap_err();
         assert!(matches!(&refused, StartError::Refused(text) if text.contains("was interrupted")));
     };
     for format in ["go", "native"] {
@@ -518,7 +520,8 @@ fn a_restored_cluster_knows_its_users_and_asks_for_them_unless_told_otherwise() 
         call(&directory, &format!("{restore} {flags}")).unwrap();
         let data = flags.trim_start_matches("$/").split(' ').next().unwrap();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        let opened = crate::node::open(&disk, &settings(&directory.path().join(data))).unwrap();
+        let opened =
+            etcd_member::node::open(&disk, &settings(&directory.path().join(data))).unwrap();
         let auth = opened.state.machine.publish().auth;
         assert_eq!(auth.is_enabled(), is_enabled, "{flags}");
         assert!(auth.users().next().is_some());

@@ -5,10 +5,10 @@ use std::path::Path;
 use semver::Version;
 
 use super::etcd_version::{FIRST_NOTED, parse};
-use crate::disk::RealDisk;
-use crate::machine::{Command, Request};
-use crate::pb::raftpb::{Entry, EntryType};
-use crate::wal;
+use etcd_base::disk::RealDisk;
+use etcd_base::pb::raftpb::{Entry, EntryType};
+use etcd_core::machine::{Command, Request};
+use etcd_storage::wal;
 
 /// Reads the entries after the last snapshot and returns the version they require.
 pub(super) fn of_log(dir: &Path) -> Result<Option<Version>, String> {
@@ -44,7 +44,7 @@ fn of_request(command: &Command) -> Option<Version> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pb::etcdserverpb::{DowngradeVersionTestRequest, PutRequest, RequestHeader};
+    use etcd_base::pb::etcdserverpb::{DowngradeVersionTestRequest, PutRequest, RequestHeader};
 
     #[test]
     fn a_log_needs_what_its_newest_entry_needs() {

@@ -18,7 +18,7 @@ use crate::http;
 use crate::member::Member;
 use crate::rpc::{self, DynamicCodec};
 
-const FAMILIES: &str = include_str!("../../src/metrics/testdata/families.txt");
+const FAMILIES: &str = include_str!("../../crates/platform/src/metrics/testdata/families.txt");
 const VALUES: &str = include_str!("../golden/metrics.txt");
 
 /// Families that only appear with peers, or after calls that this test does not make.

@@ -1,66 +1,12 @@
-//! The rules of the source tree that no compiler checks: who may name whom, that every file says what it is,
-//! that none grows without a reason, that no note is left lying about.
+//! The rules of the source tree that neither Cargo nor the compiler checks.
 
-mod circles;
+mod cycles;
 mod names;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What each module may name of the crate. Like a dependency list: an entry more needs a reason in review.
-/// A module names lower layers only, never one of its own layer.
-const LAYERS: &[&[&str]] = &[
-    &["disk", "failpoint", "fault", "go", "pb", "secrets", "types"],
-    &["bbolt", "store", "wal"],
-    &["alarm", "auth", "lease", "membership", "mvcc"],
-    &["machine", "raft", "watch"],
-    &["logging", "metrics", "net", "systemd", "tls", "traces"],
-    &["peer", "takeover"],
-    &["locks", "node"],
-    &["http", "rpc"],
-    &["client", "gateway"],
-    &["archive", "config"],
-    &["ctl", "discovery"],
-    &["proxy"],
-    &["fuzz", "internals", "server", "utl"],
-];
-
-/// Modules that may name one of their own layer, and why.
-const NEIGHBOURS: &[(&str, &str, &str)] = &[
-    ("failpoint", "go", "delays are durations in Go's format"),
-    (
-        "store",
-        "bbolt",
-        "snapshots are bbolt files, written from and read into the store",
-    ),
-    ("tls", "metrics", "certificate expiry is a metric"),
-    (
-        "systemd",
-        "metrics",
-        "the status line reads what is counted anyway",
-    ),
-    ("logging", "metrics", "dropped lines are counted"),
-    ("net", "tls", "connections are encrypted"),
-    (
-        "tls",
-        "logging",
-        "lines that the journal's catalog explains carry its identities",
-    ),
-    ("http", "rpc", "a listener serves both on one port"),
-];
-
-/// Replicated state and the engines: no clock, randomness, threads, channels, locks, tasks, environment or failpoints.
-const PURE: &[&str] = &[
-    "alarm",
-    "auth",
-    "lease",
-    "machine",
-    "membership",
-    "mvcc",
-    "raft",
-    "watch",
-];
+/// What `etcd-core` must not use of the standard library and of `etcd-base`. Its manifest keeps out the rest.
 const IMPURE: &[&str] = &[
     "time::Instant",
     "SystemTime",
@@ -69,29 +15,34 @@ const IMPURE: &[&str] = &[
     "std::sync::Mutex",
     "std::sync::mpsc",
     "std::sync::atomic",
-    "parking_lot",
-    "crossbeam",
-    "flume",
-    "tokio",
     "async fn",
-    "rand::",
-    "tracing::",
     "failpoint::",
 ];
 
 /// Words an otherwise pure file may have, and why.
 const EXCUSED: &[(&str, &str, &str)] = &[(
-    "src/raft/lines.rs",
+    "crates/core/src/raft/lines.rs",
     "std::sync::Mutex",
     "slog wants a drain that could be shared; it never leaves its thread",
 )];
 
-/// Lines a file may have before it needs a reason.
 const FILE_LINES_MAX: usize = 900;
-/// Longer files that are still one thing.
-const LONG_FILES: &[(&str, &str)] = &[];
 
-fn sources(root: &str) -> Vec<PathBuf> {
+/// The source directories of the workspace, except for `raft-proto`, which mirrors another project's crate.
+fn roots() -> Vec<PathBuf> {
+    let crates = fs::read_dir("crates").unwrap();
+    let mut roots: Vec<_> = crates.map(|it| it.unwrap().path().join("src")).collect();
+    roots.retain(|root| !root.starts_with("crates/raft-proto"));
+    roots.push("src".into());
+    roots.sort();
+    roots
+}
+
+fn all_sources() -> Vec<PathBuf> {
+    roots().iter().flat_map(sources).collect()
+}
+
+fn sources(root: impl AsRef<Path>) -> Vec<PathBuf> {
     fn walk(directory: &Path, found: &mut Vec<PathBuf>) {
         let Ok(entries) = fs::read_dir(directory) else {
             return;
@@ -106,18 +57,14 @@ fn sources(root: &str) -> Vec<PathBuf> {
         }
     }
     let mut found = Vec::new();
-    walk(Path::new(root), &mut found);
+    let root = root.as_ref();
+    walk(root, &mut found);
     found.sort();
-    assert!(!found.is_empty(), "{root} has no sources: wrong directory?");
+    assert!(
+        !found.is_empty(),
+        "{root:?} has no sources: wrong directory?"
+    );
     found
-}
-
-/// The top-level module a file belongs to.
-fn module(path: &Path) -> Option<String> {
-    let first = path.strip_prefix("src").ok()?.components().next()?;
-    let name = first.as_os_str().to_str()?;
-    let name = name.strip_suffix(".rs").unwrap_or(name);
-    (!["bin", "lib"].contains(&name)).then(|| name.to_owned())
 }
 
 /// The source without comments and tests, with whole paths.
@@ -143,7 +90,7 @@ fn is_test_file(path: &Path) -> bool {
         .parent()
         .and_then(Path::file_name)
         .and_then(|name| name.to_str());
-    ["tests", "fuzz"].contains(&stem)
+    ["tests", "test_support", "fuzz"].contains(&stem)
         || directory == Some("tests")
         || path.ends_with("mvcc/model.rs")
 }
@@ -176,16 +123,6 @@ fn without_groups(code: &str) -> String {
     flat
 }
 
-fn named_modules(code: &str) -> BTreeSet<&str> {
-    code.match_indices("crate::")
-        .filter_map(|(at, start)| {
-            code[at + start.len()..]
-                .split(|c: char| !c.is_alphanumeric() && c != '_')
-                .next()
-        })
-        .collect()
-}
-
 #[test]
 fn groups_become_whole_paths() {
     let code = "use std::time::{Duration, Instant};\nuse crate::{disk::{File, Name}, wal};\nfn f() { g(a::b) }";
@@ -193,47 +130,13 @@ fn groups_become_whole_paths() {
     assert!(flat.contains("std::time::Instant"), "{flat}");
     assert!(flat.contains("crate::disk::Name"), "{flat}");
     assert!(flat.ends_with("fn f() { g(a::b) }"), "{flat}");
-    assert_eq!(named_modules(&flat), BTreeSet::from(["disk", "wal"]));
 }
 
 #[test]
-fn modules_name_lower_layers_only() {
-    let layer: BTreeMap<&str, usize> = LAYERS
-        .iter()
-        .enumerate()
-        .flat_map(|(layer, modules)| modules.iter().map(move |module| (*module, layer)))
-        .collect();
+fn the_core_is_deterministic() {
     let mut wrong = Vec::new();
-    for path in sources("src") {
-        let Some(this) = module(&path) else { continue };
-        let Some(&own) = layer.get(this.as_str()) else {
-            wrong.push(format!("{}: module {this} has no layer", path.display()));
-            continue;
-        };
-        let text = fs::read_to_string(&path).unwrap();
-        for named in named_modules(&code(&text)) {
-            let Some(&other) = layer.get(named) else {
-                continue;
-            };
-            let neighbour = NEIGHBOURS
-                .iter()
-                .any(|(from, to, _)| *from == this && *to == named);
-            if named != this && other >= own && !neighbour {
-                wrong.push(format!("{}: {this} names {named}", path.display()));
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "layer rule:\n{}", wrong.join("\n"));
-}
-
-#[test]
-fn pure_modules_stay_pure() {
-    let mut wrong = Vec::new();
-    for path in sources("src") {
-        if is_test_file(&path) || !module(&path).is_some_and(|m| PURE.contains(&m.as_str())) {
-            continue;
-        }
-        if path.starts_with("src/raft/proto") {
+    for path in sources("crates/core/src") {
+        if is_test_file(&path) {
             continue;
         }
         let text = code(&fs::read_to_string(&path).unwrap());
@@ -250,60 +153,33 @@ fn pure_modules_stay_pure() {
 }
 
 #[test]
-fn one_module_names_each_engine() {
-    for (engine, owner) in [("redb", "store"), ("raft", "raft")] {
-        for path in sources("src") {
-            if module(&path).as_deref() == Some(owner) {
-                continue;
-            }
-            let text = code(&fs::read_to_string(&path).unwrap());
-            let names = text.contains(&format!("use {engine}::"))
-                || text.contains(&format!(" ::{engine}::"));
-            assert!(
-                !names,
-                "{} names the {engine} crate; only {owner} may",
-                path.display()
-            );
-        }
-    }
-}
-
-#[test]
 fn every_failpoint_has_one_place() {
     let mut placed = Vec::new();
-    for path in sources("src") {
+    for path in all_sources() {
         let text = code(&fs::read_to_string(&path).unwrap());
         let names = text.split("failpoint::hit(\"").skip(1);
         placed.extend(names.filter_map(|rest| Some(rest.split_once('"')?.0.to_owned())));
     }
     placed.sort();
-    assert_eq!(placed, etcd::internals::failpoint::NAMES);
+    assert_eq!(placed, etcd_base::failpoint::NAMES);
 }
 
 #[test]
-fn every_file_says_what_it_is() {
-    for root in ["src", "tests"] {
-        for path in sources(root) {
-            let text = fs::read_to_string(&path).unwrap();
-            let text = text.trim_start_matches("#![forbid(unsafe_code)]\n");
-            assert!(
-                text.starts_with("//!"),
-                "{} has no module head",
-                path.display()
-            );
-        }
+fn every_file_has_a_module_comment() {
+    for path in all_sources().into_iter().chain(sources("tests")) {
+        let text = fs::read_to_string(&path).unwrap();
+        let text = text.trim_start_matches("#![forbid(unsafe_code)]\n");
+        assert!(text.starts_with("//!"), "{path:?} has no module comment");
     }
 }
 
 #[test]
 fn files_stay_small() {
-    for path in sources("src") {
+    for path in all_sources() {
         let lines = fs::read_to_string(&path).unwrap().lines().count();
-        let excused = LONG_FILES.iter().any(|(file, _)| Path::new(file) == path);
         assert!(
-            lines <= FILE_LINES_MAX || excused,
-            "{} has {lines} lines: split it, or say in LONG_FILES why it is one thing",
-            path.display()
+            lines <= FILE_LINES_MAX,
+            "{path:?} has {lines} lines: split it"
         );
     }
 }
@@ -319,7 +195,7 @@ fn no_loose_ends() {
         ["#[ig", "nore"],
     ]
     .map(|[a, b]| format!("{a}{b}"));
-    for path in sources("src").into_iter().chain(sources("tests")) {
+    for path in all_sources().into_iter().chain(sources("tests")) {
         let text = fs::read_to_string(&path).unwrap();
         for word in words.iter().chain(&calls) {
             assert!(

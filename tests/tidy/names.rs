@@ -2,11 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::path::Path;
 
-use super::{code, is_test_file, module, sources};
+use super::{all_sources, code, is_test_file};
 
-/// Top-level modules that may define a type of the same name.
+/// Components that may define a type of the same name.
 const MODULES_MAX: usize = 3;
+
+/// The crate of a file, or its top-level module in the root package.
+fn component(path: &Path) -> String {
+    let name = Path::new(path.iter().nth(1).unwrap()).with_extension("");
+    name.display().to_string()
+}
 
 /// The types defined in a source file, except for associated ones.
 fn types(code: &str) -> impl Iterator<Item = &str> {
@@ -42,10 +49,8 @@ fn crowded(files: impl IntoIterator<Item = (String, String)>) -> Vec<String> {
 
 #[test]
 fn type_names_have_few_meanings() {
-    let files = sources("src")
-        .into_iter()
-        .filter(|path| !is_test_file(path) && !path.starts_with("src/raft/proto"));
-    let files = files.filter_map(|path| Some((module(&path)?, fs::read_to_string(&path).unwrap())));
+    let files = all_sources().into_iter().filter(|path| !is_test_file(path));
+    let files = files.map(|path| (component(&path), fs::read_to_string(&path).unwrap()));
     let crowded = crowded(files);
     assert!(
         crowded.is_empty(),

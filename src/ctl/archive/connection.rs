@@ -8,13 +8,13 @@ use futures_util::{StreamExt, TryStreamExt};
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};
 
-use crate::archive::{Downloaded, Entries, FollowError, Source, index_and_revision};
-use crate::client::log::Logger;
-use crate::client::{Client, ClientConfig, Deadline, Error};
 use crate::ctl::download::download_with;
 use crate::ctl::global::Spec;
-use crate::pb::archivepb::{BarrierRequest, BarrierResponse, KnownHash, ReportRequest};
-use crate::pb::etcdserverpb::{HashKvRequest, RangeRequest, StatusRequest};
+use etcd_archive::{Downloaded, Entries, FollowError, Source, index_and_revision};
+use etcd_base::pb::archivepb::{BarrierRequest, BarrierResponse, KnownHash, ReportRequest};
+use etcd_base::pb::etcdserverpb::{HashKvRequest, RangeRequest, StatusRequest};
+use etcd_client::log::Logger;
+use etcd_client::{Client, ClientConfig, Deadline, Error};
 
 /// Time limit for connecting and for short calls.
 const CALL_MAX: Duration = Duration::from_secs(5);

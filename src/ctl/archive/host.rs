@@ -8,11 +8,11 @@ use jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 use super::connection::MemberConnection;
-use crate::archive::{Environment, News, Source, local};
 use crate::ctl::global::Spec;
 use crate::ctl::print::complain;
-use crate::go::escape_controls;
-use crate::systemd::Notifier;
+use etcd_archive::{Environment, News, Source, local};
+use etcd_base::go::escape_controls;
+use etcd_platform::systemd::Notifier;
 
 pub(super) struct ArchiverHost {
     spec: Spec,

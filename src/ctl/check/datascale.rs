@@ -3,12 +3,12 @@
 use super::load::{
     AUTO_COMPACT, AUTO_DEFRAG, Summary, delete_all, load, prepare, puts, tidy, writers,
 };
-use crate::client::{Client, Endpoint, TlsOptions};
-use crate::ctl::cli::{Command, Flag, Invocation};
-use crate::ctl::exit::{Failure, code, reported};
 use crate::ctl::print::say;
 use crate::ctl::progress::Bar;
-use crate::ctl::prometheus::page;
+use crate::doctor::prometheus::page;
+use etcd_cli::exit::{Failure, code, reported};
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_client::{Client, Endpoint, TlsOptions};
 
 pub(super) static COMMAND: Command = Command {
     name: "datascale",

@@ -5,13 +5,14 @@ use std::time::{Duration, Instant};
 use rand::Rng;
 use tokio::sync::mpsc;
 
-use crate::client::{Client, Deadline, Error, prefix_end};
-use crate::ctl::cli::{Flag, Invocation};
-use crate::ctl::exit::{Failure, code};
+use crate::ctl::GlobalFlags;
 use crate::ctl::global::Spec;
 use crate::ctl::print::say;
-use crate::go::quote;
-use crate::pb::etcdserverpb as pb;
+use etcd_base::go::quote;
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_cli::exit::{Failure, code};
+use etcd_cli::{Flag, Invocation};
+use etcd_client::{Client, Deadline, Error, prefix_end};
 
 pub(super) const AUTO_COMPACT: Flag =
     Flag::bool("auto-compact", "compact the history after the check");

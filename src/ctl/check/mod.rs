@@ -4,12 +4,12 @@ mod datascale;
 mod load;
 mod perf;
 
-use super::cli::Command;
+use etcd_cli::Command;
 
 pub(super) static COMMAND: Command = Command {
     name: "check",
     usage: "<subcommand>",
-    group: crate::ctl::cli::groups::UTILITY,
+    group: etcd_cli::groups::UTILITY,
     short: "Checks the performance of a cluster. `etcdctl check --help` lists the subcommands",
     long: "Checks the performance of a cluster",
     children: &[&perf::COMMAND, &datascale::COMMAND],

@@ -3,11 +3,11 @@
 use super::load::{
     AUTO_COMPACT, AUTO_DEFRAG, Summary, delete_all, load, prepare, puts, tidy, writers,
 };
-use crate::client::Client;
-use crate::ctl::cli::{Command, Flag, Invocation};
-use crate::ctl::exit::{Failure, reported};
 use crate::ctl::print::say;
 use crate::ctl::progress::Bar;
+use etcd_cli::exit::{Failure, reported};
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_client::Client;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};

@@ -1,30 +1,20 @@
 //! `doctor`: examines a cluster from the user's machine and reports problems and how to fix them.
-//!
-//! [`facts`] queries every member and judges nothing; [`rules`] judges and queries nothing, so each rule can be tested
-//! without a cluster. [`reported`] applies them to what members know of each other.
 
-mod backups;
-mod certificate;
-mod facts;
-mod finding;
-mod reported;
-mod rules;
+mod collect;
 
-use super::cli::{Command, Invocation};
-use super::counted::counted;
-use super::exit::{Failure, reported};
+use super::GlobalFlags;
 use super::print::json::push_value;
 use super::print::{Display, Out, Printable, Printed};
-use finding::{Finding, Severity};
+use crate::doctor::{Finding, Severity, diagnose};
+use etcd_cli::counted;
+use etcd_cli::exit::{Failure, reported};
+use etcd_cli::{Command, Invocation};
 use serde::Serialize;
 use std::io::IsTerminal;
 
-pub use facts::is_nearly_full;
-pub use reported::{fsync_seconds, judge};
-
 pub(super) static COMMAND: Command = Command {
     name: "doctor",
-    group: crate::ctl::cli::groups::MAINTENANCE,
+    group: etcd_cli::groups::MAINTENANCE,
     short: "Diagnoses problems of a cluster and suggests fixes",
     long: "Diagnoses problems of a cluster and suggests fixes.
 
@@ -49,8 +39,8 @@ struct Report {
 async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let (spec, display) = invocation.spec().await?;
     let timeout = invocation.duration("command-timeout");
-    let facts = facts::gather(&spec, timeout).await?;
-    let findings = rules::diagnose(&facts);
+    let facts = collect::collect(&spec, timeout).await?;
+    let findings = diagnose(&facts);
     let mut severities = findings.iter().map(|finding| finding.severity);
     let report = Report {
         healthy: severities.all(|severity| severity == Severity::Notice),

@@ -1,8 +1,8 @@
 //! `get --decode`: values in readable form. JSON is indented; protobuf values of Kubernetes are shown with kind,
 //! metadata and numbered fields; other bytes are quoted.
 
-use crate::go::{escape_controls, quote};
-use crate::pb::{EncodedField, KeyValue};
+use etcd_base::go::{escape_controls, quote};
+use etcd_base::pb::{EncodedField, KeyValue};
 use prost::Message;
 use std::fmt::Write as _;
 

@@ -3,14 +3,15 @@
 mod decode;
 mod tree;
 
-use crate::client::{ALL_KEYS, prefix_end};
-use crate::ctl::cli::{Arg, Command, Flag, Flags, Invocation};
-use crate::ctl::exit::{Failure, code};
+use crate::ctl::GlobalFlags;
 use crate::ctl::print::{Format, emit};
-use crate::go::quote;
-use crate::pb::etcdserverpb::RangeRequest;
-use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
-use crate::pb::{EncodedRangeResponse, KeyValue};
+use etcd_base::go::quote;
+use etcd_base::pb::etcdserverpb::RangeRequest;
+use etcd_base::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
+use etcd_base::pb::{EncodedRangeResponse, KeyValue};
+use etcd_cli::exit::{Failure, code};
+use etcd_cli::{Arg, Command, Flag, Flags, Invocation};
+use etcd_client::{ALL_KEYS, prefix_end};
 
 pub(super) const PREFIX: Flag = Flag::bool("prefix", "all keys that begin with <key>");
 pub(super) const FROM_KEY: Flag = Flag::bool("from-key", "all keys from <key> on, in byte order");
@@ -18,7 +19,7 @@ pub(super) const FROM_KEY: Flag = Flag::bool("from-key", "all keys from <key> on
 pub(super) static COMMAND: Command = Command {
     name: "get",
     usage: "[options] <key> [range_end]",
-    group: crate::ctl::cli::groups::KEY_VALUE,
+    group: etcd_cli::groups::KEY_VALUE,
     short: "Reads a key or a range of keys",
     flags: &[
         Flag::text(

@@ -1,12 +1,12 @@
 //! `get --tree`: keys as a tree split at slashes, with the number of keys and bytes under each branch.
 
-use crate::client::{ALL_KEYS, Client, Deadline, prefix_end};
-use crate::ctl::counted::counted;
-use crate::go::HumanBytes;
-use crate::pb::KeyValue;
-use crate::pb::etcdserverpb::RangeRequest;
-use crate::pb::inspectpb::LevelRequest;
 use bytes::Bytes;
+use etcd_base::go::HumanBytes;
+use etcd_base::pb::KeyValue;
+use etcd_base::pb::etcdserverpb::RangeRequest;
+use etcd_base::pb::inspectpb::LevelRequest;
+use etcd_cli::counted;
+use etcd_client::{ALL_KEYS, Client, Deadline, prefix_end};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
@@ -158,7 +158,7 @@ pub(super) async fn without_values(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pb::KeyValueFields;
+    use etcd_base::pb::KeyValueFields;
 
     #[test]
     fn branches_show_what_is_under_them() {

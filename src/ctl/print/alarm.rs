@@ -1,8 +1,8 @@
 //! Output of alarm responses.
 
 use super::{Display, Encoded, Out, Printable, Printed, encode, fields};
-use crate::pb::etcdserverpb::{AlarmMember, AlarmResponse, AlarmType};
-use crate::pb::schema;
+use etcd_base::pb::etcdserverpb::{AlarmMember, AlarmResponse, AlarmType};
+use etcd_base::pb::schema;
 
 fn name(alarm: i32) -> String {
     match AlarmType::try_from(alarm) {

@@ -1,11 +1,11 @@
 //! Output of responses about users, roles and authentication.
 
 use super::{Display, Encoded, Out, Printable, Printed, encode, fields};
-use crate::client::{ALL_KEYS, prefix_end};
-use crate::go::quote;
-use crate::pb::authpb::permission::Type;
-use crate::pb::etcdserverpb as pb;
-use crate::pb::schema;
+use etcd_base::go::quote;
+use etcd_base::pb::authpb::permission::Type;
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_base::pb::schema;
+use etcd_client::{ALL_KEYS, prefix_end};
 
 impl Printable for pb::AuthStatusResponse {
     fn simple(&self, out: Out<'_>, _: &Display) -> Printed {

@@ -2,9 +2,9 @@
 
 use super::json::{push_list, push_message, push_value};
 use super::{Display, Encoded, Out, Printable, Printed, complain, encode, fields};
-use crate::go::HumanBytes;
-use crate::pb::etcdserverpb::{DowngradeResponse, HashKvResponse, StatusResponse};
-use crate::pb::schema;
+use etcd_base::go::HumanBytes;
+use etcd_base::pb::etcdserverpb::{DowngradeResponse, HashKvResponse, StatusResponse};
+use etcd_base::pb::schema;
 use prost::Message;
 use serde::Serialize;
 

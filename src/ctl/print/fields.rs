@@ -1,9 +1,9 @@
 //! Parts shared by all responses in the `fields` format: header, key-value pairs, lease IDs.
 
 use super::output::{Out, Printed};
-use crate::go::quote;
-use crate::pb::KeyValue;
-use crate::pb::etcdserverpb::ResponseHeader;
+use etcd_base::go::quote;
+use etcd_base::pb::KeyValue;
+use etcd_base::pb::etcdserverpb::ResponseHeader;
 
 pub(super) fn header(out: Out<'_>, header: Option<ResponseHeader>, hex: bool) -> Printed {
     let header = header.unwrap_or_default();

@@ -2,11 +2,11 @@
 //! omitted.
 
 use super::output::Printed;
-use crate::pb::EncodedField;
-use crate::pb::etcdserverpb::ResponseHeader;
-use crate::pb::schema::{Kind, Message};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use etcd_base::pb::EncodedField;
+use etcd_base::pb::etcdserverpb::ResponseHeader;
+use etcd_base::pb::schema::{Kind, Message};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -126,8 +126,8 @@ pub(in crate::ctl) fn header_fields(header: Option<ResponseHeader>) -> Vec<(&'st
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pb::etcdserverpb::{AuthUserGetResponse, ResponseHeader};
-    use crate::pb::schema::ETCDSERVERPB_AUTHUSERGETRESPONSE;
+    use etcd_base::pb::etcdserverpb::{AuthUserGetResponse, ResponseHeader};
+    use etcd_base::pb::schema::ETCDSERVERPB_AUTHUSERGETRESPONSE;
     use prost::Message;
 
     #[test]

@@ -1,8 +1,8 @@
 //! Output of responses to get, put and del.
 
 use super::{Display, Encoded, Out, Printable, Printed, encode, fields};
-use crate::pb::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeResponse};
-use crate::pb::{EncodedRangeResponse, KeyValue, schema};
+use etcd_base::pb::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeResponse};
+use etcd_base::pb::{EncodedRangeResponse, KeyValue, schema};
 
 /// For each pair a line for the key and a line for the value.
 pub(super) fn pairs(out: Out<'_>, pairs: &[KeyValue], display: &Display) -> Printed {

@@ -3,13 +3,13 @@
 
 use super::json::{header_fields, push_value};
 use super::{Display, Encoded, Out, Printable, Printed, encode, fields};
-use crate::pb::etcdserverpb::{
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use etcd_base::pb::etcdserverpb::{
     LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse,
     ResponseHeader,
 };
-use crate::pb::schema;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use etcd_base::pb::schema;
 use serde_json::{Value, json};
 
 fn bare_header(header: Option<ResponseHeader>) -> Encoded {

@@ -1,8 +1,8 @@
 //! Output of responses about members.
 
 use super::{Display, Encoded, Out, Printable, Printed, encode, fields};
-use crate::pb::etcdserverpb::{Member, MemberAddResponse, MemberListResponse};
-use crate::pb::schema;
+use etcd_base::pb::etcdserverpb::{Member, MemberAddResponse, MemberListResponse};
+use etcd_base::pb::schema;
 
 impl Printable for MemberListResponse {
     fn fields(&self, out: Out<'_>, hex: bool) -> Printed {

@@ -25,11 +25,12 @@ pub(super) use member::MemberChange;
 pub(crate) use output::{Out, Printed, Trouble};
 pub(super) use watch::event_type;
 
-use super::exit::{Failure, code};
-use crate::pb::etcdserverpb::{MoveLeaderResponse, ResponseHeader};
-use crate::pb::schema;
-use crate::secrets::without_secrets;
+use etcd_base::pb::etcdserverpb::{MoveLeaderResponse, ResponseHeader};
+use etcd_base::pb::schema;
+use etcd_cli::exit::{Failure, code};
+
 use clap::ValueEnum;
+pub(crate) use etcd_cli::{complain, emit, say};
 use std::io::{BufWriter, Write};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -176,22 +177,4 @@ impl Display {
         let message = format!("{} not supported as output format", format.get_name());
         Failure::new(code::BAD_FEATURE, message)
     }
-}
-
-/// Prints a line of text to standard output, whatever the format.
-pub(crate) fn say(line: impl std::fmt::Display) -> Result<(), Failure> {
-    Ok(writeln!(std::io::stdout(), "{line}")?)
-}
-
-/// Prints text to standard output, whatever the format.
-pub(crate) fn emit(text: &str) -> Result<(), Failure> {
-    let mut out = std::io::stdout().lock();
-    out.write_all(text.as_bytes())?;
-    Ok(out.flush()?)
-}
-
-/// Prints a line of text to standard error. If that is closed, there is nowhere left to report it.
-pub(crate) fn complain(line: impl std::fmt::Display) {
-    let line = line.to_string();
-    let _ = writeln!(std::io::stderr(), "{}", without_secrets(&line));
 }

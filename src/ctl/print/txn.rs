@@ -1,9 +1,9 @@
 //! Output of responses to transactions.
 
 use super::{Display, Encoded, Out, Printable, Printed, encode, fields};
-use crate::pb::etcdserverpb::TxnResponse;
-use crate::pb::etcdserverpb::response_op::Response;
-use crate::pb::schema;
+use etcd_base::pb::etcdserverpb::TxnResponse;
+use etcd_base::pb::etcdserverpb::response_op::Response;
+use etcd_base::pb::schema;
 
 /// The responses to the requests of a transaction.
 fn responses(txn: &TxnResponse) -> impl Iterator<Item = &dyn Printable> {

@@ -1,10 +1,10 @@
 //! Output of what keys take.
 
 use super::{Display, Encoded, Out, Printable, Printed, encode};
-use crate::ctl::counted::counted;
-use crate::go::HumanBytes;
-use crate::pb::inspectpb::{Usage, UsageEntry, UsageResponse};
-use crate::pb::schema;
+use etcd_base::go::HumanBytes;
+use etcd_base::pb::inspectpb::{Usage, UsageEntry, UsageResponse};
+use etcd_base::pb::schema;
+use etcd_cli::counted;
 
 impl Printable for UsageResponse {
     fn simple(&self, out: Out<'_>, _: &Display) -> Printed {

@@ -2,8 +2,8 @@
 
 use super::json::{push_list, push_message};
 use super::{Display, Encoded, Out, Printable, Printed, encode, fields, kv};
-use crate::pb::etcdserverpb::WatchResponse;
-use crate::pb::{EventType, schema};
+use etcd_base::pb::etcdserverpb::WatchResponse;
+use etcd_base::pb::{EventType, schema};
 use prost::Message;
 
 pub(in crate::ctl) fn event_type(kind: i32) -> String {

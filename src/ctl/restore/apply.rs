@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 
 use super::cluster::{Writable, is_too_large, is_transient};
 use super::plan::{Difference, Fate, Remedy, RestorePlan};
-use crate::client::{Error, text};
-use crate::ctl::exit::Failure;
-use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use crate::pb::etcdserverpb::request_op::Request;
-use crate::pb::etcdserverpb::{
+use etcd_base::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use etcd_base::pb::etcdserverpb::request_op::Request;
+use etcd_base::pb::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use etcd_cli::exit::Failure;
+use etcd_client::{Error, text};
 
 /// Number of keys in a transaction, until the server refuses that: its default limit.
 const BATCH_KEYS_MAX: usize = 128;

@@ -5,10 +5,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Code;
 
-use crate::client::{Client, Deadline, Error};
-use crate::pb::etcdserverpb::{
+use etcd_base::pb::etcdserverpb::{
     LeaseTimeToLiveRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
+use etcd_client::{Client, Deadline, Error};
 
 /// Delay before a request is repeated.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

@@ -6,11 +6,11 @@ use jiff::{Timestamp, Zoned};
 
 use super::plan::RestorePolicy;
 use super::selection::{self, Selector};
-use crate::archive::parse_time;
 use crate::ctl::archived::{ACCEPT_EARLIER, AT, CHAIN, FROM, REVISION};
-use crate::ctl::cli::{Flag, Invocation};
-use crate::ctl::exit::Failure;
-use crate::go::quote;
+use etcd_archive::parse_time;
+use etcd_base::go::quote;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Flag, Invocation};
 
 pub(super) const FLAGS: &[Flag] = &[
     Flag::text("prefix", "restore the keys with this prefix; may be repeated"),

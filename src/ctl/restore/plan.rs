@@ -10,10 +10,10 @@ use bytes::Bytes;
 
 use super::cluster::{Readable, Writable, is_too_large};
 use super::selection::Selector;
-use crate::client::Error;
-use crate::ctl::exit::Failure;
-use crate::pb::etcdserverpb::RangeRequest;
-use crate::pb::{KeyValue, KeyValueFields};
+use etcd_base::pb::etcdserverpb::RangeRequest;
+use etcd_base::pb::{KeyValue, KeyValueFields};
+use etcd_cli::exit::Failure;
+use etcd_client::Error;
 
 /// Number of keys in the first page. Pages grow from there, since nobody knows the size of the values yet.
 const FIRST_PAGE_KEYS: i64 = if cfg!(test) { 2 } else { 16 };

@@ -9,9 +9,9 @@ use serde_json::json;
 
 use super::plan::{Difference, Fate, Remedy, RestorePlan};
 use super::source::{RestoredFrom, local};
-use crate::ctl::counted::counted;
-use crate::ctl::exit::Failure;
-use crate::go::quote;
+use etcd_base::go::quote;
+use etcd_cli::counted;
+use etcd_cli::exit::Failure;
 
 /// Number of keys in each list for people.
 const LISTED_MAX: usize = 25;

@@ -4,8 +4,8 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::client::prefix_end;
-use crate::go::quote;
+use etcd_base::go::quote;
+use etcd_client::prefix_end;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Selector {

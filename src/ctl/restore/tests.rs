@@ -15,11 +15,13 @@ use super::cluster::{Readable, Writable};
 use super::plan::{Fate, Remedy, RestorePlan, RestorePolicy, compare};
 use super::report::shortfall;
 use super::selection::{Selector, disjoint};
-use crate::client::{ALL_KEYS, Error, text};
-use crate::mvcc::{Mvcc, View, check_txn};
-use crate::pb::etcdserverpb::{PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
-use crate::pb::{KeyValue, KeyValueFields};
-use crate::store::Values;
+use etcd_base::pb::etcdserverpb::{
+    PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+};
+use etcd_base::pb::{KeyValue, KeyValueFields};
+use etcd_client::{ALL_KEYS, Error, text};
+use etcd_core::mvcc::{Mvcc, View, check_txn};
+use etcd_storage::store::Values;
 
 type Keys = BTreeMap<Bytes, KeyValueFields>;
 

@@ -8,14 +8,15 @@ mod prefixes;
 mod reading;
 mod table;
 
-use super::cli::{Command, Flag, Invocation};
-use super::exit::Failure;
 use super::print::{Display, Format, Out, Printable, Printed, emit};
-use super::prometheus::{Metrics, page};
 use super::signals;
-use crate::client::{Client, Deadline, Endpoint, log::Logger};
-use crate::pb::etcdserverpb as pb;
-use crate::pb::inspectpb::{Sample, SamplesRequest};
+use crate::ctl::GlobalFlags;
+use crate::doctor::prometheus::{Metrics, page};
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_base::pb::inspectpb::{Sample, SamplesRequest};
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_client::{Client, Deadline, Endpoint, log::Logger};
 use futures_util::future::join_all;
 use reading::{Reading, Watched};
 use serde::Serialize;
@@ -24,7 +25,7 @@ use std::time::{Duration, Instant};
 
 pub(super) static COMMAND: Command = Command {
     name: "top",
-    group: crate::ctl::cli::groups::MAINTENANCE,
+    group: etcd_cli::groups::MAINTENANCE,
     short: "Shows live activity of the members",
     long: "Shows live activity of the members: leader, terms, database sizes, requests and their
 latency, watchers, and how far members are behind. Press Ctrl-C to exit.

@@ -3,11 +3,11 @@
 //! Servers do not report latencies by prefix. Counting the keys of a prefix uses the same index as reading them, so the
 //! time it takes shows which prefixes are expensive, at the cost of one small request each.
 
-use crate::client::{ALL_KEYS, Client, Deadline, prefix_end};
-use crate::pb::etcdserverpb::{RangeRequest, RangeResponse};
-use crate::pb::inspectpb::LevelRequest;
-use crate::pb::inspectpb::level_request::Order;
 use bytes::Bytes;
+use etcd_base::pb::etcdserverpb::{RangeRequest, RangeResponse};
+use etcd_base::pb::inspectpb::LevelRequest;
+use etcd_base::pb::inspectpb::level_request::Order;
+use etcd_client::{ALL_KEYS, Client, Deadline, prefix_end};
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::fmt::Write as _;

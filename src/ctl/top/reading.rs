@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::client::{Client, Endpoint};
-use crate::ctl::prometheus::Metrics;
-use crate::pb::etcdserverpb as pb;
-use crate::pb::inspectpb::Sample;
-use crate::tls;
+use crate::doctor::prometheus::Metrics;
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_base::pb::inspectpb::Sample;
+use etcd_client::{Client, Endpoint};
+use etcd_platform::tls;
 
 /// A monitored member.
 pub(super) struct Watched {

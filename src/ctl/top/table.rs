@@ -2,9 +2,9 @@
 
 use super::reading::{Reading, Watched};
 use crate::ctl::doctor::bold;
-use crate::go::HumanBytes;
-use crate::pb::etcdserverpb::StatusResponse;
-use crate::pb::inspectpb::Sample;
+use etcd_base::go::HumanBytes;
+use etcd_base::pb::etcdserverpb::StatusResponse;
+use etcd_base::pb::inspectpb::Sample;
 use serde::Serialize;
 use std::fmt::Write as _;
 
@@ -128,7 +128,11 @@ fn role(status: &StatusResponse) -> &'static str {
 fn requests_per_second(before: &Reading, now: &Reading) -> Option<f64> {
     let count = |reading: &Reading| {
         let (metrics, name) = (reading.metrics.as_ref()?, "grpc_server_handled_total");
-        let of_archivers = metrics.value_of(name, "grpc_service", crate::metrics::ARCHIVE_SERVICE);
+        let of_archivers = metrics.value_of(
+            name,
+            "grpc_service",
+            etcd_platform::metrics::ARCHIVE_SERVICE,
+        );
         Some(metrics.value(name)? - of_archivers.unwrap_or(0.0))
     };
     let seconds = now.at?.duration_since(before.at?).as_secs_f64();
@@ -167,8 +171,8 @@ fn lay_out<const N: usize>(out: &mut String, lines: &[[String; N]]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ctl::prometheus::Metrics;
-    use crate::pb::etcdserverpb::ResponseHeader;
+    use crate::doctor::prometheus::Metrics;
+    use etcd_base::pb::etcdserverpb::ResponseHeader;
     use std::time::{Duration, Instant};
 
     fn reading(handled: u64, slow: u64, at: Instant) -> Reading {

@@ -3,7 +3,7 @@
 //! Flags, and with them the `--`, have already been removed from the arguments; where the command begins is determined
 //! from the raw command line. The odd cases are etcd's.
 
-use crate::ctl::cli::{Arg, Flags};
+use etcd_cli::{Arg, Flags};
 
 /// The error for a missing key.
 pub(super) const BAD_NUMBER: &str = "bad number of arguments";

@@ -2,22 +2,23 @@
 
 mod args;
 
-use super::cli::{Arg, Command, Flag, Flags, HELP, Invocation};
-use super::exit::{Failure, code};
 use super::get::range;
 use super::input::Lines;
 use super::print::{Display, complain, event_type, say};
 use super::{child, words};
-use crate::client::Watcher;
-use crate::go::quote;
-use crate::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use crate::ctl::GlobalFlags;
+use etcd_base::go::quote;
+use etcd_base::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use etcd_cli::exit::{Failure, code};
+use etcd_cli::{Arg, Command, Flag, Flags, HELP, Invocation};
+use etcd_client::{Error, Watcher};
 use std::os::unix::ffi::OsStringExt;
 use tokio::sync::mpsc;
 
 pub(super) static COMMAND: Command = Command {
     name: "watch",
     usage: "[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
-    group: crate::ctl::cli::groups::KEY_VALUE,
+    group: etcd_cli::groups::KEY_VALUE,
     short: "Prints changes to keys as they happen",
     flags: &FLAGS,
     run: Some(|invocation| Box::pin(run(invocation))),
@@ -90,7 +91,7 @@ async fn print_all(
 ) -> Result<(), Failure> {
     while let Some(response) = watcher.next().await {
         if response.canceled {
-            let error = response.error().map(|error| error.to_string());
+            let error = Error::of_watch(&response).map(|error| error.to_string());
             let error = error.unwrap_or_default();
             complain(format_args!("watch was canceled ({error})"));
         }

@@ -3,12 +3,12 @@
 use prost::Message;
 
 use super::*;
-use crate::archive::{LogName, SnapshotName, TimelineId, index_and_revision, pack};
-use crate::machine::{Command, Request};
-use crate::pb::archivepb::{Batch, LogFile};
-use crate::pb::etcdserverpb::{LeaseGrantRequest, PutRequest, RequestHeader};
-use crate::pb::raftpb::Entry;
-use crate::types::RestoreId;
+use etcd_archive::{LogName, SnapshotName, TimelineId, index_and_revision, pack};
+use etcd_base::pb::archivepb::{Batch, LogFile};
+use etcd_base::pb::etcdserverpb::{LeaseGrantRequest, PutRequest, RequestHeader};
+use etcd_base::pb::raftpb::Entry;
+use etcd_base::types::RestoreId;
+use etcd_core::machine::{Command, Request};
 
 const TIMELINE: TimelineId = TimelineId {
     generation: 0,
@@ -169,7 +169,9 @@ fn a_replayed_database_is_as_good_as_a_restored_snapshot() {
     assert_eq!(archive.restore(""), Ok((100, 20)));
     let restore_id = |directory: &str| {
         let log = archive.directory.path().join(directory).join("member/wal");
-        crate::wal::metadata(&RealDisk, &log).unwrap().restore_id
+        etcd_storage::wal::metadata(&RealDisk, &log)
+            .unwrap()
+            .restore_id
     };
     // As are those of a snapshot alone and of its file.
     let replayed = restore_id("restored");
@@ -198,7 +200,7 @@ fn a_replayed_database_is_as_good_as_a_restored_snapshot() {
         names.sort();
         assert_eq!(names, ["snap", "state.redb", "wal"]);
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        let opened = crate::node::open(&disk, &settings(&data)).unwrap();
+        let opened = etcd_member::node::open(&disk, &settings(&data)).unwrap();
         let view = opened.state.machine.publish();
         let members: Vec<_> = view.membership.members().collect();
         assert_eq!(

@@ -1,0 +1,75 @@
+//! What the tasks of an archiver share. They run on one thread.
+
+use std::cell::Cell;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use tempfile::TempDir;
+use tokio::sync::{oneshot, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::environment::{Environment, News};
+use super::health::Health;
+use super::outbox::Outbox;
+use crate::catalog::Catalog;
+use crate::name::{SnapshotName, TimelineId};
+use crate::storage::{Storage, StorageError};
+
+pub(super) struct ArchiverContext {
+    pub(super) environment: Rc<dyn Environment>,
+    pub(super) store: Arc<dyn Storage>,
+    pub(super) outbox: Outbox,
+    pub(super) health: Rc<Health>,
+    /// Where snapshots are downloaded to.
+    pub(super) scratch: PathBuf,
+    pub(super) stop: CancellationToken,
+    /// The timeline being written. The follower sets it; maintenance takes it away if another cluster writes there, too.
+    pub(super) timeline: watch::Sender<Option<TimelineId>>,
+    /// Set by the follower, and cleared by maintenance. After a reconnect, another archiver may still be sending entries that were
+    /// rolled back; after clocks were corrected, files may be dated wrongly.
+    pub(super) wants_audit: Cell<bool>,
+}
+
+/// Asks the follower for a snapshot that provably belongs to its timeline.
+pub(super) type SnapshotOrder = oneshot::Sender<Result<LocalSnapshot, String>>;
+
+/// A snapshot that is yet to be uploaded.
+pub(super) struct LocalSnapshot {
+    pub(super) name: SnapshotName,
+    pub(super) path: PathBuf,
+    pub(super) _directory: TempDir,
+}
+
+impl ArchiverContext {
+    pub(super) fn notice(&self, text: &str) {
+        self.environment.tell(News::Notice(text));
+    }
+
+    /// What the store has. A directory that does not exist is empty.
+    pub(super) async fn files(&self) -> Result<Vec<(String, u64)>, String> {
+        match self.store.list().await {
+            Err(StorageError::Missing(_)) => {
+                let created = self.store.prepare().await;
+                created
+                    .map(|()| Vec::new())
+                    .map_err(|error| error.to_string())
+            }
+            listed => listed.map_err(|error| error.to_string()),
+        }
+    }
+
+    /// The same, once the timelines that `is_checked` are known to have no conflict, or where.
+    pub(super) async fn catalog(
+        &self,
+        is_checked: impl Fn(TimelineId) -> bool,
+    ) -> Result<Catalog, String> {
+        let mut catalog = Catalog::new(self.files().await?);
+        let ids: Vec<_> = catalog.timelines.iter().map(|it| it.id).collect();
+        for id in ids.into_iter().filter(|id| is_checked(*id)) {
+            let checked = catalog.check_agreement(&*self.store, id).await;
+            checked.map_err(|error| error.to_string())?;
+        }
+        Ok(catalog)
+    }
+}

@@ -1,0 +1,81 @@
+//! What an archiver needs from outside: members, a clock, and somebody to tell. The simulation replaces all of it.
+
+use std::path::Path;
+use std::rc::Rc;
+
+use async_trait::async_trait;
+use futures_util::stream::LocalBoxStream;
+use jiff::Timestamp;
+use tokio::time::Instant;
+
+use crate::name::SnapshotName;
+use etcd_base::pb::archivepb::{BarrierResponse, FollowResponse, KnownHash, ReportRequest};
+
+/// The machine that an archiver runs on.
+#[async_trait(?Send)]
+pub trait Environment {
+    /// The number of members that can be asked.
+    fn endpoints(&self) -> usize;
+    async fn connect(&self, endpoint: usize) -> Result<Rc<dyn Source>, String>;
+    fn now(&self) -> Timestamp;
+    fn random(&self) -> u64;
+    fn tell(&self, news: News<'_>);
+}
+
+/// One connection to a member. Calls fail once it is lost: after a reconnect, another history may answer.
+#[async_trait(?Send)]
+pub trait Source {
+    async fn barrier(&self) -> Result<BarrierResponse, String>;
+    /// Committed entries from one on. The first response has none.
+    async fn follow(&self, first_index: u64) -> Result<Entries, FollowError>;
+    async fn snapshot(&self, to: &Path) -> Result<Downloaded, String>;
+    async fn hash(&self) -> Result<KnownHash, String>;
+    /// A report that does not arrive shows as a stale backup, so its failure needs no handling.
+    async fn report(&self, report: ReportRequest);
+}
+
+pub type Entries = LocalBoxStream<'static, Result<FollowResponse, FollowError>>;
+
+/// Why a member sends no more entries.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FollowError {
+    #[error("the member's log does not have the next entry any more")]
+    NotInLog,
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl From<String> for FollowError {
+    fn from(text: String) -> Self {
+        Self::Failed(text)
+    }
+}
+
+/// A snapshot on this machine.
+#[derive(Clone, Copy, Debug)]
+pub struct Downloaded {
+    pub index: u64,
+    pub revision: i64,
+    /// When its first bytes arrived: its content was fixed by then.
+    pub began: Instant,
+}
+
+/// What an operator learns from an archiver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum News<'a> {
+    /// Changes are archived, or queued for a store that has the snapshot before them.
+    Ready,
+    Saved(&'a SnapshotName),
+    /// Every change until then is in the store.
+    Archived(Timestamp),
+    /// Something fails and will be tried again.
+    Failing(&'a str),
+    /// What still fails; `None`: nothing.
+    Status(Option<&'a str>),
+    /// A whole attempt has failed: at every endpoint, or to save a snapshot.
+    AttemptFailed(&'a str),
+    /// Worth a line in the log.
+    Notice(&'a str),
+    /// Data that will be missing in the archive.
+    Lost(&'a str),
+}

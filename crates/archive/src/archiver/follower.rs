@@ -1,0 +1,187 @@
+//! Goes from member to member, and archives the log of whichever has a leader.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::backoff::Backoff;
+use super::collector::{Collector, Tip};
+use super::context::{ArchiverContext, SnapshotOrder};
+use super::environment::{News, Source};
+use super::health::Activity;
+use super::member::Upstream;
+use super::resume::{Discontinuity, Resumption};
+use super::session::LogSession;
+use crate::catalog::Catalog;
+use crate::name::TimelineId;
+
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// A session that lasted this long was no failed attempt.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
+/// How long a new timeline waits for the files of the old one. A full store may take none before retention has run.
+const DRAIN_MAX: Duration = Duration::from_secs(10);
+/// Time after which a store that has not answered is reported.
+const LISTING_MAX: Duration = Duration::from_secs(60);
+/// How long an archiver that knows where to resume waits for the store's opinion.
+const OPTIONAL_LISTING_MAX: Duration = Duration::from_secs(20);
+
+pub(super) struct Follower<'a> {
+    context: &'a ArchiverContext,
+    /// The member that gets reports.
+    connected: &'a RefCell<Option<Rc<dyn Source>>>,
+    orders: mpsc::Receiver<SnapshotOrder>,
+    /// Where this archiver's log ends, if it may be continued.
+    tip: Option<Tip>,
+    /// The timeline it wrote last.
+    before: Option<TimelineId>,
+    has_followed: bool,
+    /// Attempts since a member's log first failed to go back far enough.
+    attempts_with_gap: Option<usize>,
+}
+
+impl<'a> Follower<'a> {
+    pub(super) fn new(
+        context: &'a ArchiverContext,
+        connected: &'a RefCell<Option<Rc<dyn Source>>>,
+        orders: mpsc::Receiver<SnapshotOrder>,
+    ) -> Self {
+        let last = context.outbox.last();
+        Self {
+            context,
+            connected,
+            orders,
+            tip: last.as_ref().and_then(Tip::of),
+            before: last.map(|log| log.timeline),
+            has_followed: false,
+            attempts_with_gap: None,
+        }
+    }
+
+    pub(super) async fn run(mut self) {
+        let context = self.context;
+        let endpoints = context.environment.endpoints().max(1);
+        let mut backoff = Backoff::up_to(PAUSE_MAX);
+        let mut failures = 0;
+        for endpoint in (0..endpoints).cycle() {
+            let began = Instant::now();
+            let result = self.follow(endpoint).await;
+            self.attempts_with_gap = self.attempts_with_gap.map(|count| count + 1);
+            if context.stop.is_cancelled() {
+                return;
+            }
+            if began.elapsed() > STABLE_AFTER {
+                backoff.reset();
+            }
+            let Err(cause) = result else { continue };
+            context.health.fails(Activity::Following, &cause);
+            failures += 1;
+            if failures % endpoints == 0 {
+                context.environment.tell(News::AttemptFailed(&cause));
+                context.stop.run_until_cancelled(backoff.wait()).await;
+            }
+        }
+    }
+
+    async fn follow(&mut self, endpoint: usize) -> Result<(), String> {
+        let context = self.context;
+        let resumed = context
+            .stop
+            .run_until_cancelled(Box::pin(self.resume(endpoint)))
+            .await;
+        let Some((upstream, collector)) = resumed.transpose()?.flatten() else {
+            return Ok(());
+        };
+        let id = collector.tip().timeline;
+        (self.before, self.attempts_with_gap) = (Some(id), None);
+        let known = context.timeline.borrow().to_owned();
+        if known != Some(id) {
+            context.timeline.send_replace(Some(id));
+            if known.is_some() {
+                context.health.is_restorable.set(Some(false));
+            }
+        }
+        context.wants_audit.set(true);
+        let session = LogSession::new(context, upstream, collector);
+        let (tip, result) = session.run(&mut self.orders).await;
+        (self.tip, self.has_followed) = (Some(tip), true);
+        result
+    }
+
+    /// `None`: the next member is to be asked.
+    async fn resume(&mut self, endpoint: usize) -> Result<Option<(Upstream, Collector)>, String> {
+        let context = self.context;
+        let upstream = Upstream {
+            source: context.environment.connect(endpoint).await?,
+            environment: context.environment.clone(),
+        };
+        self.connected.replace(Some(upstream.source.clone()));
+        let resumption = Resumption::new(context, &upstream).await?;
+        if self.has_followed && context.timeline.borrow().is_none() {
+            // Maintenance has found another cluster in the timeline.
+            self.tip = None;
+        }
+        let mut own = Discontinuity::NoTimeline;
+        if let Some(tip) = self.tip {
+            match self.resume_own(&resumption, tip).await? {
+                Ok(collector) => return Ok(Some((upstream, collector))),
+                Err(reason) => own = reason,
+            }
+        }
+        let _ = timeout(DRAIN_MAX, context.outbox.drained()).await;
+        let is_slow = async {
+            sleep(LISTING_MAX).await;
+            context
+                .health
+                .fails(Activity::Following, "the store is slow or does not answer");
+            std::future::pending().await
+        };
+        let catalog = tokio::select! {
+            biased;
+            catalog = resumption.catalog() => catalog?,
+            never = is_slow => never,
+        };
+        // Files of its own that the store lacks would contradict a continuation from before them.
+        let is_other = |id| self.tip.is_none_or(|tip| tip.timeline != id);
+        let reason = match resumption.stored(&catalog, is_other).await? {
+            Ok(collector) => return Ok(Some((upstream, collector))),
+            Err(_) if own != Discontinuity::NoTimeline => own,
+            Err(reason) => reason,
+        };
+        if reason == Discontinuity::Gap {
+            let attempts = *self.attempts_with_gap.get_or_insert(0);
+            if attempts + 1 < context.environment.endpoints() {
+                return Ok(None);
+            }
+        }
+        let collector = resumption.start(&catalog, self.before, reason).await?;
+        Ok(Some((upstream, collector)))
+    }
+
+    /// Continues the timeline that this archiver has written, if need be without the store.
+    async fn resume_own(
+        &self,
+        resumption: &Resumption<'_>,
+        tip: Tip,
+    ) -> Result<Result<Collector, Discontinuity>, String> {
+        let context = self.context;
+        // Another archiver may have come further, in a history that has been rolled back since.
+        let is_overtaken = |catalog: &Catalog| {
+            let timeline = catalog.timeline(tip.timeline);
+            timeline.is_some_and(|it| it.last_index() > tip.position.index)
+        };
+        if !context.health.is_failing(Activity::Sending)
+            && let Ok(Ok(catalog)) = timeout(OPTIONAL_LISTING_MAX, resumption.catalog()).await
+            && is_overtaken(&catalog)
+        {
+            return resumption.stored(&catalog, |id| id == tip.timeline).await;
+        }
+        let resumed = resumption.check(tip).await?;
+        if resumed.is_ok() {
+            context.environment.tell(News::Ready);
+        }
+        Ok(resumed)
+    }
+}

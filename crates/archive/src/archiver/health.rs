@@ -1,0 +1,115 @@
+//! How an archiver is doing, for its operator and for the members, which export it.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use tokio::time::Instant;
+
+use super::environment::{Environment, News};
+use etcd_base::pb::archivepb::ReportRequest;
+
+/// What can fail on its own, the most important first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Activity {
+    Queueing,
+    Sending,
+    Following,
+    Auditing,
+    Snapshot,
+    Clocks,
+}
+
+/// A time in the past whose age does not depend on later jumps of the clock.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Past {
+    seen: Instant,
+    age_then: Duration,
+}
+
+impl Past {
+    pub(super) fn at(instant: Instant) -> Self {
+        Self {
+            seen: instant,
+            age_then: Duration::ZERO,
+        }
+    }
+
+    pub(super) fn of(time: Timestamp, now: Timestamp) -> Self {
+        Self {
+            seen: Instant::now(),
+            age_then: Duration::try_from(now.duration_since(time)).unwrap_or_default(),
+        }
+    }
+
+    pub(super) fn age(self) -> Duration {
+        self.age_then + self.seen.elapsed()
+    }
+}
+
+pub(super) struct Health {
+    environment: Rc<dyn Environment>,
+    failing: RefCell<BTreeMap<Activity, String>>,
+    /// Until when the store has the log.
+    pub(super) sent: Cell<Option<Past>>,
+    /// Whether a snapshot in the store leads there; `None`: not checked yet.
+    pub(super) is_restorable: Cell<Option<bool>>,
+    pub(super) snapshot: Cell<Option<Past>>,
+}
+
+impl Health {
+    pub(super) fn new(environment: Rc<dyn Environment>) -> Self {
+        Self {
+            environment,
+            failing: RefCell::default(),
+            sent: Cell::default(),
+            is_restorable: Cell::default(),
+            snapshot: Cell::default(),
+        }
+    }
+
+    /// Records a failure, which is not logged again with every attempt.
+    pub(super) fn fails(&self, activity: Activity, cause: &str) {
+        let mut failing = self.failing.borrow_mut();
+        let is_known = failing.values().any(|known| known == cause);
+        failing.insert(activity, cause.to_owned());
+        if !is_known {
+            self.environment.tell(News::Failing(cause));
+        }
+        let first = failing.values().next().map(String::as_str);
+        self.environment.tell(News::Status(first));
+    }
+
+    /// Ends a failure, if there was one, with this line in the log.
+    pub(super) fn works(&self, activity: Activity, notice: &str) {
+        let mut failing = self.failing.borrow_mut();
+        if failing.remove(&activity).is_some() {
+            self.environment.tell(News::Notice(notice));
+            let first = failing.values().next().map(String::as_str);
+            self.environment.tell(News::Status(first));
+        }
+    }
+
+    pub(super) fn is_failing(&self, activity: Activity) -> bool {
+        self.failing.borrow().contains_key(&activity)
+    }
+
+    /// `None`: there is nothing to say yet.
+    pub(super) fn report(&self) -> Option<ReportRequest> {
+        let error = self.failing.borrow().values().next().cloned();
+        let is_restorable = self.is_restorable.get();
+        if error.is_none() && is_restorable.is_none() {
+            return None;
+        }
+        let age = |past: Past| u64::try_from(past.age().as_millis()).unwrap_or(u64::MAX);
+        let recovery_point = self.sent.get().filter(|_| is_restorable != Some(false));
+        Some(ReportRequest {
+            recovery_point_age_milliseconds: recovery_point.map(age),
+            snapshot_age_milliseconds: self.snapshot.get().map(age),
+            error: error.unwrap_or_default(),
+            ..ReportRequest::default()
+        })
+    }
+}

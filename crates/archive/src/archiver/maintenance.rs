@@ -1,0 +1,332 @@
+//! Keeps a timeline restorable: checks that the store still has it, takes snapshots, and applies retention.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::context::{ArchiverContext, SnapshotOrder};
+use super::environment::News;
+use super::health::{Activity, Past};
+use crate::catalog::Catalog;
+use crate::name::{LogName, Name, SnapshotName, TimelineId};
+use crate::retention::Retention;
+use crate::storage::StorageError;
+use crate::timeline::{Timeline, is_from_future};
+
+const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(3600);
+/// Time between two looks at the latest snapshot and log file, and between two listings.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const AUDIT_INTERVAL: Duration = Duration::from_secs(300);
+/// Pauses before another attempt at a snapshot, which may be gigabytes.
+const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_secs(10);
+const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_secs(600);
+/// How long a snapshot waits for the log files before it.
+const LOG_WAIT_MAX: Duration = Duration::from_secs(120);
+/// Time after which an audit that is still under way is reported.
+const AUDIT_MAX: Duration = Duration::from_secs(300);
+
+pub(super) struct Maintenance<'a> {
+    context: &'a ArchiverContext,
+    orders: mpsc::Sender<SnapshotOrder>,
+    retention: Option<Retention>,
+    /// Whether a snapshot that stays was asked for.
+    keeps_next: bool,
+    /// Why the last clean-up failed, which is logged once.
+    cleanup_error: Option<String>,
+}
+
+/// What is known about the timeline being written.
+struct Tended {
+    id: TimelineId,
+    /// The snapshot from which its latest point is restored.
+    base: Option<SnapshotName>,
+    audit_at: Instant,
+    /// An additional audit, once the first files after a reconnect or a change of clocks are in the store.
+    recheck_at: Option<Instant>,
+    needs_snapshot: bool,
+    is_pruned: bool,
+    retry_at: Instant,
+    retry_pause: Duration,
+}
+
+impl<'a> Maintenance<'a> {
+    pub(super) fn new(
+        context: &'a ArchiverContext,
+        orders: mpsc::Sender<SnapshotOrder>,
+        retention: Option<Retention>,
+    ) -> Self {
+        Self {
+            context,
+            orders,
+            retention,
+            keeps_next: false,
+            cleanup_error: None,
+        }
+    }
+
+    /// Runs until the archiver stops. `keep` asks for a snapshot that stays.
+    pub(super) async fn run(mut self, keep: &Notify) {
+        let context = self.context;
+        let mut timeline = context.timeline.subscribe();
+        let mut tended: Option<Tended> = None;
+        let mut next = Instant::now();
+        loop {
+            tokio::select! {
+                biased;
+                () = context.stop.cancelled() => return,
+                () = keep.notified() => {
+                    self.keeps_next = true;
+                    tended.iter_mut().for_each(|it| it.retry_at = Instant::now());
+                }
+                _ = timeline.changed() => {}
+                () = sleep_until(next) => {}
+            }
+            next = Instant::now() + CHECK_INTERVAL;
+            let Some(id) = *timeline.borrow_and_update() else {
+                continue;
+            };
+            tended.take_if(|it| it.id != id);
+            let tended = tended.get_or_insert_with(|| Tended {
+                id,
+                base: None,
+                audit_at: Instant::now(),
+                recheck_at: None,
+                needs_snapshot: false,
+                is_pruned: false,
+                retry_at: Instant::now(),
+                retry_pause: SNAPSHOT_PAUSE_MIN,
+            });
+            if context.wants_audit.take() {
+                tended.recheck_at = Some(next);
+            }
+            tended.audit_at = tended
+                .audit_at
+                .min(tended.recheck_at.unwrap_or(tended.audit_at));
+            if self.check(tended).await && self.is_snapshot_due(tended) && self.save(tended).await {
+                next = Instant::now();
+            }
+        }
+    }
+
+    /// Returns whether the store answers, without which a snapshot would be downloaded in vain.
+    async fn check(&mut self, tended: &mut Tended) -> bool {
+        let context = self.context;
+        let is_slow = async {
+            sleep(AUDIT_MAX).await;
+            context
+                .health
+                .fails(Activity::Auditing, "the store is slow or does not answer");
+            context.stop.cancelled().await;
+        };
+        let checking = async {
+            if tended.audit_at <= Instant::now() || !self.has_latest_files(tended).await? {
+                self.audit(tended).await?;
+            }
+            Ok::<_, String>(())
+        };
+        let checked = tokio::select! {
+            biased;
+            () = context.stop.cancelled() => return false,
+            checked = checking => checked,
+            () = is_slow => return false,
+        };
+        match &checked {
+            Ok(()) => context
+                .health
+                .works(Activity::Auditing, "the store answers again"),
+            Err(cause) => {
+                context.health.fails(Activity::Auditing, cause);
+                context.environment.tell(News::AttemptFailed(cause));
+            }
+        }
+        checked.is_ok() && *context.timeline.borrow() == Some(tended.id)
+    }
+
+    /// Notices an emptied or replaced location without a listing.
+    async fn has_latest_files(&self, tended: &Tended) -> Result<bool, String> {
+        if tended.base.is_some() && self.context.health.is_restorable.get() == Some(false) {
+            return Ok(false);
+        }
+        let log = self.context.outbox.last_sent();
+        let log = log.filter(|log| log.timeline == tended.id && tended.base.is_some());
+        let names = tended.base.map(Name::Snapshot).into_iter();
+        for name in names.chain(log.map(Name::Log)) {
+            match self.context.store.size(&name.to_string()).await {
+                Ok(bytes) if name.bytes().is_none_or(|written| written == bytes) => {}
+                Ok(_) | Err(StorageError::Missing(_)) => return Ok(false),
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Finds out from a listing whether the latest point can be restored.
+    async fn audit(&mut self, tended: &mut Tended) -> Result<(), String> {
+        let (context, id) = (self.context, tended.id);
+        let health = &context.health;
+        let is_recheck = tended
+            .recheck_at
+            .take_if(|at| *at <= Instant::now())
+            .is_some();
+        // Before the listing, which need not have later files.
+        let sent = context.outbox.last_sent().filter(|log| log.timeline == id);
+        let sent_index = sent.map_or(0, |log| log.last_index);
+        let catalog = context
+            .catalog(|other| other == id || !tended.is_pruned)
+            .await?;
+        tended.audit_at = Instant::now() + AUDIT_INTERVAL;
+        let timeline = catalog.timeline(id);
+        if let Some(index) = timeline.and_then(|timeline| timeline.conflict) {
+            context.environment.tell(News::Lost(&format!(
+                "another cluster has written to timeline {id}, so its entries after {index} cannot be restored. Give each \
+                 cluster a location of its own"
+            )));
+            health.is_restorable.set(Some(false));
+            context
+                .timeline
+                .send_if_modified(|own| own.take_if(|own| *own == id).is_some());
+            return Ok(());
+        }
+        // Once the clocks agree, a snapshot that they dated wrongly does not count.
+        let now = Some(context.environment.now()).filter(|_| !health.is_failing(Activity::Clocks));
+        let base = timeline.and_then(|timeline| {
+            let leads_on = |snapshot: &&SnapshotName| {
+                let path = timeline.path_after(snapshot.index);
+                path.last().map_or(snapshot.index, |log| log.last_index) >= sent_index
+            };
+            let latest = timeline.snapshots.last().filter(leads_on)?;
+            let mut snapshots = timeline.snapshots.iter();
+            let dated = snapshots.rfind(|it| now.is_none_or(|now| !is_from_future(it, now)));
+            let dated = dated.filter(leads_on);
+            tended.needs_snapshot |= dated.is_none();
+            Some(*dated.unwrap_or(latest))
+        });
+        if let (true, Some(timeline), Some(now)) = (is_recheck, timeline, now) {
+            // Without one, nothing would show that the changes of that time have been made by now.
+            let is_open = |(_, to, _): (_, Timestamp, _)| to.as_second() > now.as_second() + 60;
+            tended.needs_snapshot |= timeline.uncertainties().any(is_open);
+        }
+        if base.is_none() && tended.base.is_some() {
+            let cause = format!(
+                "files of timeline {id} were deleted or damaged, so a new snapshot is needed"
+            );
+            health.fails(Activity::Snapshot, &cause);
+        }
+        if health.sent.get().is_none() {
+            let tip = timeline.and_then(Timeline::tip);
+            let past = |tip: LogName| Past::of(tip.time, context.environment.now());
+            health.sent.set(tip.map(past));
+        }
+        self.set_base(tended, base);
+        if !std::mem::replace(&mut tended.is_pruned, true) {
+            self.prune(&catalog, id).await;
+        }
+        Ok(())
+    }
+
+    fn set_base(&self, tended: &mut Tended, base: Option<SnapshotName>) {
+        let (environment, health) = (&self.context.environment, &self.context.health);
+        if *self.context.timeline.borrow() != Some(tended.id) {
+            return;
+        }
+        if base.is_some() && base != tended.base {
+            health.works(Activity::Snapshot, "the timeline has a snapshot again");
+            environment.tell(News::Ready);
+        }
+        if base != tended.base || base.is_none() {
+            let past = |base: SnapshotName| Past::of(base.time, environment.now());
+            health.snapshot.set(base.map(past));
+        }
+        health.is_restorable.set(Some(base.is_some()));
+        tended.base = base;
+    }
+
+    /// Nothing is lost if it fails, and credentials need not have the right to delete.
+    async fn prune(&mut self, catalog: &Catalog, id: TimelineId) {
+        let Some(retention) = self.retention else {
+            return;
+        };
+        let surplus = retention.surplus(catalog, id);
+        let error = self.context.store.delete(&surplus).await.err();
+        let error = error.map(|error| error.to_string());
+        if let (Some(error), None) = (&error, &self.cleanup_error) {
+            self.context.notice(&format!(
+                "expired files stay in the archive, because they could not be deleted: {error}"
+            ));
+        }
+        self.cleanup_error = error;
+    }
+
+    fn is_snapshot_due(&self, tended: &Tended) -> bool {
+        // Nothing proves that a log of format 1 has no splice.
+        let has_base = tended.base.is_some_and(|base| base.proof.is_some());
+        let age = self.context.health.snapshot.get().map(Past::age);
+        let is_recent = has_base && age.is_some_and(|age| age < SNAPSHOT_INTERVAL);
+        (self.keeps_next || tended.needs_snapshot || !is_recent)
+            && tended.retry_at <= Instant::now()
+    }
+
+    /// Returns whether there is a new snapshot.
+    async fn save(&mut self, tended: &mut Tended) -> bool {
+        let context = self.context;
+        match self.take_snapshot(tended.id).await {
+            Ok(None) => false,
+            Ok(Some(name)) => {
+                (self.keeps_next, tended.needs_snapshot) = (false, false);
+                self.set_base(tended, Some(name));
+                context.environment.tell(News::Saved(&name));
+                (tended.audit_at, tended.is_pruned) = (Instant::now(), false);
+                tended.retry_pause = SNAPSHOT_PAUSE_MIN;
+                true
+            }
+            Err(_) if context.stop.is_cancelled() => false,
+            Err(cause) => {
+                context.health.fails(Activity::Snapshot, &cause);
+                context.environment.tell(News::AttemptFailed(&cause));
+                tended.retry_at = Instant::now() + tended.retry_pause;
+                tended.retry_pause = (2 * tended.retry_pause).min(SNAPSHOT_PAUSE_MAX);
+                false
+            }
+        }
+    }
+
+    /// `None`: the follower has moved to another member or timeline.
+    async fn take_snapshot(&self, id: TimelineId) -> Result<Option<SnapshotName>, String> {
+        let context = self.context;
+        let (order, fetched) = oneshot::channel();
+        let fetching = async {
+            self.orders.send(order).await.ok()?;
+            fetched.await.ok()
+        };
+        let mut timeline = context.timeline.subscribe();
+        let fetched = tokio::select! {
+            biased;
+            () = context.stop.cancelled() => None,
+            _ = timeline.changed() => None,
+            fetched = fetching => fetched,
+        };
+        let Some(local) = fetched.transpose()?.filter(|it| it.name.timeline == id) else {
+            return Ok(None);
+        };
+        let name = SnapshotName {
+            is_kept: self.keeps_next,
+            ..local.name
+        };
+        // Otherwise the log could be continued from before the snapshot, with another history.
+        let sent = timeout(LOG_WAIT_MAX, context.outbox.sent_up_to(id, name.index));
+        if !matches!(context.stop.run_until_cancelled(sent).await, Some(Ok(()))) {
+            return Err(
+                "no snapshot is saved before the store has taken the log that leads to it"
+                    .to_owned(),
+            );
+        }
+        let uploaded = context
+            .store
+            .upload(&name.to_string(), &local.path, &context.stop)
+            .await;
+        uploaded.map_err(|error| error.to_string())?;
+        Ok(Some(name))
+    }
+}

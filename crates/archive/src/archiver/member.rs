@@ -1,0 +1,124 @@
+//! Questions about the log of a connected member.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use prost::Message;
+use tokio::time::{Instant, timeout};
+
+use super::collector::{Barrier, milliseconds};
+use super::environment::{Entries, Environment, FollowError, Source};
+use crate::clock::Observed;
+use crate::position::{Digest, LogPosition};
+use etcd_base::pb::archivepb::FollowResponse;
+use etcd_base::pb::raftpb::Entry;
+use etcd_core::machine::Request;
+
+/// Longest time without entries that a member is known to have.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// How far back an anchor is searched for.
+const ANCHOR_DISTANCE_MAX: u64 = 4096;
+
+/// Whether a position is part of a member's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Overlap {
+    Proved,
+    Diverged,
+    /// The log does not go back that far.
+    Unknown,
+}
+
+#[derive(Clone)]
+pub(super) struct Upstream {
+    pub(super) source: Rc<dyn Source>,
+    pub(super) environment: Rc<dyn Environment>,
+}
+
+impl Upstream {
+    pub(super) async fn barrier(&self) -> Result<Barrier, String> {
+        let (time, sent) = (self.environment.now().as_millisecond(), Instant::now());
+        let response = self.source.barrier().await?;
+        let answered = Instant::now();
+        let readings = [time, self.environment.now().as_millisecond()];
+        Ok(Barrier {
+            index: response.index,
+            revision: response.header.map_or(0, |header| header.revision),
+            observed: Observed::of_barrier(readings, milliseconds(answered - sent), &response),
+            sent,
+            answered,
+        })
+    }
+
+    /// The response that says whose log it is, and the entries from one on.
+    pub(super) async fn follow(
+        &self,
+        first_index: u64,
+    ) -> Result<(FollowResponse, Entries), FollowError> {
+        let mut entries = self.source.follow(first_index).await?;
+        Ok((next(&mut entries).await?, entries))
+    }
+
+    /// The position after the entries `first..=last`, which the member must have applied. `None` without an anchor among them.
+    async fn read(&self, first: u64, last: u64) -> Result<Option<LogPosition>, FollowError> {
+        let (_, mut entries) = self.follow(first).await?;
+        let mut position = LogPosition::default();
+        while position.index < last {
+            for data in next(&mut entries).await?.entries {
+                let entry = Entry::decode(data).map_err(|error| error.to_string())?;
+                if entry.index <= last {
+                    position = position.then(&entry, Request::of_entry(&entry).as_ref());
+                }
+            }
+        }
+        Ok(Some(position).filter(|position| position.anchor > 0))
+    }
+
+    /// The position of an applied entry. If the log has no anchor, it gets a digest that matches nothing.
+    pub(super) async fn position_of(&self, index: u64) -> Result<LogPosition, String> {
+        // Entry by entry at first, because the log may begin right before.
+        let distances = (0..8).chain([16, 256, ANCHOR_DISTANCE_MAX]);
+        for distance in distances.take_while(|distance| *distance < index) {
+            match self.read(index - distance, index).await {
+                Ok(Some(position)) => return Ok(position),
+                Ok(None) => {}
+                Err(FollowError::NotInLog) => break,
+                Err(FollowError::Failed(cause)) => return Err(cause),
+            }
+        }
+        Ok(LogPosition {
+            index,
+            anchor: 0,
+            digest: Digest(self.environment.random()),
+        })
+    }
+
+    /// Compares an archived position with the log. The barrier must be later than the archiving of that position.
+    pub(super) async fn overlap(
+        &self,
+        position: LogPosition,
+        barrier: &Barrier,
+    ) -> Result<Overlap, String> {
+        if position.index > barrier.index {
+            return Ok(Overlap::Diverged);
+        }
+        if !(1..=position.index).contains(&position.anchor) {
+            return Ok(Overlap::Unknown);
+        }
+        match self.read(position.anchor, position.index).await {
+            Ok(found) if found == Some(position) => Ok(Overlap::Proved),
+            Ok(_) => Ok(Overlap::Diverged),
+            Err(FollowError::NotInLog) => Ok(Overlap::Unknown),
+            Err(FollowError::Failed(cause)) => Err(cause),
+        }
+    }
+}
+
+/// A response that is due.
+async fn next(entries: &mut Entries) -> Result<FollowResponse, FollowError> {
+    let failed = |text: &str| Err(FollowError::Failed(text.to_owned()));
+    match timeout(SILENCE_MAX, entries.next()).await {
+        Ok(response) => response.unwrap_or_else(|| failed("the member ended the stream")),
+        Err(_) => failed("the member sends no entries"),
+    }
+}

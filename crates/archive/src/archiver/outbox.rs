@@ -1,0 +1,291 @@
+//! Files on their way to the store, in order. While it is unreachable they wait on this machine's disk: members keep a few hundred
+//! megabytes of log, which may be less than a minute.
+//!
+//! The queue is laid out like an archive and has the name of the last file sent, so a restarted archiver resumes without the store.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::backoff::Backoff;
+use super::environment::{Environment, News};
+use super::health::{Activity, Health, Past};
+use crate::log_file::FileError;
+use crate::name::{LogName, Name, TimelineId};
+use crate::storage::{Storage, StorageError};
+use etcd_base::go::HumanBytes;
+
+/// How much may wait on disk.
+const QUEUED_BYTES_MAX: u64 = 8 << 30;
+/// Has the name of the last log file that the store took.
+const LAST_SENT: &str = "last-sent";
+/// Time after which a request that is still under way is reported.
+const ANSWER_MAX: Duration = Duration::from_secs(30);
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// Where files wait.
+pub struct Spool {
+    pub storage: Arc<dyn Storage>,
+    /// Free space there. The queue never takes more than it leaves free, since the disk may be a member's.
+    pub free_bytes: Box<dyn Fn() -> Result<u64, String>>,
+    /// Whether it outlasts this process.
+    pub is_durable: bool,
+}
+
+#[derive(Clone)]
+struct Waiting {
+    name: Name,
+    bytes: u64,
+    /// `None`: it is in the spool.
+    content: Option<Bytes>,
+    current_at: Option<Instant>,
+}
+
+pub(super) struct Outbox {
+    store: Arc<dyn Storage>,
+    spool: Spool,
+    environment: Rc<dyn Environment>,
+    health: Rc<Health>,
+    waiting: RefCell<VecDeque<Waiting>>,
+    last_sent: Cell<Option<LogName>>,
+    added: Notify,
+    removed: Notify,
+}
+
+impl Outbox {
+    /// Finds what an earlier archiver has left.
+    pub(super) async fn open(
+        store: Arc<dyn Storage>,
+        spool: Spool,
+        environment: Rc<dyn Environment>,
+        health: Rc<Health>,
+    ) -> Result<Self, String> {
+        let files = spool.storage.list().await;
+        let files = files.map_err(|error| error.to_string())?.into_iter();
+        let waiting = files.filter_map(|(name, bytes)| {
+            Some(Waiting {
+                name: Name::parse(&name)?,
+                bytes,
+                content: None,
+                current_at: None,
+            })
+        });
+        let mut waiting: Vec<_> = waiting.collect();
+        waiting.sort_by_key(|it| {
+            let log = log_of(&it.name).map(|log| (log.last_index, log.time));
+            (it.name.timeline().generation, log)
+        });
+        let last_sent = spool.storage.get(LAST_SENT).await.unwrap_or_default();
+        let last_sent = Name::parse(&String::from_utf8_lossy(&last_sent));
+        let last_sent = last_sent.as_ref().and_then(log_of);
+        let past = |log: LogName| Past::of(log.time, environment.now());
+        health.sent.set(last_sent.map(past));
+        Ok(Self {
+            store,
+            spool,
+            environment,
+            health,
+            waiting: RefCell::new(waiting.into()),
+            last_sent: Cell::new(last_sent),
+            added: Notify::new(),
+            removed: Notify::new(),
+        })
+    }
+
+    /// The last log file that the store is known to have taken.
+    pub(super) fn last_sent(&self) -> Option<LogName> {
+        self.last_sent.get()
+    }
+
+    /// The last log file that was written here.
+    pub(super) fn last(&self) -> Option<LogName> {
+        let waiting = self.waiting.borrow();
+        let last = waiting.iter().rev().find_map(|it| log_of(&it.name));
+        last.or(self.last_sent())
+    }
+
+    /// Adds a file. It stays in memory only if nothing else waits.
+    pub(super) fn push(&self, name: Name, content: Bytes, current_at: Option<Instant>) {
+        let mut waiting = self.waiting.borrow_mut();
+        // Two files without entries may be of the same second.
+        if waiting.iter().rev().any(|it| it.name == name) {
+            return;
+        }
+        waiting.push_back(Waiting {
+            name,
+            bytes: content.len() as u64,
+            content: Some(content),
+            current_at,
+        });
+        self.added.notify_one();
+    }
+
+    /// Returns once at most one file is in memory.
+    pub(super) async fn make_room(&self) {
+        while self.waiting.borrow().len() > 1 {
+            match self.spool_all().await {
+                Ok(()) => break,
+                Err(cause) => self.health.fails(Activity::Queueing, &cause),
+            }
+            let _ = timeout(PAUSE_MAX, self.removed.notified()).await;
+        }
+        self.health
+            .works(Activity::Queueing, "the queue has room again");
+    }
+
+    /// Returns once the store has everything.
+    pub(super) async fn drained(&self) {
+        while !self.waiting.borrow().is_empty() {
+            self.removed.notified().await;
+        }
+    }
+
+    /// Returns once the store has a timeline's log up to an entry.
+    pub(super) async fn sent_up_to(&self, timeline: TimelineId, index: u64) {
+        let reaches = |log: LogName| log.timeline == timeline && log.last_index >= index;
+        while !self.last_sent().is_some_and(reaches) {
+            self.removed.notified().await;
+        }
+    }
+
+    /// Moves all files that are in memory to the spool.
+    async fn spool_all(&self) -> Result<(), String> {
+        loop {
+            let (next, queued) = {
+                let waiting = self.waiting.borrow();
+                let next = waiting
+                    .iter()
+                    .find_map(|it| Some((it.name, it.content.clone()?)));
+                let spooled = waiting.iter().filter(|it| it.content.is_none());
+                (next, spooled.map(|it| it.bytes).sum::<u64>())
+            };
+            let Some((name, content)) = next else {
+                return Ok(());
+            };
+            if queued + content.len() as u64 > QUEUED_BYTES_MAX.min((self.spool.free_bytes)()?) {
+                return Err(format!(
+                    "the queue has no room for more than {} that wait for the store, so only the members have what follows, and \
+                     not for long",
+                    HumanBytes(queued)
+                ));
+            }
+            let written = self.spool.storage.put(&name.to_string(), content).await;
+            written.map_err(|error| error.to_string())?;
+            let mut waiting = self.waiting.borrow_mut();
+            let waiting = waiting.iter_mut().find(|it| it.name == name);
+            let is_sent = waiting.map(|it| it.content = None).is_none();
+            if is_sent {
+                // If it stays, the next archiver sends it once more.
+                let (spool, names) = (self.spool.storage.clone(), [name.to_string()]);
+                tokio::spawn(async move { spool.delete(&names).await });
+            }
+        }
+    }
+
+    /// Sends whatever waits, for ever.
+    pub(super) async fn keep_sending(&self) {
+        let mut backoff = Backoff::up_to(PAUSE_MAX);
+        loop {
+            let first = self.waiting.borrow().front().cloned();
+            let Some(first) = first else {
+                self.health.works(
+                    Activity::Sending,
+                    "the store has everything that waited for it",
+                );
+                self.added.notified().await;
+                continue;
+            };
+            let is_slow = async {
+                sleep(ANSWER_MAX).await;
+                self.health
+                    .fails(Activity::Sending, "the store is slow or does not answer");
+                std::future::pending().await
+            };
+            let sent = tokio::select! {
+                biased;
+                sent = self.send(first) => sent,
+                never = is_slow => never,
+            };
+            match sent {
+                Ok(()) => backoff.reset(),
+                Err(cause) => {
+                    self.health.fails(Activity::Sending, &cause);
+                    backoff.wait().await;
+                }
+            }
+        }
+    }
+
+    async fn send(&self, file: Waiting) -> Result<(), String> {
+        let name = file.name.to_string();
+        let content = match file.content {
+            Some(content) => Ok(content),
+            None => self.spool.storage.get(&name).await,
+        };
+        match content {
+            Ok(content) => {
+                let sent = self.store.put(&name, content).await;
+                sent.map_err(|error| error.to_string())?;
+                self.note_sent(&file.name, file.current_at).await;
+            }
+            Err(error @ StorageError::Missing(_)) => {
+                let lost = FileError::of(&name, error);
+                let lost = format!("queued file {lost}: its changes are missing in the archive");
+                self.environment.tell(News::Lost(&lost));
+                self.health.is_restorable.set(Some(false));
+            }
+            Err(error) => return Err(error.to_string()),
+        }
+        let sent = self.waiting.borrow_mut().pop_front();
+        if sent.is_some_and(|sent| sent.content.is_none()) {
+            // If it stays, the next archiver sends it once more.
+            let _ = self.spool.storage.delete(&[name]).await;
+        }
+        self.removed.notify_waiters();
+        Ok(())
+    }
+
+    async fn note_sent(&self, name: &Name, current_at: Option<Instant>) {
+        let Some(log) = log_of(name) else { return };
+        self.last_sent.set(Some(log));
+        let by_name = Past::of(log.time, self.environment.now());
+        let known = current_at.map(Past::at).or(self.health.sent.get());
+        self.health.sent.set(known.or(Some(by_name)));
+        self.environment.tell(News::Archived(log.time));
+        // Without it, the next archiver asks the store where to resume.
+        let _ = self
+            .spool
+            .storage
+            .put(LAST_SENT, log.to_string().into())
+            .await;
+    }
+
+    /// Keeps what has not been sent for the next archiver, or says that it is lost.
+    pub(super) async fn close(&self) {
+        let spooled = self.spool_all().await;
+        let waiting = self.waiting.borrow();
+        let is_lost = |it: &&Waiting| !self.spool.is_durable || it.content.is_some();
+        if let Some(first) = waiting.iter().find(is_lost) {
+            let cause = spooled
+                .err()
+                .map_or(String::new(), |cause| format!(" ({cause})"));
+            self.environment.tell(News::Lost(&format!(
+                "{} and later files were not sent{cause}: unless an archiver starts again soon, they are missing in the archive",
+                first.name
+            )));
+        }
+    }
+}
+
+fn log_of(name: &Name) -> Option<LogName> {
+    match name {
+        Name::Log(log) => Some(*log),
+        Name::Snapshot(_) | Name::Link(_) => None,
+    }
+}

@@ -1,0 +1,244 @@
+//! Where an archiver goes on after it has connected: in a timeline that the member's log provably continues, or else in a new one.
+
+use std::time::Duration;
+
+use super::collector::{Barrier, Collector, Tip};
+use super::context::ArchiverContext;
+use super::environment::News;
+use super::member::{Overlap, Upstream};
+use crate::catalog::Catalog;
+use crate::clock::second_after;
+use crate::log_file::{DecodedLog, FileError, pack};
+use crate::name::{LinkName, LogName, Name, TimelineId};
+use crate::timeline::Timeline;
+use etcd_base::fault::{Fault, is_planted};
+use etcd_base::pb::archivepb::Origin;
+use etcd_base::types::{ClusterId, RestoreId};
+
+/// Time in which archivers that start a timeline together find each other's.
+const SETTLE: Duration = Duration::from_millis(300);
+/// Timelines of the same cluster that are compared with a member's log, newest first.
+const CANDIDATES_MAX: usize = 8;
+
+pub(super) struct Resumption<'a> {
+    context: &'a ArchiverContext,
+    upstream: &'a Upstream,
+    cluster_id: ClusterId,
+    restore_id: RestoreId,
+    origin: Option<Origin>,
+}
+
+/// Why there is nothing to continue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Discontinuity {
+    NoTimeline,
+    Diverged,
+    /// Another member's log may go back further.
+    Gap,
+}
+
+impl<'a> Resumption<'a> {
+    pub(super) async fn new(
+        context: &'a ArchiverContext,
+        upstream: &'a Upstream,
+    ) -> Result<Self, String> {
+        let (identity, _) = upstream
+            .follow(0)
+            .await
+            .map_err(|error| error.to_string())?;
+        Ok(Self {
+            context,
+            upstream,
+            cluster_id: ClusterId(identity.header.map_or(0, |header| header.cluster_id)),
+            restore_id: RestoreId(identity.restore_id),
+            origin: identity.origin,
+        })
+    }
+
+    fn may_continue(&self, id: TimelineId) -> bool {
+        id.may_be_of(self.cluster_id, self.restore_id)
+    }
+
+    /// Continues after a tip if the member's log has it.
+    pub(super) async fn check(&self, tip: Tip) -> Result<Result<Collector, Discontinuity>, String> {
+        if !self.may_continue(tip.timeline) {
+            return Ok(Err(Discontinuity::Diverged));
+        }
+        let barrier = self.upstream.barrier().await?;
+        Ok(match self.upstream.overlap(tip.position, &barrier).await? {
+            Overlap::Proved => Ok(Collector::new(tip, barrier)),
+            Overlap::Diverged if is_planted(Fault::AssumeContinuity) => {
+                Ok(Collector::new(tip, barrier))
+            }
+            Overlap::Diverged => Err(Discontinuity::Diverged),
+            Overlap::Unknown => Err(Discontinuity::Gap),
+        })
+    }
+
+    /// What the store has.
+    pub(super) async fn catalog(&self) -> Result<Catalog, String> {
+        self.context.catalog(|id| self.may_continue(id)).await
+    }
+
+    /// Continues any timeline in the store that `is_candidate`.
+    pub(super) async fn stored(
+        &self,
+        catalog: &Catalog,
+        is_candidate: impl Fn(TimelineId) -> bool,
+    ) -> Result<Result<Collector, Discontinuity>, String> {
+        let mut reason = Discontinuity::NoTimeline;
+        let timelines = catalog.timelines.iter().rev();
+        let timelines = timelines.filter(|it| self.may_continue(it.id) && is_candidate(it.id));
+        for timeline in timelines.take(CANDIDATES_MAX) {
+            if let Some(tip) = self.tip_of(timeline).await? {
+                match self.check(tip).await? {
+                    Ok(collector) => return Ok(Ok(collector)),
+                    // Older timelines are expected to be out of reach.
+                    Err(found) if reason == Discontinuity::NoTimeline => reason = found,
+                    Err(_) => {}
+                }
+            }
+        }
+        Ok(Err(reason))
+    }
+
+    /// `None`: nothing can be proved about where it ends.
+    async fn tip_of(&self, timeline: &Timeline) -> Result<Option<Tip>, String> {
+        let is_linear = timeline.conflict.is_none() && !timeline.is_mixed();
+        // Files after the tip, damaged or snapshots, may be of a history that was rolled back.
+        let is_last = |tip: &LogName| is_linear && tip.last_index == timeline.last_index();
+        let Some(name) = timeline.tip().filter(is_last) else {
+            return Ok(None);
+        };
+        if let Some(tip) = Tip::of(&name) {
+            return Ok(Some(tip));
+        }
+        match DecodedLog::fetch(&*self.context.store, name).await {
+            Ok(log) => Ok(log.end().map(|position| Tip {
+                timeline: timeline.id,
+                position,
+                revision: timeline.highest_revision(),
+                covered: log.covered,
+                skew: 0,
+            })),
+            Err(FileError::Lost(_)) => Ok(None),
+            Err(FileError::Unavailable(cause)) => Err(cause),
+        }
+    }
+
+    /// Starts a timeline, unless another archiver does so at the same time. `before`: the one that this archiver has followed.
+    pub(super) async fn start(
+        &self,
+        catalog: &Catalog,
+        before: Option<TimelineId>,
+        reason: Discontinuity,
+    ) -> Result<Collector, String> {
+        let context = self.context;
+        let generations = catalog.timelines.iter().map(|it| it.id).chain(before);
+        let generation = generations.map(|id| id.generation).max().unwrap_or(0);
+        let id = TimelineId {
+            generation: generation.saturating_add(1),
+            nonce: context.environment.random() as u32,
+            cluster_id: self.cluster_id,
+            restore_id: self.restore_id,
+        };
+        let barrier = self.upstream.barrier().await?;
+        let tip = Tip {
+            timeline: id,
+            position: self.upstream.position_of(barrier.index).await?,
+            revision: barrier.revision,
+            covered: 0,
+            skew: 0,
+        };
+        let mut collector = Collector::new(tip, barrier);
+        let parent = self.parent(catalog, before, &barrier).await?;
+
+        // A file without entries announces it. If it cannot be written, maintenance may have to make room first.
+        let closed = collector.close();
+        let content = pack(&closed.file).map_err(|error| error.to_string())?;
+        let name = closed.name.with_size(content.len() as u64);
+        if context
+            .store
+            .put(&name.to_string(), content.clone())
+            .await
+            .is_ok()
+        {
+            tokio::time::sleep(SETTLE).await;
+            let catalog = Catalog::new(context.files().await?);
+            let is_rival = |other: TimelineId| {
+                other.generation == id.generation && other < id || other.generation > id.generation
+            };
+            if let Ok(theirs) = self.stored(&catalog, is_rival).await? {
+                // If it stays, it is a harmless prefix of the other one.
+                let _ = context.store.delete(&[name.to_string()]).await;
+                return Ok(theirs);
+            }
+        }
+
+        let why = match reason {
+            Discontinuity::NoTimeline => "the archive has none that this cluster continues",
+            Discontinuity::Diverged => "the cluster was restored, rolled back or replaced",
+            Discontinuity::Gap => {
+                "no member's log goes back to where the archive ends, so the time in between cannot be restored"
+            }
+        };
+        let text = format!("timeline {id} starts after entry {}: {why}", barrier.index);
+        let forks = parent.map(|(to, fork)| (to, Some(fork)));
+        let replaced = before.filter(|id| parent.is_none_or(|(to, _)| to != *id));
+        for (to, fork) in forks.into_iter().chain(replaced.map(|to| (to, None))) {
+            let link = LinkName {
+                timeline: id,
+                time: second_after(barrier.observed.bounds.latest),
+                to,
+                fork,
+            };
+            context
+                .outbox
+                .push(Name::Link(link), format!("{text}\n").into(), None);
+        }
+        context
+            .outbox
+            .push(Name::Log(name), content, closed.current_at);
+        context.environment.tell(match reason {
+            Discontinuity::Gap => News::Lost(&text),
+            Discontinuity::NoTimeline | Discontinuity::Diverged => News::Notice(&text),
+        });
+        Ok(collector)
+    }
+
+    /// The timeline that the member's history forked from, and the last entry and revision that they are known to share.
+    async fn parent(
+        &self,
+        catalog: &Catalog,
+        before: Option<TimelineId>,
+        barrier: &Barrier,
+    ) -> Result<Option<(TimelineId, (u64, i64))>, String> {
+        let mut timelines = catalog.timelines.iter().rev();
+        let previous = before.and_then(|id| catalog.timeline(id));
+        let previous = previous.or_else(|| timelines.find(|it| self.may_continue(it.id)));
+        if let Some(previous) = previous.filter(|it| self.may_continue(it.id)) {
+            // Bisects the ends of its files.
+            let mut ends: Vec<_> = previous.logs.iter().filter_map(Tip::of).collect();
+            ends.sort_by_key(|tip| tip.position.index);
+            let (mut rest, mut shared) = (&ends[..], None);
+            while let Some(middle) = rest.get(rest.len() / 2) {
+                let overlap = self.upstream.overlap(middle.position, barrier).await?;
+                if overlap == Overlap::Proved {
+                    shared = Some((previous.id, (middle.position.index, middle.revision)));
+                }
+                rest = match overlap {
+                    Overlap::Diverged => &rest[..rest.len() / 2],
+                    Overlap::Proved | Overlap::Unknown => &rest[rest.len() / 2 + 1..],
+                };
+            }
+            if shared.is_some() {
+                return Ok(shared);
+            }
+        }
+        Ok(self.origin.map(|origin| {
+            let ids = (ClusterId(origin.cluster_id), RestoreId(origin.restore_id));
+            let parent = TimelineId::of_number(ids.0, ids.1, origin.timeline);
+            (parent, (origin.index, origin.revision))
+        }))
+    }
+}

@@ -1,0 +1,329 @@
+//! Archives the log of one member, for as long as it stays connected and has a leader.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+use futures_util::{FutureExt, StreamExt};
+use tempfile::TempDir;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::collector::{Barrier, Collector, Tip};
+use super::context::{ArchiverContext, LocalSnapshot, SnapshotOrder};
+use super::environment::{Downloaded, Entries, FollowError};
+use super::health::Activity;
+use super::member::{SILENCE_MAX, Upstream};
+use crate::clock::{TOLERANCE_MILLISECONDS, second_after};
+use crate::log_file::pack;
+use crate::name::{Name, SnapshotName};
+use crate::position::Digest;
+use crate::storage::scratch_in;
+use etcd_base::pb::archivepb::{FollowResponse, KnownHash};
+
+/// Time after which a change must be in the archive, less what it takes to get there.
+const FILE_INTERVAL: Duration = Duration::from_secs(8);
+/// Determines how precisely the time of an entry without a timestamp is known.
+const BARRIER_INTERVAL: Duration = Duration::from_millis(500);
+/// For how long barriers may fail, as they do during an election.
+const LEADERLESS_MAX: Duration = Duration::from_secs(5);
+/// Time for the last entries when the archiver stops.
+const DRAIN_MAX: Duration = Duration::from_secs(2);
+/// Larger files are compressed on another thread.
+const INLINE_ENTRIES_BYTES_MAX: usize = 64 << 10;
+
+/// A snapshot whose place in the log is yet to be proved.
+struct Binding {
+    order: SnapshotOrder,
+    /// Digests of the entries from `first_index` on.
+    first_index: u64,
+    digests: Vec<Digest>,
+    fetched: Option<Fetched>,
+}
+
+struct Fetched {
+    directory: TempDir,
+    path: PathBuf,
+    downloaded: Downloaded,
+    hash: Result<KnownHash, String>,
+}
+
+pub(super) struct LogSession<'a> {
+    context: &'a ArchiverContext,
+    upstream: Upstream,
+    collector: Collector,
+    closes_at: Instant,
+    /// When the log last advanced or was current.
+    progressed: Instant,
+    binding: Option<Binding>,
+}
+
+impl<'a> LogSession<'a> {
+    pub(super) fn new(
+        context: &'a ArchiverContext,
+        upstream: Upstream,
+        collector: Collector,
+    ) -> Self {
+        Self {
+            context,
+            upstream,
+            collector,
+            closes_at: Instant::now() + FILE_INTERVAL,
+            progressed: Instant::now(),
+            binding: None,
+        }
+    }
+
+    /// Runs until the archiver stops, the member fails or the timeline is taken away. Returns where the log ends.
+    pub(super) async fn run(
+        mut self,
+        orders: &mut mpsc::Receiver<SnapshotOrder>,
+    ) -> (Tip, Result<(), String>) {
+        self.judge_clocks();
+        let result = self.follow(orders).await.map_err(|error| error.to_string());
+        if self.collector.has_news() {
+            self.close_file().await;
+        }
+        (self.collector.tip(), result)
+    }
+
+    async fn follow(
+        &mut self,
+        orders: &mut mpsc::Receiver<SnapshotOrder>,
+    ) -> Result<(), FollowError> {
+        let context = self.context;
+        let first_index = self.collector.tip().position.index + 1;
+        let (_, mut entries) = self.upstream.follow(first_index).await?;
+        let mut timeline = context.timeline.subscribe();
+        let mut barrier = self.next_barrier();
+        let mut download: Option<LocalBoxFuture<'static, Result<Fetched, String>>> = None;
+        let mut failing_since = None;
+        loop {
+            tokio::select! {
+                biased;
+                () = context.stop.cancelled() => {
+                    // Only makes the last file more current.
+                    let _ = timeout(DRAIN_MAX, self.drain(&mut entries)).await;
+                    return Ok(());
+                }
+                _ = timeline.wait_for(Option::is_none).map(drop) => return Ok(()),
+                () = sleep_until(self.closes_at) => {
+                    let began = Instant::now();
+                    self.close_file().await;
+                    tokio::select! {
+                        biased;
+                        () = context.outbox.make_room() => {}
+                        () = context.stop.cancelled() => {}
+                    }
+                    // The wait was not the member's fault.
+                    self.progressed += began.elapsed();
+                }
+                answer = &mut barrier => {
+                    match answer {
+                        Ok(answer) => {
+                            failing_since = None;
+                            self.add_barrier(answer)?;
+                        }
+                        Err(cause) => {
+                            if failing_since.get_or_insert_with(Instant::now).elapsed() >= LEADERLESS_MAX {
+                                return Err(cause.into());
+                            }
+                        }
+                    }
+                    barrier = self.next_barrier();
+                }
+                Some(order) = orders.recv(), if self.binding.is_none() => download = Some(self.download(order)),
+                fetched = async { download.as_mut()?.await.into() }, if download.is_some() => {
+                    download = None;
+                    self.fetched(fetched);
+                }
+                response = entries.next() => self.add(response)?,
+            }
+            self.bind_snapshot();
+        }
+    }
+
+    fn next_barrier(&self) -> LocalBoxFuture<'static, Result<Barrier, String>> {
+        let instant = Instant::now() + BARRIER_INTERVAL;
+        let upstream = self.upstream.clone();
+        Box::pin(async move {
+            sleep_until(instant).await;
+            upstream.barrier().await
+        })
+    }
+
+    fn add_barrier(&mut self, barrier: Barrier) -> Result<(), String> {
+        if !self.collector.is_behind() {
+            self.progressed = Instant::now();
+        }
+        if self.progressed.elapsed() > SILENCE_MAX {
+            return Err("the member sends no entries".to_owned());
+        }
+        self.collector.add_barrier(barrier);
+        self.context
+            .health
+            .works(Activity::Following, "following a member again");
+        self.judge_clocks();
+        Ok(())
+    }
+
+    fn judge_clocks(&self) {
+        let health = &self.context.health;
+        let is_skewed = self.collector.last_barrier().observed.skew > TOLERANCE_MILLISECONDS;
+        if !is_skewed && health.is_failing(Activity::Clocks) {
+            self.context.wants_audit.set(true);
+        }
+        match is_skewed {
+            true => health.fails(
+                Activity::Clocks,
+                "the clocks of the members and of this machine differ by more than a second, so changes can be restored by \
+                 revision only: synchronise them",
+            ),
+            false => health.works(Activity::Clocks, "the clocks agree again"),
+        }
+    }
+
+    fn add(
+        &mut self,
+        response: Option<Result<FollowResponse, FollowError>>,
+    ) -> Result<(), FollowError> {
+        let response = response.ok_or_else(|| "the member ended the stream".to_owned())??;
+        self.progressed = Instant::now();
+        let binding = &mut self.binding;
+        let now = self.context.environment.now().as_millisecond();
+        self.collector
+            .add(response, (self.progressed, now), |position| {
+                if let Some(binding) = binding {
+                    binding.digests.push(position.digest);
+                }
+            })?;
+        if self.collector.is_full() {
+            self.closes_at = Instant::now();
+        }
+        Ok(())
+    }
+
+    /// Receives everything that has been committed by now.
+    async fn drain(&mut self, entries: &mut Entries) -> Result<(), FollowError> {
+        self.collector.add_barrier(self.upstream.barrier().await?);
+        while self.collector.is_behind() && !self.collector.is_full() {
+            self.add(entries.next().await)?;
+        }
+        Ok(())
+    }
+
+    async fn close_file(&mut self) {
+        self.closes_at = Instant::now() + FILE_INTERVAL;
+        if !self.collector.has_news() {
+            return;
+        }
+        let closed = self.collector.close();
+        let packed = match prost::Message::encoded_len(&closed.file) <= INLINE_ENTRIES_BYTES_MAX {
+            true => pack(&closed.file),
+            false => {
+                let packed = tokio::task::spawn_blocking(move || pack(&closed.file)).await;
+                packed.unwrap_or_else(|error| Err(error.into()))
+            }
+        };
+        match packed {
+            Ok(content) => {
+                let name = Name::Log(closed.name.with_size(content.len() as u64));
+                self.context.outbox.push(name, content, closed.current_at);
+            }
+            // The next audit finds the gap.
+            Err(error) => self
+                .context
+                .health
+                .fails(Activity::Queueing, &error.to_string()),
+        }
+    }
+
+    fn download(
+        &mut self,
+        order: SnapshotOrder,
+    ) -> LocalBoxFuture<'static, Result<Fetched, String>> {
+        let position = self.collector.tip().position;
+        self.binding = Some(Binding {
+            order,
+            first_index: position.index,
+            digests: vec![position.digest],
+            fetched: None,
+        });
+        let (source, scratch) = (self.upstream.source.clone(), self.context.scratch.clone());
+        Box::pin(async move {
+            let directory = scratch_in(&scratch);
+            let directory = directory.map_err(|error| {
+                format!("no room for a snapshot in {}: {error}", scratch.display())
+            })?;
+            let path = directory.path().join("snapshot.db");
+            Ok(Fetched {
+                downloaded: source.snapshot(&path).await?,
+                hash: source.hash().await,
+                directory,
+                path,
+            })
+        })
+    }
+
+    fn fetched(&mut self, fetched: Option<Result<Fetched, String>>) {
+        match (fetched, self.binding.take()) {
+            (Some(Ok(fetched)), Some(binding)) => {
+                let fetched = Some(fetched);
+                self.binding = Some(Binding { fetched, ..binding });
+            }
+            (Some(Err(cause)), Some(binding)) => drop(binding.order.send(Err(cause))),
+            _ => {}
+        }
+    }
+
+    /// Hands the snapshot over once the log has reached it.
+    fn bind_snapshot(&mut self) {
+        let tip = self.collector.tip();
+        let is_reached = |binding: &mut Binding| {
+            let fetched = binding.fetched.as_ref();
+            fetched.is_some_and(|it| it.downloaded.index <= tip.position.index)
+        };
+        let Some(Binding {
+            order,
+            first_index,
+            digests,
+            fetched: Some(fetched),
+        }) = self.binding.take_if(is_reached)
+        else {
+            return;
+        };
+        let Downloaded {
+            index,
+            revision,
+            began,
+        } = fetched.downloaded;
+        let digest = index
+            .checked_sub(first_index)
+            .and_then(|at| digests.get(at as usize));
+        let digest = digest.ok_or_else(|| "the snapshot is older than the member's log".to_owned());
+        let bytes = fetched.path.metadata().map_err(|error| error.to_string());
+        let time = second_after(self.collector.last_barrier().latest_at(began));
+        let snapshot = digest.and_then(|digest| {
+            Ok(LocalSnapshot {
+                name: SnapshotName {
+                    timeline: tip.timeline,
+                    time,
+                    revision,
+                    index,
+                    proof: Some((*digest, bytes?.len())),
+                    is_kept: false,
+                },
+                path: fetched.path,
+                _directory: fetched.directory,
+            })
+        });
+        match fetched.hash {
+            Ok(hash) => self.collector.add_hash(hash),
+            Err(cause) => self.context.notice(&format!(
+                "no hash was recorded with this snapshot, so `etcdutl backup verify` has less to compare: {cause}"
+            )),
+        }
+        self.closes_at = Instant::now();
+        let _ = order.send(snapshot);
+    }
+}

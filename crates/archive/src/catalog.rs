@@ -1,0 +1,207 @@
+//! What an archive has, judged by the names and sizes of its files.
+
+use jiff::Timestamp;
+
+use super::clock::local;
+use super::name::{Name, TimelineId};
+use super::timeline::{Stretch, Target, Timeline};
+
+/// Why a file is not used.
+pub(super) const CONFLICTING: &str = "is of one of two clusters that wrote to the same timeline";
+
+/// The files of an archive.
+#[derive(Clone, Debug, Default)]
+pub struct Catalog {
+    /// In the order in which they were started.
+    pub timelines: Vec<Timeline>,
+    /// Files that will not be used, and why.
+    pub unusable: Vec<(String, &'static str)>,
+}
+
+impl Catalog {
+    /// Of paths below the archive's directory with their sizes.
+    pub fn new(files: impl IntoIterator<Item = (String, u64)>) -> Self {
+        let mut catalog = Self::default();
+        for (path, bytes) in files {
+            let Some(name) = Name::parse(&path) else {
+                let foreign = "is not a file of the archive";
+                catalog.unusable.push((path, foreign));
+                continue;
+            };
+            let damage = match name.bytes() {
+                _ if bytes == 0 => Some("is empty"),
+                Some(written) if written != bytes => Some("is truncated or damaged"),
+                _ => None,
+            };
+            let timeline = catalog.timeline_mut(name.timeline());
+            match (name, damage) {
+                (Name::Link(link), _) => timeline.links.push(link),
+                (Name::Snapshot(snapshot), None) => timeline.snapshots.push(snapshot),
+                (Name::Log(log), None) => timeline.logs.push(log),
+                (_, Some(damage)) => {
+                    timeline.unusable.push(name);
+                    catalog.unusable.push((path, damage));
+                }
+            }
+        }
+        catalog.timelines.iter_mut().for_each(Timeline::sort);
+        let order = |timeline: &Timeline| (timeline.id.generation, timeline.ends(), timeline.id);
+        catalog.timelines.sort_by_cached_key(order);
+        catalog.unusable.sort();
+        catalog
+    }
+
+    fn timeline_mut(&mut self, id: TimelineId) -> &mut Timeline {
+        let at = self.timelines.iter().position(|it| it.id == id);
+        let at = at.unwrap_or_else(|| {
+            self.timelines.push(Timeline {
+                id,
+                ..Timeline::default()
+            });
+            self.timelines.len() - 1
+        });
+        &mut self.timelines[at]
+    }
+
+    pub fn timeline(&self, id: TimelineId) -> Option<&Timeline> {
+        self.timelines.iter().find(|timeline| timeline.id == id)
+    }
+
+    /// The timelines of one cluster: those with its ID, and those that were restored from them or that they were restored from.
+    pub fn family(&self, id: TimelineId) -> Vec<&Timeline> {
+        let mut clusters = vec![id.cluster_id];
+        let forks = self.timelines.iter();
+        let forks = forks.filter_map(|it| Some([it.id.cluster_id, it.parent()?.0.cluster_id]));
+        let forks: Vec<_> = forks.collect();
+        while let Some(pair) = forks
+            .iter()
+            .find(|pair| clusters.contains(&pair[0]) != clusters.contains(&pair[1]))
+        {
+            clusters.extend(pair);
+        }
+        let timelines = self.timelines.iter();
+        let family = timelines.filter(|it| clusters.contains(&it.id.cluster_id));
+        family.collect()
+    }
+}
+
+/// The recovery points on either side of a target, to add to an error.
+pub(super) fn nearest(timelines: &[&Timeline], target: Target) -> String {
+    let stretches = timelines.iter().flat_map(|timeline| timeline.stretches());
+    let (before, after): (Vec<_>, Vec<_>) = stretches.partition(|it| target.is_after(&it.first));
+    let order = |time: Timestamp, stretch: &Stretch| match target {
+        Target::Revision(_) | Target::Index(_) => (stretch.first.revision, time),
+        Target::Latest | Target::Time(_) => (0, time),
+    };
+    let before = before.iter().max_by_key(|it| order(it.last_time, it));
+    let after = after.iter().min_by_key(|it| order(it.first_time, it));
+    let said = |stretch: &Stretch| {
+        let (from, to) = (local(stretch.first_time), local(stretch.last_time));
+        let revision = stretch.first.revision;
+        match from == to {
+            true => format!("{from} (revision {revision})"),
+            false => format!("{from} (revision {revision}) to {to}"),
+        }
+    };
+    let said: Vec<_> = before.into_iter().chain(after).map(said).collect();
+    match said.is_empty() {
+        true => "it has no usable snapshot at all".to_owned(),
+        false => format!("it has {}", said.join(" and ")),
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// Files given as `timeline minute kind`, where a kind is `s5` (a snapshot at entry 5), `6-9`, or the rest of a name.
+    pub(crate) fn catalog(files: &[&str]) -> Catalog {
+        let path = |file: &&str| {
+            let [timeline, minute, kind] = file.split(' ').collect::<Vec<_>>()[..] else {
+                panic!("{file}")
+            };
+            let rest = match kind.strip_prefix('s') {
+                _ if kind.contains('.') => kind.to_owned(),
+                Some(index) => format!("rev{index}-entry{index}.db"),
+                None => format!("entries{kind}.log.gz"),
+            };
+            let time = format!("20261223T10{minute}00Z");
+            (format!("{timeline}/etcd-{time}-{rest}"), 100)
+        };
+        Catalog::new(files.iter().map(path))
+    }
+
+    pub(crate) fn at(minute: i64) -> Timestamp {
+        let hour: Timestamp = "2026-12-23T10:00:00Z".parse().unwrap();
+        Timestamp::from_second(hour.as_second() + 60 * minute).unwrap()
+    }
+
+    #[test]
+    fn gaps_divide_what_can_be_restored() {
+        let catalog = catalog(&[
+            "a-0 00 s5",
+            "a-0 01 3-8",
+            "a-0 02 7-12",
+            "a-0 03 s10",
+            "a-0 04 15-20",
+            "a-0 05 s16",
+            "a-0 06 s30",
+        ]);
+        let stretches = catalog.timelines[0].stretches();
+        let found: Vec<_> = stretches
+            .iter()
+            .map(|it| (it.first.index, it.last_index, it.last_time))
+            .collect();
+        assert_eq!(found, [(5, 12, at(2)), (16, 20, at(5)), (30, 30, at(6))]);
+    }
+
+    #[test]
+    fn of_the_files_of_two_archivers_the_fewest_are_read() {
+        let catalog = catalog(&[
+            "a-0 01 3-8",
+            "a-0 02 5-12",
+            "a-0 03 9-11",
+            "a-0 04 13-19",
+            "a-0 05 12-20",
+            "a-0 06 22-30",
+        ]);
+        let path = |index| -> Vec<_> {
+            let files = catalog.timelines[0].path_after(index).into_iter();
+            files.map(|log| (log.first_index, log.last_index)).collect()
+        };
+        assert_eq!(path(2), [(3, 8), (5, 12), (12, 20)]);
+        assert_eq!(path(5), [(5, 12), (12, 20)]);
+        assert_eq!(path(20), []);
+    }
+
+    #[test]
+    fn files_that_cannot_be_used_are_named_and_still_show_how_far_the_history_went() {
+        let files = [
+            ("notes.txt", 5),
+            ("a-0/etcd-20261223T100000Z-rev5-entry5.db", 0),
+            (
+                "a-0/etcd-20261223T100000Z-rev8-entry9-00000000000000ab-100b.db",
+                99,
+            ),
+        ];
+        let catalog = Catalog::new(files.map(|(path, bytes)| (path.to_owned(), bytes)));
+        let said: Vec<_> = catalog.unusable.iter().map(|(_, why)| *why).collect();
+        let foreign = "is not a file of the archive";
+        assert_eq!(said, ["is empty", "is truncated or damaged", foreign]);
+        let timeline = &catalog.timelines[0];
+        assert_eq!((timeline.last_index(), timeline.highest_revision()), (9, 8));
+        assert_eq!(timeline.stretches(), []);
+    }
+
+    #[test]
+    fn a_restore_under_other_names_stays_in_the_family() {
+        let catalog = catalog(&[
+            "a-0 00 s5",
+            "b-7-t1.00000001 01 parent-a-0-entry5-rev5.txt",
+            "c-8-t2.00000001 02 parent-b-7-t1.00000001-entry5-rev5.txt",
+            "d-0-t3.00000001 03 replaces-a-0.txt",
+        ]);
+        let family = |at: usize| catalog.family(catalog.timelines[at].id).len();
+        assert_eq!([0, 1, 2, 3].map(family), [3, 3, 3, 1]);
+    }
+}

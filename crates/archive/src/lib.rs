@@ -1,0 +1,52 @@
+//! Archives: snapshots and the log after them, for point-in-time recovery (ADR 27, 32).
+//!
+//! ```text
+//!   member ──► archiver ──► storage: a directory or a bucket, with a subdirectory for each timeline
+//!                              │
+//!   Replay ◄── recovery ◄── reader ◄── selection ◄── catalog, agreement
+//! ```
+//!
+//! Files are written once, as a whole, and never changed. Snapshots are in etcd's format, and log files have the entries as they
+//! are in the log, so [`machine::Machine`](etcd_core::machine::Machine) itself restores what lies between two snapshots. Several
+//! archivers may write to one timeline: their files overlap, and any that provably continues the history will do.
+//!
+//! Deliberately absent: an index of files, which could be out of date, and encryption, which stores have.
+
+mod agreement;
+mod archiver;
+mod catalog;
+mod clock;
+mod log_file;
+mod moment;
+mod name;
+mod position;
+mod reader;
+mod recovery;
+mod replay;
+mod retention;
+mod selection;
+mod snapshot;
+pub mod storage;
+#[cfg(test)]
+mod tests;
+mod timeline;
+mod verification;
+
+pub use archiver::{Archiver, Downloaded, Entries, Environment, FollowError, News, Source, Spool};
+pub use catalog::Catalog;
+pub use clock::{TimeBounds, at_millisecond, local};
+pub use log_file::ArchivedEntry;
+#[cfg(any(test, feature = "test-support"))]
+pub use log_file::pack;
+pub use moment::parse as parse_time;
+#[cfg(any(test, feature = "test-support"))]
+pub use name::LogName;
+pub use name::{Name, SnapshotName, TimelineId};
+pub use reader::{Piece, read};
+pub use recovery::{Archive, Recovered, Replayed};
+pub use replay::Replay;
+pub use retention::Retention;
+pub use selection::Wanted;
+pub use snapshot::{index_and_revision, last_revision};
+pub use timeline::{Stretch, Target, Timeline};
+pub use verification::verify;

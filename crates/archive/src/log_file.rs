@@ -1,0 +1,317 @@
+//! Log files: one protobuf message, compressed with gzip, whose checksum and length show that the file is complete.
+
+use std::io::{Read, Write};
+
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
+use prost::Message;
+
+use super::clock::{Observed, TimeBounds};
+use super::name::LogName;
+use super::position::{Digest, LogPosition, is_anchor};
+use super::storage::{Storage, StorageError};
+use etcd_base::pb::archivepb::{Batch, KnownHash, LogFile};
+use etcd_base::pb::raftpb::Entry;
+use etcd_core::machine::{Command, Request};
+
+/// Size of a file's content, which is in memory as a whole. Writers stay far below.
+const CONTENT_BYTES_MAX: u64 = 1 << 30;
+
+/// An entry, decoded, with its time.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ArchivedEntry {
+    pub entry: Entry,
+    pub request: Option<Request>,
+    pub time: TimeBounds,
+}
+
+impl ArchivedEntry {
+    /// `floor`: the earliest time of the entry before it. `None`: this is no entry.
+    pub(super) fn decode(data: Bytes, observed: Observed, floor: i64) -> Option<Self> {
+        let entry = Entry::decode(data).ok()?;
+        let request = Request::of_entry(&entry);
+        let time = observed.narrow(stamp(request.as_ref()), floor);
+        Some(Self {
+            entry,
+            request,
+            time,
+        })
+    }
+
+    /// The proposer's time in milliseconds since 1970; 0: it has none.
+    pub fn stamp(&self) -> i64 {
+        stamp(self.request.as_ref())
+    }
+
+    /// Whether it may change what a restore keeps. The time of other entries does not matter.
+    pub fn is_change(&self) -> bool {
+        self.request.as_ref().is_some_and(|request| {
+            !matches!(
+                request.command,
+                Command::ClusterMemberAttrSet(_) | Command::Authenticate(_) | Command::Range(_)
+            )
+        })
+    }
+}
+
+fn stamp(request: Option<&Request>) -> i64 {
+    let stamp = request.map_or(0, |request| request.header.time_milliseconds);
+    i64::try_from(stamp).unwrap_or(i64::MAX)
+}
+
+impl From<&Batch> for Observed {
+    fn from(batch: &Batch) -> Self {
+        Self {
+            bounds: TimeBounds {
+                earliest: batch.earliest_milliseconds.max(0),
+                latest: i64::try_from(batch.received_milliseconds).unwrap_or(i64::MAX),
+            },
+            skew: batch.skew_milliseconds.max(0),
+        }
+    }
+}
+
+/// Why a file of the archive cannot be used. Each text names the file.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FileError {
+    /// It could not be fetched, and may be intact.
+    #[error("{0}")]
+    Unavailable(String),
+    /// It is damaged, or was deleted.
+    #[error("{0}")]
+    Lost(String),
+}
+
+impl FileError {
+    pub(super) fn of(name: &impl std::fmt::Display, error: StorageError) -> Self {
+        match error {
+            StorageError::Missing(_) => Self::Lost(format!("{name} does not exist any more")),
+            StorageError::Unavailable(cause) => {
+                Self::Unavailable(format!("could not fetch {name}: {cause}"))
+            }
+        }
+    }
+}
+
+/// The content of a file as it is stored.
+pub fn pack(file: &LogFile) -> std::io::Result<Bytes> {
+    let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
+    packed.write_all(&file.encode_to_vec())?;
+    Ok(packed.finish()?.into())
+}
+
+/// A log file that is complete and is what its name says.
+#[derive(Debug)]
+pub struct DecodedLog {
+    pub name: LogName,
+    pub entries: Vec<ArchivedEntry>,
+    /// What the cluster's members computed around that time.
+    pub hashes: Vec<KnownHash>,
+    /// No change before then comes after its last entry; milliseconds since 1970.
+    pub covered: i64,
+}
+
+impl DecodedLog {
+    pub async fn fetch(storage: &dyn Storage, name: LogName) -> Result<Self, FileError> {
+        let content = storage.get(&name.to_string()).await;
+        let content = content.map_err(|error| FileError::of(&name, error))?;
+        Self::decode(name, &content, 0)
+    }
+
+    /// `floor`: the earliest time of the entry before the file, which format 1 does not record.
+    pub(super) fn decode(name: LogName, content: &[u8], floor: i64) -> Result<Self, FileError> {
+        let decoded = unpack(&name, content).and_then(|file| Self::of(name, file, floor));
+        decoded.map_err(|why| FileError::Lost(format!("{name} {why}")))
+    }
+
+    fn of(name: LogName, file: LogFile, floor: i64) -> Result<Self, String> {
+        let mut floor = name.proof.map_or(floor, |_| file.floor_milliseconds);
+        let mut entries = Vec::new();
+        for batch in &file.batches {
+            for data in &batch.entries {
+                let index = name.first_index + entries.len() as u64;
+                let archived = ArchivedEntry::decode(data.clone(), batch.into(), floor);
+                let archived = archived.filter(|archived| archived.entry.index == index);
+                let archived = archived.ok_or_else(|| format!("lacks entry {index}"))?;
+                floor = archived.time.earliest;
+                entries.push(archived);
+            }
+        }
+        let covered = match (name.proof, entries.last()) {
+            (Some(_), _) | (_, None) => file.covered_milliseconds,
+            // Format 1 has no barriers, so only the last entry shows how far it goes.
+            (None, Some(last)) => last.time.latest,
+        };
+        let log = Self {
+            name,
+            entries,
+            hashes: file.hashes,
+            covered,
+        };
+        let digest = name.proof.map(|proof| proof.digest);
+        match digest.is_none() || digest == log.digest_at(name.last_index, None) {
+            true => Ok(log),
+            false => Err("has other entries than its name says".to_owned()),
+        }
+    }
+
+    /// The entries up to one, and those after it.
+    pub(super) fn split_after(&self, index: u64) -> (&[ArchivedEntry], &[ArchivedEntry]) {
+        let at = self.entries.partition_point(|it| it.entry.index <= index);
+        self.entries.split_at(at)
+    }
+
+    /// The digest of one of its entries, or of the one before them. Format 1 needs an anchor for that, or the digest `before` the
+    /// file.
+    pub(super) fn digest_at(&self, index: u64, before: Option<Digest>) -> Option<Digest> {
+        if !(self.name.first_index - 1..=self.name.last_index).contains(&index) {
+            return None;
+        }
+        let (entries, _) = self.split_after(index);
+        let (start, entries) = match last_anchor(entries) {
+            Some(at) => (Digest::default(), &entries[at..]),
+            None => (self.name.proof.map(|it| it.previous).or(before)?, entries),
+        };
+        let then = |digest: Digest, it: &ArchivedEntry| digest.then(&it.entry, it.request.as_ref());
+        Some(entries.iter().fold(start, then))
+    }
+
+    /// Where it ends; `None`: it is of format 1 and has no anchor.
+    pub(super) fn end(&self) -> Option<LogPosition> {
+        self.name.end().or_else(|| {
+            Some(LogPosition {
+                index: self.name.last_index,
+                anchor: self.entries[last_anchor(&self.entries)?].entry.index,
+                digest: self.digest_at(self.name.last_index, None)?,
+            })
+        })
+    }
+}
+
+fn last_anchor(entries: &[ArchivedEntry]) -> Option<usize> {
+    let mut entries = entries.iter();
+    entries.rposition(|archived| is_anchor(archived.request.as_ref()))
+}
+
+fn unpack(name: &LogName, content: &[u8]) -> Result<LogFile, String> {
+    if content.is_empty() {
+        return Err("is empty".to_owned());
+    }
+    let mut unpacked = Vec::new();
+    let read = GzDecoder::new(content)
+        .take(CONTENT_BYTES_MAX)
+        .read_to_end(&mut unpacked);
+    read.map_err(|error| format!("is truncated or damaged ({error})"))?;
+    let foreign = "is no log file of this archive";
+    let file = LogFile::decode(Bytes::from(unpacked)).map_err(|_| foreign)?;
+    let entries: usize = file.batches.iter().map(|batch| batch.entries.len()).sum();
+    let timeline = name.timeline;
+    let is_named = (file.cluster_id, file.restore_id)
+        == (timeline.cluster_id.0, timeline.restore_id.0)
+        && file.first_index == name.first_index
+        && file.previous_digest == name.proof.map_or(0, |proof| proof.previous.0)
+        && name.first_index + entries as u64 == name.last_index + 1;
+    match is_named {
+        true => Ok(file),
+        false => Err("has other entries than its name says".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::name::{LogProof, TimelineId};
+    use etcd_base::pb::etcdserverpb::{PutRequest, RequestHeader};
+
+    fn put(index: u64, time_milliseconds: u64) -> Bytes {
+        let request = Request {
+            header: RequestHeader {
+                id: index,
+                time_milliseconds,
+                ..RequestHeader::default()
+            },
+            command: Command::Put(PutRequest::default()),
+        };
+        let entry = Entry {
+            term: 2,
+            index,
+            data: request.to_data(),
+            ..Entry::default()
+        };
+        entry.encode_to_vec().into()
+    }
+
+    /// A file of format 1.
+    fn sample() -> (LogName, Bytes) {
+        let batch = |received_milliseconds, entries: &[(u64, u64)]| Batch {
+            received_milliseconds,
+            entries: entries.iter().map(|it| put(it.0, it.1)).collect(),
+            ..Batch::default()
+        };
+        let file = LogFile {
+            cluster_id: 7,
+            first_index: 5,
+            batches: vec![
+                batch(1_000, &[(5, 0), (6, 0)]),
+                batch(2_000, &[(7, 1_500), (8, 0), (9, 9_000)]),
+            ],
+            ..LogFile::default()
+        };
+        let name = LogName {
+            timeline: TimelineId::parse("7-0").unwrap(),
+            time: jiff::Timestamp::UNIX_EPOCH,
+            first_index: 5,
+            last_index: 9,
+            proof: None,
+        };
+        (name, pack(&file).unwrap())
+    }
+
+    #[test]
+    fn entries_without_a_plausible_time_get_an_interval() {
+        let (name, packed) = sample();
+        let entries = DecodedLog::decode(name, &packed, 400).unwrap().entries;
+        let times = entries.iter().map(|it| (it.time.earliest, it.time.latest));
+        assert_eq!(
+            times.collect::<Vec<_>>(),
+            [
+                (400, 1_000),
+                (400, 1_000),
+                (1_500, 1_500),
+                (1_500, 2_000),
+                (0, 2_000)
+            ]
+        );
+    }
+
+    #[test]
+    fn a_file_is_read_whole_or_not_at_all() {
+        let (name, packed) = sample();
+        let read = |name, content: &[u8]| DecodedLog::decode(name, content, 0).map(|it| it.entries);
+        let entries = read(name, &packed).unwrap();
+        for length in 0..packed.len() {
+            assert!(read(name, &packed[..length]).is_err(), "{length} bytes");
+        }
+        for at in 0..packed.len() {
+            let mut damaged = packed.to_vec();
+            damaged[at] ^= 0x10;
+            // The gzip header has bytes that mean nothing.
+            let read = read(name, &damaged);
+            assert!(read.is_err() || read.unwrap() == entries, "byte {at}");
+        }
+        let longer = LogName {
+            last_index: 10,
+            ..name
+        };
+        let of_another_history = LogName {
+            proof: Some(LogProof::default()),
+            ..name
+        };
+        for other in [longer, of_another_history] {
+            let refused = read(other, &packed).unwrap_err().to_string();
+            assert!(refused.contains("than its name says"), "{refused}");
+        }
+    }
+}

@@ -1,0 +1,436 @@
+//! Names of the files in an archive. Listing, retention and the choice of files need nothing else, so no index can be out of date.
+//!
+//! ```text
+//! CLUSTER-RESTORE-tGENERATION.NONCE/
+//!   etcd-TIME-revR-entryI-DIGEST-SIZEb[-kept].db
+//!   etcd-TIME-entriesFIRST-LAST-revR-anchorA-PREVIOUS-DIGEST-SIZEb[-skewMS][-uncertainFROM.TO][-repeatedFROM.TO].log.gz
+//!   etcd-TIME-parent-TIMELINE-entryI-revR.txt
+//!   etcd-TIME-replaces-TIMELINE.txt
+//! ```
+//!
+//! Format 1 has directories `CLUSTER-RESTORE`, and names that end after the entries. Such a directory may be continued in format 2.
+
+use std::fmt;
+use std::str::FromStr;
+
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+
+use super::position::{Digest, LogPosition};
+use etcd_base::types::{ClusterId, RestoreId};
+
+/// How times are written, always in UTC.
+const TIME: &str = "%Y%m%dT%H%M%SZ";
+/// Larger indexes and revisions are not ours, and would overflow.
+const NUMBER_MAX: u64 = 1 << 62;
+
+/// A linear history of a cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct TimelineId {
+    /// One more than that of any timeline that the location had before; 0: format 1.
+    pub generation: u32,
+    /// Distinguishes timelines that were started at the same time.
+    pub nonce: u32,
+    pub cluster_id: ClusterId,
+    pub restore_id: RestoreId,
+}
+
+impl TimelineId {
+    pub fn parse(text: &str) -> Option<Self> {
+        let (chain, number) = text.split_once("-t").unwrap_or((text, "0.0"));
+        let (cluster, restore) = chain.split_once('-')?;
+        let (generation, nonce) = number.split_once('.')?;
+        let id = Self {
+            generation: generation.parse().ok()?,
+            nonce: u32::from_str_radix(nonce, 16).ok()?,
+            cluster_id: ClusterId(u64::from_str_radix(cluster, 16).ok()?),
+            restore_id: RestoreId(u64::from_str_radix(restore, 16).ok()?),
+        };
+        (id.to_string() == text).then_some(id)
+    }
+
+    /// Generation and nonce as one number, as a restored member records them.
+    pub fn number(self) -> u64 {
+        u64::from(self.generation) << 32 | u64::from(self.nonce)
+    }
+
+    pub fn of_number(cluster_id: ClusterId, restore_id: RestoreId, number: u64) -> Self {
+        Self {
+            generation: (number >> 32) as u32,
+            nonce: number as u32,
+            cluster_id,
+            restore_id,
+        }
+    }
+
+    /// The value of `--chain` that selects this timeline and no other.
+    pub fn selector(self) -> String {
+        match self.generation {
+            0 => format!("{self}-t0"),
+            _ => self.to_string(),
+        }
+    }
+
+    /// Whether a value of `--chain` selects it: its name, or the part up to the cluster, the restore or the generation.
+    pub fn is_selected_by(self, chain: &str) -> bool {
+        let selector = self.selector();
+        let rest = selector.strip_prefix(chain);
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['-', '.']))
+    }
+
+    /// Whether a member with these IDs may have this history. One that joined through a Go member does not know the restore.
+    pub(super) fn may_be_of(self, cluster_id: ClusterId, restore_id: RestoreId) -> bool {
+        let is_any = [self.restore_id, restore_id].contains(&RestoreId::ANY);
+        self.cluster_id == cluster_id && (is_any || self.restore_id == restore_id)
+    }
+}
+
+impl fmt::Display for TimelineId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.cluster_id, self.restore_id)?;
+        match self.generation {
+            0 => Ok(()),
+            generation => write!(f, "-t{generation}.{:08x}", self.nonce),
+        }
+    }
+}
+
+/// Whether a directory of the archive holds a timeline.
+pub fn is_timeline(name: &str) -> bool {
+    TimelineId::parse(name).is_some()
+}
+
+/// A snapshot in etcd's format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SnapshotName {
+    pub timeline: TimelineId,
+    /// Every change in it was made by then.
+    pub time: Timestamp,
+    pub revision: i64,
+    /// The last entry whose effects it has.
+    pub index: u64,
+    /// The digest of that entry and the size of the file. `None`: format 1.
+    pub proof: Option<(Digest, u64)>,
+    /// Whether retention leaves it alone.
+    pub is_kept: bool,
+}
+
+/// A file with log entries. One without any records that the cluster was idle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogName {
+    pub timeline: TimelineId,
+    /// No change before then comes after its last entry.
+    pub time: Timestamp,
+    pub first_index: u64,
+    pub last_index: u64,
+    /// `None`: format 1.
+    pub proof: Option<LogProof>,
+}
+
+/// What binds a log file to its history.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogProof {
+    /// The revision after its last entry is at most this.
+    pub revision: i64,
+    pub anchor: u64,
+    /// Of the entry before its first.
+    pub previous: Digest,
+    /// Of its last entry.
+    pub digest: Digest,
+    pub bytes: u64,
+    /// By how many milliseconds the clocks disagreed at its end.
+    pub skew: i64,
+    /// Between these times it is not known which of its changes had been made.
+    pub uncertain: Option<(Timestamp, Timestamp)>,
+    /// All clocks were set back, so these times occurred twice.
+    pub repeated: Option<(Timestamp, Timestamp)>,
+}
+
+impl LogName {
+    pub fn is_idle(&self) -> bool {
+        self.first_index > self.last_index
+    }
+
+    pub(super) fn with_size(mut self, bytes: u64) -> Self {
+        self.proof = self.proof.map(|proof| LogProof { bytes, ..proof });
+        self
+    }
+
+    /// Where it ends; `None`: only its content tells.
+    pub(super) fn end(&self) -> Option<LogPosition> {
+        self.proof.map(|proof| LogPosition {
+            index: self.last_index,
+            anchor: proof.anchor,
+            digest: proof.digest,
+        })
+    }
+}
+
+/// Relates a timeline to an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LinkName {
+    pub timeline: TimelineId,
+    pub time: Timestamp,
+    pub to: TimelineId,
+    /// The last entry and the revision that both are known to share. `None`: the same archiver followed `to` before, but nothing
+    /// is known to be shared.
+    pub fork: Option<(u64, i64)>,
+}
+
+/// The name of any file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Name {
+    Snapshot(SnapshotName),
+    Log(LogName),
+    Link(LinkName),
+}
+
+impl Name {
+    /// Parses a path below the archive's directory; `None`: the archive has no such files.
+    pub fn parse(path: &str) -> Option<Self> {
+        let (timeline, name) = path.split_once('/')?;
+        let timeline = TimelineId::parse(timeline)?;
+        let (time, rest) = name.strip_prefix("etcd-")?.split_once('-')?;
+        let time = DateTime::strptime(TIME, time).ok()?;
+        let time = time.to_zoned(TimeZone::UTC).ok()?.timestamp();
+        let name = if let Some(rest) = rest.strip_suffix(".log.gz") {
+            Self::Log(parse_log(timeline, time, rest)?)
+        } else if let Some(rest) = rest.strip_suffix(".db") {
+            Self::Snapshot(parse_snapshot(timeline, time, rest)?)
+        } else {
+            Self::Link(parse_link(timeline, time, rest.strip_suffix(".txt")?)?)
+        };
+        // Files are fetched by the names that are written back.
+        (name.to_string() == path).then_some(name)
+    }
+
+    pub fn timeline(&self) -> TimelineId {
+        match self {
+            Self::Snapshot(snapshot) => snapshot.timeline,
+            Self::Log(log) => log.timeline,
+            Self::Link(link) => link.timeline,
+        }
+    }
+
+    /// The size that the file was written with, if its name tells.
+    pub fn bytes(&self) -> Option<u64> {
+        match self {
+            Self::Snapshot(snapshot) => snapshot.proof.map(|(_, bytes)| bytes),
+            Self::Log(log) => log.proof.map(|proof| proof.bytes),
+            Self::Link(_) => None,
+        }
+    }
+}
+
+fn number<T: FromStr>(field: Option<&str>, prefix: &str) -> Option<T> {
+    let digits = field?.strip_prefix(prefix)?;
+    let is_in_range = digits.parse::<u64>().ok()? <= NUMBER_MAX;
+    digits.parse().ok().filter(|_| is_in_range)
+}
+
+fn digest(field: Option<&str>) -> Option<Digest> {
+    u64::from_str_radix(field?, 16).ok().map(Digest)
+}
+
+fn size(field: Option<&str>) -> Option<u64> {
+    number(field?.strip_suffix('b'), "")
+}
+
+fn parse_snapshot(timeline: TimelineId, time: Timestamp, text: &str) -> Option<SnapshotName> {
+    let kept = text.strip_suffix("-kept");
+    let mut fields = kept.unwrap_or(text).split('-').peekable();
+    Some(SnapshotName {
+        timeline,
+        time,
+        revision: number(fields.next(), "rev")?,
+        index: number(fields.next(), "entry")?,
+        proof: match fields.peek() {
+            None => None,
+            Some(_) => Some((digest(fields.next())?, size(fields.next())?)),
+        },
+        is_kept: kept.is_some(),
+    })
+}
+
+fn parse_log(timeline: TimelineId, time: Timestamp, text: &str) -> Option<LogName> {
+    let mut fields = text.split('-').peekable();
+    let first_index: u64 = number(fields.next(), "entries")?;
+    let last_index = number(fields.next(), "")?;
+    let mut name = LogName {
+        timeline,
+        time,
+        first_index,
+        last_index,
+        proof: None,
+    };
+    if fields.peek().is_some() {
+        let mut proof = LogProof {
+            revision: number(fields.next(), "rev")?,
+            anchor: number(fields.next(), "anchor")?,
+            previous: digest(fields.next())?,
+            digest: digest(fields.next())?,
+            bytes: size(fields.next())?,
+            ..LogProof::default()
+        };
+        for field in fields {
+            if let Some((from, to)) = field.split_once('.') {
+                let second = |text, prefix| Timestamp::from_second(number(text, prefix)?).ok();
+                let period = |prefix| second(Some(from), prefix).zip(second(Some(to), ""));
+                proof.uncertain = proof.uncertain.or(period("uncertain"));
+                proof.repeated = period("repeated");
+            } else {
+                proof.skew = number(Some(field), "skew")?;
+            }
+        }
+        name.proof = Some(proof);
+    }
+    (1..=last_index + 1).contains(&first_index).then_some(name)
+}
+
+fn parse_link(timeline: TimelineId, time: Timestamp, text: &str) -> Option<LinkName> {
+    let (to, fork) = match text.split_once('-')? {
+        ("replaces", to) => (to, None),
+        ("parent", rest) => {
+            let mut fields = rest.rsplitn(3, '-');
+            let revision = number(fields.next(), "rev")?;
+            let index = number(fields.next(), "entry")?;
+            (fields.next()?, Some((index, revision)))
+        }
+        _ => return None,
+    };
+    Some(LinkName {
+        timeline,
+        time,
+        to: TimelineId::parse(to)?,
+        fork,
+    })
+}
+
+impl fmt::Display for SnapshotName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (timeline, time) = (self.timeline, self.time.strftime(TIME));
+        let (revision, index) = (self.revision, self.index);
+        write!(f, "{timeline}/etcd-{time}-rev{revision}-entry{index}")?;
+        if let Some((digest, bytes)) = self.proof {
+            write!(f, "-{digest}-{bytes}b")?;
+        }
+        f.write_str(if self.is_kept { "-kept.db" } else { ".db" })
+    }
+}
+
+impl fmt::Display for LogName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (timeline, time) = (self.timeline, self.time.strftime(TIME));
+        let (first, last) = (self.first_index, self.last_index);
+        write!(f, "{timeline}/etcd-{time}-entries{first}-{last}")?;
+        if let Some(proof) = &self.proof {
+            write!(f, "-rev{}-anchor{}", proof.revision, proof.anchor)?;
+            write!(f, "-{}-{}-{}b", proof.previous, proof.digest, proof.bytes)?;
+            if proof.skew > 0 {
+                write!(f, "-skew{}", proof.skew)?;
+            }
+            for (name, period) in [("uncertain", proof.uncertain), ("repeated", proof.repeated)] {
+                if let Some((from, to)) = period {
+                    write!(f, "-{name}{}.{}", from.as_second(), to.as_second())?;
+                }
+            }
+        }
+        f.write_str(".log.gz")
+    }
+}
+
+impl fmt::Display for LinkName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (timeline, time, to) = (self.timeline, self.time.strftime(TIME), self.to);
+        write!(f, "{timeline}/etcd-{time}-")?;
+        match self.fork {
+            Some((index, revision)) => write!(f, "parent-{to}-entry{index}-rev{revision}.txt"),
+            None => write!(f, "replaces-{to}.txt"),
+        }
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Snapshot(name) => name.fmt(f),
+            Self::Log(name) => name.fmt(f),
+            Self::Link(name) => name.fmt(f),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DIGESTS: &str = "00000000000000ab-f0000000000000cd";
+
+    #[test]
+    fn names_of_both_formats_are_read_as_they_are_written() {
+        let parse = |directory: &str, rest: &str| {
+            let text = format!("{directory}/etcd-20261223T101530Z-{rest}");
+            assert_eq!(Name::parse(&format!("{text}.part")), None);
+            Name::parse(&text)
+        };
+        let Some(Name::Snapshot(old)) = parse("cdf8-0", "rev100-entry123-kept.db") else {
+            panic!()
+        };
+        assert_eq!((old.revision, old.index, old.proof), (100, 123, None));
+        assert!(old.is_kept && old.timeline.generation == 0);
+        let rest = format!(
+            "entries4-9-rev7-anchor8-{DIGESTS}-60b-skew3-uncertain10.20-repeated5.9.log.gz"
+        );
+        let Some(Name::Log(log)) = parse("cdf8-5-t2.0000000a", &rest) else {
+            panic!()
+        };
+        let proof = log.proof.unwrap();
+        assert_eq!((log.first_index, log.last_index), (4, 9));
+        assert_eq!((proof.revision, proof.anchor, proof.bytes), (7, 8, 60));
+        assert_eq!((proof.previous, proof.skew), (Digest(0xab), 3));
+        assert_eq!(proof.uncertain.unwrap().1.as_second(), 20);
+        assert_eq!(log.timeline.number(), 2 << 32 | 10);
+        for rest in [
+            "entries124-200.log.gz",
+            "rev1-entry2-00000000000000ab-12320b.db",
+            "parent-cdf8-0-entry7-rev3.txt",
+            "parent-cdf8-0-t1.000000ff-entry7-rev3.txt",
+            "replaces-cdf8-0-t1.000000ff.txt",
+        ] {
+            assert!(parse("cdf8-0", rest).is_some(), "{rest}");
+        }
+        for rest in [
+            "rev100.db",
+            "rev01-entry2.db",
+            "entries0-5.log.gz",
+            "entries9-5.log.gz",
+            "entries1-18446744073709551615.log.gz",
+        ] {
+            assert_eq!(parse("cdf8-0", rest), None, "{rest}");
+        }
+        assert_eq!(Name::parse("notes/todo.txt"), None);
+    }
+
+    #[test]
+    fn chain_selects_by_cluster_restore_or_generation() {
+        let [old, new] = ["a1-0", "a1-0-t12.000000ff"].map(|id| TimelineId::parse(id).unwrap());
+        let selected = |chain: &str| [old, new].map(|id| id.is_selected_by(chain));
+        assert_eq!(selected("a1"), [true, true]);
+        assert_eq!(selected("a1-0"), [true, true]);
+        assert_eq!(selected(&old.selector()), [true, false]);
+        assert_eq!(selected("a1-0-t12"), [false, true]);
+        assert_eq!(selected(&new.selector()), [false, true]);
+        for chain in ["", "a", "a1-0-t1"] {
+            assert_eq!(selected(chain), [false, false], "{chain}");
+        }
+    }
+
+    #[test]
+    fn a_member_that_does_not_know_of_a_restore_may_have_any() {
+        let id = TimelineId::parse("1-5").unwrap();
+        assert!(id.may_be_of(ClusterId(1), RestoreId::ANY));
+        assert!(!id.may_be_of(ClusterId(1), RestoreId(0)));
+        assert!(!id.may_be_of(ClusterId(2), RestoreId::ANY));
+    }
+}

@@ -1,0 +1,66 @@
+//! Positions in a log, identified by content: indexes, terms and IDs all repeat after a restore.
+//!
+//! Every request has an ID that no other entry has, in any history. An entry with one is an *anchor*: by raft's log matching
+//! property, two logs that share it are equal up to there. The digest of a position covers the last anchor and the entries after it,
+//! so it identifies the whole history, and is the same for all archivers wherever they started.
+
+use std::fmt;
+
+use sha2::{Digest as _, Sha256};
+
+use etcd_base::pb::raftpb::Entry;
+use etcd_core::machine::Request;
+
+/// Identifies an entry together with all entries before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Digest(pub u64);
+
+impl Digest {
+    /// The digest of the entry that follows this position.
+    pub(super) fn then(self, entry: &Entry, request: Option<&Request>) -> Self {
+        let before = if is_anchor(request) { 0 } else { self.0 };
+        let kind = entry.entry_type() as u64;
+        let mut hash = Sha256::new();
+        for number in [before, entry.index, entry.term, kind] {
+            hash.update(number.to_be_bytes());
+        }
+        let hash = hash.chain_update(&entry.data).finalize();
+        let mut first = [0; 8];
+        first.copy_from_slice(&hash[..8]);
+        Self(u64::from_be_bytes(first))
+    }
+}
+
+impl fmt::Display for Digest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+/// Whether no other history can have an entry with this request.
+pub(super) fn is_anchor(request: Option<&Request>) -> bool {
+    request.is_some_and(|request| request.header.id != 0)
+}
+
+/// The end of a log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogPosition {
+    /// The last entry.
+    pub index: u64,
+    /// The last anchor. 0: none was seen, so the digest cannot be computed again.
+    pub anchor: u64,
+    pub digest: Digest,
+}
+
+impl LogPosition {
+    pub(super) fn then(self, entry: &Entry, request: Option<&Request>) -> Self {
+        Self {
+            index: entry.index,
+            anchor: match is_anchor(request) {
+                true => entry.index,
+                false => self.anchor,
+            },
+            digest: self.digest.then(entry, request),
+        }
+    }
+}

@@ -1,0 +1,402 @@
+//! Point-in-time recovery: replays the log after a snapshot up to a target, exactly or not at all.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+
+use super::catalog::{Catalog, nearest};
+use super::clock::{TOLERANCE_MILLISECONDS, TimeBounds, at_millisecond, local};
+use super::clock::{second_after, second_before};
+use super::log_file::{ArchivedEntry, DecodedLog, FileError};
+use super::name::{SnapshotName, TimelineId};
+use super::reader::{Piece, read};
+use super::selection::{RecoveryError, Wanted};
+use super::storage::Storage;
+use super::timeline::{Target, Timeline};
+use etcd_base::fault::{Fault, is_planted};
+use etcd_base::types::BoxError;
+
+/// A state that entries are applied to.
+pub trait Replayed: Sized {
+    /// Loads a snapshot, with a directory for its own files. The outer error says that the snapshot is damaged, the inner one that
+    /// this machine failed.
+    fn load(snapshot: &Path, directory: &Path) -> Result<Result<Self, BoxError>, BoxError>;
+    /// The last entry applied, and the revision.
+    fn position(&self) -> (u64, i64);
+    fn advance(&mut self, entry: ArchivedEntry) -> Result<(), BoxError>;
+}
+
+/// A state, and where in the archive it is.
+pub struct Recovered<S> {
+    pub state: S,
+    pub snapshot: SnapshotName,
+    /// When the cluster had it.
+    pub time: Timestamp,
+    /// Why it is earlier than the target, if that was accepted.
+    pub shortfall: Option<String>,
+    /// Whether its timeline has no later change.
+    pub is_last: bool,
+    /// Whether files of format 1 were used, which are not bound to their history.
+    pub is_unproved: bool,
+}
+
+/// An archive to recover from.
+pub struct Archive {
+    pub storage: Arc<dyn Storage>,
+    pub catalog: Catalog,
+    /// Told about each file that is passed over.
+    pub warn: fn(&str),
+}
+
+impl Archive {
+    pub async fn open(storage: Arc<dyn Storage>, warn: fn(&str)) -> Result<Self, RecoveryError> {
+        let files = storage.list().await;
+        let files = files.map_err(|error| RecoveryError::Failed(error.to_string()))?;
+        let mut catalog = Catalog::new(files);
+        let ids: Vec<_> = catalog.timelines.iter().map(|it| it.id).collect();
+        for id in ids {
+            catalog.check_agreement(&*storage, id).await?;
+        }
+        for (name, why) in &catalog.unusable {
+            warn(&format!("{name} {why}"));
+        }
+        Ok(Self {
+            storage,
+            catalog,
+            warn,
+        })
+    }
+
+    /// The timelines that have a target, the best first.
+    pub async fn timelines_of(&self, wanted: &Wanted) -> Result<Vec<&Timeline>, RecoveryError> {
+        let ids = self.catalog.select(&*self.storage, wanted).await?;
+        let timeline = |id: &TimelineId| self.catalog.timeline(*id);
+        Ok(ids.iter().filter_map(timeline).collect())
+    }
+
+    /// The state of a target. Needs the directory for itself.
+    pub async fn recover<S: Replayed>(
+        &self,
+        wanted: &Wanted,
+        scratch: &Path,
+    ) -> Result<Recovered<S>, RecoveryError> {
+        let exact = Wanted {
+            accepts_earlier: false,
+            ..wanted.clone()
+        };
+        let (timelines, shortfall) = match self.timelines_of(&exact).await {
+            Err(RecoveryError::NotCovered(why)) if wanted.accepts_earlier => {
+                (self.timelines_of(wanted).await?, Some(why))
+            }
+            timelines => (timelines?, None),
+        };
+        // The others are prefixes of the first, so they may end too early.
+        let last_index = timelines.first().map_or(0, |it| it.last_index());
+        let is_usable = |it: &&Timeline| it.snapshots.iter().any(|it| wanted.target.is_after(it));
+        let mut attempts: Vec<_> = timelines.into_iter().filter(is_usable).collect();
+        if wanted.accepts_earlier && attempts.len() > 1 {
+            // There is room for one state at a time, so the best is replayed again if none is exact.
+            attempts.push(attempts[0]);
+        }
+        let mut refusal = None;
+        for (attempt, timeline) in attempts.iter().enumerate() {
+            let takes_any = wanted.accepts_earlier && attempt + 1 == attempts.len();
+            let why = match self
+                .replay(timeline, wanted.target, last_index, scratch)
+                .await
+            {
+                Ok(mut found) if found.shortfall.is_none() || takes_any => {
+                    found.shortfall = found.shortfall.or(shortfall);
+                    return Ok(found);
+                }
+                Ok(found) => self.refusal(wanted, &found)?,
+                Err(RecoveryError::NotCovered(why)) => why,
+                Err(other) => return Err(other),
+            };
+            refusal.get_or_insert(why);
+        }
+        Err(RecoveryError::NotCovered(refusal.unwrap_or_default()))
+    }
+
+    fn refusal<S: Replayed>(
+        &self,
+        wanted: &Wanted,
+        found: &Recovered<S>,
+    ) -> Result<String, RecoveryError> {
+        let why = found.shortfall.as_deref().unwrap_or_default();
+        let (time, (_, revision)) = (local(found.time), found.state.position());
+        let timelines = self.catalog.selected(wanted.chain.as_deref())?;
+        Ok(format!(
+            "{why}. The nearest earlier recovery point is revision {revision} at {time}: add --accept-earlier to restore it. \
+             By the names of its files, {}",
+            nearest(&timelines, wanted.target)
+        ))
+    }
+
+    /// Loads a snapshot. The outer error says why it cannot be used.
+    pub async fn load<S: Replayed>(
+        &self,
+        name: &SnapshotName,
+        scratch: &Path,
+    ) -> Result<Result<S, RecoveryError>, FileError> {
+        let copy = scratch.join("archived.db");
+        let path = self.storage.download(&name.to_string(), &copy).await;
+        let path = path.map_err(|error| FileError::of(name, error))?;
+        let damaged =
+            |why: &dyn std::fmt::Display| FileError::Lost(format!("{name} is damaged: {why}"));
+        // Lacking the right to read it is no damage.
+        if let Err(error) = std::fs::File::open(&path) {
+            return Err(match error.kind() {
+                std::io::ErrorKind::NotFound => FileError::Lost(format!("{name}: {error}")),
+                _ => FileError::Unavailable(format!("could not read {name}: {error}")),
+            });
+        }
+        match S::load(&path, &scratch.join("state")).map_err(|why| damaged(&why))? {
+            Ok(state) if state.position() != (name.index, name.revision) => {
+                Err(damaged(&"it has another state than its name says"))
+            }
+            loaded => Ok(loaded.map_err(failed)),
+        }
+    }
+
+    /// Gets as close to the target as a timeline allows. `last_index`: where the history is known to end.
+    async fn replay<S: Replayed>(
+        &self,
+        timeline: &Timeline,
+        target: Target,
+        last_index: u64,
+        scratch: &Path,
+    ) -> Result<Recovered<S>, RecoveryError> {
+        if timeline.is_mixed() {
+            return Err(RecoveryError::Ambiguous(format!(
+                "{} has files of two histories, which an earlier release could not tell apart: restore one of its snapshot files, \
+                 or move the files of the other history away",
+                timeline.id
+            )));
+        }
+        let snapshots = timeline.snapshots.iter().rev();
+        for name in snapshots.filter(|snapshot| target.is_after(snapshot)) {
+            let state = match self.load(name, scratch).await {
+                Ok(state) => state?,
+                Err(FileError::Lost(why)) => {
+                    (self.warn)(&why);
+                    continue;
+                }
+                Err(unavailable) => return Err(unavailable.into()),
+            };
+            let replaying = Replaying {
+                archive: self,
+                timeline,
+                target,
+                found: Recovered {
+                    state,
+                    snapshot: *name,
+                    time: name.time,
+                    shortfall: None,
+                    is_last: false,
+                    is_unproved: false,
+                },
+                deferred: Vec::new(),
+                read_index: name.index,
+                covered: 0,
+                lost: None,
+            };
+            return replaying.run(last_index).await;
+        }
+        Err(RecoveryError::NotCovered(format!(
+            "every snapshot of {} from before that is damaged; `etcdutl backup list` shows the others",
+            timeline.id
+        )))
+    }
+}
+
+fn uncertain(time: Timestamp, from: Timestamp, to: Timestamp) -> String {
+    let [time, from, to] = [time, from, to].map(local);
+    format!(
+        "it is not known which changes had been made by {time}: from {from} to {to}, they came through a Go member, or clocks \
+         disagreed or were stepped. `etcdutl log` shows the changes, and --revision selects one"
+    )
+}
+
+fn failed(error: impl std::fmt::Display) -> RecoveryError {
+    RecoveryError::Failed(error.to_string())
+}
+
+/// A replay from one snapshot.
+struct Replaying<'a, S> {
+    archive: &'a Archive,
+    timeline: &'a Timeline,
+    target: Target,
+    found: Recovered<S>,
+    /// Entries that change nothing. They are applied only before a change, so the result does not depend on how many follow it.
+    deferred: Vec<ArchivedEntry>,
+    /// The last entry that was applied or deferred.
+    read_index: u64,
+    /// No change before then comes after it.
+    covered: i64,
+    /// Why the file with the next entry could not be used.
+    lost: Option<String>,
+}
+
+impl<S: Replayed> Replaying<'_, S> {
+    async fn run(mut self, last_index: u64) -> Result<Recovered<S>, RecoveryError> {
+        let shortfall = match self.apply_log()? {
+            Some(next) => self.check_next(&next),
+            None => {
+                self.found.is_last = self.read_index >= self.timeline.last_index();
+                self.check_end(last_index).await?
+            }
+        };
+        self.found.shortfall = shortfall;
+        if let Target::Time(time) = self.target {
+            let doubt = self.timeline.uncertainty_at(time);
+            let doubt = doubt.map(|(from, to)| uncertain(time, from, to));
+            // The time that is listed for a snapshot stands for that snapshot, even if no log follows it.
+            let mut snapshots = self.timeline.snapshots.iter();
+            let is_listed = snapshots.any(|it| it.time == time && it.index <= self.read_index);
+            self.found.shortfall = self.found.shortfall.or(doubt).filter(|_| !is_listed);
+        }
+        Ok(self.found)
+    }
+
+    /// Applies entries up to the target. Returns the change after it, if there is one.
+    fn apply_log(&mut self) -> Result<Option<ArchivedEntry>, RecoveryError> {
+        // No further file is needed, so none may fail the restore.
+        if self.is_reached() && self.read_index < self.timeline.last_index() {
+            return Ok(None);
+        }
+        let (storage, timeline) = (self.archive.storage.clone(), self.timeline.clone());
+        let pieces = read(storage, timeline, &self.found.snapshot).map_err(failed)?;
+        loop {
+            let log = match pieces.recv().map_err(failed)? {
+                Piece::Log(log) => log,
+                Piece::Lost(why) => {
+                    (self.archive.warn)(&why);
+                    self.lost = Some(why);
+                    continue;
+                }
+                Piece::Unavailable(_) if is_planted(Fault::UnavailableEndsLog) => {
+                    (self.read_index, self.covered) = (u64::MAX - 1, i64::MAX);
+                    return Ok(None);
+                }
+                Piece::Unavailable(_) if self.is_reached() => return Ok(None),
+                Piece::Unavailable(why) => return Err(RecoveryError::Failed(why)),
+                Piece::End => return Ok(None),
+            };
+            self.lost = None;
+            for archived in log.entries {
+                if archived.is_change() && self.excludes(&archived) {
+                    return Ok(Some(archived));
+                }
+                self.found.is_unproved |= log.name.proof.is_none();
+                self.apply(archived)?;
+            }
+            self.covered = self.covered.max(log.covered);
+        }
+    }
+
+    fn apply(&mut self, archived: ArchivedEntry) -> Result<(), RecoveryError> {
+        self.read_index = archived.entry.index;
+        let (is_change, time) = (archived.is_change(), archived.time);
+        self.deferred.push(archived);
+        if is_change {
+            self.found.time = self.found.time.max(at_millisecond(time.latest));
+            for archived in self.deferred.drain(..) {
+                self.found.state.advance(archived).map_err(failed)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a target that is no time has been reached.
+    fn is_reached(&self) -> bool {
+        match self.target {
+            Target::Revision(revision) => self.found.state.position().1 >= revision,
+            Target::Index(index) => self.read_index >= index,
+            Target::Latest | Target::Time(_) => false,
+        }
+    }
+
+    /// Whether a change may be after the target.
+    fn excludes(&self, change: &ArchivedEntry) -> bool {
+        match self.target {
+            Target::Time(time) => change.time.latest > time.as_millisecond(),
+            _ => self.is_reached(),
+        }
+    }
+
+    /// Why the state before a change is not provably that of the target.
+    fn check_next(&self, change: &ArchivedEntry) -> Option<String> {
+        let Target::Time(time) = self.target else {
+            return None;
+        };
+        let TimeBounds { earliest, latest } = change.time;
+        (earliest < time.as_millisecond() - TOLERANCE_MILLISECONDS)
+            .then(|| uncertain(time, second_before(earliest), second_after(latest)))
+    }
+
+    /// Why the state at the end of the readable log is not provably that of the target.
+    async fn check_end(&mut self, last_index: u64) -> Result<Option<String>, RecoveryError> {
+        if self.is_reached() {
+            return Ok(None);
+        }
+        self.extend_coverage().await?;
+        self.found.time = self.found.time.max(at_millisecond(self.covered));
+        let next = self.read_index + 1;
+        let lack = match self.timeline.conflict {
+            _ if self.read_index >= last_index => None,
+            Some(index) if index <= self.read_index => Some(format!(
+                "two clusters wrote different entries to this timeline after entry {index}"
+            )),
+            _ => {
+                let cause = self.lost.as_ref().map(|why| format!(", because {why}"));
+                Some(format!(
+                    "the archive lacks entry {next}{}",
+                    cause.unwrap_or_default()
+                ))
+            }
+        };
+        let (_, revision) = self.found.state.position();
+        Ok(match self.target {
+            Target::Latest => {
+                lack.map(|lack| format!("the latest state cannot be restored: {lack}"))
+            }
+            Target::Time(time) if time.as_millisecond() <= self.covered => None,
+            Target::Time(time) => {
+                let lack = lack.unwrap_or_else(|| "its timeline ends before that".to_owned());
+                Some(format!("{} is not in the archive: {lack}", local(time)))
+            }
+            Target::Revision(wanted) => {
+                let lack = lack.unwrap_or_else(|| format!("it ends at revision {revision}"));
+                Some(format!("revision {wanted} is not in the archive: {lack}"))
+            }
+            Target::Index(wanted) => {
+                let lack = lack.unwrap_or_else(|| format!("it ends before entry {next}"));
+                Some(format!("entry {wanted} is not in the archive: {lack}"))
+            }
+        })
+    }
+
+    /// Adds the time for which the cluster was idle after the last entry.
+    async fn extend_coverage(&mut self) -> Result<(), RecoveryError> {
+        let logs = self.timeline.logs.iter();
+        let logs = logs.filter(|log| log.last_index == self.read_index && log.proof.is_some());
+        let Some(last) = logs.clone().map(|log| log.time).max() else {
+            return Ok(());
+        };
+        self.covered = self.covered.max(last.as_millisecond());
+        let Target::Time(time) = self.target else {
+            return Ok(());
+        };
+        // Names have whole seconds.
+        for log in logs.filter(|log| log.time == last && last.as_second() == time.as_second()) {
+            match DecodedLog::fetch(&*self.archive.storage, *log).await {
+                Ok(log) => self.covered = self.covered.max(log.covered),
+                Err(FileError::Lost(why)) => (self.archive.warn)(&why),
+                Err(unavailable) => return Err(unavailable.into()),
+            }
+        }
+        Ok(())
+    }
+}

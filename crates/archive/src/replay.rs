@@ -1,0 +1,219 @@
+//! Replays log entries on the state in a snapshot, offline and with the state machine of a member.
+//!
+//! There is no clock, so nothing expires: a lease ends where the log says so.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use etcd_base::disk::{Disk, RealDisk, ScratchDisk, create_dir_all};
+use etcd_base::pb::archivepb::KnownHash;
+use etcd_base::pb::raftpb::Entry;
+use etcd_base::types::BoxError;
+use etcd_core::machine::{Applied, Config, Effect, Machine, Published, Request};
+use etcd_core::mvcc::{KvHash, MvccError};
+use etcd_member::node::State;
+use etcd_storage::bbolt;
+use etcd_storage::store::{Edit, Importer, Loaded, PAGE_CACHE_BYTES, Store, StoreError, Values};
+
+use super::log_file::ArchivedEntry;
+use super::recovery::Replayed;
+
+/// Size of changes after which they are written to disk.
+const CHECKPOINT_BYTES: usize = 32 << 20;
+/// Number of changes after which they are.
+const CHECKPOINT_CHANGES: usize = 100_000;
+/// Size of the cache for records that requests read.
+const RECORD_CACHE_BYTES: usize = 64 << 20;
+/// The shortest time that a member grants leases for with the default election timeout.
+const LEASE_TTL_SECONDS_MIN: i64 = 2;
+
+/// See the module documentation.
+pub struct Replay {
+    machine: Machine,
+    values: Arc<Values>,
+    database: ReplayDatabase,
+    /// Where it began, until an entry is applied.
+    unchanged: Option<bbolt::File>,
+    /// Size of the entries since the last checkpoint.
+    bytes: usize,
+}
+
+/// The database is written while the next entries are applied.
+enum ReplayDatabase {
+    Idle(Store),
+    Writing(JoinHandle<Result<Store, StoreError>>),
+    /// After an error.
+    Lost,
+}
+
+impl ReplayDatabase {
+    /// Waits until everything is written.
+    fn take(&mut self) -> Result<Store, BoxError> {
+        match std::mem::replace(self, Self::Lost) {
+            Self::Idle(store) => Ok(store),
+            Self::Writing(writing) => match writing.join() {
+                Ok(written) => Ok(written?),
+                Err(_) => Err("writing the database has failed".into()),
+            },
+            Self::Lost => Err("writing the database has failed before".into()),
+        }
+    }
+}
+
+impl Replay {
+    /// Loads a snapshot into a database in `directory`, which must not have one.
+    pub fn begin(snapshot: bbolt::File, directory: &Path) -> Result<Self, BoxError> {
+        let disk: Arc<dyn Disk> = Arc::new(ScratchDisk);
+        create_dir_all(&*disk, directory)?;
+        let importer = Importer::vacant(disk.clone(), directory, PAGE_CACHE_BYTES)?;
+        let imported = importer.import(&snapshot, &Edit::default())?;
+        imported.install()?.close()?;
+        let (store, loaded) = Store::open(disk, directory, PAGE_CACHE_BYTES)?;
+        Self::of(store, &loaded, Some(snapshot))
+    }
+
+    /// The same with the state of a new cluster.
+    pub fn begin_empty(directory: &Path) -> Result<Self, BoxError> {
+        let disk: Arc<dyn Disk> = Arc::new(ScratchDisk);
+        create_dir_all(&*disk, directory)?;
+        let store = Store::create(disk, directory, PAGE_CACHE_BYTES)?;
+        Self::of(store, &Loaded::default(), None)
+    }
+
+    /// The same on a database, which receives the changes.
+    pub fn resume(store: Store, loaded: &Loaded) -> Result<Self, BoxError> {
+        Self::of(store, loaded, None)
+    }
+
+    fn of(store: Store, loaded: &Loaded, unchanged: Option<bbolt::File>) -> Result<Self, BoxError> {
+        let reader = store.reader();
+        let revision = loaded.current_revision();
+        let values = Values::new(Some(Arc::new(reader.clone())), revision, RECORD_CACHE_BYTES);
+        let config = Config {
+            // Members have decided about both, in the log.
+            learners_max: usize::MAX,
+            quota_bytes: None,
+        };
+        let state = State::assemble(
+            (config, LEASE_TTL_SECONDS_MIN),
+            (&reader, loaded),
+            loaded.conf_state.clone(),
+            &values,
+        )?;
+        let mut replay = Self {
+            machine: state.machine,
+            values,
+            database: ReplayDatabase::Idle(store),
+            unchanged,
+            bytes: 0,
+        };
+        replay.prune();
+        Ok(replay)
+    }
+
+    /// The current revision.
+    pub fn revision(&self) -> i64 {
+        self.machine.revision()
+    }
+
+    /// The current state, readable for as long as this exists.
+    pub fn view(&self) -> Published {
+        self.machine.publish()
+    }
+
+    /// Applies the next entry.
+    pub fn apply(&mut self, archived: ArchivedEntry) -> Result<Applied, BoxError> {
+        self.apply_entry(&archived.entry, archived.request)
+    }
+
+    /// The same for an entry of a member's log.
+    pub fn apply_entry(
+        &mut self,
+        entry: &Entry,
+        request: Option<Request>,
+    ) -> Result<Applied, BoxError> {
+        self.unchanged = None;
+        let applied = self.machine.apply(entry, request)?;
+        if matches!(applied.effect, Some(Effect::CompactionScheduled { .. })) {
+            self.prune();
+        }
+        self.bytes += entry.data.len();
+        if self.bytes >= CHECKPOINT_BYTES || self.machine.pending_changes() >= CHECKPOINT_CHANGES {
+            self.checkpoint()?;
+        }
+        Ok(applied)
+    }
+
+    fn prune(&mut self) {
+        while let (Some(revision), _) = self.machine.prune(usize::MAX) {
+            self.machine.finish_compaction(revision);
+        }
+    }
+
+    fn checkpoint(&mut self) -> Result<(), BoxError> {
+        let mut store = self.database.take()?;
+        let (values, revision) = (self.values.clone(), self.machine.revision());
+        let checkpoint = self.machine.take_checkpoint();
+        let thread = std::thread::Builder::new().name("checkpoint".to_owned());
+        self.database = ReplayDatabase::Writing(thread.spawn(move || {
+            store.write(&checkpoint)?;
+            values.durable(revision);
+            Ok(store)
+        })?);
+        self.bytes = 0;
+        Ok(())
+    }
+
+    /// Whether the state has this hash; `None` if it cannot be compared, because it has not come as far, or is compacted further.
+    pub fn compare(&self, known: &KnownHash) -> Result<Option<bool>, MvccError> {
+        let view = self.machine.publish().mvcc;
+        if view.revision() < known.revision || view.compact_revision() != known.compact_revision {
+            return Ok(None);
+        }
+        let KvHash { hash, .. } = view.hash_kv(known.revision)?.finish()?;
+        Ok(Some(hash == known.hash))
+    }
+
+    /// The database with the whole state, in the directory given at the beginning, and the snapshot that it was loaded from if no
+    /// entry followed. Nothing of it is durable.
+    pub fn finish(mut self) -> Result<(Store, Option<bbolt::File>), BoxError> {
+        self.checkpoint()?;
+        Ok((self.database.take()?, self.unchanged))
+    }
+}
+
+impl Replayed for Replay {
+    /// Verifies the checksum meanwhile.
+    fn load(snapshot: &Path, directory: &Path) -> Result<Result<Self, BoxError>, BoxError> {
+        let open = || bbolt::File::open(&RealDisk, snapshot);
+        let (file, verified) = (open()?, open()?);
+        if !bbolt::has_sha256(file.file_bytes()) {
+            return Err("it has no checksum at its end".into());
+        }
+        if directory.exists()
+            && let Err(error) = std::fs::remove_dir_all(directory)
+        {
+            return Ok(Err(error.into()));
+        }
+        std::thread::scope(|scope| {
+            let verifying =
+                std::thread::Builder::new().spawn_scoped(scope, || verified.verify_sha256());
+            let verifying = match verifying {
+                Ok(verifying) => verifying,
+                Err(error) => return Ok(Err(error.into())),
+            };
+            let replay = Self::begin(file, directory);
+            verifying.join().map_err(|_| "it cannot be verified")??;
+            Ok(replay)
+        })
+    }
+
+    fn position(&self) -> (u64, i64) {
+        (self.machine.applied_index(), self.revision())
+    }
+
+    fn advance(&mut self, entry: ArchivedEntry) -> Result<(), BoxError> {
+        self.apply(entry).map(drop)
+    }
+}

@@ -1,0 +1,327 @@
+//! Which files of an archive are no longer needed.
+//!
+//! An archiver prunes its own timeline and those of its cluster that ended before it. Each keeps its latest snapshot, its latest
+//! one in each retained hour, day and week, and whatever restores a point within the retained hours. Periods without a snapshot do
+//! not count, so nothing is deleted merely because time has passed.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+
+use super::catalog::Catalog;
+use super::name::{Name, SnapshotName, TimelineId};
+use super::timeline::{Timeline, is_from_future};
+use etcd_base::fault::{Fault, is_planted};
+
+/// Number of hours, days and weeks of which something is kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Retention {
+    pub hours: usize,
+    pub days: usize,
+    pub weeks: usize,
+}
+
+/// Numbers the hours, days or weeks in UTC.
+type Period = fn(Timestamp) -> i64;
+
+impl Retention {
+    /// The files that the archiver of a timeline deletes.
+    pub fn surplus(&self, catalog: &Catalog, own: TimelineId) -> Vec<String> {
+        // A snapshot from the future would take the place of real ones, so it neither counts nor is deleted.
+        let now = catalog
+            .timeline(own)
+            .and_then(Timeline::tip)
+            .map(|tip| tip.time);
+        let has_no_snapshot = |id| {
+            catalog
+                .timeline(id)
+                .is_some_and(|it| it.snapshots.is_empty())
+        };
+        let mut lineage: Vec<_> = lineage(catalog, own).into_iter().cloned().collect();
+        for timeline in &mut lineage {
+            timeline
+                .snapshots
+                .retain(|it| now.is_none_or(|now| !is_from_future(it, now)));
+        }
+        lineage.retain(|it| !it.snapshots.is_empty() || it.id != own && has_no_snapshot(it.id));
+        let snapshots = lineage.iter().flat_map(|timeline| &timeline.snapshots);
+        let times = snapshots.filter(|it| !it.is_kept).map(|it| it.time);
+        let periods: [(Period, usize); 3] =
+            [(hour, self.hours), (day, self.days), (week, self.weeks)];
+        let retained = periods.map(|(period, count)| {
+            let all: BTreeSet<_> = times.clone().map(period).collect();
+            (
+                period,
+                all.into_iter().rev().take(count).collect::<Vec<_>>(),
+            )
+        });
+        let snapshots = lineage.iter().flat_map(|timeline| &timeline.snapshots);
+        let hours: BTreeSet<_> = snapshots.clone().map(|it| hour(it.time)).collect();
+        let oldest = hours.into_iter().rev().take(self.hours).min();
+        // Every point from then on can be restored.
+        let window = oldest.and_then(|hour| Timestamp::from_second(hour * 3600).ok());
+        let Some(window) = window.or(snapshots.map(|it| it.time).max()) else {
+            return Vec::new();
+        };
+        let mut surplus = Vec::new();
+        for timeline in &lineage {
+            let mut needed = window_snapshots(timeline, window, timeline.id == own);
+            let base = needed.iter().map(|snapshot| snapshot.index).min();
+            needed.extend(timeline.snapshots.last());
+            let bounding = timeline
+                .uncertainties()
+                .filter_map(|(.., snapshot)| snapshot);
+            needed.extend(bounding.filter(|it| base.is_some_and(|base| it.index > base)));
+            for (period, numbers) in &retained {
+                for number in numbers {
+                    let mut snapshots = timeline.snapshots.iter();
+                    needed.extend(snapshots.rfind(|it| !it.is_kept && period(it.time) == *number));
+                }
+            }
+            if is_planted(Fault::RetainAcrossTimelines) && timeline.id != own {
+                needed.clear();
+            }
+            let is_needed = |name: &Name| match name {
+                Name::Snapshot(snapshot) => snapshot.is_kept || needed.contains(&snapshot),
+                // A file that ends at the base shows for how long that was the state.
+                Name::Log(log) => base.is_some_and(|base| {
+                    log.last_index > base || log.last_index == base && log.time >= window
+                }),
+                Name::Link(_) => true,
+            };
+            let snapshots = timeline.snapshots.iter().copied().map(Name::Snapshot);
+            // The last log file records the highest revision, and where an archiver resumes.
+            let tip = timeline.tip();
+            let logs = timeline.logs.iter().filter(|log| Some(**log) != tip);
+            let files = snapshots.chain(logs.copied().map(Name::Log));
+            let is_expired = |name: &&Name| match name {
+                Name::Snapshot(it) => !it.is_kept && base.is_some_and(|base| it.index < base),
+                Name::Log(it) => base.is_some_and(|base| it.last_index < base),
+                Name::Link(_) => false,
+            };
+            let damaged = timeline.unusable.iter().filter(is_expired).copied();
+            let files = files.filter(|name| !is_needed(name)).chain(damaged);
+            surplus.extend(files.map(|name| name.to_string()));
+        }
+        surplus
+    }
+}
+
+/// The timelines that an archiver prunes.
+fn lineage(catalog: &Catalog, own: TimelineId) -> Vec<&Timeline> {
+    let mut lineage = Vec::from_iter(catalog.timeline(own));
+    let mut next = 0;
+    while let Some(&later) = lineage.get(next) {
+        next += 1;
+        for link in &later.links {
+            let Some(earlier) = catalog.timeline(link.to) else {
+                continue;
+            };
+            // One that went on is another cluster's, such as the original of a restored copy.
+            let has_ended = earlier.followed_until() <= Some(link.time);
+            let is_new = lineage.iter().all(|it| it.id != earlier.id);
+            if earlier.id.cluster_id == own.cluster_id && has_ended && is_new {
+                lineage.push(earlier);
+            }
+        }
+    }
+    // Only the operator knows which files of two mixed histories matter.
+    lineage.retain(|timeline| timeline.conflict.is_none() && !timeline.is_mixed());
+    lineage
+}
+
+/// The snapshots from which all of a timeline's points from `window` on can be restored.
+fn window_snapshots(timeline: &Timeline, window: Timestamp, is_own: bool) -> Vec<&SnapshotName> {
+    let snapshots = &timeline.snapshots;
+    if !is_own && timeline.ends() < Some(window) {
+        return Vec::new();
+    }
+    // After a clock was set back, a later snapshot has an earlier time.
+    let first = snapshots.iter().position(|it| it.time >= window);
+    let first = match first.unwrap_or(snapshots.len()) {
+        at if snapshots.get(at).is_some_and(|it| it.time == window) => at,
+        at => at.saturating_sub(1),
+    };
+    let mut needed: Vec<&SnapshotName> = Vec::new();
+    let mut reach = 0;
+    for snapshot in &snapshots[first..] {
+        // One after a gap, or one whose time is earlier than that of those before it.
+        if snapshot.index > reach || needed.last().is_none_or(|last| snapshot.time < last.time) {
+            let path = timeline.path_after(snapshot.index);
+            reach = path.last().map_or(snapshot.index, |log| log.last_index);
+            needed.push(snapshot);
+        }
+    }
+    needed
+}
+
+fn hour(time: Timestamp) -> i64 {
+    time.as_second() / 3600
+}
+
+fn day(time: Timestamp) -> i64 {
+    time.as_second() / 86_400
+}
+
+fn week(time: Timestamp) -> i64 {
+    let week = time.to_zoned(TimeZone::UTC).date().iso_week_date();
+    100 * i64::from(week.year()) + i64::from(week.week())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEEP: Retention = Retention {
+        hours: 3,
+        days: 2,
+        weeks: 2,
+    };
+
+    fn own() -> TimelineId {
+        TimelineId::parse("a-0").unwrap()
+    }
+
+    /// A snapshot for every half hour, each followed by ten entries.
+    fn archive(hours: impl Iterator<Item = u64>) -> Vec<(String, u64)> {
+        let begin: Timestamp = "2026-12-01T00:00:00Z".parse().unwrap();
+        let mut files = Vec::new();
+        for half in hours.flat_map(|hour| [2 * hour, 2 * hour + 1]) {
+            let time = |seconds: u64| {
+                let at = begin.as_second() + (half * 1800 + seconds) as i64;
+                let at = Timestamp::from_second(at).unwrap();
+                at.strftime("%Y%m%dT%H%M%SZ").to_string()
+            };
+            let index = 10 * half;
+            files.push(format!("a-0/etcd-{}-rev{index}-entry{index}.db", time(0)));
+            let (first, last) = (index + 1, index + 10);
+            files.push(format!(
+                "a-0/etcd-{}-entries{first}-{last}.log.gz",
+                time(60)
+            ));
+        }
+        files.into_iter().map(|path| (path, 9)).collect()
+    }
+
+    fn left(files: &[(String, u64)], keep: Retention) -> Catalog {
+        let surplus = keep.surplus(&Catalog::new(files.iter().cloned()), own());
+        let left = files.iter().filter(|(path, _)| !surplus.contains(path));
+        Catalog::new(left.cloned())
+    }
+
+    #[test]
+    fn hours_are_whole_and_older_days_and_weeks_have_a_snapshot() {
+        let left = left(&archive(0..24 * 20), KEEP);
+        let [timeline] = &left.timelines[..] else {
+            panic!("{left:?}")
+        };
+        let times: Vec<_> = timeline
+            .snapshots
+            .iter()
+            .map(|it| it.time.to_string())
+            .collect();
+        assert_eq!(
+            times,
+            [
+                "2026-12-13T23:30:00Z", // the last of its week
+                "2026-12-19T23:30:00Z", // the last of its day
+                "2026-12-20T21:00:00Z", // the log begins here
+                "2026-12-20T21:30:00Z",
+                "2026-12-20T22:30:00Z",
+                "2026-12-20T23:30:00Z",
+            ]
+        );
+        let stretches = timeline.stretches();
+        let first_whole = &stretches[2];
+        assert_eq!(first_whole.first, timeline.snapshots[2]);
+        assert_eq!(first_whole.last_index, 10 * (48 * 20));
+        assert_eq!(timeline.logs.len(), 6);
+    }
+
+    #[test]
+    fn time_alone_deletes_nothing_and_the_last_good_snapshot_stays() {
+        let files = archive(0..2);
+        let none = Retention {
+            hours: 0,
+            days: 1,
+            weeks: 0,
+        };
+        let rest = left(&files, none);
+        assert_eq!(rest.timelines[0].stretches().len(), 1);
+        assert_eq!(
+            (
+                rest.timelines[0].snapshots.len(),
+                rest.timelines[0].logs.len()
+            ),
+            (1, 1)
+        );
+        // Three hours, two days and two weeks that have one. Each of these hours begins after a gap.
+        let files = archive((0..20).map(|number| number * 500));
+        assert_eq!(left(&files, KEEP).timelines[0].snapshots.len(), 6);
+        // A second snapshot within the first hour.
+        assert_eq!(left(&archive(0..1), KEEP).timelines[0].snapshots.len(), 2);
+        assert!(KEEP.surplus(&Catalog::default(), own()).is_empty());
+    }
+
+    #[test]
+    fn what_somebody_wants_to_keep_is_kept() {
+        let mut files = archive(0..100);
+        let kept = |files: &mut Vec<(String, u64)>, at: usize| {
+            files[at].0 = files[at].0.replace(".db", "-kept.db");
+        };
+        kept(&mut files, 0);
+        assert!(left(&files, KEEP).timelines[0].snapshots[0].is_kept);
+        // It does not take the place of another.
+        let mut files = archive(0..1);
+        kept(&mut files, 2);
+        assert_eq!(
+            left(&files, KEEP).timelines[0].stretches()[0].first.index,
+            0
+        );
+    }
+
+    #[test]
+    fn an_ancestor_expires_down_to_its_last_snapshot_and_no_other_timeline_is_touched() {
+        let of = |timeline: &str, hours| {
+            let files = archive(hours).into_iter();
+            files
+                .map(|(path, bytes)| (path.replace("a-0", timeline), bytes))
+                .collect::<Vec<_>>()
+        };
+        let mut files = archive(1000..1400);
+        for (timeline, hours) in [
+            ("a-1", 0..100),
+            ("a-2", 0..100),
+            ("b-0", 0..100),
+            ("a-3", 0..1100),
+        ] {
+            files.extend(of(timeline, hours));
+        }
+        for linked in ["a-1", "b-0", "a-3"] {
+            files.push((
+                format!("a-0/etcd-20270111T160000Z-replaces-{linked}.txt"),
+                9,
+            ));
+        }
+        let left = left(&files, KEEP);
+        let count = |id| {
+            let timeline = left.timeline(TimelineId::parse(id).unwrap()).unwrap();
+            (timeline.snapshots.len(), timeline.logs.len())
+        };
+        assert_eq!(count("a-1"), (1, 1));
+        assert_eq!([count("a-2"), count("b-0")], [(200, 200); 2]);
+        assert_eq!(count("a-3"), (2200, 2200));
+    }
+
+    #[test]
+    fn a_snapshot_from_the_future_takes_no_place() {
+        let mut files = archive(0..10);
+        let before = KEEP.surplus(&Catalog::new(files.clone()), own());
+        files.push((
+            "a-0/etcd-20280101T000000Z-rev15-entry15-00000000000000ab-9b.db".to_owned(),
+            9,
+        ));
+        assert_eq!(KEEP.surplus(&Catalog::new(files), own()), before);
+    }
+}

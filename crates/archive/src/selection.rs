@@ -1,0 +1,283 @@
+//! Which timeline a recovery target is in. Where several may be meant, the operator is asked.
+
+use jiff::SignedDuration;
+
+use super::agreement::is_same_history;
+use super::catalog::{Catalog, nearest};
+use super::clock::local;
+use super::log_file::FileError;
+use super::name::TimelineId;
+use super::storage::Storage;
+use super::timeline::{Target, Timeline};
+
+/// Why a target was not restored.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RecoveryError {
+    /// The archive does not have it, or not provably. The text names the nearest recovery points.
+    #[error("{0}")]
+    NotCovered(String),
+    /// It may be in several histories.
+    #[error("{0}")]
+    Ambiguous(String),
+    /// The store or this machine failed, which says nothing about the archive.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl From<FileError> for RecoveryError {
+    fn from(error: FileError) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
+/// What the operator asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wanted {
+    pub target: Target,
+    /// Restricts the timelines; see [`TimelineId::is_selected_by`].
+    pub chain: Option<String>,
+    /// Whether the nearest earlier recovery point will do if the target is not covered.
+    pub accepts_earlier: bool,
+}
+
+impl Catalog {
+    /// The timelines that `--chain` selects, or all.
+    pub fn selected(&self, chain: Option<&str>) -> Result<Vec<&Timeline>, RecoveryError> {
+        let all: Vec<_> = self.timelines.iter().collect();
+        let Some(chain) = chain else { return Ok(all) };
+        let mut selected = all.clone();
+        selected.retain(|timeline| timeline.id.is_selected_by(chain));
+        match selected.is_empty() {
+            true => Err(RecoveryError::NotCovered(format!(
+                "the archive has no history {chain:?}; {}",
+                choices(&all)
+            ))),
+            false => Ok(selected),
+        }
+    }
+
+    /// The timelines to try for a target, the best first. All of them are one history up to the target.
+    pub(super) async fn select(
+        &self,
+        storage: &dyn Storage,
+        wanted: &Wanted,
+    ) -> Result<Vec<TimelineId>, RecoveryError> {
+        let mut timelines = self.selected(wanted.chain.as_deref())?;
+        timelines.retain(|timeline| timeline.ends().is_some());
+        self.require_one_cluster(&timelines)?;
+        let mut candidates = candidates(&timelines, wanted.target);
+        if candidates.is_empty() || wanted.accepts_earlier && !has_base(&candidates, wanted.target)
+        {
+            let earlier = last_before(&timelines, wanted.target);
+            match earlier.filter(|_| wanted.accepts_earlier || wanted.target != Target::Latest) {
+                // Its replay finds out exactly where it ends.
+                Some(earlier) => candidates = vec![earlier],
+                None => return Err(no_snapshot(&timelines, wanted.target)),
+            }
+        }
+        if !has_base(&candidates, wanted.target) {
+            return Err(no_snapshot(&timelines, wanted.target));
+        }
+        candidates.sort_by_key(|it| std::cmp::Reverse((it.last_index(), it.ends())));
+        for other in &candidates[1..] {
+            if !is_same_history(storage, candidates[0], other).await? {
+                let what = match wanted.target {
+                    Target::Latest => {
+                        "several clusters wrote to this archive at the same time".to_owned()
+                    }
+                    Target::Revision(revision) => {
+                        format!("several timelines have revision {revision}")
+                    }
+                    Target::Time(time) => format!("several timelines cover {}", local(time)),
+                    Target::Index(index) => format!("several timelines have entry {index}"),
+                };
+                let choices = choices(&candidates);
+                return Err(RecoveryError::Ambiguous(format!("{what}: {choices}")));
+            }
+        }
+        Ok(candidates.iter().map(|timeline| timeline.id).collect())
+    }
+
+    fn require_one_cluster(&self, timelines: &[&Timeline]) -> Result<(), RecoveryError> {
+        let Some(newest) = timelines.last() else {
+            return Ok(());
+        };
+        let family = self.family(newest.id);
+        let is_related = |it: &&Timeline| family.iter().any(|member| member.id == it.id);
+        if timelines.iter().all(is_related) {
+            return Ok(());
+        }
+        let mut clusters: Vec<String> = Vec::new();
+        for timeline in timelines.iter().rev() {
+            let flag = format!("--chain={} ", timeline.id.cluster_id);
+            if !clusters.iter().any(|said| said.starts_with(&flag)) {
+                let until = local(timeline.ends().unwrap_or_default());
+                clusters.push(format!("{flag}(archived until {until})"));
+            }
+        }
+        Err(RecoveryError::Ambiguous(format!(
+            "this location holds several clusters: choose with {}",
+            clusters.join(" or ")
+        )))
+    }
+}
+
+/// The timelines whose history includes the target, whether or not their files do.
+fn candidates<'a>(timelines: &[&'a Timeline], target: Target) -> Vec<&'a Timeline> {
+    let those = |is_one: &dyn Fn(&Timeline) -> bool| -> Vec<&'a Timeline> {
+        timelines.iter().copied().filter(|it| is_one(it)).collect()
+    };
+    match target {
+        Target::Latest => {
+            let Some(newest) = timelines.last() else {
+                return Vec::new();
+            };
+            // An archiver of format 1 does not number its timelines.
+            let later = timelines
+                .iter()
+                .filter(|it| it.id.generation == 0 && it.begins() > newest.ends());
+            let newest = later.max_by_key(|it| it.ends()).unwrap_or(newest);
+            let begins = newest.begins().or(newest.ends());
+            those(&|it| it.id == newest.id || it.followed_until() > begins)
+        }
+        Target::Time(time) => {
+            let covering = |time_min| {
+                let has_begun = |it: &Timeline| it.begins().is_some_and(|begins| begins <= time);
+                those(&|it| has_begun(it) && it.ends() >= Some(time_min))
+            };
+            let certain = covering(time);
+            match certain.is_empty() {
+                // Names have whole seconds.
+                true => covering(time - SignedDuration::from_millis(999)),
+                false => certain,
+            }
+        }
+        Target::Revision(revision) => {
+            let all = those(&|it| has_base(&[it], target) && revision <= it.highest_revision());
+            let is_inherited = |timeline: &Timeline| {
+                timeline.parent().is_some_and(|(parent, _, shared)| {
+                    revision <= shared && all.iter().any(|it| it.id == parent)
+                })
+            };
+            all.iter().copied().filter(|it| !is_inherited(it)).collect()
+        }
+        Target::Index(index) => those(&|it| has_base(&[it], target) && index <= it.last_index()),
+    }
+}
+
+fn has_base(timelines: &[&Timeline], target: Target) -> bool {
+    let mut snapshots = timelines.iter().flat_map(|it| &it.snapshots);
+    snapshots.any(|snapshot| target.is_after(snapshot))
+}
+
+/// The timeline that comes closest to a target that none has.
+fn last_before<'a>(timelines: &[&'a Timeline], target: Target) -> Option<&'a Timeline> {
+    let earlier = timelines.iter().filter(|it| has_base(&[it], target));
+    let last = earlier.max_by_key(|it| match target {
+        Target::Latest => 0,
+        Target::Time(_) => it.ends().unwrap_or_default().as_second(),
+        Target::Revision(_) => it.highest_revision(),
+        Target::Index(_) => it.last_index() as i64,
+    });
+    last.copied()
+}
+
+fn no_snapshot(timelines: &[&Timeline], target: Target) -> RecoveryError {
+    let nearest = nearest(timelines, target);
+    RecoveryError::NotCovered(match (target, timelines.last()) {
+        (Target::Latest, Some(newest)) if has_base(timelines, target) => format!(
+            "the newest timeline, {}, has no usable snapshot; {nearest}. A restore with --accept-earlier takes an earlier timeline",
+            newest.id
+        ),
+        (_, None) => {
+            "this location has no archive: check it, and name the directory above the timelines"
+                .to_owned()
+        }
+        _ => format!("there is no snapshot from before that; {nearest}"),
+    })
+}
+
+fn choices(timelines: &[&Timeline]) -> String {
+    let choice = |timeline: &&Timeline| {
+        let (from, to) = (timeline.begins(), timeline.ends());
+        let [from, to] = [from.or(to), to].map(|time| local(time.unwrap_or_default()));
+        format!("--chain={} ({from} to {to})", timeline.id.selector())
+    };
+    let choices: Vec<_> = timelines.iter().map(choice).collect();
+    match choices.is_empty() {
+        true => "it is empty".to_owned(),
+        false => format!("choose with {}", choices.join(" or ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::tests::{at, catalog};
+    use crate::tests::memory::Memory;
+
+    async fn select(catalog: &Catalog, target: Target, chain: Option<&str>) -> String {
+        let wanted = Wanted {
+            target,
+            chain: chain.map(str::to_owned),
+            accepts_earlier: false,
+        };
+        match catalog.select(&Memory::default(), &wanted).await {
+            Ok(ids) => ids[0].to_string(),
+            Err(error) => error.to_string(),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_time_is_in_the_timeline_that_was_written_then_and_a_revision_may_be_in_two() {
+        let restored = catalog(&["a-0 00 s5", "a-0 10 6-50", "a-1 11 s7", "a-1 20 8-30"]);
+        for (target, expected) in [
+            (Target::Latest, "a-1"),
+            (Target::Time(at(5)), "a-0"),
+            (Target::Time(at(15)), "a-1"),
+            (Target::Revision(6), "a-0"),
+            (Target::Revision(40), "a-0"),
+            (
+                Target::Revision(20),
+                "several timelines have revision 20: choose with --chain=a-0-t0 (",
+            ),
+            (
+                Target::Time(at(-1)),
+                "there is no snapshot from before that; it has 20",
+            ),
+        ] {
+            let selected = select(&restored, target, None).await;
+            assert!(selected.starts_with(expected), "{target:?}: {selected}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_timeline_of_format_1_may_be_the_newest() {
+        let downgraded = catalog(&[
+            "a-0-t1.00000001 00 s5",
+            "a-0-t1.00000001 10 6-50",
+            "a-1 11 s7",
+            "a-1 20 8-30",
+        ]);
+        assert_eq!(select(&downgraded, Target::Latest, None).await, "a-1");
+    }
+
+    #[tokio::test]
+    async fn the_operator_chooses_among_clusters() {
+        let others = catalog(&["a-0 00 s5", "a-0 10 6-50", "b-0 11 s7", "b-0 20 8-30"]);
+        let asked = select(&others, Target::Latest, None).await;
+        assert!(
+            asked.contains("several clusters: choose with --chain=b ("),
+            "{asked}"
+        );
+        assert_eq!(select(&others, Target::Latest, Some("a")).await, "a-0");
+        let unknown = select(&others, Target::Latest, Some("c")).await;
+        assert!(unknown.contains("has no history \"c\""), "{unknown}");
+
+        let same_id = catalog(&["a-0 00 s5", "a-0 30 6-50", "a-1 11 s7", "a-1 20 8-30"]);
+        let asked = select(&same_id, Target::Time(at(15)), None).await;
+        assert!(asked.starts_with("several timelines cover"), "{asked}");
+        let asked = select(&same_id, Target::Latest, None).await;
+        assert!(asked.contains("at the same time"), "{asked}");
+    }
+}

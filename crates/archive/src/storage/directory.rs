@@ -1,0 +1,416 @@
+//! An archive in a directory.
+//!
+//! A file appears under its name once it is complete and durable. Until then it has a name that nobody reads.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use tempfile::Builder;
+use tokio_util::sync::CancellationToken;
+
+use super::interface::{Storage, StorageError, escaped};
+use crate::name::is_timeline;
+use etcd_storage::bbolt::sync_parent;
+
+/// A directory on file systems that nobody put there.
+const LOST_AND_FOUND: &str = "lost+found";
+/// Begins the names of files and directories that are not complete.
+const UNFINISHED: &str = ".etcd-archive-";
+/// Time without a change after which they belong to nobody any more.
+const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
+/// An upload checks after this many bytes whether it has been stopped.
+const COPY_BYTES: u64 = 4 << 20;
+/// How long a stopped upload waits for its temporary file to be removed; the file system may hang.
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// See the module documentation.
+#[derive(Clone, Debug)]
+pub(super) struct Directory {
+    path: PathBuf,
+}
+
+impl Directory {
+    pub(super) fn named(path: &str) -> Result<Self, String> {
+        match path.is_empty() {
+            true => Err("no location for the archive was given".to_owned()),
+            false => Ok(Self { path: path.into() }),
+        }
+    }
+
+    async fn write(
+        &self,
+        name: &str,
+        stop: CancellationToken,
+        fill: impl FnOnce(&mut File) -> io::Result<()> + Send + 'static,
+    ) -> Result<(), StorageError> {
+        let path = self.path.join(name);
+        let written = on_a_thread(move || {
+            let parent = path.parent().unwrap_or(&path);
+            create_dir(parent)?;
+            let written = || {
+                let mut file = Builder::new().prefix(UNFINISHED).tempfile_in(parent)?;
+                fill(file.as_file_mut())?;
+                file.as_file().sync_all()?;
+                if stop.is_cancelled() {
+                    return Err(stopped());
+                }
+                file.persist(&path)?;
+                sync_parent(&path)
+            };
+            written().map_err(|error| named(&path, &error))
+        });
+        written.await.map_err(|error| match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => StorageError::Unavailable(
+                format!("{error}: the disk is full, and no partial file was kept; free some space"),
+            ),
+            _ => unavailable(error),
+        })
+    }
+
+    fn remove_abandoned(&self) {
+        let inside = fs::read_dir(&self.path).into_iter().flatten().flatten();
+        let timelines = inside.filter(|entry| is_timeline(&entry.file_name().to_string_lossy()));
+        timelines.for_each(|timeline| remove_abandoned(&timeline.path()));
+    }
+}
+
+#[async_trait]
+impl Storage for Directory {
+    async fn prepare(&self) -> io::Result<()> {
+        let path = self.path.clone();
+        on_a_thread(move || match path.metadata() {
+            Ok(found) if found.is_dir() => Ok(()),
+            Ok(_) => Err(named(&path, &io::ErrorKind::NotADirectory.into())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => create_dir(&path),
+            Err(error) => Err(named(&path, &error)),
+        })
+        .await
+    }
+
+    async fn list(&self) -> Result<Vec<(String, u64)>, StorageError> {
+        let path = self.path.clone();
+        on_a_thread(move || files(&path)).await.map_err(unreadable)
+    }
+
+    async fn size(&self, name: &str) -> Result<u64, StorageError> {
+        let path = self.path.join(name);
+        let found = tokio::fs::metadata(&path).await;
+        let size = found.and_then(|found| match found.is_dir() {
+            true => Err(io::ErrorKind::IsADirectory.into()),
+            false => Ok(found.len()),
+        });
+        size.map_err(|error| unreadable(named(&path, &error)))
+    }
+
+    async fn get(&self, name: &str) -> Result<Bytes, StorageError> {
+        let path = self.path.join(name);
+        let read = tokio::fs::read(&path).await.map(Bytes::from);
+        read.map_err(|error| unreadable(named(&path, &error)))
+    }
+
+    async fn put(&self, name: &str, content: Bytes) -> Result<(), StorageError> {
+        let fill = move |file: &mut File| file.write_all(&content);
+        self.write(name, CancellationToken::new(), fill).await
+    }
+
+    async fn upload(
+        &self,
+        name: &str,
+        from: &Path,
+        stop: &CancellationToken,
+    ) -> Result<(), StorageError> {
+        let stop = stop.child_token();
+        let _stop_on_drop = stop.clone().drop_guard();
+        let (from, stop_copying) = (from.to_owned(), stop.clone());
+        let fill = move |file: &mut File| {
+            let source = File::open(&from).map_err(|error| named(&from, &error))?;
+            while !stop_copying.is_cancelled() {
+                if io::copy(&mut (&source).take(COPY_BYTES), file)? == 0 {
+                    return Ok(());
+                }
+            }
+            Err(stopped())
+        };
+        let overdue = async {
+            stop.cancelled().await;
+            tokio::time::sleep(STOP_TIMEOUT).await;
+        };
+        tokio::select! {
+            written = self.write(name, stop.clone(), fill) => written,
+            () = overdue => Err(unavailable(named(&self.path.join(name), &stopped()))),
+        }
+    }
+
+    async fn download(&self, name: &str, _: &Path) -> Result<PathBuf, StorageError> {
+        // Otherwise the caller would take a file that it may not read for a damaged one.
+        let path = self.path.join(name);
+        let opened = tokio::fs::File::open(&path).await;
+        opened.map_err(|error| unreadable(named(&path, &error)))?;
+        Ok(path)
+    }
+
+    /// Also removes what archivers left behind that were killed.
+    async fn delete(&self, names: &[String]) -> Result<(), StorageError> {
+        let (this, names) = (self.clone(), names.to_vec());
+        let deleted = on_a_thread(move || {
+            this.remove_abandoned();
+            let mut first = Ok(());
+            for path in names.iter().map(|name| this.path.join(name)) {
+                let deleted = unless_missing(fs::remove_file(&path));
+                first = first.and(deleted.map(drop).map_err(|error| named(&path, &error)));
+            }
+            first
+        });
+        let failed = |error| StorageError::Unavailable(format!("cannot delete {error}"));
+        deleted.await.map_err(failed)
+    }
+}
+
+/// Snapshots are large and disks slow, and a network file system may not answer at all.
+async fn on_a_thread<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.unwrap_or_else(|error| Err(io::Error::other(error)))
+}
+
+fn named(path: &Path, error: &io::Error) -> io::Error {
+    let path = escaped(&path.to_string_lossy());
+    io::Error::new(error.kind(), format!("{path}: {error}"))
+}
+
+fn stopped() -> io::Error {
+    io::Error::other("the upload was stopped")
+}
+
+fn unavailable(error: io::Error) -> StorageError {
+    StorageError::Unavailable(error.to_string())
+}
+
+fn unreadable(error: io::Error) -> StorageError {
+    match error.kind() {
+        io::ErrorKind::NotFound => StorageError::Missing(error.to_string()),
+        _ => unavailable(error),
+    }
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Only a missing `directory` is `NotFound`. Entries may vanish meanwhile, because another archiver deletes them.
+fn files(directory: &Path) -> io::Result<Vec<(String, u64)>> {
+    let mut files = Vec::new();
+    for (name, path) in entries(directory)? {
+        if !is_timeline(&name) {
+            if name != LOST_AND_FOUND {
+                let found = unless_missing(path.symlink_metadata());
+                let found = found.map_err(|error| named(&path, &error))?;
+                files.extend(found.map(|found| (name, found.len())));
+            }
+            continue;
+        }
+        if let Some(found) = metadata(&path)?.filter(|found| !found.is_dir()) {
+            files.push((name, found.len()));
+            continue;
+        }
+        for (inside, path) in unless_missing(entries(&path))?.unwrap_or_default() {
+            files.extend(metadata(&path)?.map(|found| (format!("{name}/{inside}"), found.len())));
+        }
+    }
+    Ok(files)
+}
+
+/// Names and paths of what is not hidden.
+fn entries(directory: &Path) -> io::Result<Vec<(String, PathBuf)>> {
+    let mut entries = Vec::new();
+    for entry in fs::read_dir(directory).map_err(|error| named(directory, &error))? {
+        let entry = entry.map_err(|error| named(directory, &error))?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if !name.starts_with('.') {
+            entries.push((name, entry.path()));
+        }
+    }
+    Ok(entries)
+}
+
+/// Follows symbolic links, as reading does; `None`: the entry has vanished.
+fn metadata(path: &Path) -> io::Result<Option<fs::Metadata>> {
+    let found = unless_missing(path.metadata()).and_then(|found| match found {
+        None if path.is_symlink() => Err(io::Error::other("broken symbolic link")),
+        found => Ok(found),
+    });
+    found.map_err(|error| named(path, &error))
+}
+
+/// Creates a directory for a while, which the next archiver removes if this one is killed.
+pub fn scratch_in(directory: &Path) -> io::Result<tempfile::TempDir> {
+    remove_abandoned(directory);
+    Builder::new().prefix(UNFINISHED).tempdir_in(directory)
+}
+
+/// What cannot be removed stays until the next time.
+fn remove_abandoned(directory: &Path) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let is_unfinished = entry.file_name().to_string_lossy().starts_with(UNFINISHED);
+        let changed = entry.metadata().and_then(|found| found.modified());
+        // A clock that went back says nothing.
+        let age = changed.ok().and_then(|changed| changed.elapsed().ok());
+        if is_unfinished && age.is_some_and(|age| age > ABANDONED_AFTER) {
+            let path = entry.path();
+            let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
+        }
+    }
+}
+
+/// As secret as the database, and as durable as the files in it.
+fn create_dir(path: &Path) -> io::Result<()> {
+    if path.is_dir() {
+        return Ok(());
+    }
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
+    let created = created.and_then(|()| sync_parent(path));
+    created.map_err(|error| named(path, &error))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt, symlink};
+    use std::time::SystemTime;
+
+    use super::*;
+
+    fn archive() -> (tempfile::TempDir, Directory) {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("srv/backup");
+        (root, Directory { path })
+    }
+
+    #[tokio::test]
+    async fn a_directory_holds_an_archive_for_its_owner() {
+        let (root, archive) = archive();
+        let path = &archive.path;
+        assert!(matches!(
+            archive.list().await,
+            Err(StorageError::Missing(_))
+        ));
+        archive.prepare().await.unwrap();
+        fs::create_dir(path.join("lost+found")).unwrap();
+        fs::write(path.join("notes"), "x").unwrap();
+        let (local, stop) = (root.path().join("local"), CancellationToken::new());
+        fs::write(&local, "content").unwrap();
+        archive.upload("a-0/x", &local, &stop).await.unwrap();
+        assert_eq!(archive.get("a-0/x").await.unwrap(), "content");
+        assert_eq!(archive.size("a-0/x").await, Ok(7));
+        assert_eq!(
+            archive.download("a-0/x", &local).await,
+            Ok(path.join("a-0/x"))
+        );
+        fs::write(path.join("a-0/.etcd-archive-123"), "x").unwrap();
+        for (path, mode) in [(path.clone(), 0o700), (path.join("a-0/x"), 0o600)] {
+            let found = path.metadata().unwrap().permissions().mode() & 0o777;
+            assert_eq!(found, mode, "{}", path.display());
+        }
+        let mut listed = archive.list().await.unwrap();
+        listed.sort();
+        assert_eq!(listed, [("a-0/x".to_owned(), 7), ("notes".to_owned(), 1)]);
+
+        let names = ["a-0/gone", "lost+found", "a-0/x"].map(str::to_owned);
+        let error = archive.delete(&names).await.unwrap_err().to_string();
+        assert!(error.starts_with("cannot delete") && error.contains("lost+found"));
+        for error in [
+            archive.get("a-0/x").await.unwrap_err(),
+            archive.size("a-0/x").await.unwrap_err(),
+            archive.download("a-0/x", &local).await.unwrap_err(),
+        ] {
+            assert!(matches!(error, StorageError::Missing(_)), "{error}");
+        }
+        let file = Directory { path: local };
+        assert_eq!(
+            file.prepare().await.unwrap_err().kind(),
+            io::ErrorKind::NotADirectory
+        );
+        assert!(matches!(
+            file.list().await,
+            Err(StorageError::Unavailable(_))
+        ));
+    }
+
+    #[tokio::test]
+    async fn an_entry_that_cannot_be_read_fails_the_listing() {
+        for (link, target) in [("a-0/x\n", "x\n"), ("a-0/y", "gone"), ("b-0", "gone")] {
+            let (_root, archive) = archive();
+            archive.put("a-0/good", Bytes::new()).await.unwrap();
+            symlink(target, archive.path.join(link)).unwrap();
+            let Err(StorageError::Unavailable(text)) = archive.list().await else {
+                panic!("{link} was left out");
+            };
+            assert!(text.contains(&escaped(link)), "{text}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_full_disk_or_a_stop_leaves_no_partial_file() {
+        let (root, archive) = archive();
+        let stop = CancellationToken::new();
+        let fill = |file: &mut File| {
+            file.write_all(b"half")?;
+            Err(io::Error::from_raw_os_error(libc::ENOSPC))
+        };
+        let error = archive
+            .write("a-0/x", stop.clone(), fill)
+            .await
+            .unwrap_err();
+        assert!(error.to_string().contains("the disk is full"), "{error}");
+        let local = root.path().join("local");
+        let error = archive.upload("a-0/x", &local, &stop).await.unwrap_err();
+        assert!(matches!(error, StorageError::Unavailable(_)), "{error}");
+        fs::write(&local, "content").unwrap();
+        stop.cancel();
+        let error = archive.upload("a-0/x", &local, &stop).await.unwrap_err();
+        assert!(error.to_string().contains("stopped"), "{error}");
+        assert_eq!(fs::read_dir(archive.path.join("a-0")).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn what_killed_archivers_left_behind_is_removed_once_it_is_old() {
+        let directory = tempfile::tempdir().unwrap();
+        let chain = directory.path().join("a-0");
+        let scratch = scratch_in(directory.path()).unwrap().keep();
+        fs::create_dir(&chain).unwrap();
+        let names = [
+            "new",
+            "old",
+            ".tmpold",
+            ".etcd-archive-new",
+            ".etcd-archive-old",
+        ];
+        let old = SystemTime::now() - 2 * ABANDONED_AFTER;
+        for name in names {
+            let file = File::create(chain.join(name)).unwrap();
+            if name.ends_with("old") {
+                file.set_modified(old).unwrap();
+            }
+        }
+        let archive = Directory::named(directory.path().to_str().unwrap()).unwrap();
+        archive.remove_abandoned();
+        let left = names.map(|name| chain.join(name).exists());
+        assert_eq!(left, [true, true, true, true, false]);
+
+        let again = scratch_in(directory.path()).unwrap();
+        assert!(scratch.exists());
+        fs::write(scratch.join("snapshot"), "x").unwrap();
+        File::open(&scratch).unwrap().set_modified(old).unwrap();
+        drop(again);
+        let _again = scratch_in(directory.path()).unwrap();
+        assert!(!scratch.exists());
+    }
+}

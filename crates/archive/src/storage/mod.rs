@@ -1,0 +1,47 @@
+//! Where an archive is stored: in a directory or an object store.
+//!
+//! ```text
+//!   open ─┬─ directory
+//!         └─ bucket ── retry ── crate object_store ── http
+//!              ├─ provider, variables (settings from the environment)
+//!              └─ failure (what is retried, and what is reported)
+//! ```
+
+mod bucket;
+mod directory;
+mod failure;
+mod http;
+mod interface;
+mod provider;
+mod retry;
+#[cfg(test)]
+mod tests;
+mod variables;
+
+use std::sync::Arc;
+
+pub use directory::scratch_in;
+pub use interface::{RetryNotice, Storage, StorageError};
+
+use etcd_base::secrets::without_secrets;
+
+/// Opens a directory or a bucket URL, such as `s3://bucket/directory`, `gs://…` or `az://…`. Sends nothing.
+pub fn open(location: &str, notice: RetryNotice) -> Result<Arc<dyn Storage>, String> {
+    let location = location.trim();
+    if let Some(provider) = provider::of(location) {
+        let variables = std::env::vars_os().collect();
+        let limits = bucket::TransferLimits::default();
+        let bucket = bucket::CloudBucket::open(location, provider, variables, limits, notice)?;
+        return Ok(Arc::new(bucket));
+    }
+    let path = location.strip_prefix("file://").unwrap_or(location);
+    // A URL that lacks a slash would become a relative directory.
+    let scheme = path.split_once(":/").map(|(scheme, _)| scheme);
+    if path.contains("://") || scheme.is_some_and(|scheme| !scheme.contains('/')) {
+        let location = interface::escaped(&without_secrets(location));
+        return Err(format!(
+            "{location}: name a directory, or a URL that begins with s3://, gs:// or az://"
+        ));
+    }
+    Ok(Arc::new(directory::Directory::named(path)?))
+}

@@ -1,0 +1,297 @@
+//! The providers of object stores, and how their clients are built from the variables that their own tools use.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::list::PaginatedListStore;
+use object_store::multipart::MultipartStore;
+use object_store::{ClientConfigKey, CredentialProvider, Error, ObjectStore, RetryConfig};
+
+use super::failure::Remedies;
+use super::http::Connector;
+use super::variables::{self, Syntax, Variables};
+use etcd_platform::tls;
+
+/// Names the CAs that are trusted instead of the system's, for `s3://`.
+const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
+const GOOGLE_KEY_FILES: [&str; 3] = [
+    "GOOGLE_SERVICE_ACCOUNT",
+    "GOOGLE_SERVICE_ACCOUNT_PATH",
+    "GOOGLE_APPLICATION_CREDENTIALS",
+];
+
+/// The client of a store. Each call is one attempt.
+pub(super) trait StoreApi: ObjectStore + MultipartStore + PaginatedListStore {}
+
+impl<T: ObjectStore + MultipartStore + PaginatedListStore> StoreApi for T {}
+
+/// The clients of one bucket.
+pub(super) struct StoreClients {
+    pub(super) usual: Arc<dyn StoreApi>,
+    /// Sends a checksum header with every write, if `usual` does not. Object Lock requires one, but some S3-compatible stores
+    /// reject it.
+    pub(super) with_checksums: Option<Arc<dyn StoreApi>>,
+}
+
+/// Whoever stores the archive.
+pub(super) struct Provider {
+    pub(super) connect: fn(&str, &Variables, Duration) -> Result<StoreClients, SetupError>,
+    /// Files that one request deletes.
+    pub(super) delete_batch_max: usize,
+    pub(super) remedies: Remedies,
+}
+
+/// Why there is no client.
+pub(super) enum SetupError {
+    /// The text names the setting.
+    Setting(String),
+    Client(Error),
+}
+
+impl From<String> for SetupError {
+    fn from(text: String) -> Self {
+        Self::Setting(text)
+    }
+}
+
+impl From<Error> for SetupError {
+    fn from(error: Error) -> Self {
+        Self::Client(error)
+    }
+}
+
+static AMAZON: Provider = Provider {
+    connect: amazon,
+    delete_batch_max: 1000,
+    remedies: Remedies {
+        credentials: "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+        allows_http: "AWS_ALLOW_HTTP=true",
+        ca_variable: CA_BUNDLE,
+        metadata_variable: "AWS_METADATA_ENDPOINT",
+        metadata_address: "http://169.254.169.254",
+    },
+};
+static GOOGLE: Provider = Provider {
+    connect: google,
+    delete_batch_max: 1,
+    remedies: Remedies {
+        credentials: "GOOGLE_SERVICE_ACCOUNT",
+        allows_http: "GOOGLE_ALLOW_HTTP=true",
+        ca_variable: "SSL_CERT_FILE",
+        metadata_variable: "GCE_METADATA_HOST",
+        metadata_address: "169.254.169.254",
+    },
+};
+static AZURE: Provider = Provider {
+    connect: azure,
+    delete_batch_max: 256,
+    remedies: Remedies {
+        credentials: "AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY",
+        allows_http: "AZURE_ALLOW_HTTP=true",
+        ca_variable: "SSL_CERT_FILE",
+        metadata_variable: "AZURE_MSI_ENDPOINT",
+        metadata_address: "http://169.254.169.254/metadata/identity/oauth2/token",
+    },
+};
+
+/// `None`: this is not the URL of a bucket.
+pub(super) fn of(url: &str) -> Option<&'static Provider> {
+    match url.split_once("://")?.0 {
+        "s3" | "s3a" => Some(&AMAZON),
+        "gs" => Some(&GOOGLE),
+        "az" | "azure" | "abfs" | "abfss" => Some(&AZURE),
+        _ => None,
+    }
+}
+
+fn amazon(url: &str, variables: &Variables, stall: Duration) -> Result<StoreClients, SetupError> {
+    use AmazonS3ConfigKey::*;
+    let settings = settings(variables, "AWS_", |key| match key {
+        Endpoint | S3Endpoint => Syntax::Endpoint,
+        StsEndpoint | MetadataEndpoint | ContainerCredentialsFullUri => Syntax::Url,
+        Region | DefaultRegion => Syntax::Label,
+        AccessKeyId | Token | ContainerCredentialsRelativeUri => Syntax::Word,
+        ImdsV1Fallback | VirtualHostedStyleRequest | UnsignedPayload | SkipSignature => {
+            Syntax::Boolean
+        }
+        DisableBulkDelete | DisableTagging | S3Express => Syntax::Boolean,
+        Client(ClientConfigKey::AllowHttp) => Syntax::Boolean,
+        _ => Syntax::Line,
+    })?;
+    let load = |path: String| {
+        let loaded = tls::Client::load(tls::ClientOptions {
+            trusted_ca_file: Some(PathBuf::from(path)),
+            ..Default::default()
+        });
+        loaded.map_err(|error| format!("{CA_BUNDLE}: {error}"))
+    };
+    let tls = variables::read(variables, CA_BUNDLE, Syntax::Line)?.map(load);
+    let mut builder = AmazonS3Builder::new()
+        .with_url(url)
+        .with_retry(no_retries())
+        .with_http_connector(connector(&AMAZON, variables, tls.transpose()?, stall));
+    for (key, value) in settings {
+        builder = builder.with_config(key, value);
+    }
+    let endpoint = builder.get_config_value(&S3Endpoint);
+    let endpoint = endpoint.or_else(|| builder.get_config_value(&Endpoint));
+    // Amazon's endpoints may have the bucket in their host names.
+    check_bucket(url, endpoint.is_none())?;
+    let build = |builder: AmazonS3Builder| {
+        let store = builder.build()?;
+        check_credentials(store.credentials())?;
+        Ok::<Arc<dyn StoreApi>, Error>(Arc::new(store))
+    };
+    let is_amazon = endpoint.is_none_or(|endpoint| endpoint.contains(".amazonaws.com"));
+    let with_checksums = builder
+        .clone()
+        .with_checksum_algorithm(self::Checksum::SHA256);
+    let (usual, with_checksums) = match builder.get_config_value(&AmazonS3ConfigKey::Checksum) {
+        Some(_) => (builder, None),
+        None if is_amazon => (with_checksums, None),
+        None => (builder, Some(with_checksums)),
+    };
+    Ok(StoreClients {
+        usual: build(usual)?,
+        with_checksums: with_checksums.map(build).transpose()?,
+    })
+}
+
+fn google(url: &str, variables: &Variables, stall: Duration) -> Result<StoreClients, SetupError> {
+    use GoogleConfigKey::*;
+    let settings = settings(variables, "GOOGLE_", |key| match key {
+        BaseUrl => Syntax::Endpoint,
+        BearerToken => Syntax::Word,
+        ServiceAccountKey => Syntax::Document,
+        SkipSignature | Client(ClientConfigKey::AllowHttp) => Syntax::Boolean,
+        _ => Syntax::Line,
+    })?;
+    // The crate reads these itself.
+    for name in ["GCE_METADATA_HOST", "GCE_METADATA_ROOT", "GCE_METADATA_IP"] {
+        let host = variables::read(variables, name, Syntax::Word)?;
+        if host.is_some_and(|host| host.contains("://")) {
+            return Err(format!("{name} takes a host, not a URL: remove the scheme").into());
+        }
+    }
+    check_bucket(url, false)?;
+    let mut builder = GoogleCloudStorageBuilder::new()
+        .with_url(url)
+        .with_retry(no_retries())
+        .with_http_connector(connector(&GOOGLE, variables, None, stall));
+    let path = variables::read(variables, "SERVICE_ACCOUNT", Syntax::Line)?;
+    let path = path.map(|path| (ServiceAccount, path));
+    for (key, value) in path.into_iter().chain(settings) {
+        builder = builder.with_config(key, value);
+    }
+    // The crate would show the value, which may be the key itself.
+    let unreadable = |name: &str| {
+        let error = File::open(variables.get(OsStr::new(name))?).err()?;
+        Some(format!("{name} must name the file with the key: {error}").into())
+    };
+    let store = builder.build().map_err(|error| {
+        let found = GOOGLE_KEY_FILES.into_iter().find_map(unreadable);
+        found.unwrap_or(SetupError::Client(error))
+    })?;
+    check_credentials(store.credentials())?;
+    Ok(StoreClients {
+        usual: Arc::new(store),
+        with_checksums: None,
+    })
+}
+
+fn azure(url: &str, variables: &Variables, stall: Duration) -> Result<StoreClients, SetupError> {
+    use AzureConfigKey::*;
+    let settings = settings(variables, "AZURE_", |key| match key {
+        Endpoint => Syntax::EndpointWithQuery,
+        MsiEndpoint | AuthorityHost | FabricTokenServiceUrl => Syntax::Url,
+        AccountName | AuthorityId => Syntax::Label,
+        AccessKey | EncryptionKey => Syntax::Base64,
+        Token | SasKey | ClientId | ClientSecret => Syntax::Word,
+        UseEmulator | UseFabricEndpoint | UseAzureCli | SkipSignature | DisableTagging => {
+            Syntax::Boolean
+        }
+        Client(ClientConfigKey::AllowHttp) => Syntax::Boolean,
+        _ => Syntax::Line,
+    })?;
+    // The crate reads this itself.
+    variables::read(variables, "AZURITE_BLOB_STORAGE_URL", Syntax::Url)?;
+    check_bucket(url, true)?;
+    let mut builder = MicrosoftAzureBuilder::new()
+        .with_url(url)
+        .with_retry(no_retries())
+        .with_http_connector(connector(&AZURE, variables, None, stall));
+    let identity = variables::read(variables, "IDENTITY_ENDPOINT", Syntax::Url)?;
+    let identity = identity.map(|endpoint| (MsiEndpoint, endpoint));
+    for (key, value) in settings.into_iter().chain(identity) {
+        builder = builder.with_config(key, value);
+    }
+    let store = builder.build()?;
+    check_credentials(store.credentials())?;
+    Ok(StoreClients {
+        usual: Arc::new(store),
+        with_checksums: None,
+    })
+}
+
+/// The checked values of the variables that the crate knows.
+fn settings<K: FromStr + Copy>(
+    variables: &Variables,
+    prefix: &str,
+    syntax: fn(K) -> Syntax,
+) -> Result<Vec<(K, String)>, String> {
+    let mut settings = Vec::new();
+    let names = variables.keys().filter_map(|name| name.to_str());
+    for name in names.filter(|name| name.starts_with(prefix)) {
+        if let Ok(key) = name.to_ascii_lowercase().parse()
+            && let Some(value) = variables::read(variables, name, syntax(key))?
+        {
+            settings.push((key, value));
+        }
+    }
+    Ok(settings)
+}
+
+fn check_bucket(url: &str, is_in_host_name: bool) -> Result<(), String> {
+    let url = url::Url::parse(url).map_err(|error| format!("not the URL of a bucket: {error}"))?;
+    let bucket = url.host_str().ok_or("the URL names no bucket")?;
+    let checked = match is_in_host_name {
+        true => variables::parse(bucket.trim_start_matches('$'), Syntax::Label),
+        false => variables::parse(&format!("http://host/{bucket}"), Syntax::Endpoint),
+    };
+    let invalid = |_| "the bucket's name has a character that is not allowed".to_owned();
+    checked.map(drop).map_err(invalid)
+}
+
+/// The crate's retries count from the start of a transfer, reuse old signatures and cannot be observed.
+fn no_retries() -> RetryConfig {
+    RetryConfig {
+        max_retries: 0,
+        ..RetryConfig::default()
+    }
+}
+
+fn connector(
+    provider: &Provider,
+    variables: &Variables,
+    tls: Option<Arc<tls::Client>>,
+    stall: Duration,
+) -> Connector {
+    let named = variables.get(OsStr::new(provider.remedies.metadata_variable));
+    let named = named.and_then(|address| address.to_str());
+    Connector::new(tls, stall, named.unwrap_or_default())
+}
+
+/// Fails if there are no credentials. Those that were set, and the refusal to ask for others, are there at once; what takes longer
+/// is fetched with the first request.
+fn check_credentials<T>(from: &Arc<dyn CredentialProvider<Credential = T>>) -> Result<(), Error> {
+    let known = from.get_credential().now_or_never();
+    known.transpose().map(drop)
+}

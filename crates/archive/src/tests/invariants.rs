@@ -1,0 +1,182 @@
+//! What must hold of an archive, whatever has happened to it.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+
+use super::cluster::{Life, Model};
+use super::memory::{Files, Memory, Trouble, sizes};
+use crate::clock::TOLERANCE_MILLISECONDS;
+use crate::selection::RecoveryError;
+use crate::{Archive, Catalog, Name, Recovered, Target, TimelineId, Wanted, at_millisecond};
+
+/// Shows that the checks have something to check.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Counts {
+    pub(super) restored: u64,
+    pub(super) refused: u64,
+    pub(super) offered: u64,
+    pub(super) pruned: u64,
+    pub(super) healthy: u64,
+    pub(super) timelines: u64,
+    pub(super) conflicts: u64,
+}
+
+impl Counts {
+    pub(super) fn add(&mut self, other: &Self) {
+        self.restored += other.restored;
+        self.refused += other.refused;
+        self.offered += other.offered;
+        self.pruned += other.pruned;
+        self.healthy += other.healthy;
+        self.timelines += other.timelines;
+        self.conflicts += other.conflicts;
+    }
+}
+
+pub(super) async fn open(files: &Files, trouble: Trouble) -> Result<Archive, RecoveryError> {
+    Archive::open(Arc::new(Memory::of(files.clone(), trouble)), |_| {}).await
+}
+
+pub(super) fn wanted(target: Target, timeline: Option<TimelineId>) -> Wanted {
+    Wanted {
+        target,
+        chain: timeline.map(TimelineId::selector),
+        accepts_earlier: false,
+    }
+}
+
+/// A successful restore equals a state that existed at its target.
+pub(super) fn check_exact(
+    lives: &[Life],
+    catalog: &Catalog,
+    wanted: &Wanted,
+    found: &Recovered<Model>,
+) {
+    assert!(found.shortfall.is_none() || wanted.accepts_earlier);
+    let state = found.state;
+    let is_it = |it: &Model| (it.content, it.revision) == (state.content, state.revision);
+    // From when to when each life had it.
+    let periods = lives.iter().filter_map(|life| {
+        let first = life.log.iter().position(|it| is_it(&it.state))?;
+        let next = life.log[first..].iter().find(|it| !is_it(&it.state));
+        let until = next.map(|it| it.time).or(life.ended);
+        Some((life.log[first].time, until.unwrap_or(i64::MAX)))
+    });
+    let periods: Vec<_> = periods.collect();
+    assert!(
+        !periods.is_empty(),
+        "{wanted:?} gives {state:?}, which never existed"
+    );
+    let is_exact = found.shortfall.is_none();
+    let is_right = match wanted.target {
+        Target::Latest => true,
+        Target::Index(index) => state.index <= index,
+        Target::Revision(revision) => {
+            state.revision == revision || !is_exact && state.revision < revision
+        }
+        Target::Time(time) => {
+            let snapshots = &catalog.timeline(found.snapshot.timeline).unwrap().snapshots;
+            let may_be_earlier = !is_exact || snapshots.iter().any(|it| it.time == time);
+            let time = time.as_millisecond();
+            let is_then = |&(from, until): &(i64, i64)| {
+                from <= time && (may_be_earlier || until >= time - TOLERANCE_MILLISECONDS)
+            };
+            periods.iter().any(is_then)
+        }
+    };
+    assert!(
+        is_right,
+        "{wanted:?} gives {state:?} of {periods:?} from {}",
+        found.snapshot
+    );
+}
+
+/// Errors of the store fail a restore, or make no difference.
+pub(super) async fn check_store_errors(
+    files: &Files,
+    wanted: &Wanted,
+    expected: Option<Model>,
+    scratch: &Path,
+) {
+    let found = async {
+        open(files, Trouble::Busy)
+            .await?
+            .recover::<Model>(wanted, scratch)
+            .await
+    };
+    if let Ok(found) = found.await {
+        assert_eq!(
+            Some(found.state),
+            expected,
+            "store errors changed the result of {wanted:?}"
+        );
+    }
+}
+
+/// The intervals that `backup list` offers for restores by time.
+pub(super) fn offered(catalog: &Catalog) -> Vec<(TimelineId, Timestamp, Timestamp)> {
+    let mut offered = Vec::new();
+    for timeline in &catalog.timelines {
+        for stretch in timeline.stretches() {
+            let mut from = stretch.first_time;
+            for (begins, ends) in stretch.uncertain {
+                offered.push((timeline.id, from, begins));
+                from = ends;
+            }
+            offered.push((timeline.id, from, stretch.last_time));
+        }
+    }
+    offered
+}
+
+/// Retention keeps each timeline's latest snapshot, those to be kept, and every point from `window` on.
+pub(super) fn check_retention(before: &Files, deleted: &[String], window: Option<i64>) {
+    let mut after = before.clone();
+    after.retain(|name, _| !deleted.contains(name));
+    let [before, after] = [before, &after].map(|files| Catalog::new(sizes(files)));
+    assert!(
+        !deleted.iter().any(|name| name.contains("-kept")),
+        "retention deleted {deleted:?}"
+    );
+    for timeline in before
+        .timelines
+        .iter()
+        .filter(|it| !it.snapshots.is_empty())
+    {
+        let latest = after
+            .timeline(timeline.id)
+            .and_then(|it| it.snapshots.last());
+        let id = timeline.id;
+        assert_eq!(
+            latest,
+            timeline.snapshots.last(),
+            "retention deleted the latest snapshot of {id}"
+        );
+    }
+    let Some(window) = window.map(at_millisecond) else {
+        return;
+    };
+    let left = offered(&after);
+    // A bare snapshot is no range of points, and a later one of its hour replaces it.
+    for (id, from, to) in offered(&before)
+        .into_iter()
+        .filter(|it| it.2 >= window && it.2 > it.1)
+    {
+        let from = from.max(window);
+        let is_left = left
+            .iter()
+            .any(|it| it.0 == id && it.1 <= from && it.2 >= to);
+        assert!(
+            is_left,
+            "retention deleted {from} to {to} of {id}: {deleted:#?}"
+        );
+    }
+}
+
+pub(super) fn timelines_of(names: &[String]) -> BTreeSet<TimelineId> {
+    let names = names.iter().filter_map(|name| Name::parse(name));
+    names.map(|name| name.timeline()).collect()
+}

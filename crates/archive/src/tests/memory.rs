@@ -1,0 +1,155 @@
+//! A store in memory that fails on demand.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tokio_util::sync::CancellationToken;
+
+use crate::storage::{Storage, StorageError};
+
+pub(super) type Files = BTreeMap<String, Bytes>;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) enum Trouble {
+    #[default]
+    None,
+    Unreachable,
+    Full,
+    /// Requests fail at random, some after they took effect.
+    Flaky,
+    NoDeletes,
+    /// Log files cannot be read.
+    Busy,
+}
+
+#[derive(Default)]
+pub(super) struct Shared {
+    pub(super) files: Files,
+    pub(super) trouble: Trouble,
+    /// Who deleted what, and what was there before.
+    pub(super) deletions: Vec<(usize, Vec<String>, Files)>,
+    /// `None`: requests take no time.
+    random: Option<StdRng>,
+}
+
+/// One client's view of a store.
+#[derive(Clone, Default)]
+pub(crate) struct Memory {
+    pub(super) shared: Arc<Mutex<Shared>>,
+    pub(super) client: usize,
+}
+
+impl Memory {
+    pub(super) fn with_latency(seed: u64) -> Self {
+        let this = Self::default();
+        this.shared.lock().random = Some(StdRng::seed_from_u64(seed));
+        this
+    }
+
+    pub(super) fn of(files: Files, trouble: Trouble) -> Self {
+        let shared = Shared {
+            files,
+            trouble,
+            ..Shared::default()
+        };
+        Self {
+            shared: Arc::new(Mutex::new(shared)),
+            client: 0,
+        }
+    }
+
+    async fn request<T>(
+        &self,
+        refused_by: Option<Trouble>,
+        effect: impl FnOnce(&mut Shared) -> Option<T>,
+    ) -> Result<T, StorageError> {
+        let dice = self
+            .shared
+            .lock()
+            .random
+            .as_mut()
+            .map(|random| random.random_range(0..60));
+        if let Some(dice) = dice {
+            tokio::time::sleep(Duration::from_millis(dice * 2)).await;
+        }
+        let mut shared = self.shared.lock();
+        let trouble = shared.trouble;
+        let failure = Err(StorageError::Unavailable(format!("503 {trouble:?}")));
+        let flake = dice
+            .filter(|_| trouble == Trouble::Flaky)
+            .map(|dice| dice % 5);
+        if trouble == Trouble::Unreachable || Some(trouble) == refused_by || flake == Some(0) {
+            return failure;
+        }
+        let result = effect(&mut shared).ok_or_else(|| StorageError::Missing("404".to_owned()));
+        if flake == Some(1) { failure } else { result }
+    }
+}
+
+pub(super) fn sizes(files: &Files) -> Vec<(String, u64)> {
+    let files = files.iter();
+    files
+        .map(|(name, content)| (name.clone(), content.len() as u64))
+        .collect()
+}
+
+#[async_trait]
+impl Storage for Memory {
+    async fn list(&self) -> Result<Vec<(String, u64)>, StorageError> {
+        self.request(None, |shared| Some(sizes(&shared.files)))
+            .await
+    }
+
+    async fn size(&self, name: &str) -> Result<u64, StorageError> {
+        self.request(None, |shared| Some(shared.files.get(name)?.len() as u64))
+            .await
+    }
+
+    async fn get(&self, name: &str) -> Result<Bytes, StorageError> {
+        let busy = name.ends_with(".log.gz").then_some(Trouble::Busy);
+        self.request(busy, |shared| shared.files.get(name).cloned())
+            .await
+    }
+
+    async fn put(&self, name: &str, content: Bytes) -> Result<(), StorageError> {
+        let put = |shared: &mut Shared| {
+            shared.files.insert(name.to_owned(), content);
+            Some(())
+        };
+        self.request(Some(Trouble::Full), put).await
+    }
+
+    async fn upload(
+        &self,
+        name: &str,
+        from: &Path,
+        _: &CancellationToken,
+    ) -> Result<(), StorageError> {
+        self.put(name, std::fs::read(from).unwrap().into()).await
+    }
+
+    async fn download(&self, name: &str, copy: &Path) -> Result<PathBuf, StorageError> {
+        std::fs::write(copy, self.get(name).await?).unwrap();
+        Ok(copy.to_owned())
+    }
+
+    async fn delete(&self, names: &[String]) -> Result<(), StorageError> {
+        let delete = |shared: &mut Shared| {
+            if shared.random.is_some() && !names.is_empty() {
+                shared
+                    .deletions
+                    .push((self.client, names.to_vec(), shared.files.clone()));
+            }
+            shared.files.retain(|name, _| !names.contains(name));
+            Some(())
+        };
+        self.request(Some(Trouble::NoDeletes), delete).await
+    }
+}

@@ -1,0 +1,83 @@
+//! A seeded simulation of the archive's life cycle: the real archiver, retention and recovery against a model of clusters.
+//!
+//! `ARCHIVE_SEEDS=1000` runs more seeds, and `ARCHIVE_SEED=17` one with a trace.
+
+mod cluster;
+mod invariants;
+pub(super) mod memory;
+mod world;
+
+use std::panic::catch_unwind;
+
+use etcd_base::fault::{Fault, plant};
+
+/// Seeds in `make test`.
+const SEEDS: u64 = 12;
+/// Each deliberate bug must show within so many.
+const SEEDS_PER_FAULT_MAX: u64 = 60;
+
+fn number(variable: &str) -> Option<u64> {
+    Some(std::env::var(variable).ok()?.parse().unwrap())
+}
+
+#[test]
+fn the_life_cycle_keeps_its_invariants() {
+    let seeds = match number("ARCHIVE_SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..number("ARCHIVE_SEEDS").unwrap_or(SEEDS),
+    };
+    let is_traced = number("ARCHIVE_SEED").is_some();
+    let mut totals = invariants::Counts::default();
+    let mut failed = Vec::new();
+    for seed in seeds {
+        match catch_unwind(|| world::run(seed, is_traced)) {
+            Ok(counts) => totals.add(&counts),
+            Err(_) => failed.push(seed),
+        }
+    }
+    println!("{totals:?}");
+    assert!(failed.is_empty(), "replay with ARCHIVE_SEED: {failed:?}");
+    let has_checked = totals.restored > 0 && totals.offered > 0 && totals.healthy > 0;
+    assert!(has_checked || is_traced, "{totals:?}");
+}
+
+#[test]
+fn a_step_of_all_clocks_and_back_makes_times_uncertain_and_no_conflict() {
+    for (seed, offset) in [(0, 7_200_000), (1, 90_000), (2, -90_000)] {
+        let counts = world::run_with_clock_steps(seed, offset);
+        assert!(counts.restored > 0 && counts.conflicts == 0, "{counts:?}");
+    }
+}
+
+#[test]
+fn times_can_be_restored_again_once_a_clock_is_corrected() {
+    for seed in 0..3 {
+        let counts = world::run_with_archiver_ahead(seed);
+        assert!(counts.restored > 0 && counts.refused == 0, "{counts:?}");
+    }
+}
+
+fn is_caught(fault: Fault, invariant: &str) {
+    plant(Some(fault));
+    let caught = (0..SEEDS_PER_FAULT_MAX).any(|seed| {
+        let panic = catch_unwind(|| world::run(seed, false)).err();
+        let text = panic.and_then(|panic| panic.downcast::<String>().ok());
+        text.is_some_and(|text| text.contains(invariant))
+    });
+    assert!(caught, "no seed violates {invariant:?} with {fault:?}");
+}
+
+#[test]
+fn it_catches_a_splice() {
+    is_caught(Fault::AssumeContinuity, "never existed");
+}
+
+#[test]
+fn it_catches_retention_across_timelines() {
+    is_caught(Fault::RetainAcrossTimelines, "retention deleted");
+}
+
+#[test]
+fn it_catches_a_restore_that_ignores_an_unavailable_file() {
+    is_caught(Fault::UnavailableEndsLog, "store errors changed the result");
+}

@@ -1,0 +1,153 @@
+//! Restores the latest state of an archive, and compares it with the hashes that the cluster had on the way.
+
+use std::path::Path;
+
+use futures_util::{StreamExt, TryStreamExt};
+use jiff::Timestamp;
+
+use super::log_file::DecodedLog;
+use super::name::SnapshotName;
+use super::reader::{Piece, read};
+use super::recovery::{Archive, Replayed};
+use super::replay::Replay;
+use super::selection::Wanted;
+use super::timeline::{Target, Timeline};
+use etcd_base::pb::archivepb::KnownHash;
+use etcd_base::types::BoxError;
+
+/// Files fetched at once.
+const REQUESTS_MAX: usize = 8;
+/// By how much the name of the file with a snapshot's hash may be earlier than the snapshot's own.
+const HASH_SECONDS_MAX: i64 = 3600;
+
+/// The latest state, which has passed.
+pub struct Verified {
+    pub revision: i64,
+    /// Until when the cluster had it.
+    pub time: Timestamp,
+    /// How many hashes were compared; never 0.
+    pub hashes: usize,
+}
+
+/// Begins at the snapshot before the latest, so that the log that leads from one to the other is verified, too.
+pub async fn verify(
+    archive: &Archive,
+    chain: Option<String>,
+    scratch: &Path,
+) -> Result<Verified, BoxError> {
+    let wanted = Wanted {
+        target: Target::Latest,
+        chain,
+        accepts_earlier: false,
+    };
+    let timelines = archive.timelines_of(&wanted).await?;
+    let timeline = timelines.into_iter().find(|it| !it.snapshots.is_empty());
+    let timeline = timeline.ok_or("there is no snapshot")?;
+    let stretch = timeline.stretches().pop().ok_or("there is no snapshot")?;
+    if let Some(name) = timeline.unusable.first() {
+        return Err(format!("{name} cannot be used").into());
+    }
+    if timeline.is_mixed() {
+        return Err(format!("{} has files of two histories", timeline.id).into());
+    }
+    if stretch.last_index < timeline.last_index() {
+        return Err(missing(stretch.last_index));
+    }
+    let snapshots = timeline.snapshots.iter().rev().take(2);
+    let snapshots: Vec<_> = snapshots
+        .filter(|it| it.index >= stretch.first.index)
+        .collect();
+    let mut loaded = None;
+    for name in &snapshots {
+        // There is room for one at a time.
+        drop(loaded.take());
+        loaded = Some((*name, archive.load::<Replay>(name, scratch).await??));
+    }
+    let (first, mut replay) = loaded.ok_or("there is no snapshot")?;
+
+    let mut unknown = hashes_beside_path(archive, timeline, first).await?;
+    let mut hashes = compare(&replay, &mut unknown)?;
+    let pieces = read(archive.storage.clone(), timeline.clone(), first)?;
+    loop {
+        let log = match pieces.recv()? {
+            Piece::Log(log) => log,
+            Piece::Lost(why) | Piece::Unavailable(why) => return Err(why.into()),
+            Piece::End => break,
+        };
+        unknown.extend(log.hashes);
+        hashes += compare(&replay, &mut unknown)?;
+        for archived in log.entries {
+            replay.advance(archived)?;
+            hashes += compare(&replay, &mut unknown)?;
+            let (index, revision) = replay.position();
+            if let Some(other) = snapshots
+                .iter()
+                .find(|it| it.index == index && it.revision != revision)
+            {
+                return Err(format!(
+                    "the log leads to revision {revision} instead of that of {other}"
+                )
+                .into());
+            }
+        }
+    }
+    let (index, revision) = replay.position();
+    if index < stretch.last_index {
+        return Err(missing(index));
+    }
+    if hashes == 0 {
+        return Err(format!(
+            "revision {revision} was restored, but there was no hash of the cluster to compare it with. The archiver records one \
+             with each snapshot: reload it, and verify again"
+        )
+        .into());
+    }
+    let tip = timeline.tip().filter(|tip| tip.last_index == index);
+    let time = tip.map_or(snapshots[0].time, |tip| tip.time);
+    Ok(Verified {
+        revision,
+        time,
+        hashes,
+    })
+}
+
+fn missing(after: u64) -> BoxError {
+    format!("entry {} is missing, but there are later ones", after + 1).into()
+}
+
+/// Reads the files after a snapshot that a restore does not need: those of idle times and of other archivers.
+async fn hashes_beside_path(
+    archive: &Archive,
+    timeline: &Timeline,
+    after: &SnapshotName,
+) -> Result<Vec<KnownHash>, BoxError> {
+    let path = timeline.path_after(after.index);
+    let since = after.time.as_second() - HASH_SECONDS_MAX;
+    let logs = timeline.logs.iter().filter(|log| {
+        let is_later = log.last_index > after.index;
+        let is_at = log.last_index == after.index && log.time.as_second() >= since;
+        (is_later || is_at) && !path.contains(log)
+    });
+    let fetched =
+        futures_util::stream::iter(logs).map(|log| DecodedLog::fetch(&*archive.storage, *log));
+    let hashes = fetched.buffered(REQUESTS_MAX).map_ok(|log| log.hashes);
+    Ok(hashes.try_concat().await?)
+}
+
+/// Compares the state with the hashes for which it has come far enough, and removes these. Returns their number.
+fn compare(replay: &Replay, unknown: &mut Vec<KnownHash>) -> Result<usize, BoxError> {
+    let mut equal = 0;
+    let mut later = Vec::new();
+    for known in unknown.drain(..) {
+        match replay.compare(&known)? {
+            None => later.push(known),
+            Some(true) => equal += 1,
+            Some(false) => {
+                let revision = known.revision;
+                return Err(format!("revision {revision} has another hash in the cluster").into());
+            }
+        }
+    }
+    *unknown = later;
+    Ok(equal)
+}

@@ -1,0 +1,363 @@
+//! Locks and elections, as etcd's clients make them out of keys and leases.
+//!
+//! Whoever wants a lock creates the key `<name>/<lease in hex>`, attached to its lease. The keys below the name form a
+//! queue: the oldest one holds the lock or leads the election. Everyone else watches the key created just before its
+//! own, so each hand-over wakes one process.
+//!
+//! There are no requests besides reads, transactions and watches, so all clients that do the same exclude each other.
+//! [`Store`] makes these requests: over the network for `etcdctl`, within the member for its Lock and Election services.
+//!
+//! Deliberately absent: leases, which are granted and renewed by the callers, and giving up, which is their decision.
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
+
+use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
+use crate::pb::etcdserverpb::request_op::Request;
+use crate::pb::etcdserverpb::response_op::Response;
+use crate::pb::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
+    ResponseHeader, ResponseOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchResponse,
+};
+use crate::pb::v3electionpb::LeaderResponse;
+use crate::pb::{Event, EventType, KeyValueFields};
+
+/// Where the keys are.
+pub trait Store: Sync {
+    type Error: From<LockError> + Send;
+    type Watch: Stream<Item = Result<WatchResponse, Self::Error>> + Send + Unpin;
+
+    fn range(
+        &self,
+        request: RangeRequest,
+    ) -> impl Future<Output = Result<RangeResponse, Self::Error>> + Send;
+
+    fn txn(
+        &self,
+        request: TxnRequest,
+    ) -> impl Future<Output = Result<TxnResponse, Self::Error>> + Send;
+
+    /// Watches several ranges at once. The stream ends if events may be missing, so that the caller has to read again.
+    fn watch(
+        &self,
+        requests: Vec<WatchCreateRequest>,
+    ) -> impl Future<Output = Result<Self::Watch, Self::Error>> + Send;
+}
+
+/// Errors besides those of the requests, with etcd's texts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LockError {
+    /// The key is gone, normally because its lease has expired.
+    #[error("mutex: session is expired")]
+    Expired,
+    #[error("election: not leader")]
+    NotLeader,
+    #[error("election: no leader")]
+    NoLeader,
+}
+
+impl From<LockError> for tonic::Status {
+    fn from(error: LockError) -> Self {
+        Self::unknown(error.to_string())
+    }
+}
+
+/// A place in the queue of a lock or an election.
+#[derive(Clone, Debug)]
+pub struct Place {
+    /// The common prefix of all keys in the queue.
+    prefix: Bytes,
+    /// The key that stands for this place.
+    pub key: Bytes,
+    pub lease: i64,
+    /// The revision at which the key was created; 0: not yet.
+    pub create_revision: i64,
+}
+
+/// The result of joining a queue.
+pub struct Joined {
+    pub header: ResponseHeader,
+    /// Whether the key did not exist before.
+    pub is_new: bool,
+    /// Whether nobody else was in the queue before.
+    is_first: bool,
+}
+
+impl Place {
+    pub fn new(name: &[u8], lease: i64) -> Self {
+        let prefix = prefix(name);
+        let sign = if lease < 0 { "-" } else { "" };
+        let lease_text = format!("{sign}{:x}", lease.unsigned_abs());
+        Self {
+            key: [&prefix, lease_text.as_bytes()].concat().into(),
+            prefix,
+            lease,
+            create_revision: 0,
+        }
+    }
+
+    /// Joins the queue of a lock, or of an election with a value. If this lease is already in it, only the value is
+    /// replaced.
+    pub async fn join<S: Store>(
+        &mut self,
+        store: &S,
+        value: Option<Bytes>,
+    ) -> Result<Joined, S::Error> {
+        let own = RangeRequest {
+            key: self.key.clone(),
+            ..RangeRequest::default()
+        };
+        let put = self.put(value.clone().unwrap_or_default());
+        // In the same request, so that whoever may not read the queue does not get a place either.
+        let first = op(Request::RequestRange(first(&self.prefix)));
+        let request = TxnRequest {
+            compare: vec![self.was_created_at(0)],
+            success: vec![op(Request::RequestPut(put)), first.clone()],
+            failure: vec![op(Request::RequestRange(own)), first],
+        };
+        let response = store.txn(request).await?;
+        let mut found = response.responses.into_iter().map(found);
+        let (own, first) = (found.next().flatten(), found.next().flatten());
+        let joined = Joined {
+            header: response.header.unwrap_or_default(),
+            is_new: response.succeeded,
+            is_first: first.is_some_and(|first| first.key == self.key),
+        };
+        self.create_revision = joined.header.revision;
+        if let Some(own) = own {
+            self.create_revision = own.create_revision;
+            if let Some(value) = value.filter(|value| *value != own.value) {
+                self.proclaim(store, value).await?;
+            }
+        }
+        Ok(joined)
+    }
+
+    /// Waits until this is the first place. Fails as soon as the key is gone.
+    pub async fn turn<S: Store>(
+        &self,
+        store: &S,
+        joined: &Joined,
+    ) -> Result<ResponseHeader, S::Error> {
+        if joined.is_first {
+            return Ok(joined.header);
+        }
+        loop {
+            let latest = RangeRequest {
+                limit: 2,
+                sort_order: SortOrder::Descend as i32,
+                max_create_revision: self.create_revision,
+                keys_only: true,
+                ..first(&self.prefix)
+            };
+            let response = store.range(latest).await?;
+            let header = response.header.unwrap_or_default();
+            let keys = response.kvs.into_iter().map(|pair| pair.into_fields().key);
+            let (own, before): (Vec<_>, Vec<_>) = keys.partition(|key| *key == self.key);
+            if own.is_empty() {
+                return Err(LockError::Expired.into());
+            }
+            if before.is_empty() {
+                return Ok(header);
+            }
+            let watched = own.into_iter().chain(before);
+            let watched = watched.map(|key| watch(key, Bytes::new(), header.revision));
+            let mut events = store.watch(watched.collect()).await?;
+            while let Some(response) = events.next().await.transpose()? {
+                if response.events.into_iter().any(is_delete) {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Replaces the value, if the place is still taken.
+    pub async fn proclaim<S: Store>(
+        &self,
+        store: &S,
+        value: Bytes,
+    ) -> Result<ResponseHeader, S::Error> {
+        let put = Request::RequestPut(self.put(value));
+        let response = store.txn(self.if_taken(put)).await?;
+        match response.succeeded {
+            true => Ok(response.header.unwrap_or_default()),
+            false => Err(LockError::NotLeader.into()),
+        }
+    }
+
+    /// Gives up the place, if it is still taken.
+    pub async fn leave<S: Store>(&self, store: &S) -> Result<ResponseHeader, S::Error> {
+        let response = store.txn(self.leaving()).await?;
+        Ok(response.header.unwrap_or_default())
+    }
+
+    /// The request that gives up the place.
+    pub fn leaving(&self) -> TxnRequest {
+        self.if_taken(Request::RequestDeleteRange(DeleteRangeRequest {
+            key: self.key.clone(),
+            ..DeleteRangeRequest::default()
+        }))
+    }
+
+    fn if_taken(&self, change: Request) -> TxnRequest {
+        TxnRequest {
+            compare: vec![self.was_created_at(self.create_revision)],
+            success: vec![op(change)],
+            failure: Vec::new(),
+        }
+    }
+
+    fn was_created_at(&self, revision: i64) -> Compare {
+        Compare {
+            result: CompareResult::Equal as i32,
+            target: CompareTarget::Create as i32,
+            key: self.key.clone(),
+            range_end: Bytes::new(),
+            target_union: Some(TargetUnion::CreateRevision(revision)),
+        }
+    }
+
+    fn put(&self, value: Bytes) -> PutRequest {
+        PutRequest {
+            key: self.key.clone(),
+            value,
+            lease: self.lease,
+            ..PutRequest::default()
+        }
+    }
+}
+
+/// Reads the current leader of an election.
+pub async fn leader<S: Store>(store: &S, name: &[u8]) -> Result<LeaderResponse, S::Error> {
+    let response = store.range(first(&prefix(name))).await?;
+    let header = response.header;
+    let kv = response.kvs.into_iter().next();
+    if kv.is_none() {
+        return Err(LockError::NoLeader.into());
+    }
+    Ok(LeaderResponse { header, kv })
+}
+
+/// Reports the leaders of an election: the current one, each of its new values, then its successors. Values that are
+/// replaced quickly may be skipped.
+pub struct Observer<S: Store> {
+    store: S,
+    prefix: Bytes,
+    watch: Option<S::Watch>,
+    /// Events received but not yet reported.
+    events: std::vec::IntoIter<Event>,
+    header: Option<ResponseHeader>,
+    /// Whether the watch is for the key of a leader; otherwise it waits for one.
+    led: bool,
+}
+
+impl<S: Store> Observer<S> {
+    pub fn new(store: S, name: &[u8]) -> Self {
+        Self {
+            store,
+            prefix: prefix(name),
+            watch: None,
+            events: Vec::new().into_iter(),
+            header: None,
+            led: false,
+        }
+    }
+
+    /// Waits for the next leader or value.
+    pub async fn next(&mut self) -> Result<LeaderResponse, S::Error> {
+        loop {
+            if let Some(event) = self.events.next() {
+                if self.led && !is_delete(event.clone()) {
+                    return Ok(LeaderResponse {
+                        header: self.header,
+                        kv: event.into_fields().kv,
+                    });
+                }
+                self.events = Vec::new().into_iter();
+                self.watch = None;
+            }
+            let Some(watch) = &mut self.watch else {
+                if let Some(leader) = self.read().await? {
+                    return Ok(leader);
+                }
+                continue;
+            };
+            match watch.next().await.transpose()? {
+                Some(response) => {
+                    self.header = response.header;
+                    self.events = response.events.into_iter();
+                }
+                None => self.watch = None,
+            }
+        }
+    }
+
+    /// Reads the leader and starts watching its key, or all keys if there is none.
+    async fn read(&mut self) -> Result<Option<LeaderResponse>, S::Error> {
+        let response = self.store.range(first(&self.prefix)).await?;
+        let header = response.header;
+        let revision = header.unwrap_or_default().revision;
+        let kv = response.kvs.into_iter().next();
+        self.led = kv.is_some();
+        let request = match &kv {
+            Some(leader) => watch(leader.fields().key, Bytes::new(), revision),
+            None => watch(self.prefix.clone(), prefix_end(&self.prefix), revision),
+        };
+        self.watch = Some(self.store.watch(vec![request]).await?);
+        Ok(kv.map(|kv| LeaderResponse {
+            header,
+            kv: Some(kv),
+        }))
+    }
+}
+
+fn prefix(name: &[u8]) -> Bytes {
+    [name, b"/"].concat().into()
+}
+
+/// The end of the range of keys with this prefix, whose last byte is a slash.
+fn prefix_end(prefix: &[u8]) -> Bytes {
+    let name = prefix.strip_suffix(b"/").unwrap_or(prefix);
+    [name, b"0"].concat().into()
+}
+
+/// Reads the first place of a queue.
+fn first(prefix: &Bytes) -> RangeRequest {
+    RangeRequest {
+        key: prefix.clone(),
+        range_end: prefix_end(prefix),
+        limit: 1,
+        sort_order: SortOrder::Ascend as i32,
+        sort_target: SortTarget::Create as i32,
+        ..RangeRequest::default()
+    }
+}
+
+/// Watches for changes after a revision.
+fn watch(key: Bytes, range_end: Bytes, revision: i64) -> WatchCreateRequest {
+    WatchCreateRequest {
+        key,
+        range_end,
+        start_revision: revision + 1,
+        ..WatchCreateRequest::default()
+    }
+}
+
+fn is_delete(event: Event) -> bool {
+    event.into_fields().r#type() == EventType::Delete
+}
+
+fn op(request: Request) -> RequestOp {
+    RequestOp {
+        request: Some(request),
+    }
+}
+
+/// The first pair found by a read within a transaction.
+fn found(response: ResponseOp) -> Option<KeyValueFields> {
+    match response.response? {
+        Response::ResponseRange(range) => Some(range.kvs.into_iter().next()?.into_fields()),
+        _ => None,
+    }
+}

@@ -1,0 +1,10 @@
+//! Pluralization.
+
+use std::fmt::Display;
+
+/// `1 key`, `2 keys`.
+pub fn counted(count: impl Display, thing: &str) -> String {
+    let count = count.to_string();
+    let ending = if count == "1" { "" } else { "s" };
+    format!("{count} {thing}{ending}")
+}

@@ -1,0 +1,146 @@
+//! Runs a command-line program: from the arguments of the process to an exit code.
+
+use super::exit::Failure;
+use super::output::{complain, say};
+use super::{Arg, Command, Invocation, Path, Program, complete, find, help};
+use etcd_base::go::quote;
+use std::io::{IsTerminal, Write};
+use std::os::unix::ffi::OsStringExt;
+
+impl Program {
+    /// Runs the program with the arguments of the process; returns the exit code.
+    pub fn main(&'static self) -> u8 {
+        let argv: Vec<Arg> = std::env::args_os().map(OsStringExt::into_vec).collect();
+        match self.run(argv) {
+            Ok(()) => 0,
+            Err(failure) => {
+                // If stdout is closed, there is nowhere left to report it.
+                let _ = std::io::stdout().flush();
+                if let Some(message) = &failure.message {
+                    complain(format_args!("Error: {message}"));
+                    if std::io::stderr().is_terminal()
+                        && let Some(hint) = (self.hint)(message)
+                    {
+                        complain(format_args!("hint: {hint}"));
+                    }
+                }
+                failure.code
+            }
+        }
+    }
+
+    /// Runs the program with the given arguments, program name first.
+    pub fn run(&'static self, argv: Vec<Arg>) -> Result<(), Failure> {
+        let args = argv.get(1..).unwrap_or_default();
+        if let [first, words @ ..] = args
+            && let b"__complete" | b"__completeNoDesc" = first.as_slice()
+        {
+            let answer = complete::complete(self.root, words, first == b"__complete");
+            complain(answer.stderr.trim_end());
+            return say(answer.stdout.trim_end());
+        }
+        let (path, rest) = find::find(self.root, args).map_err(|unknown| {
+            let usage = format!("Run '{} --help' for usage.", self.root.name);
+            self.mistake(&unknown, &usage)
+        })?;
+        let mut flags = path.flags();
+        let args = flags
+            .parse(&rest)
+            .map_err(|message| self.misused(&path, &message))?;
+        let command = path.command();
+        let Some(run) = command.run.filter(|_| !flags.bool("help")) else {
+            return self.print_help(&path);
+        };
+        if !command.choices.is_empty() {
+            check_choice(&path, &args).map_err(|message| self.misused(&path, &message))?;
+        }
+        let invocation = Invocation {
+            program: self,
+            path,
+            flags,
+            args,
+            argv,
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(Failure::error)?;
+        let result = runtime.block_on(run(invocation));
+        // Connections need no graceful close, and a thread blocked on standard input would never return.
+        runtime.shutdown_background();
+        result
+    }
+
+    fn misused(&self, path: &Path, message: &str) -> Failure {
+        self.mistake(message, &help::usage(path, help::HelpReader::Script))
+    }
+
+    fn mistake(&self, message: &str, usage: &str) -> Failure {
+        let again = match self.repeats_mistakes {
+            true => format!("\nError: {message}"),
+            false => String::new(),
+        };
+        Failure::error(format!("{message}\n{usage}{again}"))
+    }
+
+    fn print_help(&self, path: &Path) -> Result<(), Failure> {
+        // Requested help is read by a person, even through a pager.
+        let text = match self.help_with_text {
+            true => help::help(path, help::HelpReader::Person),
+            false => help::usage(path, help::HelpReader::Person),
+        };
+        say(format!("{text}{}", self.footer).trim_end())
+    }
+}
+
+impl Invocation {
+    /// Reports incorrect usage together with the usage text.
+    pub fn misused(&self, message: &str) -> Failure {
+        self.program.misused(&self.path, message)
+    }
+
+    /// Rejects a call that lacks required flags.
+    pub fn require_flags(&self, names: &[&str]) -> Result<(), Failure> {
+        let missing = names.iter().filter(|name| !self.flags.is_given(name));
+        let missing: Vec<_> = missing.map(|name| format!("{name:?}")).collect();
+        match missing.is_empty() {
+            true => Ok(()),
+            false => Err(self.misused(&format!("required flag(s) {} not set", missing.join(", ")))),
+        }
+    }
+}
+
+pub static HELP: Command = Command {
+    name: "help",
+    usage: "[command]",
+    group: super::groups::UTILITY,
+    short: "Shows help for a command",
+    run: Some(|invocation| Box::pin(explain(invocation))),
+    ..Command::NEW
+};
+
+async fn explain(invocation: Invocation) -> Result<(), Failure> {
+    let program = invocation.program;
+    match find::find(program.root, &invocation.args) {
+        Ok((path, _)) => program.print_help(&path),
+        Err(_) => {
+            let topics = (0..invocation.args.len()).map(|at| format!("`{}`", invocation.text(at)));
+            let topics = topics.collect::<Vec<_>>().join(" ");
+            complain(format_args!("Unknown help topic [{topics}]"));
+            complain(help::usage(&Path(vec![program.root]), help::HelpReader::Script).trim_end());
+            Ok(())
+        }
+    }
+}
+
+fn check_choice(path: &Path, args: &[Arg]) -> Result<(), String> {
+    let [choice] = args else {
+        return Err(format!("accepts 1 arg(s), received {}", args.len()));
+    };
+    let mut choices = path.command().choices.iter();
+    if choices.any(|known| known.as_bytes() == choice) {
+        return Ok(());
+    }
+    let (choice, command) = (quote(choice), quote(path.text()));
+    Err(format!("invalid argument {choice} for {command}"))
+}

@@ -1,0 +1,115 @@
+//! Locks and elections over the network.
+
+use super::{Client, Error, Session};
+use bytes::Bytes;
+use etcd_base::locks::{LockError, Place, Store};
+use etcd_base::pb::etcdserverpb as pb;
+use futures_util::stream::{SelectAll, Stream, StreamExt, unfold};
+use std::future::ready;
+use std::pin::Pin;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// How long joining the queue may still take after the caller has given up.
+const JOIN_EXTRA_TIME: Duration = Duration::from_secs(1);
+
+/// A lock, or a candidacy in an election.
+pub struct Candidate<'a> {
+    session: &'a Session,
+    place: Place,
+}
+
+impl<'a> Candidate<'a> {
+    /// Does not contact the server.
+    pub fn new(session: &'a Session, name: &[u8]) -> Self {
+        let place = Place::new(name, session.lease());
+        Self { session, place }
+    }
+
+    /// Waits for the lock or to be elected, and returns the revision at which that was the case. Leaves the queue when
+    /// `gave_up` fires first.
+    pub async fn campaign(
+        &mut self,
+        proposal: Option<&[u8]>,
+        gave_up: &CancellationToken,
+    ) -> Result<i64, Error> {
+        let client = self.session.client();
+        let proposal = proposal.map(Bytes::copy_from_slice);
+        // Once it is sent, the request takes a place, which can only be given back after the response.
+        let too_late = async {
+            gave_up.cancelled().await;
+            tokio::time::sleep(JOIN_EXTRA_TIME).await;
+        };
+        let joined = or_given_up(too_late, self.place.join(client, proposal)).await?;
+        match or_given_up(gave_up.cancelled(), self.place.turn(client, &joined)).await {
+            Ok(header) => Ok(header.revision),
+            Err(error) => {
+                // The caller learns why it was not elected, not why its key could not be deleted.
+                let _ = self.resign().await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Releases the lock, gives up leadership, or leaves the queue.
+    pub async fn resign(&self) -> Result<(), Error> {
+        self.place.leave(self.session.client()).await.map(drop)
+    }
+
+    /// The key that represents this candidate.
+    pub fn key(&self) -> &[u8] {
+        &self.place.key
+    }
+}
+
+/// Runs `work` unless the caller gives up first.
+async fn or_given_up<T>(
+    gave_up: impl Future<Output = ()>,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    tokio::select! {
+        biased;
+        () = gave_up => Err(Error::Canceled),
+        done = work => done,
+    }
+}
+
+impl Store for Client {
+    type Error = Error;
+    type Watch = Pin<Box<dyn Stream<Item = Result<pb::WatchResponse, Error>> + Send>>;
+
+    async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Error> {
+        self.range(request, None).await
+    }
+
+    async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Error> {
+        self.txn(request, None).await
+    }
+
+    async fn watch(&self, requests: Vec<pb::WatchCreateRequest>) -> Result<Self::Watch, Error> {
+        let stream = self.watch_stream(false);
+        let mut responses = SelectAll::new();
+        for request in requests {
+            let watcher = stream.watch(request).await;
+            responses.push(Box::pin(unfold(watcher, async |mut watcher| {
+                Some((watcher.next().await, watcher))
+            })));
+        }
+        // Events may be missing if the revision has been compacted meanwhile.
+        let is_whole = |response: &Option<pb::WatchResponse>| {
+            let response = response.as_ref();
+            ready(response.is_none_or(|response| response.compact_revision == 0))
+        };
+        Ok(Box::pin(responses.take_while(is_whole).map(|response| {
+            let lost = || Error::Local("the watch was lost".to_owned());
+            let response = response.ok_or_else(lost)?;
+            Error::of_watch(&response).map_or(Ok(response), Err)
+        })))
+    }
+}
+
+impl From<LockError> for Error {
+    fn from(error: LockError) -> Self {
+        Self::Local(error.to_string())
+    }
+}

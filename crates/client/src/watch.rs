@@ -1,0 +1,355 @@
+//! Watches that share one stream, which is reopened when it breaks.
+//!
+//! One task owns the stream and its watchers. For each watcher it keeps the revision from which events are still due,
+//! and a new stream registers the watcher from there, so events are neither lost nor repeated. Watchers are registered
+//! one at a time because the server's `created` responses do not identify the request.
+//!
+//! A watcher's channel is bounded. A consumer that falls behind stops the stream and, through HTTP/2 flow control, the
+//! server; nothing accumulates here.
+
+use super::Client;
+use super::call::{Method, Repeat, is_final};
+use super::error::{Error, text};
+use etcd_base::pb::Event;
+use etcd_base::pb::etcdserverpb as pb;
+use pb::WatchResponse;
+use pb::watch_request::RequestUnion;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, mpsc};
+use tonic::{Code, Status, Streaming};
+
+/// Responses buffered per consumer.
+const RESPONSES_MAX: usize = 128;
+
+/// Requests buffered for the stream.
+const REQUESTS_MAX: usize = 64;
+
+/// Shortest and longest delay before a broken stream is reopened.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// The watch id of responses to all watchers.
+const EVERY_WATCHER: i64 = -1;
+
+const WATCH: Method = Method {
+    path: "/etcdserverpb.Watch/Watch",
+    repeat: Repeat::Unsent,
+};
+
+impl Error {
+    /// The error that ended a watch, if this is its last response.
+    pub fn of_watch(response: &WatchResponse) -> Option<Self> {
+        let reason = match response.cancel_reason.as_str() {
+            _ if response.compact_revision != 0 => text::COMPACTED,
+            _ if !response.canceled => return None,
+            "" => text::FUTURE_REVISION,
+            reason => reason,
+        };
+        Some(Self::from_reason(reason))
+    }
+}
+
+/// A stream shared by watchers.
+#[derive(Clone)]
+pub struct WatchStream {
+    commands: mpsc::Sender<Command>,
+    dropped: Arc<Notify>,
+}
+
+/// The events of one watch. Dropping it ends the watch.
+pub struct Watcher {
+    responses: mpsc::Receiver<WatchResponse>,
+    /// Keeps the task alive.
+    stream: WatchStream,
+}
+
+enum Command {
+    Watch(pb::WatchCreateRequest, mpsc::Sender<WatchResponse>),
+    Progress,
+}
+
+impl Client {
+    /// Opens a stream for watches. `require_leader`: it ends when the server loses its leader.
+    pub fn watch_stream(&self, require_leader: bool) -> WatchStream {
+        let (commands, receiver) = mpsc::channel(REQUESTS_MAX);
+        let dropped = Arc::new(Notify::new());
+        let task = Task {
+            client: self.clone(),
+            require_leader,
+            commands: receiver,
+            watchers: Vec::new(),
+            dropped: dropped.clone(),
+            requests: VecDeque::new(),
+        };
+        tokio::spawn(task.run());
+        WatchStream { commands, dropped }
+    }
+
+    /// Starts a watch on a stream of its own.
+    pub async fn watch(&self, request: pb::WatchCreateRequest) -> Watcher {
+        self.watch_stream(false).watch(request).await
+    }
+}
+
+impl WatchStream {
+    /// Starts a watch. A start revision of 0 means from now on.
+    pub async fn watch(&self, request: pb::WatchCreateRequest) -> Watcher {
+        let (sender, responses) = mpsc::channel(RESPONSES_MAX);
+        let watcher = Watcher {
+            responses,
+            stream: self.clone(),
+        };
+        // If the task has ended, the sender is dropped here, which ends the watcher too.
+        let _ = self.commands.send(Command::Watch(request, sender)).await;
+        watcher
+    }
+
+    /// Requests a progress notification for all watchers.
+    pub async fn request_progress(&self) {
+        let _ = self.commands.send(Command::Progress).await;
+    }
+}
+
+impl Watcher {
+    /// The next response; `None`: the watch has ended.
+    pub async fn next(&mut self) -> Option<WatchResponse> {
+        self.responses.recv().await
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        self.responses.close();
+        self.stream.dropped.notify_one();
+    }
+}
+
+/// The task's state for one watch.
+struct Registration {
+    /// Its `start_revision` is the lowest revision the next event may have.
+    request: pb::WatchCreateRequest,
+    /// Its watch id on the current stream.
+    id: Option<i64>,
+    responses: mpsc::Sender<WatchResponse>,
+    /// The events of a response's first fragments.
+    partial: Vec<Event>,
+}
+
+struct Task {
+    client: Client,
+    require_leader: bool,
+    commands: mpsc::Receiver<Command>,
+    watchers: Vec<Registration>,
+    dropped: Arc<Notify>,
+    /// Not sent yet. Waiting for room would keep the stream from being opened or read.
+    requests: VecDeque<RequestUnion>,
+}
+
+/// Why a stream ended.
+enum End {
+    /// No watchers are left.
+    Unused,
+    Broken(Status),
+}
+
+impl Task {
+    async fn run(mut self) {
+        let mut pause = PAUSE_MIN;
+        let mut first = match self.commands.recv().await {
+            Some(command) => Some(command),
+            None => return,
+        };
+        loop {
+            let end = self.serve(first.take()).await;
+            match end {
+                End::Unused => return,
+                End::Broken(status) if is_final(&status) && status.code() != Code::Cancelled => {
+                    return self.end_all(&status).await;
+                }
+                End::Broken(_) => {
+                    tokio::time::sleep(pause).await;
+                    pause = (pause + pause / 4).min(PAUSE_MAX);
+                }
+            }
+        }
+    }
+
+    /// Opens a stream and serves all watchers on it until it ends.
+    async fn serve(&mut self, first: Option<Command>) -> End {
+        let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
+        for watcher in &mut self.watchers {
+            (watcher.id, watcher.partial) = (None, Vec::new());
+        }
+        self.requests
+            .retain(|request| matches!(request, RequestUnion::ProgressRequest(_)));
+        self.register_next();
+        if let Some(command) = first {
+            self.obey(command);
+        }
+        let (client, dropped) = (self.client.clone(), self.dropped.clone());
+        let opening = client.streams(WATCH, receiver, self.require_leader);
+        tokio::pin!(opening);
+        let mut stream: Option<Streaming<WatchResponse>> = None;
+        loop {
+            tokio::select! {
+                command = self.commands.recv() => match command {
+                    Some(command) => self.obey(command),
+                    None => return End::Unused,
+                },
+                () = dropped.notified() => self.remove_dropped(),
+                // A broken stream is noticed when it is read.
+                Ok(room) = requests.reserve(), if !self.requests.is_empty() => {
+                    room.send(pb::WatchRequest { request_union: self.requests.pop_front() });
+                }
+                opened = &mut opening, if stream.is_none() => match opened {
+                    Ok(opened) => stream = Some(opened),
+                    Err(status) => return End::Broken(status),
+                },
+                message = next_message(&mut stream) => match message {
+                    Ok(Some(response)) => self.handle(response).await,
+                    Ok(None) => return End::Broken(Status::unavailable("the stream ended")),
+                    Err(status) => return End::Broken(status),
+                },
+            }
+        }
+    }
+
+    fn obey(&mut self, command: Command) {
+        match command {
+            Command::Watch(request, responses) => {
+                let is_registering = self.pending().is_some();
+                self.watchers.push(Registration {
+                    request,
+                    id: None,
+                    responses,
+                    partial: Vec::new(),
+                });
+                if !is_registering {
+                    self.register_next();
+                }
+            }
+            Command::Progress => {
+                let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
+                if self.requests.back() != Some(&progress) {
+                    self.requests.push_back(progress);
+                }
+            }
+        }
+    }
+
+    /// The watcher whose create request is in flight: the first without an ID. The next `created` response is for it, so it
+    /// keeps its place until then, even if it is dropped.
+    fn pending(&self) -> Option<usize> {
+        self.watchers.iter().position(|it| it.id.is_none())
+    }
+
+    fn register_next(&mut self) {
+        if let Some(next) = self.pending() {
+            let request = self.watchers[next].request.clone();
+            self.requests
+                .push_back(RequestUnion::CreateRequest(request));
+        }
+    }
+
+    /// Cancels the dropped watchers that have an ID. The others follow once they have one.
+    fn remove_dropped(&mut self) {
+        let dropped =
+            (self.watchers).extract_if(.., |it| it.id.is_some() && it.responses.is_closed());
+        let cancel = |watch_id| RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id });
+        self.requests
+            .extend(dropped.filter_map(|watcher| watcher.id).map(cancel));
+    }
+
+    async fn handle(&mut self, response: WatchResponse) {
+        if response.created {
+            self.created(response).await;
+            self.remove_dropped();
+            return self.register_next();
+        }
+        if response.watch_id == EVERY_WATCHER {
+            for watcher in self.watchers.iter_mut().filter(|it| it.id.is_some()) {
+                watcher.deliver(response.clone()).await;
+            }
+            return;
+        }
+        let found = (self.watchers.iter()).position(|it| it.id == Some(response.watch_id));
+        let Some(index) = found else { return };
+        let (canceled, compacted) = (response.canceled, response.compact_revision != 0);
+        let has_reason = !response.cancel_reason.is_empty();
+        if !canceled || compacted || has_reason {
+            self.watchers[index].deliver(response).await;
+        }
+        if canceled {
+            self.watchers.remove(index);
+        }
+    }
+
+    /// Handles the response to the pending registration.
+    async fn created(&mut self, response: WatchResponse) {
+        let Some(index) = self.pending() else {
+            return;
+        };
+        if response.watch_id == EVERY_WATCHER
+            || (response.canceled && !response.cancel_reason.is_empty())
+        {
+            let refused = self.watchers.remove(index);
+            refused
+                .end(Error::from_reason(&response.cancel_reason))
+                .await;
+            return;
+        }
+        let watcher = &mut self.watchers[index];
+        watcher.id = Some(response.watch_id);
+        if watcher.request.start_revision == 0 {
+            // If the stream breaks before the first event, events in the meantime must not be skipped.
+            let now = response.header.unwrap_or_default().revision;
+            watcher.request.start_revision = now + 1;
+        }
+    }
+
+    async fn end_all(self, status: &Status) {
+        let error = Error::from_status(status, false);
+        for watcher in self.watchers {
+            watcher.end(error.clone()).await;
+        }
+    }
+}
+
+impl Registration {
+    /// Forwards a response once it is complete and advances the revision to resume from.
+    async fn deliver(&mut self, mut response: WatchResponse) {
+        self.partial.append(&mut response.events);
+        if response.fragment {
+            return;
+        }
+        response.events = std::mem::take(&mut self.partial);
+        let revision = response.header.unwrap_or_default().revision;
+        let last = response.events.last().and_then(|event| event.fields().kv);
+        let seen = last.map_or(revision, |pair| pair.fields().mod_revision);
+        if !response.canceled {
+            self.request.start_revision = self.request.start_revision.max(seen + 1);
+        }
+        // A dropped watcher is removed when the task is notified.
+        let _ = self.responses.send(response).await;
+    }
+
+    async fn end(self, error: Error) {
+        let last = WatchResponse {
+            canceled: true,
+            cancel_reason: error.to_string(),
+            ..WatchResponse::default()
+        };
+        let _ = self.responses.send(last).await;
+    }
+}
+
+async fn next_message(
+    stream: &mut Option<Streaming<WatchResponse>>,
+) -> Result<Option<WatchResponse>, Status> {
+    match stream {
+        Some(stream) => stream.message().await,
+        None => std::future::pending().await,
+    }
+}

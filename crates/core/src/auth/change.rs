@@ -1,0 +1,266 @@
+//! Changes of users and roles.
+//!
+//! Checks run in the same order as etcd's, and lists are ordered the same way, duplicates included, because members of mixed
+//! clusters compare hashes of these rows.
+
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::alphabet::STANDARD;
+use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
+use bytes::Bytes;
+use prost::Message;
+
+use super::{Auth, AuthError, ENABLED, REVISION, ROOT, User};
+use etcd_base::pb::authpb;
+use etcd_base::pb::etcdserverpb::{
+    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest,
+    AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
+    AuthUserDeleteRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest,
+};
+use etcd_storage::store::{Bucket, BucketWrite};
+
+use super::rights::Access;
+
+/// Rows to store; none if nothing changes.
+type Rows = Vec<BucketWrite>;
+
+/// Like Go's decoder, ignores trailing bits.
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &STANDARD,
+    GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
+);
+
+/// The password hash in a request. Before 3.5 every member hashed the password itself; a user added that way has no hash
+/// here, and cannot log in until the password is changed.
+fn password_hash(encoded: &str) -> Result<Bytes, AuthError> {
+    let hash = BASE64.decode(encoded.replace(['\r', '\n'], ""));
+    hash.map(Bytes::from).map_err(|_| AuthError::NoPasswordUser)
+}
+
+impl Auth {
+    /// Enables authentication.
+    pub fn enable(&mut self) -> Result<Rows, AuthError> {
+        if self.is_enabled {
+            return Ok(Rows::new());
+        }
+        let root = self.users.get(ROOT).ok_or(AuthError::RootUserNotFound)?;
+        if !root.is_root() {
+            return Err(AuthError::RootRoleNotGranted);
+        }
+        self.is_enabled = true;
+        Ok(vec![BucketWrite::put(Bucket::Auth, ENABLED, vec![1])])
+    }
+
+    /// Disables authentication.
+    pub fn disable(&mut self) -> Rows {
+        if !self.is_enabled {
+            return Rows::new();
+        }
+        self.is_enabled = false;
+        self.changed(vec![BucketWrite::put(Bucket::Auth, ENABLED, vec![0])])
+    }
+
+    /// Adds a user.
+    pub fn add_user(&mut self, request: &AuthUserAddRequest) -> Result<Rows, AuthError> {
+        if request.name.is_empty() {
+            return Err(AuthError::UserEmpty);
+        }
+        if self.users.contains_key(&request.name) {
+            return Err(AuthError::UserExists);
+        }
+        let options = request.options.unwrap_or_default();
+        let password = match options.no_password {
+            true => Bytes::new(),
+            false => password_hash(&request.hashed_password)?,
+        };
+        let user = authpb::User {
+            name: request.name.clone().into(),
+            password,
+            roles: Vec::new(),
+            options: Some(options),
+        };
+        let rows = vec![self.put_user(user)];
+        Ok(self.changed(rows))
+    }
+
+    /// Removes a user.
+    pub fn delete_user(&mut self, request: &AuthUserDeleteRequest) -> Result<Rows, AuthError> {
+        if self.is_enabled && request.name == ROOT {
+            return Err(AuthError::InvalidManagement);
+        }
+        let removed = self.users.remove(&request.name);
+        removed.ok_or(AuthError::UserNotFound)?;
+        let row = BucketWrite::delete(Bucket::AuthUsers, request.name.clone());
+        Ok(self.changed(vec![row]))
+    }
+
+    /// Changes a user's password.
+    pub fn change_password(
+        &mut self,
+        request: &AuthUserChangePasswordRequest,
+    ) -> Result<Rows, AuthError> {
+        let mut user = self.record(&request.name)?;
+        user.password = match user.options {
+            Some(options) if options.no_password => Bytes::new(),
+            _ => password_hash(&request.hashed_password)?,
+        };
+        let rows = vec![self.put_user(user)];
+        Ok(self.changed(rows))
+    }
+
+    /// Grants a role to a user. The role `root` does not have to exist.
+    pub fn grant_role(&mut self, request: &AuthUserGrantRoleRequest) -> Result<Rows, AuthError> {
+        let mut user = self.record(&request.user)?;
+        if request.role != ROOT && !self.roles.contains_key(&request.role) {
+            return Err(AuthError::RoleNotFound);
+        }
+        let Err(at) = user.roles.binary_search(&request.role) else {
+            return Ok(Rows::new());
+        };
+        user.roles.insert(at, request.role.clone());
+        let rows = vec![self.put_user(user)];
+        Ok(self.changed(rows))
+    }
+
+    /// Revokes a role from a user.
+    pub fn revoke_role(&mut self, request: &AuthUserRevokeRoleRequest) -> Result<Rows, AuthError> {
+        if self.is_enabled && request.name == ROOT && request.role == ROOT {
+            return Err(AuthError::InvalidManagement);
+        }
+        let mut user = self.record(&request.name)?;
+        let before = user.roles.len();
+        user.roles.retain(|role| *role != request.role);
+        if user.roles.len() == before {
+            return Err(AuthError::RoleNotGranted);
+        }
+        let rows = vec![self.put_user(user)];
+        Ok(self.changed(rows))
+    }
+
+    /// Adds a role.
+    pub fn add_role(&mut self, request: &AuthRoleAddRequest) -> Result<Rows, AuthError> {
+        if request.name.is_empty() {
+            return Err(AuthError::RoleEmpty);
+        }
+        if self.roles.contains_key(&request.name) {
+            return Err(AuthError::RoleExists);
+        }
+        let role = authpb::Role {
+            name: request.name.clone().into(),
+            key_permission: Vec::new(),
+        };
+        Ok(self.put_role(&request.name, role))
+    }
+
+    /// Removes a role and revokes it from all users.
+    pub fn delete_role(&mut self, request: &AuthRoleDeleteRequest) -> Result<Rows, AuthError> {
+        if self.is_enabled && request.role == ROOT {
+            return Err(AuthError::InvalidManagement);
+        }
+        let removed = self.roles.remove(&request.role);
+        removed.ok_or(AuthError::RoleNotFound)?;
+        let mut rows = vec![BucketWrite::delete(Bucket::AuthRoles, request.role.clone())];
+        let holders = self.users.values().map(|user| &user.record);
+        let holders = holders.filter(|user| user.roles.contains(&request.role));
+        for mut user in holders.cloned().collect::<Vec<_>>() {
+            user.roles.retain(|role| *role != request.role);
+            rows.push(self.put_user(user));
+        }
+        Ok(self.changed(rows))
+    }
+
+    /// Grants a permission to a role.
+    pub fn grant_permission(
+        &mut self,
+        request: &AuthRoleGrantPermissionRequest,
+    ) -> Result<Rows, AuthError> {
+        let new = request.perm.as_ref();
+        let new = new.ok_or(AuthError::PermissionNotGiven)?;
+        let has_keys =
+            new.range_end.is_empty() || new.range_end > new.key || new.range_end[..] == [0];
+        if new.key.is_empty() || !has_keys {
+            return Err(AuthError::InvalidManagement);
+        }
+        let role = self.roles.get(&request.name);
+        let mut role = authpb::Role::clone(role.ok_or(AuthError::RoleNotFound)?);
+        let permissions = &mut role.key_permission;
+        // As in etcd, only the first permission with this key can be replaced, so duplicates are possible.
+        let first = permissions.partition_point(|known| known.key < new.key);
+        match permissions.get_mut(first) {
+            Some(known) if (&known.key, &known.range_end) == (&new.key, &new.range_end) => {
+                known.perm_type = new.perm_type;
+            }
+            _ => {
+                let behind = permissions.partition_point(|known| known.key <= new.key);
+                permissions.insert(behind, new.clone());
+            }
+        }
+        Ok(self.put_role(&request.name, role))
+    }
+
+    /// Revokes a permission from a role.
+    pub fn revoke_permission(
+        &mut self,
+        request: &AuthRoleRevokePermissionRequest,
+    ) -> Result<Rows, AuthError> {
+        let role = self.roles.get(&request.role);
+        let mut role = authpb::Role::clone(role.ok_or(AuthError::RoleNotFound)?);
+        let before = role.key_permission.len();
+        role.key_permission
+            .retain(|known| known.key != request.key || known.range_end != request.range_end);
+        if role.key_permission.len() == before {
+            return Err(AuthError::PermissionNotGranted);
+        }
+        Ok(self.put_role(&request.role, role))
+    }
+
+    fn record(&self, name: &str) -> Result<authpb::User, AuthError> {
+        let user = self.users.get(name).ok_or(AuthError::UserNotFound)?;
+        Ok(user.record.clone())
+    }
+
+    /// Stores a user with the combined permissions of its roles.
+    fn put_user(&mut self, record: authpb::User) -> BucketWrite {
+        let value = record.encode_to_vec();
+        let row = BucketWrite::put(Bucket::AuthUsers, record.name.clone(), value);
+        // Names come from text fields of requests.
+        let name = String::from_utf8_lossy(&record.name).into_owned();
+        let user = self.added_up(record);
+        self.users.insert(name, Arc::new(user));
+        row
+    }
+
+    fn put_role(&mut self, name: &str, role: authpb::Role) -> Rows {
+        let row = BucketWrite::put(Bucket::AuthRoles, name.to_owned(), role.encode_to_vec());
+        self.roles.insert(name.to_owned(), Arc::new(role));
+        self.add_up(|user| user.roles.iter().any(|role| role == name));
+        self.changed(vec![row])
+    }
+
+    fn added_up(&self, record: authpb::User) -> User {
+        User {
+            readable: self.intervals(&record, Access::Read).collect(),
+            writable: self.intervals(&record, Access::Write).collect(),
+            record,
+        }
+    }
+
+    /// Recomputes the combined permissions of some users.
+    pub(super) fn add_up(&mut self, is_concerned: impl Fn(&authpb::User) -> bool) {
+        let records = self.users.iter().map(|(name, user)| (name, &user.record));
+        let concerned = records.filter(|(_, record)| is_concerned(record));
+        let users: Vec<_> = concerned
+            .map(|(name, record)| (name.clone(), Arc::new(self.added_up(record.clone()))))
+            .collect();
+        self.users.extend(users);
+    }
+
+    /// Increments the revision.
+    fn changed(&mut self, mut rows: Rows) -> Rows {
+        self.revision += 1;
+        let revision = self.revision.to_be_bytes().to_vec();
+        rows.push(BucketWrite::put(Bucket::Auth, REVISION, revision));
+        rows
+    }
+}

@@ -1,0 +1,206 @@
+//! Users, roles and permissions.
+//!
+//! [`Auth`] is part of the replicated state: it is changed by log entries, all members reach the same decisions, and stored
+//! rows are identical to etcd's. Readers get it in the same view as the keys, so permissions and data always belong to the
+//! same moment.
+//!
+//! Every request has a [`Caller`], and every rpc requires a [`Right`] besides permissions for keys. Both are only checked
+//! here.
+//!
+//! Deliberately absent: hashing passwords and signing tokens, which need randomness or the time.
+
+mod backward;
+mod caller;
+mod change;
+mod explain;
+mod ranges;
+mod rights;
+#[cfg(test)]
+mod tests;
+mod tokens;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+
+pub use caller::{Caller, Right};
+pub use explain::explain;
+pub use rights::Access;
+pub use tokens::Tokens;
+
+use etcd_base::pb::authpb;
+use etcd_storage::store::Bucket;
+use ranges::Ranges;
+
+/// Name of the user and role with all permissions.
+pub const ROOT: &str = "root";
+
+/// The initial revision.
+const FIRST_REVISION: u64 = 1;
+/// Key in [`Bucket::Auth`]: one byte, 1 if authentication is enabled.
+const ENABLED: &[u8] = b"authEnabled";
+/// Key in [`Bucket::Auth`]: the revision, eight bytes big-endian.
+const REVISION: &[u8] = b"authRevision";
+
+/// Why a request is rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum AuthError {
+    #[error("auth: root user does not exist")]
+    RootUserNotFound,
+    #[error("auth: root user does not have root role")]
+    RootRoleNotGranted,
+    #[error("auth: user already exists")]
+    UserExists,
+    /// Also: the caller did not identify itself.
+    #[error("auth: user name is empty")]
+    UserEmpty,
+    #[error("auth: user not found")]
+    UserNotFound,
+    #[error("auth: role already exists")]
+    RoleExists,
+    #[error("auth: role not found")]
+    RoleNotFound,
+    #[error("auth: role name is empty")]
+    RoleEmpty,
+    #[error("auth: permission not given")]
+    PermissionNotGiven,
+    /// Wrong password or unknown user.
+    #[error("auth: authentication failed, invalid user ID or password")]
+    Failed,
+    #[error("auth: authentication failed, password was given for no password user")]
+    NoPasswordUser,
+    #[error("auth: permission denied")]
+    PermissionDenied,
+    #[error("auth: role is not granted to the user")]
+    RoleNotGranted,
+    #[error("auth: permission is not granted to the role")]
+    PermissionNotGranted,
+    #[error("auth: authentication is not enabled")]
+    NotEnabled,
+    /// Users or roles have changed since the caller was identified.
+    #[error("auth: revision in header is old")]
+    OldRevision,
+    #[error("auth: invalid auth token")]
+    InvalidToken,
+    /// A change that would lock out root, or an empty key range.
+    #[error("auth: invalid auth management")]
+    InvalidManagement,
+}
+
+/// All users and roles, as of one log entry.
+#[derive(Clone, Debug)]
+pub struct Auth {
+    is_enabled: bool,
+    /// Incremented by every change.
+    revision: u64,
+    users: BTreeMap<String, Arc<User>>,
+    roles: BTreeMap<String, Arc<authpb::Role>>,
+}
+
+/// A user with the combined permissions of its roles.
+#[derive(Clone, Debug, Default)]
+struct User {
+    record: authpb::User,
+    readable: Ranges,
+    writable: Ranges,
+}
+
+impl Default for Auth {
+    fn default() -> Self {
+        Self {
+            is_enabled: false,
+            revision: FIRST_REVISION,
+            users: BTreeMap::new(),
+            roles: BTreeMap::new(),
+        }
+    }
+}
+
+impl Auth {
+    /// Loads a row at startup; call [`Auth::restored`] after the last one. `None` if the row is invalid.
+    pub fn restore(&mut self, bucket: Bucket, key: &[u8], value: &Bytes) -> Option<()> {
+        let name = || String::from_utf8(key.to_vec()).ok();
+        match (bucket, key) {
+            (Bucket::Auth, ENABLED) => self.is_enabled = value[..] == [1],
+            (Bucket::Auth, REVISION) => {
+                self.revision = u64::from_be_bytes(value[..].try_into().ok()?).max(FIRST_REVISION);
+            }
+            // Rows of newer etcd releases.
+            (Bucket::Auth, _) => {}
+            (Bucket::AuthUsers, _) => {
+                let record = authpb::User::decode(value.clone()).ok()?;
+                let user = User {
+                    record,
+                    ..User::default()
+                };
+                self.users.insert(name()?, Arc::new(user));
+            }
+            (Bucket::AuthRoles, _) => {
+                let role = authpb::Role::decode(value.clone()).ok()?;
+                self.roles.insert(name()?, Arc::new(role));
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// Computes the permissions of all users after the last row was loaded.
+    pub fn restored(mut self) -> Self {
+        self.add_up(|_| true);
+        self
+    }
+
+    /// Whether authentication is enabled.
+    pub fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
+    /// Incremented by every change of users and roles.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// The names of all users, in order.
+    pub fn users(&self) -> impl Iterator<Item = &str> {
+        self.users.keys().map(String::as_str)
+    }
+
+    /// The names of all roles, in order.
+    pub fn roles(&self) -> impl Iterator<Item = &str> {
+        self.roles.keys().map(String::as_str)
+    }
+
+    /// The roles of a user.
+    pub fn user(&self, name: &str) -> Result<&[String], AuthError> {
+        let user = self.users.get(name).ok_or(AuthError::UserNotFound)?;
+        Ok(&user.record.roles)
+    }
+
+    /// The permissions of a role. Those of `root` are implicit.
+    pub fn role(&self, name: &str) -> Result<Vec<authpb::Permission>, AuthError> {
+        let role = self.roles.get(name).ok_or(AuthError::RoleNotFound)?;
+        if name == ROOT {
+            return Ok(vec![authpb::Permission {
+                perm_type: authpb::permission::Type::Readwrite as i32,
+                key: Bytes::new(),
+                range_end: Bytes::from_static(&[0]),
+            }]);
+        }
+        Ok(role.key_permission.clone())
+    }
+
+    /// The stored hash of a user's password.
+    pub fn password_hash(&self, name: &str) -> Result<&Bytes, AuthError> {
+        if !self.is_enabled {
+            return Err(AuthError::NotEnabled);
+        }
+        let user = self.users.get(name).ok_or(AuthError::Failed)?;
+        match user.record.options {
+            Some(options) if options.no_password => Err(AuthError::NoPasswordUser),
+            _ => Ok(&user.record.password),
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! Permissions for keys.
+
+use bytes::Bytes;
+
+use super::ranges::{Interval, Ranges};
+use super::{Auth, AuthError, Caller, ROOT, User, backward};
+use etcd_base::pb::authpb;
+use etcd_base::pb::authpb::permission::Type;
+use etcd_base::pb::etcdserverpb::request_op::Request;
+use etcd_base::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+
+/// A kind of access to keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum Access {
+    Read,
+    Write,
+}
+
+/// The range end that stands for the end of the key space.
+const EVERYTHING: &[u8] = &[0];
+
+impl User {
+    pub(super) fn is_root(&self) -> bool {
+        self.record.roles.iter().any(|role| role == ROOT)
+    }
+
+    fn ranges(&self, access: Access) -> &Ranges {
+        match access {
+            Access::Read => &self.readable,
+            Access::Write => &self.writable,
+        }
+    }
+}
+
+/// The keys a permission applies to; `None` if it is for another kind of access.
+pub(super) fn interval(permission: &authpb::Permission, access: Access) -> Option<Interval> {
+    match (Type::try_from(permission.perm_type).ok()?, access) {
+        (Type::Readwrite, _) | (Type::Read, Access::Read) | (Type::Write, Access::Write) => {}
+        _ => return None,
+    }
+    let key = permission.key.clone();
+    let end = match &permission.range_end[..] {
+        [] => Bytes::from([&key[..], &[0]].concat()),
+        EVERYTHING => Bytes::new(),
+        end if end > &key[..] => permission.range_end.clone(),
+        // Older releases accepted empty ranges.
+        _ => return None,
+    };
+    Some((key, end))
+}
+
+impl Auth {
+    /// The permissions of a user's roles, in their order.
+    pub(super) fn intervals(
+        &self,
+        user: &authpb::User,
+        access: Access,
+    ) -> impl Iterator<Item = Interval> {
+        let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
+        let permissions = roles.flat_map(|role| &role.key_permission);
+        permissions.filter_map(move |permission| interval(permission, access))
+    }
+
+    /// Checks the permission for a key or, with a range end, for all keys of a range. A range end of one zero byte stands
+    /// for the end of the key space.
+    pub fn check(
+        &self,
+        caller: &Caller,
+        access: Access,
+        key: &[u8],
+        range_end: &[u8],
+    ) -> Result<(), AuthError> {
+        let (name, revision) = match caller {
+            _ if !self.is_enabled => return Ok(()),
+            Caller::Member => return Ok(()),
+            Caller::Anonymous => return Err(AuthError::UserEmpty),
+            Caller::User { name, revision } => (name, revision.unwrap_or(self.revision)),
+        };
+        if revision == 0 {
+            return Err(AuthError::UserEmpty);
+        }
+        if revision < self.revision {
+            return Err(AuthError::OldRevision);
+        }
+        let user = self.users.get(name).ok_or(AuthError::PermissionDenied)?;
+        let ranges = user.ranges(access);
+        let may = user.is_root()
+            || match range_end {
+                [] => ranges.contains(key),
+                EVERYTHING => ranges.covers(key, &[]),
+                end if end > key => ranges.covers(key, end),
+                end => backward::covers(self.intervals(&user.record, access), key, end),
+            };
+        match may {
+            true => Ok(()),
+            false => Err(AuthError::PermissionDenied),
+        }
+    }
+
+    /// The keys of all that a caller may read, as ranges in order; each as in a `RangeRequest`. It is an error if there are
+    /// none.
+    pub fn readable(&self, caller: &Caller) -> Result<Vec<(Bytes, Bytes)>, AuthError> {
+        let everything = Bytes::from_static(EVERYTHING);
+        match self.check(caller, Access::Read, EVERYTHING, EVERYTHING) {
+            Err(AuthError::PermissionDenied) => {}
+            checked => return checked.map(|()| vec![(everything.clone(), everything)]),
+        }
+        let user = self.users.get(caller.name());
+        let ranges = user.into_iter().flat_map(|user| user.readable.iter());
+        let ranges: Vec<_> = ranges
+            .map(|(begin, end)| match end.is_empty() {
+                true => (begin.clone(), everything.clone()),
+                false => (begin.clone(), end.clone()),
+            })
+            .collect();
+        match ranges.is_empty() {
+            true => Err(AuthError::PermissionDenied),
+            false => Ok(ranges),
+        }
+    }
+
+    /// Reads additionally require that the token's revision is not newer than this state.
+    pub fn check_revision(&self, caller: &Caller) -> Result<(), AuthError> {
+        match caller {
+            Caller::User {
+                revision: Some(revision @ 1..),
+                ..
+            } if self.is_enabled && *revision != self.revision => Err(AuthError::OldRevision),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the permissions for a put. `lease` checks those for all keys attached to a lease.
+    pub fn check_put(
+        &self,
+        caller: &Caller,
+        put: &PutRequest,
+        lease: &dyn Fn(i64) -> Result<(), AuthError>,
+    ) -> Result<(), AuthError> {
+        self.check(caller, Access::Write, &put.key, &[])?;
+        lease(put.lease)?;
+        match put.prev_kv {
+            true => self.check(caller, Access::Read, &put.key, &[]),
+            false => Ok(()),
+        }
+    }
+
+    /// Checks the permissions for a deletion.
+    pub fn check_delete(
+        &self,
+        caller: &Caller,
+        delete: &DeleteRangeRequest,
+    ) -> Result<(), AuthError> {
+        let check = |access| self.check(caller, access, &delete.key, &delete.range_end);
+        check(Access::Write)?;
+        match delete.prev_kv {
+            true => check(Access::Read),
+            false => Ok(()),
+        }
+    }
+
+    /// Checks the permissions for all operations of a transaction, including those of the branch not taken.
+    pub fn check_txn(
+        &self,
+        caller: &Caller,
+        txn: &TxnRequest,
+        lease: &dyn Fn(i64) -> Result<(), AuthError>,
+    ) -> Result<(), AuthError> {
+        for compare in &txn.compare {
+            self.check(caller, Access::Read, &compare.key, &compare.range_end)?;
+        }
+        let mut ops = txn.success.iter().chain(&txn.failure);
+        ops.try_for_each(|op: &RequestOp| match &op.request {
+            Some(Request::RequestRange(range)) => {
+                self.check(caller, Access::Read, &range.key, &range.range_end)
+            }
+            Some(Request::RequestPut(put)) => self.check_put(caller, put, lease),
+            Some(Request::RequestDeleteRange(delete)) => self.check_delete(caller, delete),
+            Some(Request::RequestTxn(txn)) => self.check_txn(caller, txn, lease),
+            None => Ok(()),
+        })
+    }
+}

@@ -1,0 +1,317 @@
+//! Lease expiry. Only the leader's queue has deadlines.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use hashbrown::HashMap;
+
+use super::Table;
+use etcd_base::fault::{Fault, is_planted};
+use etcd_base::types::LeaseId;
+
+/// Milliseconds on a monotonic clock chosen by the caller.
+pub type Deadline = u64;
+
+/// Leases that expire in one tick: a crowd is gone within seconds and leaves room for other requests.
+const EXPIRED_PER_TICK_MAX: usize = 2000;
+/// After a change of leader, at most this many leases expire per second.
+const REARMED_PER_SECOND_MAX: u64 = 750;
+
+/// Leases and their deadlines.
+///
+/// A keep-alive only updates the deadline in the map; the queue is corrected when the old deadline is reached. Renewal
+/// is therefore O(1), and each lease has one entry in the queue.
+#[derive(Debug, Default)]
+pub struct Expiry {
+    leases: HashMap<LeaseId, Entry>,
+    queue: BinaryHeap<Reverse<(Deadline, LeaseId)>>,
+    /// Number of grants and renewals so far; orders those of the same millisecond.
+    armed: u64,
+    /// Whether this member is the leader and tracks expiry.
+    leading: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Entry {
+    ttl_seconds: i64,
+    /// Remaining time from the last lease checkpoint; 0: the full TTL.
+    remaining_seconds: i64,
+    deadline: Deadline,
+    /// Number of the grant or renewal that set the deadline.
+    armed: u64,
+    /// Expired and reported to the caller; it remains until its revocation is applied.
+    expired: bool,
+}
+
+impl Expiry {
+    /// The leases of a restored state. None expires before this member is the leader.
+    pub fn of(leases: &Table) -> Self {
+        let mut expiry = Self::default();
+        for (id, lease) in leases.iter() {
+            expiry.granted(id, lease.ttl_seconds, lease.remaining_seconds, 0);
+        }
+        expiry
+    }
+
+    /// Adds a lease that was granted, or found at startup.
+    pub fn granted(
+        &mut self,
+        id: LeaseId,
+        ttl_seconds: i64,
+        remaining_seconds: i64,
+        now: Deadline,
+    ) {
+        let deadline = now + milliseconds(ttl_seconds);
+        self.armed += 1;
+        let entry = Entry {
+            ttl_seconds,
+            remaining_seconds,
+            deadline,
+            armed: self.armed,
+            expired: false,
+        };
+        self.leases.insert(id, entry);
+        if self.leading {
+            self.queue.push(Reverse((deadline, id)));
+        }
+    }
+
+    /// Removes a revoked lease.
+    pub fn revoked(&mut self, id: LeaseId) {
+        self.leases.remove(&id);
+    }
+
+    /// Applies a lease checkpoint.
+    pub fn checkpointed(&mut self, id: LeaseId, remaining_seconds: i64) {
+        if let Some(entry) = self.leases.get_mut(&id) {
+            entry.remaining_seconds = remaining_seconds;
+        }
+    }
+
+    /// Starts tracking expiry on a new leader: every lease gets its remaining time plus `extend_milliseconds`, and
+    /// large numbers of leases are spread out so that they do not expire all at once.
+    pub fn lead(&mut self, now: Deadline, extend_milliseconds: u64) {
+        self.leading = true;
+        self.queue.clear();
+        let mut deadlines: Vec<_> = self
+            .leases
+            .iter_mut()
+            .map(|(id, entry)| {
+                let seconds = match entry.remaining_seconds {
+                    0 => entry.ttl_seconds,
+                    left => left,
+                };
+                entry.expired = false;
+                if is_planted(Fault::LocalLeaseClock) {
+                    return (entry.deadline, *id);
+                }
+                (now + milliseconds(seconds) + extend_milliseconds, *id)
+            })
+            .collect();
+        deadlines.sort_unstable();
+        if deadlines.len() as u64 >= REARMED_PER_SECOND_MAX {
+            let mut free = 0;
+            for (deadline, _) in &mut deadlines {
+                *deadline = (*deadline).max(free);
+                free = *deadline + 1000 / REARMED_PER_SECOND_MAX + 1;
+            }
+        }
+        for (deadline, id) in deadlines {
+            if let Some(entry) = self.leases.get_mut(&id) {
+                entry.deadline = deadline;
+            }
+            self.queue.push(Reverse((deadline, id)));
+        }
+    }
+
+    pub fn is_leading(&self) -> bool {
+        self.leading
+    }
+
+    /// Stops tracking expiry because another member leads.
+    fn follow(&mut self) {
+        self.leading = false;
+        self.queue.clear();
+    }
+
+    /// Renews a lease. Returns its TTL in seconds; `None` if it does not exist or has expired.
+    pub fn renew(&mut self, id: LeaseId, now: Deadline) -> Option<i64> {
+        let entry = self.leases.get_mut(&id)?;
+        if entry.expired || now >= entry.deadline {
+            return None;
+        }
+        self.armed += 1;
+        entry.armed = self.armed;
+        entry.deadline = now + milliseconds(entry.ttl_seconds);
+        entry.remaining_seconds = 0;
+        Some(entry.ttl_seconds)
+    }
+
+    /// Whether a lease is known and has expired.
+    pub fn is_expired(&self, id: LeaseId, now: Deadline) -> bool {
+        self.leases
+            .get(&id)
+            .is_some_and(|entry| entry.expired || now >= entry.deadline)
+    }
+
+    /// Remaining seconds (truncated; negative if overdue) and granted seconds. Some time has always passed since the
+    /// grant, so a TTL of 60 seconds reads as 59 immediately.
+    pub fn time_to_live(&self, id: LeaseId, now: Deadline) -> Option<(i64, i64)> {
+        let entry = self.leases.get(&id)?;
+        let left = entry.deadline as i64 - now as i64 - 1;
+        Some((left / 1000, entry.ttl_seconds))
+    }
+
+    /// Every lease with its sort keys; sorting puts the next one to expire first.
+    pub fn deadlines(&self) -> Vec<(Deadline, u64, LeaseId)> {
+        let leases = self.leases.iter();
+        leases.map(|(id, e)| (e.deadline, e.armed, *id)).collect()
+    }
+
+    /// Returns the leases that have expired by `now`, for the caller to revoke. Only a leader's leases expire. One that
+    /// is not revoked within `retry_milliseconds` is returned again.
+    pub fn tick(&mut self, now: Deadline, leads: bool, retry_milliseconds: u64) -> Vec<LeaseId> {
+        if !leads {
+            self.follow();
+        }
+        match self.leading {
+            true => self.take_expired(now, EXPIRED_PER_TICK_MAX, retry_milliseconds),
+            false => Vec::new(),
+        }
+    }
+
+    fn take_expired(
+        &mut self,
+        now: Deadline,
+        count_max: usize,
+        retry_milliseconds: u64,
+    ) -> Vec<LeaseId> {
+        let mut expired = Vec::new();
+        while expired.len() < count_max {
+            let Some(Reverse((due, id))) = self.queue.peek().copied() else {
+                break;
+            };
+            if due > now {
+                break;
+            }
+            self.queue.pop();
+            let Some(entry) = self.leases.get_mut(&id) else {
+                continue;
+            };
+            if entry.deadline > now && !entry.expired {
+                // Renewed since it was queued.
+                self.queue.push(Reverse((entry.deadline, id)));
+                continue;
+            }
+            entry.expired = true;
+            self.queue.push(Reverse((now + retry_milliseconds, id)));
+            expired.push(id);
+        }
+        expired
+    }
+
+    /// Leases with more than `interval_seconds` left, and their remaining time, for a lease checkpoint.
+    pub fn remaining(&self, now: Deadline, interval_seconds: i64) -> Vec<(LeaseId, i64)> {
+        let left = |entry: &Entry| (entry.deadline.saturating_sub(now) / 1000) as i64;
+        let long = self
+            .leases
+            .iter()
+            .filter(|(_, e)| e.ttl_seconds > interval_seconds);
+        long.map(|(id, entry)| (*id, left(entry)))
+            .filter(|(_, left)| *left > 0)
+            .collect()
+    }
+}
+
+fn milliseconds(seconds: i64) -> u64 {
+    u64::try_from(seconds).unwrap_or(0).saturating_mul(1000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RETRY: u64 = 7000;
+
+    fn leading() -> Expiry {
+        let mut expiry = Expiry::default();
+        expiry.lead(0, 0);
+        expiry
+    }
+
+    #[test]
+    fn a_renewed_lease_outlives_its_first_deadline_once() {
+        let mut expiry = leading();
+        expiry.granted(LeaseId(1), 2, 0, 0);
+        assert_eq!(expiry.renew(LeaseId(1), 1500), Some(2));
+        assert!(expiry.take_expired(2000, 10, RETRY).is_empty());
+        assert_eq!(expiry.take_expired(3500, 10, RETRY), [LeaseId(1)]);
+        assert_eq!(
+            expiry.renew(LeaseId(1), 3500),
+            None,
+            "an expired lease cannot be renewed"
+        );
+        assert!(
+            expiry.take_expired(3600, 10, RETRY).is_empty(),
+            "reported once"
+        );
+        assert_eq!(
+            expiry.take_expired(3500 + RETRY, 10, RETRY),
+            [LeaseId(1)],
+            "reported again"
+        );
+    }
+
+    #[test]
+    fn a_follower_expires_nothing_and_a_new_leader_starts_from_the_checkpoint() {
+        let mut expiry = Expiry::default();
+        expiry.granted(LeaseId(1), 100, 0, 0);
+        expiry.granted(LeaseId(2), 100, 0, 0);
+        expiry.checkpointed(LeaseId(2), 30);
+        assert!(expiry.take_expired(1_000_000, 10, RETRY).is_empty());
+        expiry.lead(1000, 500);
+        assert_eq!(expiry.time_to_live(LeaseId(2), 1000), Some((30, 100)));
+        assert_eq!(expiry.tick(31_500, true, RETRY), [LeaseId(2)]);
+        assert_eq!(expiry.tick(1_000_000, false, RETRY), []);
+        assert_eq!(
+            expiry.tick(1_000_000, true, RETRY),
+            [],
+            "not before its own term starts"
+        );
+    }
+
+    #[test]
+    fn a_crowd_is_spread_after_a_change_of_leader() {
+        let mut expiry = Expiry::default();
+        for id in 0..3000 {
+            expiry.granted(LeaseId(id), 10, 0, 0);
+        }
+        expiry.lead(0, 0);
+        let first_second = expiry.take_expired(11_000, usize::MAX, RETRY).len() as u64;
+        assert!(first_second <= REARMED_PER_SECOND_MAX, "{first_second}");
+        assert!(first_second > REARMED_PER_SECOND_MAX / 2, "{first_second}");
+    }
+
+    #[test]
+    fn leases_are_listed_as_they_run_out_those_of_one_moment_as_granted() {
+        let mut expiry = leading();
+        for id in [7, 3, 5] {
+            expiry.granted(LeaseId(id), 60, 0, 0);
+        }
+        expiry.granted(LeaseId(1), 10, 0, 0);
+        expiry.renew(LeaseId(7), 0);
+        let mut leases = expiry.deadlines();
+        leases.sort_unstable();
+        let leases: Vec<_> = leases.iter().map(|(.., id)| id.0).collect();
+        assert_eq!(leases, [1, 3, 5, 7]);
+        assert_eq!(expiry.time_to_live(LeaseId(3), 0), Some((59, 60)));
+    }
+
+    #[test]
+    fn overdue_time_is_negative() {
+        let mut expiry = leading();
+        expiry.granted(LeaseId(1), 2, 0, 0);
+        assert_eq!(expiry.time_to_live(LeaseId(1), 3500), Some((-1, 2)));
+        assert_eq!(expiry.time_to_live(LeaseId(9), 0), None);
+    }
+}

@@ -1,0 +1,13 @@
+//! The deterministic core: consensus, the replicated state machine and the fan-out to watchers.
+//!
+//! It has no clock, thread, channel or random number: time is an argument, and I/O is a result that the caller performs.
+//! `tests/sim` therefore runs the same code as a member.
+
+pub mod alarm;
+pub mod auth;
+pub mod lease;
+pub mod machine;
+pub mod membership;
+pub mod mvcc;
+pub mod raft;
+pub mod watch;

@@ -1,0 +1,323 @@
+//! Applies log entries one at a time.
+
+use std::sync::Arc;
+
+use prost::Message;
+
+use super::{
+    Applied, ApplyError, Command, Effect, Fatal, Machine, Request, Response, compaction_mark,
+    deterministic,
+};
+use crate::membership::{ConfigurationChange, Downgrade, FIRST_STORAGE_VERSION};
+use crate::mvcc::MvccError;
+use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
+use etcd_base::pb::etcdserverpb::{
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, CompactionRequest, CompactionResponse,
+    LeaseCheckpointRequest, LeaseCheckpointResponse, LeaseGrantRequest, LeaseGrantResponse,
+    LeaseRevokeRequest, LeaseRevokeResponse, ResponseHeader,
+};
+use etcd_base::pb::raftpb::{ConfChange, Entry, EntryType};
+use etcd_base::types::{LeaseId, MemberId};
+use etcd_storage::store::{Bucket, BucketWrite, Change, StoreError};
+
+type Changes = Option<Arc<[Change]>>;
+
+/// A response, the key changes it caused, and the follow-up work for the caller.
+pub(super) struct Outcome {
+    pub(super) response: Response,
+    pub(super) changes: Changes,
+    pub(super) effect: Option<Effect>,
+}
+
+impl Outcome {
+    /// An outcome without changes of keys.
+    pub(super) fn new(response: Response, effect: impl Into<Option<Effect>>) -> Self {
+        Self {
+            response,
+            changes: None,
+            effect: effect.into(),
+        }
+    }
+}
+
+/// The result of a command, which is the same on all members.
+type Executed = Result<Result<Outcome, ApplyError>, Fatal>;
+
+impl Machine {
+    /// Applies the next entry. `request` is the result of [`Request::of_entry`].
+    pub fn apply(&mut self, entry: &Entry, request: Option<Request>) -> Result<Applied, Fatal> {
+        let is_first_of_term = entry.term > self.pending.applied_term;
+        self.pending.applied_index = entry.index;
+        self.pending.applied_term = entry.term;
+        match (entry.entry_type(), request) {
+            (EntryType::EntryNormal, Some(request)) => self.apply_request(request),
+            (EntryType::EntryNormal, None) if entry.data.is_empty() => Ok(Applied {
+                result: Ok(Response::Done),
+                changes: None,
+                // Later ones stand for changes of members that raft did not take.
+                effect: is_first_of_term.then_some(Effect::TermStarted(entry.term)),
+            }),
+            (EntryType::EntryConfChange, _) => Ok(self.apply_configuration_change(&entry.data)),
+            (EntryType::EntryNormal | EntryType::EntryConfChangeV2, _) => {
+                Ok(refused(ApplyError::NotServed))
+            }
+        }
+    }
+
+    fn apply_request(&mut self, request: Request) -> Result<Applied, Fatal> {
+        let Request { header, command } = request;
+        self.time_milliseconds = header.time_milliseconds;
+        let over_quota = match self.admit(header, &command) {
+            Ok(over_quota) => over_quota,
+            Err(error) => return Ok(refused(error)),
+        };
+        let outcome = match self.execute(command) {
+            Ok(Ok(outcome)) => outcome,
+            Ok(Err(error)) => return Ok(refused(error)),
+            Err(Fatal(MvccError::Store(error @ StoreError::DamagedRecord { .. })))
+                if self.is_alone() =>
+            {
+                return Ok(refused(ApplyError::Damaged(error.to_string())));
+            }
+            Err(fatal) => return Err(fatal),
+        };
+        let mut applied = Applied {
+            result: Ok(outcome.response),
+            changes: outcome.changes,
+            effect: outcome.effect,
+        };
+        if let Some(error) = self.mvcc.take_unread() {
+            let text =
+                format!("the request was applied, but its response is not available: {error}");
+            applied.result = Err(ApplyError::Damaged(text));
+        }
+        if over_quota {
+            applied.result = Err(ApplyError::NoSpace);
+            applied.effect = applied.effect.or(Some(Effect::QuotaExceeded));
+        }
+        Ok(applied)
+    }
+
+    fn execute(&mut self, command: Command) -> Executed {
+        let leases = &self.leases;
+        let exists = |id: i64| leases.get(LeaseId(id)).is_some();
+        let outcome = match command {
+            Command::Put(put) => {
+                let done = self.mvcc.put(&put, &exists);
+                return self.written(done, Response::Put);
+            }
+            Command::Txn(txn) => {
+                let done = self.mvcc.txn(&txn, &exists);
+                return self.written(done, Response::Txn);
+            }
+            Command::DeleteRange(delete) => {
+                let done = self.mvcc.delete_range(&delete);
+                return self.written(done, Response::DeleteRange);
+            }
+            Command::Range(range) => {
+                let response = deterministic(self.mvcc.view().range(&range))?;
+                return Ok(response.map(|response| Outcome::new(Response::Range(response), None)));
+            }
+            Command::LeaseGrant(grant) => return Ok(self.grant(&grant)),
+            Command::LeaseRevoke(revoke) => return Ok(self.revoke(&revoke)),
+            Command::LeaseCheckpoint(checkpoint) => self.checkpoint_leases(&checkpoint),
+            Command::Compaction(compaction) => return self.compact(&compaction),
+            Command::Alarm(alarm) => return Ok(self.alarm(&alarm)),
+            Command::ClusterMemberAttrSet(set) => {
+                let published = set.member_attributes.unwrap_or_default();
+                let row = Arc::make_mut(&mut self.membership).set_attributes(
+                    MemberId(set.member_id),
+                    &published.name,
+                    &published.client_urls,
+                );
+                self.write(row);
+                Outcome::new(Response::Done, None)
+            }
+            Command::ClusterVersionSet(set) => {
+                let membership = Arc::make_mut(&mut self.membership);
+                let former = membership.version().map(str::to_owned);
+                let row = membership.set_version(set.ver);
+                let stored = membership.storage_version();
+                let stored = stored.filter(|version| *version != FIRST_STORAGE_VERSION);
+                let stored = stored.map(|version| {
+                    BucketWrite::put(Bucket::Meta, "storageVersion", version.to_owned())
+                });
+                self.write(stored.into_iter().chain([row]));
+                Outcome::new(Response::Done, Effect::ClusterVersionChanged { former })
+            }
+            Command::DowngradeInfoSet(set) => {
+                let downgrade = Downgrade {
+                    target_version: set.ver,
+                    enabled: set.enabled,
+                };
+                let row = Arc::make_mut(&mut self.membership).set_downgrade(downgrade);
+                self.write([row]);
+                Outcome::new(Response::Done, None)
+            }
+            Command::DowngradeVersionTest(_) => Outcome::new(Response::Done, None),
+            command => return Ok(self.change_users(command)),
+        };
+        Ok(Ok(outcome))
+    }
+
+    /// Records the effects of a write on keys.
+    fn written<R>(
+        &mut self,
+        done: Result<(R, Changes), MvccError>,
+        response: fn(R) -> Response,
+    ) -> Executed {
+        Ok(deterministic(done)?.map(|(answer, changes)| {
+            self.keep(&changes);
+            Outcome {
+                response: response(answer),
+                changes,
+                effect: None,
+            }
+        }))
+    }
+
+    fn grant(&mut self, grant: &LeaseGrantRequest) -> Result<Outcome, ApplyError> {
+        let id = LeaseId(grant.id);
+        let (ttl_seconds, row) = self.leases.grant(id, grant.ttl)?;
+        self.write([row]);
+        let response = Response::LeaseGrant(LeaseGrantResponse {
+            header: self.header(),
+            id: grant.id,
+            ttl: ttl_seconds,
+            error: String::new(),
+        });
+        let granted = Effect::LeaseGranted { id, ttl_seconds };
+        Ok(Outcome::new(response, granted))
+    }
+
+    fn revoke(&mut self, revoke: &LeaseRevokeRequest) -> Result<Outcome, ApplyError> {
+        let id = LeaseId(revoke.id);
+        let (keys, row) = self.leases.revoke(id)?;
+        self.write([row]);
+        let mut txn = self.mvcc.write();
+        txn.delete_keys(&keys);
+        let changes = txn.finish();
+        self.keep(&changes);
+        Ok(Outcome {
+            response: Response::LeaseRevoke(LeaseRevokeResponse {
+                header: self.header(),
+            }),
+            changes,
+            effect: Some(Effect::LeaseRevoked(id)),
+        })
+    }
+
+    fn checkpoint_leases(&mut self, request: &LeaseCheckpointRequest) -> Outcome {
+        let mut known = Vec::new();
+        for checkpoint in &request.checkpoints {
+            let id = LeaseId(checkpoint.id);
+            if let Some(row) = self.leases.checkpoint(id, checkpoint.remaining_ttl) {
+                self.pending.buckets.push(row);
+                known.push((id, checkpoint.remaining_ttl));
+            }
+        }
+        let response = LeaseCheckpointResponse {
+            header: self.header(),
+        };
+        let response = Response::LeaseCheckpoint(response);
+        Outcome::new(response, Effect::LeasesCheckpointed(known))
+    }
+
+    fn compact(&mut self, request: &CompactionRequest) -> Executed {
+        let previous = self.mvcc.compact_revision();
+        if let Err(error) = deterministic(self.mvcc.compact(request.revision))? {
+            return Ok(Err(error));
+        }
+        self.write([compaction_mark("scheduledCompactRev", request.revision)]);
+        let response = CompactionResponse {
+            header: self.header(),
+        };
+        let scheduled = Effect::CompactionScheduled {
+            revision: request.revision,
+            previous,
+        };
+        Ok(Ok(Outcome::new(Response::Compaction(response), scheduled)))
+    }
+
+    fn alarm(&mut self, request: &AlarmRequest) -> Result<Outcome, ApplyError> {
+        let member = AlarmMember {
+            member_id: request.member_id,
+            alarm: request.alarm,
+        };
+        let alarms = match AlarmAction::try_from(request.action) {
+            Ok(AlarmAction::Get) => self.alarms.list(request.alarm),
+            Ok(AlarmAction::Activate) if request.alarm == AlarmType::None as i32 => Vec::new(),
+            Ok(AlarmAction::Activate) => {
+                let row = Arc::make_mut(&mut self.alarms).raise(request.member_id, request.alarm);
+                self.write(row);
+                vec![member]
+            }
+            Ok(AlarmAction::Deactivate) => {
+                let row = Arc::make_mut(&mut self.alarms).clear(request.member_id, request.alarm);
+                let cleared = row.iter().map(|_| member).collect();
+                self.write(row);
+                cleared
+            }
+            Err(_) => return Err(ApplyError::UnknownAlarmAction(request.action)),
+        };
+        let response = AlarmResponse {
+            header: self.header(),
+            alarms,
+        };
+        Ok(Outcome::new(Response::Alarm(response), None))
+    }
+
+    fn apply_configuration_change(&mut self, data: &[u8]) -> Applied {
+        let decoded = ConfigurationChange::decode(data);
+        let raft_change = ConfChange::decode(data).unwrap_or_default();
+        let verdict = decoded.and_then(|(_, change)| {
+            Arc::make_mut(&mut self.membership).apply(&change, self.config.learners_max)
+        });
+        match verdict {
+            Ok(rows) => {
+                self.write(rows);
+                let members = self.membership.members().map(|m| m.to_wire()).collect();
+                Applied {
+                    result: Ok(Response::Members(members)),
+                    changes: None,
+                    effect: Some(Effect::ConfigurationDecided(raft_change)),
+                }
+            }
+            Err(error) => Applied {
+                result: Err(error.into()),
+                changes: None,
+                effect: Some(Effect::ConfigurationDecided(ConfChange::default())),
+            },
+        }
+    }
+
+    /// Whether this is the only member.
+    fn is_alone(&self) -> bool {
+        let members = &self.pending.conf_state;
+        members.voters.len() + members.learners.len() <= 1
+    }
+
+    /// Records changed keys for the next checkpoint and for lease attachments.
+    fn keep(&mut self, changes: &Changes) {
+        if let Some(changes) = changes {
+            self.leases.follow(changes);
+            self.pending.changes.push(changes.clone());
+        }
+    }
+
+    pub(super) fn header(&self) -> Option<ResponseHeader> {
+        let revision = self.mvcc.revision();
+        Some(ResponseHeader {
+            revision,
+            ..ResponseHeader::default()
+        })
+    }
+}
+
+fn refused(error: ApplyError) -> Applied {
+    Applied {
+        result: Err(error),
+        changes: None,
+        effect: None,
+    }
+}

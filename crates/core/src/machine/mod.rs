@@ -1,0 +1,420 @@
+//! The replicated state machine: applies log entries and returns their outcomes.
+//!
+//! [`Machine::apply`] is synchronous and uses no clock, randomness or I/O of its own (values that are no longer in
+//! memory are read through `store::Values`). Members that have applied the same entries have identical state, byte for
+//! byte. A rejected request is a normal outcome: [`ApplyError`]s are the same on every member, and storage errors are
+//! never converted into one. Storage errors are [`Fatal`]: the process stops, because its state can no longer follow
+//! from its log.
+//!
+//! A value damaged on disk does not have to stop a single-member cluster: a request whose effect depends on the value
+//! (because it compares or keeps it) is rejected, as it will be after every restart. If there are other members, this
+//! one must stop so that it does not diverge from them. If only the response depends on the value, the request is
+//! applied everywhere, and the response is the error.
+//!
+//! Changes since the last [`Machine::take_checkpoint`] are collected here until the next one.
+
+mod admit;
+mod apply;
+mod request;
+#[cfg(test)]
+mod tests;
+mod users;
+
+use std::sync::Arc;
+
+use prost::Message;
+
+use crate::alarm::Alarms;
+use crate::auth::{Auth, AuthError};
+use crate::lease::{Deadline, Expiry, LeaseError, Table};
+use crate::membership::{Membership, MembershipError};
+use crate::mvcc::{Mvcc, MvccError, Operations, View};
+use etcd_base::fault::{Fault, is_planted};
+use etcd_base::pb::etcdserverpb::{
+    AlarmResponse, AuthenticateResponse, CompactionResponse, DeleteRangeResponse,
+    LeaseCheckpointResponse, LeaseGrantResponse, LeaseRevokeResponse, Member, PutResponse,
+    RangeResponse, ResponseHeader, TxnResponse,
+};
+use etcd_base::pb::raftpb::{ConfChange, ConfState};
+use etcd_base::types::{LeaseId, Revision};
+use etcd_storage::store::{Bucket, BucketWrite, Change, Checkpoint};
+
+pub use admit::cost_bytes;
+pub use request::{Command, Request, V2Change};
+
+/// Pages of an empty database in the size model: etcd's meta pages and bucket roots.
+const EMPTY_PAGES: i64 = 6;
+/// etcd's page size, the unit of the size model.
+const PAGE_BYTES: i64 = 4096;
+/// etcd's fill factor in percent.
+const PAGE_FILL_PERCENT: i64 = 90;
+
+/// Configuration of the state machine.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Maximum number of learners in the cluster.
+    pub learners_max: usize,
+    /// Database size at which writes are refused; `None`: no limit.
+    pub quota_bytes: Option<i64>,
+}
+
+/// Why a request had no effect. With [`ApplyError::NoSpace`] it may still have been applied, as the last one before the
+/// alarm.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum ApplyError {
+    /// A CORRUPT alarm is raised.
+    #[error("etcdserver: corrupt cluster")]
+    Corrupt,
+    /// A NOSPACE alarm is raised, or this request exceeded the quota.
+    #[error("etcdserver: no space")]
+    NoSpace,
+    /// Rejected by the key space.
+    #[error(transparent)]
+    Mvcc(#[from] KeySpaceError),
+    /// Rejected by the lease table.
+    #[error(transparent)]
+    Lease(#[from] LeaseError),
+    /// A rejected membership change.
+    #[error(transparent)]
+    Membership(#[from] MembershipError),
+    /// The caller lacks the permission, or a change of users or roles is invalid.
+    #[error(transparent)]
+    Auth(#[from] AuthError),
+    /// An alarm request with an unknown action.
+    #[error("unknown alarm action {0}")]
+    UnknownAlarmAction(i32),
+    /// A value needed by the request is damaged on disk. If only the response needed it, the request was applied.
+    #[error("{0}")]
+    Damaged(String),
+    /// This release does not support the request.
+    #[error("etcdserver: request is not supported by this release")]
+    NotServed,
+}
+
+/// The deterministic variants of [`MvccError`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum KeySpaceError {
+    #[error("mvcc: required revision has been compacted")]
+    Compacted,
+    #[error("mvcc: required revision is a future revision")]
+    FutureRevision,
+    /// `ignore_value` or `ignore_lease` for a key that does not exist.
+    #[error("etcdserver: key not found")]
+    KeyNotFound,
+    /// A put names a lease that does not exist.
+    #[error("lease not found")]
+    LeaseNotFound,
+}
+
+/// State can no longer be read or written; the process must stop.
+#[derive(Debug, thiserror::Error)]
+#[error("stored state cannot be read: {0}")]
+pub struct Fatal(pub MvccError);
+
+macro_rules! responses {
+    ($($name:ident($message:ident))+) => {
+        /// A response; only `header.revision` is set in its header.
+        #[derive(Clone, Debug, PartialEq)]
+        #[allow(missing_docs)]
+        pub enum Response {
+            $($name($message),)+
+            /// The members after a configuration change.
+            Members(Vec<Member>),
+            /// The request was applied; there is no other information.
+            Done,
+        }
+
+        impl Response {
+            /// The header of a response that is a message.
+            pub fn header_mut(&mut self) -> Option<&mut Option<ResponseHeader>> {
+                match self {
+                    $(Self::$name(message) => Some(&mut message.header),)+
+                    Self::Members(_) | Self::Done => None,
+                }
+            }
+
+            /// The encoded size of a response that is a message.
+            pub fn encoded_len(&self) -> Option<usize> {
+                match self {
+                    $(Self::$name(message) => Some(message.encoded_len()),)+
+                    Self::Members(_) | Self::Done => None,
+                }
+            }
+        }
+
+        $(impl TryFrom<Response> for $message {
+            type Error = Response;
+
+            fn try_from(response: Response) -> Result<Self, Response> {
+                match response {
+                    Response::$name(message) => Ok(message),
+                    other => Err(other),
+                }
+            }
+        })+
+    };
+}
+
+responses! {
+    Put(PutResponse)
+    DeleteRange(DeleteRangeResponse)
+    Range(RangeResponse)
+    Txn(TxnResponse)
+    Compaction(CompactionResponse)
+    LeaseGrant(LeaseGrantResponse)
+    LeaseRevoke(LeaseRevokeResponse)
+    LeaseCheckpoint(LeaseCheckpointResponse)
+    Alarm(AlarmResponse)
+    Authenticate(AuthenticateResponse)
+}
+
+/// Follow-up work for the caller after an entry was applied.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Effect {
+    /// The first entry of this leader's term.
+    TermStarted(u64),
+    LeaseGranted {
+        id: LeaseId,
+        /// The effective TTL.
+        ttl_seconds: i64,
+    },
+    LeaseRevoked(LeaseId),
+    /// The remaining time of leases was recorded.
+    LeasesCheckpointed(Vec<(LeaseId, i64)>),
+    /// The write exceeded the quota: this member should raise a NOSPACE alarm.
+    QuotaExceeded,
+    /// A compaction was accepted; history below `revision` is to be pruned.
+    CompactionScheduled {
+        revision: i64,
+        /// The previous compact revision; -1 if there was none.
+        previous: i64,
+    },
+    /// A configuration change was accepted or rejected. Raft must apply this change, which is empty if it was rejected.
+    ConfigurationDecided(ConfChange),
+    ClusterVersionChanged {
+        /// The previous version; `None` if this is the first.
+        former: Option<String>,
+    },
+    /// A login created a simple token.
+    LoggedIn {
+        /// The user.
+        user: String,
+        /// The token.
+        token: String,
+    },
+    /// The simple tokens of a user, or of all users, are no longer valid.
+    TokensEnded(Option<String>),
+}
+
+impl Effect {
+    /// Updates the lease clock. `led_term` is the term that this member leads, 0 if it does not: when that starts, every
+    /// lease gets its full time again, and the extension on top.
+    pub fn set_clock(
+        &self,
+        clock: &mut Expiry,
+        now: Deadline,
+        led_term: u64,
+        extension_milliseconds: u64,
+    ) {
+        match self {
+            Self::LeaseGranted { id, ttl_seconds } => clock.granted(*id, *ttl_seconds, 0, now),
+            Self::LeaseRevoked(id) => clock.revoked(*id),
+            Self::LeasesCheckpointed(leases) => {
+                for (id, remaining_seconds) in leases {
+                    clock.checkpointed(*id, *remaining_seconds);
+                }
+            }
+            // Before any lease of this term is granted.
+            Self::TermStarted(term) if led_term == *term => {
+                clock.lead(now, extension_milliseconds);
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The result of applying one entry.
+#[derive(Debug)]
+pub struct Applied {
+    pub result: Result<Response, ApplyError>,
+    /// Changed keys, for watchers.
+    pub changes: Option<Arc<[Change]>>,
+    pub effect: Option<Effect>,
+}
+
+/// The replicated state, and what has changed since the last checkpoint.
+pub struct Machine {
+    config: Config,
+    mvcc: Mvcc,
+    leases: Table,
+    alarms: Arc<Alarms>,
+    membership: Arc<Membership>,
+    auth: Arc<Auth>,
+    size_bytes: i64,
+    /// When the last request was proposed.
+    time_milliseconds: u64,
+    pending: Checkpoint,
+}
+
+/// An immutable view of the state as of one applied entry. Cheap to clone.
+#[derive(Clone)]
+pub struct Published {
+    pub mvcc: View,
+    /// Index of the last applied entry.
+    pub applied_index: u64,
+    /// Term of that entry.
+    pub applied_term: u64,
+    pub alarms: Arc<Alarms>,
+    pub membership: Arc<Membership>,
+    /// Users and roles, which decide who may read the keys.
+    pub auth: Arc<Auth>,
+    /// Size of the data at the last refresh, history that is not compacted yet included.
+    pub size_bytes: i64,
+    /// When the last applied request was proposed, since 1970; 0 if a member of etcd did it, or if nothing was applied since
+    /// startup.
+    pub time_milliseconds: u64,
+}
+
+impl Machine {
+    /// Creates the machine from its restored parts.
+    pub fn new(
+        config: Config,
+        mvcc: Mvcc,
+        leases: Table,
+        alarms: Alarms,
+        membership: Membership,
+        auth: Auth,
+        applied: (u64, u64),
+        conf_state: ConfState,
+    ) -> Self {
+        let pending = Checkpoint {
+            applied_index: applied.0,
+            applied_term: applied.1,
+            conf_state,
+            ..Checkpoint::default()
+        };
+        let mut machine = Self {
+            config,
+            mvcc,
+            leases,
+            alarms: Arc::new(alarms),
+            membership: Arc::new(membership),
+            auth: Arc::new(auth),
+            size_bytes: 0,
+            time_milliseconds: 0,
+            pending,
+        };
+        machine.refresh_size();
+        machine
+    }
+
+    /// Index of the last applied entry.
+    pub fn applied_index(&self) -> u64 {
+        self.pending.applied_index
+    }
+
+    /// The current revision of the keys.
+    pub fn revision(&self) -> i64 {
+        self.mvcc.revision()
+    }
+
+    /// The current state for readers.
+    pub fn publish(&self) -> Published {
+        Published {
+            mvcc: self.mvcc.view(),
+            applied_index: self.pending.applied_index,
+            applied_term: self.pending.applied_term,
+            alarms: self.alarms.clone(),
+            membership: self.membership.clone(),
+            auth: self.auth.clone(),
+            size_bytes: self.size_bytes,
+            time_milliseconds: self.time_milliseconds,
+        }
+    }
+
+    pub fn leases(&self) -> &Table {
+        &self.leases
+    }
+
+    /// Counts of key operations since startup.
+    pub fn operations(&self) -> Operations {
+        self.mvcc.operations()
+    }
+
+    /// Number of key changes not yet in a checkpoint.
+    pub fn pending_changes(&self) -> usize {
+        self.pending.changes.len() + self.pending.removed.len() + self.pending.buckets.len()
+    }
+
+    /// Returns all changes since the last call, with the index of the last applied entry.
+    pub fn take_checkpoint(&mut self) -> Checkpoint {
+        let next = Checkpoint {
+            applied_index: self.pending.applied_index,
+            applied_term: self.pending.applied_term,
+            conf_state: self.pending.conf_state.clone(),
+            ..Checkpoint::default()
+        };
+        let mut taken = std::mem::replace(&mut self.pending, next);
+        if is_planted(Fault::StaleCheckpoint) {
+            self.pending.changes.extend(taken.changes.pop());
+        }
+        taken
+    }
+
+    /// Sets voters and learners after a configuration change, as raft sees them.
+    pub fn set_conf_state(&mut self, conf_state: ConfState) {
+        if !is_planted(Fault::StaleMembers) {
+            self.pending.conf_state = conf_state;
+        }
+    }
+
+    /// Removes the compacted history of up to `entries_max` keys. Returns the compact revision if this completes it,
+    /// and the number of removed revisions.
+    pub fn prune(&mut self, entries_max: usize) -> (Option<i64>, usize) {
+        let pruned = self.mvcc.prune(entries_max);
+        let count = pruned.removed.len();
+        self.pending.removed.extend(pruned.removed);
+        (pruned.finished, count)
+    }
+
+    /// Records that all history below this compact revision has been removed.
+    pub fn finish_compaction(&mut self, revision: i64) {
+        self.write([compaction_mark("finishedCompactRev", revision)]);
+    }
+
+    /// Updates the size, in the whole pages that etcd would need. It does so with each backend commit, so callers do this
+    /// on a timer.
+    pub fn refresh_size(&mut self) {
+        let stored = self.mvcc.stored_bytes() as i64;
+        let pages = stored * 100 / PAGE_FILL_PERCENT / PAGE_BYTES;
+        self.size_bytes = (EMPTY_PAGES + pages) * PAGE_BYTES;
+    }
+
+    fn write(&mut self, row: impl IntoIterator<Item = BucketWrite>) {
+        self.pending.buckets.extend(row);
+    }
+}
+
+fn compaction_mark(name: &'static str, revision: i64) -> BucketWrite {
+    let key = Revision::new(revision, 0).to_key();
+    BucketWrite::put(Bucket::Meta, name, key.to_vec())
+}
+
+/// Separates deterministic errors, which are the same on every member, from those that stop the process.
+fn deterministic<T>(result: Result<T, MvccError>) -> Result<Result<T, ApplyError>, Fatal> {
+    let error = match result {
+        Ok(value) => return Ok(Ok(value)),
+        Err(MvccError::Compacted) => KeySpaceError::Compacted,
+        Err(MvccError::FutureRevision) => KeySpaceError::FutureRevision,
+        Err(MvccError::KeyNotFound) => KeySpaceError::KeyNotFound,
+        Err(MvccError::LeaseNotFound) => KeySpaceError::LeaseNotFound,
+        Err(
+            error @ (MvccError::Stale
+            | MvccError::NotReadOnly
+            | MvccError::Unwanted
+            | MvccError::Broken { .. }
+            | MvccError::Store(_)),
+        ) => return Err(Fatal(error)),
+    };
+    Ok(Err(error.into()))
+}

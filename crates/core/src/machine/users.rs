@@ -1,0 +1,110 @@
+//! Permissions of log entries, and entries that change users and roles.
+
+use std::sync::Arc;
+
+use super::apply::Outcome;
+use super::{ApplyError, Command, Effect, Machine, Response};
+use crate::auth::{Access, AuthError, Caller, Right};
+use crate::lease::Lease;
+use etcd_base::pb::etcdserverpb::{
+    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthenticateResponse,
+    InternalAuthenticateRequest,
+};
+use etcd_base::types::LeaseId;
+
+impl Machine {
+    /// Checks the caller's permissions for a command.
+    pub(super) fn check_rights(&self, caller: &Caller, command: &Command) -> Result<(), AuthError> {
+        let auth = &self.auth;
+        let lease = |id| self.check_leases(caller, Access::Write, self.leases.get(LeaseId(id)));
+        match command {
+            Command::Put(put) => auth.check_put(caller, put, &lease),
+            Command::DeleteRange(delete) => auth.check_delete(caller, delete),
+            Command::Txn(txn) => auth.check_txn(caller, txn, &lease),
+            Command::Range(range) => auth.check(caller, Access::Read, &range.key, &range.range_end),
+            Command::LeaseRevoke(revoke) => lease(revoke.id),
+            Command::AuthEnable(_)
+            | Command::AuthDisable(_)
+            | Command::AuthUserAdd(_)
+            | Command::AuthUserDelete(_)
+            | Command::AuthUserChangePassword(_)
+            | Command::AuthUserGrantRole(_)
+            | Command::AuthUserRevokeRole(_)
+            | Command::AuthRoleAdd(_)
+            | Command::AuthRoleDelete(_)
+            | Command::AuthRoleGrantPermission(_)
+            | Command::AuthRoleRevokePermission(_) => auth.check_right(caller, Right::Root),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the caller's permissions for all keys attached to these leases.
+    pub fn check_leases<'a>(
+        &self,
+        caller: &Caller,
+        access: Access,
+        leases: impl IntoIterator<Item = &'a Lease>,
+    ) -> Result<(), AuthError> {
+        if self.auth.check_right(caller, Right::Root).is_ok() {
+            return Ok(());
+        }
+        let mut keys = leases.into_iter().flat_map(|lease| &lease.keys);
+        keys.try_for_each(|key| self.auth.check(caller, access, key, &[]))
+    }
+
+    /// Applies a command about users, roles or passwords.
+    pub(super) fn change_users(&mut self, command: Command) -> Result<Outcome, ApplyError> {
+        if let Command::Authenticate(login) = &command {
+            return self.log_in(login);
+        }
+        let auth = Arc::make_mut(&mut self.auth);
+        let rows = match &command {
+            Command::AuthEnable(_) => auth.enable()?,
+            Command::AuthDisable(_) => auth.disable(),
+            Command::AuthUserAdd(request) => auth.add_user(request)?,
+            Command::AuthUserDelete(request) => auth.delete_user(request)?,
+            Command::AuthUserChangePassword(request) => auth.change_password(request)?,
+            Command::AuthUserGrantRole(request) => auth.grant_role(request)?,
+            Command::AuthUserRevokeRole(request) => auth.revoke_role(request)?,
+            Command::AuthRoleAdd(request) => auth.add_role(request)?,
+            Command::AuthRoleDelete(request) => auth.delete_role(request)?,
+            Command::AuthRoleGrantPermission(request) => auth.grant_permission(request)?,
+            Command::AuthRoleRevokePermission(request) => auth.revoke_permission(request)?,
+            // Read requests, which etcd writes to the log. Here they are answered from the view.
+            _ => Vec::new(),
+        };
+        self.write(rows);
+        let effect = match command {
+            Command::AuthDisable(_) => Some(Effect::TokensEnded(None)),
+            Command::AuthUserDelete(AuthUserDeleteRequest { name })
+            | Command::AuthUserChangePassword(AuthUserChangePasswordRequest { name, .. }) => {
+                Some(Effect::TokensEnded(Some(name)))
+            }
+            _ => None,
+        };
+        Ok(Outcome::new(Response::Done, effect))
+    }
+
+    /// The member that received the login has verified the password. All members create the same token.
+    fn log_in(&self, login: &InternalAuthenticateRequest) -> Result<Outcome, ApplyError> {
+        let known = self.auth.password_hash(&login.name);
+        known.map_err(|error| match error {
+            AuthError::NoPasswordUser => AuthError::Failed,
+            error => error,
+        })?;
+        let mut token = String::new();
+        if !login.simple_token.is_empty() {
+            let last_applied = self.pending.applied_index - 1;
+            token = format!("{}.{last_applied}", login.simple_token);
+        }
+        let effect = (!token.is_empty()).then(|| Effect::LoggedIn {
+            user: login.name.clone(),
+            token: token.clone(),
+        });
+        let response = AuthenticateResponse {
+            header: self.header(),
+            token,
+        };
+        Ok(Outcome::new(Response::Authenticate(response), effect))
+    }
+}

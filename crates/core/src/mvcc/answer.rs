@@ -1,0 +1,282 @@
+//! The response to a read, encoded incrementally while it is sent.
+//!
+//! An [`Answer`] is planned from the index, which knows the length of every record, so the length of the response is
+//! known before any record is read. It is then written by copying records, as much at a time as there is room for. A
+//! response of one gigabyte therefore takes only 16 bytes of memory per pair, however slowly its client reads.
+
+use prost::Message;
+use prost::encoding::{WireType, bool, encode_key, encode_varint, encoded_len_varint, key_len};
+
+use super::MvccError;
+use super::read::{Pairs, StateReader, StoredPair, header};
+use super::txn;
+use etcd_base::pb::KeyValue;
+use etcd_base::pb::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest};
+use etcd_base::types::Revision;
+use etcd_storage::store::{Lookup, Values};
+
+/// Field numbers of `RangeResponse.kvs`, `TxnResponse.succeeded`, `TxnResponse.responses` and
+/// `ResponseOp.response_range`.
+const KVS: u32 = 2;
+const SUCCEEDED: u32 = 2;
+const RESPONSES: u32 = 3;
+const RESPONSE_RANGE: u32 = 1;
+
+/// Number of records looked up together.
+const RECORDS_TOGETHER: usize = if cfg!(test) { 3 } else { 128 };
+
+/// The encoded response to a range or a read-only transaction, without its header.
+pub struct Answer {
+    pub about: About,
+    parts: Vec<Part>,
+    /// Encoded fields after the last part.
+    end: Vec<u8>,
+    /// How far it has been written: the index of the part, and of the pair in it.
+    next: (usize, usize),
+    lookup: Lookup,
+}
+
+/// A summary of a response.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct About {
+    /// The current revision at the time of the read.
+    pub revision: i64,
+    /// Whether the conditions of a transaction were met.
+    pub succeeded: bool,
+    /// Number of pairs in each range.
+    pub pairs: Vec<usize>,
+    /// Number of keys in all ranges, including those omitted because of a limit.
+    pub count: i64,
+    /// Encoded size without the header.
+    pub bytes: usize,
+}
+
+/// Encoded fields followed by pairs.
+struct Part {
+    fields: Vec<u8>,
+    pairs: Vec<StoredPair>,
+    /// The main revision at which the pairs are read.
+    at: i64,
+}
+
+/// The response to one range while it is being planned.
+struct RangePart {
+    part: Part,
+    end: Vec<u8>,
+    /// Encoded size of fields, pairs and end.
+    bytes: usize,
+    pairs: usize,
+    count: i64,
+}
+
+impl StateReader<'_> {
+    /// Plans the response to a range request.
+    pub(super) fn answer_range(&self, request: &RangeRequest) -> Result<Answer, MvccError> {
+        let range = self.answer_part(request)?;
+        Ok(Answer {
+            about: About {
+                revision: self.revision,
+                succeeded: false,
+                pairs: vec![range.pairs],
+                count: range.count,
+                bytes: range.bytes,
+            },
+            parts: vec![range.part],
+            end: range.end,
+            next: (0, 0),
+            lookup: self.values.lookup(),
+        })
+    }
+
+    /// Plans the response to a read-only transaction.
+    pub(super) fn answer_txn(&self, request: &TxnRequest) -> Result<Answer, MvccError> {
+        let (succeeded, ranges) = txn::read_only(self, request)?;
+        let mut about = About {
+            revision: self.revision,
+            succeeded,
+            ..About::default()
+        };
+        let mut parts = Vec::with_capacity(ranges.len());
+        // Encoded fields that precede the next pairs.
+        let mut fields = Vec::new();
+        if succeeded {
+            bool::encode(SUCCEEDED, &succeeded, &mut fields);
+        }
+        about.bytes = fields.len();
+        for range in ranges {
+            let range = self.answer_part(range)?;
+            let first = RangeResponse {
+                header: header(self.revision),
+                ..RangeResponse::default()
+            };
+            let range_bytes = first.encoded_len() + range.bytes;
+            let response_bytes = field_bytes(RESPONSE_RANGE, range_bytes);
+            encode_head(RESPONSES, response_bytes, &mut fields);
+            encode_head(RESPONSE_RANGE, range_bytes, &mut fields);
+            first.encode_raw(&mut fields);
+            about.bytes += field_bytes(RESPONSES, response_bytes);
+            about.pairs.push(range.pairs);
+            about.count += range.count;
+            fields.extend_from_slice(&range.part.fields);
+            parts.push(Part {
+                fields,
+                ..range.part
+            });
+            fields = range.end;
+        }
+        Ok(Answer {
+            about,
+            parts,
+            end: fields,
+            next: (0, 0),
+            lookup: self.values.lookup(),
+        })
+    }
+
+    fn answer_part(&self, request: &RangeRequest) -> Result<RangePart, MvccError> {
+        let at = self.at(request.revision)?;
+        let picked = self.pick(request, at)?;
+        let mut part = Part {
+            fields: Vec::new(),
+            pairs: Vec::new(),
+            at,
+        };
+        let (pairs, pair_bytes) = match picked.pairs {
+            Pairs::Stored(pairs) => {
+                let bytes = |pair: &StoredPair| field_bytes(KVS, pair.record_bytes as usize);
+                let bytes = pairs.iter().map(bytes).sum();
+                part.pairs = pairs;
+                (part.pairs.len(), bytes)
+            }
+            Pairs::Made(pairs) => {
+                let bytes = |pair: &KeyValue| field_bytes(KVS, pair.encoded_len());
+                let bytes = pairs.iter().map(bytes).sum();
+                part.fields.reserve_exact(bytes);
+                for pair in &pairs {
+                    encode_head(KVS, pair.encoded_len(), &mut part.fields);
+                    pair.encode_raw(&mut part.fields);
+                }
+                (pairs.len(), bytes)
+            }
+        };
+        let count = picked.count as i64;
+        let rest = RangeResponse {
+            more: picked.more,
+            count,
+            ..RangeResponse::default()
+        };
+        let end = rest.encode_to_vec();
+        Ok(RangePart {
+            part,
+            bytes: pair_bytes + end.len(),
+            end,
+            pairs,
+            count,
+        })
+    }
+}
+
+impl Answer {
+    /// Number of pairs not written yet.
+    pub fn pairs_left(&self) -> usize {
+        let parts = self.parts.iter().skip(self.next.0);
+        parts.map(|part| part.pairs.len()).sum::<usize>() - self.next.1
+    }
+
+    /// Continues writing until `out` has about `bytes_max` bytes or the end is reached; returns whether it is. With
+    /// `in_memory` it also stops before several records that must be read from the database.
+    ///
+    /// Fails with [`MvccError::Stale`] or [`MvccError::Compacted`] if a compaction has removed a record in the
+    /// meantime.
+    pub fn write(
+        &mut self,
+        values: &Values,
+        bytes_max: usize,
+        in_memory: bool,
+        out: &mut Vec<u8>,
+    ) -> Result<bool, MvccError> {
+        while let Some(part) = self.parts.get_mut(self.next.0) {
+            out.append(&mut part.fields);
+            while let Some(rest) = part
+                .pairs
+                .get(self.next.1..)
+                .filter(|rest| !rest.is_empty())
+            {
+                if out.len() >= bytes_max {
+                    return Ok(false);
+                }
+                let mut bytes = out.len();
+                let fits = |pair: &&StoredPair| {
+                    let fits = bytes < bytes_max;
+                    bytes += pair.record_bytes as usize;
+                    fits
+                };
+                let some = rest.iter().take(RECORDS_TOGETHER).take_while(fits);
+                let revisions: Vec<Revision> = some.map(|pair| pair.revision()).collect();
+                self.lookup.only_memory = in_memory && revisions.len() > 1;
+                let mut sizes = rest.iter().map(|pair| pair.record_bytes as usize);
+                let mut as_planned = true;
+                let shown = values.visit(&revisions, &mut self.lookup, |record| {
+                    as_planned &= sizes.next() == Some(record.len());
+                    encode_head(KVS, record.len(), out);
+                    out.extend_from_slice(record);
+                })?;
+                self.next.1 += shown;
+                if !as_planned {
+                    return Err(MvccError::Broken {
+                        revision: revisions[0],
+                        reason: "the length of its record, or of a later one, does not match its row",
+                    });
+                }
+                if shown < revisions.len() {
+                    if self.lookup.only_memory {
+                        return Ok(false);
+                    }
+                    // A compaction has removed the record since the response was planned.
+                    return Err(match part.at == self.about.revision {
+                        true => MvccError::Stale,
+                        false => MvccError::Compacted,
+                    });
+                }
+            }
+            self.next = (self.next.0 + 1, 0);
+        }
+        out.append(&mut self.end);
+        Ok(true)
+    }
+}
+
+fn encode_head(field: u32, content_bytes: usize, out: &mut Vec<u8>) {
+    encode_key(field, WireType::LengthDelimited, out);
+    encode_varint(content_bytes as u64, out);
+}
+
+fn field_bytes(field: u32, content_bytes: usize) -> usize {
+    key_len(field) + encoded_len_varint(content_bytes as u64) + content_bytes
+}
+
+#[cfg(test)]
+impl Answer {
+    /// Writes the whole response, `bytes_max` at a time, with a header that only contains the revision, and checks that
+    /// it has the planned length.
+    pub(super) fn finish<M: Message + Default>(
+        mut self,
+        values: &Values,
+        bytes_max: usize,
+    ) -> Result<M, MvccError> {
+        let first = RangeResponse {
+            header: header(self.about.revision),
+            ..RangeResponse::default()
+        };
+        let mut whole = first.encode_to_vec();
+        let planned = whole.len() + self.about.bytes;
+        let mut piece = Vec::new();
+        while !self.write(values, bytes_max, false, &mut piece)? {
+            assert!(!piece.is_empty(), "an empty piece");
+            whole.append(&mut piece);
+        }
+        whole.append(&mut piece);
+        assert_eq!(whole.len(), planned);
+        Ok(M::decode(&whole[..]).unwrap())
+    }
+}

@@ -1,0 +1,205 @@
+//! Past changes, for watchers that start at an old revision or have fallen behind.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use super::MvccError;
+use super::keys::KeyRef;
+use super::range::KeyRange;
+use super::record::fields;
+use super::view::View;
+use etcd_base::types::Revision;
+use etcd_storage::store::{RevisionRow, StoreError};
+
+/// Maximum number of revisions collected from the index. If a range has more, all rows are scanned in order instead,
+/// which costs the same for any range but needs no sorting.
+const INDEX_REVISIONS_MAX: usize = if cfg!(test) { 8 } else { 4096 };
+
+/// A past change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PastChange {
+    /// Revision, key and metadata.
+    pub row: RevisionRow,
+    /// The stored record of a put; empty for a deletion.
+    pub record: Bytes,
+}
+
+/// A batch of past changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Changes {
+    /// In historical order; main revisions are never split.
+    pub changes: Vec<PastChange>,
+    /// The main revision to continue from.
+    pub next: i64,
+}
+
+impl View {
+    /// The changes to a range's keys at main revisions >= `from`, in order. Returns about `changes_max`, or fewer if
+    /// there are many unrelated changes in between. There may be more unless `next` is above the view's revision.
+    ///
+    /// Fails with [`MvccError::Compacted`] if changes may be missing, and with the store's error if a record at `from`
+    /// is damaged. Changes before a damaged record are returned first.
+    pub fn changes(
+        &self,
+        range: &KeyRange<'_>,
+        from: i64,
+        changes_max: usize,
+    ) -> Result<Changes, MvccError> {
+        if from < self.compact_revision {
+            return Err(MvccError::Compacted);
+        }
+        match self.indexed_revisions(range, from) {
+            Some(revisions) => self.read_index(revisions, from, changes_max.max(1)),
+            None => self.read_rows(range, from, changes_max.max(1)),
+        }
+    }
+
+    /// The revisions of a range's keys at or above `from`, unless there are too many.
+    fn indexed_revisions(
+        &self,
+        range: &KeyRange<'_>,
+        from: i64,
+    ) -> Option<Vec<(Revision, bool, KeyRef<'_>)>> {
+        let mut revisions = Vec::new();
+        let full = self.tree.walk_changed(range, from, |leaf, at| {
+            let key = leaf.keys().get(at);
+            let end = leaf.revisions(at, |revision, tombstone, _| {
+                if revision.main < from {
+                    return ControlFlow::Break(false);
+                }
+                revisions.push((revision, tombstone, key));
+                match revisions.len() {
+                    INDEX_REVISIONS_MAX.. => ControlFlow::Break(true),
+                    _ => ControlFlow::Continue(()),
+                }
+            });
+            match end {
+                ControlFlow::Break(true) => ControlFlow::Break(()),
+                _ => ControlFlow::Continue(()),
+            }
+        });
+        full.is_continue().then_some(revisions)
+    }
+
+    fn read_index(
+        &self,
+        mut revisions: Vec<(Revision, bool, KeyRef<'_>)>,
+        from: i64,
+        changes_max: usize,
+    ) -> Result<Changes, MvccError> {
+        revisions.sort_unstable_by_key(|one| one.0);
+        let next = cut(&mut revisions, changes_max, |one| one.0.main);
+        let rows = revisions.into_iter().map(|(revision, tombstone, key)| {
+            (
+                RevisionRow {
+                    revision,
+                    tombstone,
+                    key: key.to_bytes(),
+                    create_revision: 0,
+                    version: 0,
+                    lease: 0,
+                    record_bytes: 0,
+                },
+                true,
+            )
+        });
+        let (changes, damaged) = self.with_records(rows.collect(), from)?;
+        Ok(Changes {
+            changes,
+            next: damaged.or(next).unwrap_or(self.revision + 1),
+        })
+    }
+
+    fn read_rows(
+        &self,
+        range: &KeyRange<'_>,
+        from: i64,
+        rows_max: usize,
+    ) -> Result<Changes, MvccError> {
+        let rows = self.values.rows(from, self.revision + 1, rows_max)?;
+        let next = match rows.last() {
+            Some(last) => last.revision.main + 1,
+            None => self.revision + 1,
+        };
+        let matching = rows.into_iter().filter(|row| range.contains(&row.key));
+        let matching = matching.map(|row| (row, false)).collect();
+        let (changes, damaged) = self.with_records(matching, from)?;
+        if self.values.pruned_revision() > from {
+            return Err(MvccError::Compacted);
+        }
+        let next = damaged.unwrap_or(next);
+        Ok(Changes { changes, next })
+    }
+
+    /// Adds the records and, if the rows lack it, the metadata they contain. If a record at a main revision after
+    /// `from` is damaged, stops before that revision and returns it.
+    fn with_records(
+        &self,
+        mut rows: Vec<(RevisionRow, bool)>,
+        from: i64,
+    ) -> Result<(Vec<PastChange>, Option<i64>), MvccError> {
+        let mut damaged = None;
+        let mut records = loop {
+            let puts = rows.iter().filter(|(row, _)| !row.tombstone);
+            let revisions: Vec<_> = puts.map(|(row, _)| row.revision).collect();
+            match self.values.records(&revisions, false) {
+                Err(StoreError::DamagedRecord { revision, .. }) if revision.main > from => {
+                    rows.retain(|(row, _)| row.revision.main < revision.main);
+                    damaged = Some(revision.main);
+                }
+                read => break read?.into_iter(),
+            }
+        };
+        let changes = rows.into_iter().map(|(mut row, numberless)| {
+            if row.tombstone {
+                let record = Bytes::new();
+                return Ok(PastChange { row, record });
+            }
+            let record = records.next().flatten().ok_or(MvccError::Compacted)?;
+            if numberless {
+                let fields = fields(row.revision, &record)?;
+                row.create_revision = fields.create_revision;
+                row.version = fields.version;
+                row.lease = fields.lease;
+                row.record_bytes = record.len() as u32;
+            }
+            Ok(PastChange { row, record })
+        });
+        Ok((changes.collect::<Result<_, MvccError>>()?, damaged))
+    }
+}
+
+/// Truncates a list to `max` items, but never within the first main revision, and returns the main revision at which it
+/// was truncated.
+fn cut<T>(items: &mut Vec<T>, max: usize, main: impl Fn(&T) -> i64) -> Option<i64> {
+    let over = main(items.get(max)?);
+    let mut end = items.partition_point(|item| main(item) < over);
+    if end == 0 {
+        end = items.partition_point(|item| main(item) <= over);
+    }
+    let next = items.get(end).map(&main);
+    items.truncate(end);
+    next
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cut_never_parts_a_main_revision() {
+        let cases: [(&[i64], usize, &[i64], Option<i64>); 5] = [
+            (&[2, 3, 4], 5, &[2, 3, 4], None),
+            (&[2, 3, 4], 2, &[2, 3], Some(4)),
+            (&[2, 3, 3, 4], 2, &[2], Some(3)),
+            (&[2, 2, 2, 4], 2, &[2, 2, 2], Some(4)),
+            (&[2, 2, 2], 2, &[2, 2, 2], None),
+        ];
+        for (mains, max, left, next) in cases {
+            let mut items = mains.to_vec();
+            assert_eq!(cut(&mut items, max, |main| *main), next);
+            assert_eq!(items, left);
+        }
+    }
+}

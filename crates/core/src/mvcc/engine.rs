@@ -1,0 +1,154 @@
+//! [`Mvcc`]: the owner of the key-value state.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::MvccError;
+use super::operations::Operations;
+use super::record::stored_bytes;
+use super::tree::Tree;
+use super::view::View;
+use etcd_base::types::Revision;
+use etcd_storage::store::{Change, StoreError, Values};
+
+/// The key-value state. It has a single owner; readers get [`View`]s.
+///
+/// After a write fails with [`MvccError::Store`] or [`MvccError::Broken`], it must not be used any more.
+pub struct Mvcc {
+    pub(super) tree: Tree,
+    pub(super) values: Arc<Values>,
+    pub(super) revision: i64,
+    pub(super) compact_revision: i64,
+    /// Compactions whose revisions have not all been removed, oldest first. They are processed one at a time, because
+    /// the hash of each covers what the previous one left.
+    pub(super) pruning: VecDeque<Pruning>,
+    pub(super) stored_bytes: u64,
+    /// Reusable buffer for the changes of the next write.
+    pub(super) changes: Vec<Change>,
+    /// Why the response to the last write is incomplete: a record it needs is damaged.
+    pub(super) unread: Option<StoreError>,
+    pub(super) operations: Operations,
+}
+
+/// Progress of removing compacted revisions.
+pub(super) struct Pruning {
+    pub(super) revision: i64,
+    pub(super) from: Vec<u8>,
+}
+
+/// The result of one pruning step.
+#[derive(Debug, Default)]
+pub struct Pruned {
+    /// Removed revisions. The next checkpoint removes them from the database.
+    pub removed: Vec<Revision>,
+    /// The compact revision completed by this step, if any.
+    pub finished: Option<i64>,
+    /// No compaction is left to process.
+    pub done: bool,
+}
+
+impl Mvcc {
+    /// An empty store at revision 1.
+    pub fn new(values: Arc<Values>) -> Self {
+        Self {
+            tree: Tree::default(),
+            values,
+            revision: 1,
+            compact_revision: -1,
+            pruning: VecDeque::new(),
+            stored_bytes: 0,
+            changes: Vec::new(),
+            unread: None,
+            operations: Operations::default(),
+        }
+    }
+
+    pub fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    /// Revisions below this cannot be read; -1 before the first compaction.
+    pub fn compact_revision(&self) -> i64 {
+        self.compact_revision
+    }
+
+    /// The total size of all stored revisions in a database file with etcd's layout: for each, a key of 17 bytes (18
+    /// for a tombstone), the record, and a page element of 16 bytes.
+    pub fn stored_bytes(&self) -> u64 {
+        self.stored_bytes
+    }
+
+    /// Returns why the response to the last write is incomplete although the write was applied: a record that only the
+    /// response needs is damaged. What a write changes must not depend on one member's disk.
+    pub fn take_unread(&mut self) -> Option<StoreError> {
+        self.unread.take()
+    }
+
+    /// Counts of write operations since startup.
+    pub fn operations(&self) -> Operations {
+        self.operations
+    }
+
+    /// A view of the current state for readers. Cheap enough to take after every batch of writes.
+    pub fn view(&self) -> View {
+        View {
+            tree: self.tree.clone(),
+            values: Arc::clone(&self.values),
+            revision: self.revision,
+            compact_revision: self.compact_revision,
+        }
+    }
+
+    /// Makes revisions below `revision` unreadable. [`prune`](Self::prune) removes them later. If a hash of the
+    /// compacted history is needed, compute it after earlier compactions are pruned and before this one is.
+    pub fn compact(&mut self, revision: i64) -> Result<(), MvccError> {
+        if revision <= self.compact_revision {
+            return Err(MvccError::Compacted);
+        }
+        if revision > self.revision {
+            return Err(MvccError::FutureRevision);
+        }
+        self.compact_revision = revision;
+        self.pruning.push_back(Pruning {
+            revision,
+            from: Vec::new(),
+        });
+        Ok(())
+    }
+
+    /// Removes revisions of the oldest unfinished compaction until about `entries_max` keys and revisions have been
+    /// examined. Call it repeatedly between other work. Existing views keep their part of the index.
+    pub fn prune(&mut self, entries_max: usize) -> Pruned {
+        let mut pruned = Pruned::default();
+        let Some(pruning) = self.pruning.front_mut() else {
+            pruned.done = true;
+            return pruned;
+        };
+        self.values.prune(pruning.revision);
+        let mut looked_at = 0;
+        let mut freed = 0;
+        while looked_at + pruned.removed.len() < entries_max.max(1) {
+            let (next, keys) = self
+                .tree
+                .prune_next(&pruning.from, pruning.revision, |row| {
+                    freed += stored_bytes(row.record_bytes(), row.is_tombstone());
+                    pruned.removed.push(row.revision());
+                });
+            looked_at += keys;
+            match next {
+                Some(next) => pruning.from = next,
+                None => {
+                    pruned.finished = Some(pruning.revision);
+                    break;
+                }
+            }
+        }
+        self.stored_bytes -= freed;
+        self.values.forget(&pruned.removed);
+        if pruned.finished.is_some() {
+            self.pruning.pop_front();
+            pruned.done = self.pruning.is_empty();
+        }
+        pruned
+    }
+}

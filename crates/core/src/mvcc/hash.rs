@@ -1,0 +1,170 @@
+//! HashKV: a hash that is equal on members with the same history.
+//!
+//! Like etcd's hash of its `key` bucket, it is the CRC-32C of the word `key` followed by the database key and record of
+//! each revision in historical order. Revisions that a compaction removes must not count, whether or not they have
+//! already been removed: at or below the compact revision, only the latest revision of each existing key counts.
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use super::MvccError;
+use super::range::KeyRange;
+use super::record::tombstone;
+use super::view::View;
+use etcd_storage::store::RevisionRow;
+
+/// Number of rows read at a time.
+const ROWS: usize = 1024;
+/// Number of compaction hashes kept.
+const COMPACTION_HASHES_MAX: usize = 10;
+
+/// A hash and the history it covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KvHash {
+    pub hash: u32,
+    /// The compact revision at the time; -1: none.
+    pub compact_revision: i64,
+    /// The last revision covered.
+    pub revision: i64,
+}
+
+/// A hash being computed.
+pub struct Hashing {
+    view: View,
+    so_far: KvHash,
+    /// The revision at which keys must exist for their compacted revisions to count.
+    state: i64,
+    /// Start of the next step.
+    from: i64,
+}
+
+impl Hashing {
+    fn new(view: &View, compact_revision: i64, revision: i64) -> Self {
+        Self {
+            so_far: KvHash {
+                hash: crc32c::crc32c(b"key"),
+                compact_revision,
+                revision,
+            },
+            // If no key exists, etcd counts what the compaction left.
+            state: match view.any_alive(revision) {
+                true => revision,
+                false => compact_revision,
+            },
+            view: view.clone(),
+            from: 0,
+        }
+    }
+
+    /// Processes about a thousand records; returns the hash when it is complete.
+    ///
+    /// Fails with [`MvccError::Stale`] if a compaction has removed records in the meantime; start again with a new
+    /// view.
+    pub fn step(&mut self) -> Result<Option<KvHash>, MvccError> {
+        let KvHash {
+            compact_revision,
+            revision,
+            ..
+        } = self.so_far;
+        if self.from <= revision {
+            let mut rows = self.view.values.rows(self.from, revision + 1, ROWS)?;
+            if let Some(last) = rows.last() {
+                self.from = last.revision.main + 1;
+                rows.retain(|row| {
+                    row.revision.main > compact_revision
+                        || !row.tombstone && self.view.is_newest(row, self.state)
+                });
+                self.so_far.hash = self.view.append(self.so_far.hash, &rows)?;
+                return Ok(None);
+            }
+        }
+        if self.view.values.pruned_revision() > compact_revision {
+            return Err(MvccError::Stale);
+        }
+        Ok(Some(self.so_far))
+    }
+
+    /// Runs all steps, for background threads.
+    pub fn finish(mut self) -> Result<KvHash, MvccError> {
+        loop {
+            if let Some(hash) = self.step()? {
+                return Ok(hash);
+            }
+        }
+    }
+}
+
+impl View {
+    /// Starts hashing all revisions up to `revision`; 0: all. This reads every record.
+    pub fn hash_kv(&self, revision: i64) -> Result<Hashing, MvccError> {
+        match revision {
+            at if at > self.revision => Err(MvccError::FutureRevision),
+            at if at > 0 && at < self.compact_revision => Err(MvccError::Compacted),
+            0 => Ok(Hashing::new(self, self.compact_revision, self.revision)),
+            at => Ok(Hashing::new(self, self.compact_revision, at)),
+        }
+    }
+
+    /// Starts computing the hash for a compaction at `revision`: of everything up to there, as left by the previous
+    /// compaction at `previous`. [`prune`](super::Mvcc::prune) must not run between the compaction and the end of
+    /// hashing; if it does, this fails with [`MvccError::Stale`].
+    pub fn hash_compaction(&self, previous: i64, revision: i64) -> Result<KvHash, MvccError> {
+        Hashing::new(self, previous, revision).finish()
+    }
+
+    fn any_alive(&self, revision: i64) -> bool {
+        let all = KeyRange::new(&[], &[0]);
+        let walk = self
+            .tree
+            .walk(&all, revision, 0, |_| ControlFlow::Break(()));
+        walk.is_break()
+    }
+
+    fn is_newest(&self, row: &RevisionRow, revision: i64) -> bool {
+        let newest = self.tree.get(&row.key, revision);
+        newest.is_some_and(|newest| newest.revision == row.revision)
+    }
+
+    fn append(&self, mut hash: u32, rows: &[RevisionRow]) -> Result<u32, MvccError> {
+        let puts = rows.iter().filter(|row| !row.tombstone);
+        let revisions: Vec<_> = puts.map(|row| row.revision).collect();
+        let mut records = self.values.records(&revisions, false)?.into_iter();
+        for row in rows {
+            hash = crc32c::crc32c_append(hash, &row.revision.to_key());
+            let record: Bytes = if row.tombstone {
+                hash = crc32c::crc32c_append(hash, b"t");
+                tombstone(&row.key)
+            } else {
+                records.next().flatten().ok_or(MvccError::Stale)?
+            };
+            hash = crc32c::crc32c_append(hash, &record);
+        }
+        Ok(hash)
+    }
+}
+
+/// Hashes of the latest compactions. HashKV at their revisions is answered from here, and members compare them with
+/// each other.
+#[derive(Clone, Debug, Default)]
+pub struct CompactionHashes(VecDeque<KvHash>);
+
+impl CompactionHashes {
+    pub fn push(&mut self, hash: KvHash) {
+        self.0.push_back(hash);
+        if self.0.len() > COMPACTION_HASHES_MAX {
+            self.0.pop_front();
+        }
+    }
+
+    /// The hash of the compaction at `revision`.
+    pub fn at(&self, revision: i64) -> Option<KvHash> {
+        self.iter().find(|hash| hash.revision == revision)
+    }
+
+    /// All hashes, oldest first.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = KvHash> + '_ {
+        self.0.iter().copied()
+    }
+}

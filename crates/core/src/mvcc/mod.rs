@@ -1,0 +1,108 @@
+//! The key-value store: all keys with their history, in memory except for the values.
+//!
+//! [`Mvcc`] is owned by the single thread that applies the log. Each write creates a new revision with its
+//! [`Change`](etcd_storage::store::Change)s, which are also passed to [`Values`](etcd_storage::store::Values), from which records are
+//! read. Readers take a [`View`]: an immutable state of the index (a copy-on-write tree, `tree.rs`) that costs a few
+//! reference counts, so readers and the writer never wait for each other.
+//!
+//! Reading order: `range.rs` (key ranges of requests), `keys.rs`, `history.rs`, `leaf.rs`, `tree.rs` (the index),
+//! `read.rs` (ranges), `answer.rs` (encoded responses), `engine.rs` and `write.rs` (writes), `txn.rs`, `prune.rs`
+//! (compaction), `view.rs` and its uses: `stream.rs`, `changes.rs`, `hash.rs`, `work.rs` (cost estimates),
+//! `usage.rs` (what keys take), `levels.rs` (keys as a tree of paths), `search.rs`, `versions.rs` (the past of a key).
+//!
+//! Invariants: revisions have no gaps; the record of a revision never changes; compacted revisions are removed from the
+//! index first, so that only older views can miss a record, which they report as [`MvccError::Stale`].
+//!
+//! Deliberately absent: leases (the caller checks that a put's lease exists, and updates attachments from the changes),
+//! permissions, quotas, watchers.
+
+mod answer;
+mod build;
+mod changes;
+mod check;
+mod collected;
+mod compare;
+mod engine;
+mod fork;
+mod hash;
+mod history;
+mod keys;
+mod leaf;
+mod levels;
+mod load;
+mod operations;
+mod prune;
+mod range;
+mod read;
+mod reclaim;
+mod record;
+mod search;
+mod stream;
+mod tree;
+mod txn;
+mod usage;
+mod versions;
+mod view;
+mod work;
+mod write;
+
+#[cfg(test)]
+mod model;
+#[cfg(test)]
+mod script;
+#[cfg(test)]
+mod tests;
+
+pub use answer::{About, Answer};
+pub use changes::PastChange;
+pub use check::{
+    RequestError, check_delete, check_put, check_range, check_range_stream, check_txn,
+};
+pub use engine::Mvcc;
+pub use fork::Fork;
+pub use hash::{CompactionHashes, KvHash};
+pub use levels::Visible;
+pub use load::{CompactMarks, Loader};
+pub use operations::Operations;
+pub use range::{KeyRange, RangeEnd};
+pub use stream::RangeStream;
+pub use txn::{is_read_only, is_serializable};
+pub use view::View;
+
+use etcd_base::types::Revision;
+use etcd_storage::store::StoreError;
+
+/// Why a read or write failed.
+#[derive(Debug, thiserror::Error)]
+pub enum MvccError {
+    /// The requested revision is below the compact revision.
+    #[error("the revision has been compacted: read at the compact revision or above")]
+    Compacted,
+    /// The requested revision does not exist yet.
+    #[error("the revision is in the future: read at the current revision or below")]
+    FutureRevision,
+    /// A put with `ignore_value` or `ignore_lease` for a key that does not exist.
+    #[error("key not found: put it with a value and a lease first")]
+    KeyNotFound,
+    /// A put names a lease that does not exist.
+    #[error("lease not found: grant it first")]
+    LeaseNotFound,
+    /// A compaction has removed records that this view needs. Repeat the read with a new view.
+    #[error("the view is too old: take a new one")]
+    Stale,
+    /// Nobody is waiting for the response any more.
+    #[error("the client is gone: there is nothing left to do")]
+    Unwanted,
+    /// A transaction with writes was passed to a view.
+    #[error("the transaction contains writes: apply it through the log")]
+    NotReadOnly,
+    /// A stored row contradicts the others.
+    #[error("stored revision {}.{} is broken: {reason}; {}", revision.main, revision.sub, etcd_base::disk::REBUILD)]
+    Broken {
+        revision: Revision,
+        reason: &'static str,
+    },
+    /// The database failed. If this happens in a write, the state in memory must not be used any more.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}

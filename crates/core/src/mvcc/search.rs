@@ -1,0 +1,129 @@
+//! Finds keys by a part of their names: first those that begin with it, which takes no time, then all others.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use memchr::memmem::Finder;
+
+use super::levels::Visible;
+use etcd_base::keys::{ALL_KEYS, prefix_end};
+use etcd_base::pb::inspectpb::{SearchRequest, SearchResponse};
+
+/// Maximum number of names in a response.
+const NAMES_MAX: usize = 200;
+/// Number of names looked at in a step, which takes about a millisecond.
+const STEP_NAMES: usize = if cfg!(test) { 3 } else { 10_000 };
+
+/// A search in progress.
+pub struct Search {
+    visible: Visible,
+    text: Bytes,
+    found: Vec<Bytes>,
+    /// The first key not looked at yet; empty: there is none.
+    next: Vec<u8>,
+}
+
+impl Visible {
+    /// Starts a search, or goes on where the response to a former request says.
+    pub fn search(self, request: SearchRequest) -> Search {
+        let mut search = Search {
+            visible: self,
+            text: request.text,
+            found: Vec::new(),
+            next: request.next.to_vec(),
+        };
+        if search.next.is_empty() {
+            let end = prefix_end(&search.text);
+            search.look(&search.text.clone(), &end, |_| true);
+            search.next = ALL_KEYS.to_vec();
+        }
+        search
+    }
+}
+
+impl Search {
+    /// Looks at some more names. Returns whether there is more to do for this response.
+    pub fn step(&mut self) -> bool {
+        let (from, text) = (std::mem::take(&mut self.next), self.text.clone());
+        let finder = Finder::new(&text);
+        let next = self.look(&from, ALL_KEYS, |name| {
+            finder.find(name).is_some_and(|at| at > 0)
+        });
+        self.next = next.unwrap_or_default();
+        !self.next.is_empty() && self.found.len() < NAMES_MAX
+    }
+
+    /// Collects names of a range. Returns where it stopped, unless it came to the end.
+    fn look(&mut self, from: &[u8], end: &[u8], fits: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
+        let Self { visible, found, .. } = self;
+        let (mut left, mut name) = (STEP_NAMES, Vec::new());
+        visible.walk(from, end, |key| {
+            if left == 0 || found.len() == NAMES_MAX {
+                return ControlFlow::Break(key.to_vec());
+            }
+            left -= 1;
+            name.clear();
+            key.append_to(&mut name);
+            if fits(&name) {
+                found.push(Bytes::copy_from_slice(&name));
+            }
+            ControlFlow::Continue(())
+        })
+    }
+
+    /// The response, without a header.
+    pub fn finish(self) -> SearchResponse {
+        let total = self.visible.total().keys;
+        SearchResponse {
+            header: None,
+            searched: match &self.next[..] {
+                [] => total,
+                ALL_KEYS => 0,
+                next => self.visible.usage(&[], next).keys,
+            },
+            total,
+            keys: self.found,
+            next: self.next.into(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::usage::tests::store;
+    use super::*;
+
+    #[test]
+    fn names_that_begin_with_the_text_come_first_and_none_comes_twice() {
+        let names = [
+            "/a/web/1", "/a/x", "/b", "/c/web", "/d", "/e", "web", "web/2",
+        ];
+        let mvcc = store(&names.map(|name| (name, 1)));
+        let (mut answers, mut next) = (Vec::new(), Bytes::new());
+        loop {
+            let text = "web".into();
+            let mut search = mvcc
+                .view()
+                .everything()
+                .search(SearchRequest { text, next });
+            if !answers.is_empty() {
+                search.step();
+            }
+            let answer = search.finish();
+            assert_eq!(answer.total, 8);
+            answers.push((answer.searched, answer.keys));
+            next = answer.next;
+            if next.is_empty() {
+                break;
+            }
+        }
+        let keys = |names: &[&'static str]| names.iter().map(|name| Bytes::from(*name)).collect();
+        let expected: [(u64, Vec<Bytes>); 4] = [
+            (0, keys(&["web", "web/2"])),
+            (3, keys(&["/a/web/1"])),
+            (6, keys(&["/c/web"])),
+            (8, keys(&[])),
+        ];
+        assert_eq!(answers, expected);
+    }
+}

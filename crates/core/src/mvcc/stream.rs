@@ -1,0 +1,94 @@
+//! [`RangeStream`]: a range in chunks.
+
+use super::MvccError;
+use super::read::header;
+use super::view::View;
+use etcd_base::pb::etcdserverpb::{RangeRequest, RangeResponse};
+
+/// A range request answered in several messages, all at the same revision.
+pub struct RangeStream {
+    view: View,
+    /// The remaining request.
+    request: RangeRequest,
+    /// Number of keys in the messages so far.
+    sent: i64,
+    done: bool,
+}
+
+impl View {
+    /// Starts answering a range request in chunks. It must have no sorting and no filters.
+    pub fn range_stream(&self, request: &RangeRequest) -> Result<RangeStream, MvccError> {
+        let at = self.reader().at(request.revision)?;
+        Ok(RangeStream {
+            view: self.clone(),
+            request: RangeRequest {
+                revision: at,
+                ..request.clone()
+            },
+            sent: 0,
+            done: false,
+        })
+    }
+}
+
+impl RangeStream {
+    /// The next message with at most `keys_max` keys; `None` after the last one. As in etcd, only the last message has
+    /// header, `more` and `count`.
+    ///
+    /// Only the first message can fail with [`MvccError::Stale`]; start again with a new view then.
+    pub fn next(&mut self, keys_max: usize) -> Result<Option<RangeResponse>, MvccError> {
+        if self.done {
+            return Ok(None);
+        }
+        let limit = self.request.limit;
+        let chunk = RangeRequest {
+            // A negative limit disables all limits, including that of a chunk.
+            limit: match limit {
+                0 => keys_max.max(1) as i64,
+                _ => limit.min(keys_max.max(1) as i64),
+            },
+            ..self.request.clone()
+        };
+        let mut response = self.view.range(&chunk).map_err(|error| match error {
+            MvccError::Stale if self.sent > 0 => MvccError::Compacted,
+            error => error,
+        })?;
+        let keys = response.kvs.len() as i64;
+        self.done = !response.more || keys == limit;
+        self.advance(&response);
+        if self.done {
+            response.header = header(self.view.revision);
+            response.count = match response.more {
+                true => self.sent + keys + self.left()?,
+                false => self.sent + response.count,
+            };
+        } else {
+            response.header = None;
+            response.more = false;
+            response.count = 0;
+        }
+        self.sent += keys;
+        Ok(Some(response))
+    }
+
+    /// Number of keys after the last one sent. With a sort target each chunk is sorted separately, so these are not all
+    /// unsent keys, but etcd counts them this way.
+    fn left(&self) -> Result<i64, MvccError> {
+        let rest = RangeRequest {
+            count_only: true,
+            limit: 0,
+            ..self.request.clone()
+        };
+        Ok(self.view.range(&rest)?.count)
+    }
+
+    fn advance(&mut self, response: &RangeResponse) {
+        if let Some(last) = response.kvs.last() {
+            let key = last.fields().key;
+            self.request.key = [&key[..], &[0]].concat().into();
+        }
+        if self.request.limit > 0 {
+            self.request.limit -= response.kvs.len() as i64;
+        }
+    }
+}

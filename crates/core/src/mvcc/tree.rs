@@ -1,0 +1,517 @@
+//! The key index: a copy-on-write B+tree.
+//!
+//! A clone is O(1) and immutable: a writer copies the path it changes unless it already owns it. Each child is stored
+//! with a [`Summary`] of its subtree. Counting at the current revision is therefore O(log n), counting at a recent one
+//! only visits what has changed since, and compaction skips subtrees without prunable keys.
+//!
+//! Inner nodes have a small fan-out, because copying a node costs one reference count update per child.
+
+#[cfg(test)]
+use std::cmp::Ordering;
+use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
+
+use super::keys::{KeyRef, Keys, separator};
+use super::leaf::{Found, Head, Leaf, Summary};
+use super::range::KeyRange;
+use etcd_base::pb::inspectpb::Usage;
+use etcd_base::types::Revision;
+
+/// Maximum number of children. Like all sizes here it is small in tests, so that small trees cover every shape.
+pub(super) const INNER_CHILDREN_MAX: usize = if cfg!(test) { 8 } else { 16 };
+
+#[derive(Clone)]
+pub(super) enum Node {
+    Leaf(Leaf),
+    Inner(Inner),
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Inner {
+    pub(super) children: Vec<Child>,
+    /// One fewer than children: keys below separator `i` are in children up to `i`, all others after it.
+    pub(super) separators: Keys,
+}
+
+#[derive(Clone)]
+pub(super) struct Child {
+    pub(super) node: Arc<Node>,
+    pub(super) summary: Summary,
+}
+
+/// An ordered map from keys to their revisions.
+#[derive(Clone)]
+pub(super) struct Tree {
+    pub(super) root: Child,
+}
+
+impl Default for Tree {
+    fn default() -> Self {
+        Self {
+            root: Child::new(Node::Leaf(Leaf::default())),
+        }
+    }
+}
+
+impl Child {
+    pub(super) fn new(node: Node) -> Self {
+        Self {
+            summary: node.summary(),
+            node: Arc::new(node),
+        }
+    }
+}
+
+impl Node {
+    pub(super) fn summary(&self) -> Summary {
+        match self {
+            Self::Leaf(leaf) => leaf.summary(),
+            Self::Inner(inner) => {
+                let mut sum = Summary::default();
+                for child in &inner.children {
+                    sum.add(child.summary);
+                }
+                sum
+            }
+        }
+    }
+}
+
+impl Inner {
+    /// The child that contains a key.
+    pub(super) fn child_of(&self, key: &[u8]) -> usize {
+        match self.separators.search(key) {
+            Ok(at) => at + 1,
+            Err(at) => at,
+        }
+    }
+
+    /// The children that may contain keys of a range.
+    fn children_of(&self, range: &KeyRange<'_>) -> std::ops::RangeInclusive<usize> {
+        let last = match range.upper() {
+            Bound::Unbounded => self.children.len() - 1,
+            Bound::Included(end) | Bound::Excluded(end) => self.child_of(end),
+        };
+        self.child_of(range.start)..=last
+    }
+}
+
+/// The result of a put on the way down the tree.
+struct Put {
+    previous: Option<Head>,
+    /// The upper half of a node that was split.
+    split: Option<(Vec<u8>, Child)>,
+}
+
+impl Tree {
+    /// Number of existing keys.
+    pub(super) fn live(&self) -> u64 {
+        self.root.summary.usage.keys
+    }
+
+    /// A key's latest revision, which may be a tombstone.
+    pub(super) fn head(&self, key: &[u8]) -> Option<Head> {
+        let leaf = self.leaf(key);
+        leaf.keys().search(key).ok().map(|at| leaf.head(at))
+    }
+
+    /// A key at a main revision, if it existed.
+    pub(super) fn get(&self, key: &[u8], main: i64) -> Option<Found<'_>> {
+        let leaf = self.leaf(key);
+        leaf.found(leaf.keys().search(key).ok()?, main)
+    }
+
+    /// Calls `visit` with the revisions of a key, newest first, and whether each is a tombstone.
+    pub(super) fn revisions(
+        &self,
+        key: &[u8],
+        mut visit: impl FnMut(Revision, bool) -> ControlFlow<()>,
+    ) {
+        let leaf = self.leaf(key);
+        if let Ok(at) = leaf.keys().search(key) {
+            let _ = leaf.revisions(at, |revision, is_tombstone, _| {
+                visit(revision, is_tombstone)
+            });
+        }
+    }
+
+    fn leaf(&self, key: &[u8]) -> &Leaf {
+        let mut node = &self.root.node;
+        loop {
+            match &**node {
+                Node::Leaf(leaf) => return leaf,
+                Node::Inner(inner) => node = &inner.children[inner.child_of(key)].node,
+            }
+        }
+    }
+
+    /// Number of keys in a range that existed at a main revision.
+    pub(super) fn count(&self, range: &KeyRange<'_>, main: i64) -> u64 {
+        if range.is_point() {
+            return u64::from(self.get(range.start, main).is_some());
+        }
+        count(&self.root.node, range, main)
+    }
+
+    /// What the keys of a range take, with their history.
+    pub(super) fn usage(&self, range: &KeyRange<'_>) -> Usage {
+        let mut sum = Usage::default();
+        add_up(&self.root.node, range, &mut sum);
+        sum
+    }
+
+    /// The key of a range with which its keys, added up in order by some measure, reach `size`. Takes no longer if there are
+    /// many on the way.
+    pub(super) fn reach(
+        &self,
+        range: &KeyRange<'_>,
+        measure: fn(&Usage) -> u64,
+        size: u64,
+    ) -> Option<KeyRef<'_>> {
+        let mut left = size.max(1);
+        reach(&self.root.node, range, measure, &mut left)
+    }
+
+    /// Calls `visit` with the keys of a range that existed at a main revision, in order, except the first `skip`.
+    pub(super) fn walk<'a, B>(
+        &'a self,
+        range: &KeyRange<'_>,
+        main: i64,
+        skip: u64,
+        mut visit: impl FnMut(Found<'a>) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        if range.is_point() {
+            return match self.get(range.start, main) {
+                Some(found) if skip == 0 => visit(found),
+                _ => ControlFlow::Continue(()),
+            };
+        }
+        let mut skip = skip;
+        walk(&self.root.node, range, main, &mut skip, &mut visit)
+    }
+
+    /// Calls `visit` with the keys of a range that changed at or after a main revision: the leaf, and the index in it.
+    pub(super) fn walk_changed<'a, B>(
+        &'a self,
+        range: &KeyRange<'_>,
+        from: i64,
+        mut visit: impl FnMut(&'a Leaf, usize) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        walk_changed(&self.root, range, from, &mut visit)
+    }
+
+    /// Adds a revision of a key, newer than all others, computed by `head` from the previous one. Returns the previous
+    /// one.
+    pub(super) fn put(
+        &mut self,
+        key: &[u8],
+        head: impl FnOnce(Option<&Head>) -> Head,
+    ) -> Option<Head> {
+        let put = put(&mut self.root, key, head);
+        if let Some((key, right)) = put.split {
+            let left = std::mem::replace(&mut self.root, right.clone());
+            let mut separators = Keys::default();
+            separators.insert(0, &key);
+            self.root = Child::new(Node::Inner(Inner {
+                children: vec![left, right],
+                separators,
+            }));
+        }
+        put.previous
+    }
+}
+
+fn put(child: &mut Child, key: &[u8], make: impl FnOnce(Option<&Head>) -> Head) -> Put {
+    let node = Arc::make_mut(&mut child.node);
+    match node {
+        Node::Leaf(leaf) => put_in_leaf(leaf, &mut child.summary, key, make),
+        Node::Inner(inner) => {
+            let at = inner.child_of(key);
+            let before = inner.children[at].summary;
+            let mut put = put(&mut inner.children[at], key, make);
+            let Some((separator, right)) = put.split.take() else {
+                child.summary.replace(before, inner.children[at].summary);
+                return put;
+            };
+            inner.children.insert(at + 1, right);
+            inner.separators.insert(at, &separator);
+            if inner.children.len() > INNER_CHILDREN_MAX {
+                let append = at + 2 == inner.children.len();
+                put.split = Some(split_inner(inner, append));
+            }
+            child.summary = node.summary();
+            put
+        }
+    }
+}
+
+fn put_in_leaf(
+    leaf: &mut Leaf,
+    summary: &mut Summary,
+    key: &[u8],
+    make: impl FnOnce(Option<&Head>) -> Head,
+) -> Put {
+    let at = match leaf.keys().search(key) {
+        Ok(at) => {
+            let previous = leaf.head(at);
+            let head = make(Some(&previous));
+            let was_prunable = leaf.is_prunable(at);
+            leaf.update(at, head);
+            head.supersede(&previous, &mut summary.usage);
+            summary.prunable += u64::from(!was_prunable);
+            summary.newest = head.revision.main;
+            return Put {
+                previous: Some(previous),
+                split: None,
+            };
+        }
+        Err(at) => at,
+    };
+    let head = make(None);
+    let split = leaf.is_full().then(|| {
+        // Keys inserted in ascending order should leave full leaves behind, also if they come in several parts.
+        let cut = match at {
+            _ if at == leaf.len() => at - 1,
+            _ if leaf.ends_run(at) => at,
+            _ => leaf.len() / 2,
+        };
+        let mut right = leaf.split_off(cut);
+        if at > cut {
+            right.insert(at - cut, key, head);
+        } else {
+            leaf.insert(at, key, head);
+        }
+        let last = leaf.keys().get(leaf.len() - 1);
+        let between = separator(last, right.keys().get(0));
+        (between, Child::new(Node::Leaf(right)))
+    });
+    if split.is_none() {
+        leaf.insert(at, key, head);
+        summary.usage.add(head.usage());
+        summary.prunable += u64::from(head.is_tombstone());
+        summary.newest = head.revision.main;
+    } else {
+        *summary = leaf.summary();
+    }
+    Put {
+        previous: None,
+        split,
+    }
+}
+
+fn split_inner(inner: &mut Inner, append: bool) -> (Vec<u8>, Child) {
+    let count = inner.children.len();
+    let cut = if append { count - 2 } else { count / 2 };
+    let children = inner.children.split_off(cut);
+    let mut separators = inner.separators.split_off(cut - 1);
+    let between = separators.get(0).to_vec();
+    separators.remove(0);
+    let right = Inner {
+        children,
+        separators,
+    };
+    (between, Child::new(Node::Inner(right)))
+}
+
+/// The indices of a range's keys in a leaf.
+fn slots(leaf: &Leaf, range: &KeyRange<'_>) -> std::ops::Range<usize> {
+    let place = |key| leaf.keys().search(key).unwrap_or_else(|at| at);
+    let end = match range.upper() {
+        Bound::Unbounded => leaf.len(),
+        Bound::Excluded(end) => place(end),
+        Bound::Included(key) => match leaf.keys().search(key) {
+            Ok(at) => at + 1,
+            Err(at) => at,
+        },
+    };
+    place(range.start)..end
+}
+
+fn count(node: &Node, range: &KeyRange<'_>, main: i64) -> u64 {
+    match node {
+        Node::Leaf(leaf) => slots(leaf, range)
+            .filter(|&at| leaf.exists(at, main))
+            .count() as u64,
+        Node::Inner(inner) => {
+            let some = inner.children_of(range);
+            some.clone()
+                .map(|at| match &inner.children[at] {
+                    // The whole child is in the range and unchanged since.
+                    child if is_inside(at, &some, range) && child.summary.newest <= main => {
+                        child.summary.usage.keys
+                    }
+                    child => count(&child.node, range, main),
+                })
+                .sum()
+        }
+    }
+}
+
+/// Whether all keys of a child are in a range that overlaps with some children.
+fn is_inside(at: usize, some: &std::ops::RangeInclusive<usize>, range: &KeyRange<'_>) -> bool {
+    at > *some.start() && (at < *some.end() || range.upper() == Bound::Unbounded)
+}
+
+fn add_up(node: &Node, range: &KeyRange<'_>, sum: &mut Usage) {
+    match node {
+        Node::Leaf(leaf) => slots(leaf, range).for_each(|at| sum.add(leaf.usage(at))),
+        Node::Inner(inner) => {
+            let some = inner.children_of(range);
+            for at in some.clone() {
+                let child = &inner.children[at];
+                match is_inside(at, &some, range) {
+                    true => sum.add(child.summary.usage),
+                    false => add_up(&child.node, range, sum),
+                }
+            }
+        }
+    }
+}
+
+fn reach<'a>(
+    node: &'a Node,
+    range: &KeyRange<'_>,
+    measure: fn(&Usage) -> u64,
+    left: &mut u64,
+) -> Option<KeyRef<'a>> {
+    let pass = |usage: &Usage, left: &mut u64| {
+        let size = measure(usage);
+        let is_passed = size < *left;
+        *left -= if is_passed { size } else { 0 };
+        is_passed
+    };
+    match node {
+        Node::Leaf(leaf) => {
+            let found = slots(leaf, range).find(|at| !pass(&leaf.usage(*at), left));
+            found.map(|at| leaf.keys().get(at))
+        }
+        Node::Inner(inner) => {
+            let some = inner.children_of(range);
+            some.clone().find_map(|at| {
+                let child = &inner.children[at];
+                if is_inside(at, &some, range) && pass(&child.summary.usage, left) {
+                    return None;
+                }
+                reach(&child.node, range, measure, left)
+            })
+        }
+    }
+}
+
+fn walk<'a, B>(
+    node: &'a Node,
+    range: &KeyRange<'_>,
+    main: i64,
+    skip: &mut u64,
+    visit: &mut impl FnMut(Found<'a>) -> ControlFlow<B>,
+) -> ControlFlow<B> {
+    match node {
+        Node::Leaf(leaf) => {
+            for found in slots(leaf, range).filter_map(|at| leaf.found(at, main)) {
+                match skip.checked_sub(1) {
+                    Some(less) => *skip = less,
+                    None => visit(found)?,
+                }
+            }
+        }
+        Node::Inner(inner) => {
+            let some = inner.children_of(range);
+            for at in some.clone() {
+                let child = &inner.children[at];
+                let inside = at > *some.start() && at < *some.end();
+                let live = child.summary.usage.keys;
+                if inside && child.summary.newest <= main && live <= *skip {
+                    *skip -= live;
+                } else {
+                    walk(&child.node, range, main, skip, visit)?;
+                }
+            }
+        }
+    }
+    ControlFlow::Continue(())
+}
+
+fn walk_changed<'a, B>(
+    child: &'a Child,
+    range: &KeyRange<'_>,
+    from: i64,
+    visit: &mut impl FnMut(&'a Leaf, usize) -> ControlFlow<B>,
+) -> ControlFlow<B> {
+    if child.summary.newest < from {
+        return ControlFlow::Continue(());
+    }
+    match &*child.node {
+        Node::Leaf(leaf) => {
+            for at in slots(leaf, range) {
+                if leaf.head(at).revision.main >= from {
+                    visit(leaf, at)?;
+                }
+            }
+        }
+        Node::Inner(inner) => {
+            for at in inner.children_of(range) {
+                walk_changed(&inner.children[at], range, from, visit)?;
+            }
+        }
+    }
+    ControlFlow::Continue(())
+}
+
+#[cfg(test)]
+impl Tree {
+    /// Panics if order, counts or shape are wrong. Returns the heap usage of all leaves.
+    pub(super) fn check(&self) -> usize {
+        let mut bytes = 0;
+        let mut last = None;
+        check(&self.root, None, None, &mut |leaf| {
+            bytes += leaf.heap_bytes() + size_of::<Node>() + 16;
+            for key in leaf.keys().iter() {
+                let key = key.to_vec();
+                assert!(last.as_ref().is_none_or(|last| *last < key), "order");
+                last = Some(key);
+            }
+        });
+        if let Node::Inner(root) = &*self.root.node {
+            assert!(root.children.len() > 1, "a root with one child");
+        }
+        bytes
+    }
+}
+
+#[cfg(test)]
+fn check(
+    child: &Child,
+    low: Option<&[u8]>,
+    high: Option<&[u8]>,
+    visit: &mut impl FnMut(&Leaf),
+) -> usize {
+    let summary = child.node.summary();
+    assert_eq!(child.summary.usage, summary.usage);
+    assert_eq!(child.summary.prunable, summary.prunable);
+    assert!(child.summary.newest >= summary.newest);
+    match &*child.node {
+        Node::Leaf(leaf) => {
+            assert!(leaf.len() <= super::leaf::LEAF_KEYS_MAX);
+            for key in leaf.keys().iter() {
+                assert!(low.is_none_or(|low| key.compare(low) != Ordering::Less));
+                assert!(high.is_none_or(|high| key.compare(high) == Ordering::Less));
+            }
+            visit(leaf);
+            0
+        }
+        Node::Inner(inner) => {
+            assert!((1..=INNER_CHILDREN_MAX).contains(&inner.children.len()));
+            assert_eq!(inner.separators.len() + 1, inner.children.len());
+            let separators: Vec<_> = inner.separators.iter().map(|key| key.to_vec()).collect();
+            let bounds = |at: usize| separators.get(at).map(Vec::as_slice);
+            let heights: Vec<_> = (0..inner.children.len())
+                .map(|at| {
+                    let low = at.checked_sub(1).and_then(bounds).or(low);
+                    check(&inner.children[at], low, bounds(at).or(high), visit)
+                })
+                .collect();
+            assert!(heights.windows(2).all(|pair| pair[0] == pair[1]), "height");
+            heights[0] + 1
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! [`View`]: an immutable state for readers.
+
+use std::sync::Arc;
+
+use super::MvccError;
+use super::answer::Answer;
+use super::read::{ALWAYS, StateReader};
+use super::tree::Tree;
+use etcd_base::pb::KeyValue;
+use etcd_base::pb::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest};
+use etcd_storage::store::Values;
+
+/// The store as of some revision. Cheap to clone, immutable, and never blocks anyone.
+///
+/// A later compaction may remove records that the view needs. Such reads fail with [`MvccError::Stale`] at the view's
+/// own revision (repeat them with a new view) and with [`MvccError::Compacted`] otherwise.
+#[derive(Clone)]
+pub struct View {
+    pub(super) tree: Tree,
+    pub(super) values: Arc<Values>,
+    pub(super) revision: i64,
+    pub(super) compact_revision: i64,
+}
+
+impl View {
+    /// The current revision; 1 in a store without writes.
+    pub fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    /// Revisions below this cannot be read; -1 in a store without compactions.
+    pub fn compact_revision(&self) -> i64 {
+        self.compact_revision
+    }
+
+    /// Number of existing keys.
+    pub fn live_count(&self) -> u64 {
+        self.tree.live()
+    }
+
+    /// Runs a range request. The header only has the view's revision.
+    pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, MvccError> {
+        self.reader().range(request)
+    }
+
+    /// Plans the response to a range request. Gives up once `wanted` returns that nobody is waiting for it.
+    pub fn answer_range(
+        &self,
+        request: &RangeRequest,
+        wanted: &dyn Fn() -> bool,
+    ) -> Result<Answer, MvccError> {
+        let reader = self.reader();
+        StateReader { wanted, ..reader }.answer_range(request)
+    }
+
+    /// Plans the response to a transaction for which [`is_read_only`](super::is_read_only) is true, like
+    /// [`View::answer_range`].
+    pub fn answer_txn(
+        &self,
+        request: &TxnRequest,
+        wanted: &dyn Fn() -> bool,
+    ) -> Result<Answer, MvccError> {
+        let reader = self.reader();
+        StateReader { wanted, ..reader }.answer_txn(request)
+    }
+
+    /// A key's pair at a main revision; 0 or less for the current one.
+    pub fn get(&self, key: &[u8], revision: i64) -> Result<Option<KeyValue>, MvccError> {
+        let reader = self.reader();
+        reader.pair(key, reader.at(revision)?)
+    }
+
+    pub(super) fn reader(&self) -> StateReader<'_> {
+        StateReader {
+            tree: &self.tree,
+            values: &self.values,
+            own: None,
+            revision: self.revision,
+            compact_revision: self.compact_revision,
+            wanted: ALWAYS,
+        }
+    }
+}

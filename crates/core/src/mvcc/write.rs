@@ -1,0 +1,330 @@
+//! [`WriteTxn`]: builds the changes of one revision.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::MvccError;
+use super::engine::Mvcc;
+use super::leaf::Head;
+use super::operations::{self, Operations};
+use super::range::KeyRange;
+use super::read::{ALWAYS, StateReader, header};
+use super::record::{key_of, stored_bytes, tombstone};
+use super::txn::{Checks, branch, decide};
+use etcd_base::pb::etcdserverpb::request_op::Request;
+use etcd_base::pb::etcdserverpb::response_op::Response;
+use etcd_base::pb::etcdserverpb::{
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    ResponseOp, TxnRequest, TxnResponse,
+};
+use etcd_base::pb::{KeyValue, KeyValueFields};
+use etcd_base::types::Revision;
+use etcd_storage::store::{Change, RevisionRow, StoreError};
+
+/// A response, and the changes of the revision that the request created, if any.
+pub type Applied<R> = (R, Option<Arc<[Change]>>);
+
+impl Mvcc {
+    /// Starts a write.
+    pub fn write(&mut self) -> WriteTxn<'_> {
+        let changes = std::mem::take(&mut self.changes);
+        debug_assert!(changes.is_empty(), "a write was not finished");
+        WriteTxn {
+            mvcc: self,
+            changes,
+            done: Operations::default(),
+        }
+    }
+
+    pub fn put(
+        &mut self,
+        request: &PutRequest,
+        lease_exists: &dyn Fn(i64) -> bool,
+    ) -> Result<Applied<PutResponse>, MvccError> {
+        let mut write = self.write();
+        Checks::new(&write.reader(), lease_exists).put(request)?;
+        let response = write.put(request)?;
+        Ok((response, write.finish()))
+    }
+
+    pub fn delete_range(
+        &mut self,
+        request: &DeleteRangeRequest,
+    ) -> Result<Applied<DeleteRangeResponse>, MvccError> {
+        let mut write = self.write();
+        let response = write.delete_range(request)?;
+        Ok((response, write.finish()))
+    }
+
+    /// Runs a transaction completely, or not at all if an operation in the chosen branches is rejected.
+    pub fn txn(
+        &mut self,
+        request: &TxnRequest,
+        lease_exists: &dyn Fn(i64) -> bool,
+    ) -> Result<Applied<TxnResponse>, MvccError> {
+        let mut write = self.write();
+        let response = write.txn(request, lease_exists)?;
+        Ok((response, write.finish()))
+    }
+}
+
+/// A write. All its changes share a main revision and become visible together with [`finish`](Self::finish).
+///
+/// Every write must be finished. Puts have preconditions (their lease exists, and so does a key whose value or lease is
+/// to be kept), which [`Mvcc::put`] and [`Mvcc::txn`] check beforehand.
+#[must_use = "a write must be finished"]
+pub struct WriteTxn<'a> {
+    mvcc: &'a mut Mvcc,
+    changes: Vec<Change>,
+    done: Operations,
+}
+
+impl WriteTxn<'_> {
+    /// The current revision as seen by this write: the new one once it has changed something.
+    pub fn revision(&self) -> i64 {
+        self.mvcc.revision + i64::from(!self.changes.is_empty())
+    }
+
+    pub fn put(&mut self, request: &PutRequest) -> Result<PutResponse, MvccError> {
+        self.done.ranges += u64::from(operations::reads(request));
+        let previous = match request.prev_kv || request.ignore_value {
+            true => self.reader().pair(&request.key, self.revision()),
+            false => Ok(None),
+        };
+        let previous = match request.ignore_value {
+            true => previous?,
+            false => self.for_answer(previous)?,
+        };
+        let value = match &previous {
+            Some(pair) if request.ignore_value => pair.fields().value,
+            None if request.ignore_value => return Err(MvccError::KeyNotFound),
+            _ => request.value.clone(),
+        };
+        self.put_value(request, value)?;
+        Ok(PutResponse {
+            header: header(self.revision()),
+            prev_kv: previous.filter(|_| request.prev_kv),
+        })
+    }
+
+    fn put_value(&mut self, request: &PutRequest, value: Bytes) -> Result<(), MvccError> {
+        self.done.put(request.key.len() + value.len());
+        let revision = self.next();
+        let mut pair = KeyValueFields {
+            key: request.key.clone(),
+            create_revision: revision.main,
+            mod_revision: revision.main,
+            version: 1,
+            value,
+            lease: request.lease,
+        };
+        if request.ignore_lease {
+            let head = self.mvcc.tree.head(&request.key);
+            let head = head.filter(|head| !head.is_tombstone());
+            pair.lease = head.ok_or(MvccError::KeyNotFound)?.lease;
+        }
+        let mut record = Bytes::new();
+        let previous = self.mvcc.tree.put(&request.key, |previous| {
+            if let Some(previous) = previous.filter(|previous| !previous.is_tombstone()) {
+                pair.create_revision = previous.create_revision;
+                pair.version = previous.version + 1;
+            }
+            record = pair.encode_to_vec().into();
+            Head {
+                revision,
+                create_revision: pair.create_revision,
+                version: pair.version,
+                lease: pair.lease,
+                record_bytes: record.len() as u32,
+            }
+        });
+        let row = RevisionRow {
+            revision,
+            tombstone: false,
+            // A slice of the record, so that the change does not keep the whole request in memory.
+            key: key_of(&record, request.key.len()),
+            create_revision: pair.create_revision,
+            version: pair.version,
+            lease: pair.lease,
+            record_bytes: record.len() as u32,
+        };
+        self.changed(row, record, previous);
+        Ok(())
+    }
+
+    pub fn delete_range(
+        &mut self,
+        request: &DeleteRangeRequest,
+    ) -> Result<DeleteRangeResponse, MvccError> {
+        self.done.deletes += 1;
+        self.done.ranges += u64::from(request.prev_kv);
+        let range = KeyRange::new(&request.key, &request.range_end);
+        let at = self.revision();
+        let (mut keys, mut revisions) = (Vec::new(), Vec::new());
+        let _ = self.mvcc.tree.walk(&range, at, 0, |found| {
+            keys.push(found.key.to_vec());
+            revisions.push(found.revision);
+            ControlFlow::<()>::Continue(())
+        });
+        let prev_kvs = match request.prev_kv {
+            true => self.reader().records(&revisions, at),
+            false => Ok(Vec::new()),
+        };
+        let prev_kvs = self.for_answer(prev_kvs)?;
+        for key in &keys {
+            self.delete(key);
+        }
+        Ok(DeleteRangeResponse {
+            header: header(self.revision()),
+            deleted: keys.len() as i64,
+            prev_kvs: prev_kvs.into_iter().map(KeyValue::from_encoded).collect(),
+        })
+    }
+
+    /// Deletes those of the given keys that exist, in the given order. Returns their number.
+    pub fn delete_keys(&mut self, keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> usize {
+        let before = self.changes.len();
+        for key in keys {
+            self.done.deletes += 1;
+            let head = self.mvcc.tree.head(key.as_ref());
+            if head.is_some_and(|head| !head.is_tombstone()) {
+                self.delete(key.as_ref());
+            }
+        }
+        self.changes.len() - before
+    }
+
+    /// Deletes an existing key.
+    fn delete(&mut self, key: &[u8]) {
+        let revision = self.next();
+        let record = tombstone(key);
+        let head = Head::tombstone(revision, record.len() as u32);
+        let previous = self.mvcc.tree.put(key, |_| head);
+        let row = RevisionRow {
+            revision,
+            tombstone: true,
+            key: key_of(&record, key.len()),
+            create_revision: 0,
+            version: 0,
+            lease: 0,
+            record_bytes: head.record_bytes,
+        };
+        self.changed(row, record, previous);
+    }
+
+    /// Runs a range request on the state including this write's changes.
+    pub fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, MvccError> {
+        self.done.ranges += 1;
+        let response = self.reader().range(request);
+        self.for_answer(response)
+    }
+
+    /// Handles a read that only the response needs. If a record is damaged, the result is empty and the error is
+    /// reported with the response.
+    fn for_answer<T: Default>(&mut self, read: Result<T, MvccError>) -> Result<T, MvccError> {
+        match read {
+            Err(MvccError::Store(error @ StoreError::DamagedRecord { .. })) => {
+                self.mvcc.unread.get_or_insert(error);
+                Ok(T::default())
+            }
+            read => read,
+        }
+    }
+
+    /// Runs a transaction, or rejects it before anything has changed.
+    pub(super) fn txn(
+        &mut self,
+        request: &TxnRequest,
+        lease_exists: &dyn Fn(i64) -> bool,
+    ) -> Result<TxnResponse, MvccError> {
+        let reader = self.reader();
+        let mut path = Vec::new();
+        decide(&reader, request, &mut path)?;
+        let steps = || path.iter().copied();
+        Checks::new(&reader, lease_exists).txn(request, &mut steps())?;
+        let decided = Operations::of_decisions(request, &mut steps());
+        self.mvcc.operations.add(&decided);
+        let mut response = self.run(request, &mut steps())?;
+        response.header = header(self.revision());
+        Ok(response)
+    }
+
+    /// Runs the operations in the chosen branches. They have been checked, so only the database can fail.
+    fn run(
+        &mut self,
+        request: &TxnRequest,
+        steps: &mut impl Iterator<Item = bool>,
+    ) -> Result<TxnResponse, MvccError> {
+        let succeeded = steps.next().unwrap_or_default();
+        let ops = branch(request, succeeded);
+        let mut responses = Vec::with_capacity(ops.len());
+        for op in ops {
+            let response = match &op.request {
+                Some(Request::RequestRange(range)) => Response::ResponseRange(self.range(range)?),
+                Some(Request::RequestPut(put)) => Response::ResponsePut(self.put(put)?),
+                Some(Request::RequestDeleteRange(delete)) => {
+                    Response::ResponseDeleteRange(self.delete_range(delete)?)
+                }
+                Some(Request::RequestTxn(nested)) => {
+                    Response::ResponseTxn(self.run(nested, steps)?)
+                }
+                None => {
+                    responses.push(ResponseOp::default());
+                    continue;
+                }
+            };
+            responses.push(ResponseOp {
+                response: Some(response),
+            });
+        }
+        Ok(TxnResponse {
+            header: header(0),
+            succeeded,
+            responses,
+        })
+    }
+
+    /// Commits the changes as the new current revision and returns them. Returns `None` if there are none; the revision
+    /// then stays the same.
+    pub fn finish(mut self) -> Option<Arc<[Change]>> {
+        let mut changes = std::mem::take(&mut self.changes);
+        let batch: Option<Arc<[Change]>> =
+            (!changes.is_empty()).then(|| changes.drain(..).collect());
+        self.mvcc.changes = changes;
+        self.mvcc.operations.add(&self.done);
+        if let Some(batch) = &batch {
+            self.mvcc.revision += 1;
+            self.mvcc.values.push(Arc::clone(batch));
+        }
+        batch
+    }
+
+    fn reader(&self) -> StateReader<'_> {
+        StateReader {
+            tree: &self.mvcc.tree,
+            values: &self.mvcc.values,
+            own: Some(&self.changes),
+            revision: self.revision(),
+            compact_revision: self.mvcc.compact_revision,
+            wanted: ALWAYS,
+        }
+    }
+
+    fn next(&self) -> Revision {
+        Revision::new(self.mvcc.revision + 1, self.changes.len() as i64)
+    }
+
+    fn changed(&mut self, row: RevisionRow, record: Bytes, previous: Option<Head>) {
+        self.mvcc.stored_bytes += stored_bytes(row.record_bytes, row.tombstone);
+        let previous = previous.filter(|previous| !previous.is_tombstone());
+        self.changes.push(Change {
+            row,
+            record,
+            previous: previous.map(|previous| previous.revision),
+            previous_lease: previous.map_or(0, |previous| previous.lease),
+        });
+    }
+}

@@ -1,0 +1,882 @@
+//! [`Core`]: one member of a raft group, with inputs and outputs. See the parent module for the rules.
+
+mod alone;
+
+use std::collections::{BTreeSet, VecDeque};
+
+use ::raft::{RawNode, Ready, SnapshotStatus};
+use bytes::Bytes;
+use raft_proto::eraftpb::{
+    ConfChange, ConfState, Entry, EntryType, HardState, Message, MessageType, Snapshot,
+};
+
+use super::conf_change::{self, ConfChangeRefused};
+use super::config::Config;
+use super::lines::{LineKind, LineLevel, Lines};
+use super::log::Log;
+use super::output::{
+    CoreStatus, Fetch, MemberProgress, Output, ProgressState, Role, SoftState, Write,
+};
+use super::reads::{self, Reads};
+use super::refused::ProposalRefused;
+use super::restore::{self, CoreError, Restored};
+use super::validate::{self, Rejected};
+use etcd_base::fault::{Fault, is_planted};
+
+/// A write not yet confirmed by the disk.
+struct Outstanding {
+    number: u64,
+    /// The term that it makes durable.
+    term: u64,
+    /// Ticks since all earlier writes were completed.
+    age_ticks: usize,
+    /// The last entry of the snapshot it contains.
+    snapshot: Option<u64>,
+}
+
+/// Messages that depend on a write but are not part of it.
+struct Held {
+    after: u64,
+    messages: Vec<Message>,
+}
+
+/// See the module `raft`.
+pub struct Core {
+    config: Config,
+    node: RawNode<Log>,
+    lines: Lines,
+    reads: Reads,
+    outstanding: VecDeque<Outstanding>,
+    held: VecDeque<Held>,
+    released: Vec<Message>,
+    /// See `Output::install`.
+    install: Option<u64>,
+    /// Number of the latest `Ready`.
+    newest: u64,
+    /// The term on disk.
+    persisted_term: u64,
+    /// The hard state of the latest write.
+    written: HardState,
+    /// Term and index of the latest entry acknowledged to a leader.
+    acknowledged: (u64, u64),
+    /// The last index reported as applied; `raft` is told once it is durable too.
+    applied: u64,
+    /// The commit index when the configuration last changed. Members that it removed may have applied as much.
+    shared_commit: u64,
+    /// Number of campaigns started by this process; distinguishes election timeouts within a term.
+    campaigns: u64,
+    /// Whether it gives up leadership as soon as possible.
+    is_leaving: bool,
+    snapshots_asked: BTreeSet<u64>,
+    /// First entries of the ranges being read from disk.
+    fetching: BTreeSet<u64>,
+    announced: SoftState,
+}
+
+impl Core {
+    /// Starts a member from its state on disk.
+    ///
+    /// # Errors
+    /// The parts of `restored` contradict each other, or the configuration is invalid.
+    pub fn new(config: Config, restored: Restored) -> Result<Self, CoreError> {
+        let hard_state = restore::check(&restored)?;
+        let Restored {
+            conf_state,
+            applied,
+            snapshot,
+            entries,
+            hard_state: on_disk,
+        } = restored;
+        let is_repeated = is_planted(Fault::ApplyTwice) && applied > snapshot.0;
+        let raft_config = config.to_raft(applied - u64::from(is_repeated));
+        raft_config
+            .validate()
+            .map_err(|error| CoreError::Config(error.to_string()))?;
+
+        let lines = Lines::new(config.id);
+        lines.configuration(&conf_state);
+        let log = Log::new((hard_state.clone(), conf_state.clone()), snapshot, &entries);
+        let node = RawNode::new(&raft_config, log, &lines.logger())
+            .map_err(|error| CoreError::Raft(error.to_string()))?;
+        let raft_log = &node.raft.raft_log;
+        let members: Vec<_> = conf_state
+            .voters
+            .iter()
+            .map(|id| format!("{id:x}"))
+            .collect();
+        lines.push(
+            LineLevel::Info,
+            LineKind::General,
+            format!(
+                "newRaft {:x} [peers: [{}], term: {}, commit: {}, applied: {}, lastindex: {}, lastterm: {}]",
+                config.id,
+                members.join(","),
+                hard_state.term,
+                hard_state.commit,
+                applied,
+                raft_log.last_index(),
+                raft_log.last_term(),
+            ),
+        );
+        let mut core = Self {
+            reads: Reads::new(config.id, config.seed),
+            node,
+            lines,
+            outstanding: VecDeque::new(),
+            held: VecDeque::new(),
+            released: Vec::new(),
+            install: None,
+            newest: 0,
+            persisted_term: hard_state.term,
+            written: on_disk,
+            acknowledged: (0, 0),
+            applied,
+            shared_commit: 0,
+            campaigns: 0,
+            is_leaving: false,
+            snapshots_asked: BTreeSet::new(),
+            fetching: BTreeSet::new(),
+            announced: SoftState {
+                term: hard_state.term,
+                ..SoftState::default()
+            },
+            config,
+        };
+        core.settle_election_timeout();
+        Ok(core)
+    }
+
+    /// Signals that one heartbeat interval has passed.
+    pub fn tick(&mut self) {
+        let is_leader = self.node.raft.state == Role::Leader;
+        if is_leader || self.can_campaign() {
+            let raft = &self.node.raft;
+            let is_due = raft.election_elapsed + 1 >= raft.randomized_election_timeout();
+            self.campaigns += u64::from(!is_leader && is_due && raft.promotable());
+            self.node.tick();
+        } else if self.node.raft.state == Role::Follower {
+            // Time continues, so that a campaign can start with the first tick after the disk has recovered.
+            self.node.raft.election_elapsed += 1;
+        }
+        // A candidate's time starts when its requests are sent, which is after its write.
+        let view = self.read_view();
+        self.reads
+            .tick(&view, self.config.election_ticks.div_ceil(2));
+        self.settle_election_timeout();
+        let patience = self.config.election_ticks;
+        let is_disk_hung = self.outstanding.front_mut().is_some_and(|write| {
+            write.age_ticks += 1;
+            write.age_ticks > patience
+        });
+        if self.is_leaving || is_disk_hung {
+            self.hand_over();
+        }
+    }
+
+    /// Processes a message from a peer.
+    ///
+    /// # Errors
+    /// The message was rejected; [`Rejected::is_malformed`] distinguishes a faulty peer from a late message.
+    pub fn step(&mut self, mut message: Message) -> Result<(), Rejected> {
+        validate::validate(&mut message, &self.validation_view())?;
+        let is_leader = self.node.raft.state == Role::Leader;
+        let kind = message.get_msg_type();
+        if is_leader && kind == MessageType::MsgReadIndex && message.from == self.config.id {
+            // Sent as a follower and forwarded back to this member, which now leads and has already requeued the round.
+            return Ok(());
+        }
+        if is_leader && kind == MessageType::MsgReadIndex {
+            let view = self.read_view();
+            self.reads.ask_for_follower(message, &view);
+            return Ok(());
+        }
+        if kind == MessageType::MsgPropose {
+            self.can_propose().map_err(Rejected::Proposal)?;
+        }
+        let from = message.from;
+        let is_notice = self.is_commit_notice(&message);
+        let result = self.node.step(message).map_err(|error| match error {
+            ::raft::Error::StepPeerNotFound => Rejected::NotMember(from),
+            ::raft::Error::ProposalDropped => Rejected::Proposal(ProposalRefused::TooLarge),
+            error => Rejected::Raft(error.to_string()),
+        });
+        if is_notice {
+            let messages = &mut self.node.raft.msgs;
+            messages.pop_if(|last| is_acknowledgement(last));
+        }
+        self.settle_election_timeout();
+        result
+    }
+
+    /// Whether an append only says that entries are committed which this member has already acknowledged. A quarter of
+    /// all messages would be answers to that. If the acknowledgement was lost, the leader asks again after a heartbeat,
+    /// with an append that commits nothing new here, however far the leader is.
+    fn is_commit_notice(&self, message: &Message) -> bool {
+        let (term, index) = self.acknowledged;
+        message.get_msg_type() == MessageType::MsgAppend
+            && message.entries.is_empty()
+            && message.term == term
+            && term == self.node.raft.term
+            && message.index <= index
+            && message.commit.min(message.index) > self.node.raft.raft_log.committed
+    }
+
+    /// Whether the snapshot at `index`, which was just stepped, replaces log and state. Otherwise this member already
+    /// has its contents.
+    #[must_use]
+    pub fn takes_snapshot(&self, index: u64) -> bool {
+        let taken = self.node.snap();
+        taken.is_some_and(|snapshot| snapshot.get_metadata().index == index)
+    }
+
+    /// Whether a proposal would currently be accepted or forwarded.
+    ///
+    /// # Errors
+    /// The reason if not.
+    pub fn can_propose(&self) -> Result<(), ProposalRefused> {
+        let raft = &self.node.raft;
+        match raft.state {
+            Role::Leader if raft.lead_transferee.is_some() => Err(ProposalRefused::Transferring),
+            Role::Leader => Ok(()),
+            Role::Follower if raft.leader_id != 0 => Ok(()),
+            _ => Err(ProposalRefused::NoLeader),
+        }
+    }
+
+    /// Whether another member's proposal would be accepted or forwarded now. `raft` replaces a membership change by an
+    /// empty entry while the previous one has not been applied.
+    pub(super) fn can_take(&self, proposal: &Message) -> bool {
+        let raft = &self.node.raft;
+        let is_pending = raft.state == Role::Leader && raft.has_pending_conf();
+        self.can_propose().is_ok() && !(is_pending && proposal.entries.iter().any(is_conf_change))
+    }
+
+    /// Begins to hand over if another member's proposal removes this one, which leads. The next leader then takes the proposal.
+    /// Otherwise there would be no leader for an election timeout.
+    pub(super) fn make_way(&mut self, proposal: &Message) {
+        let own = self.node.raft.id;
+        let removes_leader = proposal.entries.iter().any(|entry| {
+            let change = is_conf_change(entry).then(|| conf_change::decode(&entry.data));
+            matches!(change, Some(Ok(change)) if conf_change::removes(&change, own))
+        });
+        if removes_leader && self.can_take(proposal) {
+            self.hand_over();
+        }
+    }
+
+    /// Proposes entries, either all or none. On a follower they are sent to the leader, which may still drop them.
+    ///
+    /// # Errors
+    /// The entries were rejected.
+    pub fn propose(&mut self, payloads: Vec<Bytes>) -> Result<(), ProposalRefused> {
+        if payloads.is_empty() {
+            return Ok(());
+        }
+        let entry = |data| Entry {
+            data,
+            ..Entry::default()
+        };
+        self.propose_entries(payloads.into_iter().map(entry).collect())
+    }
+
+    /// Proposes a configuration change, encoded as etcd's `ConfChange`. Only one may be pending: the leader rejects a
+    /// second one here, where `raft` would silently replace it with an empty entry.
+    ///
+    /// # Errors
+    /// The change was rejected.
+    pub fn propose_conf_change(&mut self, payload: Bytes) -> Result<(), ProposalRefused> {
+        conf_change::decode(&payload).map_err(|_| ProposalRefused::Malformed)?;
+        self.can_propose()?;
+        let raft = &self.node.raft;
+        if raft.state == Role::Leader && raft.has_pending_conf() {
+            return Err(ProposalRefused::PendingConfChange);
+        }
+        let entry_type = EntryType::EntryConfChange as i32;
+        self.propose_entries(vec![Entry {
+            entry_type,
+            data: payload,
+            ..Entry::default()
+        }])
+    }
+
+    fn propose_entries(&mut self, entries: Vec<Entry>) -> Result<(), ProposalRefused> {
+        self.can_propose()?;
+        let mut message = Message {
+            from: self.config.id,
+            entries,
+            ..Message::default()
+        };
+        message.set_msg_type(MessageType::MsgPropose);
+        // Other reasons for which `raft` drops proposals were excluded above.
+        self.node
+            .step(message)
+            .map_err(|_| ProposalRefused::TooLarge)
+    }
+
+    /// Requests the index that a linearizable read must wait for. The ticket is returned once in `Output::reads`. It
+    /// stays pending while there is no leader; timeouts are up to the caller.
+    pub fn read_index(&mut self, ticket: u64) {
+        let view = self.read_view();
+        self.reads.ask(ticket, &view);
+    }
+
+    /// Confirms that writes up to and including this number are on disk.
+    pub fn persisted(&mut self, number: u64) {
+        let done = self.outstanding.iter();
+        let done = done.take_while(|write| write.number <= number).count();
+        if done == 0 {
+            return;
+        }
+        for write in self.outstanding.drain(..done) {
+            self.persisted_term = write.term;
+            self.install = write.snapshot.or(self.install);
+        }
+        // Later outputs without a write do not depend on the disk.
+        let settled = if self.outstanding.is_empty() {
+            self.newest
+        } else {
+            number
+        };
+        self.node.on_persist_ready(settled);
+        let due = self.held.iter().take_while(|held| held.after <= number);
+        let due = self.held.drain(..due.count());
+        self.released.extend(due.flat_map(|held| held.messages));
+        self.settle_applied();
+    }
+
+    /// Confirms that the state machine has applied entries up to and including this index.
+    pub fn applied(&mut self, index: u64) {
+        self.applied = self.applied.max(index);
+        self.settle_applied();
+    }
+
+    /// Applies a committed configuration change that the state machine has accepted. Returns the new configuration.
+    ///
+    /// # Errors
+    /// The change is invalid; the configuration is unchanged.
+    pub fn apply_conf_change(
+        &mut self,
+        change: &ConfChange,
+    ) -> Result<ConfState, ConfChangeRefused> {
+        conf_change::check(change)?;
+        if !conf_change::concerns_raft(change) {
+            return Ok(self.conf_state());
+        }
+        let conf_state = self
+            .node
+            .apply_conf_change(change)
+            .map_err(|error| ConfChangeRefused::Contradiction(error.to_string()))?;
+        self.lines.configuration(&conf_state);
+        self.shared_commit = self.node.raft.raft_log.committed;
+        self.snapshots_asked
+            .retain(|&id| self.node.raft.prs().get(id).is_some());
+        let raft = &mut self.node.raft;
+        if !raft.promotable() && raft.state != Role::Follower {
+            // `raft` would continue to lead and panic at the next commit because it has no progress of its own. Notify
+            // the others of this commit, then step down.
+            raft.ping();
+            let term = raft.term;
+            raft.become_follower(term, 0);
+            self.settle_election_timeout();
+        }
+        Ok(conf_state)
+    }
+
+    /// Transfers leadership to a voter, whoever leads now. Gives up after an election timeout.
+    pub fn transfer_leader(&mut self, to: u64) {
+        self.node.transfer_leader(to);
+    }
+
+    /// Prepares for shutdown: if this member leads, it transfers leadership as soon as another member can take over.
+    pub fn leave(&mut self) {
+        self.is_leaving = true;
+        self.hand_over();
+    }
+
+    /// Transfers leadership to the connected voter with the longest log.
+    fn hand_over(&mut self) {
+        let raft = &self.node.raft;
+        if raft.state != Role::Leader || raft.lead_transferee.is_some() {
+            return;
+        }
+        let is_voter = |id: &u64| *id != raft.id && !raft.prs().conf().learners().contains(id);
+        let voters = raft.prs().iter().filter(|(id, _)| is_voter(id));
+        let active = voters.filter(|(_, progress)| progress.recent_active);
+        // A member that stopped a moment ago still counts as active.
+        let next = active.max_by_key(|(id, progress)| {
+            let is_connected = progress.state == ProgressState::Replicate;
+            (is_connected, progress.matched, **id)
+        });
+        if let Some((&id, _)) = next {
+            self.node.transfer_leader(id);
+        }
+    }
+
+    /// Skips most of an election timeout unless there is a leader. Members that start together need not wait for one.
+    pub fn hurry(&mut self) {
+        let raft = &mut self.node.raft;
+        if raft.state == Role::Follower && raft.leader_id == 0 {
+            let passed = self.config.election_ticks.saturating_sub(2);
+            raft.election_elapsed = raft.election_elapsed.max(passed);
+        }
+    }
+
+    /// Whether this member is a learner.
+    #[must_use]
+    pub fn is_learner(&self) -> bool {
+        let raft = &self.node.raft;
+        raft.prs().conf().learners().contains(&raft.id)
+    }
+
+    /// Reports that a message to this member could not be sent.
+    pub fn report_unreachable(&mut self, id: u64) {
+        self.node.report_unreachable(id);
+    }
+
+    /// Reports whether a snapshot message to this member was delivered.
+    pub fn report_snapshot(&mut self, id: u64, is_delivered: bool) {
+        if is_planted(Fault::LoseSnapshotReport) {
+            return;
+        }
+        let status = match is_delivered {
+            true => SnapshotStatus::Finish,
+            false => SnapshotStatus::Failure,
+        };
+        self.node.report_snapshot(id, status);
+    }
+
+    /// Responds to `Output::snapshots_wanted` with a snapshot at an applied index for member `to`, or with none if it
+    /// could not be created. Returns whether the next output contains the message; it does not if the snapshot is no
+    /// longer needed, or is older than the start of the log.
+    pub fn offer_snapshot(&mut self, to: u64, snapshot: Option<Snapshot>) -> bool {
+        self.snapshots_asked.remove(&to);
+        let Some(snapshot) = snapshot else {
+            return false;
+        };
+        let raft = &mut self.node.raft;
+        let metadata = snapshot.get_metadata();
+        let fits = metadata.index + 1 >= raft.store().first_index()
+            && metadata.index <= raft.raft_log.applied
+            && raft.store().term_at(metadata.index) == Some(metadata.term);
+        if raft.state != Role::Leader || !fits {
+            return false;
+        }
+        let Some(progress) = raft.mut_prs().get_mut(to) else {
+            return false;
+        };
+        if progress.state == ProgressState::Snapshot {
+            return false;
+        }
+        progress.resume();
+        raft.mut_store().offer(to, snapshot);
+        raft.send_append(to);
+        raft.mut_store().withdraw()
+    }
+
+    /// Records a durable checkpoint at `index`. Returns the index after which other members still need the log;
+    /// everything up to it may be removed from disk.
+    pub fn checkpointed(&mut self, index: u64) -> u64 {
+        let log = self.node.store();
+        let is_behind = |(id, progress): (&u64, &::raft::Progress)| {
+            let received = match progress.state {
+                _ if *id == self.config.id => return None,
+                ProgressState::Snapshot => return Some(progress.pending_snapshot),
+                // Includes a snapshot that it has not acknowledged yet.
+                ProgressState::Probe => progress.next_idx - 1,
+                ProgressState::Replicate => progress.matched,
+            };
+            let is_served = self.config.catch_up_bytes > 0 || received > progress.matched;
+            (progress.recent_active && is_served).then_some(received)
+        };
+        let members = self.node.raft.prs().iter();
+        let mut kept_behind = index
+            .saturating_sub(self.config.catch_up_entries)
+            .min(self.node.raft.raft_log.applied);
+        if members.len() > 1 {
+            kept_behind = kept_behind.min(log.newest(self.config.catch_up_bytes));
+        }
+        if let Some(lagging) = members.filter_map(is_behind).min() {
+            kept_behind = kept_behind.min(lagging.max(log.newest(self.config.lag_bytes_max)));
+        }
+        self.node.mut_store().compact(kept_behind);
+        kept_behind
+    }
+
+    /// Responds to `Output::fetches` with the requested entries, or the first of them; none if they are no longer on
+    /// disk.
+    pub fn fetched(&mut self, fetch: &Fetch, entries: Vec<Entry>) {
+        self.fetching.remove(&fetch.first);
+        let Some(last) = entries.last().map(|entry| entry.index) else {
+            // Followers that need them get a snapshot.
+            return self.node.mut_store().compact(fetch.last);
+        };
+        let raft = &mut self.node.raft;
+        if raft.state != Role::Leader {
+            return;
+        }
+        raft.mut_store().lay_out(entries);
+        for id in raft.prs().iter().map(|(&id, _)| id).collect::<Vec<_>>() {
+            let mut sent = fetch.first - 1;
+            while let Some(progress) = raft.prs().get(id)
+                && (sent + 1..=last).contains(&progress.next_idx)
+                && !progress.is_paused()
+                && id != raft.id
+            {
+                sent = progress.next_idx;
+                raft.send_append(id);
+            }
+        }
+        raft.mut_store().lay_out(Vec::new());
+    }
+
+    /// Number of writes not yet on disk.
+    #[must_use]
+    pub fn writes_in_flight(&self) -> usize {
+        self.outstanding.len()
+    }
+
+    /// Campaigns immediately if there is no other voter: a single-member cluster need not wait for a timeout.
+    pub fn lead_if_alone(&mut self) {
+        if !self.node.raft.promotable() || !self.node.raft.prs().is_singleton() {
+            return;
+        }
+        self.lines.leads_alone();
+        for _ in 0..2 * self.config.election_ticks {
+            if self.node.raft.state != Role::Leader {
+                self.tick();
+            }
+        }
+    }
+
+    /// Whether this member leads and has applied an entry of its term. Its state then includes everything acknowledged
+    /// before its term, including by itself before a restart.
+    #[must_use]
+    pub fn has_applied_own_term(&self) -> bool {
+        let raft = &self.node.raft;
+        raft.state == Role::Leader && self.term_at(raft.raft_log.applied) == Some(raft.term)
+    }
+
+    /// Whether [`Core::take_output`] would return anything.
+    #[must_use]
+    pub fn has_output(&self) -> bool {
+        let view = self.read_view();
+        self.node.has_ready()
+            || !self.released.is_empty()
+            || self.install.is_some()
+            || self.reads.has_ready()
+            || self.reads.can_open(&view)
+            || self.node.store().has_wishes()
+            || !self.lines.is_empty()
+    }
+
+    /// Collects the work caused by inputs since the last call.
+    pub fn take_output(&mut self) -> Output {
+        self.open_reads();
+        let mut output = Output {
+            messages: std::mem::take(&mut self.released),
+            install: self.install.take(),
+            ..Output::default()
+        };
+        if self.node.has_ready() {
+            self.take_ready(&mut output);
+        }
+        let view = self.read_view();
+        self.reads.settle(&view);
+        output.reads = self.reads.take_ready();
+        let (from, term) = (self.config.id, view.term);
+        let responses = self.reads.take_responses().into_iter();
+        output.messages.extend(responses.map(|response| Message {
+            from,
+            term,
+            ..response
+        }));
+        output.state = self.announce();
+        for id in self.node.mut_store().take_snapshots_wanted() {
+            if self.snapshots_asked.insert(id) {
+                output.snapshots_wanted.push(id);
+            }
+        }
+        if self.node.mut_store().take_entries_wanted() {
+            output.fetches = self.fetches();
+        }
+        let raft = &mut self.node.raft;
+        let applied = raft.raft_log.applied;
+        // A single member has no followers.
+        let log_bytes_max = match raft.prs().iter().len() {
+            0 | 1 => 0,
+            _ => self.config.log_bytes_max,
+        };
+        raft.mut_store().trim(applied, log_bytes_max);
+        output.lines = self.lines.take();
+        output
+    }
+
+    #[must_use]
+    pub fn status(&self) -> CoreStatus {
+        let raft = &self.node.raft;
+        let mut progress: Vec<_> = match raft.state {
+            Role::Leader => raft
+                .prs()
+                .iter()
+                .map(|(&id, progress)| self.progress(id, progress))
+                .collect(),
+            _ => Vec::new(),
+        };
+        progress.sort_unstable_by_key(|member| member.id);
+        CoreStatus {
+            id: raft.id,
+            term: raft.term,
+            vote: raft.vote,
+            role: raft.state,
+            leader: raft.leader_id,
+            commit: raft.raft_log.committed,
+            applied: raft.raft_log.applied,
+            persisted: raft.raft_log.persisted,
+            first_index: raft.raft_log.first_index(),
+            last_index: raft.raft_log.last_index(),
+            log_bytes: raft.store().bytes(),
+            progress,
+        }
+    }
+
+    fn progress(&self, id: u64, progress: &::raft::Progress) -> MemberProgress {
+        MemberProgress {
+            id,
+            is_learner: self.node.raft.prs().conf().learners().contains(&id),
+            matched: progress.matched,
+            next: progress.next_idx,
+            state: progress.state,
+            recent_active: progress.recent_active || id == self.config.id,
+        }
+    }
+
+    /// Index of the last entry.
+    #[must_use]
+    pub fn last_index(&self) -> u64 {
+        self.node.raft.raft_log.last_index()
+    }
+
+    /// The current term, role and leader.
+    #[must_use]
+    pub fn soft_state(&self) -> SoftState {
+        let raft = &self.node.raft;
+        SoftState {
+            term: raft.term,
+            role: raft.state,
+            leader: raft.leader_id,
+        }
+    }
+
+    /// The current term, vote and commit index, to be written last in an orderly shutdown.
+    #[must_use]
+    pub fn hard_state(&self) -> HardState {
+        self.node.raft.hard_state()
+    }
+
+    /// The members as of the last applied change, sorted by ID.
+    #[must_use]
+    pub fn conf_state(&self) -> ConfState {
+        let mut conf_state = self.node.raft.prs().conf().to_conf_state();
+        conf_state.voters.sort_unstable();
+        conf_state.learners.sort_unstable();
+        conf_state
+    }
+
+    /// The term of an entry in the log, or of the one before the first.
+    #[must_use]
+    pub fn term_at(&self, index: u64) -> Option<u64> {
+        self.node.store().term_at(index)
+    }
+
+    fn take_ready(&mut self, output: &mut Output) {
+        let mut ready = self.node.ready();
+        self.newest = ready.number();
+        output.committed = ready.take_committed_entries();
+        let view = self.read_view();
+        for state in ready.take_read_states() {
+            self.reads.confirm(&state.request_ctx, state.index, &view);
+        }
+        let mut late = self.sort_messages(&mut ready, output);
+        let entries = ready.take_entries();
+        let snapshot = (!ready.snapshot().is_empty()).then(|| ready.snapshot().clone());
+        let log = self.node.mut_store();
+        if let Some(snapshot) = &snapshot {
+            let metadata = snapshot.get_metadata();
+            log.restore(metadata.index, metadata.term);
+            self.lines.configuration(metadata.get_conf_state());
+        }
+        log.append(&entries);
+        // A changed commit index alone is not worth a write, unless it commits a configuration change: if the members
+        // that saw it committed forgot that, they would need the removed members to learn it again.
+        let commits_members = output.committed.iter().any(is_conf_change);
+        let must_write = ready.must_sync() || commits_members;
+        let number = ready.number();
+        self.node.advance_append_async(ready);
+
+        if must_write {
+            let mut hard_state = self.node.raft.hard_state();
+            let is_news = hard_state != self.written;
+            self.written.clone_from(&hard_state);
+            self.outstanding.push_back(Outstanding {
+                number,
+                term: hard_state.term,
+                age_ticks: 0,
+                snapshot: snapshot.as_ref().map(|it| it.get_metadata().index),
+            });
+            if is_planted(Fault::ForgetVote) {
+                hard_state.vote = 0;
+            }
+            output.write = Some(Write {
+                number,
+                snapshot,
+                entries,
+                hard_state: is_news.then_some(hard_state),
+                // A snapshot can only be sent with its database, which the owner adds to messages of outputs.
+                messages: match late.iter().any(is_snapshot) {
+                    true => Vec::new(),
+                    false => std::mem::take(&mut late),
+                },
+            });
+        }
+        let Some(write) = self.outstanding.back() else {
+            self.node.on_persist_ready(number);
+            output.messages.extend(late);
+            return;
+        };
+        if !late.is_empty() {
+            self.held.push_back(Held {
+                after: write.number,
+                messages: late,
+            });
+        }
+    }
+
+    /// Puts messages that may be sent immediately into the output and returns those that depend on the disk.
+    fn sort_messages(&mut self, ready: &mut Ready, output: &mut Output) -> Vec<Message> {
+        let mut late = Vec::new();
+        // `raft` distinguishes the two kinds by role; what each message promises is a more precise criterion.
+        let messages = [ready.take_messages(), ready.take_persisted_messages()];
+        for message in messages.into_iter().flatten() {
+            if is_acknowledgement(&message) {
+                self.acknowledged = (message.term, message.index);
+            }
+            if may_leave(&message, self.persisted_term) || is_planted(Fault::SendBeforeSync) {
+                output.messages.push(message);
+            } else {
+                late.push(message);
+            }
+        }
+        late
+    }
+
+    /// The ranges that followers need next and that are not in memory.
+    fn fetches(&mut self) -> Vec<Fetch> {
+        let raft = &self.node.raft;
+        let waiting = raft.prs().iter().map(|(_, progress)| progress);
+        let waiting = waiting.filter(|progress| !progress.is_paused());
+        let needed = waiting.filter_map(|progress| raft.store().fetch(progress.next_idx));
+        let fetching = &mut self.fetching;
+        needed
+            .filter(|fetch| fetching.insert(fetch.first))
+            .collect()
+    }
+
+    fn open_reads(&mut self) {
+        let view = self.read_view();
+        while let Some(context) = self.reads.open(&view) {
+            self.node.read_index(context.to_vec());
+        }
+    }
+
+    fn announce(&mut self) -> Option<SoftState> {
+        let now = self.soft_state();
+        let before = std::mem::replace(&mut self.announced, now);
+        if now.leader != before.leader {
+            self.lines.leader(before.leader, now.leader, now.term);
+        }
+        (now != before).then_some(now)
+    }
+
+    /// Whether this member could win an election without causing a panic in `raft`: everything it has promised or will
+    /// promise is on disk, and the log reaches back to the applied index.
+    fn can_campaign(&self) -> bool {
+        let log = &self.node.raft.raft_log;
+        self.outstanding.is_empty()
+            && log.persisted == log.last_index()
+            && log.applied + 1 >= log.first_index()
+    }
+
+    fn settle_applied(&mut self) {
+        let log = &self.node.raft.raft_log;
+        let applied = self.applied.min(log.committed).min(log.persisted);
+        if applied > log.applied {
+            self.node.advance_apply_to(applied);
+        }
+    }
+
+    /// `raft` picks a random timeout whenever its role changes; replace it before it is used.
+    fn settle_election_timeout(&mut self) {
+        let ticks = self
+            .config
+            .election_timeout_ticks(self.node.raft.term, self.campaigns);
+        self.node.raft.set_randomized_election_timeout(ticks);
+    }
+
+    fn read_view(&self) -> reads::View {
+        let raft = &self.node.raft;
+        let is_leader = raft.state == Role::Leader;
+        reads::View {
+            term: raft.term,
+            leader: raft.leader_id,
+            is_leader,
+            committed_in_term: is_leader && raft.commit_to_current_term(),
+            is_single_voter: raft.prs().is_singleton() || is_planted(Fault::SkipReadQuorum),
+            committed: raft.raft_log.committed,
+            last_index: raft.raft_log.last_index(),
+        }
+    }
+
+    fn validation_view(&self) -> validate::View {
+        let raft = &self.node.raft;
+        validate::View {
+            id: raft.id,
+            role: raft.state,
+            term: raft.term,
+            leader: raft.leader_id,
+            last_index: raft.raft_log.last_index(),
+            can_campaign: self.can_campaign(),
+        }
+    }
+}
+
+fn is_snapshot(message: &Message) -> bool {
+    message.get_msg_type() == MessageType::MsgSnapshot
+}
+
+fn is_acknowledgement(message: &Message) -> bool {
+    message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject
+}
+
+fn is_conf_change(entry: &Entry) -> bool {
+    entry.entry_type == EntryType::EntryConfChange as i32
+}
+
+/// Whether a message promises nothing that is not on disk yet.
+fn may_leave(message: &Message, persisted_term: u64) -> bool {
+    match message.get_msg_type() {
+        MessageType::MsgHeartbeatResponse
+        | MessageType::MsgPropose
+        | MessageType::MsgReadIndex
+        | MessageType::MsgTransferLeader => true,
+        // Messages of a leader are valid once its term is durable. Usually it was before the votes arrived. A sole
+        // voter, however, wins as it votes for itself, and if its entries reached a learner before that vote is on
+        // disk, a crash could let it use the same term again.
+        MessageType::MsgAppend
+        | MessageType::MsgHeartbeat
+        | MessageType::MsgSnapshot
+        | MessageType::MsgTimeoutNow
+        | MessageType::MsgReadIndexResp => message.term <= persisted_term,
+        // Votes, vote requests and acknowledgements.
+        _ => false,
+    }
+}

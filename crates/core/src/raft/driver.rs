@@ -1,0 +1,480 @@
+//! [`Driver`]: runs a member's raft on behalf of its single owner.
+//!
+//! [`Core`] deals with entries and tickets. The driver knows who is waiting for them: it holds proposals until the log
+//! can accept them, finds the waiter of each committed entry, and releases readers once the required state is applied.
+//! Like the core it is a plain value: inputs are method calls, all resulting work is returned by
+//! [`Driver::take_actions`], and time is [`Driver::tick`]. The `raft` thread runs it with channels and a real clock,
+//! the simulation with virtual ones.
+//!
+//! The types of waiters are up to the caller: `W` for writers, `R` for readers. Each waiter is returned exactly once:
+//! with its entry, as a reader that may proceed, or as [`Refused`].
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use raft_proto::eraftpb::{Entry, Message, MessageType};
+
+use super::config::Config;
+use super::core::Core;
+use super::lines::LogLine;
+use super::output::{Fetch, Output, Role, SoftState, Write};
+use super::pending::{Pending, Refusals};
+use super::refused::{ProposalRefused, Refused};
+use super::restore::{CoreError, Restored};
+use super::validate::Rejected;
+use etcd_base::fault::{Fault, is_planted};
+
+/// Maximum size of proposals combined into one append.
+const APPEND_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of writes in progress; further proposals wait and make the next append larger.
+const WRITES_MAX: usize = 256;
+/// Maximum number of entries between commit and apply, and of proposals waiting for the log; as in etcd, further ones
+/// are rejected.
+const APPLY_GAP_MAX: u64 = 5000;
+/// Maximum size of other members' proposals that wait for a leader. Further ones are dropped, and their callers time
+/// out.
+const FORWARDED_BYTES_MAX: usize = 64 << 20;
+
+/// A future log entry.
+#[derive(Debug)]
+pub struct Proposal<W> {
+    /// ID of the request, which is also part of the data.
+    pub id: u64,
+    /// Payload of the entry.
+    pub data: Bytes,
+    /// Whoever waits for the result.
+    pub waiter: W,
+    /// Set for proposals that only the leader of this term may make, such as revocations of leases that have expired by
+    /// its clock. Under the next leader they are no longer valid, and are not proposed.
+    pub only_in_term: Option<u64>,
+}
+
+impl<W> Proposal<W> {
+    fn is_allowed(&self, state: SoftState) -> bool {
+        let leads = |term| state.role == Role::Leader && state.term == term;
+        self.only_in_term.is_none_or(leads)
+    }
+}
+
+/// Work for the owner of the driver. Every part may be empty.
+#[derive(Debug)]
+pub struct Actions<W, R> {
+    /// Send immediately.
+    pub messages: Vec<Message>,
+    /// Append to the log and sync, then call [`Core::persisted`].
+    pub write: Option<Write>,
+    /// Replace the state machine by the received snapshot that ends at this index, then call [`Driver::applied`]. From
+    /// now on, a restart finds the snapshot in the log.
+    pub install: Option<u64>,
+    /// Committed as soon as `write` is on disk, because there is no other member. Apply them then like `committed`, before
+    /// all that is returned later.
+    pub committed_by_write: Vec<(Entry, Option<W>)>,
+    /// Afterwards apply these in order, each with its waiting caller, then call [`Driver::applied`].
+    pub committed: Vec<(Entry, Option<W>)>,
+    /// Writers that get no entry.
+    pub refused: Vec<(W, Refused)>,
+    /// Readers that may proceed, or that never will.
+    pub readers: Vec<(R, Result<(), Refused>)>,
+    /// Set if term, role or leader has changed.
+    pub state: Option<SoftState>,
+    /// Read from disk, then call [`Core::fetched`].
+    pub fetches: Vec<Fetch>,
+    /// Members that need a snapshot; see [`Core::offer_snapshot`].
+    pub snapshots_wanted: Vec<u64>,
+    /// Log lines for the logger `raft`.
+    pub lines: Vec<LogLine>,
+}
+
+/// Readers with their deadlines in ticks.
+type Readers<R> = Vec<(u64, R)>;
+
+/// See the module documentation.
+pub struct Driver<W, R> {
+    /// Inputs for which the driver has no method go directly to the core.
+    pub core: Core,
+    /// Ticks since the start.
+    now: u64,
+    patience_ticks: u64,
+    /// Time after a change of leader in which proposals sent to the previous one must show up in the log.
+    leader_failure_ticks: u64,
+    /// Proposals not in the log yet, with their deadlines.
+    proposals: VecDeque<(u64, Proposal<W>)>,
+    /// The same for configuration changes, which are proposed one at a time.
+    changes: VecDeque<(u64, Proposal<W>)>,
+    /// As of the last check of proposals that are limited to a term.
+    state: SoftState,
+    /// Whether a message to the leader was lost, and none has come from it since. It would lose proposals, too.
+    is_leader_unreachable: bool,
+    pending: Pending<W>,
+    /// Proposals that other members sent to the leader, each with its deadline. They are sent only once, so they must
+    /// be kept.
+    forwarded: Vec<(u64, Message)>,
+    forwarded_bytes: usize,
+    /// Readers without a ticket.
+    new_readers: Readers<R>,
+    /// Readers waiting for a read index, by ticket.
+    asking: Vec<(u64, Readers<R>)>,
+    /// Readers waiting for an index to be applied.
+    confirmed: Vec<(u64, Readers<R>)>,
+    tickets: u64,
+    /// Index of the last committed entry.
+    committed: u64,
+    /// Index of the last entry returned to be applied.
+    handed_over: u64,
+    applied: u64,
+    /// Whether entries committed before the start are still being applied.
+    is_starting: bool,
+    refused: Refusals<W>,
+    readers: Vec<(R, Result<(), Refused>)>,
+}
+
+impl<W, R> Driver<W, R> {
+    /// Starts a member from its state on disk.
+    ///
+    /// # Errors
+    /// See [`Core::new`].
+    pub fn new(config: Config, restored: Restored) -> Result<Self, CoreError> {
+        let patience_ticks = config.request_ticks;
+        let leader_failure_ticks = 2 * config.election_ticks as u64;
+        let applied = restored.applied;
+        let core = Core::new(config, restored)?;
+        let committed = core.hard_state().commit.max(applied);
+        Ok(Self {
+            core,
+            now: 0,
+            patience_ticks,
+            leader_failure_ticks,
+            proposals: VecDeque::new(),
+            changes: VecDeque::new(),
+            state: SoftState::default(),
+            is_leader_unreachable: false,
+            pending: Pending::new(),
+            forwarded: Vec::new(),
+            forwarded_bytes: 0,
+            new_readers: Vec::new(),
+            asking: Vec::new(),
+            confirmed: Vec::new(),
+            tickets: 0,
+            committed,
+            handed_over: applied.saturating_sub(u64::from(is_planted(Fault::ApplyTwice))),
+            applied,
+            is_starting: true,
+            refused: Vec::new(),
+            readers: Vec::new(),
+        })
+    }
+
+    /// Signals that one heartbeat interval has passed.
+    pub fn tick(&mut self) {
+        self.now += 1;
+        self.core.tick();
+        self.pending.expire(self.now, &mut self.refused);
+        for waiting in [&mut self.proposals, &mut self.changes] {
+            while waiting.front().is_some_and(|(due, _)| *due <= self.now) {
+                let late = waiting.pop_front();
+                self.refused
+                    .extend(late.map(|(_, late)| (late.waiter, Refused::NoLeader)));
+            }
+        }
+        self.expire_readers();
+        let now = self.now;
+        self.forwarded.retain(|(due, _)| *due > now);
+        self.forwarded_bytes = self.forwarded.iter().map(|(_, late)| bytes(late)).sum();
+    }
+
+    /// Processes a message from a peer.
+    ///
+    /// # Errors
+    /// See [`Core::step`].
+    pub fn step(&mut self, message: Message) -> Result<(), Rejected> {
+        if message.msg_type == MessageType::MsgPropose as i32 {
+            self.core.make_way(&message);
+        }
+        let is_early = message.msg_type == MessageType::MsgPropose as i32
+            && !self.core.can_take(&message)
+            && self.forwarded_bytes < FORWARDED_BYTES_MAX;
+        if !is_early {
+            self.is_leader_unreachable &= message.from != self.state.leader;
+            return self.core.step(message);
+        }
+        self.forwarded_bytes += bytes(&message);
+        let deadline = self.now + self.patience_ticks;
+        self.forwarded.push((deadline, message));
+        Ok(())
+    }
+
+    fn can_propose(&self) -> bool {
+        !self.is_leader_unreachable && self.core.can_propose().is_ok()
+    }
+
+    /// Other members' proposals go into the log, or on to the new leader, as soon as there is one.
+    fn pass_on(&mut self) {
+        if self.forwarded.is_empty() || !self.can_propose() {
+            return;
+        }
+        self.forwarded_bytes = 0;
+        for (deadline, message) in std::mem::take(&mut self.forwarded) {
+            if self.core.can_take(&message) {
+                // Malformed ones are dropped.
+                let _ = self.core.step(message);
+            } else {
+                self.forwarded_bytes += bytes(&message);
+                self.forwarded.push((deadline, message));
+            }
+        }
+    }
+
+    /// Puts a request into the log as soon as a leader accepts it.
+    pub fn propose(&mut self, proposal: Proposal<W>) {
+        if let Some(accepted) = self.accept(proposal) {
+            self.proposals.push_back(accepted);
+        }
+    }
+
+    /// The same for a configuration change, encoded as etcd's `ConfChange`. It waits until the previous one is applied.
+    pub fn propose_conf_change(&mut self, proposal: Proposal<W>) {
+        if let Some(accepted) = self.accept(proposal) {
+            self.changes.push_back(accepted);
+        }
+    }
+
+    fn accept(&mut self, proposal: Proposal<W>) -> Option<(u64, Proposal<W>)> {
+        let not_applied = self.committed.saturating_sub(self.applied);
+        let waiting = self.proposals.len() + self.changes.len();
+        if not_applied + waiting as u64 > APPLY_GAP_MAX {
+            self.refused.push((proposal.waiter, Refused::TooMany));
+            return None;
+        }
+        if !proposal.is_allowed(self.core.soft_state()) {
+            self.refused.push((proposal.waiter, Refused::LeaderChanged));
+            return None;
+        }
+        Some((self.now + self.patience_ticks, proposal))
+    }
+
+    /// Releases a reader once everything acknowledged before this call is applied here.
+    pub fn read(&mut self, reader: R) {
+        let deadline = self.now + self.patience_ticks;
+        self.new_readers.push((deadline, reader));
+    }
+
+    /// Confirms that the state machine has applied entries up to and including this index.
+    pub fn applied(&mut self, index: u64) {
+        if index > self.applied {
+            self.applied = index;
+            self.core.applied(index);
+        }
+    }
+
+    /// See [`Core::report_unreachable`].
+    pub fn report_unreachable(&mut self, id: u64) {
+        self.is_leader_unreachable |= id == self.state.leader;
+        self.core.report_unreachable(id);
+    }
+
+    /// Index of the last entry known to be committed.
+    pub fn committed(&self) -> u64 {
+        self.committed
+    }
+
+    /// Whether something is held back until more is applied. If not, [`Driver::applied`] can be called together with
+    /// the next input.
+    pub fn awaits_applied(&self) -> bool {
+        let begins_to_lead =
+            self.core.soft_state().role == Role::Leader && !self.core.has_applied_own_term();
+        let has_changes = !self.changes.is_empty() || !self.forwarded.is_empty();
+        self.is_starting || begins_to_lead || has_changes || !self.confirmed.is_empty()
+    }
+
+    /// Returns the work caused by inputs since the last call. Call it until it returns `None`.
+    pub fn take_actions(&mut self) -> Option<Actions<W, R>> {
+        self.start();
+        self.refuse_outdated();
+        self.pass_on();
+        self.append_change();
+        self.append();
+        self.ask();
+        let has_output = self.core.has_output();
+        let output = match has_output {
+            true => self.core.take_output(),
+            false => Output::default(),
+        };
+        for ready in output.reads {
+            let is_asked = |(ticket, _): &mut (u64, _)| ready.tickets.contains(ticket);
+            let asked = self.asking.extract_if(.., is_asked);
+            self.confirmed
+                .extend(asked.map(|(_, readers)| (ready.index, readers)));
+        }
+        self.release_readers();
+        if !has_output && self.refused.is_empty() && self.readers.is_empty() {
+            return None;
+        }
+        let last = output.committed.last().map(|entry| entry.index);
+        self.committed = last.or(output.install).unwrap_or(self.committed);
+        let committed = self.hand_over(output.committed);
+        let by_write = output.write.as_ref().map(|write| &write.entries[..]);
+        let committed_by_write = match by_write {
+            Some(entries) if self.core.commits_alone(self.handed_over, entries) => {
+                self.hand_over(entries.to_vec())
+            }
+            _ => Vec::new(),
+        };
+        Some(Actions {
+            messages: output.messages,
+            write: output.write,
+            install: output.install,
+            committed_by_write,
+            committed,
+            refused: std::mem::take(&mut self.refused),
+            readers: std::mem::take(&mut self.readers),
+            state: output.state,
+            fetches: output.fetches,
+            snapshots_wanted: output.snapshots_wanted,
+            lines: output.lines,
+        })
+    }
+
+    /// Finds the callers of entries, without those that were returned before.
+    fn hand_over(&mut self, mut entries: Vec<Entry>) -> Vec<(Entry, Option<W>)> {
+        entries.retain(|entry| entry.index > self.handed_over);
+        if let Some(last) = entries.last() {
+            self.handed_over = last.index;
+        }
+        let take = |entry| {
+            let waiter = self.pending.take(&entry, &mut self.refused);
+            (entry, waiter)
+        };
+        entries.into_iter().map(take).collect()
+    }
+
+    /// Campaigns alone, if possible, once all entries committed before the start are applied: the log may contain the
+    /// change that makes this member the only one, and raft does not campaign before applying it.
+    fn start(&mut self) {
+        if self.is_starting && self.applied >= self.core.hard_state().commit {
+            self.is_starting = false;
+            self.core.lead_if_alone();
+        }
+    }
+
+    /// Rejects proposals whose leader has lost its leadership.
+    fn refuse_outdated(&mut self) {
+        let state = self.core.soft_state();
+        let before = std::mem::replace(&mut self.state, state);
+        if before == state {
+            return;
+        }
+        if state.leader != before.leader {
+            self.is_leader_unreachable = false;
+            self.pending
+                .change_leader(self.now + self.leader_failure_ticks);
+        }
+        let waiting = std::mem::take(&mut self.proposals).into_iter();
+        let (kept, late): (_, VecDeque<_>) =
+            waiting.partition(|(_, proposal)| proposal.is_allowed(state));
+        self.proposals = kept;
+        let late = late.into_iter().map(|(_, proposal)| proposal.waiter);
+        self.refused
+            .extend(late.map(|waiter| (waiter, Refused::LeaderChanged)));
+    }
+
+    /// Appends all waiting proposals at once, which takes a single write and one message per follower.
+    fn append(&mut self) {
+        let has_room = self.core.writes_in_flight() < WRITES_MAX;
+        if self.proposals.is_empty() || !has_room || !self.can_propose() {
+            return;
+        }
+        let mut bytes = 0;
+        let fits = |(_, proposal): &&(u64, Proposal<W>)| {
+            let is_first = bytes == 0;
+            bytes += proposal.data.len();
+            is_first || bytes <= APPEND_BYTES_MAX
+        };
+        let count = self.proposals.iter().take_while(fits).count();
+        let batch = self.proposals.iter_mut().take(count);
+        let payloads = batch.map(|(_, proposal)| std::mem::take(&mut proposal.data));
+        let first_index = self.core.last_index() + 1;
+        let outcome = self.core.propose(payloads.collect());
+        let batch: Vec<_> = self.proposals.drain(..count).collect();
+        for (index, proposal) in (first_index..).zip(batch) {
+            self.proposed(index, proposal, outcome);
+        }
+    }
+
+    fn append_change(&mut self) {
+        let Some((_, change)) = self.changes.front().filter(|_| self.can_propose()) else {
+            return;
+        };
+        let index = self.core.last_index() + 1;
+        let outcome = self.core.propose_conf_change(change.data.clone());
+        let is_early = matches!(
+            outcome,
+            Err(ProposalRefused::NoLeader
+                | ProposalRefused::Transferring
+                | ProposalRefused::PendingConfChange)
+        );
+        if !is_early && let Some(change) = self.changes.pop_front() {
+            self.proposed(index, change, outcome);
+        }
+    }
+
+    /// Records the result of a proposal: it is in the log at `index`, was forwarded to the leader, or was rejected.
+    fn proposed(
+        &mut self,
+        index: u64,
+        (deadline, proposal): (u64, Proposal<W>),
+        outcome: Result<(), ProposalRefused>,
+    ) {
+        let state = self.core.soft_state();
+        let Proposal { id, waiter, .. } = proposal;
+        if outcome.is_err() {
+            self.refused.push((waiter, Refused::TooMany));
+        } else if state.role == Role::Leader {
+            let place = (index, state.term);
+            self.pending
+                .place(place, deadline, waiter, &mut self.refused);
+        } else {
+            self.pending.forward(id, deadline, waiter);
+        }
+    }
+
+    /// Requests one read index for all readers since the last request.
+    fn ask(&mut self) {
+        if !self.new_readers.is_empty() && self.core.soft_state().leader != 0 {
+            self.tickets += 1;
+            let readers = std::mem::take(&mut self.new_readers);
+            self.asking.push((self.tickets, readers));
+            self.core.read_index(self.tickets);
+        }
+    }
+
+    fn release_readers(&mut self) {
+        let applied = self.applied;
+        let is_due =
+            |(index, _): &mut (u64, _)| *index <= applied || is_planted(Fault::ReadTooEarly);
+        let due = self.confirmed.extract_if(.., is_due);
+        let due = due.flat_map(|(_, readers)| readers);
+        self.readers.extend(due.map(|(_, reader)| (reader, Ok(()))));
+    }
+
+    fn expire_readers(&mut self) {
+        let now = self.now;
+        let asked = self.asking.iter_mut().chain(&mut self.confirmed);
+        let waiting = asked.map(|(_, readers)| readers);
+        for readers in waiting.chain([&mut self.new_readers]) {
+            let late = readers.extract_if(.., |(deadline, _)| *deadline <= now);
+            self.readers
+                .extend(late.map(|(_, reader)| (reader, Err(Refused::TimedOut))));
+        }
+        self.asking.retain(|(_, readers)| !readers.is_empty());
+        self.confirmed.retain(|(_, readers)| !readers.is_empty());
+    }
+}
+
+/// The memory used by a proposal.
+fn bytes(proposal: &Message) -> usize {
+    let entry = |entry: &Entry| size_of::<Entry>() + entry.data.len();
+    size_of::<Message>() + proposal.entries.iter().map(entry).sum::<usize>()
+}
+
+#[cfg(test)]
+mod tests;

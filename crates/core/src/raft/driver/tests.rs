@@ -1,0 +1,505 @@
+//! Members with instant disks.
+
+use std::collections::BTreeMap;
+
+use prost::Message as _;
+use raft_proto::eraftpb::{ConfChange, ConfState, EntryType, Snapshot};
+
+use super::*;
+use etcd_base::pb::etcdserverpb::{InternalRaftRequest, RequestHeader};
+
+type Alone = Driver<u64, &'static str>;
+
+/// A sole voter that leads and has nothing to do.
+fn alone() -> Alone {
+    let conf_state = ConfState {
+        voters: vec![1],
+        ..ConfState::default()
+    };
+    let restored = Restored {
+        conf_state,
+        ..Restored::default()
+    };
+    let mut driver = Driver::new(Config::new(1, 1), restored).expect("a sound state");
+    while run(&mut driver).0 > 0 {}
+    assert!(
+        !driver.core.is_sole_leader(),
+        "writes from before a restart may not be applied yet"
+    );
+    assert!(driver.awaits_applied());
+    driver.applied(driver.core.last_index());
+    assert!(driver.core.is_sole_leader());
+    driver
+}
+
+/// Performs all actions, including writes. Returns the number of writes and the IDs of committed requests.
+fn run(driver: &mut Alone) -> (usize, Vec<u64>) {
+    let (mut writes, mut committed, mut last_write) = (0, Vec::new(), 0);
+    while let Some(actions) = driver.take_actions() {
+        assert_eq!(actions.refused, []);
+        committed.extend(callers(actions.committed));
+        if let Some(write) = actions.write {
+            (writes, last_write) = (writes + 1, write.number);
+        }
+        committed.extend(callers(actions.committed_by_write));
+    }
+    driver.core.persisted(last_write);
+    (writes, committed)
+}
+
+fn callers(committed: Vec<(Entry, Option<u64>)>) -> impl Iterator<Item = u64> {
+    committed.into_iter().filter_map(|(_, caller)| caller)
+}
+
+fn propose(driver: &mut Alone, id: u64) {
+    let data = Bytes::from_static(b"x");
+    driver.propose(Proposal {
+        id,
+        data,
+        waiter: id,
+        only_in_term: None,
+    });
+}
+
+#[test]
+fn a_log_that_is_slow_refuses_nobody_and_gets_what_waited_at_once() {
+    let mut driver = alone();
+    let (mut writes, mut committed) = (Vec::new(), Vec::new());
+    for id in 0..3_000 {
+        propose(&mut driver, id);
+        while let Some(actions) = driver.take_actions() {
+            assert_eq!((actions.committed.len(), actions.refused.len()), (0, 0));
+            writes.extend(actions.write);
+            committed.extend(callers(actions.committed_by_write));
+        }
+    }
+    assert_eq!(writes.len(), WRITES_MAX);
+    driver.core.persisted(writes.last().expect("some").number);
+    let mut rounds = 0;
+    while committed.len() < 3_000 {
+        committed.extend(run(&mut driver).1);
+        rounds += 1;
+    }
+    assert!(rounds < 4, "{rounds} writes for the waiting proposals");
+    assert!(
+        committed.iter().copied().eq(0..3_000),
+        "in order and exactly once"
+    );
+}
+
+#[test]
+fn a_sole_member_commits_with_its_write_except_around_configuration_changes() {
+    let mut driver = alone();
+    // By the write itself, and once that is reported as durable.
+    let mut commits = |change: bool| {
+        if change {
+            let data = ConfChange::default().encode_to_vec().into();
+            driver.propose_conf_change(Proposal {
+                id: 8,
+                data,
+                waiter: 8,
+                only_in_term: None,
+            });
+        }
+        propose(&mut driver, 1);
+        let actions = driver.take_actions().expect("a write");
+        let by_write: Vec<_> = callers(actions.committed_by_write).collect();
+        let number = actions.write.expect("a write").number;
+        driver.core.persisted(number);
+        let later = run(&mut driver).1;
+        assert_eq!(driver.committed(), driver.core.last_index());
+        (by_write, later)
+    };
+    assert_eq!(commits(false), (vec![1], vec![]));
+    assert_eq!(commits(true), (vec![], vec![8, 1]));
+    assert_eq!(commits(false), (vec![], vec![1]), "not applied yet");
+    driver.applied(driver.core.last_index());
+    propose(&mut driver, 2);
+    let actions = driver.take_actions().expect("a write");
+    assert_eq!(callers(actions.committed_by_write).next(), Some(2));
+}
+
+#[test]
+fn what_is_behind_by_too_much_is_refused() {
+    let mut driver = alone();
+    (0..=APPLY_GAP_MAX).for_each(|id| propose(&mut driver, id));
+    while run(&mut driver).0 > 0 {}
+    propose(&mut driver, 9_999);
+    let refused = driver.take_actions().expect("an answer").refused;
+    assert_eq!(refused, [(9_999, Refused::TooMany)]);
+    driver.applied(driver.core.last_index());
+    propose(&mut driver, 10_000);
+    assert_eq!(run(&mut driver).0, 1);
+}
+
+#[test]
+fn readers_wait_until_what_they_must_see_is_applied() {
+    let mut driver = alone();
+    propose(&mut driver, 1);
+    assert_eq!(run(&mut driver).1, [1]);
+    assert!(!driver.awaits_applied());
+    driver.read("early");
+    assert!(
+        driver
+            .take_actions()
+            .is_none_or(|actions| actions.readers.is_empty())
+    );
+    assert!(driver.awaits_applied());
+    driver.applied(driver.core.last_index());
+    let readers = driver.take_actions().expect("an answer").readers;
+    assert_eq!(readers, [("early", Ok(()))]);
+    assert!(!driver.awaits_applied());
+}
+
+#[test]
+fn without_a_leader_everybody_hears_of_it_in_the_end() {
+    let conf_state = ConfState {
+        voters: vec![1, 2, 3],
+        ..ConfState::default()
+    };
+    let restored = Restored {
+        conf_state,
+        ..Restored::default()
+    };
+    let config = Config {
+        request_ticks: 3,
+        ..Config::new(1, 1)
+    };
+    let mut driver = Driver::new(config, restored).expect("a sound state");
+    propose(&mut driver, 1);
+    driver.read("reader");
+    for _ in 0..2 {
+        driver.tick();
+        while let Some(actions) = driver.take_actions() {
+            assert_eq!((actions.refused.len(), actions.readers.len()), (0, 0));
+        }
+    }
+    driver.tick();
+    let actions = driver.take_actions().expect("answers");
+    assert_eq!(actions.refused, [(1, Refused::NoLeader)]);
+    assert_eq!(actions.readers, [("reader", Err(Refused::TimedOut))]);
+}
+
+/// Three members with an instant network and instant disks.
+struct Trio {
+    members: BTreeMap<u64, Driver<u64, u64>>,
+    /// Callers whose entries were committed or whose reads were permitted.
+    answered: Vec<u64>,
+    refused: Vec<(u64, Refused)>,
+}
+
+impl Trio {
+    /// Starts with the first member as leader.
+    fn new() -> Self {
+        let conf_state = ConfState {
+            voters: vec![1, 2, 3],
+            ..ConfState::default()
+        };
+        let restored = || Restored {
+            conf_state: conf_state.clone(),
+            ..Restored::default()
+        };
+        let member = |id| {
+            let driver = Driver::new(Config::new(id, 1), restored()).expect("a sound state");
+            (id, driver)
+        };
+        let mut trio = Self {
+            members: (1..=3).map(member).collect(),
+            answered: Vec::new(),
+            refused: Vec::new(),
+        };
+        trio.at(1).core.hurry();
+        for _ in 0..12 {
+            if trio.leader() == 0 {
+                trio.at(1).tick();
+            }
+            trio.settle();
+        }
+        assert_eq!(trio.leader(), 1);
+        trio
+    }
+
+    fn at(&mut self, id: u64) -> &mut Driver<u64, u64> {
+        self.members.get_mut(&id).expect("a member")
+    }
+
+    fn leader(&mut self) -> u64 {
+        self.at(1).core.soft_state().leader
+    }
+
+    fn propose(&mut self, member: u64, id: u64, only_in_term: Option<u64>) {
+        let header = Some(RequestHeader {
+            id,
+            ..RequestHeader::default()
+        });
+        let request = InternalRaftRequest {
+            header,
+            ..InternalRaftRequest::default()
+        };
+        let data = request.encode_to_vec().into();
+        let waiter = id;
+        self.at(member).propose(Proposal {
+            id,
+            data,
+            waiter,
+            only_in_term,
+        });
+    }
+
+    fn propose_change(&mut self, member: u64, id: u64, change_type: i32, node_id: u64) {
+        let change = ConfChange {
+            id,
+            change_type,
+            node_id,
+            ..ConfChange::default()
+        };
+        self.at(member).propose_conf_change(Proposal {
+            id,
+            data: change.encode_to_vec().into(),
+            waiter: id,
+            only_in_term: None,
+        });
+    }
+
+    /// Performs a member's pending work and returns its messages.
+    fn act(&mut self, id: u64) -> Vec<Message> {
+        let (mut messages, mut answered) = (Vec::new(), Vec::new());
+        let mut refused = Vec::new();
+        let member = self.at(id);
+        while let Some(actions) = member.take_actions() {
+            refused.extend(actions.refused);
+            messages.extend(actions.messages);
+            answered.extend(actions.readers.into_iter().map(|(reader, outcome)| {
+                assert_eq!(outcome, Ok(()));
+                reader
+            }));
+            for (entry, waiter) in actions.committed {
+                answered.extend(waiter);
+                if let Ok(change) = ConfChange::decode(entry.data.clone())
+                    && entry.entry_type == EntryType::EntryConfChange as i32
+                {
+                    member
+                        .core
+                        .apply_conf_change(&change)
+                        .expect("a sound change");
+                }
+                member.applied(entry.index);
+            }
+            if let Some(write) = actions.write {
+                member.core.persisted(write.number);
+                messages.extend(write.messages);
+            }
+        }
+        self.answered.extend(answered);
+        self.refused.extend(refused);
+        messages
+    }
+
+    fn deliver(&mut self, messages: Vec<Message>) {
+        for message in messages {
+            // New members do not exist yet.
+            if let Some(member) = self.members.get_mut(&message.to) {
+                member.step(message).expect("it is taken");
+            }
+        }
+    }
+
+    /// Runs until there is nothing left to do.
+    fn settle(&mut self) {
+        loop {
+            let messages: Vec<_> = (1..=3).flat_map(|id| self.act(id)).collect();
+            if messages.is_empty() {
+                return;
+            }
+            self.deliver(messages);
+        }
+    }
+}
+
+#[test]
+fn a_transfer_loses_no_request_wherever_it_was_made() {
+    let mut trio = Trio::new();
+    trio.at(1).core.leave();
+    let to_next = trio.act(1);
+    trio.propose(1, 10, None);
+    trio.propose(2, 20, None);
+    trio.propose(3, 30, None);
+    trio.at(3).read(40);
+    // These reach the old leader during the transfer.
+    for id in [2, 3] {
+        let forwarded = trio.act(id);
+        trio.deliver(forwarded);
+    }
+    assert!(trio.answered.is_empty());
+    trio.deliver(to_next);
+    trio.settle();
+    assert_eq!(trio.leader(), 3, "of two that have the whole log");
+    trio.answered.sort_unstable();
+    assert_eq!(trio.answered, [10, 20, 30, 40]);
+    assert_eq!(trio.refused, []);
+}
+
+/// The other one may have acknowledged writes behind its own removal.
+#[test]
+fn a_leader_that_is_left_alone_has_applied_what_was_shared_before_it_reads_alone() {
+    let mut trio = Trio::new();
+    trio.propose_change(1, 10, 1, 3);
+    trio.settle();
+    trio.propose_change(1, 20, 1, 2);
+    trio.propose(1, 30, None);
+    for id in [1, 2] {
+        let messages = trio.act(id);
+        trio.deliver(messages);
+    }
+    let leader = trio.at(1);
+    let committed = leader.take_actions().expect("entries").committed;
+    assert_eq!(committed.len(), 2);
+    for (entry, _) in committed {
+        if entry.entry_type == EntryType::EntryConfChange as i32 {
+            let change = ConfChange::decode(entry.data).expect("a change");
+            let applied = leader.core.apply_conf_change(&change);
+            assert_eq!(applied.expect("a sound change").voters, [1]);
+        }
+        assert!(!leader.core.is_sole_leader(), "entry {}", entry.index);
+        leader.applied(entry.index);
+    }
+    assert!(leader.core.is_sole_leader());
+}
+
+/// etcd sends it to the leader as it is.
+#[test]
+fn a_leader_that_another_member_wants_to_remove_hands_over_first() {
+    let mut trio = Trio::new();
+    trio.propose_change(2, 20, 1, 1);
+    trio.settle();
+    let state = trio.at(3).core.soft_state();
+    assert_eq!((state.role, state.term), (Role::Leader, 2), "{state:?}");
+    assert_eq!(trio.at(3).core.conf_state().voters, [2, 3]);
+    assert_eq!(trio.answered, [20]);
+}
+
+#[test]
+fn leadership_is_not_offered_to_a_member_that_just_stopped() {
+    let mut trio = Trio::new();
+    trio.at(1).report_unreachable(3);
+    trio.at(1).core.leave();
+    trio.settle();
+    assert_eq!(trio.leader(), 2);
+}
+
+#[test]
+fn requests_wait_while_the_leader_is_unreachable() {
+    let mut trio = Trio::new();
+    trio.at(2).report_unreachable(1);
+    trio.propose(2, 20, None);
+    assert!(trio.act(2).is_empty(), "it would be lost");
+    trio.at(1).tick();
+    trio.settle();
+    assert_eq!(trio.answered, [20]);
+}
+
+#[test]
+fn requests_lost_with_their_leader_fail_early() {
+    let mut trio = Trio::new();
+    trio.propose(2, 20, None);
+    drop(trio.act(2));
+    trio.at(1).core.leave();
+    trio.settle();
+    assert_eq!(trio.leader(), 3);
+    let ticks = 2 * Config::new(2, 1).election_ticks;
+    for tick in 1..=ticks {
+        assert_eq!(trio.refused, [], "{tick}");
+        trio.at(2).tick();
+        drop(trio.act(2));
+    }
+    assert_eq!(trio.refused, [(20, Refused::LeaderFailed)]);
+}
+
+#[test]
+fn what_one_leader_decided_is_not_asked_of_the_next() {
+    let mut trio = Trio::new();
+    let term = trio.at(1).core.soft_state().term;
+    trio.propose(1, 10, Some(term));
+    trio.settle();
+    trio.at(1).core.leave();
+    let to_next = trio.act(1);
+    // It waits until the transfer ends.
+    trio.propose(1, 20, Some(term));
+    trio.deliver(to_next);
+    trio.settle();
+    trio.propose(1, 30, Some(term));
+    trio.propose(3, 40, Some(term));
+    trio.settle();
+    assert_eq!(trio.answered, [10]);
+    let late = [20, 30, 40].map(|id| (id, Refused::LeaderChanged));
+    assert_eq!(trio.refused, late);
+}
+
+#[test]
+fn a_snapshot_that_waits_for_a_write_is_not_part_of_it() {
+    let mut restored = Restored::default();
+    (restored.applied, restored.snapshot) = (5, (5, 1));
+    (restored.conf_state.voters, restored.conf_state.learners) = (vec![1], vec![2]);
+    let mut core = Core::new(Config::new(1, 1), restored).expect("a sound state");
+    core.lead_if_alone();
+    let mut has_nothing = Message::default();
+    has_nothing.set_msg_type(MessageType::MsgAppendResponse);
+    (has_nothing.from, has_nothing.to, has_nothing.term) = (2, 1, core.soft_state().term);
+    (has_nothing.index, has_nothing.reject) = (5, true);
+    core.step(has_nothing).expect("it is taken");
+    let mut snapshot = Snapshot::default();
+    (snapshot.mut_metadata().index, snapshot.mut_metadata().term) = (5, 1);
+    assert!(core.offer_snapshot(2, Some(snapshot)));
+    let write = core.take_output().write.expect("its vote");
+    assert_eq!(write.messages, []);
+    core.persisted(write.number);
+    let messages = core.take_output().messages;
+    let is_snapshot = |message: &Message| message.get_msg_type() == MessageType::MsgSnapshot;
+    assert!(messages.iter().any(is_snapshot));
+}
+
+#[test]
+fn a_leader_that_needs_an_answer_gets_one() {
+    let mut trio = Trio::new();
+    trio.propose(1, 10, None);
+    let appends = trio.act(1);
+    trio.deliver(appends);
+    drop(trio.act(2)); // The acknowledgement is lost.
+    let term = trio.at(2).core.soft_state().term;
+    let index = trio.at(2).core.last_index();
+    let message = |kind: MessageType, from, term, commit| Message {
+        msg_type: kind as i32,
+        from,
+        to: 2,
+        term,
+        index,
+        log_term: term,
+        commit,
+        ..Message::default()
+    };
+    // Of a former term: it has to step down.
+    trio.deliver(vec![message(MessageType::MsgHeartbeat, 3, term + 1, 0)]);
+    drop(trio.act(2));
+    trio.deliver(vec![message(MessageType::MsgAppend, 1, term, index)]);
+    let answers = trio.act(2);
+    assert_eq!((answers.len(), answers[0].term), (1, term + 1));
+
+    let mut trio = Trio::new();
+    trio.propose(1, 10, None);
+    trio.settle();
+    // What it has committed in the meantime is not in this log.
+    trio.deliver(vec![message(MessageType::MsgAppend, 1, term, index + 5)]);
+    assert_eq!(trio.act(2).len(), 1);
+}
+
+#[test]
+fn changes_of_members_asked_for_at_the_same_time_are_all_made() {
+    let mut trio = Trio::new();
+    for (member, id) in [(1, 10), (2, 20), (3, 30), (1, 40)] {
+        trio.propose_change(member, id, 3, id);
+    }
+    trio.settle();
+    trio.answered.sort_unstable();
+    assert_eq!(trio.answered, [10, 20, 30, 40]);
+    assert_eq!(trio.at(2).core.conf_state().learners, [10, 20, 30, 40]);
+}

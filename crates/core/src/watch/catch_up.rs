@@ -1,0 +1,234 @@
+//! Brings unsynced watchers up to date in bounded steps through the history.
+
+use std::ops::Bound::{Excluded, Unbounded};
+
+use bytes::Bytes;
+
+use super::delivery::Delivery;
+use super::hub::{Hub, Stream, StreamId};
+use super::{Outbox, Watcher};
+use crate::mvcc::{MvccError, PastChange, View};
+use etcd_base::fault::{Fault, is_planted};
+use etcd_base::types::Revision;
+use etcd_storage::store::StoreError;
+
+/// Maximum number of changes per step, and per read.
+const STEP_CHANGES_MAX: usize = if cfg!(test) { 4 } else { 1024 };
+const READ_CHANGES_MAX: usize = if cfg!(test) { 2 } else { 64 };
+/// Maximum number of reads per step; a read finds few changes if there are many unrelated ones.
+const STEP_READS_MAX: usize = if cfg!(test) { 2 } else { 16 };
+/// Size of records after which a step ends.
+const STEP_BYTES_MAX: usize = 2 << 20;
+/// Maximum number of watchers examined, and of events delivered, per step.
+const STEP_WATCHERS_MAX: usize = 4096;
+const STEP_EVENTS_MAX: usize = 64 * 1024;
+
+/// A part of the history of a range.
+struct Stretch {
+    changes: Vec<PastChange>,
+    /// The first main revision after it.
+    to: i64,
+}
+
+impl Hub {
+    /// Performs one step: serves the next watcher of the next stream that is behind, together with others of the same
+    /// range that need the same part of the history. Does nothing unless a stream with room is behind. `view` must not
+    /// be older than the hub's revision.
+    pub fn catch_up(&mut self, view: &View, outbox: &mut impl Outbox) -> Result<(), MvccError> {
+        let Some(leading) = self.ready.pop_front() else {
+            return Ok(());
+        };
+        self.streams[leading as usize].queued = false;
+        self.end_compacted(leading, view.compact_revision(), outbox);
+        let stream = &mut self.streams[leading as usize];
+        if stream.blocked {
+            return Ok(());
+        }
+        let Some((from, leader)) = stream.next_leader(self.revision) else {
+            return Ok(());
+        };
+        let stretch = match self.read(leader, from, view) {
+            Ok(stretch) => stretch,
+            // The view has been affected by a compaction; the next one will show it.
+            Err(MvccError::Compacted) => {
+                self.mark_ready(leading);
+                return Ok(());
+            }
+            Err(MvccError::Store(StoreError::DamagedRecord { revision, key })) => {
+                self.end_damaged(leader, revision, key, outbox);
+                self.mark_ready(leading);
+                return Ok(());
+            }
+            Err(error) => return Err(error),
+        };
+
+        let chosen = self.choose(leader, from, &stretch);
+        for change in &stretch.changes {
+            self.hit(change, &chosen, view)?;
+        }
+        let mut refused = self.deliver(self.revision, true, outbox);
+        refused.sort_unstable();
+        for (next, watcher) in chosen {
+            if refused.binary_search(&watcher).is_err() {
+                self.bring_forward(watcher, next, stretch.to);
+            }
+        }
+        self.streams[leading as usize].cursor = (stretch.to, leader);
+        self.mark_ready(leading);
+        Ok(())
+    }
+
+    /// Ends the watchers of a stream that need compacted revisions.
+    fn end_compacted(&mut self, id: u32, compact_revision: i64, outbox: &mut impl Outbox) {
+        while let Some((next, watcher)) = self.streams[id as usize].unsynced.first().copied()
+            && next < compact_revision
+            && !self.streams[id as usize].blocked
+        {
+            if is_planted(Fault::DropCompacted) {
+                self.bring_forward(watcher, next, compact_revision);
+                continue;
+            }
+            let watch_id = self.watchers[watcher as usize].watch_id;
+            if outbox.try_send(
+                StreamId(id),
+                Delivery::Compacted {
+                    watch_id,
+                    compact_revision,
+                },
+            ) {
+                self.end(StreamId(id), watch_id);
+            } else {
+                self.streams[id as usize].blocked = true;
+            }
+        }
+    }
+
+    /// Ends a watcher whose next change cannot be read, and reports the reason.
+    fn end_damaged(
+        &mut self,
+        watcher: u32,
+        revision: Revision,
+        key: Bytes,
+        outbox: &mut impl Outbox,
+    ) {
+        let Watcher {
+            stream, watch_id, ..
+        } = self.watchers[watcher as usize];
+        let id = StreamId(stream);
+        let delivery = Delivery::Damaged {
+            watch_id,
+            revision,
+            key,
+        };
+        if outbox.try_send(id, delivery) {
+            self.end(id, watch_id);
+        } else {
+            self.streams[stream as usize].blocked = true;
+        }
+    }
+
+    /// Reads the changes to a watcher's range from a revision on, as far as one step permits.
+    fn read(&self, watcher: u32, from: i64, view: &View) -> Result<Stretch, MvccError> {
+        let range = self.watchers[watcher as usize].range.keys();
+        let mut stretch = Stretch {
+            changes: Vec::new(),
+            to: from,
+        };
+        let mut bytes = 0;
+        for _ in 0..STEP_READS_MAX {
+            let read = match view.changes(&range, stretch.to, READ_CHANGES_MAX) {
+                // Reported by the next step, after all earlier changes have been delivered.
+                Err(MvccError::Store(StoreError::DamagedRecord { .. })) if stretch.to > from => {
+                    break;
+                }
+                read => read?,
+            };
+            bytes += read
+                .changes
+                .iter()
+                .map(|change| change.record.len())
+                .sum::<usize>();
+            stretch.changes.extend(read.changes);
+            stretch.to = read.next;
+            if stretch.to > self.revision
+                || stretch.changes.len() >= STEP_CHANGES_MAX
+                || bytes >= STEP_BYTES_MAX
+            {
+                break;
+            }
+        }
+        // The view may be newer than the hub, which will receive these changes live.
+        let told = |change: &PastChange| change.row.revision.main <= self.revision;
+        let count = stretch.changes.partition_point(told);
+        stretch.changes.truncate(count);
+        stretch.to = stretch.to.min(self.revision + 1);
+        Ok(stretch)
+    }
+
+    /// The leader, and other watchers of its range that need part of these changes and none before them.
+    fn choose(&self, leader: u32, from: i64, stretch: &Stretch) -> Vec<(i64, u32)> {
+        let mut chosen = vec![(from, leader)];
+        let chosen_max = (STEP_EVENTS_MAX / stretch.changes.len().max(1)).max(1);
+        let mut at = self.watchers[leader as usize].ring_next;
+        for _ in 0..STEP_WATCHERS_MAX {
+            if at == leader || chosen.len() >= chosen_max {
+                break;
+            }
+            let watcher = &self.watchers[at as usize];
+            let fits = !watcher.synced && (from..stretch.to).contains(&watcher.next);
+            if fits && !self.streams[watcher.stream as usize].blocked {
+                chosen.push((watcher.next, at));
+            }
+            at = watcher.ring_next;
+        }
+        chosen
+    }
+
+    /// Assigns a change to those of the chosen watchers that want it.
+    fn hit(
+        &mut self,
+        change: &PastChange,
+        chosen: &[(i64, u32)],
+        view: &View,
+    ) -> Result<(), MvccError> {
+        let row = &change.row;
+        let first_hit = self.scratch.hits.len();
+        for (next, at) in chosen {
+            let watcher = &self.watchers[*at as usize];
+            if *next <= row.revision.main && watcher.wants(row.tombstone) {
+                self.scratch.hits.push((*at, u32::from(watcher.prev_kv)));
+            }
+        }
+        self.scratch.encode(first_hit, row, &change.record, view)
+    }
+
+    /// Records that a watcher that needed `next` has received everything before `to`.
+    fn bring_forward(&mut self, watcher: u32, next: i64, to: i64) {
+        if to <= next {
+            return;
+        }
+        let to = to + i64::from(is_planted(Fault::SkipRevision));
+        let this = &mut self.watchers[watcher as usize];
+        this.next = to;
+        this.synced = to > self.revision;
+        let stream = &mut self.streams[this.stream as usize];
+        stream.unsynced.remove(&(next, watcher));
+        if this.synced {
+            self.unsynced -= 1;
+        } else {
+            stream.unsynced.insert((to, watcher));
+        }
+    }
+}
+
+impl Stream {
+    /// The first watcher after the cursor that is behind, in rounds; `revision` is the hub's.
+    fn next_leader(&mut self, revision: i64) -> Option<(i64, u32)> {
+        let mut behind = self.unsynced.range((Excluded(self.cursor), Unbounded));
+        let next = behind.next().filter(|(next, _)| *next <= self.round);
+        if next.is_none() {
+            self.round = revision;
+        }
+        next.or_else(|| self.unsynced.first()).copied()
+    }
+}

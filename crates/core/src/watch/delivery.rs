@@ -1,0 +1,220 @@
+//! Messages from the hub to a stream, and the encoding of events.
+
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
+
+use etcd_base::pb::EventType;
+use etcd_base::types::Revision;
+use etcd_storage::store::RevisionRow;
+
+/// Field numbers of `WatchResponse.events`, and of `Event` and `KeyValue`.
+const EVENTS: u32 = 11;
+const EVENT_TYPE: u32 = 1;
+const EVENT_KV: u32 = 2;
+const EVENT_PREV_KV: u32 = 3;
+const KV_KEY: u32 = 1;
+const KV_MOD_REVISION: u32 = 3;
+
+/// A message for the client of a stream. Revisions are those of the response's header.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Delivery {
+    /// A watcher was created.
+    Created {
+        watch_id: i64,
+        /// The current revision.
+        revision: i64,
+    },
+    /// A watcher could not be created.
+    Refused {
+        refusal: WatchRefused,
+        /// The current revision.
+        revision: i64,
+    },
+    /// A watcher was cancelled by request.
+    Canceled {
+        watch_id: i64,
+        /// The current revision.
+        revision: i64,
+    },
+    /// A watcher ended because changes it had not received yet were compacted.
+    Compacted {
+        watch_id: i64,
+        compact_revision: i64,
+    },
+    /// A watcher ended because the value of a change it had not received yet is damaged on this member's disk.
+    Damaged {
+        watch_id: i64,
+        /// The revision of the change.
+        revision: Revision,
+        /// The changed key.
+        key: Bytes,
+    },
+    /// All watchers of the stream have received everything up to `revision`.
+    Progress { revision: i64 },
+    /// Changes; a watcher without any has received everything up to the revision.
+    Events(Events),
+}
+
+/// Why a watcher was not created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WatchRefused {
+    /// The start revision is below all others.
+    Compacted,
+    EmptyRange,
+    DuplicateId,
+}
+
+/// Changes for some watchers of one stream, in parts that are sent as separate responses.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Events {
+    /// The revision in the headers of the responses.
+    pub revision: i64,
+    /// Encoded events, shared with other streams. Each is a complete `events` field of a response.
+    pub fields: Arc<[Bytes]>,
+    /// Indices into `fields` for all watchers, one after the other.
+    pub shares: Vec<u32>,
+    /// How `shares` is divided among the watchers.
+    pub parts: Vec<Part>,
+}
+
+/// Whole revisions of one watcher in [`Events`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Part {
+    pub watch_id: i64,
+    /// Whether its client accepts fragmented responses.
+    pub fragment: bool,
+    /// Number of its events in [`Events::shares`].
+    pub events: u32,
+}
+
+impl Events {
+    /// Every part with its encoded events.
+    pub fn parts(&self) -> impl Iterator<Item = (Part, impl ExactSizeIterator<Item = &Bytes>)> {
+        let mut at = 0;
+        self.parts.iter().map(move |part| {
+            let share = at..at + part.events as usize;
+            at = share.end;
+            (
+                *part,
+                self.shares[share]
+                    .iter()
+                    .map(|field| &self.fields[*field as usize]),
+            )
+        })
+    }
+}
+
+impl Delivery {
+    /// Approximate memory used while the delivery is queued.
+    pub fn bytes(&self) -> usize {
+        let Self::Events(events) = self else {
+            return size_of::<Self>();
+        };
+        size_of::<Self>()
+            + size_of_val(events.parts.as_slice())
+            + size_of_val(events.shares.as_slice())
+            + events.fields.iter().map(Bytes::len).sum::<usize>()
+    }
+
+    pub fn events(&self) -> usize {
+        if let Self::Events(events) = self {
+            events.shares.len()
+        } else {
+            0
+        }
+    }
+}
+
+/// Encodes an event as a field of a watch response. `record` is the stored pair; the event of a deletion only has the
+/// key and revision.
+pub(super) fn encode_event(row: &RevisionRow, record: &[u8], prev: Option<&[u8]>) -> Bytes {
+    let main_revision = row.revision.main as u64;
+    let kv_bytes = match row.tombstone {
+        true => field_bytes(row.key.len()) + 1 + encoded_len_varint(main_revision),
+        false => record.len(),
+    };
+    let event_bytes = if row.tombstone { 2 } else { 0 }
+        + field_bytes(kv_bytes)
+        + prev.map_or(0, |prev| field_bytes(prev.len()));
+
+    let mut out = BytesMut::with_capacity(field_bytes(event_bytes));
+    encode_head(EVENTS, event_bytes, &mut out);
+    if row.tombstone {
+        encode_key(EVENT_TYPE, WireType::Varint, &mut out);
+        encode_varint(EventType::Delete as u64, &mut out);
+        encode_head(EVENT_KV, kv_bytes, &mut out);
+        encode_head(KV_KEY, row.key.len(), &mut out);
+        out.put_slice(&row.key);
+        encode_key(KV_MOD_REVISION, WireType::Varint, &mut out);
+        encode_varint(main_revision, &mut out);
+    } else {
+        encode_head(EVENT_KV, kv_bytes, &mut out);
+        out.put_slice(record);
+    }
+    if let Some(prev) = prev {
+        encode_head(EVENT_PREV_KV, prev.len(), &mut out);
+        out.put_slice(prev);
+    }
+    out.freeze()
+}
+
+fn encode_head(field: u32, content_bytes: usize, out: &mut BytesMut) {
+    encode_key(field, WireType::LengthDelimited, out);
+    encode_varint(content_bytes as u64, out);
+}
+
+/// Size of a length-delimited field with a one-byte tag.
+fn field_bytes(content: usize) -> usize {
+    1 + encoded_len_varint(content as u64) + content
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+    use etcd_base::pb::KeyValueFields;
+    use etcd_base::pb::etcdserverpb::WatchResponse;
+
+    fn row(main: i64, tombstone: bool) -> RevisionRow {
+        RevisionRow {
+            revision: Revision::new(main, 0),
+            tombstone,
+            key: "k".into(),
+            create_revision: main,
+            version: 1,
+            lease: 0,
+            record_bytes: 0,
+        }
+    }
+
+    #[test]
+    fn an_encoded_event_is_a_field_of_a_response() {
+        let pair = KeyValueFields {
+            key: "k".into(),
+            mod_revision: 900,
+            value: vec![7; 300].into(),
+            ..Default::default()
+        };
+        let record = pair.encode_to_vec();
+        let put = encode_event(&row(900, false), &record, None);
+        let gone = encode_event(&row(901, true), &[], Some(&record));
+        assert_eq!(put.len(), field_bytes(field_bytes(record.len())));
+
+        let response = WatchResponse::decode(&[put, gone].concat()[..]).unwrap();
+        let [put, gone] = response.events.try_into().unwrap();
+        assert_eq!(put.fields().r#type(), EventType::Put);
+        assert_eq!(put.fields().kv.unwrap().encoded(), record);
+        assert_eq!(put.fields().prev_kv, None);
+        assert_eq!(gone.fields().r#type(), EventType::Delete);
+        let key_and_revision = KeyValueFields {
+            key: "k".into(),
+            mod_revision: 901,
+            ..Default::default()
+        };
+        assert_eq!(gone.fields().kv.unwrap().fields(), key_and_revision);
+        assert_eq!(gone.fields().prev_kv.unwrap().encoded(), record);
+    }
+}

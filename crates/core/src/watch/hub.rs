@@ -1,0 +1,518 @@
+//! The hub: manages streams and watchers, and distributes live changes.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use slab::Slab;
+
+use super::Outbox;
+use super::delivery::{Delivery, Events, Part, WatchRefused, encode_event};
+use super::index::Index;
+use super::watcher::{WatchRange, Watcher};
+use crate::mvcc::{MvccError, View};
+use etcd_base::pb::etcdserverpb::WatchCreateRequest;
+use etcd_storage::store::{Change, RevisionRow, StoreError};
+
+/// Maximum size of the events in a response with several revisions. gRPC clients accept 4 MiB by default.
+pub(super) const PART_BYTES_MAX: usize = if cfg!(test) { 50 } else { 2 << 20 };
+
+/// A stream's slot in the hub; reused after the stream is closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct StreamId(pub u32);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Number of open streams.
+    pub streams: usize,
+    /// Number of watchers on all streams.
+    pub watchers: usize,
+    /// Number of watchers that are behind.
+    pub unsynced: usize,
+}
+
+/// See the module documentation.
+#[derive(Default)]
+pub struct Hub {
+    pub(super) revision: i64,
+    pub(super) watchers: Slab<Watcher>,
+    pub(super) index: Index,
+    pub(super) streams: Slab<Stream>,
+    /// Streams that have room and watchers that are behind, each listed once. The first one gets the next step.
+    pub(super) ready: VecDeque<u32>,
+    /// Watchers whose start revision is in the future, by that revision.
+    future: BTreeSet<(i64, u32)>,
+    pub(super) unsynced: usize,
+    pub(super) scratch: Scratch,
+}
+
+#[derive(Default)]
+pub(super) struct Stream {
+    watchers: BTreeMap<i64, u32>,
+    next_watch_id: i64,
+    /// Watchers that are behind, by the next revision they need.
+    pub(super) unsynced: BTreeSet<(i64, u32)>,
+    /// The watcher served in this stream's last catch-up step; the next step starts after it.
+    pub(super) cursor: (i64, u32),
+    /// The hub's revision at the start of the current round. Watchers that fall behind later wait for the next round;
+    /// otherwise those that keep falling behind would be the only ones served.
+    pub(super) round: i64,
+    /// Number of watchers whose start revision is in the future.
+    future: usize,
+    /// Whether the outbox was full and has not been drained since.
+    pub(super) blocked: bool,
+    /// Whether requested or periodic progress could not be sent.
+    owes_progress: bool,
+    owes_interval: bool,
+    /// Whether it is in [`Hub::ready`].
+    pub(super) queued: bool,
+    parts: Vec<Part>,
+    shares: Vec<u32>,
+    recipients: Vec<u32>,
+}
+
+/// The result of matching changes against watchers; reused to save allocations.
+#[derive(Default)]
+pub(super) struct Scratch {
+    /// Watcher and event, ordered by event.
+    pub(super) hits: Vec<(u32, u32)>,
+    pub(super) fields: Vec<Bytes>,
+    /// The main revision of each field.
+    revisions: Vec<i64>,
+    streams: Vec<u32>,
+}
+
+impl Hub {
+    /// A hub for a store at `revision`.
+    pub fn new(revision: i64) -> Self {
+        Self {
+            revision,
+            ..Self::default()
+        }
+    }
+
+    /// The last main revision published to the hub.
+    pub fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    /// Whether [`Hub::catch_up`] has something to do.
+    pub fn is_behind(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    pub fn counts(&self) -> Counts {
+        Counts {
+            streams: self.streams.len(),
+            watchers: self.watchers.len(),
+            unsynced: self.unsynced,
+        }
+    }
+
+    /// Number of revisions by which the slowest watcher is behind.
+    pub fn lag_revisions(&self) -> i64 {
+        let first = |stream: &Stream| stream.unsynced.first().map(|(next, _)| *next);
+        let oldest = self
+            .streams
+            .iter()
+            .filter_map(|(_, stream)| first(stream))
+            .min();
+        oldest.map_or(0, |next| self.revision + 1 - next)
+    }
+
+    /// Opens a stream without watchers.
+    pub fn open(&mut self) -> StreamId {
+        StreamId(self.streams.insert(Stream::default()) as u32)
+    }
+
+    /// Closes a stream and ends its watchers.
+    pub fn close(&mut self, stream: StreamId) {
+        let Some(ended) = self.streams.get_mut(stream.0 as usize) else {
+            return;
+        };
+        for watcher in std::mem::take(&mut ended.watchers).into_values() {
+            self.remove(watcher);
+        }
+        self.ready.retain(|other| *other != stream.0);
+        self.streams.remove(stream.0 as usize);
+    }
+
+    /// Creates a watcher, or reports why it cannot.
+    pub fn create(
+        &mut self,
+        stream: StreamId,
+        request: &WatchCreateRequest,
+        outbox: &mut impl Outbox,
+    ) {
+        let revision = self.revision;
+        let reply = match self.try_create(stream, request) {
+            Ok(watch_id) => Delivery::Created { watch_id, revision },
+            Err(refusal) => Delivery::Refused { refusal, revision },
+        };
+        outbox.send(stream, reply);
+    }
+
+    fn try_create(
+        &mut self,
+        id: StreamId,
+        request: &WatchCreateRequest,
+    ) -> Result<i64, WatchRefused> {
+        if request.start_revision < 0 {
+            return Err(WatchRefused::Compacted);
+        }
+        let range =
+            WatchRange::new(&request.key, &request.range_end).ok_or(WatchRefused::EmptyRange)?;
+        let stream = self
+            .streams
+            .get_mut(id.0 as usize)
+            .ok_or(WatchRefused::EmptyRange)?;
+        let watch_id = stream
+            .free_watch_id(request.watch_id)
+            .ok_or(WatchRefused::DuplicateId)?;
+
+        let watcher = self
+            .watchers
+            .insert(Watcher::new(range, id.0, watch_id, request)) as u32;
+        stream.watchers.insert(watch_id, watcher);
+        self.index.insert(&mut self.watchers, watcher);
+        let start = request.start_revision;
+        if start > self.revision {
+            let this = &mut self.watchers[watcher as usize];
+            (this.next, this.future) = (start, true);
+            stream.future += 1;
+            self.future.insert((start, watcher));
+        } else if start > 0 {
+            self.fall_behind(watcher, start);
+        }
+        Ok(watch_id)
+    }
+
+    /// Cancels a watcher and confirms it. An unknown ID has no effect and gets no reply.
+    pub fn cancel(&mut self, id: StreamId, watch_id: i64, outbox: &mut impl Outbox) {
+        if self.end(id, watch_id) {
+            outbox.send(
+                id,
+                Delivery::Canceled {
+                    watch_id,
+                    revision: self.revision,
+                },
+            );
+        }
+    }
+
+    /// Ends a watcher; returns whether it existed.
+    pub(super) fn end(&mut self, id: StreamId, watch_id: i64) -> bool {
+        let Some(stream) = self.streams.get_mut(id.0 as usize) else {
+            return false;
+        };
+        let Some(watcher) = stream.watchers.remove(&watch_id) else {
+            return false;
+        };
+        self.remove(watcher);
+        true
+    }
+
+    fn remove(&mut self, watcher: u32) {
+        self.index.remove(&mut self.watchers, watcher);
+        let Some(gone) = self.watchers.try_remove(watcher as usize) else {
+            return;
+        };
+        let stream = &mut self.streams[gone.stream as usize];
+        if !gone.synced {
+            stream.unsynced.remove(&(gone.next, watcher));
+            self.unsynced -= 1;
+        }
+        if gone.future {
+            stream.future -= 1;
+            self.future.remove(&(gone.next, watcher));
+        }
+    }
+
+    /// Reports progress if all watchers of a stream are at the hub's revision.
+    pub fn progress(&mut self, id: StreamId, outbox: &mut impl Outbox) {
+        let Some(stream) = self.streams.get_mut(id.0 as usize) else {
+            return;
+        };
+        let waiting = stream.future > 0 || !stream.unsynced.is_empty();
+        if !stream.watchers.is_empty() && !waiting {
+            let revision = self.revision;
+            stream.owes_progress = !outbox.try_send(id, Delivery::Progress { revision });
+        }
+    }
+
+    /// Handles a stream's progress interval: synced watchers that requested notifications and have received nothing
+    /// since the last interval are sent their progress, all in one delivery.
+    pub fn progress_interval(&mut self, id: StreamId, outbox: &mut impl Outbox) {
+        let Some(stream) = self.streams.get_mut(id.0 as usize) else {
+            return;
+        };
+        let mut parts = Vec::new();
+        for (watch_id, watcher) in &stream.watchers {
+            let watcher = &mut self.watchers[*watcher as usize];
+            let was_quiet = std::mem::replace(&mut watcher.quiet, true);
+            if watcher.progress && was_quiet && watcher.synced && !watcher.future {
+                parts.push(Part {
+                    watch_id: *watch_id,
+                    fragment: false,
+                    events: 0,
+                });
+            }
+        }
+        if !parts.is_empty() {
+            let progress = Delivery::Events(Events {
+                revision: self.revision,
+                fields: Arc::default(),
+                shares: Vec::new(),
+                parts,
+            });
+            stream.owes_interval = !outbox.try_send(id, progress);
+        }
+    }
+
+    /// Handles that a stream has room again.
+    pub fn drained(&mut self, id: StreamId, outbox: &mut impl Outbox) {
+        let Some(stream) = self.streams.get_mut(id.0 as usize) else {
+            return;
+        };
+        stream.blocked = false;
+        if std::mem::take(&mut stream.owes_interval) {
+            self.progress_interval(id, outbox);
+        }
+        if std::mem::take(&mut self.streams[id.0 as usize].owes_progress) {
+            self.progress(id, outbox);
+        }
+        self.mark_ready(id.0);
+    }
+
+    /// Publishes the changes of the next main revision. Changes published before are ignored; if revisions are skipped,
+    /// changes were lost, which is handled like [`Hub::skip_to`]. `view` must not be older than that revision. After an
+    /// error the hub must not be used any more.
+    pub fn notify(
+        &mut self,
+        changes: &[Change],
+        view: &View,
+        outbox: &mut impl Outbox,
+    ) -> Result<(), MvccError> {
+        let Some(revision) = changes.first().map(|change| change.row.revision.main) else {
+            return Ok(());
+        };
+        if revision <= self.revision {
+            return Ok(());
+        }
+        self.skip_to(revision - 1);
+        self.advance(revision);
+
+        for Change { row, record, .. } in changes {
+            let first_hit = self.scratch.hits.len();
+            let hits = &mut self.scratch.hits;
+            self.index.holding(&self.watchers, &row.key, |at, watcher| {
+                if watcher.synced && watcher.next <= revision && watcher.wants(row.tombstone) {
+                    hits.push((at, u32::from(watcher.prev_kv)));
+                }
+            });
+            self.scratch.encode(first_hit, row, record, view)?;
+        }
+        let refused = self.deliver(revision, changes.len() > 1, outbox);
+        for watcher in refused {
+            self.fall_behind(watcher, revision);
+        }
+        Ok(())
+    }
+
+    /// Moves the hub to `revision` without publishing the changes (because a snapshot was installed, changes were lost,
+    /// or there were no watchers). Watchers catch up from history.
+    pub fn skip_to(&mut self, revision: i64) {
+        if revision <= self.revision {
+            return;
+        }
+        let told = self.revision;
+        self.advance(revision);
+        let synced = |(at, watcher): (usize, &Watcher)| {
+            let next = watcher.next.max(told + 1);
+            (watcher.synced && next <= revision).then_some((at as u32, next))
+        };
+        for (watcher, next) in self.watchers.iter().filter_map(synced).collect::<Vec<_>>() {
+            self.fall_behind(watcher, next);
+        }
+    }
+
+    fn advance(&mut self, revision: i64) {
+        self.revision = revision;
+        while let Some((start, watcher)) = self.future.first().copied()
+            && start <= revision
+        {
+            self.future.pop_first();
+            let arrived = &mut self.watchers[watcher as usize];
+            arrived.future = false;
+            self.streams[arrived.stream as usize].future -= 1;
+        }
+    }
+
+    /// Marks a synced watcher as unsynced.
+    fn fall_behind(&mut self, watcher: u32, next: i64) {
+        let this = &mut self.watchers[watcher as usize];
+        (this.synced, this.next) = (false, next);
+        let stream = this.stream;
+        self.streams[stream as usize]
+            .unsynced
+            .insert((next, watcher));
+        self.unsynced += 1;
+        self.mark_ready(stream);
+    }
+
+    pub(super) fn mark_ready(&mut self, id: u32) {
+        let stream = &mut self.streams[id as usize];
+        if !stream.queued && !stream.blocked && !stream.unsynced.is_empty() {
+            stream.queued = true;
+            self.ready.push_back(id);
+        }
+    }
+
+    /// Sends the matched events, one delivery per stream. Returns the watchers whose stream had no room. `several`
+    /// means that a watcher may have matched more than once.
+    pub(super) fn deliver(
+        &mut self,
+        revision: i64,
+        several: bool,
+        outbox: &mut impl Outbox,
+    ) -> Vec<u32> {
+        let mut refused = Vec::new();
+        if self.scratch.hits.is_empty() {
+            return refused;
+        }
+        let fields: Arc<[Bytes]> = self.scratch.fields.drain(..).collect();
+        let mut hits = std::mem::take(&mut self.scratch.hits);
+        if several {
+            hits.sort_by_key(|(watcher, _)| *watcher);
+        }
+        for share in hits.chunk_by(|a, b| a.0 == b.0) {
+            let mut rest = share;
+            while !rest.is_empty() {
+                let count = match several {
+                    true => self.scratch.fitting_hits(rest, &fields),
+                    false => rest.len(),
+                };
+                let (part, later) = rest.split_at(count);
+                self.allot(part);
+                rest = later;
+            }
+        }
+        self.scratch.revisions.clear();
+        hits.clear();
+        self.scratch.hits = hits;
+
+        let mut streams = std::mem::take(&mut self.scratch.streams);
+        for id in streams.drain(..) {
+            let stream = &mut self.streams[id as usize];
+            let delivery = Delivery::Events(Events {
+                revision,
+                fields: fields.clone(),
+                shares: std::mem::take(&mut stream.shares),
+                parts: std::mem::take(&mut stream.parts),
+            });
+            if stream.blocked || !outbox.try_send(StreamId(id), delivery) {
+                stream.blocked = true;
+                refused.append(&mut stream.recipients);
+            }
+            stream.recipients.clear();
+        }
+        self.scratch.streams = streams;
+        refused
+    }
+
+    /// Adds the events of one watcher to its stream's delivery.
+    fn allot(&mut self, share: &[(u32, u32)]) {
+        let Some((at, _)) = share.first().copied() else {
+            return;
+        };
+        let watcher = &mut self.watchers[at as usize];
+        watcher.quiet = false;
+        let stream = &mut self.streams[watcher.stream as usize];
+        if stream.parts.is_empty() {
+            self.scratch.streams.push(watcher.stream);
+        }
+        stream.parts.push(Part {
+            watch_id: watcher.watch_id,
+            fragment: watcher.fragment,
+            events: share.len() as u32,
+        });
+        stream.shares.extend(share.iter().map(|(_, field)| *field));
+        stream.recipients.push(at);
+    }
+}
+
+impl Stream {
+    /// The ID for a new watcher: the requested one if it is free, or the next free one if none was requested.
+    fn free_watch_id(&mut self, asked: i64) -> Option<i64> {
+        if asked != 0 {
+            return (!self.watchers.contains_key(&asked)).then_some(asked);
+        }
+        while self.watchers.contains_key(&self.next_watch_id) {
+            self.next_watch_id += 1;
+        }
+        self.next_watch_id += 1;
+        Some(self.next_watch_id - 1)
+    }
+}
+
+impl Scratch {
+    /// How many of a watcher's first hits go into one response: whole revisions, and at least one.
+    fn fitting_hits(&self, hits: &[(u32, u32)], fields: &[Bytes]) -> usize {
+        let revision = |hit: &(u32, u32)| self.revisions[hit.1 as usize];
+        let (mut count, mut bytes) = (0, 0);
+        for hits in hits.chunk_by(|a, b| revision(a) == revision(b)) {
+            let sizes = hits.iter().map(|hit| fields[hit.1 as usize].len());
+            bytes += sizes.sum::<usize>();
+            if count > 0 && bytes > PART_BYTES_MAX {
+                break;
+            }
+            count += hits.len();
+        }
+        count
+    }
+
+    /// Encodes the event of one change for the hits from `first_hit` on, which say whether the previous pair is wanted:
+    /// with and without that pair, as needed.
+    pub(super) fn encode(
+        &mut self,
+        first_hit: usize,
+        row: &RevisionRow,
+        record: &[u8],
+        view: &View,
+    ) -> Result<(), MvccError> {
+        let mut fields: [Option<u32>; 2] = [None; 2];
+        for hit in &mut self.hits[first_hit..] {
+            let with_prev = hit.1 == 1;
+            let field = match fields[usize::from(with_prev)] {
+                Some(field) => field,
+                None => {
+                    let prev = if with_prev {
+                        previous(row, view)?
+                    } else {
+                        None
+                    };
+                    self.fields.push(encode_event(row, record, prev.as_deref()));
+                    self.revisions.push(row.revision.main);
+                    self.fields.len() as u32 - 1
+                }
+            };
+            fields[usize::from(with_prev)] = Some(field);
+            hit.1 = field;
+        }
+        Ok(())
+    }
+}
+
+/// A key's pair before the main revision of a change; `None` if the change created the key, or if the pair is compacted
+/// or damaged.
+fn previous(row: &RevisionRow, view: &View) -> Result<Option<Bytes>, MvccError> {
+    let main = row.revision.main;
+    if !row.tombstone && row.create_revision == main {
+        return Ok(None);
+    }
+    match view.get(&row.key, main - 1) {
+        Ok(pair) => Ok(pair.map(|pair| pair.encoded())),
+        Err(MvccError::Compacted | MvccError::Store(StoreError::DamagedRecord { .. })) => Ok(None),
+        Err(error) => Err(error),
+    }
+}

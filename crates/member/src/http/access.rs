@@ -1,0 +1,218 @@
+//! Access control for HTTP: host whitelist and CORS.
+
+use std::collections::HashSet;
+
+use http::header::{
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
+    CONTENT_LENGTH, HOST, HeaderMap, HeaderValue, ORIGIN,
+};
+use http::{Method, Request, StatusCode};
+
+use super::connection::RemoteEnd;
+use etcd_platform::net::reply::{Body, Reply, error};
+
+/// The lists of `--host-whitelist` and `--cors`. An empty list, or one that contains `*`, allows everything.
+#[derive(Clone, Debug, Default)]
+pub struct Access {
+    /// Host names accepted in plaintext requests; `None`: any.
+    hosts: Option<HashSet<String>>,
+    /// Allowed origins; `None`: any.
+    origins: Option<HashSet<String>>,
+}
+
+fn list(entries: &[String]) -> Option<HashSet<String>> {
+    let all = entries.is_empty() || entries.iter().any(|entry| entry == "*");
+    (!all).then(|| entries.iter().cloned().collect())
+}
+
+/// The allowed origin to name in the response, if any.
+pub struct CorsHeaders(Option<HeaderValue>);
+
+impl Access {
+    /// Creates the rules from the values of both options.
+    pub fn new(host_whitelist: &[String], cors: &[String]) -> Self {
+        Self {
+            hosts: list(host_whitelist),
+            origins: list(cors),
+        }
+    }
+
+    /// Checks the host, applies CORS, and answers OPTIONS requests, in this order. Returns the headers to add to the
+    /// response, or the response if the request does not reach an endpoint.
+    pub fn check<B>(&self, request: &Request<B>, remote: &RemoteEnd) -> Result<CorsHeaders, Reply> {
+        if request.method() == Method::OPTIONS && request.uri().path() == "*" {
+            return Err(empty());
+        }
+        if let Some(hosts) = &self.hosts
+            && !remote.secure
+        {
+            let host = host(request);
+            if !hosts.contains(host) {
+                tracing::warn!(
+                    host,
+                    "rejecting HTTP request to prevent DNS rebinding attacks"
+                );
+                return Err(error(StatusCode::MISDIRECTED_REQUEST, misdirected(host)));
+            }
+        }
+        let cors = self.cors(request.headers());
+        if request.method() == Method::OPTIONS {
+            let mut reply = empty();
+            cors.apply(reply.headers_mut());
+            return Err(reply);
+        }
+        Ok(cors)
+    }
+
+    fn cors(&self, headers: &HeaderMap) -> CorsHeaders {
+        let Some(origins) = &self.origins else {
+            return CorsHeaders(Some(HeaderValue::from_static("*")));
+        };
+        let origin = headers.get(ORIGIN);
+        let known = |origin: &&HeaderValue| origin.to_str().is_ok_and(|o| origins.contains(o));
+        CorsHeaders(origin.filter(known).cloned())
+    }
+}
+
+impl CorsHeaders {
+    /// Adds the headers to a response.
+    pub fn apply(self, headers: &mut HeaderMap) {
+        let Some(origin) = self.0 else { return };
+        let methods = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
+        headers.insert(ACCESS_CONTROL_ALLOW_METHODS, methods);
+        headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        let names = HeaderValue::from_static("accept, content-type, authorization");
+        headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, names);
+    }
+}
+
+fn empty() -> Reply {
+    let mut reply = Reply::new(Body::default());
+    reply
+        .headers_mut()
+        .insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
+    reply
+}
+
+/// The host of a request without its port.
+fn host<B>(request: &Request<B>) -> &str {
+    let header = request.headers().get(HOST);
+    let host = match request.uri().authority() {
+        Some(authority) => authority.as_str(),
+        None => header
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default(),
+    };
+    let without_port = match host.strip_prefix('[') {
+        Some(rest) => rest.split(']').next(),
+        None if host.matches(':').count() == 1 => host.split(':').next(),
+        None => Some(host),
+    };
+    without_port.unwrap_or(host)
+}
+
+/// The response for a host that is not whitelisted.
+fn misdirected(host: &str) -> String {
+    format!(
+        "\netcd received your request, but the Host header was unrecognized.\n\n\
+         To fix this, choose one of the following options:\n\
+         - Enable TLS, then any HTTPS request will be allowed.\n\
+         - Add the hostname you want to use to the whitelist in settings.\n  \
+         - e.g. etcd --host-whitelist {host:?}\n\n\
+         This requirement has been added to help prevent \"DNS Rebinding\" attacks (CVE-2018-5702).\n"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn owned(entries: &[&str]) -> Vec<String> {
+        entries.iter().map(|entry| (*entry).to_owned()).collect()
+    }
+
+    fn request(method: &str, host: &str, origin: Option<&str>) -> Request<()> {
+        let mut request = Request::builder()
+            .method(method)
+            .uri("/health")
+            .header(HOST, host);
+        if let Some(origin) = origin {
+            request = request.header(ORIGIN, origin);
+        }
+        request.body(()).unwrap()
+    }
+
+    /// The status of the response, or 0 if the request is admitted, and the allowed origin.
+    fn outcome(access: &Access, request: &Request<()>, secure: bool) -> (u16, Option<String>) {
+        let remote = RemoteEnd {
+            secure,
+            ..RemoteEnd::default()
+        };
+        let told = |headers: &HeaderMap| {
+            let origin = headers.get(ACCESS_CONTROL_ALLOW_ORIGIN);
+            origin.map(|origin| origin.to_str().unwrap().to_owned())
+        };
+        match access.check(request, &remote) {
+            Err(reply) => (reply.status().as_u16(), told(reply.headers())),
+            Ok(cors) => {
+                let mut headers = HeaderMap::new();
+                cors.apply(&mut headers);
+                (0, told(&headers))
+            }
+        }
+    }
+
+    #[test]
+    fn hosts_are_checked_on_plain_connections_only() {
+        let access = Access::new(&owned(&["good.example", "::1"]), &[]);
+        let any = Some("*".to_owned());
+        for (host, allowed) in [
+            ("good.example", true),
+            ("good.example:2379", true),
+            ("[::1]:2379", true),
+            ("GOOD.example", false),
+            ("localhost", false),
+            ("", false),
+        ] {
+            let request = request("GET", host, None);
+            let wanted = if allowed {
+                (0, any.clone())
+            } else {
+                (421, None)
+            };
+            assert_eq!(outcome(&access, &request, false), wanted, "{host}");
+            assert_eq!(outcome(&access, &request, true), (0, any.clone()), "{host}");
+        }
+        for open in [Access::new(&[], &[]), Access::new(&owned(&["x", "*"]), &[])] {
+            assert_eq!(outcome(&open, &request("GET", "evil", None), false).0, 0);
+        }
+        let text = error(StatusCode::MISDIRECTED_REQUEST, misdirected("evil.com"));
+        let text = etcd_platform::net::reply::text(text.into_body());
+        assert_eq!(text.len(), 370);
+        assert!(text.starts_with("\netcd received") && text.ends_with("(CVE-2018-5702).\n\n"));
+        assert!(text.contains("etcd --host-whitelist \"evil.com\"\n"));
+    }
+
+    #[test]
+    fn origins_are_told_as_listed() {
+        let access = Access::new(&[], &owned(&["http://a.example:80", "http://b.example:80"]));
+        let with = |origin| outcome(&access, &request("GET", "h", origin), false);
+        assert_eq!(
+            with(Some("http://a.example:80")),
+            (0, Some("http://a.example:80".into()))
+        );
+        assert_eq!(with(Some("http://c.example:80")), (0, None));
+        assert_eq!(with(None), (0, None));
+        let options = |origin| outcome(&access, &request("OPTIONS", "h", origin), false);
+        assert_eq!(
+            options(Some("http://b.example:80")),
+            (200, Some("http://b.example:80".into()))
+        );
+        assert_eq!(options(Some("http://c.example:80")), (200, None));
+        let all = Access::new(&[], &owned(&["*"]));
+        assert_eq!(
+            outcome(&all, &request("OPTIONS", "h", None), false),
+            (200, Some("*".into()))
+        );
+    }
+}

@@ -1,0 +1,50 @@
+//! `/debug/vars`: variables of the process.
+
+use http::header::{CONTENT_TYPE, HeaderValue};
+use http::{Method, Request};
+use nix::sys::resource::{Resource, getrlimit};
+use serde_json::{Value, json};
+
+use super::member::ServedMember;
+use etcd_platform::net::reply::{Reply, chunked, method_not_allowed};
+
+/// Serves `/debug/vars` in the format of Go's `expvar`.
+pub(super) fn vars<B>(
+    member: &impl ServedMember,
+    command_line: &[String],
+    request: &Request<B>,
+) -> Reply {
+    if request.method() != Method::GET {
+        return method_not_allowed(Some("GET"));
+    }
+    let lines = variables(member, command_line).map(|(name, value)| format!("{name:?}: {value}"));
+    let mut reply = Reply::new(chunked(format!("{{\n{}\n}}\n", lines.join(",\n"))));
+    let content_type = HeaderValue::from_static("application/json; charset=utf-8");
+    reply.headers_mut().insert(CONTENT_TYPE, content_type);
+    reply
+}
+
+fn variables(member: &impl ServedMember, command_line: &[String]) -> [(&'static str, Value); 4] {
+    let descriptors = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft);
+    [
+        ("cmdline", json!(command_line)),
+        ("file_descriptor_limit", json!(descriptors)),
+        ("memstats", memory()),
+        ("raft.status", member.raft_status()),
+    ]
+}
+
+/// Memory sizes in bytes, under the names Go's tools expect.
+fn memory() -> Value {
+    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    let pages: Vec<u64> = statm
+        .split(' ')
+        .filter_map(|text| text.trim().parse().ok())
+        .collect();
+    let page = nix::unistd::sysconf(nix::unistd::SysconfVar::PAGE_SIZE)
+        .ok()
+        .flatten();
+    let page = page.map_or(4096, |bytes| bytes as u64);
+    let bytes = |at: usize| pages.get(at).map_or(0, |pages| pages * page);
+    json!({ "Alloc": bytes(1), "HeapAlloc": bytes(1), "HeapSys": bytes(5), "Sys": bytes(5), "NumGC": 0 })
+}

@@ -1,0 +1,40 @@
+//! A listener whose requests all go to one handler: gRPC, JSON and pages alike.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{Request, Response};
+use hyper::body::Incoming;
+
+use super::accept::{Audience, Opened, Serving, serve};
+use super::bind::Bound;
+use super::connection::{Http2Settings, RemoteEnd, run_http1, run_http2};
+use etcd_base::types::BoxError;
+use etcd_platform::net::Gathered;
+use etcd_platform::tls;
+
+/// Serves HTTP/1 and HTTP/2 until shutdown: with TLS if it is configured, in plaintext otherwise.
+pub fn serve_requests<A, F, B>(
+    bound: Bound,
+    serving: &Serving,
+    tls: Option<Arc<tls::Server>>,
+    http2: Http2Settings,
+    answer: A,
+) where
+    A: Fn(&Arc<RemoteEnd>, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+    F: Future<Output = Response<B>> + Send + 'static,
+    B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    let (shutdown, http2, plain) = (serving.shutdown.clone(), Arc::new(http2), tls.is_none());
+    let run = move |Opened { is_http2, io }, remote: Arc<RemoteEnd>| {
+        let (answer, shutdown, http2) = (answer.clone(), shutdown.clone(), http2.clone());
+        async move {
+            let answer = |request| answer(&remote, request);
+            match is_http2 {
+                true => run_http2(Gathered::new(io), &http2, &shutdown, &remote, answer).await,
+                false => run_http1(io, &shutdown, &remote, answer).await,
+            }
+        }
+    };
+    serve(bound, serving, Audience::Clients, plain, tls, run);
+}

@@ -1,0 +1,211 @@
+//! The table against a model, and its file.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use jiff::{SignedDuration, Timestamp};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use super::table::{ENTRIES_MAX, ERROR_BYTES_MAX, TOLERANCE_MILLISECONDS};
+use super::{BackupTable, RejectedReport, file};
+use etcd_base::disk::RealDisk;
+use etcd_base::pb::archivepb::ReportRequest;
+use etcd_base::types::MemberId;
+
+const HOUR: u64 = 3_600_000;
+
+fn report(archiver: &str, age: Option<u64>) -> ReportRequest {
+    ReportRequest {
+        archiver: archiver.to_owned(),
+        recovery_point_age_milliseconds: age,
+        snapshot_age_milliseconds: age,
+        ..ReportRequest::default()
+    }
+}
+
+fn forget(archiver: &str) -> ReportRequest {
+    ReportRequest {
+        forget: true,
+        ..report(archiver, None)
+    }
+}
+
+fn after(table: &BackupTable, report: &ReportRequest) -> BackupTable {
+    let mut table = table.clone();
+    table.accept(report, MemberId(1), 0).unwrap();
+    table
+}
+
+fn names(table: &BackupTable) -> Vec<&str> {
+    table.active().map(|it| it.archiver.as_str()).collect()
+}
+
+/// Members with skewed clocks take reports, lose their copies, fall back to old ones, and restart with a clock that has gone
+/// back. Once they have polled each other, each has the last report of every archiver, with its true age.
+#[test]
+fn members_converge_on_the_last_reports() {
+    for seed in 0..50 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut members = vec![BackupTable::default(); 4];
+        // Copies in files, with the time that a restart would not notice.
+        let mut files = members.clone();
+        let skews: Vec<u64> = (0..4).map(|_| random.random_range(0..48 * HOUR)).collect();
+        let mut model = BTreeMap::<(String, bool), Option<u64>>::new();
+        let mut now = 0;
+        for _ in 0..60 {
+            let at = random.random_range(0..4);
+            let name = format!("host{}", random.random_range(0..3));
+            let accept = |table: &mut BackupTable, report| {
+                table.accept(&report, MemberId(at as u64), now + skews[at])
+            };
+            match random.random_range(0..10) {
+                0..=3 => {
+                    let age = random
+                        .random_bool(0.8)
+                        .then(|| random.random_range(0..HOUR));
+                    let is_snapshot_only = random.random_bool(0.3);
+                    let report = ReportRequest {
+                        is_snapshot_only,
+                        ..report(&name, age)
+                    };
+                    accept(&mut members[at], report).unwrap();
+                    model.insert((name, is_snapshot_only), age);
+                }
+                4 => {
+                    let name = if random.random_bool(0.3) { "" } else { &name };
+                    let _ = accept(&mut members[at], forget(name));
+                    model.retain(|(known, _), _| !name.is_empty() && known != name);
+                }
+                5 => files[at] = members[at].clone(),
+                6 => members[at] = files[at].clone(),
+                7 => members[at] = BackupTable::default(),
+                _ => {
+                    let elapsed = random.random_range(TOLERANCE_MILLISECONDS + 1..HOUR);
+                    now += elapsed;
+                    members.iter_mut().for_each(|table| table.age(elapsed));
+                    model.values_mut().flatten().for_each(|age| *age += elapsed);
+                }
+            }
+            let mut polls: Vec<_> = (0..16).map(|pair| (pair / 4, pair % 4)).collect();
+            while !polls.is_empty() {
+                let (to, from) = polls.swap_remove(random.random_range(0..polls.len()));
+                let sent = members[from].all().to_vec();
+                members[to].merge(sent);
+            }
+            for table in &members {
+                let known = table.active().map(|it| {
+                    let key = (it.archiver.clone(), it.is_snapshot_only);
+                    (key, it.recovery_point_age_milliseconds)
+                });
+                assert_eq!(known.collect::<BTreeMap<_, _>>(), model, "seed {seed}");
+            }
+        }
+    }
+}
+
+#[test]
+fn the_best_archiver_counts_until_it_loses_its_recovery_point() {
+    let table = after(&BackupTable::default(), &report("a", Some(1)));
+    let table = after(&table, &report("b", Some(HOUR)));
+    assert_eq!(table.best(false).unwrap().archiver, "a");
+    assert_eq!(table.best(true), None);
+    let table = after(&table, &report("a", None));
+    assert_eq!(table.best(false).unwrap().archiver, "b");
+}
+
+#[test]
+fn a_restored_member_expects_an_archiver_until_one_reports_or_it_is_forgotten() {
+    let mut restored = BackupTable::default();
+    restored.expect_archiver();
+    assert_eq!(
+        restored
+            .best(false)
+            .unwrap()
+            .recovery_point_age_milliseconds,
+        None
+    );
+    for (request, left) in [(report("a", Some(1)), &["a"][..]), (forget(""), &[])] {
+        let mut table = after(&restored, &request);
+        // From the next start, and from another member.
+        table.expect_archiver();
+        table.merge(restored.all().to_vec());
+        assert_eq!(names(&table), left);
+    }
+}
+
+#[test]
+fn reports_are_limited_and_a_full_table_fits_into_the_file() {
+    let mut table = BackupTable::default();
+    for name in ["", "a\nb", &"n".repeat(256)] {
+        let result = table.accept(&report(name, None), MemberId(1), 0);
+        assert_eq!(result, Err(RejectedReport::InvalidName));
+    }
+    let result = table.accept(&forget("typo"), MemberId(1), 0);
+    assert_eq!(result, Err(RejectedReport::UnknownArchiver));
+    for number in 0..100 {
+        let report = ReportRequest {
+            error: "€".repeat(2_000),
+            ..report(&format!("{number:0255}"), Some(u64::MAX))
+        };
+        table = after(&table, &report);
+        table.age(1);
+    }
+    assert_eq!(table.all().len(), ENTRIES_MAX);
+    assert!(table.all()[0].archiver.ends_with("099"));
+    assert_eq!(table.all()[0].error, "€".repeat(ERROR_BYTES_MAX / 3));
+    let (directory, now) = (tempfile::tempdir().unwrap(), Timestamp::UNIX_EPOCH);
+    file::save(&RealDisk, directory.path(), &table, now).unwrap();
+    assert_eq!(file::load(&RealDisk, directory.path(), now).unwrap(), table);
+}
+
+#[test]
+fn only_progress_may_wait_to_be_saved() {
+    let mut saved = after(&BackupTable::default(), &report("a", Some(1_000)));
+    saved.age(30_000);
+    assert!(saved.has_same_reports(&saved));
+    let snapshot = ReportRequest {
+        is_snapshot_only: true,
+        ..report("a", Some(0))
+    };
+    for (request, is_routine) in [
+        (report("a", Some(1_000)), true),
+        (report("a", Some(31_200)), true),
+        (report("a", Some(HOUR)), false),
+        (report("a", None), false),
+        (report("b", Some(1_000)), false),
+        (snapshot, false),
+        (forget("a"), false),
+    ] {
+        let table = after(&saved, &request);
+        assert!(!table.has_same_reports(&saved));
+        assert_eq!(
+            table.is_routine_update_of(&saved),
+            is_routine,
+            "{request:?}"
+        );
+    }
+}
+
+#[test]
+fn ages_grow_in_the_file_and_damage_is_noticed() {
+    let directory = tempfile::tempdir().unwrap();
+    let (dir, then) = (directory.path(), Timestamp::from_second(1_000_000).unwrap());
+    let load = |hours| file::load(&RealDisk, dir, then + SignedDuration::from_hours(hours));
+    let age = |hours| load(hours).unwrap().all()[0].recovery_point_age_milliseconds;
+    assert_eq!(load(0).unwrap(), BackupTable::default());
+    let table = after(&BackupTable::default(), &report("a", Some(7)));
+    file::save(&RealDisk, dir, &table, then).unwrap();
+    assert_eq!((age(2), age(-2)), (Some(2 * HOUR + 7), Some(7)));
+
+    let path = dir.join(file::NAME);
+    let whole = fs::read(&path).unwrap();
+    for at in 0..whole.len() {
+        let mut flipped = whole.clone();
+        flipped[at] ^= 1;
+        for damaged in [&flipped[..], &whole[..at]] {
+            fs::write(&path, damaged).unwrap();
+            assert!(load(0).is_err(), "{at}");
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Accepts the reports of archivers, and polls the other members for those that they have accepted.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use jiff::Timestamp;
+
+use crate::node::backups::{BackupTable, RejectedReport};
+use crate::node::handle::NodeHandle;
+use etcd_base::pb::archivepb::ReportRequest;
+use etcd_base::types::MemberId;
+
+/// Shorter than the 5 s after which idle connections are closed.
+const POLL_INTERVAL: Duration = Duration::from_secs(4);
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl NodeHandle {
+    /// What this member knows about the cluster's backups.
+    pub fn backups(&self) -> BackupTable {
+        self.shared.backups.table()
+    }
+
+    /// Accepts the report of an archiver, or forgets backups.
+    pub async fn report_backup(&self, report: &ReportRequest) -> Result<(), RejectedReport> {
+        if report.forget {
+            // Only what is known here can be forgotten.
+            poll(self).await;
+        }
+        let now = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0);
+        let own = self.identity().member_id;
+        self.shared
+            .backups
+            .change(|table| table.accept(report, own, now))
+    }
+}
+
+pub(crate) async fn keep(node: NodeHandle) {
+    let polling = async {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            poll(&node).await;
+        }
+    };
+    tokio::select! {
+        () = polling => {}
+        () = node.shared.backups.keep_saved() => {}
+    }
+}
+
+async fn poll(node: &NodeHandle) {
+    let membership = node.view().membership.clone();
+    // A connected member belongs to this cluster and has the same restore ID.
+    let connected = membership
+        .members()
+        .filter(|member| node.peers().connected_since(MemberId(member.id)).is_some());
+    let polls = connected.map(async |member| {
+        let asking = tokio::time::timeout(POLL_TIMEOUT, node.ask_for_report(member));
+        // The transport logs members that are unreachable.
+        if let Ok(Ok(report)) = asking.await {
+            node.shared
+                .backups
+                .change(|table| table.merge(report.backups));
+        }
+    });
+    join_all(polls).await;
+}

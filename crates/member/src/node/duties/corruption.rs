@@ -1,0 +1,368 @@
+//! Corruption checks: compares the members' data before a member serves, periodically, and after compactions. A
+//! difference raises the alarm CORRUPT, which blocks all writes until an operator has cleared it.
+//!
+//! Members that are unreachable or lag behind are skipped.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http::{Request, StatusCode};
+
+use crate::node::error::{Failure, NodeError};
+use crate::node::handle::NodeHandle;
+use crate::node::shared::Shared;
+use crate::node::threads::raft::status::Role;
+use etcd_base::disk::REBUILD;
+use etcd_base::pb::etcdserverpb::AlarmType;
+use etcd_base::types::MemberId;
+use etcd_core::membership::Member;
+use etcd_core::mvcc::KvHash;
+use etcd_platform::logging::GoDuration;
+
+/// Another member's response.
+#[derive(Clone, Copy, Debug)]
+struct Answer {
+    hash: KvHash,
+    /// Its current revision.
+    revision: i64,
+}
+
+/// The other members, each with its response if there was one.
+type Answers = Vec<(MemberId, Option<Answer>)>;
+
+/// Compares this member's data with the other members'. If it differs, this member must not serve.
+pub(crate) async fn check_before_serving(node: &NodeHandle) -> Result<(), Failure> {
+    let shared = &node.shared;
+    let own = shared.identity.member_id;
+    tracing::info!(
+        "local-member-id" = %own,
+        timeout = %GoDuration::from(shared.settings.request_timeout()),
+        "starting initial corruption check"
+    );
+    let log = |reason: &str| tracing::error!(error = reason, "checkInitialHashKV failed");
+    let ours = node.hash_kv(None, 0).await.map_err(|error| {
+        let reason = format!("{own} failed to fetch hash ({error})");
+        log(&reason);
+        Failure::new("start", reason)
+    })?;
+    let answers = ask_all(shared, ours.revision).await;
+    let differs = |answer: &Answer| {
+        answer.hash.compact_revision == ours.compact_revision && answer.hash.hash != ours.hash
+    };
+    let mut is_corrupt = false;
+    for (member, answer) in answers {
+        if let Some(answer) = answer.filter(differs) {
+            is_corrupt = true;
+            tracing::warn!(
+                "local-member-id" = %own,
+                "local-member-revision" = ours.revision,
+                "local-member-compact-revision" = ours.compact_revision,
+                "local-member-hash" = ours.hash,
+                "remote-peer-id" = %member,
+                "remote-peer-revision" = answer.revision,
+                "remote-peer-compact-revision" = answer.hash.compact_revision,
+                "remote-peer-hash" = answer.hash.hash,
+                "found different hash values from remote peer"
+            );
+        }
+    }
+    if is_corrupt {
+        let reason = format!("{own} found data inconsistency with peers");
+        log(&reason);
+        return Err(Failure::refused(format!("{reason}: {REBUILD}")));
+    }
+    tracing::info!(
+        "local-member-id" = %own,
+        "initial corruption checking passed; no corruption"
+    );
+    Ok(())
+}
+
+/// Compares all data periodically while this member leads. Never ends.
+pub(crate) async fn check_periodically(node: NodeHandle, interval: Duration) {
+    loop {
+        tokio::time::sleep(interval).await;
+        if node.shared.raft_status.role() == Role::Leader
+            && let Err(error) = check_all_data(&node).await
+        {
+            tracing::warn!(%error, "failed to check hash kv");
+        }
+    }
+}
+
+async fn check_all_data(node: &NodeHandle) -> Result<(), NodeError> {
+    let before = node.hash_kv(None, 0).await?;
+    let answers = ask_all(&node.shared, before.revision).await;
+    node.read_index().await?;
+    let revision = node.view().mvcc.revision();
+    let after = node.hash_kv(None, 0).await?;
+    let own = node.identity().member_id;
+    if let Some((member, reason)) = suspect(own, (before, after), revision, &answers) {
+        tracing::warn!("member-id" = %member, reason, "members hold different data");
+        node.raise(AlarmType::Corrupt, member).await;
+    }
+    let checked = answers
+        .iter()
+        .filter(|(_, answer)| answer.is_some())
+        .count();
+    tracing::info!(
+        "number-of-peers-checked" = checked,
+        "finished peer corruption check"
+    );
+    Ok(())
+}
+
+/// The first member whose response contradicts the leader's data, and the reason. The leader computed its own hash before
+/// and after it asked; its revision is now at least `revision`.
+fn suspect(
+    own: MemberId,
+    (before, after): (KvHash, KvHash),
+    revision: i64,
+    answers: &Answers,
+) -> Option<(MemberId, &'static str)> {
+    let is_same =
+        (before.revision, before.compact_revision) == (after.revision, after.compact_revision);
+    if is_same && before.hash != after.hash {
+        return Some((own, "found hash mismatch"));
+    }
+    answers.iter().find_map(|(member, answer)| {
+        let Answer {
+            hash,
+            revision: theirs,
+        } = answer.as_ref()?;
+        let reason = if *theirs > revision.max(after.revision) {
+            "revision from follower must be less than or equal to leader's"
+        } else if hash.compact_revision > after.compact_revision {
+            "compact revision from follower must be less than or equal to leader's"
+        } else if hash.compact_revision == before.compact_revision && hash.hash != before.hash {
+            "same compact revision then hashes must match"
+        } else {
+            return None;
+        };
+        Some((*member, reason))
+    })
+}
+
+/// Compares the members' compaction hashes periodically while this member leads. Never ends.
+pub(crate) async fn check_compactions(node: NodeHandle, interval: Duration) {
+    let shared = &node.shared;
+    let mut checked = 0;
+    loop {
+        tokio::time::sleep(interval).await;
+        if shared.raft_status.role() != Role::Leader {
+            continue;
+        }
+        let mut hashes: Vec<_> = shared.published.compaction_hashes().iter().collect();
+        hashes.retain(|hash| hash.revision > checked);
+        if hashes.is_empty() {
+            continue;
+        }
+        let mut count = 0;
+        // The latest one that all members know is sufficient.
+        for hash in hashes.into_iter().rev() {
+            count += 1;
+            let answers = ask_all(shared, hash.revision).await;
+            if answers.is_empty() {
+                break;
+            }
+            match judge(shared.identity.member_id, &hash, &answers) {
+                Verdict::Incomplete => continue,
+                Verdict::Equal => {
+                    checked = hash.revision;
+                    tracing::info!(
+                        "number-of-peers-checked" = answers.len(),
+                        revision = hash.revision,
+                        compactRevision = hash.compact_revision,
+                        "successfully checked hash on whole cluster"
+                    );
+                }
+                Verdict::Corrupt(members) => {
+                    for member in members {
+                        tracing::error!(
+                            "leader-revision" = hash.revision,
+                            "leader-compact-revision" = hash.compact_revision,
+                            "leader-hash" = hash.hash,
+                            "member-id" = %member,
+                            "Detected compaction hash mismatch"
+                        );
+                        node.raise(AlarmType::Corrupt, member).await;
+                    }
+                }
+            }
+            break;
+        }
+        tracing::info!(
+            "number-of-hashes-checked" = count,
+            "finished compaction hash check"
+        );
+    }
+}
+
+/// The result of comparing the hashes of a compaction.
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    /// All members have the same hash.
+    Equal,
+    /// No difference, but some members could not be compared.
+    Incomplete,
+    /// These members differ from the majority; member 0 if there is no majority.
+    Corrupt(Vec<MemberId>),
+}
+
+fn judge(own: MemberId, ours: &KvHash, answers: &Answers) -> Verdict {
+    let mut members: BTreeMap<u32, Vec<MemberId>> = BTreeMap::from([(ours.hash, vec![own])]);
+    let comparable = answers.iter().filter_map(|(member, answer)| {
+        let hash = answer.as_ref()?.hash;
+        (hash.compact_revision == ours.compact_revision).then_some((member, hash.hash))
+    });
+    let mut count = 0;
+    for (member, hash) in comparable {
+        members.entry(hash).or_default().push(*member);
+        count += 1;
+    }
+    if members.len() == 1 {
+        return match count == answers.len() {
+            true => Verdict::Equal,
+            false => Verdict::Incomplete,
+        };
+    }
+    let quorum = answers.len().div_ceil(2) + 1;
+    let groups = members.into_values();
+    let (right, wrong): (Vec<_>, Vec<_>) = groups.partition(|group| group.len() >= quorum);
+    Verdict::Corrupt(match right.is_empty() {
+        true => vec![MemberId(0)],
+        false => wrong.concat(),
+    })
+}
+
+async fn ask_all(shared: &Shared, revision: i64) -> Answers {
+    let membership = shared.published.load().membership.clone();
+    let own = shared.identity.member_id.0;
+    let others = membership.members().filter(|member| member.id != own);
+    join_all(others.map(async |member| {
+        let answer = ask(shared, member, revision).await;
+        let answer = answer.inspect_err(|error| {
+            tracing::warn!(
+                "local-member-id" = %shared.identity.member_id,
+                "requested-revision" = revision,
+                "remote-peer-id" = %MemberId(member.id),
+                error,
+                "failed hash kv request"
+            );
+        });
+        (MemberId(member.id), answer.ok())
+    }))
+    .await
+}
+
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+struct ReplyHeader {
+    revision: i64,
+}
+
+/// Go omits fields that are zero.
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+struct Reply {
+    header: ReplyHeader,
+    hash: u32,
+    compact_revision: i64,
+}
+
+async fn ask(shared: &Shared, member: &Member, revision: i64) -> Result<Answer, String> {
+    let question = serde_json::json!({ "revision": revision }).to_string();
+    let request = Request::get("/members/hashkv")
+        .header("content-type", "application/json")
+        .header("x-etcd-cluster-id", shared.identity.cluster_id.to_string())
+        .body(Bytes::from(question))
+        .map_err(|error| error.to_string())?;
+    let reply = shared.ask(member, &request).await;
+    let reply = reply.map_err(|error| error.to_string())?;
+    if reply.status() != StatusCode::OK {
+        return Err(String::from_utf8_lossy(reply.body()).trim().to_owned());
+    }
+    let reply: Reply = serde_json::from_slice(reply.body()).map_err(|error| error.to_string())?;
+    Ok(Answer {
+        hash: KvHash {
+            hash: reply.hash,
+            compact_revision: reply.compact_revision,
+            revision,
+        },
+        revision: reply.header.revision,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hash(hash: u32, compact_revision: i64) -> KvHash {
+        KvHash {
+            hash,
+            compact_revision,
+            revision: 50,
+        }
+    }
+
+    fn answers(all: &[Option<(u32, i64, i64)>]) -> Answers {
+        let answer = |(value, compact_revision, revision)| Answer {
+            hash: hash(value, compact_revision),
+            revision,
+        };
+        (2..)
+            .map(MemberId)
+            .zip(all.iter().map(|one| one.map(answer)))
+            .collect()
+    }
+
+    #[test]
+    fn a_follower_is_suspected_of_what_cannot_be_right() {
+        let ours = (hash(7, 10), hash(8, 20));
+        let suspected = |ours, all: &[_]| {
+            suspect(MemberId(1), ours, 60, &answers(all)).map(|(member, _)| member.0)
+        };
+        for (answer, is_suspected) in [
+            (Some((7, 10, 60)), false),
+            (Some((9, 10, 50)), true),
+            // It has compacted less than the leader, or as much as the leader has by now.
+            (Some((9, 5, 50)), false),
+            (Some((9, 20, 50)), false),
+            (Some((7, 21, 50)), true),
+            (Some((7, 10, 61)), true),
+            (None, false),
+        ] {
+            let suspect = suspected(ours, &[None, answer]);
+            assert_eq!(suspect, is_suspected.then_some(3), "{answer:?}");
+        }
+        assert_eq!(
+            suspected((hash(7, 10), hash(8, 10)), &[]),
+            Some(1),
+            "the leader itself"
+        );
+    }
+
+    #[test]
+    fn a_majority_is_right() {
+        let judged = |all: &[_]| judge(MemberId(1), &hash(7, 10), &answers(all));
+        let (same, other) = (Some((7, 10, 50)), Some((8, 10, 50)));
+        let corrupt = |ids: &[u64]| Verdict::Corrupt(ids.iter().copied().map(MemberId).collect());
+        assert_eq!(judged(&[same, same]), Verdict::Equal);
+        assert_eq!(judged(&[same, None]), Verdict::Incomplete);
+        assert_eq!(
+            judged(&[same, Some((8, 9, 50))]),
+            Verdict::Incomplete,
+            "another compaction"
+        );
+        assert_eq!(judged(&[same, other]), corrupt(&[3]));
+        assert_eq!(judged(&[other, other]), corrupt(&[1]));
+        assert_eq!(judged(&[None, other]), corrupt(&[0]));
+        assert_eq!(
+            judged(&[other]),
+            corrupt(&[0]),
+            "of two, nobody knows which"
+        );
+    }
+}

@@ -1,0 +1,124 @@
+//! Passes messages from other members to the raft thread.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures_util::future::BoxFuture;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::node::duties::snapshot_receiver::Incoming;
+use crate::node::error::Failure;
+use crate::node::messages::RaftInput;
+use crate::node::queue::{Refused, Sender};
+use crate::node::threads::apply::status::ApplyStatus;
+use crate::node::threads::raft::status::RaftStatus;
+use crate::peer::{Receiver, SnapshotBody, SnapshotRefused};
+use etcd_base::types::MemberId;
+use etcd_core::membership::Member;
+use etcd_core::raft::eraftpb::Message;
+use etcd_platform::metrics;
+
+/// The receiver of the transport. Nothing here waits: if the raft thread's inbox is full, messages are dropped, and raft
+/// sends them again.
+pub(crate) struct Inbox {
+    pub(crate) raft: Sender<RaftInput>,
+    /// Whether this member has never received a message or had a leader, in earlier runs either.
+    pub(crate) is_new: AtomicBool,
+    /// Whether this member has been removed from the cluster.
+    pub(crate) removed: watch::Sender<bool>,
+    /// Index of the last entry that is replayed from the log.
+    pub(crate) replayed_index: u64,
+    pub(crate) raft_status: Arc<RaftStatus>,
+    pub(crate) published: Arc<ApplyStatus>,
+    pub(crate) failures: mpsc::UnboundedSender<Failure>,
+    /// What to do if this member does not belong to the cluster.
+    pub(crate) way_back: String,
+    pub(crate) snapshots: mpsc::Sender<Incoming>,
+}
+
+impl Receiver for Inbox {
+    fn message(&self, message: Message) {
+        self.is_new.store(false, Ordering::Relaxed);
+        let from = MemberId(message.from);
+        let input = RaftInput::Message(Box::new(message));
+        // After the raft thread has ended, the others still send for a moment.
+        if let Err(Refused::Full(_)) = self.raft.try_send(input) {
+            let failures = &metrics::global().peer_received_failures;
+            failures.with(&[&from.to_string()]).inc();
+            tracing::warn!(
+                "remote-peer-id" = %from,
+                "dropped internal Raft message since receiving buffer is full (overloaded network)"
+            );
+        }
+    }
+
+    fn unreachable(&self, member: MemberId) {
+        let _ = self.raft.try_send(RaftInput::Unreachable(member));
+    }
+
+    fn snapshot_sent(&self, to: MemberId, is_delivered: bool) {
+        // Must not be lost: raft sends nothing to the member until then. A full inbox is drained within moments.
+        let _ = self.raft.send(RaftInput::SnapshotSent { to, is_delivered });
+    }
+
+    fn removed(&self) {
+        self.removed.send_replace(true);
+    }
+
+    fn has_leader(&self) -> bool {
+        self.raft_status.leader() != 0
+    }
+
+    fn is_published(&self, member: MemberId) -> bool {
+        let published = self.published.load();
+        let member = published.membership.member(member);
+        member.is_some_and(Member::is_published)
+    }
+
+    fn counts_on(&self, member: MemberId) -> Option<bool> {
+        let published = self.published.load();
+        if published.applied_index < self.replayed_index {
+            return None;
+        }
+        let member = published.membership.member(member);
+        Some(member.is_some_and(|member| member.is_published() && !member.is_learner))
+    }
+
+    fn is_new(&self) -> bool {
+        // A member that was alone had a leader without receiving a message.
+        if self.has_leader() {
+            self.is_new.store(false, Ordering::Relaxed);
+        }
+        self.is_new.load(Ordering::Relaxed)
+    }
+
+    fn has_other_data(&self, than: MemberId) {
+        // With a leader of its own, it is not this member that has to go.
+        if !self.has_leader() {
+            let _ = self.failures.send(Failure::refused(format!(
+                "member {than} and its cluster go on from other data than this member: {}",
+                self.way_back
+            )));
+        }
+    }
+
+    fn snapshot(
+        &self,
+        message: Message,
+        database: SnapshotBody,
+    ) -> BoxFuture<'_, Result<(), SnapshotRefused>> {
+        let (reply, answer) = oneshot::channel();
+        let incoming = Incoming {
+            message,
+            database,
+            reply,
+        };
+        let queued = self.snapshots.try_send(incoming);
+        Box::pin(async move {
+            let not_saved = |reason: &str| SnapshotRefused::NotSaved(reason.to_owned());
+            queued.map_err(|_| not_saved("another snapshot is being received"))?;
+            let answer = answer.await;
+            answer.unwrap_or_else(|_| Err(not_saved("the member is stopping")))
+        })
+    }
+}

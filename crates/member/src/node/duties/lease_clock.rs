@@ -1,0 +1,80 @@
+//! The leader's lease clock: proposes revocations of expired leases, and checkpoints of remaining times.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use crate::node::handle::NodeHandle;
+use crate::node::threads::raft::status::Role;
+use etcd_base::pb::etcdserverpb::{LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest};
+use etcd_base::types::LeaseId;
+use etcd_core::auth::Caller;
+use etcd_core::machine::Command;
+use etcd_platform::metrics;
+
+/// Interval for checking expired leases.
+const INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum number of leases recorded by one log entry.
+const CHECKPOINTS_PER_ENTRY_MAX: usize = 1000;
+
+/// Runs until the member stops.
+pub(crate) async fn run(node: NodeHandle) {
+    let shared = &node.shared;
+    let mut timer = tokio::time::interval(INTERVAL);
+    timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let checkpoint_interval = shared.settings.lease_checkpoint_interval;
+    let mut next_checkpoint = tokio::time::Instant::now();
+    loop {
+        timer.tick().await;
+        let retry = shared.settings.request_timeout().as_millis() as u64;
+        // Read first, so that the expired leases found below are proposed in this term or not at all.
+        let term = shared.published.term();
+        let expired = shared.leases.with(|leases, now| {
+            // Checked with the lock held, because the apply thread starts the clock at the beginning of a term.
+            let expired = leases.tick(now, shared.raft_status.role() == Role::Leader, retry);
+            leases.is_leading().then_some((now, expired))
+        });
+        let Some((now, expired)) = expired else {
+            continue;
+        };
+        metrics::global().lease_expired.add(expired.len() as u64);
+        revoke(&node, Some(term), &expired).await;
+        if let Some(interval) = checkpoint_interval {
+            if tokio::time::Instant::now() >= next_checkpoint {
+                next_checkpoint = tokio::time::Instant::now() + interval;
+                checkpoint(&node, now, interval).await;
+            }
+        }
+    }
+}
+
+/// Revokes leases and waits for the results. Otherwise, on a slow disk, the next round would add to this one, and
+/// clients would be rejected because of it. Leases that could not be revoked are returned again after the retry time.
+///
+/// Only the leader of `term` may propose this: under the next leader, the lease may have been renewed.
+pub(crate) async fn revoke(node: &NodeHandle, term: Option<u64>, leases: &[LeaseId]) {
+    let revocations = leases.iter().map(|lease| {
+        let revoke = Command::LeaseRevoke(LeaseRevokeRequest { id: lease.0 });
+        node.propose_in(term, Caller::Member, revoke)
+    });
+    join_all(revocations).await;
+}
+
+async fn checkpoint(node: &NodeHandle, now: u64, interval: Duration) {
+    let interval_seconds = interval.as_secs() as i64;
+    let leases = &node.shared.leases;
+    let remaining = leases.with(|leases, _| leases.remaining(now, interval_seconds));
+    for leases in remaining.chunks(CHECKPOINTS_PER_ENTRY_MAX) {
+        let checkpoints = leases
+            .iter()
+            .map(|(id, left)| LeaseCheckpoint {
+                id: id.0,
+                remaining_ttl: *left,
+            })
+            .collect();
+        let checkpoint = Command::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
+        if node.propose(Caller::Member, checkpoint).await.is_err() {
+            return;
+        }
+    }
+}

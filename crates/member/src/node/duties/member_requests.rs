@@ -1,0 +1,123 @@
+//! HTTP requests to other members, outside of raft.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Response, StatusCode};
+use tokio::sync::watch;
+
+use crate::node::error::NodeError;
+use crate::node::shared::Shared;
+use etcd_base::types::MemberId;
+use etcd_core::membership::Member;
+use etcd_platform::net::Url;
+
+/// Maximum size of a response. The longest are lists of a lease's keys.
+const ANSWER_BYTES_MAX: usize = 512 << 20;
+/// Delay before the leader is asked again.
+const RETRY: Duration = Duration::from_millis(50);
+
+impl Shared {
+    /// Sends a request to a member, trying its URLs in turn until one responds.
+    pub(crate) async fn ask(
+        &self,
+        member: &Member,
+        request: &Request<Bytes>,
+    ) -> io::Result<Response<Bytes>> {
+        let mut outcome = Err(io::Error::other("it has no peer URL"));
+        for url in &member.peer_urls {
+            let url = Url::parse(url).map_err(io::Error::other)?;
+            let asking = self.http.ask(&url, request.clone(), ANSWER_BYTES_MAX);
+            let limit = self.settings.request_timeout();
+            outcome = tokio::time::timeout(limit, asking)
+                .await
+                .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+            if outcome.is_ok() {
+                break;
+            }
+        }
+        outcome
+    }
+
+    /// Sends a request to the leader, and repeats it until a response is final, because the leader may change. One that has
+    /// been cut off does not respond, so there is no waiting for it once another is sought.
+    pub(crate) async fn ask_leader(
+        &self,
+        request: &Request<Bytes>,
+        is_final: impl Fn(StatusCode) -> bool,
+    ) -> Result<Response<Bytes>, NodeError> {
+        let asking = async {
+            let path = request.uri().path();
+            loop {
+                let leader = self.leader_member().await?;
+                let changes = self.raft_status.leader_changes();
+                let asking = self.ask(&leader, request);
+                let Some(answer) = while_leading(leader.id, changes, asking).await else {
+                    continue;
+                };
+                match answer {
+                    Ok(reply) if is_final(reply.status()) => return Ok(reply),
+                    Ok(reply) => {
+                        tracing::debug!(path, status = %reply.status(), "response of the leader is not final")
+                    }
+                    Err(error) => tracing::debug!(path, %error, "failed to reach the leader"),
+                }
+                tokio::time::sleep(RETRY).await;
+            }
+        };
+        let late = || match self.status().leader {
+            0 => NodeError::NoLeader,
+            _ => NodeError::Timeout,
+        };
+        tokio::time::timeout(self.settings.request_timeout(), asking)
+            .await
+            .unwrap_or_else(|_| Err(late()))
+    }
+
+    /// Waits until there is a leader that is a known member.
+    async fn leader_member(&self) -> Result<Member, NodeError> {
+        let mut changes = self.raft_status.leader_changes();
+        loop {
+            let id = *changes.borrow_and_update();
+            let membership = self.published.load().membership.clone();
+            if let Some(leader) = membership.member(MemberId(id)) {
+                return Ok(leader.clone());
+            }
+            // The entry that added it may not be applied here yet.
+            let _ = tokio::time::timeout(RETRY, changes.changed()).await;
+        }
+    }
+}
+
+/// The response of a leader; `None` if it is no longer the leader before it responds.
+async fn while_leading<R>(
+    leader: u64,
+    mut changes: watch::Receiver<u64>,
+    asking: impl Future<Output = R>,
+) -> Option<R> {
+    let replaced = async {
+        let _ = changes.wait_for(|id| *id != leader).await;
+    };
+    tokio::select! {
+        answer = asking => Some(answer),
+        () = replaced => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn nobody_waits_for_a_leader_that_is_replaced() {
+        let (leader, changes) = watch::channel(1);
+        let answered = while_leading(1, changes.clone(), ready("yes")).await;
+        assert_eq!(answered, Some("yes"));
+        let asking = tokio::spawn(while_leading(1, changes, pending::<()>()));
+        leader.send_replace(0);
+        assert_eq!(asking.await.unwrap(), None);
+    }
+}

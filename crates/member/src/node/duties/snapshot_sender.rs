@@ -1,0 +1,215 @@
+//! Sends snapshots to members that need entries the log no longer has.
+//!
+//! Each member gets the state as of a checkpoint written for it, read from a view of the database while writes continue.
+//! The disk space kept for the view is limited (`frozen_views`), and so is the part of the log kept for the member
+//! (`raft::Config::lag_bytes_max`).
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
+use hashbrown::HashMap;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+
+use crate::node::handle::NodeHandle;
+use crate::node::messages::RaftInput;
+use crate::node::reads::frozen_views::FrozenView;
+use crate::node::reads::read_pool::{ClientAddress, LongRead};
+use etcd_base::go::GoDuration;
+use etcd_base::pb::raftpb::{Snapshot, SnapshotMetadata};
+use etcd_base::types::{BoxError, MemberId};
+use etcd_core::membership::Membership;
+use etcd_platform::logging::HumanBytes;
+use etcd_storage::bbolt::RowSource as _;
+use etcd_storage::store::{self, Bucket, Frozen};
+
+/// Counts reads for other members separately from those of clients. No client has this address.
+const MEMBERS: ClientAddress = Some(SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0));
+/// Minimum time between two snapshots for the same member.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// The longest time that a member waits which cannot take any, for instance because its disk is full.
+const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// A member that needs another snapshot after less than this could not take the last one.
+const SOON: Duration = Duration::from_secs(60);
+
+/// When a member got its last snapshot, and how long it waits for another one.
+#[derive(Clone, Copy, Debug)]
+struct Pace {
+    last: Instant,
+    pause: Duration,
+}
+
+impl Pace {
+    fn new(now: Instant) -> Self {
+        Self {
+            last: now,
+            pause: PAUSE_MIN,
+        }
+    }
+
+    /// The member needs another snapshot. If it could not take the last one, it waits twice as long as before.
+    fn again(&mut self, now: Instant) {
+        let due = self.last + self.pause;
+        self.pause = match now < due + self.pause.max(SOON) {
+            true => (2 * self.pause).min(PAUSE_MAX),
+            false => PAUSE_MIN,
+        };
+        self.last = now.max(due);
+    }
+}
+
+/// A snapshot ready to be sent.
+pub(crate) struct Prepared {
+    pub(crate) snapshot: Snapshot,
+    file: store::Snapshot,
+    file_bytes: u64,
+    view: Arc<FrozenView>,
+    read: LongRead,
+}
+
+/// Serves the members for which raft wants a snapshot.
+pub(crate) async fn run(node: NodeHandle, mut wanted: mpsc::UnboundedReceiver<u64>) {
+    let mut paces: HashMap<u64, Pace> = HashMap::new();
+    while let Some(to) = wanted.recv().await {
+        let now = Instant::now();
+        let pace = paces.entry(to).and_modify(|pace| pace.again(now));
+        let pace = *pace.or_insert_with(|| Pace::new(now));
+        let begin = pace.last;
+        if pace.pause > 2 * PAUSE_MIN {
+            tracing::warn!(
+                to = %MemberId(to),
+                "next-attempt-in" = %GoDuration::from(begin.saturating_duration_since(now)),
+                "a member cannot take the snapshots that it needs; its log says why"
+            );
+        }
+        let node = node.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep_until(begin).await;
+            send(&node, to).await;
+        });
+    }
+}
+
+async fn send(node: &NodeHandle, to: u64) {
+    let shared = &node.shared;
+    let prepared = prepare(node).await.inspect_err(|error| {
+        tracing::warn!(to = %MemberId(to), %error, "failed to create a snapshot for a member");
+    });
+    let prepared = prepared.ok();
+    let (message, answer) = oneshot::channel();
+    let offer = RaftInput::OfferSnapshot {
+        to,
+        snapshot: prepared.as_ref().map(|prepared| prepared.snapshot.clone()),
+        message,
+    };
+    // Waits for room in the inbox: raft does not ask again before it has an answer.
+    let raft = shared.raft.clone();
+    let offered = tokio::task::spawn_blocking(move || raft.send(offer)).await;
+    // There is no message if the member does not need the snapshot any more.
+    if let (Ok(Ok(())), Ok(message), Some(prepared)) = (offered, answer.await, prepared) {
+        tracing::info!(
+            from = %shared.identity.member_id,
+            to = %MemberId(to),
+            bytes = prepared.file_bytes,
+            size = %HumanBytes(prepared.file_bytes),
+            "sending merged snapshot"
+        );
+        shared.peers.send_snapshot(message, prepared.into_stream());
+    }
+}
+
+pub(crate) async fn prepare(node: &NodeHandle) -> Result<Prepared, BoxError> {
+    let read = node.begin_read(MEMBERS).await?;
+    let view = node.freeze(MEMBERS).await?;
+    let frozen = view.get().ok_or("the view was released")?;
+    let snapshot = read.step(move |_| describe(&frozen)).await??;
+    // The layout is computed first: the receiver waits at most 5 s for the next byte.
+    let mut file = store::Snapshot::default();
+    let file_bytes = loop {
+        let frozen = view.get().ok_or("the view was released")?;
+        let step = read.step(move |_| (file.plan(&frozen), file));
+        let (planned, rest) = step.await?;
+        file = rest;
+        if let Some(bytes) = planned? {
+            break bytes;
+        }
+    };
+    Ok(Prepared {
+        snapshot,
+        file,
+        file_bytes,
+        view,
+        read,
+    })
+}
+
+/// The raft snapshot that belongs to a state.
+fn describe(frozen: &Frozen) -> Result<Snapshot, BoxError> {
+    let mut membership = Membership::default();
+    for bucket in [Bucket::Members, Bucket::MembersRemoved, Bucket::Cluster] {
+        frozen.rows(bucket.name(), &mut |key, value| {
+            let known = membership.restore(bucket, key, value);
+            known.ok_or_else(|| io::ErrorKind::InvalidData.into())
+        })??;
+    }
+    let metadata = SnapshotMetadata {
+        conf_state: Some(frozen.conf_state()?),
+        index: frozen.applied_index(),
+        term: frozen.applied_term(),
+    };
+    Ok(Snapshot {
+        data: membership.to_tree(),
+        metadata: Some(metadata),
+    })
+}
+
+impl Prepared {
+    /// The database file in pieces, each read when the previous one is taken.
+    pub(crate) fn into_stream(self) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
+        let Self {
+            mut file,
+            view,
+            read,
+            ..
+        } = self;
+        let mut is_over = false;
+        let pieces = read.results(move || {
+            if is_over {
+                return None;
+            }
+            let piece = match view.get() {
+                Some(frozen) => file.write(&frozen).map_err(io::Error::other),
+                None => Err(io::Error::other("the receiver is too slow")),
+            };
+            is_over = piece.is_err();
+            let is_end = piece.as_ref().is_ok_and(Vec::is_empty);
+            (!is_end).then(|| piece.map(Bytes::from))
+        });
+        pieces.map(|piece| piece.unwrap_or_else(|error| Err(io::Error::other(error))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_that_can_take_no_snapshot_gets_fewer_and_fewer() {
+        let start = Instant::now();
+        let mut pace = Pace::new(start);
+        let mut waits = Vec::new();
+        for _ in 0..12 {
+            // It fails ten seconds after it was begun.
+            let now = pace.last + Duration::from_secs(10);
+            pace.again(now);
+            waits.push((pace.last - now).as_secs());
+        }
+        assert_eq!(waits, [0, 0, 0, 0, 6, 22, 54, 118, 246, 290, 290, 290]);
+        pace.again(pace.last + Duration::from_secs(3600));
+        assert_eq!(pace.pause, PAUSE_MIN);
+    }
+}

@@ -1,0 +1,163 @@
+//! Keeps a database from filling up if it may, and ends the alarm about a full one once there is room again.
+
+use std::time::Duration;
+
+use crate::node::duties::tasks::compact;
+use crate::node::handle::NodeHandle;
+use crate::node::threads::raft::status::Role;
+use etcd_base::pb::etcdserverpb::AlarmType;
+use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
+use etcd_base::types::MemberId;
+
+/// Interval at which the size is compared.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Share of the quota below which writes are accepted again. With less room, the next ones would raise the alarm again.
+const ROOM_PERCENT: i64 = 90;
+/// Share of the quota from which a database counts as about to be full if it grows so fast that…
+const EARLY_PERCENT: i64 = 75;
+/// …it is full within this many intervals. From [`ROOM_PERCENT`] on, any growth counts.
+const EARLY_INTERVALS: i64 = 10;
+/// Share of the quota that history must take to be worth losing.
+const HISTORY_PERCENT_MIN: i64 = 1;
+
+/// Never ends.
+pub(crate) async fn keep(node: NodeHandle, quota_bytes: i64) {
+    let mut earlier_bytes = None;
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let view = node.view();
+        let size_bytes = view.size_bytes;
+        let fill = Fill {
+            quota_bytes,
+            size_bytes,
+            growth_bytes: size_bytes - earlier_bytes.replace(size_bytes).unwrap_or(size_bytes),
+            history_bytes: view.mvcc.everything().total().history_bytes as i64,
+            has_alarm: view
+                .alarms
+                .list(AlarmType::Nospace as i32)
+                .into_iter()
+                .next()
+                .is_some(),
+        };
+        drop(view);
+        if fill.needs_compaction() && compact_early(&node, fill).await {
+            // Writers may refill within one interval what this has freed.
+            earlier_bytes = Some(size_bytes - fill.history_bytes / 2);
+        }
+        if size_bytes < fill.percent(ROOM_PERCENT) {
+            end_alarms(&node, quota_bytes).await;
+        }
+    }
+}
+
+/// How full the database is.
+#[derive(Clone, Copy, Debug)]
+struct Fill {
+    quota_bytes: i64,
+    size_bytes: i64,
+    /// In the last interval.
+    growth_bytes: i64,
+    /// What a compaction of everything would free.
+    history_bytes: i64,
+    has_alarm: bool,
+}
+
+impl Fill {
+    fn percent(self, percent: i64) -> i64 {
+        self.quota_bytes / 100 * percent
+    }
+
+    /// Whether writes are about to be refused, or are, and a compaction helps.
+    fn needs_compaction(self) -> bool {
+        let room_bytes = self.percent(ROOM_PERCENT);
+        let helps = if self.has_alarm {
+            self.size_bytes >= room_bytes && self.size_bytes - self.history_bytes < room_bytes
+        } else if self.size_bytes >= room_bytes {
+            self.growth_bytes > 0
+        } else {
+            self.size_bytes >= self.percent(EARLY_PERCENT)
+                && self.size_bytes + EARLY_INTERVALS * self.growth_bytes >= self.quota_bytes
+        };
+        helps && self.history_bytes >= self.percent(HISTORY_PERCENT_MIN)
+    }
+}
+
+/// Removes the older half of the history's bytes. Only where history is compacted automatically: elsewhere somebody may need it.
+/// Returns whether it is gone.
+async fn compact_early(node: &NodeHandle, fill: Fill) -> bool {
+    let (settings, role) = (&node.shared.settings, node.shared.raft_status.role());
+    if settings.auto_compaction.is_none() || !settings.compacts_early || role != Role::Leader {
+        return false;
+    }
+    let view = node.view().mvcc.clone();
+    let found = tokio::task::spawn_blocking(move || view.revision_freeing_half()).await;
+    let Ok(Some(revision)) = found else {
+        return false;
+    };
+    tracing::warn!(
+        revision,
+        "current-db-size-bytes" = fill.size_bytes,
+        "history-bytes" = fill.history_bytes,
+        "quota-size-bytes" = fill.quota_bytes,
+        fix = "raise --quota-backend-bytes or lower --auto-compaction-retention; --auto-compaction-early=false turns this off",
+        "compacting history earlier than configured, because the database fills up"
+    );
+    compact(node, revision, true).await
+}
+
+async fn end_alarms(node: &NodeHandle, quota_bytes: i64) {
+    let view = node.view();
+    for alarm in view.alarms.list(AlarmType::Nospace as i32) {
+        let member = MemberId(alarm.member_id);
+        if is_judged_here(node, member) {
+            tracing::info!(
+                "member-id" = %member,
+                "current-db-size-bytes" = view.size_bytes,
+                "quota-size-bytes" = quota_bytes,
+                "the database has room again; disarming alarm"
+            );
+            node.set_alarm(AlarmAction::Deactivate, AlarmType::Nospace, member)
+                .await;
+        }
+    }
+}
+
+/// Each member knows about itself: its quota may be another one, and if it is etcd, its file does not shrink. The leader
+/// speaks for members that are away. They raise the alarm again if they must.
+fn is_judged_here(node: &NodeHandle, member: MemberId) -> bool {
+    let shared = &node.shared;
+    member == node.identity().member_id
+        || shared.raft_status.role() == Role::Leader
+            && shared.peers.connected_since(member).is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_is_only_lost_early_where_that_keeps_writes_going() {
+        for (size_bytes, growth_bytes, history_bytes, has_alarm, expected) in [
+            (800, 0, 400, false, false),
+            (800, 5, 400, false, false),
+            (800, 20, 400, false, true),
+            (800, 500, 0, false, false),
+            (500, 400, 400, false, false),
+            (950, 0, 400, false, false),
+            (950, 1, 400, false, true),
+            (950, 1, 9, false, false),
+            (1_000, 0, 400, true, true),
+            (1_000, 0, 50, true, false),
+            (850, 0, 400, true, false),
+        ] {
+            let fill = Fill {
+                quota_bytes: 1_000,
+                size_bytes,
+                growth_bytes,
+                history_bytes,
+                has_alarm,
+            };
+            assert_eq!(fill.needs_compaction(), expected, "{fill:?}");
+        }
+    }
+}

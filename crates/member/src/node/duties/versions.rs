@@ -1,0 +1,267 @@
+//! The cluster version: the leader keeps it at the lowest version of all members, or at the target of a downgrade in
+//! progress.
+//!
+//! A member can be told to report an older version than its own, so that etcd of that version can return. Only then can
+//! this program lead at the end of a downgrade.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http::Request;
+use semver::Version;
+
+use crate::node::handle::NodeHandle;
+use crate::node::shared::Shared;
+use crate::node::startup::lines::minor;
+use crate::node::threads::raft::status::Role;
+use etcd_base::pb::membershippb::{ClusterVersionSetRequest, DowngradeInfoSetRequest};
+use etcd_core::auth::Caller;
+use etcd_core::machine::Command;
+use etcd_core::membership::{FIRST_STORAGE_VERSION, Member, Membership, storage_version};
+
+/// Interval at which the leader checks the versions of all members, as in etcd.
+const INTERVAL: Duration = Duration::from_secs(4);
+/// Delay before a failed proposal is retried.
+const RETRY: Duration = Duration::from_millis(500);
+/// The version of a new cluster while some members are unreachable.
+const FIRST: Version = Version::new(3, 0, 0);
+
+/// Never ends.
+pub(crate) async fn keep(node: NodeHandle) {
+    let shared = &node.shared;
+    let mut leader = shared.raft_status.leader_changes();
+    loop {
+        let mut pause = INTERVAL;
+        if shared.raft_status.role() == Role::Leader {
+            let membership = node.view().membership.clone();
+            let versions = versions(shared, &membership).await;
+            if let Some(next) = decide(&membership, versions.iter().flatten().min()) {
+                set(&node, &membership, &next).await;
+                pause = RETRY;
+            } else if let Some(highest) = versions.iter().flatten().max()
+                && has_downgraded(&membership, highest)
+            {
+                end_downgrade(&node, &membership).await;
+            }
+        }
+        let _ = tokio::time::timeout(pause, leader.changed()).await;
+    }
+}
+
+/// The next cluster version, if it has to change. `lowest` is the lowest version of all members, if all have responded.
+fn decide(membership: &Membership, lowest: Option<&Version>) -> Option<Version> {
+    let minor = |version: &Version| Version::new(version.major, version.minor, 0);
+    let parse = |text: &str| Version::parse(text).ok();
+    let Some(now) = membership.version().and_then(parse) else {
+        return Some(lowest.map_or(FIRST, minor));
+    };
+    let lowest = minor(lowest?);
+    let downgrade = membership.downgrade();
+    if !downgrade.enabled {
+        return (now < lowest).then_some(lowest);
+    }
+    let target = parse(&downgrade.target_version)?;
+    let next = Version::new(target.major, target.minor + 1, 0);
+    // etcd refuses to lower it if some member reports an even older version already, which only this program can.
+    (minor(&now) == next && lowest <= next).then_some(target)
+}
+
+/// Whether a downgrade in progress has reached all members. `highest` is the highest version of any.
+fn has_downgraded(membership: &Membership, highest: &Version) -> bool {
+    let downgrade = membership.downgrade();
+    downgrade.enabled
+        && membership.version() == Some(&downgrade.target_version)
+        && Version::parse(&downgrade.target_version)
+            .is_ok_and(|target| (highest.major, highest.minor) <= (target.major, target.minor))
+}
+
+async fn end_downgrade(node: &NodeHandle, membership: &Membership) {
+    let version = membership.version().unwrap_or_default();
+    tracing::info!(
+        "cluster-version" = version,
+        "the cluster has been downgraded"
+    );
+    let end = Command::DowngradeInfoSet(DowngradeInfoSetRequest::default());
+    if let Err(error) = node.propose(Caller::Member, end).await {
+        tracing::warn!(%error, "failed to cancel downgrade");
+    }
+}
+
+async fn set(node: &NodeHandle, membership: &Membership, next: &Version) {
+    let next = next.to_string();
+    match membership.version() {
+        None => tracing::info!(
+            "cluster-version" = minor(&next),
+            "setting up initial cluster version using v3 API"
+        ),
+        Some(version) => tracing::info!(
+            from = minor(version),
+            to = minor(&next),
+            "updating cluster version using v3 API"
+        ),
+    }
+    let set = Command::ClusterVersionSet(ClusterVersionSetRequest { ver: next.clone() });
+    match node.propose(Caller::Member, set).await {
+        Ok(_) => tracing::info!(
+            "cluster-version" = minor(&next),
+            "cluster version is updated"
+        ),
+        Err(error) => tracing::warn!(%error, "failed to update cluster version"),
+    }
+}
+
+/// The versions of all members, if all respond.
+async fn versions(shared: &Shared, membership: &Membership) -> Option<Vec<Version>> {
+    let own = shared.identity.member_id.0;
+    let others = membership.members().filter(|member| member.id != own);
+    let asked = join_all(others.map(|member| version_of(shared, member))).await;
+    let own = Version::parse(shared.settings.server_version).ok();
+    asked.into_iter().chain([own]).collect()
+}
+
+#[derive(serde::Deserialize)]
+struct Versions {
+    etcdserver: String,
+}
+
+async fn version_of(shared: &Shared, member: &Member) -> Option<Version> {
+    let mut request = Request::new(Bytes::new());
+    *request.uri_mut() = http::Uri::from_static("/version");
+    let answer = shared.ask(member, &request).await;
+    let version = answer.and_then(|reply| {
+        let versions: Versions = serde_json::from_slice(reply.body())?;
+        Version::parse(&versions.etcdserver).map_err(io::Error::other)
+    });
+    let id = etcd_base::types::MemberId(member.id);
+    match version {
+        Ok(version) => Some(version),
+        Err(error) => {
+            tracing::warn!("remote-member-id" = %id, %error, "failed to get version");
+            None
+        }
+    }
+}
+
+/// Logs that the cluster version has changed from `former`, as every etcd member does.
+pub(crate) fn announce(shared: &Shared, former: Option<&str>) {
+    let membership = shared.published.load().membership.clone();
+    let Some(version) = membership.version() else {
+        return;
+    };
+    let identity = &shared.identity;
+    match former {
+        None => tracing::info!(
+            "cluster-id" = %identity.cluster_id,
+            "local-member-id" = %identity.member_id,
+            "cluster-version" = minor(version),
+            "set initial cluster version"
+        ),
+        Some(former) => tracing::info!(
+            "cluster-id" = %identity.cluster_id,
+            "local-member-id" = %identity.member_id,
+            from = minor(former),
+            to = minor(version),
+            "updated cluster version"
+        ),
+    }
+    tracing::info!(
+        "cluster-version" = minor(version),
+        "enabled capabilities for version"
+    );
+    let stored = storage_version(version);
+    let stored_before = former.map_or(FIRST_STORAGE_VERSION, storage_version);
+    if stored == stored_before {
+        return;
+    }
+    tracing::info!(
+        "cluster-version" = version,
+        "storage-version" = stored_before,
+        "cluster version differs from storage version."
+    );
+    if stored_before == FIRST_STORAGE_VERSION && stored != "3.6.0" {
+        tracing::info!("new-storage-version" = "3.6.0", "updated storage version");
+    }
+    tracing::info!("new-storage-version" = stored, "updated storage version");
+    if membership.downgrade().enabled {
+        tracing::info!(
+            "target-version" = version,
+            "server-version" = shared.settings.server_version,
+            fix = "stop this etcd, and start that version on its data",
+            "The server is ready to downgrade"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use etcd_core::membership::Downgrade;
+
+    fn decided(now: Option<&str>, target: Option<&str>, lowest: Option<&str>) -> Option<String> {
+        let mut membership = Membership::default();
+        if let Some(now) = now {
+            membership.set_version(now.to_owned());
+        }
+        membership.set_downgrade(Downgrade {
+            enabled: target.is_some(),
+            target_version: target.unwrap_or_default().to_owned(),
+        });
+        let lowest = lowest.map(|version| Version::parse(version).unwrap());
+        decide(&membership, lowest.as_ref()).map(|next| next.to_string())
+    }
+
+    #[test]
+    fn the_cluster_version_is_what_every_member_serves() {
+        for (now, lowest, next) in [
+            (None, Some("3.7.1"), Some("3.7.0")),
+            (None, None, Some("3.0.0")),
+            (Some("3.0.0"), None, None),
+            (Some("3.0.0"), Some("3.7.1"), Some("3.7.0")),
+            (Some("3.5.0"), Some("3.6.14"), Some("3.6.0")),
+            (Some("3.7.0"), Some("3.7.1"), None),
+            // Only a downgrade lowers it.
+            (Some("3.7.0"), Some("3.6.14"), None),
+        ] {
+            assert_eq!(
+                decided(now, None, lowest).as_deref(),
+                next,
+                "{now:?} {lowest:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_downgrade_ends_when_no_member_reports_a_newer_version() {
+        let mut membership = Membership::default();
+        membership.set_version("3.7.0".to_owned());
+        membership.set_downgrade(Downgrade {
+            enabled: true,
+            target_version: "3.6.0".to_owned(),
+        });
+        let has_ended =
+            |membership: &_, highest| has_downgraded(membership, &Version::parse(highest).unwrap());
+        assert!(!has_ended(&membership, "3.6.0"));
+        membership.set_version("3.6.0".to_owned());
+        assert!(!has_ended(&membership, "3.7.1"));
+        assert!(has_ended(&membership, "3.6.17"));
+        assert!(has_ended(&membership, "3.5.0"));
+        membership.set_downgrade(Downgrade::default());
+        assert!(!has_ended(&membership, "3.6.17"));
+    }
+
+    #[test]
+    fn a_downgrade_goes_one_minor_down_and_no_further() {
+        for (now, lowest, next) in [
+            ("3.7.0", Some("3.7.1"), Some("3.6.0")),
+            ("3.7.0", Some("3.5.0"), Some("3.6.0")),
+            ("3.7.0", None, None),
+            ("3.6.0", Some("3.7.1"), None),
+            ("3.6.0", Some("3.6.14"), None),
+        ] {
+            let decided = decided(Some(now), Some("3.6.0"), lowest);
+            assert_eq!(decided.as_deref(), next, "{now} {lowest:?}");
+        }
+    }
+}

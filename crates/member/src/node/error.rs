@@ -1,0 +1,105 @@
+//! Errors of requests, and failures that stop the process.
+
+use crate::node::queue::Refused;
+use etcd_core::machine::ApplyError;
+use etcd_core::membership::ChangeRefused;
+use etcd_core::mvcc::MvccError;
+use etcd_storage::store::StoreError;
+
+/// Why a request failed. `rpc::status` maps each to its gRPC code and etcd's text.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    /// The request was applied and rejected.
+    #[error(transparent)]
+    Apply(#[from] ApplyError),
+    /// A read was rejected.
+    #[error(transparent)]
+    Read(#[from] MvccError),
+    /// Timed out; the request may have been applied.
+    #[error("etcdserver: request timed out")]
+    Timeout,
+    /// Timed out, and the previous leader was failing when the request was made; it may have been applied.
+    #[error("etcdserver: request timed out, possibly due to previous leader failure")]
+    TimeoutLeaderFailed,
+    /// Timed out, and the leader or a quorum was unreachable; the request may have been applied.
+    #[error("etcdserver: request timed out, possibly due to connection lost")]
+    TimeoutConnectionLost,
+    /// Timed out, and there was no leader when the request was made.
+    #[error("context deadline exceeded")]
+    DeadlineExceeded,
+    #[error("etcdserver: no leader")]
+    NoLeader,
+    /// The leader changed while the request was pending.
+    #[error("etcdserver: leader changed")]
+    LeaderChanged,
+    /// The member is overloaded: too many committed entries are not applied yet, or a queue is full.
+    #[error("etcdserver: too many requests")]
+    TooManyRequests,
+    /// The request exceeds the size limit.
+    #[error("etcdserver: request is too large")]
+    RequestTooLarge,
+    #[error("etcdserver: not leader")]
+    NotLeader,
+    /// The leadership transfer timed out.
+    #[error("etcdserver: request timed out, leader transfer took too long")]
+    TransferTimeout,
+    /// The membership change could lose quorum.
+    #[error(transparent)]
+    ChangeRefused(#[from] ChangeRefused),
+    #[error("etcdserver: server stopped")]
+    Stopped,
+    /// Stored state could not be read.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl<T> From<Refused<T>> for NodeError {
+    fn from(refused: Refused<T>) -> Self {
+        match refused {
+            Refused::Full(_) => Self::TooManyRequests,
+            Refused::Ended => Self::Stopped,
+        }
+    }
+}
+
+/// Why a member did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The data cannot be used as it is. A restart does not help; the text says what does.
+    #[error("{0}")]
+    Refused(String),
+    /// Any other failure.
+    #[error(transparent)]
+    Failed(#[from] Failure),
+}
+
+/// A failure that stops the process. The text says what happened and what to do.
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+pub struct Failure {
+    text: String,
+    /// Whether a restart cannot help unless something is changed.
+    pub is_final: bool,
+}
+
+impl Failure {
+    /// The failure of a thread.
+    pub fn new(thread: &'static str, reason: impl std::fmt::Display) -> Self {
+        Self {
+            text: format!("{thread}: {reason}"),
+            is_final: false,
+        }
+    }
+
+    /// This member must not take part in its cluster.
+    pub fn refused(text: String) -> Self {
+        Self {
+            text,
+            is_final: true,
+        }
+    }
+}
+
+pub(crate) fn failed(reason: impl std::fmt::Display) -> StartError {
+    Failure::new("start", reason).into()
+}

@@ -1,0 +1,455 @@
+//! [`NodeHandle`]: the interface of the member to the rest of the program.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use arc_swap::Guard;
+use jiff::Timestamp;
+use tokio::sync::{oneshot, watch};
+
+use crate::node::error::{NodeError, StartError, failed};
+use crate::node::messages::{ApplyInput, RaftInput, Then, Waiter};
+use crate::node::passwords::Passwords;
+use crate::node::proposal_meter::ProposalMeter;
+use crate::node::proposal_trace::{ProposalTrace, Stages};
+use crate::node::queue::Sender;
+use crate::node::reads::frozen_views::FrozenView;
+use crate::node::reads::read_pool::{ClientAddress, LongRead};
+use crate::node::settings::Identity;
+use crate::node::shared::{Shared, Status};
+use crate::node::startup::state::Received;
+use crate::node::watches::Watches;
+use crate::peer::Peers;
+use etcd_base::disk::RealDisk;
+use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
+use etcd_base::pb::etcdserverpb::{AlarmRequest, AlarmType};
+use etcd_base::pb::inspectpb::{UsageEntry, UsageRequest, UsageResponse};
+use etcd_base::pb::raftpb::Message;
+use etcd_base::types::{LeaseId, MemberId};
+use etcd_core::auth::{Access, AuthError, Caller, Right, Tokens};
+use etcd_core::machine::{ApplyError, Command, Machine, Published, Request, Response};
+use etcd_core::mvcc::{KvHash, MvccError};
+use etcd_core::raft::Proposal;
+use etcd_platform::metrics;
+use etcd_platform::systemd::Progress;
+use etcd_platform::traces::Waiting;
+use etcd_storage::bbolt;
+use etcd_storage::store::Values;
+use etcd_storage::wal::LogFollower;
+
+/// Leases whose keys are checked in one step; writes wait meanwhile.
+const LEASES_PER_STEP_MAX: usize = 1_000;
+
+/// The member's public interface: proposals, reads, leases, maintenance. Cheap to clone.
+#[derive(Clone)]
+pub struct NodeHandle {
+    pub(crate) shared: Arc<Shared>,
+    apply: Sender<ApplyInput>,
+}
+
+impl NodeHandle {
+    pub(crate) fn new(shared: Arc<Shared>, apply: Sender<ApplyInput>) -> Self {
+        Self { shared, apply }
+    }
+
+    /// IDs and names, which never change while the process runs.
+    pub fn identity(&self) -> &Identity {
+        &self.shared.identity
+    }
+
+    /// The current role, leader, term and indices.
+    pub fn status(&self) -> Status {
+        self.shared.status()
+    }
+
+    /// The state as of the last applied entry.
+    pub fn view(&self) -> Arc<Published> {
+        Guard::into_inner(self.shared.published.load())
+    }
+
+    /// Records and history, for watchers that catch up.
+    pub fn values(&self) -> &Arc<Values> {
+        &self.shared.values
+    }
+
+    /// Number of values known to be damaged on disk.
+    pub fn damaged_values(&self) -> usize {
+        self.shared.damage.count()
+    }
+
+    pub fn watches(&self) -> &Watches {
+        &self.shared.watches
+    }
+
+    /// Notifies of leader changes; holds the leader's ID, 0 if there is none.
+    pub fn leader_changes(&self) -> watch::Receiver<u64> {
+        self.shared.raft_status.leader_changes()
+    }
+
+    /// A new request ID. Masked to 63 bits, it is a new lease ID.
+    pub fn next_request_id(&self) -> u64 {
+        self.shared.request_ids.next()
+    }
+
+    /// Sends a command to the log at once; what it returns waits for the outcome. Headers are filled but for ids and term.
+    pub fn propose(
+        &self,
+        caller: Caller,
+        command: Command,
+    ) -> impl Future<Output = Result<Response, NodeError>> + Send + use<> {
+        self.propose_in(None, caller, command)
+    }
+
+    /// Like [`NodeHandle::propose`], for commands that only the leader of a certain term may propose.
+    pub(crate) fn propose_in(
+        &self,
+        term: Option<u64>,
+        caller: Caller,
+        command: Command,
+    ) -> impl Future<Output = Result<Response, NodeError>> + Send + use<> {
+        let meter = ProposalMeter::begin((&command).into(), Instant::now());
+        // Sent before waiting. Otherwise the command would be kept in memory as long as the caller waits.
+        let trace = ProposalTrace::begin();
+        let stages = trace.as_ref().map(|trace| trace.stages.clone());
+        let sent = self.send_proposal(term, caller, command, stages);
+        async move {
+            let result = match sent {
+                // The raft thread enforces the timeout, so no timer is needed here.
+                Ok(answer) => answer.await.unwrap_or(Err(NodeError::Stopped)),
+                Err(error) => Err(error),
+            };
+            meter.end(&result);
+            drop(trace);
+            result
+        }
+    }
+
+    fn send_proposal(
+        &self,
+        only_in_term: Option<u64>,
+        caller: Caller,
+        command: Command,
+        stages: Option<Stages>,
+    ) -> Result<oneshot::Receiver<Result<Response, NodeError>>, NodeError> {
+        let id = self.next_request_id();
+        let mut header = caller.into_header(id, &self.shared.published.load().auth);
+        header.time_milliseconds = Timestamp::now().as_millisecond().unsigned_abs();
+        let request = Request { header, command };
+        let data = request.to_data();
+        let bytes_max = self.shared.settings.request_bytes_max;
+        if data.len() > bytes_max.saturating_add(Request::TIME_BYTES) {
+            return Err(NodeError::RequestTooLarge);
+        }
+        let (reply, answer) = oneshot::channel();
+        self.send(RaftInput::Propose(Proposal {
+            id,
+            data,
+            waiter: Box::new(Waiter {
+                request: Some(request),
+                stages,
+                reply,
+            }),
+            only_in_term,
+        }))?;
+        Ok(answer)
+    }
+
+    /// Waits until [`NodeHandle::view`] includes every write acknowledged before this call.
+    pub async fn read_index(&self) -> Result<(), NodeError> {
+        match self.shared.raft_status.is_sole_leader() {
+            true => Ok(()),
+            false => self.read_index_from_raft().await,
+        }
+    }
+
+    /// The same, and shows in any case that the raft thread works.
+    pub async fn read_index_from_raft(&self) -> Result<(), NodeError> {
+        let _span = Waiting::begin("read index");
+        let (reply, answer) = oneshot::channel();
+        self.send(RaftInput::Read(reply))?;
+        // The raft thread enforces the timeout.
+        let answer = answer.await.unwrap_or(Err(NodeError::Stopped));
+        match &answer {
+            Ok(()) | Err(NodeError::Stopped) => {}
+            Err(NodeError::Timeout) => metrics::global().slow_read_indexes.inc(),
+            Err(_) => metrics::global().read_indexes_failed.inc(),
+        }
+        answer
+    }
+
+    /// The transport, which also handles the other members' requests below `/raft`.
+    pub fn peers(&self) -> &Peers {
+        &self.shared.peers
+    }
+
+    /// Transfers leadership to a member. Returns when that member leads.
+    pub async fn transfer_leader(&self, to: MemberId) -> Result<(), NodeError> {
+        self.send(RaftInput::TransferLeader(to))?;
+        let limit = self.shared.settings.request_timeout();
+        self.until_led(limit, |leader| leader == to.0).await?;
+        Ok(())
+    }
+
+    /// Transfers leadership to any member that can take it, because this one is about to stop. Returns the new leader.
+    pub async fn hand_over(&self) -> Result<MemberId, NodeError> {
+        let own = self.identity().member_id.0;
+        self.replace_leader(own, RaftInput::Leave).await
+    }
+
+    /// Asks raft to transfer leadership, and returns as soon as any member but `old` leads.
+    pub(crate) async fn replace_leader(
+        &self,
+        old: u64,
+        transfer: RaftInput,
+    ) -> Result<MemberId, NodeError> {
+        self.send(transfer)?;
+        // Each attempt takes raft up to one election timeout.
+        let limit = 2 * self.shared.settings.election_timeout;
+        self.until_led(limit, |leader| leader != old && leader != 0)
+            .await
+    }
+
+    async fn until_led(
+        &self,
+        limit: Duration,
+        by: impl Fn(u64) -> bool,
+    ) -> Result<MemberId, NodeError> {
+        let mut leader = self.leader_changes();
+        let changed = leader.wait_for(|leader| by(*leader));
+        match tokio::time::timeout(limit, changed).await {
+            Ok(Ok(leader)) => Ok(MemberId(*leader)),
+            Ok(Err(_)) => Err(NodeError::Stopped),
+            Err(_) => Err(NodeError::TransferTimeout),
+        }
+    }
+
+    /// Queries the state machine for data that views do not contain. Writes wait meanwhile.
+    pub(crate) async fn ask<R: Send + 'static>(
+        &self,
+        question: impl FnOnce(&Machine) -> R + Send + 'static,
+    ) -> Result<R, NodeError> {
+        let (reply, answer) = oneshot::channel();
+        self.send_apply(ApplyInput::Ask(Box::new(move |machine| {
+            let _ = reply.send(question(machine));
+        })))?;
+        answer.await.map_err(|_| NodeError::Stopped)
+    }
+
+    /// Checks the caller's permissions for the keys attached to a lease or, without one, to all leases.
+    pub async fn check_leases(
+        &self,
+        caller: &Caller,
+        access: Access,
+        lease: Option<LeaseId>,
+    ) -> Result<(), NodeError> {
+        if self.view().auth.check_right(caller, Right::Root).is_ok() {
+            return Ok(());
+        }
+        let mut next = Some(lease.unwrap_or(LeaseId(i64::MIN)));
+        while let Some(first) = next {
+            let caller = caller.clone();
+            let step = self.ask(move |machine| -> Result<_, AuthError> {
+                let mut leases = machine.leases().iter_from(first);
+                if lease.is_some() {
+                    let one = leases.next().filter(|(id, _)| *id == first);
+                    machine.check_leases(&caller, access, one.map(|(_, lease)| lease))?;
+                    return Ok(None);
+                }
+                let some = leases.by_ref().take(LEASES_PER_STEP_MAX);
+                machine.check_leases(&caller, access, some.map(|(_, lease)| lease))?;
+                Ok(leases.next().map(|(id, _)| id))
+            });
+            next = step.await?.map_err(ApplyError::Auth)?;
+        }
+        Ok(())
+    }
+
+    /// Whether authentication is enabled.
+    pub fn is_auth_enabled(&self) -> bool {
+        self.shared.published.load().auth.is_enabled()
+    }
+
+    /// The user of a simple token, if it is valid.
+    pub async fn token_user(&self, token: &str) -> Result<Option<String>, NodeError> {
+        let shared = &self.shared;
+        let find = || shared.tokens.with(|tokens, now| tokens.user(token, now));
+        let user = find();
+        let applied = shared.published.applied_index();
+        let may_come = Tokens::made_after(token).is_some_and(|index| index >= applied);
+        if user.is_some() || !may_come {
+            return Ok(user);
+        }
+        // The login may not have been applied here yet.
+        self.read_index().await?;
+        Ok(find())
+    }
+
+    /// Hashes and verifies passwords.
+    pub fn passwords(&self) -> &Passwords {
+        &self.shared.passwords
+    }
+
+    /// Starts a long read, which runs on threads of its own. Waits while its client has too many.
+    pub async fn begin_read(&self, client: ClientAddress) -> Result<LongRead, NodeError> {
+        self.shared.read_pool.begin(client).await
+    }
+
+    /// The hash of the history up to `revision`; 0: all.
+    pub async fn hash_kv(&self, client: ClientAddress, revision: i64) -> Result<KvHash, NodeError> {
+        if let Some(hash) = self.compaction_hash(revision) {
+            return Ok(hash);
+        }
+        let mut read = self.begin_read(client).await?;
+        loop {
+            let view = self.view().mvcc.clone();
+            read.needs(view.compact_revision());
+            let mut hashing = read.step(move |_| view.hash_kv(revision)).await??;
+            let result = loop {
+                let step = read.step(move |_| (hashing.step(), hashing));
+                let (result, rest) = step.await?;
+                hashing = rest;
+                if let Some(result) = result.transpose() {
+                    break result;
+                }
+            };
+            match result {
+                // A compaction has intervened; a new view is not affected by it.
+                Err(MvccError::Stale) => {}
+                result => return Ok(result?),
+            }
+        }
+    }
+
+    /// What the keys of a range take, as this member sees them. The response has no header.
+    pub async fn usage(
+        &self,
+        client: ClientAddress,
+        request: UsageRequest,
+    ) -> Result<UsageResponse, NodeError> {
+        let read = self.begin_read(client).await?;
+        let mut survey = self.view().mvcc.survey(request);
+        loop {
+            survey = match read.step(move |_| survey.step()).await? {
+                ControlFlow::Continue(rest) => rest,
+                ControlFlow::Break(response) => return Ok(response),
+            };
+        }
+    }
+
+    /// The deepest prefix that has a good part of the database.
+    pub async fn largest_prefix(&self) -> Result<Option<UsageEntry>, NodeError> {
+        let everything = self.view().mvcc.everything();
+        let read = self.begin_read(None).await?;
+        read.step(move |_| everything.largest()).await
+    }
+
+    /// Reads the committed entries in this member's log, from one on.
+    pub fn follow_log(&self, next_index: u64) -> LogFollower {
+        let wal_dir = &self.shared.settings.wal_dir;
+        LogFollower::new(Arc::new(RealDisk), wal_dir, next_index)
+    }
+
+    /// A durable view of everything applied so far, for a client's snapshot or hash.
+    pub async fn freeze(&self, client: ClientAddress) -> Result<Arc<FrozenView>, NodeError> {
+        let (reply, answer) = oneshot::channel();
+        self.send_apply(ApplyInput::Checkpoint(Then::Freeze(reply)))?;
+        let frozen = answer.await.unwrap_or(Err(NodeError::Stopped))?;
+        Ok(self.shared.frozen_views.hold(frozen, client))
+    }
+
+    /// Has unused space released without interrupting reads and writes. Returns once the history of earlier compactions
+    /// is gone; the file shrinks afterwards.
+    pub async fn defragment(&self) -> Result<(), NodeError> {
+        let (reply, answer) = oneshot::channel();
+        self.send_apply(ApplyInput::Checkpoint(Then::Defragment(reply)))?;
+        answer.await.unwrap_or(Err(NodeError::Stopped))
+    }
+
+    /// The hash computed for the compaction at this revision, if it is one of the latest.
+    pub(crate) fn compaction_hash(&self, revision: i64) -> Option<KvHash> {
+        self.shared.published.compaction_hashes().at(revision)
+    }
+
+    /// Counters that show whether the raft, apply and log threads are making progress.
+    pub fn progress(&self) -> Progress {
+        let shared = &self.shared;
+        let now = shared.clock.now_milliseconds();
+        Progress {
+            raft: shared.raft_status.rounds(),
+            apply: shared.published.rounds(),
+            log: shared.wal_status.rounds(),
+            log_write_age: shared.wal_status.write_age(now),
+            // The apply thread may have to wait for the checkpoint thread.
+            long_work: shared.checkpoint_status.moved(now),
+        }
+    }
+
+    /// Raises a NOSPACE alarm for this member.
+    pub async fn raise_no_space(&self) {
+        // Log and raise it only for the first rejected call.
+        if !self.view().alarms.is_raised(AlarmType::Nospace) {
+            tracing::warn!(
+                message_id = etcd_platform::logging::message_id::QUOTA_EXCEEDED,
+                "quota-size-bytes" = self.shared.settings.quota_bytes.unwrap_or_default(),
+                "message exceeded backend quota; raising alarm"
+            );
+        }
+        self.raise(AlarmType::Nospace, self.identity().member_id)
+            .await;
+    }
+
+    /// Raises an alarm for a member.
+    pub(crate) async fn raise(&self, alarm: AlarmType, member: MemberId) {
+        self.set_alarm(AlarmAction::Activate, alarm, member).await;
+    }
+
+    pub(crate) async fn set_alarm(&self, action: AlarmAction, alarm: AlarmType, member: MemberId) {
+        let set = Command::Alarm(AlarmRequest {
+            action: action as i32,
+            member_id: member.0,
+            alarm: alarm as i32,
+        });
+        if let Err(error) = self.propose(Caller::Member, set).await {
+            tracing::warn!(%error, ?action, "failed to change alarm");
+        }
+    }
+
+    /// Replaces this member's state by the leader's, received as a database file with `message`. Blocks until raft has
+    /// accepted it, or found that this member is not behind it.
+    pub fn take_snapshot(
+        &self,
+        message: Message,
+        database: &bbolt::File,
+    ) -> Result<(), StartError> {
+        let shared = &self.shared;
+        let received = Received::import(
+            &shared.importer,
+            database,
+            message.get_snapshot(),
+            &shared.settings,
+            &shared.values,
+        )?;
+        let (refused, answer) = oneshot::channel();
+        let input = RaftInput::Snapshot {
+            message: Box::new(message),
+            received: Box::new(received),
+            refused,
+        };
+        // If the raft thread has ended, there is no answer.
+        let _ = shared.raft.send(input);
+        let refused = answer.blocking_recv();
+        if let Some(received) = refused.map_err(|_| failed(NodeError::Stopped))? {
+            received.discard();
+        }
+        Ok(())
+    }
+
+    pub(crate) fn send(&self, input: RaftInput) -> Result<(), NodeError> {
+        self.shared.raft.try_send(input).map_err(NodeError::from)
+    }
+
+    pub(crate) fn send_apply(&self, input: ApplyInput) -> Result<(), NodeError> {
+        self.apply.try_send(input).map_err(NodeError::from)
+    }
+}

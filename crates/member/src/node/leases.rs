@@ -1,0 +1,201 @@
+//! Lease operations that depend on the leader's clock. Other members forward them to the leader.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, HeaderValue};
+use http::{Method, Request, StatusCode, Uri};
+use prost::Message;
+
+use crate::node::error::NodeError;
+use crate::node::handle::NodeHandle;
+use crate::node::threads::raft::status::Role;
+use etcd_base::pb::Renewals;
+use etcd_base::pb::etcdserverpb::{
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest,
+};
+use etcd_base::pb::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
+use etcd_base::types::LeaseId;
+use etcd_core::lease::Lease;
+use etcd_platform::metrics;
+
+/// Interval for checking whether an expired lease has been revoked.
+const REVOCATION_POLL: Duration = Duration::from_millis(50);
+/// How long a leader may need to prove that it still leads, in election timeouts. By then, the others have another one.
+const LEADERSHIP_PROOF_ELECTIONS: u32 = 2;
+
+/// Remaining time of a lease.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LeaseLeft {
+    /// Remaining seconds; negative if it is overdue.
+    pub seconds: i64,
+    /// Granted seconds.
+    pub granted_seconds: i64,
+    /// Its keys, if requested.
+    pub keys: Vec<Bytes>,
+}
+
+impl NodeHandle {
+    /// Renews leases. Returns their TTLs in seconds; 0 for those that do not exist or have expired.
+    ///
+    /// Rare waits are boxed: every keep-alive of a stream moves this future, and there may be 50,000 at once.
+    pub async fn keep_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, NodeError> {
+        loop {
+            if self.shared.raft_status.role() != Role::Leader {
+                return Box::pin(self.ask_to_keep_alive(leases)).await;
+            }
+            let ttls = self.renew(leases);
+            if !self.shared.raft_status.is_sole_leader() {
+                // Renewals only count if this member was still the leader: a later leader restarts the TTL of all leases.
+                let term = self.shared.published.term();
+                Box::pin(self.prove_leadership()).await?;
+                let is_same = self.shared.published.term() == term;
+                if !is_same || self.shared.raft_status.role() != Role::Leader {
+                    continue;
+                }
+                // An unknown lease may have been granted in the meantime.
+                if ttls.contains(&0) && self.renew(leases) != ttls {
+                    continue;
+                }
+            }
+            let renewed = ttls.iter().filter(|ttl| **ttl != 0).count();
+            metrics::global().lease_renewed.add(renewed as u64);
+            if renewed < ttls.len() {
+                Box::pin(self.revoked(leases, &ttls)).await;
+            }
+            return Ok(ttls);
+        }
+    }
+
+    /// Fails soon enough for clients to renew their leases elsewhere, also if the raft thread hangs, which enforces the time
+    /// limits of all other requests.
+    async fn prove_leadership(&self) -> Result<(), NodeError> {
+        let patience = LEADERSHIP_PROOF_ELECTIONS * self.shared.settings.election_timeout;
+        let proof = tokio::time::timeout(patience, self.read_index());
+        proof.await.unwrap_or(Err(NodeError::LeaderChanged))
+    }
+
+    fn renew(&self, leases: &[LeaseId]) -> Vec<i64> {
+        self.shared.leases.with(|known, now| {
+            let renewed = leases.iter().map(|lease| known.renew(*lease, now));
+            renewed.map(Option::unwrap_or_default).collect()
+        })
+    }
+
+    /// Waits until the revocation of expired leases has been applied.
+    async fn revoked(&self, leases: &[LeaseId], ttls: &[i64]) {
+        for (lease, ttl) in leases.iter().zip(ttls) {
+            let is_expired = || {
+                let leases = &self.shared.leases;
+                leases.with(|leases, now| leases.is_expired(*lease, now))
+            };
+            while *ttl == 0 && is_expired() {
+                tokio::time::sleep(REVOCATION_POLL).await;
+            }
+        }
+    }
+
+    async fn ask_to_keep_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, NodeError> {
+        if leases.len() > 1 {
+            let request = Renewals {
+                leases: leases.iter().map(|lease| lease.0).collect(),
+                ttls: Vec::new(),
+            };
+            let reply: Option<Renewals> = self.ask_leader(Renewals::PATH, &request).await?;
+            if let Some(reply) = reply.filter(|reply| reply.ttls.len() == leases.len()) {
+                return Ok(reply.ttls);
+            }
+        }
+        // A leader of another implementation renews one at a time.
+        let mut ttls = Vec::with_capacity(leases.len());
+        for lease in leases {
+            let request = LeaseKeepAliveRequest { id: lease.0 };
+            let reply: Option<LeaseKeepAliveResponse> =
+                self.ask_leader("/leases", &request).await?;
+            ttls.push(reply.map_or(0, |reply| reply.ttl));
+        }
+        Ok(ttls)
+    }
+
+    /// The remaining time of a lease; `None` if it does not exist.
+    pub async fn lease_left(
+        &self,
+        lease: LeaseId,
+        with_keys: bool,
+    ) -> Result<Option<LeaseLeft>, NodeError> {
+        if self.shared.raft_status.role() != Role::Leader {
+            return self.ask_for_lease_left(lease, with_keys).await;
+        }
+        self.read_index().await?;
+        let left = self.time_to_live(lease);
+        let Some((seconds, granted_seconds)) = left else {
+            return Ok(None);
+        };
+        let keys = match with_keys {
+            true => self.lease(lease).await?.map(|lease| lease.keys),
+            false => None,
+        };
+        Ok(Some(LeaseLeft {
+            seconds,
+            granted_seconds,
+            keys: keys.into_iter().flatten().collect(),
+        }))
+    }
+
+    async fn ask_for_lease_left(
+        &self,
+        lease: LeaseId,
+        keys: bool,
+    ) -> Result<Option<LeaseLeft>, NodeError> {
+        let request = LeaseInternalRequest {
+            lease_time_to_live_request: Some(LeaseTimeToLiveRequest { id: lease.0, keys }),
+        };
+        let reply: Option<LeaseInternalResponse> =
+            self.ask_leader("/leases/internal", &request).await?;
+        let left = reply.and_then(|reply| reply.lease_time_to_live_response);
+        Ok(left.map(|left| LeaseLeft {
+            seconds: left.ttl,
+            granted_seconds: left.granted_ttl,
+            keys: left.keys,
+        }))
+    }
+
+    /// Asks the leader; `None` if it does not know the lease or the path.
+    async fn ask_leader<A: Message + Default>(
+        &self,
+        path: &'static str,
+        question: &impl Message,
+    ) -> Result<Option<A>, NodeError> {
+        let mut request = Request::new(Bytes::from(question.encode_to_vec()));
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = Uri::from_static(path);
+        let protobuf = HeaderValue::from_static("application/protobuf");
+        request.headers_mut().insert(CONTENT_TYPE, protobuf);
+        let is_final = |status| matches!(status, StatusCode::OK | StatusCode::NOT_FOUND);
+        let reply = self.shared.ask_leader(&request, is_final).await?;
+        Ok(match reply.status() {
+            StatusCode::OK => A::decode(reply.into_body()).ok(),
+            _ => None,
+        })
+    }
+
+    /// Remaining and granted seconds by this member's clock; `None` if the lease does not exist.
+    pub(crate) fn time_to_live(&self, lease: LeaseId) -> Option<(i64, i64)> {
+        let leases = &self.shared.leases;
+        leases.with(|leases, now| leases.time_to_live(lease, now))
+    }
+
+    /// All leases, the next to expire first. This takes a while for a million leases.
+    pub fn leases(&self) -> impl Iterator<Item = LeaseId> {
+        // Keep-alives need the lock, so sort after releasing it.
+        let mut leases = self.shared.leases.with(|leases, _| leases.deadlines());
+        leases.sort_unstable();
+        leases.into_iter().map(|(.., id)| id)
+    }
+
+    /// A lease with its keys, as applied.
+    pub async fn lease(&self, lease: LeaseId) -> Result<Option<Lease>, NodeError> {
+        self.ask(move |machine| machine.leases().get(lease).cloned())
+            .await
+    }
+}

@@ -1,0 +1,237 @@
+//! Membership changes requested by clients. Each is checked first, so that it does not lose quorum by mistake, and then
+//! appended to the log after those before it.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use http::header::AUTHORIZATION;
+use http::{HeaderValue, Request, StatusCode};
+use tokio::sync::oneshot;
+
+use crate::node::error::NodeError;
+use crate::node::handle::NodeHandle;
+use crate::node::messages::{RaftInput, Waiter};
+use crate::node::threads::raft::status::Role;
+use etcd_base::types::MemberId;
+use etcd_core::machine::ApplyError;
+use etcd_core::membership::{ChangeRefused, ConfigurationChange, MembershipError, check_learner};
+use etcd_core::raft::{self, Proposal};
+use etcd_platform::metrics;
+
+impl NodeHandle {
+    /// Changes the membership. Returns once [`NodeHandle::view`] contains the change.
+    pub async fn change_members(&self, change: ConfigurationChange) -> Result<(), NodeError> {
+        match &change {
+            ConfigurationChange::Promote(id) => return self.promote_learner(*id, None).await,
+            _ => self.check_quorum(&change)?,
+        }
+        if let ConfigurationChange::Remove(id) = change {
+            if id.0 == self.status().leader {
+                self.relieve_leader().await;
+            }
+            self.relieve_clients(id).await;
+        }
+        self.propose_change(&change).await
+    }
+
+    /// Promotes a learner. `token` is the client's: a leader that runs etcd checks it as well.
+    pub async fn promote_learner(
+        &self,
+        id: MemberId,
+        token: Option<&HeaderValue>,
+    ) -> Result<(), NodeError> {
+        // Only the leader knows the progress of a learner.
+        if self.status().role != Role::Leader {
+            return self.promote_through_leader(id, token).await;
+        }
+        let promoted = self.promote(id, &ConfigurationChange::Promote(id)).await;
+        let metrics = metrics::global();
+        match &promoted {
+            Ok(()) => metrics.learner_promote_successes.inc(),
+            Err(error) => {
+                let reason = error.to_string();
+                metrics.learner_promote_failures.with(&[&reason]).inc();
+            }
+        }
+        promoted
+    }
+
+    async fn promote(&self, id: MemberId, change: &ConfigurationChange) -> Result<(), NodeError> {
+        self.check_learner(id).await?;
+        self.check_quorum(change)?;
+        self.propose_change(change).await
+    }
+
+    /// Promotes a learner if it has caught up. This member leads.
+    pub(crate) async fn promote_if_ready(&self, id: MemberId) -> Result<(), NodeError> {
+        let change = ConfigurationChange::Promote(id);
+        let (learner, leader) = self.matched(id).await?;
+        check_learner(learner, leader)?;
+        self.check_quorum(&change)?;
+        self.propose_change(&change).await
+    }
+
+    async fn propose_change(&self, change: &ConfigurationChange) -> Result<(), NodeError> {
+        let id = self.next_request_id();
+        let (reply, answer) = oneshot::channel();
+        self.send(RaftInput::ChangeMembers(Proposal {
+            id,
+            data: change.encode(id),
+            waiter: Box::new(Waiter {
+                request: None,
+                stages: None,
+                reply,
+            }),
+            only_in_term: None,
+        }))?;
+        answer.await.unwrap_or(Err(NodeError::Stopped))?;
+        Ok(())
+    }
+
+    /// Transfers leadership before the leader is removed. Otherwise the cluster has no leader for an election timeout.
+    async fn relieve_leader(&self) {
+        let status = self.status();
+        let next = match status.role {
+            Role::Leader => self.most_advanced_follower().await,
+            // Only the leader knows how far the others are.
+            _ => Some(self.identity().member_id),
+        };
+        if let Some(next) = next {
+            // If this fails, the cluster elects a new leader after the removal.
+            let _ = self
+                .replace_leader(status.leader, RaftInput::TransferLeader(next))
+                .await;
+        }
+    }
+
+    async fn most_advanced_follower(&self) -> Option<MemberId> {
+        let status = self.replication().await.ok()?;
+        let others = status.progress.iter().filter(|member| {
+            let is_other = member.id != status.id;
+            is_other && !member.is_learner && member.recent_active
+        });
+        let next = others.max_by_key(|member| member.matched)?;
+        Some(MemberId(next.id))
+    }
+
+    /// The state of raft; on the leader with the progress of all members.
+    pub async fn replication(&self) -> Result<raft::CoreStatus, NodeError> {
+        let (reply, answer) = oneshot::channel();
+        self.send(RaftInput::Status(reply))?;
+        answer.await.map_err(|_| NodeError::Stopped)
+    }
+
+    fn check_quorum(&self, change: &ConfigurationChange) -> Result<(), NodeError> {
+        if !self.shared.settings.strict_reconfiguration {
+            return Ok(());
+        }
+        let now = Instant::now();
+        let connected_for = |id| {
+            let since = self.peers().connected_since(id)?;
+            Some(now.saturating_duration_since(since))
+        };
+        let own = self.identity().member_id;
+        let membership = &self.view().membership;
+        let judged = membership.check_quorum(change, own, connected_for);
+        if let Err(refused) = &judged {
+            tracing::warn!(
+                "local-member-id" = %own,
+                change = ?change,
+                error = %refused,
+                "{}",
+                reason(change, *refused)
+            );
+        }
+        Ok(judged?)
+    }
+
+    /// The last entries that a learner and the leader, which is this member, have.
+    async fn matched(&self, learner: MemberId) -> Result<(u64, u64), NodeError> {
+        let status = self.replication().await?;
+        let matched = |id: u64| {
+            let progress = status.progress.iter().find(|member| member.id == id);
+            progress.map(|progress| progress.matched)
+        };
+        let leader = matched(status.id).ok_or(NodeError::NotLeader)?;
+        let unknown = ApplyError::Membership(MembershipError::IdNotFound);
+        Ok((matched(learner.0).ok_or(unknown)?, leader))
+    }
+
+    async fn check_learner(&self, id: MemberId) -> Result<(), NodeError> {
+        let (learner, leader) = self.matched(id).await?;
+        check_learner(learner, leader).inspect_err(|_| {
+            tracing::error!(
+                "learner-ready-percent" = learner as f64 / leader as f64,
+                "ready-percent-threshold" = 0.9,
+                "rejecting promote learner: learner is not ready"
+            );
+        })?;
+        Ok(())
+    }
+
+    async fn promote_through_leader(
+        &self,
+        id: MemberId,
+        token: Option<&HeaderValue>,
+    ) -> Result<(), NodeError> {
+        let request = promotion(id, token).map_err(|_| NodeError::Stopped)?;
+        let is_final = |status| {
+            matches!(
+                status,
+                StatusCode::OK | StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED
+            )
+        };
+        let reply = self.shared.ask_leader(&request, is_final).await?;
+        let text = String::from_utf8_lossy(reply.body());
+        match reply.status() {
+            // Wait until the change is applied here as well.
+            StatusCode::OK => self.read_index().await,
+            StatusCode::NOT_FOUND => {
+                Err(ApplyError::Membership(MembershipError::IdNotFound).into())
+            }
+            _ if text.contains("in sync") => Err(ChangeRefused::LearnerNotReady.into()),
+            _ => Err(ApplyError::Membership(MembershipError::NotLearner).into()),
+        }
+    }
+}
+
+/// The request to the leader for a client with this token.
+fn promotion(id: MemberId, token: Option<&HeaderValue>) -> http::Result<Request<Bytes>> {
+    let mut request = Request::post(format!("/members/promote/{}", id.0));
+    if let Some(token) = token {
+        request = request.header(AUTHORIZATION, token);
+    }
+    request.body(Bytes::new())
+}
+
+/// etcd's log message for a rejected change.
+fn reason(change: &ConfigurationChange, refused: ChangeRefused) -> &'static str {
+    use ConfigurationChange::{Add, Promote, Remove, Update};
+    match (change, refused) {
+        (Add(_), ChangeRefused::Unhealthy) => {
+            "rejecting member add request; local member has not been connected to majority peers, reconfigure breaks active \
+             quorum"
+        }
+        (Add(_), _) => "rejecting member add request; not enough healthy members",
+        (Promote(_), _) => "rejecting member promote request; not enough healthy members",
+        (Remove(_) | Update(_), ChangeRefused::Unhealthy) => {
+            "rejecting member remove request; local member has not been connected to all peers, reconfigure breaks active \
+             quorum"
+        }
+        (Remove(_) | Update(_), _) => "rejecting member remove request; not enough healthy members",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A leader that runs etcd refuses promotions without it when authentication is enabled.
+    #[test]
+    fn a_promotion_takes_the_clients_token_to_the_leader() {
+        let token = HeaderValue::from_static("abc.17");
+        let request = promotion(MemberId(5), Some(&token)).unwrap();
+        assert_eq!(request.uri(), "/members/promote/5");
+        assert_eq!(request.headers()[AUTHORIZATION], token);
+    }
+}

@@ -1,0 +1,171 @@
+//! What the threads of a member send each other.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use crate::node::error::NodeError;
+use crate::node::proposal_trace::Stages;
+use crate::node::startup::state::{Received, State};
+use etcd_base::pb::raftpb::{ConfChange, ConfState, Entry, Message, Snapshot};
+use etcd_base::types::MemberId;
+use etcd_core::machine::{Machine, Request, Response};
+use etcd_core::mvcc::KvHash;
+use etcd_core::raft::{CoreStatus, Driver, Fetch, Proposal, Write};
+use etcd_storage::store::{Checkpoint, Frozen};
+
+/// A caller waiting until its request is applied.
+pub(crate) struct Waiter {
+    /// The decoded data of the entry, so that the apply thread need not decode it again. `None` for membership changes.
+    pub(crate) request: Option<Request>,
+    pub(crate) reply: Reply,
+    /// Only if the call is traced.
+    pub(crate) stages: Option<Stages>,
+}
+
+/// Receives the response to a request.
+pub(crate) type Reply = oneshot::Sender<Result<Response, NodeError>>;
+
+/// Notified when a read may proceed.
+pub(crate) type ReadReply = oneshot::Sender<Result<(), NodeError>>;
+
+/// Committed entries with the callers waiting for them.
+pub(crate) type Committed = Vec<(Entry, Option<Box<Waiter>>)>;
+
+/// The raft driver with this server's waiters. Writers are boxed because they pass through three queues, which this way
+/// hold one word for each.
+pub(crate) type RaftDriver = Driver<Box<Waiter>, ReadReply>;
+
+/// Input of the raft thread.
+pub(crate) enum RaftInput {
+    /// Check the progress of other threads.
+    Wake,
+    Propose(Proposal<Box<Waiter>>),
+    /// Append a configuration change to the log, after those before it.
+    ChangeMembers(Proposal<Box<Waiter>>),
+    /// Notify when a read may be served.
+    Read(ReadReply),
+    /// Report the state of raft; on the leader with the progress of all members.
+    Status(oneshot::Sender<CoreStatus>),
+    /// A configuration change was accepted, or rejected (the empty change).
+    Configure {
+        change: ConfChange,
+        reply: flume::Sender<Option<ConfState>>,
+    },
+    /// A checkpoint is durable and should be recorded in the log.
+    Checkpointed {
+        index: u64,
+        term: u64,
+        conf_state: ConfState,
+    },
+    /// A snapshot from the leader with its message. Returned if raft does not need it.
+    Snapshot {
+        message: Box<Message>,
+        received: Box<Received>,
+        refused: oneshot::Sender<Option<Box<Received>>>,
+    },
+    /// A message from another member.
+    Message(Box<Message>),
+    /// A message to this member could not be sent.
+    Unreachable(MemberId),
+    /// A snapshot was delivered to this member, or lost.
+    SnapshotSent {
+        to: MemberId,
+        is_delivered: bool,
+    },
+    /// Old entries from the log files; empty if they no longer exist.
+    Fetched(Fetch, Vec<Entry>),
+    /// Transfer leadership to this member.
+    TransferLeader(MemberId),
+    /// Transfer leadership to any other member, now and whenever this one leads again: it is about to stop.
+    Leave,
+    /// Hold back the writes of all members but this one, which leaves, until a moment or [`RaftInput::ReleaseWrites`].
+    HoldWrites {
+        leaving: MemberId,
+        until: Instant,
+    },
+    /// Go on with the writes that were held back.
+    ReleaseWrites,
+    /// Start the first election early, because the other members are connected.
+    Hurry,
+    /// A snapshot for a member that needs one, or `None` if there is none. `message` receives the message to send it
+    /// with, and is dropped if the member does not need it any more.
+    OfferSnapshot {
+        to: u64,
+        snapshot: Option<Snapshot>,
+        message: oneshot::Sender<Message>,
+    },
+    /// No more input follows.
+    Stop,
+}
+
+pub(crate) enum WalTask {
+    /// Entries and hard state, in the order given by raft.
+    Write(Write),
+    /// A durable checkpoint covers entries up to `index`: record it, and release segments without entries after
+    /// `kept_behind`.
+    Snapshot {
+        index: u64,
+        term: u64,
+        conf_state: ConfState,
+        kept_behind: u64,
+    },
+    /// No more input follows.
+    Stop,
+}
+
+/// The responses to one batch of applied entries.
+pub(crate) type Answers = Vec<(Reply, Result<Response, NodeError>)>;
+
+/// Input of the apply thread.
+pub(crate) enum ApplyInput {
+    Entries(Committed),
+    /// Make everything applied so far durable, then do this.
+    Checkpoint(Then),
+    /// Answer a question about the applied state.
+    Ask(Box<dyn FnOnce(&Machine) + Send>),
+    /// The history below a compact revision has been hashed and can be removed.
+    Prune {
+        revision: i64,
+        hash: Option<KvHash>,
+    },
+    /// Replace the state by a received snapshot.
+    Install(Box<Received>),
+    /// No more input follows.
+    Stop,
+}
+
+/// Input of the checkpoint thread.
+pub(crate) enum CheckpointInput {
+    /// Make changes durable.
+    Write(CheckpointTask),
+    /// Replace the database by a received snapshot.
+    Install {
+        received: Box<Received>,
+        reply: oneshot::Sender<State>,
+        then: Vec<Then>,
+    },
+}
+
+/// A checkpoint, and what to do once it is durable.
+pub(crate) struct CheckpointTask {
+    pub(crate) checkpoint: Checkpoint,
+    /// Main revision of the last change up to the end of the checkpoint.
+    pub(crate) revision: i64,
+    /// Size of the log entries since the previous checkpoint.
+    pub(crate) log_bytes: usize,
+    /// If a snapshot of raft is due: the index of the previous one, and the members in the format of `.snap` files.
+    pub(crate) snapshot: Option<(u64, Bytes)>,
+    pub(crate) then: Vec<Then>,
+}
+
+/// An operation that waits for a checkpoint.
+pub(crate) enum Then {
+    /// Take a view of exactly this state.
+    Freeze(oneshot::Sender<Result<Frozen, NodeError>>),
+    /// Start to release unused space.
+    Defragment(oneshot::Sender<Result<(), NodeError>>),
+    /// Respond to a request whose effects must also be durable in the database.
+    Answer(Reply, Box<Result<Response, NodeError>>),
+}

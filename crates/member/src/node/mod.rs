@@ -1,0 +1,64 @@
+//! The running member: threads around the pure engines, and the handle through which all other code uses them.
+//!
+//! | thread | owns | waits for |
+//! |---|---|---|
+//! | `raft` | `raft::Driver` | its inbox, or the next tick |
+//! | `wal` | the log files | writes from `raft`; one fsync covers all that have queued up |
+//! | `apply` | `machine::Machine` | committed entries from `raft`, or its timer |
+//! | `watch` | `watch::Hub` | changes from `apply`, requests from streams |
+//! | `checkpoint` | `store::Store` | checkpoints from `apply` |
+//! | `fetch` | `wal::LogReader` | reads of old entries for members that lag behind |
+//! | `read`, one per core | nothing | steps of long reads |
+//!
+//! Work flows down through bounded channels; results come back as oneshot answers or atomic marks, so threads cannot
+//! wait for each other in a cycle. `raft` never waits for another thread: it keeps what the next thread has no room
+//! for, and rejects new proposals in the meantime.
+//!
+//! What threads send each other and how a member is configured is in `messages` and `settings`, below everything else. Above
+//! them are `threads`, `reads` (long reads, and the views that they read), `duties` (what a member does unasked) and `startup`.
+//!
+//! A thread that cannot continue (after an I/O error, or if state contradicts the log) reports a [`Failure`], and the
+//! process stops: nothing is retried after an unknown outcome.
+
+mod answers;
+mod backups;
+mod clock;
+mod duties;
+mod error;
+mod farewell;
+mod handle;
+mod leases;
+mod membership;
+mod messages;
+mod passwords;
+mod proposal_meter;
+mod proposal_trace;
+mod queue;
+mod reads;
+mod reports;
+mod request_id;
+mod settings;
+mod shared;
+mod startup;
+#[cfg(test)]
+mod tests;
+mod threads;
+mod watch_inbox;
+mod watches;
+
+pub use backups::{BackupTable, RejectedReport};
+pub use error::{Failure, NodeError, StartError};
+pub use farewell::FAREWELL_PATH;
+pub use handle::NodeHandle;
+pub use leases::LeaseLeft;
+pub use reads::frozen_views::FrozenView;
+pub use reads::read_pool::{ClientAddress, LongRead};
+pub use reports::REPORT_PATH;
+pub use settings::{AutoCompaction, CorruptionChecks, Identity, Logins, Settings};
+pub use startup::beginning::Beginning;
+pub use startup::foreign_data::refuse_others_data;
+pub use startup::open::{has_begun, open};
+pub use startup::start::{Running, start};
+pub use startup::state::{Received, State};
+pub use threads::raft::status::Role;
+pub use watches::WatchStream;

@@ -1,0 +1,97 @@
+//! The spans of a sampled proposal: `queue` until the raft thread takes it, `raft` until it is committed and its turn to be
+//! applied comes, this member's `fsync` within that, and `apply`.
+//!
+//! The threads only note times. The caller's task makes the spans when it has its result or gives up.
+
+use std::collections::VecDeque;
+use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use parking_lot::Mutex;
+
+use etcd_platform::traces::Parent;
+
+/// Number of fsyncs remembered. An entry is applied within a few of its own.
+const SYNCS_MAX: usize = 1024;
+
+/// The latest fsyncs of the log, with the indices of their entries.
+#[derive(Default)]
+pub(crate) struct RecentSyncs(Mutex<VecDeque<(RangeInclusive<u64>, Range<SystemTime>)>>);
+
+impl RecentSyncs {
+    pub(crate) fn push(&self, entries: RangeInclusive<u64>, time: Range<SystemTime>) {
+        let mut syncs = self.0.lock();
+        syncs.truncate(SYNCS_MAX - 1);
+        syncs.push_front((entries, time));
+    }
+
+    fn of(&self, index: u64) -> Option<Range<SystemTime>> {
+        let syncs = self.0.lock();
+        let found = syncs.iter().find(|(entries, _)| entries.contains(&index));
+        found.map(|(_, time)| time.clone())
+    }
+}
+
+/// How far a proposal has come.
+#[derive(Clone, Default)]
+pub(crate) struct Stages(Arc<Mutex<StageTimes>>);
+
+#[derive(Clone, Default)]
+struct StageTimes {
+    taken: Option<SystemTime>,
+    /// `None` also if the other members have committed the entry before this one had it on disk.
+    fsync: Option<Range<SystemTime>>,
+    applying: Option<SystemTime>,
+    applied: Option<SystemTime>,
+}
+
+impl Stages {
+    pub(crate) fn taken(&self) {
+        self.0.lock().taken = Some(SystemTime::now());
+    }
+
+    pub(crate) fn applying(&self, index: u64, syncs: &RecentSyncs) {
+        let mut times = self.0.lock();
+        times.fsync = syncs.of(index);
+        times.applying = Some(SystemTime::now());
+    }
+
+    pub(crate) fn applied(&self) {
+        self.0.lock().applied = Some(SystemTime::now());
+    }
+}
+
+/// Makes the spans when it is dropped.
+pub(crate) struct ProposalTrace {
+    parent: Parent,
+    sent: SystemTime,
+    pub(crate) stages: Stages,
+}
+
+impl ProposalTrace {
+    /// `None` unless a sampled call proposes.
+    pub(crate) fn begin() -> Option<Box<Self>> {
+        Some(Box::new(Self {
+            parent: Parent::current()?,
+            sent: SystemTime::now(),
+            stages: Stages::default(),
+        }))
+    }
+}
+
+impl Drop for ProposalTrace {
+    fn drop(&mut self) {
+        let (times, now) = (self.stages.0.lock().clone(), SystemTime::now());
+        let parent = &self.parent;
+        parent.child("queue", self.sent, times.taken.unwrap_or(now));
+        let Some(taken) = times.taken else { return };
+        let raft = parent.child("raft", taken, times.applying.unwrap_or(now));
+        if let (Some(raft), Some(fsync)) = (raft, times.fsync) {
+            raft.child("fsync", fsync.start, fsync.end);
+        }
+        if let Some(applying) = times.applying {
+            parent.child("apply", applying, times.applied.unwrap_or(now));
+        }
+    }
+}

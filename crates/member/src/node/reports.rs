@@ -1,0 +1,107 @@
+//! What a member says about itself, to clients and to the members that judge the cluster for a visitor.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http::{Request, StatusCode, Uri};
+use prost::Message;
+
+use crate::node::handle::NodeHandle;
+use crate::node::threads::raft::status::Role;
+use etcd_base::pb::etcdserverpb::{DowngradeInfo, ResponseHeader, StatusResponse};
+use etcd_base::pb::inspectpb::MemberReport;
+use etcd_core::membership::Member;
+use etcd_platform::metrics;
+
+/// Where other members ask for it.
+pub const REPORT_PATH: &str = "/members/report";
+/// The quota reported if there is none.
+const NO_QUOTA: i64 = -1;
+/// The metrics in a report.
+const METRICS: [&str; 6] = [
+    "etcd_disk_backend_commit_duration_seconds",
+    "etcd_disk_wal_fsync_duration_seconds",
+    "etcd_network_peer_round_trip_time_seconds",
+    "etcd_server_contradicted_settings",
+    "etcd_tls_certificate_expiry_timestamp_seconds",
+    "process_start_time_seconds",
+];
+
+impl NodeHandle {
+    /// The status that clients see, without errors.
+    pub fn status_response(&self) -> StatusResponse {
+        let (view, status, identity) = (self.view(), self.status(), self.identity());
+        let downgrade = view.membership.downgrade();
+        StatusResponse {
+            header: Some(ResponseHeader {
+                cluster_id: identity.cluster_id.0,
+                member_id: identity.member_id.0,
+                revision: view.mvcc.revision(),
+                raft_term: status.term,
+            }),
+            version: self.shared.settings.server_version.to_owned(),
+            db_size: view.size_bytes,
+            leader: status.leader,
+            raft_index: status.commit_index,
+            raft_term: status.term,
+            raft_applied_index: status.applied_index,
+            errors: Vec::new(),
+            db_size_in_use: view.size_bytes,
+            is_learner: status.role == Role::Learner,
+            storage_version: view
+                .membership
+                .storage_version()
+                .unwrap_or_default()
+                .to_owned(),
+            db_size_quota: self.shared.settings.quota_bytes.unwrap_or(NO_QUOTA),
+            downgrade_info: Some(DowngradeInfo {
+                enabled: downgrade.enabled,
+                target_version: downgrade.target_version.clone(),
+            }),
+        }
+    }
+
+    /// What other members are told.
+    pub fn report(&self) -> MemberReport {
+        let mut families = metrics::global().gather();
+        families.retain(|family| METRICS.contains(&family.name()));
+        let mut text = String::new();
+        metrics::encode_text(&families, &mut text);
+        MemberReport {
+            status: Some(self.status_response()),
+            metrics: text,
+            backups: self.shared.backups.table().all().to_vec(),
+        }
+    }
+
+    /// The reports of all members, or why there is none. Takes no longer than `patience`. Members of another implementation
+    /// answer with an empty report.
+    pub async fn reports(&self, patience: Duration) -> Vec<(Member, Result<MemberReport, String>)> {
+        let own = self.identity().member_id.0;
+        let membership = self.view().membership.clone();
+        let asking = membership.members().map(async |member| {
+            let report = match member.id == own {
+                true => Ok(self.report()),
+                false => tokio::time::timeout(patience, self.ask_for_report(member))
+                    .await
+                    .unwrap_or_else(|_| Err("no answer to the connection attempt".to_owned())),
+            };
+            (member.clone(), report)
+        });
+        join_all(asking).await
+    }
+
+    pub(super) async fn ask_for_report(&self, member: &Member) -> Result<MemberReport, String> {
+        let mut request = Request::new(Bytes::new());
+        *request.uri_mut() = Uri::from_static(REPORT_PATH);
+        let reply = self.shared.ask(member, &request).await;
+        let reply = reply.map_err(|error| error.to_string())?;
+        match reply.status() {
+            StatusCode::OK => {
+                MemberReport::decode(reply.into_body()).map_err(|error| error.to_string())
+            }
+            _ => Ok(MemberReport::default()),
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Who a member is, and how it is configured.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::node::startup::beginning::Beginning;
+use etcd_base::types::{ClusterId, MemberId, Origin, RestoreId};
+use etcd_platform::net::HttpOptions;
+
+/// The identity of this member.
+#[derive(Clone, Debug)]
+pub struct Identity {
+    pub member_id: MemberId,
+    pub cluster_id: ClusterId,
+    /// The snapshot from which the cluster was restored, if the log knows.
+    pub restore_id: Option<RestoreId>,
+    /// The point in an archive from which this member was restored.
+    pub origin: Option<Origin>,
+    pub name: String,
+    /// Advertised client URLs.
+    pub client_urls: Vec<String>,
+}
+
+/// Automatic compaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AutoCompaction {
+    /// Keep this much history by time.
+    Periodic(Duration),
+    /// Keep this many revisions.
+    Revisions(i64),
+}
+
+/// The node's settings.
+#[derive(Clone)]
+pub struct Settings {
+    /// `<data-dir>/member`
+    pub member_dir: PathBuf,
+    pub wal_dir: PathBuf,
+    pub name: String,
+    /// Advertised client URLs.
+    pub client_urls: Vec<String>,
+    /// URLs at which other members reach this one.
+    pub peer_urls: Vec<String>,
+    /// Options for connections to other members.
+    pub http: HttpOptions,
+    /// The etcd version this server is compatible with, such as `3.7.1`.
+    pub server_version: &'static str,
+    /// Whether the first election starts early once the other members are connected.
+    pub hurries_first_election: bool,
+    /// The cluster to found or join. Only used if there is no data.
+    pub beginning: Option<Beginning>,
+    /// Remove all other members from the cluster.
+    pub force_new_cluster: bool,
+    /// Reject membership changes that could lose quorum.
+    pub strict_reconfiguration: bool,
+    /// Duration of one raft tick.
+    pub heartbeat_interval: Duration,
+    /// Time without a leader before an election.
+    pub election_timeout: Duration,
+    /// Whether to run a pre-vote round before an election.
+    pub pre_vote: bool,
+    /// Number of entries between snapshot records in the log.
+    pub snapshot_entries: u64,
+    /// Number of `.snap` files kept, besides the newest one.
+    pub snapshot_files_max: usize,
+    /// Number of entries kept in the log files after a checkpoint for slow followers; `None`: as many as are useful.
+    pub catch_up_entries: Option<u64>,
+    /// Size at which a new log segment is started, in bytes.
+    pub wal_segment_bytes: u64,
+    /// Number of log segments kept after they are no longer needed.
+    pub wal_segments_max: usize,
+    /// Maximum size of an encoded request.
+    pub request_bytes_max: usize,
+    /// Requests that take longer to apply are logged.
+    pub warning_apply_duration: Duration,
+    /// Database size at which writes are refused; `None`: no limit.
+    pub quota_bytes: Option<i64>,
+    /// Maximum number of learners in the cluster.
+    pub learners_max: usize,
+    pub corruption_checks: CorruptionChecks,
+    pub auto_compaction: Option<AutoCompaction>,
+    /// Whether automatic compaction may remove history early to avert the NOSPACE alarm.
+    pub compacts_early: bool,
+    /// Pause before each step of a compaction.
+    pub compaction_pause: Duration,
+    /// Interval at which the leader records the remaining time of long leases; `None`: never.
+    pub lease_checkpoint_interval: Option<Duration>,
+    /// Maximum size of the record cache.
+    pub value_cache_bytes_max: usize,
+    /// Maximum size of the database's page cache.
+    pub page_cache_bytes_max: usize,
+    /// Defragment the database at startup if that frees at least this much; 0: never.
+    pub bootstrap_defrag_threshold_bytes: u64,
+    /// Whether data of etcd in Go is taken over although it has keys of the v2 API.
+    pub drops_v2_keys: bool,
+    /// Do not fsync the log.
+    pub unsafe_no_fsync: bool,
+    /// Settings for passwords and tokens.
+    pub logins: Logins,
+}
+
+/// Settings for passwords and simple tokens.
+#[derive(Clone, Copy, Debug)]
+pub struct Logins {
+    /// bcrypt cost of new password hashes.
+    pub bcrypt_cost: u32,
+    /// Simple tokens expire after this time without use.
+    pub token_ttl: Duration,
+}
+
+impl Default for Logins {
+    fn default() -> Self {
+        Self {
+            bcrypt_cost: 10,
+            token_ttl: Duration::from_secs(300),
+        }
+    }
+}
+
+impl Settings {
+    /// Election timeout in ticks.
+    pub(crate) fn election_ticks(&self) -> usize {
+        let heartbeat = self.heartbeat_interval.as_millis().max(1);
+        (self.election_timeout.as_millis() / heartbeat).max(1) as usize
+    }
+
+    /// Timeout of requests: as in etcd, 5 s plus two election timeouts.
+    pub(crate) fn request_timeout(&self) -> Duration {
+        Duration::from_secs(5) + 2 * self.election_timeout
+    }
+
+    /// Minimum TTL of leases: one and a half election timeouts.
+    pub(crate) fn lease_ttl_seconds_min(&self) -> i64 {
+        let milliseconds = self.election_timeout.as_millis() as i64 * 3 / 2;
+        (milliseconds + 999) / 1000
+    }
+}
+
+/// When to compare data.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CorruptionChecks {
+    /// Before this member serves clients, if it has data.
+    pub initial: bool,
+    /// Interval at which the leader compares all data.
+    pub periodic: Option<Duration>,
+    /// Interval at which the leader compares compaction hashes.
+    pub compactions: Option<Duration>,
+}

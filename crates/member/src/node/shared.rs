@@ -1,0 +1,131 @@
+//! What all parts of a member use: who it is, the ways to its threads and to other members, and what threads publish.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+
+use crate::node::backups::Backups;
+use crate::node::clock::{Clock, Timed};
+use crate::node::error::NodeError;
+use crate::node::messages::RaftInput;
+use crate::node::passwords::Passwords;
+use crate::node::queue::Sender;
+use crate::node::reads::frozen_views::FrozenViews;
+use crate::node::reads::read_pool::ReadPool;
+use crate::node::request_id::RequestIds;
+use crate::node::settings::{Identity, Settings};
+use crate::node::threads::apply::status::ApplyStatus;
+use crate::node::threads::checkpoint::status::CheckpointStatus;
+use crate::node::threads::raft::status::{RaftStatus, Role};
+use crate::node::threads::wal::status::WalStatus;
+use crate::node::watches::Watches;
+use crate::peer::Peers;
+use etcd_base::types::MemberId;
+use etcd_core::auth::Tokens;
+use etcd_core::lease::Expiry;
+use etcd_platform::net::HttpClient;
+use etcd_storage::store::{Damage, Importer, Values};
+
+/// The member's status in cluster and log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Status {
+    pub role: Role,
+    /// ID of the leader; 0: none.
+    pub leader: u64,
+    /// Term of the last applied entry, as etcd reports it.
+    pub term: u64,
+    /// Index of the last entry known to be committed.
+    pub commit_index: u64,
+    /// Index of the last applied entry.
+    pub applied_index: u64,
+    /// Index of the last entry in a durable checkpoint.
+    pub checkpoint_index: u64,
+}
+
+/// What all parts of the member use. Its state has owners of its own, each with a view for everybody.
+pub(crate) struct Shared {
+    pub(crate) identity: Identity,
+    pub(crate) settings: Settings,
+    pub(crate) clock: Clock,
+    pub(crate) request_ids: RequestIds,
+    pub(crate) values: Arc<Values>,
+    /// Makes databases of received snapshots.
+    pub(crate) importer: Importer,
+    /// Records damaged on disk.
+    pub(crate) damage: Arc<Damage>,
+    pub(crate) raft: Sender<RaftInput>,
+    /// The way to the other members.
+    pub(crate) peers: Peers,
+    pub(crate) http: HttpClient,
+    pub(crate) watches: Watches,
+    pub(crate) read_pool: Arc<ReadPool>,
+    pub(crate) frozen_views: FrozenViews,
+    pub(crate) passwords: Passwords,
+    /// Which leases there are is up to the `apply` thread; clients renew them, and the lease clock ends them.
+    pub(crate) leases: Timed<Expiry>,
+    /// Added and ended by the `apply` thread; every use extends their lifetime.
+    pub(crate) tokens: Timed<Tokens>,
+    pub(crate) backups: Backups,
+    /// Requests to send clients to other members. Each is answered when their calls have ended.
+    pub(crate) farewells: mpsc::Sender<oneshot::Sender<()>>,
+    pub(crate) raft_status: Arc<RaftStatus>,
+    pub(crate) wal_status: WalStatus,
+    /// The state as of the last applied entry.
+    pub(crate) published: Arc<ApplyStatus>,
+    pub(crate) checkpoint_status: CheckpointStatus,
+}
+
+impl Shared {
+    pub(crate) fn status(&self) -> Status {
+        let applied_index = self.published.applied_index();
+        Status {
+            role: self.raft_status.role(),
+            leader: self.raft_status.leader(),
+            term: self.published.term(),
+            // A member without others may apply entries before raft hears that they are committed.
+            commit_index: self.raft_status.commit_index().max(applied_index),
+            applied_index,
+            checkpoint_index: self.checkpoint_status.index(),
+        }
+    }
+
+    /// The likely reason why a write timed out just now.
+    pub(crate) fn timeout(&self) -> NodeError {
+        let waited = self.settings.request_timeout();
+        let milliseconds = |duration: Duration| duration.as_millis() as u64;
+        let began = self
+            .clock
+            .now_milliseconds()
+            .saturating_sub(milliseconds(waited));
+        let led_since = self.raft_status.led_since();
+        let unsettled = led_since.saturating_sub(2 * milliseconds(self.settings.election_timeout));
+        if (unsettled..led_since).contains(&began) {
+            return NodeError::TimeoutLeaderFailed;
+        }
+        let is_connected = |id: u64| {
+            let since = self.peers.connected_since(MemberId(id));
+            since.is_some_and(|since| since.elapsed() >= waited)
+        };
+        let membership = self.published.load().membership.clone();
+        let own = self.identity.member_id.0;
+        let is_cut_off = match self.raft_status.leader() {
+            0 => false,
+            leader if leader == own => {
+                let others = membership.voters().filter(|voter| voter.id != own);
+                let connected = others.filter(|voter| is_connected(voter.id)).count();
+                connected < membership.voters().count() / 2
+            }
+            leader => !is_connected(leader),
+        };
+        match is_cut_off {
+            true => NodeError::TimeoutConnectionLost,
+            false => NodeError::Timeout,
+        }
+    }
+
+    /// Wakes the raft thread to check for progress. If its inbox is full, it is awake anyway.
+    pub(crate) fn wake_raft(&self) {
+        let _ = self.raft.try_send(RaftInput::Wake);
+    }
+}

@@ -1,0 +1,77 @@
+//! Checks, before a restored member runs for the first time, that its cluster does not go on with other data.
+//!
+//! Members that know their restore IDs refuse each other anyway (module `peer`), but etcd does not. It would send its entries,
+//! which belong to other data. A cluster that goes on has this member among those that have run, whereas one that was restored
+//! together with it has not.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use http::Response;
+
+use crate::node::error::{StartError, failed};
+use crate::node::settings::{Identity, Settings};
+use crate::node::startup::beginning::FOUNDING_TERM;
+use crate::node::startup::open::Opened;
+use crate::peer;
+use etcd_base::types::{MemberId, RestoreId};
+use etcd_core::membership::Member;
+use etcd_platform::net::{HttpClient, Url};
+
+/// How long the others are waited for. They may start later.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// Maximum size of a response.
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+
+/// Refuses a restored member if another one goes on from other data, or has seen this one run. Blocks.
+pub(crate) fn check(
+    opened: &Opened,
+    settings: &Settings,
+    way_back: &str,
+) -> Result<(), StartError> {
+    let own = &opened.identity;
+    let is_restored = own.restore_id.is_some_and(RestoreId::is_of_snapshot);
+    let is_first_run = opened.restored.hard_state.term <= FOUNDING_TERM;
+    let others = opened.known_members.members();
+    let others = others.filter(|member| member.id != own.member_id.0);
+    let urls = others.flat_map(|member| &member.peer_urls);
+    let urls: Vec<_> = urls.flat_map(|url| Url::parse(url)).collect();
+    if !is_restored || !is_first_run || settings.beginning.is_some() || urls.is_empty() {
+        return Ok(());
+    }
+    let http = HttpClient::new(settings.http.clone());
+    let asked = urls.iter().map(|url| async {
+        let asked = http.ask(url, peer::question("/members"), ANSWER_BYTES_MAX);
+        let answer = tokio::time::timeout(PATIENCE, asked).await.ok()?.ok()?;
+        goes_on_without(own, &answer).then(|| url.to_string())
+    });
+    let asked = join_all(asked);
+    // The caller may be a task, which must not block on another one.
+    let asking = std::thread::scope(|scope| {
+        let ask = || {
+            let runtime = tokio::runtime::Builder::new_current_thread();
+            let runtime = { runtime }.enable_all().build()?;
+            Ok::<_, std::io::Error>(runtime.block_on(asked))
+        };
+        scope.spawn(ask).join()
+    });
+    let answers = asking.map_err(|_| failed("asking the other members has failed"))?;
+    match answers.map_err(failed)?.into_iter().flatten().next() {
+        None => Ok(()),
+        Some(url) => Err(StartError::Refused(format!(
+            "the cluster of member {} goes on at {url} with other data than the restored snapshot: {way_back}",
+            own.member_id
+        ))),
+    }
+}
+
+/// Whether another member's response to `/members` shows that the cluster does not need this data.
+fn goes_on_without(own: &Identity, answer: &Response<impl AsRef<[u8]>>) -> bool {
+    let cluster = answer.headers().get("x-etcd-cluster-id");
+    if cluster.is_none_or(|id| id.as_bytes() != own.cluster_id.to_string().as_bytes()) {
+        return false;
+    }
+    let members: Vec<Member> = serde_json::from_slice(answer.body().as_ref()).unwrap_or_default();
+    let has_run = |member: &Member| MemberId(member.id) == own.member_id && member.is_published();
+    members.iter().any(has_run) || peer::has_other_data(own.restore_id, answer.headers())
+}

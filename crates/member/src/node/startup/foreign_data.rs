@@ -1,0 +1,72 @@
+//! Data of another etcd where a new member would start.
+
+use std::path::Path;
+
+use crate::node::error::{StartError, failed};
+use crate::node::startup::take_over::find;
+use etcd_base::disk::Disk;
+use etcd_storage::store::{Mark, Store};
+
+/// Subdirectories of the data directory in which distributions' etcd packages keep a member.
+const OTHER_PACKAGES_DIRECTORIES: [&str; 2] = ["default", "default.etcd"];
+
+/// Refuses to start a new member on top of or next to data that is not from a member of this etcd: migrating it
+/// requires a tool, not a guess.
+pub fn refuse_others_data(disk: &dyn Disk, member_dir: &Path) -> Result<(), StartError> {
+    let data_dir = member_dir.parent().unwrap_or(member_dir);
+    let beside = OTHER_PACKAGES_DIRECTORIES.map(|name| data_dir.join(name).join("member"));
+    for other in std::iter::once(member_dir).chain(beside.iter().map(|path| &**path)) {
+        if Store::exists(disk, other) {
+            // There is no foreign data next to a member of this etcd, nor below one.
+            return Ok(());
+        }
+        let reason = match find(disk, other)? {
+            Mark::None | Mark::Native => continue,
+            // It is taken over when the member starts.
+            Mark::Database if other == member_dir => return Ok(()),
+            Mark::UnderWay => {
+                let reason = format!("a snapshot is being restored into {}", data_dir.display());
+                return Err(failed(reason));
+            }
+            Mark::Interrupted => format!(
+                "restoring a snapshot into {directory} was interrupted: repeat etcdutl snapshot restore with --data-dir \
+                 {directory}, or remove {} to start with an empty cluster",
+                other.display(),
+                directory = other.parent().unwrap_or(other).display(),
+            ),
+            Mark::Database => format!(
+                "{other} belongs to the etcd of another package: stop that etcd, then mv {other} {own}, and it is taken \
+                 over at the next start (or start with --data-dir={directory}); remove it to start with an empty cluster",
+                other = other.display(),
+                own = member_dir.display(),
+                directory = other.parent().unwrap_or(other).display(),
+            ),
+        };
+        return Err(StartError::Refused(reason));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use etcd_base::disk::SimulatedDisk;
+
+    #[test]
+    fn only_data_in_another_place_has_to_be_moved() {
+        let own = Path::new("/data/member");
+        let other = "/data/default/member";
+        for (at, text) in [
+            (own.to_str(), None),
+            (Some(other), Some("mv /data/default/member")),
+        ] {
+            let disk = SimulatedDisk::new();
+            let path = Path::new(at.unwrap_or_default()).join("snap/db");
+            disk.put(&path, &[7; 4096]).unwrap();
+            let refused = refuse_others_data(&disk, own).err();
+            let refused = refused.map(|error| error.to_string());
+            assert_eq!(refused.is_some(), text.is_some(), "{refused:?}");
+            assert!(text.is_none_or(|text| refused.unwrap_or_default().contains(text)));
+        }
+    }
+}

@@ -1,0 +1,313 @@
+//! Opens a member's data, or creates it for a new member.
+//!
+//! For a new member the log is created first, with the entries that found the cluster, and the database last. A
+//! database without a log therefore never belongs to a new member: files are missing, and recreating them would serve
+//! an empty cluster. A log without a database is only valid until the first snapshot record; up to then it has all
+//! entries, which are replayed.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::node::error::{StartError, failed};
+use crate::node::settings::{Identity, Settings};
+use crate::node::startup::beginning::{FOUNDING_TERM, force_new_cluster, founders, removed};
+use crate::node::startup::foreign_data::refuse_others_data;
+use crate::node::startup::lines;
+use crate::node::startup::state::{State, finish_install};
+use crate::node::startup::take_over::{refuse_without_log, take_over};
+use crate::node::threads::defragmentation::Defragmentation;
+use etcd_base::disk::{Disk, REBUILD, create_dir_all};
+use etcd_base::types::RestoreId;
+use etcd_core::membership::Membership;
+use etcd_core::raft::Restored;
+use etcd_platform::logging::HumanBytes;
+use etcd_storage::store::{Defragmented, Loaded, Store, StoreError, Values, database_path};
+use etcd_storage::wal::{self, Metadata, Recovered, Wal, WalSnapshot};
+
+/// The state from which the threads start.
+pub struct Opened {
+    /// Who the member is.
+    pub identity: Identity,
+    /// The log, open for writing.
+    pub wal: Wal,
+    /// The database.
+    pub store: Store,
+    /// Reads records from memory or the database.
+    pub values: Arc<Values>,
+    /// The state as of the last checkpoint.
+    pub state: State,
+    /// What raft starts from.
+    pub restored: Restored,
+    /// The members to connect to until the applied state lists them.
+    pub known_members: Membership,
+    /// Index of the last snapshot record in the log.
+    pub snapshot_index: u64,
+}
+
+/// Opens the data directory, or creates it for a new member.
+pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartError> {
+    let began = Instant::now();
+    create_dir_all(&**disk, &settings.member_dir)
+        .and_then(|()| {
+            // For etcd's tools, which find the beginning of the log by the files in it.
+            create_dir_all(&**disk, &settings.member_dir.join("snap"))
+        })
+        .map_err(|error| failed(format!("create {}: {error}", settings.member_dir.display())))?;
+    let mut found = open_store(disk, settings)?;
+    if let Some(found) = &mut found {
+        finish_install(disk, settings, found)?;
+        let (store, loaded) = found;
+        move_into_place(store)?;
+        defragment(store, settings.bootstrap_defrag_threshold_bytes).map_err(failed)?;
+        lines::database_opened(&settings.member_dir, began.elapsed(), loaded.applied_index);
+    }
+    let database = found.as_ref().map(|(_, loaded)| loaded);
+    let (mut wal, mut recovered, at) = open_log(disk, settings, database)?;
+    let metadata = recovered.metadata;
+    // A member stopped before its founding entries were committed starts over.
+    let newcomer = settings.beginning.as_ref().filter(|_| {
+        let is_unused = at.index == 0 && recovered.hard_state.commit == 0;
+        found.is_none() && is_unused
+    });
+    if let Some(beginning) = newcomer {
+        let whose = |log: Metadata| (log.node_id, log.cluster_id);
+        if whose(metadata) != whose(beginning.metadata()) {
+            return Err(StartError::Refused(format!(
+                "the log in {} was created for a different --initial-cluster and never used: remove it",
+                settings.wal_dir.display()
+            )));
+        }
+        (recovered.hard_state, recovered.entries) = beginning.write(&mut wal)?;
+    }
+    let (store, loaded) = match found {
+        Some(found) => found,
+        None => {
+            let cache_bytes = settings.page_cache_bytes_max;
+            let store = Store::create(disk.clone(), &settings.member_dir, cache_bytes);
+            let mut store = store.map_err(failed)?;
+            move_into_place(&mut store)?;
+            lines::database_opened(&settings.member_dir, began.elapsed(), 0);
+            (store, Loaded::default())
+        }
+    };
+    tracing::info!("bootstrapping cluster");
+    tracing::info!("bootstrapping storage");
+    tracing::info!("bootstrapping raft");
+    let mut conf_state = loaded.conf_state.clone();
+    let mut known_members = Membership::default();
+    if loaded.applied_index == 0 {
+        // Founding members are voters before their entries are applied; otherwise nobody could commit these entries.
+        known_members = founders(&recovered.entries);
+        conf_state.voters = known_members.members().map(|member| member.id).collect();
+    }
+    let reader = store.reader();
+    let values = Values::new(
+        Some(Arc::new(reader.clone())),
+        loaded.current_revision(),
+        settings.value_cache_bytes_max,
+    );
+    let from = (&reader, &loaded);
+    let state = State::load(settings, from, conf_state.clone(), &values)?;
+    let published = state.machine.publish();
+    if published.membership.is_removed(metadata.node_id) {
+        return Err(removed(metadata.node_id));
+    }
+    if settings.force_new_cluster && newcomer.is_none() {
+        let membership = (loaded.applied_index, (*published.membership).clone());
+        force_new_cluster(&mut wal, &mut recovered, membership, settings.learners_max)?;
+    } else {
+        let commit_index = recovered.hard_state.commit;
+        lines::member_starting(&metadata, newcomer.is_some(), commit_index);
+    }
+    if let Some(beginning) = newcomer {
+        known_members = beginning.members.iter().cloned().collect();
+    } else if loaded.applied_index > 0 {
+        known_members.clone_from(&published.membership);
+    }
+    lines::state_restored(&published, &metadata, loaded.finished_compact);
+    let restored = Restored {
+        hard_state: recovered.hard_state,
+        conf_state,
+        applied: loaded.applied_index,
+        snapshot: (at.index, at.term),
+        entries: recovered.entries,
+    };
+    Ok(Opened {
+        identity: Identity {
+            member_id: metadata.node_id,
+            cluster_id: metadata.cluster_id,
+            restore_id: metadata.restore_id,
+            origin: metadata.origin,
+            name: settings.name.clone(),
+            client_urls: settings.client_urls.clone(),
+        },
+        wal,
+        store,
+        values,
+        state,
+        restored,
+        known_members,
+        snapshot_index: at.index,
+    })
+}
+
+/// Whether a member has started in these directories before.
+pub fn has_begun(disk: &dyn Disk, member_dir: &Path, wal_dir: &Path) -> Result<bool, StartError> {
+    if !wal::exists(disk, wal_dir).map_err(failed)? {
+        refuse_without_log(disk, member_dir, wal_dir)?;
+        return Ok(false);
+    }
+    // The database is created last.
+    if Store::exists(disk, member_dir) {
+        return Ok(true);
+    }
+    // Errors are reported when the log is opened.
+    let log = wal::read(disk, wal_dir, &WalSnapshot::default());
+    Ok(log.map_or(true, |log| log.hard_state.commit > 0))
+}
+
+/// Opens the database. Creates one only if nothing indicates that the member existed before.
+fn open_store(
+    disk: &Arc<dyn Disk>,
+    settings: &Settings,
+) -> Result<Option<(Store, Loaded)>, StartError> {
+    let member_dir = &settings.member_dir;
+    take_over(disk, settings)?;
+    match Store::open(disk.clone(), member_dir, settings.page_cache_bytes_max) {
+        Err(StoreError::Missing(_)) => {}
+        Err(error @ StoreError::Format { .. }) => {
+            return Err(StartError::Refused(error.to_string()));
+        }
+        opened => return opened.map(Some).map_err(failed),
+    }
+    refuse_others_data(&**disk, member_dir)?;
+    if wal::exists(&**disk, &settings.wal_dir).map_err(failed)? {
+        let marks = wal::valid_snapshots(&**disk, &settings.wal_dir).map_err(failed)?;
+        if marks.iter().any(|mark| mark.index > 0) {
+            return Err(failed(format!(
+                "{} is missing, but the log in {} continues from a snapshot: put the file back, or {REBUILD}",
+                database_path(member_dir).display(),
+                settings.wal_dir.display()
+            )));
+        }
+    }
+    Ok(None)
+}
+
+fn move_into_place(store: &mut Store) -> Result<(), StartError> {
+    if let Some(superseded) = store.move_into_place().map_err(failed)? {
+        tracing::warn!(
+            kept = %superseded.display(),
+            "member/state.redb was a file, not a link, and replaces member/snap/db; remove the former database if it is not needed"
+        );
+    }
+    Ok(())
+}
+
+/// Releases unused space before the member starts serving, if there is at least `threshold_bytes`; 0: never.
+fn defragment(store: &mut Store, threshold_bytes: u64) -> Result<(), StoreError> {
+    if threshold_bytes == 0 {
+        return Ok(());
+    }
+    let size = store.size()?;
+    if size.allocated_bytes.saturating_sub(size.in_use_bytes) < threshold_bytes {
+        tracing::info!(
+            "current-db-size-bytes" = size.allocated_bytes,
+            "current-db-size" = %HumanBytes(size.allocated_bytes),
+            "current-db-size-in-use-bytes" = size.in_use_bytes,
+            "current-db-size-in-use" = %HumanBytes(size.in_use_bytes),
+            "bootstrap-defrag-threshold-bytes" = threshold_bytes,
+            "bootstrap-defrag-threshold" = %HumanBytes(threshold_bytes),
+            "Skipping defragmentation"
+        );
+        return Ok(());
+    }
+    let defragmentation = Defragmentation::begin(store);
+    let outcome = loop {
+        match store.defragment_step()? {
+            Defragmented::Partly => {}
+            Defragmented::Wholly => break Ok(()),
+            // The database is usable as it is.
+            Defragmented::GivenUp(error) => break Err(error),
+        }
+    };
+    defragmentation.end(store, outcome);
+    Ok(())
+}
+
+/// The error for a database and a log that a restore has not created together: entries would be applied to data that they do not
+/// belong to.
+fn do_not_match(settings: &Settings) -> StartError {
+    StartError::Refused(format!(
+        "{} and the log in {} do not belong together: etcdutl snapshot restore has created one of them, but not the other. \
+         Use the --data-dir and --wal-dir that were given to it (without --wal-dir, the log is in the data directory)",
+        database_path(&settings.member_dir).display(),
+        settings.wal_dir.display()
+    ))
+}
+
+/// Opens the log. Creates one if there is no database either.
+fn open_log(
+    disk: &Arc<dyn Disk>,
+    settings: &Settings,
+    database: Option<&Loaded>,
+) -> Result<(Wal, Recovered, WalSnapshot), StartError> {
+    let dir = &settings.wal_dir;
+    let options = wal::Options {
+        segment_bytes: settings.wal_segment_bytes,
+        sync: !settings.unsafe_no_fsync,
+    };
+    if !wal::exists(&**disk, dir).map_err(failed)? {
+        if database.is_some() {
+            return Err(failed(format!(
+                "the log directory {} is missing or empty, but {} exists: put the log files back, or {REBUILD}",
+                dir.display(),
+                database_path(&settings.member_dir).display(),
+            )));
+        }
+        let parent = etcd_base::disk::parent_of(dir);
+        create_dir_all(&**disk, parent)
+            .map_err(|error| failed(format!("create {}: {error}", parent.display())))?;
+        let metadata = match &settings.beginning {
+            Some(beginning) => beginning.metadata(),
+            None => return Err(failed(format!("there is no log in {}", dir.display()))),
+        };
+        let wal = Wal::create(disk.clone(), dir, metadata, options).map_err(failed)?;
+        let recovered = Recovered {
+            metadata,
+            ..Recovered::default()
+        };
+        return Ok((wal, recovered, WalSnapshot::default()));
+    }
+    let restore_id = database.and_then(|database| database.restore_id);
+    if restore_id.is_some() {
+        let log = wal::metadata(&**disk, dir).map_err(failed)?;
+        if log.restore_id != restore_id {
+            return Err(do_not_match(settings));
+        }
+    }
+    let applied_index = database.map_or(0, |database| database.applied_index);
+    let newest = wal::newest_snapshot(&**disk, dir, applied_index).map_err(failed)?;
+    let at = newest.ok_or_else(|| {
+        failed(format!(
+            "the log in {} starts after entry {applied_index}, the last one applied: log files are missing",
+            dir.display(),
+        ))
+    })?;
+    let (wal, recovered) = Wal::open(disk.clone(), dir, &at, options).map_err(failed)?;
+    let is_of_restore = recovered
+        .metadata
+        .restore_id
+        .is_some_and(RestoreId::is_of_snapshot);
+    // Once the member has run, a release that knew no restore IDs may have replaced the database by the leader's. One that has
+    // joined and heard of nobody yet has no term at all.
+    let is_unused = recovered.hard_state.term == FOUNDING_TERM;
+    if database.is_some() && restore_id.is_none() && is_of_restore && is_unused {
+        return Err(do_not_match(settings));
+    }
+    if let Some(repair) = &recovered.repair {
+        tracing::warn!(repair = ?repair, "truncated an incomplete write at the end of the write-ahead log");
+    }
+    Ok((wal, recovered, at))
+}

@@ -1,0 +1,303 @@
+//! Starts the member's threads from a data directory, and stops them.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::thread::JoinHandle;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::node::answers::answers;
+use crate::node::backups::Backups;
+use crate::node::clock::{Clock, Timed};
+use crate::node::duties::inbox::Inbox;
+use crate::node::duties::{
+    backup_reports, corruption, lease_clock, promotion, snapshot_receiver, snapshot_sender, space,
+    tasks, versions,
+};
+use crate::node::error::{Failure, StartError, failed};
+use crate::node::handle::NodeHandle;
+use crate::node::messages::RaftInput;
+use crate::node::passwords::Passwords;
+use crate::node::queue::queue;
+use crate::node::reads::frozen_views::FrozenViews;
+use crate::node::reads::read_pool::ReadPool;
+use crate::node::request_id::RequestIds;
+use crate::node::settings::{Identity, Settings};
+use crate::node::shared::Shared;
+use crate::node::startup::beginning::FOUNDING_TERM;
+use crate::node::startup::{first_run, open};
+use crate::node::threads::apply::ApplyLoop;
+use crate::node::threads::apply::status::ApplyStatus;
+use crate::node::threads::checkpoint::CheckpointLoop;
+use crate::node::threads::checkpoint::status::CheckpointStatus;
+use crate::node::threads::fetch;
+use crate::node::threads::raft::status::RaftStatus;
+use crate::node::threads::raft::{self, RaftLoop};
+use crate::node::threads::wal::WalLoop;
+use crate::node::threads::wal::status::WalStatus;
+use crate::node::threads::watch::WatchLoop;
+use crate::node::watch_inbox;
+use crate::node::watches::Watches;
+use crate::peer::{self, Peers};
+use etcd_base::disk::{Disk, RealDisk};
+use etcd_base::types::BoxError;
+use etcd_core::auth::Tokens;
+use etcd_core::lease::Expiry;
+use etcd_core::raft::Rejected;
+use etcd_platform::net::HttpClient;
+use etcd_storage::wal::LogReader;
+
+/// Maximum number of inputs waiting for the raft thread. It drains them every round, so the queue is only full if the
+/// machine is overloaded.
+const RAFT_INBOX: usize = 16 * 1024;
+/// Maximum number of reads of old entries waiting for the `fetch` thread.
+const FETCH_QUEUE: usize = 64;
+
+pub struct Running {
+    pub handle: NodeHandle,
+    /// Failures that prevent the member from continuing. The first one stops the process.
+    pub failures: mpsc::UnboundedReceiver<Failure>,
+    /// Whether this member has been removed from the cluster.
+    pub removed: watch::Receiver<bool>,
+    /// Requests to send clients to other members, because this one is about to be removed. Each is to be answered when
+    /// their calls have ended.
+    pub farewells: mpsc::Receiver<oneshot::Sender<()>>,
+    threads: Vec<JoinHandle<()>>,
+    /// Background tasks that have not been started.
+    tasks: Vec<BoxFuture<'static, ()>>,
+}
+
+/// Opens or creates the data directory and starts the threads. Background tasks are started separately by
+/// [`Running::spawn_tasks`].
+pub fn start(settings: Settings) -> Result<Running, StartError> {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let opened = open::open(&disk, &settings)?;
+    let way_back = way_back(&settings);
+    first_run::check(&opened, &settings, &way_back)?;
+    let (raft_sender, raft_inbox) = queue(RAFT_INBOX);
+    let (effect_sender, effects) = mpsc::unbounded_channel();
+    let (answer_sender, answers) = answers().map_err(failed)?;
+    let (failure_sender, failures) = mpsc::unbounded_channel();
+    let (snapshots_wanted_sender, snapshots_wanted) = mpsc::unbounded_channel();
+    let (snapshots_incoming_sender, snapshots_incoming) = mpsc::channel(1);
+
+    let (farewell_sender, farewells) = mpsc::channel(1);
+    let identity = opened.identity;
+    let unix_milliseconds = jiff::Timestamp::now().as_millisecond() as u64;
+    let hard_state = opened.restored.hard_state.clone();
+    let driver = raft::driver(
+        &settings,
+        identity.member_id,
+        unix_milliseconds,
+        opened.restored,
+    )?;
+    let raft_status = Arc::new(RaftStatus::new(driver.core.status().commit));
+    let machine = &opened.state.machine;
+    let published = Arc::new(ApplyStatus::new(machine.publish()));
+    let state = published.load();
+    let removed = watch::Sender::new(state.membership.is_removed(identity.member_id));
+    let inbox = Inbox {
+        raft: raft_sender.clone(),
+        is_new: AtomicBool::new(hard_state.term <= FOUNDING_TERM),
+        replayed_index: hard_state.commit,
+        removed: removed.clone(),
+        raft_status: raft_status.clone(),
+        published: published.clone(),
+        failures: failure_sender.clone(),
+        way_back,
+        snapshots: snapshots_incoming_sender,
+    };
+    let peers = Peers::new(peer_settings(&settings, &identity), Arc::new(inbox));
+    peers.set_members(&opened.known_members);
+    peers.set_members(&state.membership);
+    let clock = Clock::start();
+    let token_ttl_milliseconds = settings.logins.token_ttl.as_millis() as u64;
+    let shared = Arc::new(Shared {
+        watches: Watches(Arc::new(watch_inbox::Inbox::new(state.mvcc.revision()))),
+        read_pool: Arc::new(ReadPool::default()),
+        frozen_views: FrozenViews::new(settings.quota_bytes),
+        request_ids: RequestIds::new(identity.member_id, unix_milliseconds),
+        backups: Backups::open(&settings, &identity, clock),
+        identity,
+        clock,
+        values: opened.values,
+        damage: opened.store.damage(),
+        importer: opened.store.importer(),
+        raft: raft_sender.clone(),
+        peers,
+        http: HttpClient::new(settings.http.clone()),
+        passwords: Passwords::new(settings.logins.bcrypt_cost),
+        leases: Timed::new(clock, Expiry::of(machine.leases())),
+        tokens: Timed::new(clock, Tokens::new(token_ttl_milliseconds)),
+        farewells: farewell_sender,
+        raft_status,
+        wal_status: WalStatus::default(),
+        checkpoint_status: CheckpointStatus::new(state.applied_index),
+        published,
+        settings,
+    });
+
+    let reader = LogReader::new(disk.clone(), &shared.settings.wal_dir);
+    let (fetch_sender, fetches) = queue(FETCH_QUEUE);
+    let (checkpoint, checkpoints) = CheckpointLoop::new(disk, opened.store, shared.clone());
+    let (apply, (apply_sender, shortcut)) = ApplyLoop::new(
+        (opened.state, opened.snapshot_index),
+        checkpoints,
+        effect_sender,
+        answer_sender,
+        shared.clone(),
+    );
+    let (wal, writes) = WalLoop::new(opened.wal, (apply_sender.clone(), shortcut), shared.clone());
+    let raft = RaftLoop::new(
+        driver,
+        raft_inbox,
+        writes,
+        apply_sender.clone(),
+        fetch_sender,
+        snapshots_wanted_sender,
+        shared.clone(),
+    );
+    let watch_loop = WatchLoop::new(shared.clone());
+    let mut threads = vec![
+        spawn("raft", &failure_sender, move || raft.run())?,
+        spawn("wal", &failure_sender, move || wal.run())?,
+        spawn("apply", &failure_sender, move || apply.run())?,
+        spawn("checkpoint", &failure_sender, move || checkpoint.run())?,
+        spawn("watch", &failure_sender, move || watch_loop.run())?,
+        spawn("fetch", &failure_sender, move || {
+            Ok(fetch::run(reader, &fetches, &raft_sender))
+        })?,
+    ];
+    for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+        let read_pool = shared.read_pool.clone();
+        threads.push(spawn("read", &failure_sender, move || Ok(read_pool.run()))?);
+    }
+    let node = NodeHandle::new(shared, apply_sender);
+    let mut tasks: Vec<BoxFuture<'static, ()>> = vec![
+        Box::pin(answers.deliver()),
+        Box::pin(tasks::follow_effects(
+            node.clone(),
+            effects,
+            removed.clone(),
+        )),
+        Box::pin(snapshot_sender::run(node.clone(), snapshots_wanted)),
+        Box::pin(snapshot_receiver::run(node.clone(), snapshots_incoming)),
+        Box::pin(lease_clock::run(node.clone())),
+        Box::pin(versions::keep(node.clone())),
+        Box::pin(promotion::keep(node.clone())),
+        Box::pin(backup_reports::keep(node.clone())),
+    ];
+    tasks.extend(chosen_tasks(&node));
+    Ok(Running {
+        handle: node,
+        failures,
+        removed: removed.subscribe(),
+        farewells,
+        threads,
+        tasks,
+    })
+}
+
+fn peer_settings(settings: &Settings, identity: &Identity) -> peer::Settings {
+    peer::Settings {
+        cluster_id: identity.cluster_id,
+        member_id: identity.member_id,
+        restore_id: identity.restore_id,
+        server_version: settings.server_version,
+        peer_urls: settings.peer_urls.clone(),
+        http: settings.http.clone(),
+    }
+}
+
+/// Background tasks that only some settings ask for.
+fn chosen_tasks(node: &NodeHandle) -> Vec<BoxFuture<'static, ()>> {
+    let shared = &node.shared;
+    let mut tasks: Vec<BoxFuture<'static, ()>> = Vec::new();
+    if shared.settings.hurries_first_election {
+        tasks.push(Box::pin(tasks::hurry_first_election(shared.clone())));
+    }
+    if let Some(quota_bytes) = shared.settings.quota_bytes {
+        tasks.push(Box::pin(space::keep(node.clone(), quota_bytes)));
+    }
+    let checks = shared.settings.corruption_checks;
+    if let Some(interval) = checks.periodic {
+        let checking = corruption::check_periodically(node.clone(), interval);
+        tasks.push(Box::pin(checking));
+    }
+    if let Some(interval) = checks.compactions {
+        let checking = corruption::check_compactions(node.clone(), interval);
+        tasks.push(Box::pin(checking));
+    }
+    if let Some(mode) = shared.settings.auto_compaction {
+        tasks.push(Box::pin(tasks::compact_automatically(node.clone(), mode)));
+    }
+    tasks
+}
+
+/// What to do about a member whose data does not belong to its cluster.
+fn way_back(settings: &Settings) -> String {
+    format!(
+        "to bring it back, move {} away, run etcdctl member replace {name} {name} --peer-urls={}, and start it with the \
+         settings which that prints; to restore the whole cluster instead, stop all members first, then restore the same \
+         snapshot on each",
+        settings.member_dir.display(),
+        settings.peer_urls.join(","),
+        name = settings.name
+    )
+}
+
+impl Running {
+    /// Starts the member's background tasks on the current runtime.
+    pub fn spawn_tasks(&mut self) {
+        for task in self.tasks.drain(..) {
+            tokio::spawn(task);
+        }
+    }
+
+    /// Completes when this member is published and may serve clients. If configured, it first compares its data with the
+    /// other members'; after an error it must not serve.
+    pub fn ready(&self) -> impl Future<Output = Result<(), Failure>> + use<> {
+        let node = self.handle.clone();
+        async move {
+            let settings = &node.shared.settings;
+            if settings.corruption_checks.initial && settings.beginning.is_none() {
+                corruption::check_before_serving(&node).await?;
+            }
+            tasks::publish_attributes(&node).await;
+            Ok(())
+        }
+    }
+
+    /// Stops the threads in order: first new input, then the log, then a final checkpoint of what has been applied.
+    /// Blocks until all have ended.
+    pub fn stop(self) {
+        let shared = &self.handle.shared;
+        let _ = shared.raft.send(RaftInput::Stop);
+        shared.peers.stop();
+        shared.read_pool.stop();
+        for thread in self.threads {
+            let _ = thread.join();
+        }
+    }
+}
+
+fn spawn(
+    name: &'static str,
+    failures: &mpsc::UnboundedSender<Failure>,
+    run: impl FnOnce() -> Result<(), BoxError> + Send + 'static,
+) -> Result<JoinHandle<()>, Failure> {
+    let failures = failures.clone();
+    let thread = std::thread::Builder::new().name(name.to_owned());
+    let spawned = thread.spawn(move || {
+        if let Err(error) = run() {
+            // After enough restarts there is another leader, which does not know what this member has lost.
+            let is_final = matches!(error.downcast_ref(), Some(Rejected::LostData { .. }));
+            let _ = failures.send(match is_final {
+                true => Failure::refused(error.to_string()),
+                false => Failure::new(name, error),
+            });
+        }
+    });
+    spawned.map_err(|error| Failure::new(name, format!("cannot start thread: {error}")))
+}

@@ -1,0 +1,564 @@
+//! Loads the replicated state from a database: at startup, after a restore, and when a snapshot arrives while the member
+//! is serving.
+//!
+//! A received snapshot replaces the state in three steps. A crash leaves either the old state or the new one:
+//! 1. [`Received::import`] builds a database beside the current one. A restart removes it.
+//! 2. Raft accepts the message, and the log records the snapshot. From now on a restart completes step 3.
+//! 3. [`Received::install`] replaces the current database.
+//!
+//! [`Values`] live as long as the member. Views of the old state remain valid: the new database has the same history, so it
+//! also has their records, except for those that were compacted.
+
+use std::sync::Arc;
+
+use crate::node::error::{StartError, failed};
+use crate::node::settings::Settings;
+use crate::node::startup::index;
+use etcd_base::disk::Disk;
+use etcd_base::pb::raftpb::{ConfState, Snapshot};
+use etcd_core::alarm::Alarms;
+use etcd_core::auth::Auth;
+use etcd_core::lease::Table;
+use etcd_core::machine::{self, Machine};
+use etcd_core::membership::Membership;
+use etcd_core::mvcc::CompactMarks;
+use etcd_platform::metrics;
+use etcd_storage::bbolt;
+use etcd_storage::store::{
+    Bucket, Checkpoint, Edit, Imported, Importer, Loaded, Reader, Store, StoreError, Values,
+    applied_index,
+};
+use etcd_storage::wal;
+
+/// The contents of a database, ready to be served.
+pub struct State {
+    /// As of the last applied entry.
+    pub machine: Machine,
+    /// The revision of a compaction that must be resumed.
+    pub unfinished_compaction: Option<i64>,
+}
+
+impl State {
+    /// Loads everything except the records, which are read through `values` on demand.
+    pub(crate) fn load(
+        settings: &Settings,
+        (reader, loaded): (&Reader, &Loaded),
+        conf_state: ConfState,
+        values: &Arc<Values>,
+    ) -> Result<Self, StartError> {
+        let config = machine::Config {
+            learners_max: settings.learners_max,
+            quota_bytes: settings.quota_bytes,
+        };
+        let lease_ttl_seconds_min = settings.lease_ttl_seconds_min();
+        Self::assemble(
+            (config, lease_ttl_seconds_min),
+            (reader, loaded),
+            conf_state,
+            values,
+        )
+    }
+
+    /// The same without a member: `config` also has the shortest time that leases are granted for.
+    pub fn assemble(
+        (config, lease_ttl_seconds_min): (machine::Config, i64),
+        (reader, loaded): (&Reader, &Loaded),
+        conf_state: ConfState,
+        values: &Arc<Values>,
+    ) -> Result<Self, StartError> {
+        let finished = loaded.finished_compact;
+        let scheduled = loaded.scheduled_compact.max(finished);
+        let mut leases = Table::new(lease_ttl_seconds_min);
+        let mut alarms = Alarms::default();
+        let mut membership = Membership::default();
+        let mut auth = Auth::default();
+        for row in &loaded.buckets {
+            let known = match row.bucket {
+                Bucket::Lease => leases.restore(&row.value).map(|_| ()),
+                Bucket::Alarm => alarms.restore(&row.key),
+                Bucket::Members | Bucket::MembersRemoved | Bucket::Cluster => {
+                    membership.restore(row.bucket, &row.key, &row.value)
+                }
+                Bucket::Auth | Bucket::AuthRoles | Bucket::AuthUsers => {
+                    auth.restore(row.bucket, &row.key, &row.value)
+                }
+                Bucket::Meta => Some(()),
+            };
+            if known.is_none() {
+                return Err(failed(format!(
+                    "the database: row {:?} of bucket {} cannot be read",
+                    row.key,
+                    row.bucket.name()
+                )));
+            }
+        }
+        let marks = CompactMarks {
+            scheduled,
+            finished,
+        };
+        let end = loaded.current_revision().saturating_add(1);
+        let (mvcc, leased) = index::load(reader, end, marks, values)?;
+        for (key, lease) in &leased {
+            leases.attach(*lease, key);
+        }
+        let applied = (loaded.applied_index, loaded.applied_term);
+        Ok(Self {
+            machine: Machine::new(
+                config,
+                mvcc,
+                leases,
+                alarms,
+                membership,
+                auth.restored(),
+                applied,
+                conf_state,
+            ),
+            unfinished_compaction: (scheduled > finished).then_some(scheduled).flatten(),
+        })
+    }
+}
+
+/// A snapshot from the leader that is not installed yet.
+pub struct Received {
+    imported: Imported,
+    state: State,
+}
+
+impl Received {
+    /// Builds a database from a received file and loads its state. Fails if the file does not match the message. This may
+    /// take minutes, during which the member keeps serving.
+    pub fn import(
+        importer: &Importer,
+        file: &bbolt::File,
+        snapshot: &Snapshot,
+        settings: &Settings,
+        values: &Arc<Values>,
+    ) -> Result<Self, StartError> {
+        let metadata = snapshot.get_metadata();
+        let found = applied_index(file).map_err(failed)?;
+        if found != metadata.index {
+            return Err(failed(format!(
+                "the database ends at entry {found}, but the message says {}",
+                metadata.index
+            )));
+        }
+        let edit = Edit {
+            then: Some(Checkpoint {
+                applied_index: metadata.index,
+                applied_term: metadata.term,
+                conf_state: metadata.get_conf_state().clone(),
+                ..Checkpoint::default()
+            }),
+            ..Edit::default()
+        };
+        let imported = importer.import(file, &edit).map_err(failed)?;
+        metrics::global()
+            .snap_db_fsync
+            .observe_duration(imported.disk_use().sync);
+        let loaded = (&imported.reader(), imported.loaded());
+        let conf_state = loaded.1.conf_state.clone();
+        match State::load(settings, loaded, conf_state, values) {
+            Ok(state) => Ok(Self { imported, state }),
+            Err(error) => {
+                imported.discard();
+                Err(error)
+            }
+        }
+    }
+
+    /// Index and term of the last entry it covers.
+    pub fn applied(&self) -> (u64, u64) {
+        let loaded = self.imported.loaded();
+        (loaded.applied_index, loaded.applied_term)
+    }
+
+    /// Raft's configuration as of that entry.
+    pub fn conf_state(&self) -> ConfState {
+        self.imported.loaded().conf_state.clone()
+    }
+
+    /// Removes it, if raft does not need it.
+    pub fn discard(self) {
+        self.imported.discard();
+    }
+
+    /// Replaces the contents of `store`. The log must have recorded the snapshot: otherwise a crash would leave a log that
+    /// ends before the state.
+    pub fn install(self, store: &mut Store, values: &Values) -> Result<State, StoreError> {
+        let view = self.state.machine.publish().mvcc;
+        // Before any rows disappear, because a scan through an older view checks this at its end.
+        values.prune(view.compact_revision());
+        store.install(self.imported)?;
+        values.durable(view.revision());
+        Ok(self.state)
+    }
+}
+
+/// Installs a snapshot that the log has recorded, or removes one that it has not.
+pub(crate) fn finish_install(
+    disk: &Arc<dyn Disk>,
+    settings: &Settings,
+    (store, loaded): &mut (Store, Loaded),
+) -> Result<(), StartError> {
+    let importer = store.importer();
+    if !importer.has_imported().map_err(failed)? {
+        return Ok(());
+    }
+    let wal_dir = &settings.wal_dir;
+    let marks = match wal::exists(&**disk, wal_dir).map_err(failed)? {
+        true => wal::valid_snapshots(&**disk, wal_dir).map_err(failed)?,
+        false => Vec::new(),
+    };
+    let newest_index = marks.iter().map(|mark| mark.index).max().unwrap_or(0);
+    if newest_index <= loaded.applied_index {
+        importer.discard();
+        return Ok(());
+    }
+    tracing::info!(
+        "consistent-index" = loaded.applied_index,
+        "snapshot-index" = newest_index,
+        "Recovering from snapshot backend"
+    );
+    let imported = importer.reopen().map_err(failed)?;
+    *loaded = store.install(imported).map_err(failed)?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{self, Read as _};
+    use std::path::Path;
+    use std::time::Duration;
+
+    use futures_util::{StreamExt, stream};
+
+    use super::*;
+    use crate::node::duties::{snapshot_receiver, snapshot_sender};
+    use crate::node::{Beginning, Running, WatchStream, open, start};
+    use crate::peer::{SnapshotBody, SnapshotRefused};
+    use crate::test_support::{put, runtime, settings};
+    use etcd_base::disk::{Fault, RealDisk, SimulatedDisk};
+    use etcd_base::pb::etcdserverpb::{
+        CompactionRequest, LeaseGrantRequest, RangeRequest, WatchCreateRequest,
+    };
+    use etcd_base::pb::raftpb::{HardState, Message, MessageType, SnapshotMetadata};
+    use etcd_base::types::{LeaseId, MemberId};
+    use etcd_core::auth::Caller;
+    use etcd_core::machine::{Command, Response};
+    use etcd_core::membership::{Member, member_id};
+    use etcd_core::mvcc::{MvccError, View};
+    use etcd_core::raft::{Config, Driver};
+    use etcd_core::watch::Delivery;
+
+    fn snapshot(index: u64, term: u64, voters: Vec<u64>) -> Snapshot {
+        let conf_state = ConfState {
+            voters,
+            ..ConfState::default()
+        };
+        let metadata = SnapshotMetadata {
+            conf_state: Some(conf_state),
+            index,
+            term,
+        };
+        Snapshot {
+            metadata: Some(metadata),
+            ..Snapshot::default()
+        }
+    }
+
+    /// The message for the state of `leader`, as the leader of the cluster of `follower` would send it.
+    async fn prepare(leader: &Running, follower: &Running) -> (Message, SnapshotBody) {
+        let prepared = snapshot_sender::prepare(&leader.handle).await.unwrap();
+        let shared = &follower.handle.shared;
+        let members = &shared.settings.beginning.as_ref().unwrap().members;
+        let voters: Vec<_> = members.iter().map(|member| member.id).collect();
+        let to = shared.identity.member_id.0;
+        let from = voters.iter().copied().find(|id| *id != to).unwrap();
+        shared.raft_status.pretend_leader(from);
+        let metadata = prepared.snapshot.get_metadata();
+        let message = Message {
+            msg_type: MessageType::MsgSnapshot as i32,
+            to,
+            from,
+            term: 100,
+            snapshot: Some(snapshot(metadata.index, metadata.term, voters)),
+            ..Message::default()
+        };
+        (message, Box::pin(prepared.into_stream()))
+    }
+
+    async fn receive(
+        follower: &Running,
+        (message, database): (Message, SnapshotBody),
+    ) -> Result<(), SnapshotRefused> {
+        snapshot_receiver::receive(&follower.handle, message, database).await
+    }
+
+    /// Sends the state of one member to another, and waits until it is installed.
+    async fn send(leader: &Running, follower: &Running) {
+        let (message, database) = prepare(leader, follower).await;
+        let index = message.get_snapshot().get_metadata().index;
+        receive(follower, (message, database)).await.unwrap();
+        while follower.handle.status().applied_index < index {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    }
+
+    fn value(view: &View, key: &str) -> Result<Option<String>, MvccError> {
+        let request = RangeRequest {
+            key: key.to_owned().into(),
+            ..RangeRequest::default()
+        };
+        let reply = view.range(&request)?;
+        let value = |kv: &etcd_base::pb::KeyValue| String::from_utf8(kv.fields().value.to_vec());
+        Ok(reply.kvs.first().map(|kv| value(kv).unwrap()))
+    }
+
+    async fn next(stream: &mut WatchStream) -> Delivery {
+        let next = std::future::poll_fn(|cx| stream.poll_next(cx));
+        let next = tokio::time::timeout(Duration::from_secs(20), next).await;
+        next.expect("a delivery in time")
+            .expect("a member that goes on")
+    }
+
+    fn watch(stream: &WatchStream, key: &str, start_revision: i64) {
+        stream.create(WatchCreateRequest {
+            key: key.to_owned().into(),
+            start_revision,
+            ..WatchCreateRequest::default()
+        });
+    }
+
+    async fn write(leader: &Running, key: &str, value: &str) -> i64 {
+        match leader
+            .handle
+            .propose(Caller::Anonymous, put(key, value))
+            .await
+            .unwrap()
+        {
+            Response::Put(reply) => reply.header.unwrap().revision,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// None of them leaves anything behind.
+    async fn refuses_bad_snapshots(leader: &Running, follower: &Running) {
+        let is_unchanged = || {
+            let snap_dir = follower.handle.shared.settings.member_dir.join("snap");
+            let is_clean = RealDisk.names(&snap_dir).unwrap() == ["db"];
+            is_clean && !follower.handle.shared.importer.has_imported().unwrap()
+        };
+        let unread = || stream::once(async { panic!("it is read") });
+        let (stranger, _) = prepare(leader, follower).await;
+        follower.handle.shared.raft_status.pretend_leader(7);
+        let refused = receive(follower, (stranger, Box::pin(unread()))).await;
+        assert!(matches!(refused, Err(SnapshotRefused::Rejected(_))));
+
+        let (mut old, _) = prepare(leader, follower).await;
+        let metadata = old.snapshot.as_mut().and_then(|old| old.metadata.as_mut());
+        metadata.unwrap().index = 1;
+        receive(follower, (old, Box::pin(unread()))).await.unwrap();
+
+        let (message, database) = prepare(leader, follower).await;
+        let cut = database
+            .take(1)
+            .chain(stream::once(async { Err(io::ErrorKind::TimedOut.into()) }));
+        let refused = receive(follower, (message, Box::pin(cut))).await;
+        assert!(matches!(refused, Err(SnapshotRefused::NotSaved(_))));
+
+        let (mut other, database) = prepare(leader, follower).await;
+        let metadata = other
+            .snapshot
+            .as_mut()
+            .and_then(|other| other.metadata.as_mut());
+        metadata.unwrap().index += 1;
+        let refused = receive(follower, (other, database)).await.unwrap_err();
+        let is_told = |text: &str| text.contains("but the message says");
+        assert!(
+            matches!(&refused, SnapshotRefused::NotSaved(text) if is_told(text)),
+            "{refused:?}"
+        );
+        assert!(is_unchanged());
+    }
+
+    #[test]
+    fn a_snapshot_replaces_the_state_while_the_member_serves() {
+        let directories = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let member = |name: &str| {
+            let peer_urls = vec![format!("http://{name}:2380")];
+            Member {
+                id: member_id(&peer_urls, "etcd-cluster").0,
+                name: name.to_owned(),
+                peer_urls,
+                ..Member::default()
+            }
+        };
+        // Without the other member it never leads.
+        let (two, three) = (member("two"), member("three"));
+        let follower_settings = Settings {
+            name: "two".to_owned(),
+            beginning: Some(Beginning::found(MemberId(two.id), vec![two, three])),
+            value_cache_bytes_max: 0,
+            ..settings(directories[1].path())
+        };
+        let expected = runtime().block_on(async {
+            let mut leader = start(settings(directories[0].path())).unwrap();
+            leader.spawn_tasks();
+            leader.ready().await.unwrap();
+            let mut follower = start(follower_settings.clone()).unwrap();
+            follower.spawn_tasks();
+
+            let first = write(&leader, "key", "1").await;
+            write(&leader, "other", "1").await;
+            let grant = Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 });
+            let granted = leader.handle.propose(Caller::Anonymous, grant);
+            granted.await.unwrap();
+            refuses_bad_snapshots(&leader, &follower).await;
+            send(&leader, &follower).await;
+            let old = follower.handle.view();
+            let old_frozen = follower.handle.freeze(None).await.unwrap();
+            let old_hash = old_frozen.get().unwrap().hash().unwrap();
+            assert_eq!(value(&old.mvcc, "key").unwrap().as_deref(), Some("1"));
+            assert_eq!(follower.handle.leases().collect::<Vec<_>>(), [LeaseId(7)]);
+            assert_eq!(old.membership.members().count(), 1);
+
+            // Watchers receive the events between two snapshots.
+            let mut stream = follower.handle.watches().open();
+            watch(&stream, "key", 0);
+            watch(&stream, "key", first + 3);
+            for _ in 0..2 {
+                let created = next(&mut stream).await;
+                assert!(matches!(created, Delivery::Created { .. }), "{created:?}");
+            }
+            write(&leader, "key", "2").await;
+            write(&leader, "key", "3").await;
+            send(&leader, &follower).await;
+            let mut told = [0, 0];
+            while told != [2, 1] {
+                let Delivery::Events(events) = next(&mut stream).await else {
+                    panic!("{told:?}, then something else");
+                };
+                for part in &events.parts {
+                    told[part.watch_id as usize] += part.events;
+                }
+            }
+            assert_eq!(value(&old.mvcc, "key").unwrap().as_deref(), Some("1"));
+
+            // Compacted events end them. Old views miss compacted records, frozen ones have everything.
+            let last = write(&leader, "key", "4").await;
+            let compaction = CompactionRequest {
+                revision: write(&leader, "key", "5").await,
+                physical: true,
+            };
+            let compaction = Command::Compaction(compaction);
+            let compacted = leader.handle.propose(Caller::Anonymous, compaction);
+            compacted.await.unwrap();
+            send(&leader, &follower).await;
+            for _ in 0..2 {
+                let ended = next(&mut stream).await;
+                let compact_revision = last + 1;
+                assert!(
+                    matches!(ended, Delivery::Compacted { compact_revision: at, .. } if at == compact_revision),
+                    "{ended:?}"
+                );
+            }
+            let stale = value(&old.mvcc, "key");
+            assert!(matches!(stale, Err(MvccError::Stale)), "{stale:?}");
+            assert_eq!(value(&old.mvcc, "other").unwrap().as_deref(), Some("1"));
+            assert_eq!(old_frozen.get().unwrap().hash().unwrap(), old_hash);
+
+            let expected = follower.handle.view();
+            for running in [leader, follower] {
+                tokio::task::spawn_blocking(move || running.stop())
+                    .await
+                    .unwrap();
+            }
+            (expected.applied_index, expected.mvcc.revision())
+        });
+        // The first runtime's tasks are gone, and with them all that held the database.
+        let runtime = runtime();
+        let _entered = runtime.enter();
+        let restarted = start(follower_settings).unwrap();
+        let found = restarted.handle.view();
+        assert_eq!((found.applied_index, found.mvcc.revision()), expected);
+        assert_eq!(value(&found.mvcc, "key").unwrap().as_deref(), Some("5"));
+        restarted.stop();
+    }
+
+    /// Receives and installs a snapshot of etcd. Sets `is_marked` once the log has recorded it.
+    fn replace(
+        disk: &SimulatedDisk,
+        file: &bbolt::File,
+        is_marked: &mut bool,
+    ) -> Result<(), StartError> {
+        let disk: Arc<dyn Disk> = Arc::new(disk.clone());
+        let settings = settings(Path::new("/data"));
+        let mut opened = open(&disk, &settings)?;
+        let (importer, own) = (opened.store.importer(), opened.identity.member_id);
+        let snapshot = snapshot(applied_index(file).unwrap(), 5, vec![own.0]);
+        let received = Received::import(&importer, file, &snapshot, &settings, &opened.values)?;
+        let metadata = snapshot.get_metadata();
+        let state = HardState {
+            term: 5,
+            vote: 0,
+            commit: metadata.index,
+        };
+        let conf_state = metadata.get_conf_state();
+        let marked = opened
+            .wal
+            .append_snapshot(metadata.index, metadata.term, conf_state)
+            .and_then(|_| opened.wal.append(Some(&state), &[]))
+            .and_then(|_| opened.wal.sync());
+        marked.map_err(failed)?;
+        *is_marked = true;
+        let installed = received.install(&mut opened.store, &opened.values);
+        let revision = installed.map_err(failed)?.machine.publish().mvcc.revision();
+        assert_eq!(revision, 98);
+        Ok(())
+    }
+
+    /// The revision after a restart. The state must match the log.
+    fn revision(disk: &SimulatedDisk) -> i64 {
+        let disk: Arc<dyn Disk> = Arc::new(disk.clone());
+        let opened = open(&disk, &settings(Path::new("/data"))).unwrap();
+        Driver::<(), ()>::new(Config::new(1, 1), opened.restored).unwrap();
+        assert!(!opened.store.importer().has_imported().unwrap());
+        opened.state.machine.publish().mvcc.revision()
+    }
+
+    #[test]
+    fn no_power_cut_leaves_a_mixture_of_two_states() {
+        let packed: &[u8] = include_bytes!("../../../../storage/src/bbolt/testdata/snapshot.db.gz");
+        let mut content = Vec::new();
+        flate2::read::GzDecoder::new(packed)
+            .read_to_end(&mut content)
+            .unwrap();
+        let file = bbolt::File::from_bytes("snapshot.db", content.into()).unwrap();
+        let member = SimulatedDisk::new();
+        assert_eq!(revision(&member), 1);
+        let mut found = [0, 0];
+        for calls in 0.. {
+            let disk = member.fork();
+            disk.fail_after(calls, Fault::PowerCut);
+            let mut is_marked = false;
+            let replaced = replace(&disk, &file, &mut is_marked);
+            if disk.calls() <= calls {
+                replaced.unwrap();
+                disk.fail_never();
+                assert_eq!(revision(&disk), 98);
+                break;
+            }
+            // As after a kill, and after a power cut.
+            let killed = disk.fork();
+            disk.crash(calls);
+            for disk in [killed, disk] {
+                match revision(&disk) {
+                    98 => found[1] += 1,
+                    1 if !is_marked => found[0] += 1,
+                    other => panic!("call {calls}: revision {other}, marked: {is_marked}"),
+                }
+            }
+        }
+        assert!(found[0] > 20 && found[1] > 4, "{found:?}");
+    }
+}

@@ -1,0 +1,165 @@
+//! Starts from the data of etcd in Go: this server's database is built from etcd's, and the log goes on.
+//!
+//! The new database appears under its name when it is complete, so an interruption leaves the data as it was, and the
+//! next start begins again. etcd's own files are then moved aside, which makes room at `snap/db`. A refusal changes nothing.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::node::error::{StartError, failed};
+use crate::node::settings::Settings;
+use crate::node::startup::state::State;
+use crate::takeover::{self, Found, GoMember, Refusal};
+use etcd_base::disk::{Disk, DiskFile, create_dir_all};
+use etcd_storage::store::{self, Importer, Mark, Store, StoreError, Unfinished, Values};
+
+/// The directory for etcd's database and snapshot files, beside the new database.
+const FORMER_FILES: &str = "snap.before-take-over";
+/// The same for the latest take-over, if there were several. Those between would only fill the disk: each restart during
+/// a downgrade is one.
+const LATER_FILES: &str = "snap.before-take-over.2";
+
+impl From<Refusal> for StartError {
+    fn from(refusal: Refusal) -> Self {
+        match refusal.may_pass() {
+            true => failed(refusal),
+            false => Self::Refused(refusal.to_string()),
+        }
+    }
+}
+
+/// What is where etcd has its database. Without permission, the data belongs to another user.
+pub(crate) fn find(disk: &dyn Disk, member_dir: &Path) -> Result<Mark, StartError> {
+    Unfinished::find(disk, member_dir).map_err(|error| match error {
+        StoreError::Io { path, error } if error.kind() == io::ErrorKind::PermissionDenied => {
+            let directory = member_dir.to_owned();
+            Refusal::Forbidden { path, directory }.into()
+        }
+        error => failed(error),
+    })
+}
+
+/// Takes over the data of etcd in Go, if there is any and it has not been taken over yet.
+pub(crate) fn take_over(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<(), StartError> {
+    let member_dir = &settings.member_dir;
+    if Store::exists(&**disk, member_dir) {
+        // The previous attempt ended after its last important step.
+        if find(&**disk, member_dir)? == Mark::Database {
+            move_aside(&**disk, member_dir)?;
+        }
+        return Ok(());
+    }
+    if find(&**disk, member_dir)? != Mark::Database {
+        return Ok(());
+    }
+    let lock = takeover::lock(&**disk, member_dir, &settings.wal_dir)?;
+    match takeover::read(&**disk, member_dir, &settings.wal_dir)? {
+        Found::Nothing => return Ok(()),
+        // The log alone is enough, and opened as if there had never been a database.
+        Found::Unused => return set_aside(&**disk, member_dir).map(drop),
+        Found::Member(member) => {
+            convert(disk, settings, &member, lock)?;
+            for note in &member.notes {
+                tracing::warn!("{note}");
+            }
+        }
+    }
+    move_aside(&**disk, member_dir)
+}
+
+/// Refuses a database without its log, which would otherwise count as that of a new member.
+pub(crate) fn refuse_without_log(
+    disk: &dyn Disk,
+    member_dir: &Path,
+    wal_dir: &Path,
+) -> Result<(), StartError> {
+    if !Store::exists(disk, member_dir) && find(disk, member_dir)? == Mark::Database {
+        takeover::read(disk, member_dir, wal_dir)?;
+    }
+    Ok(())
+}
+
+fn convert(
+    disk: &Arc<dyn Disk>,
+    settings: &Settings,
+    member: &GoMember,
+    lock: Option<Box<dyn DiskFile>>,
+) -> Result<(), StartError> {
+    member.check_v2_keys(settings.drops_v2_keys)?;
+    member.check_space(&**disk, &settings.member_dir)?;
+    store::remove_link(&**disk, &settings.member_dir).map_err(failed)?;
+    tracing::info!(
+        path = %member.database.display(),
+        version = member.version,
+        "local-member-id" = %member.metadata.node_id,
+        "cluster-id" = %member.metadata.cluster_id,
+        "taking over the data of etcd in Go"
+    );
+    let refused = |error: StoreError| StartError::from(Refusal::from(error));
+    let cache_bytes = settings.page_cache_bytes_max;
+    let importer = Importer::vacant(disk.clone(), &settings.member_dir, cache_bytes);
+    let imported = importer
+        .and_then(|importer| member.import(&importer))
+        .map_err(refused)?;
+    // What cannot be served must not replace anything.
+    let (reader, loaded) = (imported.reader(), imported.loaded());
+    let values = Values::new(Some(Arc::new(reader.clone())), loaded.current_revision(), 0);
+    let state = State::load(
+        settings,
+        (&reader, loaded),
+        loaded.conf_state.clone(),
+        &values,
+    );
+    if let Err(error) = state.map(drop) {
+        drop((values, reader));
+        imported.discard();
+        return Err(StartError::Refused(error.to_string()));
+    }
+    drop((values, reader));
+    drop(lock);
+    let extended = member.extend_log(disk, &settings.wal_dir);
+    extended.map_err(failed)?;
+    let installed = imported.install().and_then(Store::close);
+    installed.map_err(failed)
+}
+
+/// Ends a take-over.
+fn move_aside(disk: &dyn Disk, member_dir: &Path) -> Result<(), StartError> {
+    let kept = set_aside(disk, member_dir)?;
+    let data_dir = member_dir.parent().unwrap_or(member_dir).display();
+    tracing::warn!(
+        "former-files" = %kept.display(),
+        undo = format!("stop this etcd, then: etcdutl migrate --data-dir {data_dir} --to=3.5 (or 3.6, 3.7)"),
+        "took over the data of etcd in Go; its own files are kept, remove them when you are satisfied"
+    );
+    Ok(())
+}
+
+/// Keeps etcd's files under a name that no etcd uses.
+fn set_aside(disk: &dyn Disk, member_dir: &Path) -> Result<PathBuf, StartError> {
+    let snap_dir = member_dir.join("snap");
+    let names = disk.names(member_dir).unwrap_or_default();
+    let has = |name: &str| names.iter().any(|other| other == name);
+    let name = if has(FORMER_FILES) {
+        LATER_FILES
+    } else {
+        FORMER_FILES
+    };
+    let kept = member_dir.join(name);
+    let room = match has(name) {
+        true => disk.remove_dir_all(&kept),
+        false => Ok(()),
+    };
+    let moved = room
+        .and_then(|()| disk.rename(&snap_dir, &kept))
+        .and_then(|()| create_dir_all(disk, &snap_dir));
+    moved.map_err(|error| {
+        let (from, to) = (snap_dir.display(), kept.display());
+        failed(format!("rename {from} to {to}: {error}"))
+    })?;
+    Ok(kept)
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,567 @@
+//! A single-member cluster on a real directory: writes, reads, restarts.
+
+use std::os::unix::fs::MetadataExt;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{AutoCompaction, NodeError, Running, Settings, start};
+use crate::test_support::{put, runtime, settings};
+use etcd_base::disk::Disk;
+use etcd_base::pb::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest, RangeRequest};
+use etcd_base::pb::membershippb::DowngradeInfoSetRequest;
+use etcd_base::types::LeaseId;
+use etcd_core::auth::Caller;
+use etcd_core::machine::{ApplyError, Command, KeySpaceError, Response};
+
+/// A stop that takes longer counts as a hang.
+const STOP_MAX: Duration = Duration::from_secs(20);
+
+async fn value(running: &Running, key: &str) -> Option<String> {
+    running.handle.read_index().await.unwrap();
+    let request = RangeRequest {
+        key: Bytes::from(key.to_owned()),
+        ..RangeRequest::default()
+    };
+    let reply = running.handle.view().mvcc.range(&request).unwrap();
+    let kv = reply.kvs.first()?.fields();
+    Some(String::from_utf8(kv.value.to_vec()).unwrap())
+}
+
+#[test]
+fn what_is_acknowledged_is_there_after_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut revision = 0;
+    for round in 0..3 {
+        runtime().block_on(async {
+            let mut running = start(settings(directory.path())).unwrap();
+            running.spawn_tasks();
+            running.ready().await.unwrap();
+            assert!(running.handle.view().mvcc.revision() >= revision);
+            for number in 0..round {
+                let found = value(&running, &format!("key {number}")).await;
+                assert_eq!(found.as_deref(), Some("value 299"), "round {round}");
+            }
+            for number in 0..300 {
+                let request = put(&format!("key {round}"), &format!("value {number}"));
+                let reply = running
+                    .handle
+                    .propose(Caller::Anonymous, request)
+                    .await
+                    .unwrap();
+                let Response::Put(reply) = reply else {
+                    panic!("{reply:?}")
+                };
+                let next = reply.header.unwrap().revision;
+                assert!(next > revision, "revisions increase");
+                revision = next;
+            }
+            assert_eq!(running.handle.view().membership.members().count(), 1);
+            tokio::task::spawn_blocking(move || running.stop())
+                .await
+                .unwrap();
+        });
+    }
+}
+
+#[test]
+fn the_lease_clock_goes_on_only_when_what_it_revoked_is_gone() {
+    let directory = tempfile::tempdir().unwrap();
+    runtime().block_on(async {
+        let mut running = start(settings(directory.path())).unwrap();
+        running.spawn_tasks();
+        running.ready().await.unwrap();
+        let node = &running.handle;
+        let leases: Vec<_> = (1..=2000).map(LeaseId).collect();
+        let grants = leases.iter().map(|lease| {
+            let grant = LeaseGrantRequest {
+                id: lease.0,
+                ttl: 60,
+            };
+            node.propose(Caller::Anonymous, Command::LeaseGrant(grant))
+        });
+        let granted = futures_util::future::join_all(grants).await;
+        assert!(granted.iter().all(Result::is_ok));
+        super::duties::lease_clock::revoke(node, None, &leases).await;
+        assert_eq!(node.leases().count(), 0);
+        tokio::task::spawn_blocking(move || running.stop())
+            .await
+            .unwrap();
+    });
+}
+
+/// Versions follow the start and the cancellation of a downgrade.
+#[test]
+fn a_downgrade_lowers_the_cluster_version_until_it_is_given_up() {
+    let directory = tempfile::tempdir().unwrap();
+    runtime().block_on(async {
+        let mut running = start(settings(directory.path())).unwrap();
+        running.spawn_tasks();
+        running.ready().await.unwrap();
+        let node = &running.handle;
+        let becomes = async |version: &str| {
+            let is_there = async {
+                while node.view().membership.version() != Some(version) {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+            };
+            let waiting = tokio::time::timeout(Duration::from_secs(20), is_there);
+            waiting.await.expect(version);
+        };
+        becomes("3.7.0").await;
+        for (enabled, version) in [(true, "3.6.0"), (false, "3.7.0")] {
+            let ver = if enabled { version } else { "" };
+            let set = DowngradeInfoSetRequest {
+                enabled,
+                ver: ver.to_owned(),
+            };
+            node.propose(Caller::Anonymous, Command::DowngradeInfoSet(set))
+                .await
+                .unwrap();
+            becomes(version).await;
+        }
+        tokio::task::spawn_blocking(move || running.stop())
+            .await
+            .unwrap();
+    });
+}
+
+/// Raft hears of its fsync with the next one, and the thread that has written it applies it.
+#[test]
+fn a_lone_put_wakes_few_threads() {
+    const PUTS: u64 = 200;
+    let directory = tempfile::tempdir().unwrap();
+    runtime().block_on(async {
+        let mut running = start(settings(directory.path())).unwrap();
+        running.spawn_tasks();
+        running.ready().await.unwrap();
+        let before = running.handle.progress();
+        for _ in 0..PUTS {
+            running
+                .handle
+                .propose(Caller::Anonymous, put("key", "value"))
+                .await
+                .unwrap();
+        }
+        let after = running.handle.progress();
+        let (raft, apply) = (after.raft - before.raft, after.apply - before.apply);
+        // Allow some more for ticks and the member's own tasks.
+        assert!(raft < PUTS * 3 / 2, "{raft} rounds for {PUTS} puts");
+        assert!(apply < PUTS / 2, "{apply} rounds for {PUTS} puts");
+        tokio::task::spawn_blocking(move || running.stop())
+            .await
+            .unwrap();
+    });
+}
+
+/// Stops during startup, during the first entries, and under load.
+#[test]
+fn a_member_stops_at_any_moment_and_lets_everybody_go() {
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .unwrap();
+    for round in 0..60 {
+        let directory = tempfile::tempdir().unwrap();
+        let entered = runtime.enter();
+        let mut running = start(settings(directory.path())).unwrap();
+        drop(entered);
+        let node = running.handle.clone();
+        runtime.block_on(async { running.spawn_tasks() });
+        let callers: Vec<_> = (0..8)
+            .map(|caller| {
+                let node = node.clone();
+                runtime.spawn(async move {
+                    let is_over =
+                        |outcome: &Result<_, NodeError>| matches!(outcome, Err(NodeError::Stopped));
+                    loop {
+                        let over = match caller % 4 {
+                            0 => is_over(&node.read_index().await),
+                            1 => is_over(&node.freeze(None).await.map(|_| ())),
+                            2 => is_over(&node.lease(LeaseId(1)).await.map(|_| ())),
+                            _ => is_over(
+                                &node
+                                    .propose(Caller::Anonymous, put("key", "value"))
+                                    .await
+                                    .map(|_| ()),
+                            ),
+                        };
+                        if over {
+                            return;
+                        }
+                        tokio::task::yield_now().await;
+                    }
+                })
+            })
+            .collect();
+        std::thread::sleep(Duration::from_micros(round * 500));
+        let (stopped, over) = std::sync::mpsc::channel();
+        std::thread::spawn(move || {
+            running.stop();
+            let _ = stopped.send(());
+        });
+        over.recv_timeout(STOP_MAX).expect("the threads end");
+        runtime.block_on(async {
+            for (number, caller) in callers.into_iter().enumerate() {
+                // With a single voter, reads do not need the raft thread.
+                if number % 4 == 0 {
+                    caller.abort();
+                    continue;
+                }
+                tokio::time::timeout(STOP_MAX, caller)
+                    .await
+                    .unwrap_or_else(|_| panic!("caller {number} waits for nobody"))
+                    .unwrap();
+            }
+        });
+    }
+}
+
+#[test]
+fn leases_run_out_and_refusals_reach_the_caller() {
+    let directory = tempfile::tempdir().unwrap();
+    runtime().block_on(async {
+        let mut running = start(settings(directory.path())).unwrap();
+        running.spawn_tasks();
+        running.ready().await.unwrap();
+        let lost = Command::Put(PutRequest {
+            key: "leased".into(),
+            value: "x".into(),
+            lease: 9,
+            ..PutRequest::default()
+        });
+        let refused = running
+            .handle
+            .propose(Caller::Anonymous, lost.clone())
+            .await;
+        let not_found = ApplyError::from(KeySpaceError::LeaseNotFound);
+        assert!(matches!(refused, Err(NodeError::Apply(error)) if error == not_found));
+        let grant = Command::LeaseGrant(LeaseGrantRequest { ttl: 2, id: 9 });
+        running
+            .handle
+            .propose(Caller::Anonymous, grant)
+            .await
+            .unwrap();
+        running
+            .handle
+            .propose(Caller::Anonymous, lost)
+            .await
+            .unwrap();
+        assert_eq!(value(&running, "leased").await.as_deref(), Some("x"));
+        let renewal = running.handle.keep_alive(&[LeaseId(9)]);
+        assert!(
+            size_of_val(&renewal) <= 256,
+            "each keep-alive moves so many bytes: {}",
+            size_of_val(&renewal)
+        );
+        assert_eq!(renewal.await.unwrap(), [2]);
+        while value(&running, "leased").await.is_some() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        assert_eq!(running.handle.time_to_live(LeaseId(9)), None);
+        assert_eq!(running.handle.keep_alive(&[LeaseId(9)]).await.unwrap(), [0]);
+        tokio::task::spawn_blocking(move || running.stop())
+            .await
+            .unwrap();
+    });
+}
+
+#[test]
+fn a_physical_compaction_answers_when_history_is_gone() {
+    let directory = tempfile::tempdir().unwrap();
+    runtime().block_on(async {
+        let pause = Duration::from_millis(300);
+        let mut running = start(Settings {
+            compaction_pause: pause,
+            ..settings(directory.path())
+        })
+        .unwrap();
+        running.spawn_tasks();
+        running.ready().await.unwrap();
+        for number in 0..50 {
+            running
+                .handle
+                .propose(Caller::Anonymous, put("k", &number.to_string()))
+                .await
+                .unwrap();
+        }
+        let request = CompactionRequest {
+            revision: 51,
+            physical: true,
+        };
+        let began = std::time::Instant::now();
+        running
+            .handle
+            .propose(Caller::Anonymous, Command::Compaction(request))
+            .await
+            .unwrap();
+        assert!(began.elapsed() >= pause, "{:?}", began.elapsed());
+        let view = running.handle.view();
+        assert_eq!(view.mvcc.compact_revision(), 51);
+        assert!(running.handle.compaction_hash(51).is_some());
+        assert_eq!(value(&running, "k").await.as_deref(), Some("49"));
+        tokio::task::spawn_blocking(move || running.stop())
+            .await
+            .unwrap();
+    });
+}
+
+/// Requests from a fast client, or entries found in the log after a restart.
+#[test]
+fn each_of_many_compactions_at_once_gets_the_hash_it_gets_alone() {
+    let hashes = |at_once: bool| {
+        let directory = tempfile::tempdir().unwrap();
+        runtime().block_on(async {
+            let mut running = start(settings(directory.path())).unwrap();
+            running.spawn_tasks();
+            running.ready().await.unwrap();
+            for number in 0..60 {
+                let request = put(&format!("key {}", number % 7), &number.to_string());
+                running
+                    .handle
+                    .propose(Caller::Anonymous, request)
+                    .await
+                    .unwrap();
+            }
+            let revisions = [10, 20, 30, 40, 50];
+            let mut asked = Vec::new();
+            for revision in revisions {
+                let node = running.handle.clone();
+                let request = CompactionRequest {
+                    revision,
+                    physical: !at_once || revision == 50,
+                };
+                let compaction = tokio::spawn(async move {
+                    node.propose(Caller::Anonymous, Command::Compaction(request))
+                        .await
+                });
+                match at_once {
+                    true => asked.push(compaction),
+                    false => drop(compaction.await.unwrap().unwrap()),
+                }
+            }
+            for compaction in asked {
+                compaction.await.unwrap().unwrap();
+            }
+            let hashes = revisions.map(|revision| running.handle.compaction_hash(revision));
+            tokio::task::spawn_blocking(move || running.stop())
+                .await
+                .unwrap();
+            hashes
+        })
+    };
+    let alone = hashes(false);
+    assert!(alone.iter().all(Option::is_some), "{alone:?}");
+    assert_eq!(hashes(true), alone);
+}
+
+/// The amount of log read by a restart is limited in bytes, however few entries there are.
+#[test]
+fn the_log_is_marked_after_so_many_bytes() {
+    let directory = tempfile::tempdir().unwrap();
+    let settings = Settings {
+        snapshot_entries: u64::MAX / 2,
+        ..settings(directory.path())
+    };
+    let wal_dir = settings.wal_dir.clone();
+    let marks = || {
+        let marks =
+            etcd_storage::wal::valid_snapshots(&etcd_base::disk::RealDisk, &wal_dir).unwrap();
+        marks.iter().map(|mark| mark.index).collect::<Vec<_>>()
+    };
+    runtime().block_on(async {
+        let mut running = start(settings).unwrap();
+        running.spawn_tasks();
+        running.ready().await.unwrap();
+        let value = "x".repeat(1_000_000);
+        let mut before = 0;
+        for (megabytes, marked) in [(15, false), (3, true)] {
+            for _ in 0..megabytes {
+                running
+                    .handle
+                    .propose(Caller::Anonymous, put("key", &value))
+                    .await
+                    .unwrap();
+            }
+            running.handle.freeze(None).await.unwrap();
+            // The record is written before anything that follows the checkpoint.
+            running
+                .handle
+                .propose(Caller::Anonymous, put("key", "x"))
+                .await
+                .unwrap();
+            let is_new = marks().iter().any(|&mark| mark > before);
+            assert_eq!(is_new, marked, "{:?} after {before}", marks());
+            before = running.handle.status().applied_index;
+        }
+        tokio::task::spawn_blocking(move || running.stop())
+            .await
+            .unwrap();
+    });
+}
+
+/// etcd's tools look for the beginning of the log in these files, and compare them with etcd's.
+#[test]
+fn snapshots_have_files_at_the_same_entries_as_in_etcd() {
+    let directory = tempfile::tempdir().unwrap();
+    let snap_dir = directory.path().join("member/snap");
+    let indexes = || {
+        let names = etcd_base::disk::RealDisk.names(&snap_dir).unwrap();
+        let index = |name: &String| {
+            let index = name
+                .strip_suffix(".snap")
+                .unwrap()
+                .split_once('-')
+                .unwrap()
+                .1;
+            u64::from_str_radix(index, 16).unwrap()
+        };
+        names
+            .iter()
+            .filter(|name| *name != "db")
+            .map(index)
+            .collect::<Vec<_>>()
+    };
+    runtime().block_on(async {
+        let mut running = start(Settings {
+            snapshot_entries: 100,
+            snapshot_files_max: 2,
+            ..settings(directory.path())
+        })
+        .unwrap();
+        running.spawn_tasks();
+        running.ready().await.unwrap();
+        for expected in [&[101, 202][..], &[101, 202, 303], &[202, 303, 404]] {
+            while running.handle.status().applied_index < expected[expected.len() - 1] {
+                let done = running.handle.propose(Caller::Anonymous, put("key", "x"));
+                done.await.unwrap();
+            }
+            running.handle.freeze(None).await.unwrap();
+            assert_eq!(indexes(), expected);
+        }
+        tokio::task::spawn_blocking(move || running.stop())
+            .await
+            .unwrap();
+    });
+}
+
+#[test]
+fn a_start_gives_space_back_if_it_is_enough() {
+    let directory = tempfile::tempdir().unwrap();
+    let file_bytes = |threshold_bytes: u64, keys: i64| {
+        runtime().block_on(async {
+            let mut running = start(Settings {
+                bootstrap_defrag_threshold_bytes: threshold_bytes,
+                ..settings(directory.path())
+            })
+            .unwrap();
+            running.spawn_tasks();
+            running.ready().await.unwrap();
+            let file = directory.path().join("member/state.redb");
+            let bytes = std::fs::metadata(file).unwrap().len();
+            let value = "x".repeat(50_000);
+            for number in 0..10 * keys {
+                let key = format!("key {}", number / 10);
+                running
+                    .handle
+                    .propose(Caller::Anonymous, put(&key, &value))
+                    .await
+                    .unwrap();
+            }
+            if keys > 0 {
+                running.handle.freeze(None).await.unwrap();
+                let compaction = CompactionRequest {
+                    revision: running.handle.view().mvcc.revision(),
+                    physical: true,
+                };
+                running
+                    .handle
+                    .propose(Caller::Anonymous, Command::Compaction(compaction))
+                    .await
+                    .unwrap();
+            }
+            tokio::task::spawn_blocking(move || running.stop())
+                .await
+                .unwrap();
+            bytes
+        })
+    };
+    file_bytes(0, 50);
+    let before = file_bytes(1 << 30, 0);
+    let after = file_bytes(1 << 20, 0);
+    assert!(after < before / 2, "{before} before, {after} after");
+}
+
+/// The history alone would fill it several times within the configured time.
+#[test]
+fn automatic_compaction_does_not_wait_until_the_database_is_full() {
+    let directory = tempfile::tempdir().unwrap();
+    runtime().block_on(async {
+        let mut running = start(Settings {
+            quota_bytes: Some(40 << 20),
+            auto_compaction: Some(AutoCompaction::Periodic(Duration::from_secs(3600))),
+            ..settings(directory.path())
+        })
+        .unwrap();
+        running.spawn_tasks();
+        running.ready().await.unwrap();
+        let node = running.handle.clone();
+        let value = "x".repeat(1_000_000);
+        for _ in 0..20 {
+            for _ in 0..4 {
+                let done = node.propose(Caller::Anonymous, put("key", &value));
+                done.await.expect("there is room");
+            }
+            // The size is taken ten times a second.
+            tokio::time::sleep(Duration::from_millis(250)).await;
+            let patience = tokio::time::Instant::now() + Duration::from_secs(60);
+            // Less than the next four values are free.
+            while node.view().size_bytes > 36 << 20 {
+                assert!(tokio::time::Instant::now() < patience, "history stays");
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        }
+        tokio::task::spawn_blocking(move || running.stop())
+            .await
+            .unwrap();
+    });
+}
+
+/// Nobody defragments or disarms anything.
+#[test]
+fn a_full_database_takes_writes_again_after_a_compaction_and_its_file_shrinks() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("member/state.redb");
+    let allocated_bytes = || std::fs::metadata(&file).unwrap().blocks() * 512;
+    runtime().block_on(async {
+        let mut running = start(Settings {
+            quota_bytes: Some(80 << 20),
+            ..settings(directory.path())
+        })
+        .unwrap();
+        running.spawn_tasks();
+        running.ready().await.unwrap();
+        let node = running.handle.clone();
+        let value = "x".repeat(1_000_000);
+        let write = async || node.propose(Caller::Anonymous, put("key", &value)).await;
+        while write().await.is_ok() {}
+        node.raise_no_space().await;
+        assert!(write().await.is_err());
+        let full_bytes = allocated_bytes();
+        let compaction = CompactionRequest {
+            revision: node.view().mvcc.revision(),
+            physical: true,
+        };
+        let compaction = Command::Compaction(compaction);
+        node.propose(Caller::Anonymous, compaction).await.unwrap();
+        let patience = tokio::time::Instant::now() + Duration::from_secs(60);
+        while write().await.is_err() || allocated_bytes() > full_bytes / 4 {
+            assert!(tokio::time::Instant::now() < patience, "{full_bytes} bytes");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        tokio::task::spawn_blocking(move || running.stop())
+            .await
+            .unwrap();
+    });
+}

@@ -1,0 +1,311 @@
+//! Scheduled compactions: history is hashed in the background, then pruned in steps.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::node::messages::{ApplyInput, Then};
+use crate::node::queue::Sender;
+use crate::node::shared::Shared;
+use etcd_base::failpoint;
+use etcd_core::machine::Machine;
+use etcd_core::mvcc::{KvHash, View};
+use etcd_platform::logging::{GoDuration, HumanBytes};
+use etcd_platform::metrics;
+
+/// Added to the niceness of background threads.
+const NICE: libc::c_int = 10;
+
+/// Compactions in the order of acceptance; one is processed at a time.
+pub(crate) struct Compactions {
+    queue: VecDeque<Job>,
+    running: Option<Running>,
+    apply: Sender<ApplyInput>,
+    shared: Arc<Shared>,
+}
+
+struct Job {
+    revision: i64,
+    /// The previous compaction. `None` if this one was interrupted by a restart: some of the history covered by its
+    /// hash may be gone.
+    previous: Option<i64>,
+    /// What waits until its history has been removed.
+    then: Vec<Then>,
+}
+
+struct Running {
+    job: Job,
+    hash: Option<Option<KvHash>>,
+    began: Instant,
+    /// The end of the latest pruning step, or the start of the compaction.
+    last_step: Instant,
+    /// Number of revisions removed so far.
+    removed: usize,
+    /// The longest pruning step, which is the longest delay of a write.
+    pause_max: Duration,
+}
+
+impl Compactions {
+    pub(crate) fn new(apply: Sender<ApplyInput>, shared: Arc<Shared>) -> Self {
+        Self {
+            queue: VecDeque::new(),
+            running: None,
+            apply,
+            shared,
+        }
+    }
+
+    /// Adds an accepted compaction. One without `previous` is a resumed one and gets no hash.
+    pub(crate) fn schedule(&mut self, revision: i64, previous: Option<i64>, machine: &mut Machine) {
+        failpoint::hit("compactBeforeCommitScheduledCompact");
+        self.queue.push_back(Job {
+            revision,
+            previous,
+            then: Vec::new(),
+        });
+        self.retry(machine);
+        failpoint::hit("compactAfterCommitScheduledCompact");
+    }
+
+    /// Keeps `then` until the compactions accepted so far have ended. Returns it if there are none.
+    pub(crate) fn hold(&mut self, then: Then) -> Option<Then> {
+        let running = self.running.as_mut().map(|running| &mut running.job);
+        match self.queue.back_mut().or(running) {
+            Some(last) => last.then.push(then),
+            None => return Some(then),
+        }
+        None
+    }
+
+    /// Drops all compactions, because the state was replaced. Returns what waited for them.
+    pub(crate) fn clear(&mut self) -> Vec<Then> {
+        let running = self.running.take().map(|running| running.job);
+        let jobs = running.into_iter().chain(self.queue.drain(..));
+        jobs.flat_map(|job| job.then).collect()
+    }
+
+    /// Starts the next compaction if none is running.
+    pub(crate) fn retry(&mut self, machine: &mut Machine) {
+        if self.running.is_some() {
+            return;
+        }
+        let Some(job) = self.queue.pop_front() else {
+            return;
+        };
+        let (revision, previous) = (job.revision, job.previous);
+        self.running = Some(Running {
+            job,
+            hash: None,
+            began: Instant::now(),
+            last_step: Instant::now(),
+            removed: 0,
+            pause_max: Duration::ZERO,
+        });
+        let Some(previous) = previous else {
+            tracing::info!(
+                "previous compaction was interrupted, skip storing compaction hash value"
+            );
+            return self.hashed(revision, None);
+        };
+        let view = machine.publish().mvcc;
+        let apply = self.apply.clone();
+        // Hashing reads all history up to the compact revision; pruning starts when it is done.
+        let hashing = std::thread::Builder::new().name("compact-hash".to_owned());
+        let spawned = hashing.spawn(move || {
+            give_way();
+            let hash = hash(view, revision, previous);
+            let _ = apply.send(ApplyInput::Prune { revision, hash });
+        });
+        if let Err(error) = spawned {
+            tracing::warn!(%error, "compaction continues without a hash");
+            self.hashed(revision, None);
+        }
+    }
+
+    /// Records that the history of the current compaction has been hashed.
+    pub(crate) fn hashed(&mut self, revision: i64, hash: Option<KvHash>) {
+        if let Some(running) = &mut self.running {
+            if running.job.revision == revision {
+                running.hash = Some(hash);
+            }
+        }
+    }
+
+    /// When the next step of pruning is due, if there is one.
+    pub(crate) fn next_step(&self) -> Option<Instant> {
+        // Responses still being sent may need what it removes.
+        let held_up = |running: &Running| {
+            let revision = running.job.revision;
+            self.shared.read_pool.holds_up(revision, running.began)
+        };
+        let running = self.running.as_ref()?;
+        let ready = running.hash.is_some() && !held_up(running);
+        let pause = match self.is_urgent() {
+            true => Duration::ZERO,
+            false => self.shared.settings.compaction_pause,
+        };
+        ready.then(|| running.last_step + pause)
+    }
+
+    /// Whether a defragmentation waits. Its caller will not wait for long, and the database may be full until then. Without
+    /// pauses, a write still waits for one step at most.
+    fn is_urgent(&self) -> bool {
+        let running = self.running.iter().map(|running| &running.job);
+        let mut then = running.chain(&self.queue).flat_map(|job| &job.then);
+        then.any(|then| matches!(then, Then::Defragment(_)))
+    }
+
+    /// Records a pruning step.
+    pub(crate) fn slice(&mut self, removed: usize, took: Duration) {
+        metrics::global().compaction_keys.add(removed as u64);
+        metrics::global()
+            .compaction_pause
+            .observe(milliseconds(took));
+        if let Some(running) = &mut self.running {
+            running.removed += removed;
+            running.pause_max = running.pause_max.max(took);
+            running.last_step = Instant::now();
+        }
+    }
+
+    /// Ends the current compaction. Returns what waited for it.
+    pub(crate) fn finished(&mut self, revision: i64) -> Vec<Then> {
+        let Some(running) = self.running.take() else {
+            return Vec::new();
+        };
+        let hash = running.hash.flatten();
+        if let Some(hash) = hash {
+            let hashes = &self.shared.published.compaction_hashes;
+            hashes.lock().push(hash);
+        }
+        let took = running.began.elapsed();
+        let metrics = metrics::global();
+        metrics.compaction_total.observe(milliseconds(took));
+        metrics
+            .index_compaction_pause
+            .observe(milliseconds(running.pause_max));
+        metrics
+            .compaction_last
+            .set(jiff::Timestamp::now().as_second());
+        let size = self.shared.published.load().size_bytes;
+        tracing::info!(revision, "compact tree index");
+        tracing::info!(
+            "compact-revision" = revision,
+            took = %GoDuration::from(took),
+            "number-of-keys-compacted" = running.removed,
+            hash = hash.map_or(0, |hash| hash.hash),
+            "current-db-size-bytes" = size,
+            "current-db-size" = %HumanBytes(size.unsigned_abs()),
+            "current-db-size-in-use-bytes" = size,
+            "current-db-size-in-use" = %HumanBytes(size.unsigned_abs()),
+            "finished scheduled compaction"
+        );
+        running.job.then
+    }
+}
+
+fn milliseconds(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1000.0
+}
+
+/// Lowers the priority of the calling thread, whose work is long-running and not urgent.
+fn give_way() {
+    // SAFETY: a system call without pointers. On Linux it applies to the calling thread. A sandbox may refuse it, and then
+    // the work has the same priority as all other.
+    unsafe { libc::nice(NICE) };
+}
+
+/// Drops the view before the caller reports the hash, because the member may stop and release its database then.
+fn hash(view: View, revision: i64, previous: i64) -> Option<KvHash> {
+    let hash = view.hash_compaction(previous, revision);
+    hash.inspect_err(|error| {
+        tracing::warn!(%error, revision, "compaction hash could not be computed");
+    })
+    .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::{NodeError, Running, Settings, start};
+    use crate::test_support::{put, runtime, settings};
+    use etcd_base::pb::etcdserverpb::CompactionRequest;
+    use etcd_core::auth::Caller;
+    use etcd_core::machine::{ApplyError, Command, KeySpaceError};
+
+    /// Number of revisions, of which a compaction leaves one.
+    const PUTS: i64 = 100;
+    const VALUE_BYTES: usize = 10_000;
+
+    /// A member whose history is being removed, with these pauses.
+    async fn compacting(directory: &std::path::Path, pause: Duration) -> Running {
+        let mut running = start(Settings {
+            compaction_pause: pause,
+            ..settings(directory)
+        })
+        .unwrap();
+        running.spawn_tasks();
+        running.ready().await.unwrap();
+        let value = "x".repeat(VALUE_BYTES);
+        for _ in 0..PUTS {
+            let done = running.handle.propose(Caller::Anonymous, put("k", &value));
+            done.await.unwrap();
+        }
+        compact(&running, false).await.unwrap();
+        running
+    }
+
+    async fn compact(running: &Running, physical: bool) -> Result<(), NodeError> {
+        let compaction = Command::Compaction(CompactionRequest {
+            revision: PUTS + 1,
+            physical,
+        });
+        let done = running.handle.propose(Caller::Anonymous, compaction);
+        done.await.map(drop)
+    }
+
+    async fn stop(running: Running) {
+        let stopped = tokio::task::spawn_blocking(move || running.stop());
+        stopped.await.unwrap();
+    }
+
+    #[test]
+    fn background_threads_are_nicer_than_others() {
+        let niceness = || -> i32 {
+            let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
+            let (_, fields) = stat.rsplit_once(") ").unwrap();
+            fields.split(' ').nth(16).unwrap().parse().unwrap()
+        };
+        let background = std::thread::spawn(move || {
+            give_way();
+            niceness()
+        });
+        assert_eq!(background.join().unwrap(), (niceness() + NICE).min(19));
+    }
+
+    #[test]
+    fn a_defragmentation_also_releases_what_a_compaction_is_still_removing() {
+        let directory = tempfile::tempdir().unwrap();
+        runtime().block_on(async {
+            // The defragmentation does not wait for pauses.
+            let running = compacting(directory.path(), Duration::from_secs(3600)).await;
+            running.handle.defragment().await.unwrap();
+            let size_bytes = running.handle.view().size_bytes;
+            assert!(size_bytes < 10 * VALUE_BYTES as i64, "{size_bytes}");
+            stop(running).await;
+        });
+    }
+
+    #[test]
+    fn a_repeated_physical_compaction_is_refused_once_the_first_has_ended() {
+        let directory = tempfile::tempdir().unwrap();
+        runtime().block_on(async {
+            let running = compacting(directory.path(), Duration::from_millis(300)).await;
+            let refused = compact(&running, true).await;
+            let compacted = ApplyError::Mvcc(KeySpaceError::Compacted);
+            assert!(matches!(refused, Err(NodeError::Apply(error)) if error == compacted));
+            assert!(running.handle.compaction_hash(PUTS + 1).is_some());
+            stop(running).await;
+        });
+    }
+}

@@ -1,0 +1,61 @@
+//! What the `apply` thread lets everybody see. Only it can write here.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use arc_swap::{ArcSwap, Guard};
+use parking_lot::Mutex;
+
+use etcd_core::machine::Published;
+use etcd_core::mvcc::CompactionHashes;
+
+pub(crate) struct ApplyStatus {
+    pub(super) state: ArcSwap<Published>,
+    pub(super) applied_index: AtomicU64,
+    pub(super) term: AtomicU64,
+    pub(super) compaction_hashes: Mutex<CompactionHashes>,
+    pub(super) rounds: AtomicU64,
+}
+
+impl ApplyStatus {
+    pub(crate) fn new(state: Published) -> Self {
+        Self {
+            applied_index: AtomicU64::new(state.applied_index),
+            term: AtomicU64::new(state.applied_term),
+            state: ArcSwap::from_pointee(state),
+            compaction_hashes: Mutex::default(),
+            rounds: AtomicU64::new(0),
+        }
+    }
+
+    /// The state as of the last applied entry.
+    pub(crate) fn load(&self) -> Guard<Arc<Published>> {
+        self.state.load()
+    }
+
+    /// Index of the last applied entry.
+    pub(crate) fn applied_index(&self) -> u64 {
+        self.applied_index.load(Ordering::Acquire)
+    }
+
+    /// Whether nothing was applied after this index. Of a thread that asks for a notice before and one that publishes
+    /// before it looks for such, at least one sees the other's mark.
+    pub(crate) fn is_still_at(&self, index: u64) -> bool {
+        self.applied_index.load(Ordering::SeqCst) == index
+    }
+
+    /// Term of the last applied entry.
+    pub(crate) fn term(&self) -> u64 {
+        self.term.load(Ordering::Acquire)
+    }
+
+    /// Hashes of the latest compactions.
+    pub(crate) fn compaction_hashes(&self) -> CompactionHashes {
+        self.compaction_hashes.lock().clone()
+    }
+
+    /// Number of loop iterations since startup, for a watchdog.
+    pub(crate) fn rounds(&self) -> u64 {
+        self.rounds.load(Ordering::Relaxed)
+    }
+}

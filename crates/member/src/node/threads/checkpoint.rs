@@ -1,0 +1,254 @@
+//! The `checkpoint` thread: makes applied state durable, and performs operations that need it to be.
+
+pub(crate) mod status;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use bytes::Bytes;
+use flume::TryRecvError;
+
+use crate::node::error::NodeError;
+use crate::node::messages::{CheckpointInput, CheckpointTask, RaftInput, Then};
+use crate::node::queue::{Receiver, Sender, queue};
+use crate::node::shared::Shared;
+use crate::node::startup::state::{Received, State};
+use crate::node::threads::defragmentation::Defragmentation;
+use crate::node::threads::shrink::ShrinkPolicy;
+use crate::takeover::snap_file;
+use etcd_base::disk::Disk;
+use etcd_base::failpoint;
+use etcd_base::pb::raftpb::ConfState;
+use etcd_base::types::BoxError;
+use etcd_platform::metrics;
+use etcd_storage::store::{Checkpoint, Defragmented, Store, StoreError};
+
+/// Maximum number of checkpoints waiting to be written.
+const TASKS_MAX: usize = 1;
+/// Interval of snapshot records in bytes of log; limits how much log a restart reads in addition to entries not yet
+/// checkpointed.
+const UNMARKED_LOG_BYTES_MAX: usize = 16 << 20;
+
+pub(crate) struct CheckpointLoop {
+    disk: Arc<dyn Disk>,
+    store: Store,
+    tasks: Receiver<CheckpointInput>,
+    shared: Arc<Shared>,
+    /// Size of the entries since the last snapshot record.
+    unmarked_log_bytes: usize,
+    /// The defragmentation in progress.
+    defragmentation: Option<Defragmentation>,
+    shrink: ShrinkPolicy,
+}
+
+impl CheckpointLoop {
+    pub(crate) fn new(
+        disk: Arc<dyn Disk>,
+        store: Store,
+        shared: Arc<Shared>,
+    ) -> (Self, Sender<CheckpointInput>) {
+        let (sender, tasks) = queue(TASKS_MAX);
+        let this = Self {
+            disk,
+            store,
+            tasks,
+            shrink: ShrinkPolicy::new(shared.settings.wal_segment_bytes, Instant::now()),
+            shared,
+            unmarked_log_bytes: 0,
+            defragmentation: None,
+        };
+        (this, sender)
+    }
+
+    /// Runs until all senders are gone; then the last checkpoint is durable.
+    pub(crate) fn run(mut self) -> Result<(), BoxError> {
+        self.measure();
+        loop {
+            // Defragmentation proceeds in steps between checkpoints, so that it does not delay them.
+            let task = match self.defragmentation.is_none() {
+                true => self.tasks.recv().map_err(|_| TryRecvError::Disconnected),
+                false => self.tasks.try_recv(),
+            };
+            match task {
+                Ok(CheckpointInput::Write(task)) => self.write(task)?,
+                Ok(CheckpointInput::Install {
+                    received,
+                    reply,
+                    then,
+                }) => {
+                    let state = self.install(*received)?;
+                    let _ = reply.send(state);
+                    self.follow_up(then);
+                }
+                Err(TryRecvError::Empty) => self.defragment_step()?,
+                Err(TryRecvError::Disconnected) => break,
+            }
+        }
+        Ok(self.store.close()?)
+    }
+
+    fn write(&mut self, task: CheckpointTask) -> Result<(), StoreError> {
+        let (checkpoint, log_bytes) = (task.checkpoint, task.log_bytes);
+        let written = self.step(|store| store.write(&checkpoint))?;
+        let metrics = metrics::global();
+        // Alerts take this for the speed of the disk. In etcd, hardly any other time passes during a commit.
+        metrics.backend_commit.observe_duration(written.commit);
+        metrics
+            .backend_commit_write
+            .observe_duration(written.commit);
+        metrics
+            .backend_commit_spill
+            .observe_duration(written.prepare);
+        metrics.checkpoint_lag_bytes.add(-(log_bytes as i64));
+        self.shared.frozen_views.written(written.bytes);
+        self.measure();
+        self.shared.values.durable(task.revision);
+        self.shared.values.forget(&checkpoint.removed);
+        let status = &self.shared.checkpoint_status;
+        let index = checkpoint.applied_index;
+        status.index.store(index, Ordering::Release);
+        self.unmarked_log_bytes += log_bytes;
+        self.mark_in_log(checkpoint, task.snapshot);
+        self.follow_up(task.then);
+        Ok(())
+    }
+
+    fn install(&mut self, received: Received) -> Result<State, StoreError> {
+        let shared = self.shared.clone();
+        let (at, conf_state) = (received.applied(), received.conf_state());
+        let state = self.step(|store| received.install(store, &shared.values))?;
+        failpoint::hit("raftAfterWALRelease");
+        // Views of the old state now keep an entire file on the disk.
+        let size = self.store.size()?;
+        shared.frozen_views.written(size.allocated_bytes);
+        self.measure();
+        // The log already has this snapshot record.
+        self.write_snap_file(at, conf_state, state.machine.publish().membership.to_tree());
+        self.unmarked_log_bytes = 0;
+        let status = &shared.checkpoint_status;
+        status.index.store(at.0, Ordering::Release);
+        Ok(state)
+    }
+
+    fn follow_up(&mut self, then: Vec<Then>) {
+        for then in then {
+            match then {
+                Then::Answer(reply, answer) => drop(reply.send(*answer)),
+                Then::Freeze(reply) => {
+                    let _ = reply.send(self.store.frozen().map_err(NodeError::from));
+                }
+                // Nobody has to wait for the end: only the file is still too large.
+                Then::Defragment(reply) => {
+                    drop(reply.send(self.begin_defragmentation().map_err(NodeError::from)))
+                }
+            }
+        }
+        let size = self.store.size().unwrap_or_default();
+        if self.shrink.is_due(size, Instant::now())
+            && let Err(error) = self.begin_defragmentation()
+        {
+            self.shrink.failed(Instant::now());
+            tracing::warn!(path = %self.store.path().display(), %error, "the database file is not shrunk; its free space is reused");
+        }
+    }
+
+    fn begin_defragmentation(&mut self) -> Result<(), StoreError> {
+        if self.defragmentation.is_none() {
+            self.shrink
+                .admit(self.store.size()?, self.store.free_bytes())?;
+            self.defragmentation = Some(Defragmentation::begin(&self.store));
+        }
+        Ok(())
+    }
+
+    /// Runs a database operation and signals the watchdog, as the apply thread may be waiting for it.
+    fn step<R>(
+        &mut self,
+        work: impl FnOnce(&mut Store) -> Result<R, StoreError>,
+    ) -> Result<R, StoreError> {
+        let (clock, status) = (self.shared.clock, &self.shared.checkpoint_status);
+        status.begin(clock.now_milliseconds());
+        let result = work(&mut self.store);
+        status.end(clock.now_milliseconds());
+        result
+    }
+
+    fn measure(&self) {
+        if let Ok(size) = self.store.size() {
+            metrics::global()
+                .db_physical_size
+                .set(size.allocated_bytes as i64);
+        }
+    }
+
+    fn defragment_step(&mut self) -> Result<(), StoreError> {
+        let stepped = match self.shrink.admit_step(self.store.free_bytes()) {
+            Ok(()) => self.step(Store::defragment_step)?,
+            Err(error) => {
+                self.store.abandon_defragmentation();
+                Defragmented::GivenUp(error)
+            }
+        };
+        let outcome = match stepped {
+            Defragmented::Partly => return Ok(()),
+            Defragmented::Wholly => Ok(()),
+            Defragmented::GivenUp(error) => Err(error),
+        };
+        self.measure();
+        if let Some(defragmentation) = self.defragmentation.take() {
+            let is_copied = outcome.is_ok();
+            let took = defragmentation.end(&self.store, outcome);
+            match self.store.size() {
+                Ok(size) if is_copied => self.shrink.copied(size, took, Instant::now()),
+                _ => self.shrink.failed(Instant::now()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes a snapshot record to the log if a snapshot is due or after a number of bytes, and deletes log segments no
+    /// longer needed.
+    fn mark_in_log(&mut self, checkpoint: Checkpoint, snapshot: Option<(u64, Bytes)>) {
+        let (index, term) = (checkpoint.applied_index, checkpoint.applied_term);
+        let is_due = snapshot.is_some();
+        if !is_due && self.unmarked_log_bytes < UNMARKED_LOG_BYTES_MAX {
+            return;
+        }
+        if let Some((former_index, members)) = snapshot {
+            tracing::info!(
+                "local-member-id" = %self.shared.identity.member_id,
+                "local-member-applied-index" = index,
+                "local-member-snapshot-index" = former_index,
+                "local-member-snapshot-count" = self.shared.settings.snapshot_entries,
+                "snapshot-forced" = false,
+                "triggering snapshot"
+            );
+            self.write_snap_file((index, term), checkpoint.conf_state.clone(), members);
+        }
+        let mark = RaftInput::Checkpointed {
+            index,
+            term,
+            conf_state: checkpoint.conf_state,
+        };
+        if self.shared.raft.send(mark).is_err() {
+            return;
+        }
+        self.unmarked_log_bytes = 0;
+        if is_due {
+            tracing::info!("snapshot-index" = index, "saved snapshot to disk");
+        }
+    }
+
+    /// etcd's tools need these files to read the log. This server does not, so a failure is no reason to stop.
+    fn write_snap_file(&self, at: (u64, u64), conf_state: ConfState, members: Bytes) {
+        let settings = &self.shared.settings;
+        let snap_dir = settings.member_dir.join("snap");
+        let written = snap_file::purge(&*self.disk, &snap_dir, settings.snapshot_files_max)
+            .and_then(|()| snap_file::write(&*self.disk, &snap_dir, at, conf_state, members));
+        if let Err(error) = written {
+            let path = snap_dir.display();
+            tracing::warn!(%path, %error, "cannot write the .snap file that etcd's tools read");
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! The metrics and log lines of a defragmentation.
+
+use std::time::{Duration, Instant};
+
+use etcd_platform::logging::{GoDuration, HumanBytes};
+use etcd_platform::metrics;
+use etcd_storage::store::{Size, Store, StoreError};
+
+pub(crate) struct Defragmentation {
+    began: Instant,
+    before: Size,
+}
+
+impl Defragmentation {
+    /// Starts it; `store` is in the state before.
+    pub(crate) fn begin(store: &Store) -> Self {
+        metrics::global().defrag_inflight.set(1);
+        let before = store.size().unwrap_or_default();
+        let (size, in_use) = (before.allocated_bytes, before.in_use_bytes);
+        tracing::info!(
+            path = %store.path().display(),
+            "current-db-size-bytes" = size,
+            "current-db-size" = %HumanBytes(size),
+            "current-db-size-in-use-bytes" = in_use,
+            "current-db-size-in-use" = %HumanBytes(in_use),
+            "defragmenting"
+        );
+        Self {
+            began: Instant::now(),
+            before,
+        }
+    }
+
+    /// Ends it; `store` is in the state after. Returns how long it took.
+    pub(crate) fn end(self, store: &Store, outcome: Result<(), StoreError>) -> Duration {
+        let took = self.began.elapsed();
+        metrics::global().defrag_inflight.set(0);
+        if let Err(error) = outcome {
+            tracing::warn!(%error, "defragmentation failed; the database is unchanged");
+            return took;
+        }
+        metrics::global().defrag.observe_duration(took);
+        let after = store.size().unwrap_or_default();
+        let (size, in_use) = (after.allocated_bytes, after.in_use_bytes);
+        tracing::info!(
+            path = %store.path().display(),
+            "current-db-size-bytes-diff" = size as i64 - self.before.allocated_bytes as i64,
+            "current-db-size-bytes" = size,
+            "current-db-size" = %HumanBytes(size),
+            "current-db-size-in-use-bytes-diff" = in_use as i64 - self.before.in_use_bytes as i64,
+            "current-db-size-in-use-bytes" = in_use,
+            "current-db-size-in-use" = %HumanBytes(in_use),
+            took = %GoDuration::from(took),
+            "finished defragmenting directory"
+        );
+        took
+    }
+}

@@ -1,0 +1,468 @@
+//! The `raft` thread: adds a clock and channels to `raft::Driver`. It does no I/O and only waits for its inbox and the
+//! next tick.
+
+mod held_writes;
+pub(crate) mod status;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use flume::RecvTimeoutError;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::node::error::{Failure, NodeError};
+use crate::node::messages::{ApplyInput, RaftDriver, RaftInput, ReadReply, Waiter, WalTask};
+use crate::node::queue::{Receiver, Refused as NotSent, Sender};
+use crate::node::settings::Settings;
+use crate::node::shared::Shared;
+use crate::node::startup::lines;
+use crate::node::startup::state::Received;
+use crate::node::threads::heartbeats::Heartbeats;
+use crate::node::threads::raft::held_writes::HeldWrites;
+use crate::node::threads::raft::status::Role;
+use crate::node::threads::wal::commits::Commits;
+use etcd_base::failpoint;
+use etcd_base::pb::raftpb::{Message, MessageType};
+use etcd_base::types::{BoxError, MemberId};
+use etcd_core::raft::{
+    Actions, Config, Fetch, LineKind, LineLevel, LogLine, Refused, Rejected, Restored, SoftState,
+};
+use etcd_platform::metrics;
+
+/// Maximum number of inputs processed before collecting raft's actions.
+const INPUTS_PER_ROUND_MAX: usize = 512;
+
+pub(crate) struct RaftLoop {
+    driver: RaftDriver,
+    fetches: Sender<Fetch>,
+    inbox: Receiver<RaftInput>,
+    wal: Sender<WalTask>,
+    apply: Sender<ApplyInput>,
+    shared: Arc<Shared>,
+    commits: Arc<Commits>,
+    /// Writes for which the `wal` thread had no room.
+    wal_backlog: VecDeque<WalTask>,
+    apply_backlog: VecDeque<ApplyInput>,
+    /// A snapshot that raft has accepted, until the log has recorded it.
+    received: Option<Box<Received>>,
+    fetch_backlog: VecDeque<Fetch>,
+    /// Members that need a snapshot, for the task that creates it.
+    snapshots_wanted: mpsc::UnboundedSender<u64>,
+    /// Members for which raft is about to return a snapshot message.
+    offered: Vec<(u64, oneshot::Sender<Message>)>,
+    heartbeats: Heartbeats,
+    /// While a member leaves whose calls are to finish first.
+    held_writes: Option<HeldWrites>,
+}
+
+/// Raft with this member's settings, as of the state on its disk.
+pub(crate) fn driver(
+    settings: &Settings,
+    id: MemberId,
+    seed: u64,
+    restored: Restored,
+) -> Result<RaftDriver, Failure> {
+    let mut config = Config::new(id.0, seed);
+    config.election_ticks = settings.election_ticks();
+    config.pre_vote = settings.pre_vote;
+    if let Some(entries) = settings.catch_up_entries {
+        config.catch_up_entries = entries;
+        config.catch_up_bytes = 0;
+    }
+    let request_ticks =
+        settings.request_timeout().as_millis() / settings.heartbeat_interval.as_millis().max(1);
+    config.request_ticks = request_ticks as u64 + 1;
+    RaftDriver::new(config, restored).map_err(|error| Failure::new("raft", error))
+}
+
+impl RaftLoop {
+    pub(crate) fn new(
+        driver: RaftDriver,
+        inbox: Receiver<RaftInput>,
+        (wal, commits): (Sender<WalTask>, Arc<Commits>),
+        apply: Sender<ApplyInput>,
+        fetches: Sender<Fetch>,
+        snapshots_wanted: mpsc::UnboundedSender<u64>,
+        shared: Arc<Shared>,
+    ) -> Self {
+        Self {
+            driver,
+            fetches,
+            inbox,
+            wal,
+            apply,
+            commits,
+            shared,
+            wal_backlog: VecDeque::new(),
+            apply_backlog: VecDeque::new(),
+            received: None,
+            fetch_backlog: VecDeque::new(),
+            snapshots_wanted,
+            offered: Vec::new(),
+            heartbeats: Heartbeats::default(),
+            held_writes: None,
+        }
+    }
+
+    /// Runs until told to stop.
+    pub(crate) fn run(mut self) -> Result<(), BoxError> {
+        let tick = self.shared.settings.heartbeat_interval;
+        let mut next_tick = Instant::now() + tick;
+        self.act();
+        loop {
+            let go_on = match self.inbox.recv_deadline(next_tick) {
+                Ok(input) => self.drain(input)?,
+                Err(error) => error == RecvTimeoutError::Timeout,
+            };
+            if !go_on {
+                break;
+            }
+            let now = Instant::now();
+            // If the whole process was paused (a suspended machine), count one tick rather than starting an election.
+            if now > next_tick + 3 * tick {
+                next_tick = now;
+            }
+            while next_tick <= now {
+                self.driver.tick();
+                next_tick += tick;
+                for late in self.commits.expire(now) {
+                    let _ = late.send(Err(self.shared.timeout()));
+                }
+            }
+            if self
+                .held_writes
+                .as_ref()
+                .is_some_and(|held| held.is_over(now))
+            {
+                self.release_writes()?;
+            }
+            self.act();
+            self.shared
+                .raft_status
+                .rounds
+                .fetch_add(1, Ordering::Relaxed);
+        }
+        // Dropped first, since the apply thread may be waiting for a reply from here while its queue is full.
+        drop(self.inbox);
+        let _ = self.wal.send(WalTask::Stop);
+        let _ = self.apply.send(ApplyInput::Stop);
+        Ok(())
+    }
+
+    fn drain(&mut self, first: RaftInput) -> Result<bool, Rejected> {
+        // The number of unapplied entries decides whether more are accepted.
+        self.look_at_marks();
+        let mut next = Some(first);
+        let mut count = 0;
+        while let Some(mut input) = next.take() {
+            if let RaftInput::Propose(proposal) = &input
+                && let Some(stages) = &proposal.waiter.stages
+            {
+                stages.taken();
+            }
+            if let Some(held) = &mut self.held_writes {
+                input = held.hold(input).unwrap_or(RaftInput::Wake);
+            }
+            match input {
+                RaftInput::Wake => {}
+                RaftInput::HoldWrites { leaving, until } => {
+                    self.release_writes()?;
+                    self.held_writes = Some(HeldWrites::new(leaving, until));
+                }
+                RaftInput::ReleaseWrites => self.release_writes()?,
+                RaftInput::Propose(proposal) => self.driver.propose(proposal),
+                RaftInput::ChangeMembers(change) => self.driver.propose_conf_change(change),
+                RaftInput::Read(reply) => self.driver.read(reply),
+                RaftInput::Status(reply) => {
+                    let _ = reply.send(self.driver.core.status());
+                }
+                RaftInput::Configure { change, reply } => {
+                    let conf_state = self.driver.core.apply_conf_change(&change).ok();
+                    // This member may have become a voter.
+                    self.publish_leadership(self.driver.core.soft_state());
+                    self.publish_sole_leader();
+                    let _ = reply.send(conf_state);
+                }
+                RaftInput::Checkpointed {
+                    index,
+                    term,
+                    conf_state,
+                } => self.wal_backlog.push_back(WalTask::Snapshot {
+                    index,
+                    term,
+                    conf_state,
+                    kept_behind: self.driver.core.checkpointed(index),
+                }),
+                RaftInput::Snapshot {
+                    message,
+                    received,
+                    refused,
+                } => {
+                    let (index, _) = received.applied();
+                    let _ = self.driver.step(*message);
+                    let mut received = Some(received);
+                    if self.driver.core.takes_snapshot(index) {
+                        self.received = received.take();
+                    }
+                    let _ = refused.send(received);
+                }
+                RaftInput::Message(message) => self.step(*message)?,
+                RaftInput::Unreachable(member) => self.driver.report_unreachable(member.0),
+                RaftInput::SnapshotSent { to, is_delivered } => {
+                    self.driver.core.report_snapshot(to.0, is_delivered);
+                }
+                RaftInput::Fetched(fetch, entries) => self.driver.core.fetched(&fetch, entries),
+                RaftInput::TransferLeader(to) => self.driver.core.transfer_leader(to.0),
+                RaftInput::Leave => self.driver.core.leave(),
+                RaftInput::Hurry => self.driver.core.hurry(),
+                RaftInput::OfferSnapshot {
+                    to,
+                    snapshot,
+                    message,
+                } => {
+                    self.offered.retain(|(member, _)| *member != to);
+                    if self.driver.core.offer_snapshot(to, snapshot) {
+                        self.offered.push((to, message));
+                    }
+                }
+                RaftInput::Stop => return Ok(false),
+            }
+            count += 1;
+            if count < INPUTS_PER_ROUND_MAX {
+                next = self.inbox.try_recv().ok();
+            }
+        }
+        Ok(true)
+    }
+
+    fn release_writes(&mut self) -> Result<(), Rejected> {
+        let Some(held) = self.held_writes.take() else {
+            return Ok(());
+        };
+        for proposal in held.proposals {
+            self.driver.propose(proposal);
+        }
+        held.messages
+            .into_iter()
+            .try_for_each(|message| self.step(message))
+    }
+
+    fn step(&mut self, message: Message) -> Result<(), Rejected> {
+        let from = MemberId(message.from);
+        match self.driver.step(message) {
+            Ok(()) => Ok(()),
+            Err(error @ Rejected::LostData { .. }) => Err(error),
+            Err(error) if error.is_malformed() => {
+                let failures = &metrics::global().peer_received_failures;
+                failures.with(&[&from.to_string()]).inc();
+                tracing::warn!("remote-peer-id" = %from, %error, "rejected a malformed message");
+                Ok(())
+            }
+            // Happens after delays and leader changes; raft sends everything important again.
+            Err(error) => {
+                tracing::debug!("remote-peer-id" = %from, %error, "ignored a message");
+                Ok(())
+            }
+        }
+    }
+
+    /// Passes on the progress of the other threads and performs raft's actions.
+    fn act(&mut self) {
+        loop {
+            let applied = self.look_at_marks();
+            while let Some(actions) = self.driver.take_actions() {
+                self.carry_out(actions);
+            }
+            // It also depends on what has been applied, which alone causes no actions.
+            self.publish_sole_leader();
+            flush_to(&self.wal, &mut self.wal_backlog);
+            flush_to(&self.apply, &mut self.apply_backlog);
+            flush_to(&self.fetches, &mut self.fetch_backlog);
+            let waits = self.driver.awaits_applied() || !self.apply_backlog.is_empty();
+            let status = &self.shared.raft_status;
+            status.awaits_apply.store(waits, Ordering::SeqCst);
+            // The apply thread may have advanced before it could see the flag.
+            if !waits || self.shared.published.is_still_at(applied) {
+                return;
+            }
+        }
+    }
+
+    /// Reads the progress of the other threads; returns the last applied index.
+    fn look_at_marks(&mut self) -> u64 {
+        let persisted = self.shared.wal_status.persisted();
+        self.driver.core.persisted(persisted);
+        let applied = self.shared.published.applied_index();
+        self.driver.applied(applied);
+        applied
+    }
+
+    fn carry_out(&mut self, mut actions: Actions<Box<Waiter>, ReadReply>) {
+        if let Some(state) = actions.state {
+            self.publish_leadership(state);
+        }
+        let commit_index = &self.shared.raft_status.commit_index;
+        commit_index.store(self.driver.committed(), Ordering::Release);
+        if actions.install.is_some() {
+            failpoint::hit("raftBeforeApplySnap");
+            let received = self.received.take().map(ApplyInput::Install);
+            self.apply_backlog.extend(received);
+            failpoint::hit("raftAfterApplySnap");
+        }
+        if !actions.committed.is_empty() {
+            self.apply_backlog
+                .push_back(ApplyInput::Entries(actions.committed));
+            // Clients wait for these, so they come before the messages that tell other members of them.
+            flush_to(&self.apply, &mut self.apply_backlog);
+        }
+        if self.driver.core.soft_state().role == etcd_core::raft::Role::Leader {
+            failpoint::hit("raftBeforeLeaderSend");
+        }
+        if !self.offered.is_empty() {
+            self.send_snapshots(&mut actions.messages);
+        }
+        if !actions.messages.is_empty() {
+            let interval = self.shared.settings.heartbeat_interval;
+            self.heartbeats.sending(&actions.messages, interval);
+            self.shared.peers.send(actions.messages);
+        }
+        self.fetch_backlog.extend(actions.fetches);
+        for member in actions.snapshots_wanted {
+            let _ = self.snapshots_wanted.send(member);
+        }
+        // Here as in etcd, which also saves if there is nothing new.
+        failpoint::hit("raftBeforeSave");
+        if let Some(write) = actions.write {
+            if !actions.committed_by_write.is_empty() {
+                let deadline = Instant::now() + self.shared.settings.request_timeout();
+                self.commits
+                    .put(write.number, actions.committed_by_write, deadline);
+            }
+            self.wal_backlog.push_back(WalTask::Write(write));
+        }
+        for (waiter, refused) in actions.refused {
+            let error = match refused {
+                Refused::TimedOut => self.shared.timeout(),
+                refused => refused.into(),
+            };
+            let _ = waiter.reply.send(Err(error));
+        }
+        for (reply, outcome) in actions.readers {
+            let _ = reply.send(outcome.map_err(NodeError::from));
+        }
+        for line in &actions.lines {
+            self.log(line);
+        }
+    }
+
+    /// Hands snapshot messages to the tasks that have the databases.
+    fn send_snapshots(&mut self, messages: &mut Vec<Message>) {
+        let is_snapshot =
+            |message: &mut Message| message.msg_type == MessageType::MsgSnapshot as i32;
+        for message in messages.extract_if(.., is_snapshot) {
+            let offered = self.offered.iter().position(|(to, _)| *to == message.to);
+            if let Some(at) = offered {
+                let _ = self.offered.swap_remove(at).1.send(message);
+            }
+        }
+        // A member that no longer leads has no messages left to send.
+        if self.driver.core.soft_state().role != etcd_core::raft::Role::Leader {
+            self.offered.clear();
+        }
+    }
+
+    fn publish_leadership(&mut self, state: SoftState) {
+        let status = &self.shared.raft_status;
+        let role = match state.role {
+            etcd_core::raft::Role::Leader => Role::Leader,
+            etcd_core::raft::Role::Candidate | etcd_core::raft::Role::PreCandidate => {
+                Role::Candidate
+            }
+            etcd_core::raft::Role::Follower if self.driver.core.is_learner() => Role::Learner,
+            etcd_core::raft::Role::Follower => Role::Follower,
+        };
+        status.role.store(role as u8, Ordering::Release);
+        let led_term = if role == Role::Leader { state.term } else { 0 };
+        status.led_term.store(led_term, Ordering::Release);
+        let metrics = metrics::global();
+        metrics.has_leader.set(i64::from(state.leader != 0));
+        metrics.is_leader.set(i64::from(role == Role::Leader));
+        if status.leader.swap(state.leader, Ordering::AcqRel) != state.leader {
+            self.heartbeats.reset();
+            metrics.leader_changes.inc();
+            let now = self.shared.clock.now_milliseconds();
+            status.led_since.store(now, Ordering::Release);
+            status.leader_changed.send_replace(state.leader);
+        }
+    }
+
+    fn publish_sole_leader(&self) {
+        let is_sole = self.driver.core.is_sole_leader();
+        let status = &self.shared.raft_status;
+        status.sole_leader.store(is_sole, Ordering::Release);
+    }
+
+    fn log(&self, line: &LogLine) {
+        match (line.kind, line.level) {
+            (LineKind::NewLeader, _) => {
+                let message_id = etcd_platform::logging::message_id::LEADER_CHANGED;
+                tracing::info!(target: "raft", message_id, "{}", line.text);
+            }
+            (LineKind::LeadsAlone, _) => lines::fast_forwarding(&self.shared),
+            (LineKind::General, LineLevel::Info) => tracing::info!(target: "raft", "{}", line.text),
+            (LineKind::General, LineLevel::Warning) => {
+                tracing::warn!(target: "raft", "{}", line.text)
+            }
+            (LineKind::General, _) => {
+                tracing::error!(target: "raft", "{}", line.text);
+            }
+        }
+    }
+}
+
+impl From<Refused> for NodeError {
+    fn from(refused: Refused) -> Self {
+        match refused {
+            Refused::TooMany => Self::TooManyRequests,
+            Refused::NoLeader => Self::DeadlineExceeded,
+            Refused::LeaderChanged => Self::LeaderChanged,
+            Refused::LeaderFailed => Self::TimeoutLeaderFailed,
+            Refused::TimedOut => Self::Timeout,
+        }
+    }
+}
+
+fn flush_to<T>(sender: &Sender<T>, backlog: &mut VecDeque<T>) {
+    while let Some(item) = backlog.pop_front() {
+        match sender.try_send(item) {
+            Ok(()) => {}
+            Err(NotSent::Full(item)) => return backlog.push_front(item),
+            Err(NotSent::Ended) => return,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::queue::queue;
+
+    #[test]
+    fn what_a_queue_has_no_room_for_stays_in_order() {
+        let (sender, receiver) = queue(2);
+        let mut backlog = VecDeque::from([1, 2, 3, 4]);
+        flush_to(&sender, &mut backlog);
+        assert_eq!(backlog, [3, 4]);
+        assert_eq!(receiver.recv(), Ok(1));
+        // Another sender takes the room.
+        sender.send(10).unwrap();
+        flush_to(&sender, &mut backlog);
+        assert_eq!(backlog, [3, 4]);
+        let taken: Vec<_> = receiver.drain().collect();
+        flush_to(&sender, &mut backlog);
+        assert_eq!((taken, backlog.len()), (vec![2, 10], 0));
+        assert_eq!(receiver.drain().collect::<Vec<_>>(), [3, 4]);
+    }
+}

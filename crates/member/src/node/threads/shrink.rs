@@ -1,0 +1,139 @@
+//! When the database is copied to a smaller file, and how much free disk space that takes.
+//!
+//! All members compact at the same time, so a copy that fills the disk would stop all of them.
+
+use std::time::{Duration, Instant};
+
+use etcd_storage::store::{Size, StoreError};
+
+/// Free space in the file that is worth a copy without anybody asking for it.
+const GAIN_BYTES_MIN: u64 = 64 << 20;
+/// The pause after a copy, as a multiple of its duration.
+const PAUSES: u32 = 9;
+/// The pause after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_secs(600);
+/// A copy is expected to need this much more than estimated.
+const MARGIN: f64 = 1.25;
+/// A fresh file takes at most this multiple of its content.
+const OVERHEAD_MAX: f64 = 4.0;
+/// Keeps the fixed size of a small file out of the overhead.
+const FIXED_BYTES: u64 = 8 << 20;
+
+pub(super) struct ShrinkPolicy {
+    /// Disk space that a copy leaves for the log and for checkpoints.
+    reserve_bytes: u64,
+    /// Size of a fresh file per byte of content, as of the last copy. It depends on how records fit into pages.
+    overhead: f64,
+    not_before: Instant,
+}
+
+impl ShrinkPolicy {
+    /// The log allocates a whole segment at once.
+    pub(super) fn new(wal_segment_bytes: u64, now: Instant) -> Self {
+        Self {
+            reserve_bytes: 2 * wal_segment_bytes,
+            overhead: 1.0,
+            not_before: now,
+        }
+    }
+
+    fn copy_bytes(&self, size: Size) -> f64 {
+        size.in_use_bytes as f64 * self.overhead
+    }
+
+    /// Whether a copy would free more than half of the file, and much.
+    pub(super) fn is_due(&self, size: Size, now: Instant) -> bool {
+        let worthwhile = 2 * self.copy_bytes(size) as u64 + GAIN_BYTES_MIN;
+        now >= self.not_before && size.allocated_bytes > worthwhile
+    }
+
+    /// Refuses to begin a copy without room for it and the reserve. `free_bytes`: `None` if unknown.
+    pub(super) fn admit(&self, size: Size, free_bytes: Option<u64>) -> Result<(), StoreError> {
+        self.require((self.copy_bytes(size) * MARGIN) as u64, free_bytes)
+    }
+
+    /// Refuses to continue a copy that has reached the reserve. The next one is expected to be larger.
+    pub(super) fn admit_step(&mut self, free_bytes: Option<u64>) -> Result<(), StoreError> {
+        let admitted = self.require(0, free_bytes);
+        if admitted.is_err() {
+            self.overhead = OVERHEAD_MAX.min(self.overhead * MARGIN);
+        }
+        admitted
+    }
+
+    fn require(&self, copy_bytes: u64, free_bytes: Option<u64>) -> Result<(), StoreError> {
+        let needed_bytes = copy_bytes + self.reserve_bytes;
+        match free_bytes.filter(|free_bytes| *free_bytes < needed_bytes) {
+            Some(free_bytes) => Err(StoreError::NoRoomForCopy {
+                needed_bytes,
+                free_bytes,
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// `size` is that of the new file.
+    pub(super) fn copied(&mut self, size: Size, took: Duration, now: Instant) {
+        let overhead = size.allocated_bytes as f64 / (size.in_use_bytes + FIXED_BYTES) as f64;
+        self.overhead = overhead.clamp(1.0, OVERHEAD_MAX);
+        self.not_before = now + PAUSES * took;
+    }
+
+    pub(super) fn failed(&mut self, now: Instant) {
+        self.not_before = now + RETRY_INTERVAL;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::SmallRng;
+    use rand::{Rng, SeedableRng};
+
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const SEGMENT_BYTES: u64 = 64 * MIB;
+
+    /// A member on a volume of any size, whose fresh file has any overhead, while the log allocates segments.
+    #[test]
+    fn a_copy_never_takes_the_space_of_the_log_and_is_not_repeated_in_vain() {
+        let (mut finished, mut abandoned) = (0, 0);
+        for seed in 0..500 {
+            let mut random = SmallRng::seed_from_u64(seed);
+            let in_use_bytes = random.random_range(1..1_000) * MIB;
+            let fresh_bytes = (in_use_bytes as f64 * random.random_range(1.0..3.0)) as u64;
+            let mut size = Size {
+                allocated_bytes: fresh_bytes + random.random_range(0..3_000) * MIB,
+                in_use_bytes,
+            };
+            let free_bytes = random.random_range(0..3_000) * MIB;
+            let mut now = Instant::now();
+            let mut policy = ShrinkPolicy::new(SEGMENT_BYTES, now);
+            let (mut copies, mut attempts) = (0, 0);
+            for _ in 0..100 {
+                now += RETRY_INTERVAL;
+                if !policy.is_due(size, now) || policy.admit(size, Some(free_bytes)).is_err() {
+                    continue;
+                }
+                attempts += 1;
+                let mut copied = 0;
+                while copied < fresh_bytes && policy.admit_step(Some(free_bytes - copied)).is_ok() {
+                    copied += 8 * MIB;
+                    assert!(free_bytes - copied > SEGMENT_BYTES, "seed {seed}");
+                }
+                if copied >= fresh_bytes {
+                    size.allocated_bytes = fresh_bytes;
+                    policy.copied(size, Duration::ZERO, now);
+                    copies += 1;
+                }
+            }
+            assert!(
+                copies <= 1 && attempts <= 5,
+                "seed {seed}: {copies} of {attempts}"
+            );
+            finished += copies;
+            abandoned += attempts - copies;
+        }
+        assert!(finished > 50 && abandoned > 10, "{finished} {abandoned}");
+    }
+}

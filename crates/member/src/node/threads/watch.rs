@@ -1,0 +1,137 @@
+//! The thread of the watch hub. It receives changes from `apply` and requests from streams, and puts deliveries into
+//! the streams' queues.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::node::shared::Shared;
+use crate::node::watch_inbox::{Input, Queue, Request};
+use etcd_base::types::BoxError;
+use etcd_core::watch::{Delivery, Hub, Outbox, StreamId};
+use etcd_platform::metrics;
+
+/// Interval for measuring the lag of watchers.
+const LAG_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(crate) struct WatchLoop {
+    hub: Hub,
+    shared: Arc<Shared>,
+    outboxes: Outboxes,
+    lag_measured: Instant,
+}
+
+/// The streams' queues by ID.
+#[derive(Default)]
+struct Outboxes(Vec<Option<Arc<Queue>>>);
+
+impl Outboxes {
+    fn get(&self, id: StreamId) -> Option<&Arc<Queue>> {
+        self.0.get(id.0 as usize)?.as_ref()
+    }
+}
+
+impl Outbox for Outboxes {
+    fn try_send(&mut self, id: StreamId, delivery: Delivery) -> bool {
+        self.get(id).is_none_or(|queue| queue.try_push(delivery))
+    }
+
+    fn send(&mut self, id: StreamId, reply: Delivery) {
+        if let Some(queue) = self.get(id) {
+            queue.push(reply);
+        }
+    }
+}
+
+impl WatchLoop {
+    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+        Self {
+            hub: Hub::new(shared.published.load().mvcc.revision()),
+            shared,
+            outboxes: Outboxes::default(),
+            lag_measured: Instant::now(),
+        }
+    }
+
+    /// Runs until told to stop; then all streams end.
+    pub(crate) fn run(mut self) -> Result<(), BoxError> {
+        let failed = |error: etcd_core::mvcc::MvccError| format!("history cannot be read: {error}");
+        let mut inputs = Vec::new();
+        loop {
+            let (wait, watched) = (!self.hub.is_behind(), self.hub.counts().watchers > 0);
+            let inbox = &self.shared.watches.0;
+            let revision = inbox.take(&mut inputs, wait, watched);
+            for input in inputs.drain(..) {
+                match input {
+                    Input::Changes(changes) => {
+                        let published = self.shared.published.load();
+                        let told = self
+                            .hub
+                            .notify(&changes, &published.mvcc, &mut self.outboxes);
+                        told.map_err(failed)?;
+                    }
+                    Input::Request {
+                        stream,
+                        revision,
+                        request,
+                    } => {
+                        self.hub.skip_to(revision);
+                        self.serve(&stream, request);
+                    }
+                    Input::Stop => {
+                        let queues = self.outboxes.0.iter().flatten();
+                        queues.for_each(|queue| queue.close());
+                        return Ok(());
+                    }
+                }
+            }
+            self.hub.skip_to(revision);
+            if self.hub.is_behind() {
+                let published = self.shared.published.load();
+                let step = self.hub.catch_up(&published.mvcc, &mut self.outboxes);
+                step.map_err(failed)?;
+            }
+            self.measure();
+        }
+    }
+
+    fn serve(&mut self, stream: &Arc<Queue>, request: Request) {
+        let id = StreamId(stream.id());
+        match request {
+            Request::Open => {
+                let id = self.hub.open();
+                stream.set_id(id.0);
+                let slot = id.0 as usize;
+                if self.outboxes.0.len() <= slot {
+                    self.outboxes.0.resize(slot + 1, None);
+                }
+                self.outboxes.0[slot] = Some(stream.clone());
+            }
+            Request::Create(request) => self.hub.create(id, &request, &mut self.outboxes),
+            Request::Cancel(watch_id) => self.hub.cancel(id, watch_id, &mut self.outboxes),
+            Request::Progress => self.hub.progress(id, &mut self.outboxes),
+            Request::Interval => self.hub.progress_interval(id, &mut self.outboxes),
+            Request::Drained => self.hub.drained(id, &mut self.outboxes),
+            Request::Close => {
+                self.hub.close(id);
+                if let Some(slot) = self.outboxes.0.get_mut(id.0 as usize) {
+                    *slot = None;
+                }
+            }
+        }
+    }
+
+    fn measure(&mut self) {
+        let (metrics, counts) = (metrics::global(), self.hub.counts());
+        metrics.watch_streams.set(counts.streams as i64);
+        metrics.watchers.set(counts.watchers as i64);
+        let was_behind = metrics.slow_watchers.get() > 0;
+        metrics.slow_watchers.set(counts.unsynced as i64);
+        // This examines every stream.
+        let is_behind = counts.unsynced > 0;
+        if (is_behind || was_behind) && (!is_behind || self.lag_measured.elapsed() >= LAG_INTERVAL)
+        {
+            self.lag_measured = Instant::now();
+            metrics.watcher_lag.set(self.hub.lag_revisions());
+        }
+    }
+}

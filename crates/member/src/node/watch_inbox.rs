@@ -1,0 +1,255 @@
+//! What watch streams and the thread of the hub send each other.
+//!
+//! The hub has one inbox for changes and requests, so a request made after the response to a write is processed after that
+//! write. Neither side blocks: without watchers changes are not queued at all, and if too many are queued, the latest are
+//! left out. In both cases the inbox records the store's revision, and the hub reads the missing changes from history.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::task::{Context, Poll, Waker};
+
+use parking_lot::{Condvar, Mutex};
+
+use etcd_base::pb::etcdserverpb::WatchCreateRequest;
+use etcd_core::watch::Delivery;
+use etcd_platform::metrics;
+use etcd_storage::store::Change;
+
+/// Maximum number of main revisions queued for the hub; it reads further ones from history.
+const REVISIONS_QUEUED_MAX: usize = 4096;
+/// Maximum number of deliveries in a stream's queue.
+const DELIVERIES_QUEUED_MAX: usize = 128;
+/// Maximum size of a stream's queue, unless it is a single delivery.
+const BYTES_QUEUED_MAX: usize = 4 << 20;
+
+/// Input of the hub.
+pub(crate) enum Input {
+    Changes(Arc<[Change]>),
+    /// A request from a stream, made when the store was at `revision`.
+    Request {
+        stream: Arc<Queue>,
+        revision: i64,
+        request: Request,
+    },
+    Stop,
+}
+
+pub(crate) enum Request {
+    Open,
+    Create(WatchCreateRequest),
+    Cancel(i64),
+    Progress,
+    /// A progress interval has passed.
+    Interval,
+    /// The queue has room again.
+    Drained,
+    Close,
+}
+
+/// The hub's inbox.
+pub(crate) struct Inbox {
+    state: Mutex<InboxState>,
+    ready: Condvar,
+}
+
+struct InboxState {
+    inputs: Vec<Input>,
+    revisions: usize,
+    revision: i64,
+    /// Whether there are watchers that need changes.
+    watched: bool,
+    waiting: bool,
+}
+
+impl Inbox {
+    /// The inbox for a store at `revision`.
+    pub(crate) fn new(revision: i64) -> Self {
+        let state = InboxState {
+            inputs: Vec::new(),
+            revisions: 0,
+            revision,
+            watched: false,
+            waiting: false,
+        };
+        Self {
+            state: Mutex::new(state),
+            ready: Condvar::new(),
+        }
+    }
+
+    fn push(&self, make: impl FnOnce(&mut InboxState) -> Option<Input>) {
+        let mut state = self.state.lock();
+        if let Some(input) = make(&mut state) {
+            state.inputs.push(input);
+            if std::mem::take(&mut state.waiting) {
+                drop(state);
+                self.ready.notify_one();
+            }
+        }
+    }
+
+    pub(crate) fn request(&self, stream: &Arc<Queue>, request: Request) {
+        self.push(|state| {
+            state.watched |= matches!(request, Request::Create(_));
+            let (stream, revision) = (stream.clone(), state.revision);
+            Some(Input::Request {
+                stream,
+                revision,
+                request,
+            })
+        });
+    }
+
+    /// Reports the changes of the next main revision, which must already be published.
+    pub(crate) fn tell(&self, changes: Arc<[Change]>) {
+        let Some(revision) = changes.first().map(|change| change.row.revision.main) else {
+            return;
+        };
+        self.push(|state| {
+            state.revision = revision;
+            if !state.watched || state.revisions >= REVISIONS_QUEUED_MAX {
+                return None;
+            }
+            state.revisions += 1;
+            Some(Input::Changes(changes))
+        });
+    }
+
+    /// The state was replaced by one at a later revision, which is already published. Watchers read the missing events
+    /// from history.
+    pub(crate) fn skip_to(&self, revision: i64) {
+        self.push(|state| {
+            state.revision = revision;
+            // Wakes the hub, which then sees the revision.
+            state.watched.then(|| Input::Changes(Arc::default()))
+        });
+    }
+
+    /// No more changes follow.
+    pub(crate) fn stop(&self) {
+        self.push(|_| Some(Input::Stop));
+    }
+
+    /// Moves all input to `inputs` and returns the store's revision at that time. Waits for input if `wait` is set. If
+    /// `watched` is false and there is no input, records that changes are not needed.
+    pub(crate) fn take(&self, inputs: &mut Vec<Input>, wait: bool, watched: bool) -> i64 {
+        let mut state = self.state.lock();
+        if state.inputs.is_empty() && !watched {
+            state.watched = false;
+        }
+        while state.inputs.is_empty() && wait {
+            state.waiting = true;
+            self.ready.wait(&mut state);
+        }
+        state.revisions = 0;
+        std::mem::swap(&mut state.inputs, inputs);
+        state.revision
+    }
+}
+
+/// Deliveries waiting for one stream.
+pub(crate) struct Queue {
+    /// The stream's ID, set by the hub with its first request.
+    id: AtomicU32,
+    state: Mutex<QueueState>,
+}
+
+#[derive(Default)]
+struct QueueState {
+    deliveries: VecDeque<Delivery>,
+    bytes: usize,
+    waker: Option<Waker>,
+    /// Whether a delivery was rejected, so that the hub is waiting for room.
+    refused: bool,
+    closed: bool,
+}
+
+impl Queue {
+    pub(crate) fn new() -> Self {
+        Self {
+            id: AtomicU32::new(u32::MAX),
+            state: Mutex::default(),
+        }
+    }
+
+    /// Moves all deliveries to `taken`, which is empty, once there are any. Returns whether the hub is waiting for room;
+    /// `None` if no more deliveries follow.
+    pub(crate) fn take(
+        &self,
+        taken: &mut VecDeque<Delivery>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<bool>> {
+        let mut state = self.state.lock();
+        if state.deliveries.is_empty() {
+            if state.closed {
+                return Poll::Ready(None);
+            }
+            match &mut state.waker {
+                Some(waker) => waker.clone_from(cx.waker()),
+                none => *none = Some(cx.waker().clone()),
+            }
+            return Poll::Pending;
+        }
+        std::mem::swap(&mut state.deliveries, taken);
+        state.bytes = 0;
+        Poll::Ready(Some(std::mem::take(&mut state.refused)))
+    }
+
+    /// Number of events in the queue.
+    pub(crate) fn events(&self) -> usize {
+        let state = self.state.lock();
+        state.deliveries.iter().map(Delivery::events).sum()
+    }
+
+    pub(crate) fn id(&self) -> u32 {
+        self.id.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_id(&self, id: u32) {
+        self.id.store(id, Ordering::Relaxed);
+    }
+
+    /// Adds a delivery if there is room.
+    pub(crate) fn try_push(&self, delivery: Delivery) -> bool {
+        let mut state = self.state.lock();
+        let bytes = delivery.bytes();
+        let full = state.deliveries.len() >= DELIVERIES_QUEUED_MAX
+            || state.bytes > 0 && state.bytes + bytes > BYTES_QUEUED_MAX;
+        if full {
+            state.refused = true;
+            return false;
+        }
+        metrics::global()
+            .pending_events
+            .add(delivery.events() as i64);
+        state.bytes += bytes;
+        state.deliveries.push_back(delivery);
+        let waker = state.waker.take();
+        drop(state);
+        wake(waker);
+        true
+    }
+
+    /// Adds a delivery even if there is no room.
+    pub(crate) fn push(&self, delivery: Delivery) {
+        let mut state = self.state.lock();
+        state.deliveries.push_back(delivery);
+        let waker = state.waker.take();
+        drop(state);
+        wake(waker);
+    }
+
+    /// No more deliveries follow.
+    pub(crate) fn close(&self) {
+        let mut state = self.state.lock();
+        state.closed = true;
+        wake(state.waker.take());
+    }
+}
+
+fn wake(waker: Option<Waker>) {
+    if let Some(waker) = waker {
+        waker.wake();
+    }
+}

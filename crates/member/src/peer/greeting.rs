@@ -1,0 +1,90 @@
+//! Headers of requests between members, and the meaning of error responses.
+
+use std::io;
+
+use http::header::HeaderName;
+use http::{Response, StatusCode};
+use http_body_util::{BodyExt, Limited};
+
+use etcd_base::types::MemberId;
+use etcd_platform::net::ResponseBody;
+
+pub(super) const SERVER_FROM: HeaderName = HeaderName::from_static("x-server-from");
+pub(super) const SERVER_VERSION: HeaderName = HeaderName::from_static("x-server-version");
+pub(super) const CLUSTER_VERSION_MIN: HeaderName = HeaderName::from_static("x-min-cluster-version");
+pub(super) const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
+pub(super) const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
+/// Sent by a member that has never taken part, as far as it knows.
+pub(super) const IS_NEW: HeaderName = HeaderName::from_static("x-etcd-new-member");
+pub(super) const RAFT_TO: HeaderName = HeaderName::from_static("x-raft-to");
+
+/// The oldest cluster version this member is compatible with.
+pub(super) const OLDEST_CLUSTER_VERSION: &str = "3.0.0";
+
+pub(super) const INCOMPATIBLE_VERSION: &str = "incompatible version";
+pub(super) const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
+/// Two members do not go on from the same data.
+pub(super) const OTHER_DATA: &str = "restore ID mismatch";
+/// The same, from a member that has a leader: the other one is wrong.
+pub(super) const OTHER_DATA_THAN_CLUSTER: &str = "restore ID mismatch with the running cluster";
+pub(super) const REMOVED_SENDER: &str = "cannot process message from removed member";
+
+/// Why a request to another member failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PeerError {
+    /// This member was removed from the cluster.
+    #[error("the member has been permanently removed from the cluster")]
+    Removed,
+    /// The other member does not know this one (yet).
+    #[error("peer {peer} failed to find local node {local}")]
+    NotKnown { peer: MemberId, local: MemberId },
+    #[error("{INCOMPATIBLE_VERSION}")]
+    IncompatibleVersion,
+    #[error("{CLUSTER_MISMATCH}")]
+    OtherCluster,
+    /// This member was restored from another snapshot than the other one, or not at all.
+    #[error("{OTHER_DATA}")]
+    OtherData { has_leader: bool },
+    #[error("unexpected http status {0}: {1}")]
+    Status(StatusCode, String),
+    #[error("{0}")]
+    Io(#[from] io::Error),
+}
+
+/// Maximum size of a response that is read.
+pub(super) const ANSWER_BYTES_MAX: usize = 4 << 10;
+
+impl PeerError {
+    /// The meaning of an error response whose body has yet to be read.
+    pub(super) async fn read(answer: Response<ResponseBody>) -> Self {
+        let (head, body) = answer.into_parts();
+        let text = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+        let text = text.map(|text| text.to_bytes()).unwrap_or_default();
+        Self::of(&Response::from_parts(head, text))
+    }
+
+    /// The meaning of an error response.
+    ///
+    /// etcd answers 403 to removed members, but also if a request reached the wrong member. The latter must not stop
+    /// this member, so the body decides.
+    pub(super) fn of(answer: &Response<impl AsRef<[u8]>>) -> Self {
+        let text = String::from_utf8_lossy(answer.body().as_ref());
+        match answer.status() {
+            StatusCode::GONE => Self::Removed,
+            StatusCode::FORBIDDEN if text.contains(REMOVED_SENDER) => Self::Removed,
+            StatusCode::PRECONDITION_FAILED if text.trim_end() == INCOMPATIBLE_VERSION => {
+                Self::IncompatibleVersion
+            }
+            StatusCode::PRECONDITION_FAILED if text.trim_end() == CLUSTER_MISMATCH => {
+                Self::OtherCluster
+            }
+            StatusCode::PRECONDITION_FAILED if text.trim_end() == OTHER_DATA => {
+                Self::OtherData { has_leader: false }
+            }
+            StatusCode::PRECONDITION_FAILED if text.trim_end() == OTHER_DATA_THAN_CLUSTER => {
+                Self::OtherData { has_leader: true }
+            }
+            status => Self::Status(status, text.trim_end().to_owned()),
+        }
+    }
+}

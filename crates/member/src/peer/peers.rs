@@ -1,0 +1,230 @@
+//! The other members, and the messages for them.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use futures_util::Stream;
+use http::HeaderValue;
+use parking_lot::RwLock;
+
+use super::clock_offset::ClockOffset;
+use super::local::{Local, Settings};
+use super::receiver::Receiver;
+use super::rejection::{MESSAGE_OF_REMOVED, MESSAGE_TO_OTHER, Rejection};
+use super::remote::{Remote, Urls};
+use super::stream_kind::StreamKind;
+use super::{post, probe, queue, reader, restore_id, snapshot_sender};
+use etcd_base::types::MemberId;
+use etcd_core::membership::Membership;
+use etcd_core::raft::eraftpb::Message;
+use etcd_platform::logging::RateLimit;
+
+/// Maximum number of senders that are answered although they are not members (yet).
+const STRANGERS_MAX: usize = 16;
+
+/// Connections to all other members. Clones share them.
+#[derive(Clone)]
+pub struct Peers(pub(super) Arc<PeersState>);
+
+pub(super) struct PeersState {
+    local: Arc<Local>,
+    remotes: RwLock<Remotes>,
+    /// For lines about refused requests, by their message.
+    pub(super) rejections: RateLimit<&'static str>,
+}
+
+#[derive(Default)]
+struct Remotes {
+    members: BTreeMap<MemberId, Arc<Remote>>,
+    /// Senders that are not members (yet), oldest first.
+    strangers: Vec<Arc<Remote>>,
+    /// The last known membership; needed for the removed members.
+    membership: Membership,
+    is_stopped: bool,
+}
+
+impl Remotes {
+    fn find(&self, id: MemberId) -> Option<&Arc<Remote>> {
+        let stranger = || self.strangers.iter().find(|stranger| stranger.id == id);
+        self.members.get(&id).or_else(stranger)
+    }
+}
+
+impl Peers {
+    /// Starts without members. Connections run on the current tokio runtime.
+    pub fn new(settings: Settings, receiver: Arc<dyn Receiver>) -> Self {
+        Self(Arc::new(PeersState {
+            local: Arc::new(Local::new(settings, receiver)),
+            remotes: RwLock::default(),
+            rejections: RateLimit::default(),
+        }))
+    }
+
+    pub(super) fn local(&self) -> &Arc<Local> {
+        &self.0.local
+    }
+
+    /// Connects to new members, disconnects removed ones and updates URLs. Members missing in `membership` are kept: a
+    /// member that replays an old log may have learned about them elsewhere.
+    pub fn set_members(&self, membership: &Membership) {
+        let mut remotes = self.0.remotes.write();
+        if remotes.is_stopped {
+            return;
+        }
+        remotes.membership = membership.clone();
+        let own = self.local().settings.member_id;
+        for member in membership.members() {
+            let id = MemberId(member.id);
+            let urls = Urls::parse(member.peer_urls.iter().map(String::as_str));
+            let Some(urls) = urls.filter(|_| id != own) else {
+                continue;
+            };
+            match remotes.members.get(&id) {
+                Some(remote) => remote.set_urls(urls),
+                None => {
+                    let remote = connect(self.local().clone(), id, urls);
+                    remotes.members.insert(id, remote);
+                }
+            }
+        }
+        let keep = |remote: &Remote, stays: bool| {
+            if !stays {
+                remote.close();
+            }
+            stays
+        };
+        let is_removed = |id| membership.is_removed(id);
+        let members = &mut remotes.members;
+        members.retain(|id, remote| {
+            let stays = keep(remote, !is_removed(*id));
+            if !stays {
+                remote.forget();
+            }
+            stays
+        });
+        let is_known = |id| membership.member(id).is_some() || is_removed(id);
+        let strangers = &mut remotes.strangers;
+        strangers.retain(|stranger| keep(stranger, !is_known(stranger.id)));
+    }
+
+    /// Sends messages without blocking. Messages that do not fit into a queue are dropped and reported.
+    pub fn send(&self, messages: Vec<Message>) {
+        let remotes = self.0.remotes.read();
+        for message in messages {
+            // Messages to removed members are dropped silently.
+            if let Some(remote) = remotes.find(MemberId(message.to)) {
+                remote.send(message);
+            }
+        }
+    }
+
+    /// Sends a snapshot with its database (a bbolt file).
+    pub fn send_snapshot(
+        &self,
+        message: Message,
+        database: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
+    ) {
+        let id = MemberId(message.to);
+        match self.remote(id) {
+            Some(remote) => snapshot_sender::send(&remote, message, database),
+            None => self.local().receiver.snapshot_sent(id, false),
+        }
+    }
+
+    /// Since when the connection to a member has worked without errors.
+    pub fn connected_since(&self, member: MemberId) -> Option<Instant> {
+        self.member(member)?.status.active_since()
+    }
+
+    /// How far the clocks of the other members are from this one's. An unreachable member counts with its last offset.
+    pub fn clock_offset(&self) -> ClockOffset {
+        let remotes = self.0.remotes.read();
+        let offsets = remotes
+            .members
+            .values()
+            .map(|remote| *remote.clock_offset.lock());
+        offsets.fold(ClockOffset::default(), ClockOffset::widen)
+    }
+
+    /// Closes all connections for good.
+    pub fn stop(&self) {
+        let mut remotes = self.0.remotes.write();
+        remotes.is_stopped = true;
+        let members = std::mem::take(&mut remotes.members).into_values();
+        let strangers = std::mem::take(&mut remotes.strangers);
+        members.chain(strangers).for_each(|remote| remote.close());
+    }
+
+    pub(super) fn member(&self, id: MemberId) -> Option<Arc<Remote>> {
+        self.0.remotes.read().members.get(&id).cloned()
+    }
+
+    /// A member, or a sender that is not a member (yet).
+    pub(super) fn remote(&self, id: MemberId) -> Option<Arc<Remote>> {
+        self.0.remotes.read().find(id).cloned()
+    }
+
+    /// The header in which this member says from which snapshot its cluster was restored.
+    pub fn restore_id_header(&self) -> HeaderValue {
+        restore_id::header(self.local().settings.restore_id)
+    }
+
+    pub(super) fn is_removed(&self, id: MemberId) -> bool {
+        self.0.remotes.read().membership.is_removed(id)
+    }
+
+    /// Checks sender and recipient.
+    pub(super) fn check_route(&self, message: &Message) -> Result<(), Rejection> {
+        if self.is_removed(MemberId(message.from)) {
+            return Err(MESSAGE_OF_REMOVED);
+        }
+        if message.to != self.local().settings.member_id.0 {
+            return Err(MESSAGE_TO_OTHER);
+        }
+        Ok(())
+    }
+
+    /// Prepares to answer an unknown sender at the URLs it has sent. If this member lags behind, the sender may be the
+    /// new leader.
+    pub(super) fn meet(&self, id: MemberId, urls: &str) {
+        if id == self.local().settings.member_id || self.remote(id).is_some() {
+            return;
+        }
+        let Some(urls) = Urls::parse(urls.split(',')) else {
+            return;
+        };
+        let mut remotes = self.0.remotes.write();
+        let is_known = remotes.find(id).is_some() || remotes.membership.is_removed(id);
+        if is_known || remotes.is_stopped {
+            return;
+        }
+        if remotes.strangers.len() == STRANGERS_MAX {
+            remotes.strangers.remove(0).close();
+        }
+        tracing::info!("remote-peer-id" = %id, "added new remote peer");
+        let stranger = answer(self.local().clone(), id, urls);
+        remotes.strangers.push(stranger);
+    }
+}
+
+/// Starts connecting to a member.
+fn connect(local: Arc<Local>, id: MemberId, urls: Urls) -> Arc<Remote> {
+    let remote = answer(local, id, urls);
+    tracing::info!("remote-peer-id" = %id, "starting remote peer");
+    for kind in [StreamKind::Append, StreamKind::Message] {
+        remote.spawn(reader::run(remote.clone(), kind));
+    }
+    remote.spawn(probe::run(remote.clone()));
+    remote
+}
+
+/// Prepares to answer a sender by POST.
+fn answer(local: Arc<Local>, id: MemberId, urls: Urls) -> Arc<Remote> {
+    let (posts, waiting) = queue::queue(post::WAITING_MAX);
+    let remote = Arc::new(Remote::new(local, id, urls, posts));
+    remote.spawn(post::run(remote.clone(), waiting));
+    remote
+}

@@ -1,0 +1,165 @@
+//! Streams opened by this member to receive messages.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use http::{HeaderValue, Request, StatusCode};
+use http_body_util::{BodyExt, Empty};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
+
+use super::append_reorderer::AppendReorderer;
+use super::codec::{self, AppendDecoder, MESSAGE_BYTES_MAX, Malformed};
+use super::greeting::{PeerError, RAFT_TO};
+use super::remote::Remote;
+use super::stream_kind::StreamKind;
+use etcd_platform::net::{ResponseBody, Url};
+
+/// Minimum interval between connection attempts.
+const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
+/// Delay before reconnecting to a member that sent invalid data.
+const NONSENSE_PAUSE: Duration = Duration::from_secs(5);
+/// How long an append is held back while preceding ones are missing.
+const GAP_MAX: Duration = Duration::from_millis(5);
+/// Maximum buffer capacity kept between reads.
+const BUFFER_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Debug, thiserror::Error)]
+enum Lost {
+    #[error("EOF")]
+    Ended,
+    #[error("{0}")]
+    Io(#[from] std::io::Error),
+    #[error("{0}")]
+    Malformed(#[from] Malformed),
+}
+
+/// Keeps a stream open.
+pub(super) async fn run(remote: Arc<Remote>, kind: StreamKind) {
+    let mut attempts = interval(REDIAL_INTERVAL);
+    attempts.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        attempts.tick().await;
+        let url = remote.url();
+        let stream = match dial(&remote, kind, &url).await {
+            Ok(stream) => stream,
+            Err(failure) => {
+                remote.status.deactivate("dial", &kind, &failure);
+                remote.disconnected();
+                remote.failed(&url, &failure);
+                continue;
+            }
+        };
+        remote.accepted();
+        let local = remote.local.settings.member_id;
+        tracing::info!(
+            "stream-reader-type" = %kind,
+            "local-member-id" = %local,
+            "remote-peer-id" = %remote.id,
+            "established TCP streaming connection with remote peer"
+        );
+        let lost = read(&remote, kind, stream).await;
+        remote.disconnected();
+        tracing::warn!(
+            "stream-reader-type" = %kind,
+            "local-member-id" = %local,
+            "remote-peer-id" = %remote.id,
+            error = %lost,
+            "lost TCP streaming connection with remote peer"
+        );
+        match lost {
+            // The other side opened a new stream or is shutting down.
+            Lost::Ended => {}
+            Lost::Io(_) => {
+                remote.status.deactivate("read", &kind, &lost);
+                // A member that died is noticed here first.
+                remote.local.receiver.unreachable(remote.id);
+            }
+            Lost::Malformed(_) => {
+                remote.received_failures.inc();
+                remote.status.deactivate("read", &kind, &lost);
+                tokio::time::sleep(NONSENSE_PAUSE).await;
+            }
+        }
+    }
+}
+
+async fn dial(remote: &Remote, kind: StreamKind, url: &Url) -> Result<ResponseBody, PeerError> {
+    let local = &remote.local;
+    let path = format!("/raft/stream/{}/{}", kind.path(), local.settings.member_id);
+    let mut request = Request::new(Empty::<Bytes>::new());
+    *request.uri_mut() = path.parse().map_err(std::io::Error::other)?;
+    *request.headers_mut() = local.greeting();
+    let to = HeaderValue::try_from(remote.id.to_string()).map_err(std::io::Error::other)?;
+    request.headers_mut().insert(RAFT_TO, to);
+    let answer = local.streams.send(url, request).await?;
+    match answer.status() {
+        StatusCode::OK => Ok(answer.into_body()),
+        StatusCode::NOT_FOUND => Err(PeerError::NotKnown {
+            peer: remote.id,
+            local: local.settings.member_id,
+        }),
+        _ => Err(PeerError::read(answer).await),
+    }
+}
+
+/// Passes received messages on until the stream ends.
+async fn read(remote: &Remote, kind: StreamKind, mut stream: ResponseBody) -> Lost {
+    let local = &remote.local;
+    let mut appends = AppendDecoder::new(remote.id.0, local.settings.member_id.0);
+    let mut reorderer = AppendReorderer::default();
+    let mut gap_since = None;
+    let mut read = BytesMut::new();
+    let mut messages = Vec::new();
+    loop {
+        let frame = match gap_since {
+            None => stream.frame().await,
+            Some(since) => match timeout_at(since + GAP_MAX, stream.frame()).await {
+                Ok(frame) => frame,
+                Err(_) => {
+                    gap_since = None;
+                    reorderer
+                        .give_up()
+                        .into_iter()
+                        .for_each(|append| local.receive(append));
+                    continue;
+                }
+            },
+        };
+        let frame = match frame {
+            None => return Lost::Ended,
+            Some(Err(error)) => return error.into(),
+            Some(Ok(frame)) => frame,
+        };
+        let Ok(bytes) = frame.into_data() else {
+            continue;
+        };
+        remote.received_bytes.add(bytes.len() as u64);
+        read.extend_from_slice(&bytes);
+        loop {
+            let decoded = match kind {
+                StreamKind::Append => appends.decode(&mut read),
+                StreamKind::Message => codec::decode(&mut read, MESSAGE_BYTES_MAX),
+            };
+            match decoded {
+                Ok(Some(message)) if codec::is_link_heartbeat(&message) => {}
+                Ok(Some(message)) => messages.push(message),
+                Ok(None) => break,
+                Err(malformed) => return malformed.into(),
+            }
+        }
+        if read.is_empty() && read.capacity() > BUFFER_BYTES_MAX {
+            read = BytesMut::new();
+        }
+        if kind == StreamKind::Append {
+            reorderer.arrange(&mut messages);
+            gap_since = match reorderer.has_gap() {
+                true => gap_since.or_else(|| Some(Instant::now())),
+                false => None,
+            };
+        }
+        messages
+            .drain(..)
+            .for_each(|message| local.receive(message));
+    }
+}

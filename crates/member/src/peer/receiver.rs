@@ -1,0 +1,50 @@
+//! What a member does with what it receives from the others.
+
+use std::io;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+
+use etcd_base::types::MemberId;
+use etcd_core::raft::eraftpb::Message;
+
+/// Handles what is received from other members. Only `snapshot` may take time.
+pub trait Receiver: Send + Sync + 'static {
+    fn message(&self, message: Message);
+    /// A message to this member was lost. [`Peers::send`] may call this, too.
+    fn unreachable(&self, member: MemberId);
+    /// The outcome of [`Peers::send_snapshot`], reported exactly once.
+    fn snapshot_sent(&self, member: MemberId, is_delivered: bool);
+    /// This member was removed from the cluster, according to another one. May be called repeatedly.
+    fn removed(&self);
+    /// Whether this member follows or is a leader.
+    fn has_leader(&self) -> bool;
+    /// Whether a member has run in this member's cluster and published itself.
+    fn is_published(&self, member: MemberId) -> bool;
+    /// Whether a member has voted or acknowledged entries, so that it must not take part without its data. `None`: this member is
+    /// still reading its log.
+    fn counts_on(&self, member: MemberId) -> Option<bool>;
+    /// Whether this member has never taken part: all that it has is what it began with.
+    fn is_new(&self) -> bool;
+    /// Another member has a leader, and other data than this one. May be called repeatedly.
+    fn has_other_data(&self, than: MemberId);
+    /// Stores a snapshot with its database (a bbolt file) and passes the message to raft. The sender is told only
+    /// after that. The future is dropped if the sender disconnects.
+    fn snapshot(
+        &self,
+        message: Message,
+        database: SnapshotBody,
+    ) -> BoxFuture<'_, Result<(), SnapshotRefused>>;
+}
+
+/// The database of a snapshot while it is received.
+pub type SnapshotBody = BoxStream<'static, io::Result<Bytes>>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SnapshotRefused {
+    /// The database could not be received or stored.
+    NotSaved(String),
+    /// Raft did not accept the message.
+    Rejected(String),
+}

@@ -1,0 +1,266 @@
+//! Serves raft requests of other members, with etcd's checks and responses.
+//!
+//! One response differs: messages that reached the wrong member get 412 instead of 403, since 403 makes etcd exit.
+
+use std::io;
+use std::time::Instant;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::StreamExt;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
+use http_body_util::{BodyDataStream, BodyExt};
+use prost::Message as _;
+
+use super::codec::MESSAGE_BYTES_MAX;
+use super::greeting::{
+    CLUSTER_ID, CLUSTER_VERSION_MIN, IS_NEW, OLDEST_CLUSTER_VERSION, PEER_URLS, RAFT_TO,
+    SERVER_FROM, SERVER_VERSION,
+};
+use super::peers::Peers;
+use super::receiver::SnapshotBody;
+use super::rejection::{self, Rejection};
+use super::restore_id::{self, Data, RESTORE_ID};
+use super::stream_kind::StreamKind;
+use super::writer::Writer;
+use super::{probe, snapshot_receiver};
+use etcd_base::types::{BoxError, MemberId};
+use etcd_core::raft::eraftpb::{Message, MessageType};
+use etcd_platform::metrics;
+use etcd_platform::net::reply::{self, JSON, PLAIN_TEXT, Reply};
+
+impl Peers {
+    /// Serves a request whose path starts with `/raft`.
+    pub async fn serve<B>(&self, request: Request<B>) -> Reply
+    where
+        B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+    {
+        let (head, body) = request.into_parts();
+        let path = head.uri.path();
+        let stream = path.strip_prefix("/raft/stream/");
+        let method = match (path, stream) {
+            ("/raft/probing", _) => return reply::ok(PLAIN_TEXT, probe::health()),
+            ("/raft" | "/raft/snapshot", _) => Method::POST,
+            (_, Some(_)) => Method::GET,
+            _ => return reply::not_found(),
+        };
+        if head.method != method {
+            let allowed = if stream.is_some() { "GET" } else { "POST" };
+            return reply::method_not_allowed(Some(allowed));
+        }
+        let headers = &head.headers;
+        let outcome = match self.check(headers) {
+            Err(rejection) => Err(rejection),
+            Ok(()) => match stream {
+                Some(stream) => self.begin_stream(stream, headers),
+                None => {
+                    let body = self.without_pauses(body);
+                    let taken = match path {
+                        "/raft" => self.take_message(body).await,
+                        _ => snapshot_receiver::receive(self, body).await,
+                    };
+                    taken.map(|()| no_content())
+                }
+            },
+        };
+        let mut reply = outcome.unwrap_or_else(|rejection| self.refuse(headers, &rejection));
+        let settings = &self.local().settings;
+        let headers = reply.headers_mut();
+        if let Ok(id) = HeaderValue::try_from(settings.cluster_id.to_string()) {
+            headers.insert(CLUSTER_ID, id);
+        }
+        if stream.is_some() {
+            let version = HeaderValue::from_static(settings.server_version);
+            headers.insert(SERVER_VERSION, version);
+        }
+        reply
+    }
+
+    /// Checks version and cluster id of the sender.
+    fn check(&self, headers: &HeaderMap) -> Result<(), Rejection> {
+        let settings = &self.local().settings;
+        if !is_compatible(headers, settings.server_version) {
+            return Err(rejection::INCOMPATIBLE);
+        }
+        if text(headers, &CLUSTER_ID) != settings.cluster_id.to_string() {
+            return Err(rejection::OTHER_CLUSTER);
+        }
+        let from = parse_id(text(headers, &SERVER_FROM));
+        self.check_data(from.unwrap_or_default(), headers)?;
+        if let Some(from) = from {
+            self.meet(from, text(headers, &PEER_URLS));
+        }
+        Ok(())
+    }
+
+    /// Checks that the sender goes on from the same data, and still has it.
+    fn check_data(&self, from: MemberId, headers: &HeaderMap) -> Result<(), Rejection> {
+        let local = self.local();
+        let is_new = headers.contains_key(IS_NEW);
+        if is_new {
+            match local.receiver.counts_on(from) {
+                Some(false) => {}
+                Some(true) if local.receiver.has_leader() => {
+                    return Err(rejection::WITHOUT_DATA_OF_CLUSTER);
+                }
+                Some(true) => return Err(rejection::WITHOUT_DATA),
+                None => return Err(rejection::OF_UNKNOWN_DATA),
+            }
+        }
+        let own = local.settings.restore_id;
+        let mut data = restore_id::compare(own, headers, local.receiver.is_published(from));
+        // If this member has lost its data, a sender that has taken part may know, and refuse it. etcd does not.
+        let is_judge = !is_new && headers.contains_key(&RESTORE_ID) && local.receiver.is_new();
+        if data == Data::Unknown || (data == Data::Same && is_judge) {
+            // A sender that is new to this member has joined the cluster after it.
+            data = self.member(from).map_or(Data::Same, |member| member.data());
+        }
+        match data {
+            Data::Same => Ok(()),
+            Data::Unknown => Err(rejection::OF_UNKNOWN_DATA),
+            Data::Other if local.receiver.has_leader() => {
+                Err(rejection::OF_OTHER_DATA_THAN_CLUSTER)
+            }
+            Data::Other => Err(rejection::OF_OTHER_DATA),
+        }
+    }
+
+    fn refuse(&self, headers: &HeaderMap, rejection: &Rejection) -> Reply {
+        let Rejection {
+            status,
+            answer,
+            line,
+        } = rejection;
+        let from = text(headers, &SERVER_FROM);
+        let is_member = parse_id(from).is_some_and(|id| self.remote(id).is_some());
+        // Arbitrary ids must not create new metrics.
+        let label = if is_member { from } else { "unknown" };
+        metrics::global()
+            .peer_received_failures
+            .with(&[label])
+            .inc();
+        // Members retry ten times per second.
+        if self.0.rejections.allow(line, Instant::now()).is_some() {
+            tracing::warn!(
+                "local-member-id" = %self.local().settings.member_id,
+                "remote-peer-server-name" = from,
+                "remote-peer-server-version" = text(headers, &SERVER_VERSION),
+                "remote-peer-cluster-id" = text(headers, &CLUSTER_ID),
+                error = %answer,
+                "{line}"
+            );
+        }
+        match *status {
+            StatusCode::FORBIDDEN => {
+                let text = serde_json::json!({ "message": answer }).to_string();
+                let mut reply = reply::ok(JSON, text);
+                *reply.status_mut() = *status;
+                reply
+            }
+            status => reply::error(status, answer),
+        }
+    }
+
+    /// `path` consists of the kind of stream and the id of the requesting member.
+    fn begin_stream(&self, path: &str, headers: &HeaderMap) -> Result<Reply, Rejection> {
+        let (kind, id) = path.split_once('/').unwrap_or((path, ""));
+        let kinds = [StreamKind::Append, StreamKind::Message];
+        let kind = kinds.into_iter().find(|known| known.path() == kind);
+        let kind = kind.ok_or(rejection::NO_STREAM)?;
+        let id = parse_id(id).ok_or(rejection::NO_ID)?;
+        if self.is_removed(id) {
+            return Err(rejection::STREAM_OF_REMOVED);
+        }
+        let remote = self.member(id).ok_or(rejection::UNKNOWN_SENDER)?;
+        if text(headers, &RAFT_TO) != self.local().settings.member_id.to_string() {
+            return Err(rejection::STREAM_TO_OTHER);
+        }
+        let messages = Writer::begin(remote, kind).map_err(|never| match never {});
+        Ok(Reply::new(messages.boxed_unsync()))
+    }
+
+    async fn take_message(&self, mut body: SnapshotBody) -> Result<(), Rejection> {
+        let mut read = BytesMut::new();
+        while let Some(piece) = body.next().await {
+            read.extend_from_slice(&piece.map_err(|_| rejection::UNREADABLE)?);
+            if read.len() > MESSAGE_BYTES_MAX {
+                return Err(rejection::UNREADABLE);
+            }
+        }
+        // Decoding from a slice gives entries their own allocations, as in `codec`.
+        let message = Message::decode(&*read).map_err(|_| rejection::MALFORMED)?;
+        self.check_route(&message)?;
+        if message.msg_type == MessageType::MsgSnapshot as i32 {
+            return Err(rejection::WRONG_TYPE);
+        }
+        if let Some(remote) = self.remote(MemberId(message.from)) {
+            remote.received_bytes.add(read.len() as u64);
+        }
+        self.local().receiver.message(message);
+        Ok(())
+    }
+
+    /// Ends the body with an error if nothing arrives for too long.
+    fn without_pauses<B>(&self, body: B) -> SnapshotBody
+    where
+        B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+    {
+        let pause_max = self.local().settings.http.pause_max;
+        let pieces = tokio_stream::StreamExt::timeout(BodyDataStream::new(body), pause_max);
+        let pieces = pieces.map(|piece| match piece {
+            Ok(piece) => piece.map_err(io::Error::other),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")),
+        });
+        pieces.boxed()
+    }
+}
+
+fn no_content() -> Reply {
+    let mut reply = Reply::default();
+    *reply.status_mut() = StatusCode::NO_CONTENT;
+    reply
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
+    let value = headers.get(name).and_then(|value| value.to_str().ok());
+    value.unwrap_or_default()
+}
+
+fn parse_id(text: &str) -> Option<MemberId> {
+    u64::from_str_radix(text, 16).ok().map(MemberId)
+}
+
+/// Compares major and minor versions like etcd.
+fn is_compatible(headers: &HeaderMap, server_version: &str) -> bool {
+    // etcd 2.0 did not send versions.
+    let of = |name| major_minor(text(headers, &name)).unwrap_or((2, 0));
+    Some(of(SERVER_VERSION)) >= major_minor(OLDEST_CLUSTER_VERSION)
+        && Some(of(CLUSTER_VERSION_MIN)) <= major_minor(server_version)
+}
+
+fn major_minor(version: &str) -> Option<(u64, u64)> {
+    let version = semver::Version::parse(version).ok()?;
+    Some((version.major, version.minor))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_decide_who_can_talk() {
+        let is_compatible = |server: &'static str, oldest_cluster: &'static str| {
+            let value = HeaderValue::from_static;
+            let headers = [
+                (SERVER_VERSION, value(server)),
+                (CLUSTER_VERSION_MIN, value(oldest_cluster)),
+            ];
+            is_compatible(&headers.into_iter().collect(), "3.7.1")
+        };
+        assert!(is_compatible("3.0.0", "3.0.0") && is_compatible("3.5.30", "2.3.0"));
+        assert!(is_compatible("4.1.0", "3.7.9"), "it says that it can");
+        assert!(!is_compatible("2.3.0", "2.3.0"), "too old");
+        assert!(!is_compatible("3.8.0", "3.8.0"), "too new");
+        // Here etcd closes the connection.
+        assert!(!is_compatible("3.7", "3.0.0"));
+    }
+}

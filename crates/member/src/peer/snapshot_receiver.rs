@@ -1,0 +1,101 @@
+//! Receives snapshots: a message followed by a database.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::stream;
+use futures_util::{StreamExt, TryStreamExt};
+use http::StatusCode;
+
+use super::codec::{self, SNAPSHOT_MESSAGE_BYTES_MAX};
+use super::peers::Peers;
+use super::receiver::{SnapshotBody, SnapshotRefused};
+use super::rejection::{Rejection, WRONG_TYPE};
+use etcd_base::go::{GoDuration, HumanBytes};
+use etcd_base::types::MemberId;
+use etcd_core::raft::eraftpb::{Message, MessageType};
+use etcd_platform::metrics::{self, GaugeGuard};
+
+/// Receives a snapshot. The response is sent after raft has accepted it.
+pub(super) async fn receive(peers: &Peers, mut body: SnapshotBody) -> Result<(), Rejection> {
+    let begun = Instant::now();
+    let (message, first) = read_message(&mut body).await.map_err(|error| Rejection {
+        status: StatusCode::BAD_REQUEST,
+        answer: format!("failed to decode raft message ({error})").into(),
+        line: "failed to decode Raft message",
+    })?;
+    if message.msg_type != MessageType::MsgSnapshot as i32 {
+        return Err(WRONG_TYPE);
+    }
+    peers.check_route(&message)?;
+    let local = peers.local();
+    let index = message.get_snapshot().get_metadata().index;
+    let from = MemberId(message.from).to_string();
+    let metrics = metrics::global();
+    let _under_way = GaugeGuard::begin(metrics.snapshot_receive_inflights.with(&[&from]));
+    tracing::info!(
+        "local-member-id" = %local.settings.member_id,
+        "remote-snapshot-sender-id" = from,
+        "incoming-snapshot-index" = index,
+        "receiving database snapshot"
+    );
+    let received = metrics.peer_received_bytes.with(&[&from]);
+    let bytes = Arc::new(AtomicU64::new(0));
+    let count = bytes.clone();
+    let database = stream::iter([Ok(first)])
+        .chain(body)
+        .inspect_ok(move |piece| {
+            received.add(piece.len() as u64);
+            count.fetch_add(piece.len() as u64, Ordering::Relaxed);
+        });
+    let taken = local.receiver.snapshot(message, database.boxed()).await;
+    if let Err(refused) = taken {
+        metrics.snapshot_receive_failures.with(&[&from]).inc();
+        let (answer, line) = match refused {
+            SnapshotRefused::NotSaved(reason) => (
+                format!("failed to save KV snapshot ({reason})"),
+                "failed to save incoming database snapshot",
+            ),
+            SnapshotRefused::Rejected(reason) => (
+                format!("failed to process raft message ({reason})"),
+                "failed to process Raft message",
+            ),
+        };
+        return Err(Rejection {
+            status: StatusCode::INTERNAL_SERVER_ERROR,
+            answer: answer.into(),
+            line,
+        });
+    }
+    metrics.snapshot_receive_success.with(&[&from]).inc();
+    let duration = metrics.snapshot_receive.with(&[&from]);
+    duration.observe_duration(begun.elapsed());
+    let bytes = bytes.load(Ordering::Relaxed);
+    tracing::info!(
+        "local-member-id" = %local.settings.member_id,
+        "remote-snapshot-sender-id" = from,
+        "incoming-snapshot-index" = index,
+        "incoming-snapshot-size-bytes" = bytes,
+        "incoming-snapshot-size" = %HumanBytes(bytes),
+        "download-took" = %GoDuration::from(begun.elapsed()),
+        "received and saved database snapshot"
+    );
+    Ok(())
+}
+
+/// Reads the message in front of a database. Also returns the first bytes of the database.
+async fn read_message(body: &mut SnapshotBody) -> Result<(Message, Bytes), String> {
+    let mut read = BytesMut::new();
+    loop {
+        let decoded = codec::decode(&mut read, SNAPSHOT_MESSAGE_BYTES_MAX);
+        if let Some(message) = decoded.map_err(|malformed| malformed.to_string())? {
+            return Ok((message, read.freeze()));
+        }
+        match body.next().await {
+            None => return Err("unexpected EOF".to_owned()),
+            Some(piece) => read.extend_from_slice(&piece.map_err(|error| error.to_string())?),
+        }
+    }
+}

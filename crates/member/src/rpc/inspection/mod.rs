@@ -1,0 +1,223 @@
+//! The Inspection service, which etcd does not have: what `etcdctl usage` and the console show.
+//!
+//! It answers from this member's state and tells callers nothing that they could not read otherwise. Whatever takes more than
+//! a moment is done in steps on the threads for long reads.
+
+mod judge;
+mod leases;
+mod notes;
+mod revision_at;
+mod revision_search;
+mod times;
+
+use std::time::{Duration, Instant};
+
+use tonic::Status;
+
+use super::server::Server;
+use super::wire::Context;
+use crate::rpc::status;
+use etcd_base::keys::ALL_KEYS;
+use etcd_base::pb::inspectpb::{
+    Backup, BackupsRequest, BackupsResponse, ExplainRequest, ExplainResponse, HistoryRequest,
+    HistoryResponse, LevelRequest, LevelResponse, OverviewRequest, OverviewResponse,
+    SamplesRequest, SamplesResponse, SearchRequest, SearchResponse, SessionRequest,
+    SessionResponse, SpaceRequest, SpaceResponse, UsageRequest, UsageResponse,
+};
+use etcd_core::auth::{Access, Caller, Right};
+use etcd_core::mvcc::Visible;
+pub use judge::Judge;
+pub(super) use notes::Notes;
+
+/// After this time a search responds with what it has found so far.
+const SEARCH_TIME: Duration = Duration::from_millis(50);
+
+impl Server {
+    pub(super) async fn usage(
+        &self,
+        context: &Context,
+        request: UsageRequest,
+    ) -> Result<UsageResponse, Status> {
+        let caller = self.visitor(context).await?;
+        let range_end = &request.range_end;
+        let auth = self.node.view().auth.clone();
+        auth.check(&caller, Access::Read, &request.key, range_end)
+            .map_err(status::of)?;
+        let response = self.node.usage(context.remote, request).await?;
+        let header = self.header();
+        Ok(UsageResponse { header, ..response })
+    }
+
+    /// The caller of a request that learners also answer.
+    async fn visitor(&self, context: &Context) -> Result<Caller, Status> {
+        self.admit_learner(context)?;
+        self.caller(context).await
+    }
+
+    /// The part of the current state that the caller may read.
+    async fn visible(&self, context: &Context) -> Result<Visible, Status> {
+        let caller = self.visitor(context).await?;
+        let view = self.node.view();
+        Ok(view
+            .mvcc
+            .visible(view.auth.readable(&caller).map_err(status::of)?))
+    }
+
+    pub(super) async fn level(
+        &self,
+        context: &Context,
+        request: LevelRequest,
+    ) -> Result<LevelResponse, Status> {
+        let visible = self.visible(context).await?;
+        let read = self.node.begin_read(context.remote).await?;
+        let response = read.step(move |_| visible.level(&request)).await?;
+        let header = self.header();
+        Ok(LevelResponse { header, ..response })
+    }
+
+    pub(super) async fn search(
+        &self,
+        context: &Context,
+        request: SearchRequest,
+    ) -> Result<SearchResponse, Status> {
+        let visible = self.visible(context).await?;
+        let read = self.node.begin_read(context.remote).await?;
+        let (began, mut goes_on) = (Instant::now(), !request.next.is_empty());
+        let mut search = read.step(move |_| visible.search(request)).await?;
+        while goes_on && began.elapsed() < SEARCH_TIME {
+            (goes_on, search) = read.step(move |_| (search.step(), search)).await?;
+        }
+        let header = self.header();
+        let response = search.finish();
+        Ok(SearchResponse { header, ..response })
+    }
+
+    pub(super) async fn history(
+        &self,
+        context: &Context,
+        request: HistoryRequest,
+    ) -> Result<HistoryResponse, Status> {
+        let caller = self.visitor(context).await?;
+        let view = self.node.view();
+        let check = |access| view.auth.check(&caller, access, &request.key, &[]);
+        check(Access::Read).map_err(status::of)?;
+        let is_writable = check(Access::Write).is_ok();
+        let read = self.node.begin_read(context.remote).await?;
+        let (mvcc, key) = (view.mvcc.clone(), request.key.clone());
+        let versions = read.step(move |_| mvcc.versions(&key, request.limit as usize));
+        let mut response = versions.await?.map_err(status::of)?;
+        let revision = view.mvcc.revision();
+        for version in &mut response.versions {
+            version.time = self.notes.time_of(version.revision, revision);
+        }
+        Ok(HistoryResponse {
+            header: self.header_at(revision),
+            is_writable,
+            ..response
+        })
+    }
+
+    pub(super) async fn space(
+        &self,
+        context: &Context,
+        _: SpaceRequest,
+    ) -> Result<SpaceResponse, Status> {
+        let caller = self.visitor(context).await?;
+        let view = self.node.view();
+        view.auth
+            .check(&caller, Access::Read, ALL_KEYS, ALL_KEYS)
+            .map_err(status::of)?;
+        let everything = view.mvcc.everything();
+        let read = self.node.begin_read(context.remote).await?;
+        let sums = read.step(move |_| (everything.total(), everything.largest()));
+        let (usage, largest) = sums.await?;
+        let compact_revision = view.mvcc.compact_revision();
+        let unsigned = |bytes| u64::try_from(bytes).unwrap_or(0);
+        Ok(SpaceResponse {
+            header: self.header(),
+            size: unsigned(view.size_bytes),
+            quota: unsigned(self.limits.quota_bytes.unwrap_or(0)),
+            usage: Some(usage),
+            compact_revision,
+            compact_time: self.notes.time_of(compact_revision, view.mvcc.revision()),
+            largest,
+        })
+    }
+
+    pub(super) async fn session(
+        &self,
+        context: &Context,
+        _: SessionRequest,
+    ) -> Result<SessionResponse, Status> {
+        let caller = self.visitor(context).await?;
+        Ok(SessionResponse {
+            is_authentication_enabled: self.node.is_auth_enabled(),
+            user: caller.name().to_owned(),
+            member: self.node.identity().name.clone(),
+        })
+    }
+
+    /// Users may ask about themselves.
+    pub(super) async fn explain(
+        &self,
+        context: &Context,
+        request: ExplainRequest,
+    ) -> Result<ExplainResponse, Status> {
+        let caller = self.visitor(context).await?;
+        let auth = self.node.view().auth.clone();
+        if request.user != caller.name() {
+            auth.check_right(&caller, Right::Root).map_err(status::of)?;
+        }
+        let role = |access| auth.permitting_role(&request.user, access, &request.key);
+        let [reading, writing] = [Access::Read, Access::Write].map(role);
+        Ok(ExplainResponse {
+            reading: reading.map_err(status::of)?.unwrap_or_default().to_owned(),
+            writing: writing.map_err(status::of)?.unwrap_or_default().to_owned(),
+        })
+    }
+
+    pub(super) async fn overview(
+        &self,
+        context: &Context,
+        _: OverviewRequest,
+    ) -> Result<OverviewResponse, Status> {
+        let caller = self.visitor(context).await?;
+        let Some(judge) = self.judge.get() else {
+            return Err(Status::unimplemented(
+                "etcdserver: nobody judges the cluster here",
+            ));
+        };
+        let auth = self.node.view().auth.clone();
+        let sees_keys = auth.check(&caller, Access::Read, ALL_KEYS, ALL_KEYS);
+        let response = judge(sees_keys.is_ok()).await;
+        let header = self.header();
+        Ok(OverviewResponse { header, ..response })
+    }
+
+    pub(super) async fn samples(
+        &self,
+        context: &Context,
+        request: SamplesRequest,
+    ) -> Result<SamplesResponse, Status> {
+        self.visitor(context).await?;
+        let samples = self.notes.samples(request.after);
+        Ok(SamplesResponse { samples })
+    }
+
+    pub(super) async fn backups(
+        &self,
+        context: &Context,
+        _: BackupsRequest,
+    ) -> Result<BackupsResponse, Status> {
+        let caller = self.visitor(context).await?;
+        let mut backups = self.node.backups().all().to_vec();
+        let auth = self.node.view().auth.clone();
+        if auth
+            .check(&caller, Access::Read, ALL_KEYS, ALL_KEYS)
+            .is_err()
+        {
+            backups.iter_mut().for_each(Backup::conceal_error);
+        }
+        Ok(BackupsResponse { backups })
+    }
+}

@@ -1,0 +1,246 @@
+//! Which revision was there at which time, because etcd stores no times: about a pair for each minute of a day.
+//!
+//! The pairs are also in a small file, so that they outlast a restart. Each has a place there until a later one needs it.
+//! Nobody waits for the disk: after a power cut, the last pairs may be missing, and the changes of these minutes have no
+//! time.
+//!
+//! A second area of the file has each pair's position in the log. Earlier releases neither read nor write it, so its records
+//! repeat the revision, which shows whether they still belong to the pair.
+
+use std::collections::VecDeque;
+use std::io;
+
+use etcd_base::disk::DiskFile;
+
+/// One a minute for a day. Minutes begin with a change and end before the next note, so there may be a few more.
+const MOMENTS_MAX: usize = 1600;
+const MINUTE_MILLISECONDS: u64 = 60_000;
+/// Size of a pair in the file: two numbers, big-endian.
+const PAIR_BYTES: usize = 16;
+/// Offset of the second area.
+const POSITIONS_OFFSET: usize = MOMENTS_MAX * PAIR_BYTES;
+/// Size of a record there: revision, index and time of observation, big-endian.
+const POSITION_BYTES: usize = 24;
+
+/// A revision, and when it was there.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Moment {
+    pub(super) revision: i64,
+    /// When it was proposed, in milliseconds since 1970; 0 if nobody knows.
+    pub(super) time: i64,
+    /// The applied index; 0 if an earlier release noted it.
+    pub(super) index: u64,
+    /// When this member saw it, in milliseconds since 1970; 0 if an earlier release noted it.
+    pub(super) observed: i64,
+}
+
+/// A moment that is to be written to the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Unwritten {
+    moment: Moment,
+    place: usize,
+}
+
+impl Unwritten {
+    pub(super) fn write(self, file: &dyn DiskFile) -> io::Result<()> {
+        let Self { moment, place } = self;
+        file.write_at(&moment.encode(), (place * PAIR_BYTES) as u64)?;
+        let position = [moment.revision, moment.index as i64, moment.observed];
+        let offset = POSITIONS_OFFSET + place * POSITION_BYTES;
+        file.write_at(position.map(i64::to_be_bytes).as_flattened(), offset as u64)
+    }
+}
+
+/// The moments in order.
+#[derive(Default)]
+pub(super) struct Times {
+    moments: VecDeque<Moment>,
+    /// Where the last one is in the file.
+    place: usize,
+}
+
+impl Times {
+    /// Goes on with the pairs of a file. `now` is the present state.
+    pub(super) fn read(file: &dyn DiskFile, now: Moment) -> io::Result<Self> {
+        let mut bytes = vec![0; POSITIONS_OFFSET + MOMENTS_MAX * POSITION_BYTES];
+        let length = file.read_at(&mut bytes, 0)?;
+        let (pairs, _) = bytes[..length.min(POSITIONS_OFFSET)].as_chunks();
+        let (positions, _) = bytes[POSITIONS_OFFSET..].as_chunks();
+        let found = pairs.iter().zip(positions);
+        let found = found.map(|(pair, position)| Moment::decode(pair, position));
+        let found = found.enumerate();
+        // All others were never written, or belong to another state.
+        let is_past = |moment: &Moment| (1..=now.revision).contains(&moment.revision);
+        let mut found: Vec<_> = found.filter(|(_, moment)| is_past(moment)).collect();
+        found.sort_unstable_by_key(|(_, moment)| moment.revision);
+        let mut moments = VecDeque::with_capacity(MOMENTS_MAX);
+        moments.extend(found.iter().map(|(_, moment)| *moment));
+        let place = found.last().map_or(0, |(place, _)| *place);
+        Ok(Self { moments, place })
+    }
+
+    /// Notes the present state. Returns what is to be written to the file.
+    pub(super) fn note(&mut self, now: Moment) -> Option<Unwritten> {
+        if let Some(last) = self.moments.back_mut()
+            && last.revision == now.revision
+        {
+            if last.index != 0 || now.index == 0 {
+                return None;
+            }
+            (last.index, last.observed) = (now.index, now.observed);
+            let (moment, place) = (*last, self.place);
+            return Some(Unwritten { moment, place });
+        }
+        let last = self.moments.back();
+        let before_last = self.moments.iter().nth_back(1);
+        let is_same_minute = now.time != 0
+            && before_last.is_some_and(|it| it.time.abs_diff(now.time) < MINUTE_MILLISECONDS);
+        if is_same_minute {
+            self.moments.pop_back();
+        } else if last.is_some() {
+            self.place = (self.place + 1) % MOMENTS_MAX;
+        }
+        if self.moments.len() == MOMENTS_MAX {
+            self.moments.pop_front();
+        }
+        self.moments.push_back(now);
+        Some(Unwritten {
+            moment: now,
+            place: self.place,
+        })
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = Moment> {
+        self.moments.iter().copied()
+    }
+
+    #[cfg(test)]
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.moments.capacity() * size_of::<Moment>()
+    }
+}
+
+impl Moment {
+    fn encode(self) -> [u8; PAIR_BYTES] {
+        let mut pair = [0; PAIR_BYTES];
+        pair[..8].copy_from_slice(&self.revision.to_be_bytes());
+        pair[8..].copy_from_slice(&self.time.to_be_bytes());
+        pair
+    }
+
+    fn decode(pair: &[u8; PAIR_BYTES], position: &[u8; POSITION_BYTES]) -> Self {
+        let both = u128::from_be_bytes(*pair);
+        let revision = (both >> 64) as i64;
+        let number = |at: usize| i64::from_be_bytes(position.as_chunks().0[at]);
+        let known = |at| if number(0) == revision { number(at) } else { 0 };
+        Self {
+            revision,
+            time: both as i64,
+            index: known(1) as u64,
+            observed: known(2),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use etcd_base::disk::{Access, Disk, SimulatedDisk};
+
+    const MINUTE: i64 = MINUTE_MILLISECONDS as i64;
+
+    fn at(revision: i64, time: i64) -> Moment {
+        Moment {
+            revision,
+            time,
+            ..Moment::default()
+        }
+    }
+
+    #[test]
+    fn log_positions_outlast_a_restart_unless_an_earlier_release_replaced_their_pairs() {
+        let disk = SimulatedDisk::new();
+        let file = disk.open(Path::new("/times"), Access::Create).unwrap();
+        let positioned = |revision, time| Moment {
+            index: 70,
+            observed: 80,
+            ..at(revision, time)
+        };
+        let mut times = Times::default();
+        for moment in [positioned(2, MINUTE), positioned(3, 5 * MINUTE)] {
+            times.note(moment).unwrap().write(&*file).unwrap();
+        }
+        file.write_at(&at(4, 9).encode(), PAIR_BYTES as u64)
+            .unwrap();
+        let read = || Times::read(&*file, at(4, 0)).unwrap();
+        assert!(read().iter().eq([positioned(2, MINUTE), at(4, 9)]));
+        read()
+            .note(positioned(4, 0))
+            .unwrap()
+            .write(&*file)
+            .unwrap();
+        assert!(read().iter().eq([positioned(2, MINUTE), positioned(4, 9)]));
+    }
+
+    #[test]
+    fn a_restart_goes_on_with_what_was_noted() {
+        let disk = SimulatedDisk::new();
+        let file = disk.open(Path::new("/times"), Access::Create).unwrap();
+        let mut times = Times::read(&*file, at(1, 0)).unwrap();
+        let mut latest = 0;
+        // Several times around in the file, with restarts at any place in it.
+        for tick in 1..40_000 {
+            latest = tick;
+            if let Some(note) = times.note(at(tick, tick * MINUTE / 12)) {
+                note.write(&*file).unwrap();
+            }
+            if tick % 9_973 == 0 {
+                let before: Vec<_> = times.iter().collect();
+                times = Times::read(&*file, at(tick, 0)).unwrap();
+                assert_eq!(times.iter().collect::<Vec<_>>(), before);
+                assert_eq!(times.note(at(tick, 0)), None);
+            }
+        }
+        assert_eq!(
+            file.size().unwrap(),
+            (MOMENTS_MAX * (PAIR_BYTES + POSITION_BYTES)) as u64
+        );
+        let moments: Vec<_> = times.iter().collect();
+        assert_eq!(moments.last().unwrap().revision, latest);
+        let day = moments.last().unwrap().time - moments[0].time;
+        assert!(day > 24 * 60 * MINUTE, "{day}");
+    }
+
+    /// Another release may have served in the meantime.
+    #[test]
+    fn changes_that_nobody_has_noted_have_no_time_and_hide_no_other() {
+        let disk = SimulatedDisk::new();
+        let file = disk.open(Path::new("/times"), Access::Create).unwrap();
+        let mut times = Times::read(&*file, at(1, 0)).unwrap();
+        for moment in [at(1, 0), at(3, 5 * MINUTE)] {
+            times.note(moment).unwrap().write(&*file).unwrap();
+        }
+        let mut times = Times::read(&*file, at(4, 0)).unwrap();
+        times.note(at(4, 0)).unwrap();
+        let moments: Vec<_> = times.iter().collect();
+        assert_eq!(moments, [at(1, 0), at(3, 5 * MINUTE), at(4, 0)]);
+    }
+
+    #[test]
+    fn what_does_not_belong_to_the_state_is_left_out() {
+        let disk = SimulatedDisk::new();
+        let file = disk.open(Path::new("/times"), Access::Create).unwrap();
+        for (place, moment) in [at(0, 5), at(7, 70), at(9, 90), at(-3, 1), at(5, 50)]
+            .iter()
+            .enumerate()
+        {
+            let offset = (place * PAIR_BYTES) as u64;
+            file.write_at(&moment.encode(), offset).unwrap();
+        }
+        file.write_at(b"cut", 5 * PAIR_BYTES as u64).unwrap();
+        let times = Times::read(&*file, at(8, 0)).unwrap();
+        assert_eq!(times.iter().collect::<Vec<_>>(), [at(5, 50), at(7, 70)]);
+    }
+}

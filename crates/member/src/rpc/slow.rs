@@ -1,0 +1,200 @@
+//! Log lines about slow requests: `request stats` for unary calls (for all of them at debug level), and `apply request
+//! took too long` for reads, even though they are answered from a view and not applied.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use bytes::Bytes;
+use jiff::Zoned;
+use prost::Message;
+use tonic::Status;
+
+use super::read::ReadReply;
+use super::txn_reply::TxnReply;
+use super::wire::Context;
+use etcd_base::pb::etcdserverpb::{
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, TxnRequest,
+};
+use etcd_base::pb::text::Redacted;
+use etcd_platform::logging::GoDuration;
+use etcd_platform::metrics::{self, Request};
+use etcd_platform::net::address_text;
+
+/// A call's path, and the duration above which it is logged.
+#[derive(Clone, Copy)]
+pub(super) struct Slow {
+    pub(super) after: Duration,
+    pub(super) path: &'static str,
+}
+
+/// Request and response sizes in a log line. Only KV calls have them.
+pub(super) struct Sizes {
+    requests: i64,
+    request_bytes: i64,
+    responses: i64,
+    response_bytes: i64,
+    content: String,
+}
+
+impl Default for Sizes {
+    fn default() -> Self {
+        let content = String::new();
+        Self {
+            requests: -1,
+            request_bytes: -1,
+            responses: -1,
+            response_bytes: -1,
+            content,
+        }
+    }
+}
+
+impl Slow {
+    /// Logs a call if it was slow. Takes the request in encoded form and only decodes it if needed.
+    pub(super) fn log<R>(
+        self,
+        context: &Context,
+        took: Duration,
+        request: Bytes,
+        reply: Option<&R>,
+        sizes: fn(Bytes, Option<&R>) -> Sizes,
+    ) {
+        if tracing::enabled!(tracing::Level::DEBUG) || took > self.after {
+            self.emit(context, took, &sizes(request, reply));
+        }
+    }
+
+    fn emit(self, context: &Context, took: Duration, sizes: &Sizes) {
+        let now = Zoned::now();
+        let started = now.checked_sub(took).unwrap_or(now);
+        macro_rules! emit {
+            ($level:ident) => {
+                tracing::$level!(
+                    "start time" = go_time(&started),
+                    "time spent" = %GoDuration::from(took),
+                    remote = address_text(context.remote),
+                    "response type" = self.path,
+                    "request count" = sizes.requests,
+                    "request size" = sizes.request_bytes,
+                    "response count" = sizes.responses,
+                    "response size" = sizes.response_bytes,
+                    "request content" = sizes.content,
+                    "request stats"
+                )
+            };
+        }
+        match tracing::enabled!(tracing::Level::DEBUG) {
+            true => emit!(debug),
+            false => emit!(warn),
+        }
+    }
+}
+
+/// A time in the format of the log's `ts`.
+fn go_time(time: &Zoned) -> String {
+    let text = time.strftime("%Y-%m-%dT%H:%M:%S.%6f").to_string();
+    match time.offset().seconds() {
+        0 => text + "Z",
+        _ => text + &time.strftime("%z").to_string(),
+    }
+}
+
+fn bytes(message: Option<&impl Message>) -> i64 {
+    message.map_or(0, |message| message.encoded_len() as i64)
+}
+
+pub(super) fn other<R>(_: Bytes, _: Option<&R>) -> Sizes {
+    Sizes::default()
+}
+
+pub(super) fn range(request: Bytes, reply: Option<&ReadReply>) -> Sizes {
+    let request = RangeRequest::decode(request).unwrap_or_default();
+    Sizes {
+        requests: 0,
+        request_bytes: bytes(Some(&request)),
+        responses: reply.map_or(0, |reply| reply.about.count),
+        response_bytes: reply.map_or(0, |reply| reply.encoded_len() as i64),
+        content: Redacted(&request).to_string(),
+    }
+}
+
+pub(super) fn put(request: Bytes, reply: Option<&PutResponse>) -> Sizes {
+    let request = PutRequest::decode(request).unwrap_or_default();
+    Sizes {
+        requests: 1,
+        request_bytes: bytes(Some(&request)),
+        responses: 0,
+        response_bytes: bytes(reply),
+        content: Redacted(&request).to_string(),
+    }
+}
+
+pub(super) fn delete_range(request: Bytes, reply: Option<&DeleteRangeResponse>) -> Sizes {
+    let request = DeleteRangeRequest::decode(request).unwrap_or_default();
+    Sizes {
+        requests: 0,
+        request_bytes: bytes(Some(&request)),
+        responses: reply.map_or(0, |reply| reply.deleted),
+        response_bytes: bytes(reply),
+        content: Redacted(&request).to_string(),
+    }
+}
+
+pub(super) fn txn(request: Bytes, reply: Option<&TxnReply>) -> Sizes {
+    let request = TxnRequest::decode(request).unwrap_or_default();
+    let (mut requests, mut request_bytes) = (0, 0);
+    if let Some(reply) = reply {
+        let ops = if reply.succeeded() {
+            &request.success
+        } else {
+            &request.failure
+        };
+        requests = ops.len() as i64;
+        request_bytes = ops.iter().map(|op| op.encoded_len() as i64).sum();
+    }
+    Sizes {
+        requests,
+        request_bytes,
+        responses: 0,
+        response_bytes: reply.map_or(0, |reply| reply.encoded_len() as i64),
+        content: Redacted(&request).to_string(),
+    }
+}
+
+/// Logs a read that took `took`, which is longer than `expected`.
+pub(super) fn log_read(
+    kind: Request,
+    took: Duration,
+    expected: Duration,
+    request: impl Display,
+    result: &Result<ReadReply, Status>,
+) {
+    let response = result.as_ref().map(|reply| {
+        let pairs = reply.about.pairs.iter();
+        let counts = pairs.map(|pairs| format!("range_response_count:{pairs}"));
+        let (counts, bytes) = (counts.collect::<Vec<_>>().join(" "), reply.stored_len());
+        match kind {
+            Request::Range => format!("{counts} size:{bytes}"),
+            _ => format!("responses:<{counts}> size:{bytes}"),
+        }
+    });
+    let prefix = match kind {
+        Request::Range => "read-only range ",
+        _ => "read-only txn ",
+    };
+    metrics::global().slow_apply.inc();
+    let error = response.as_ref().err().map(|status| {
+        // The store's text, not the one sent to clients.
+        let text = status.message();
+        text.strip_prefix("etcdserver: ").unwrap_or(text)
+    });
+    tracing::warn!(
+        took = %GoDuration::from(took),
+        "expected-duration" = %GoDuration::from(expected),
+        prefix,
+        request = request.to_string(),
+        response = response.as_deref().unwrap_or_default(),
+        error,
+        "apply request took too long"
+    );
+}

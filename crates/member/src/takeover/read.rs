@@ -1,0 +1,540 @@
+//! Finds out what a data directory of etcd holds, without changing anything.
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::Refusal;
+use super::members::{self, History, Lists};
+use super::snap_file;
+use super::v2_keys::V2Keys;
+use etcd_base::disk::{Access, Disk, DiskFile};
+use etcd_base::pb::raftpb::{ConfState, Entry};
+use etcd_core::membership::{Member, Membership};
+use etcd_storage::bbolt::{BboltError, File};
+use etcd_storage::store::{
+    Bucket, Checkpoint, Edit, Imported, Importer, StoreError, applied_index,
+};
+use etcd_storage::wal::{self, Metadata, Recovered, Wal, WalError, WalSnapshot};
+
+/// The name of the bucket of revisions.
+const KEY_BUCKET: &str = "key";
+/// The latest minor version of 3 whose data is understood.
+const NEWEST_MINOR: u64 = 7;
+/// etcd 3.4 allows a single learner, and its database does not say who votes.
+const LEARNERS_MAX: usize = 1;
+
+/// This server's database needs up to this part more than etcd's database, and this much at least.
+const OVERHEAD_DIVISOR: u64 = 2;
+const SPACE_BYTES_MIN: u64 = 1 << 20;
+
+/// What a directory holds.
+#[derive(Debug)]
+pub enum Found {
+    /// No data of etcd.
+    Nothing,
+    /// A database without content. The state of the member follows from its log, if it has one.
+    Unused,
+    Member(Box<GoMember>),
+}
+
+/// A member of etcd in Go.
+#[derive(Debug)]
+pub struct GoMember {
+    pub metadata: Metadata,
+    /// The minor version of the etcd that it belonged to, such as `3.5`.
+    pub version: String,
+    /// The file with its state.
+    pub database: PathBuf,
+    file: File,
+    /// Index and term of the last entry whose effects the database has.
+    pub applied: (u64, u64),
+    /// The last entry in the log.
+    pub last_index: u64,
+    /// If the log ends before the database: the snapshot record from which it can be read.
+    log_start: Option<WalSnapshot>,
+    /// Voters and learners as of the last applied entry.
+    pub conf_state: ConfState,
+    /// The same with names and addresses.
+    pub members: Vec<Member>,
+    removed: BTreeSet<u64>,
+    /// The first keys of the v2 API, if there are any.
+    v2_keys: Option<String>,
+    /// What the new data does not have, or has corrected, in sentences.
+    pub notes: Vec<String>,
+}
+
+/// Excludes other etcds from a directory until the result is dropped. `None`: there is no log.
+pub fn lock(
+    disk: &dyn Disk,
+    member_dir: &Path,
+    wal_dir: &Path,
+) -> Result<Option<Box<dyn DiskFile>>, Refusal> {
+    let names = disk.names(wal_dir).unwrap_or_default();
+    let Some(last) = names.iter().rfind(|name| name.ends_with(".wal")) else {
+        return Ok(None);
+    };
+    let path = wal_dir.join(last);
+    let file = disk.open(&path, Access::Write);
+    let file = file.map_err(Refusal::io("open", &path, member_dir))?;
+    match file.try_lock() {
+        Ok(true) => Ok(Some(file)),
+        Ok(false) => Err(Refusal::InUse(member_dir.to_owned())),
+        Err(error) => Err(Refusal::io("lock", &path, member_dir)(error)),
+    }
+}
+
+/// Reads the data of a stopped etcd. While it runs, the result may be an error.
+pub fn read(disk: &dyn Disk, member_dir: &Path, wal_dir: &Path) -> Result<Found, Refusal> {
+    let snap_dir = member_dir.join("snap");
+    let path = snap_dir.join("db");
+    let is_absent = match disk.names(&snap_dir) {
+        Ok(names) => !names.iter().any(|name| name == "db"),
+        Err(error) => [ErrorKind::NotFound, ErrorKind::NotADirectory].contains(&error.kind()),
+    };
+    if is_absent {
+        return Ok(Found::Nothing);
+    }
+    let mut database = Database::open(disk, path, member_dir)?;
+    if !wal::exists(disk, wal_dir).map_err(|error| log_error(error, member_dir))? {
+        // etcd creates the file before it knows whether it may join a cluster.
+        return match database.is_unused()? {
+            true => Ok(Found::Unused),
+            false => Err(Refusal::LogMissing {
+                database: database.path,
+                wal_dir: wal_dir.to_owned(),
+            }),
+        };
+    }
+    let log = Log::new(disk, wal_dir, member_dir, database.applied)?;
+    let newest = log.newest(u64::MAX).cloned().unwrap_or_default();
+    if newest.index > database.applied {
+        database = database.received(disk, &newest, member_dir)?;
+    }
+    if database.applied == 0 {
+        return match database.has_keys()? {
+            true => Err(Refusal::IndexMissing(database.path)),
+            false => Ok(Found::Unused),
+        };
+    }
+    member(&log, database, &snap_dir).map(|member| Found::Member(Box::new(member)))
+}
+
+fn member(log: &Log<'_>, database: Database, snap_dir: &Path) -> Result<GoMember, Refusal> {
+    let applied = database.applied;
+    let start = log.newest(applied).cloned().unwrap_or_default();
+    let recovered = log.read(&start)?;
+    let last_index = (recovered.entries.last()).map_or(start.index, |entry| entry.index);
+    let reached = applied.max(recovered.hard_state.commit);
+    let is_alone = |conf_state: &ConfState| {
+        conf_state.voters == [log.metadata.node_id.0] && conf_state.learners.is_empty()
+    };
+    // The end of the log can get lost in a power failure. A member that is alone lacks nothing if its database has all of it:
+    // nobody else counts on the numbers of the entries.
+    let is_log_behind = applied > last_index
+        && applied >= recovered.hard_state.commit
+        && database.conf_state.as_ref().is_some_and(is_alone);
+    if reached > last_index && !is_log_behind {
+        return Err(Refusal::LogTooShort {
+            last: last_index,
+            reached,
+        });
+    }
+    let term = match applied == start.index {
+        true => start.term,
+        false => (recovered.entries.iter())
+            .find(|entry| entry.index == applied)
+            .map_or(database.term, |entry| entry.term),
+    };
+    let version = database.version()?;
+    let is_noted = database.storage_version.is_some();
+    let tail = |entries: &[Entry]| {
+        let at = entries.partition_point(|entry| entry.index <= applied);
+        entries.get(at..).unwrap_or_default().to_vec()
+    };
+    let tail = tail(&recovered.entries);
+
+    let learners_max = match &database.conf_state {
+        Some(_) => usize::MAX,
+        None => LEARNERS_MAX,
+    };
+    let (history, v2_keys) = match log.history(recovered, &start, applied, snap_dir) {
+        Some((file, entries)) => {
+            let mut v2_keys = file
+                .as_ref()
+                .map(|file| file.v2_keys.clone())
+                .unwrap_or_default();
+            v2_keys.follow(&entries);
+            let mut history = History::new(file, learners_max);
+            history.follow(entries.iter().take_while(|entry| entry.index <= applied));
+            (Some(history), v2_keys)
+        }
+        None => (None, V2Keys::default()),
+    };
+    let conf_state = match (&database.conf_state, &history) {
+        (Some(conf_state), _) => conf_state.clone(),
+        (None, Some(history)) => history.conf_state(),
+        (None, None) => {
+            let reason = "the newest .snap file is missing or damaged";
+            return Err(Refusal::Members(reason.to_owned()));
+        }
+    };
+    if !conf_state.voters_outgoing.is_empty() || !conf_state.learners_next.is_empty() {
+        return Err(Refusal::Members(
+            "a change of several members at once was under way".to_owned(),
+        ));
+    }
+    let listed = database.members()?;
+    let lists = Lists {
+        log: history.as_ref().map(|history| &history.membership),
+        database: &listed.0,
+        is_log_right: !is_noted,
+    };
+    let members = lists
+        .members(&conf_state)
+        .map_err(|id| Refusal::Members(format!("nothing says at which address member {id} is")))?;
+    if !is_noted && history.is_none() && members.len() > 1 {
+        let reason = "the newest .snap file is missing or damaged, and the database of this version can be outdated";
+        return Err(Refusal::Members(reason.to_owned()));
+    }
+    let mut removed = listed.1;
+    removed.extend(history.iter().flat_map(|history| &history.removed));
+    // Those whose removal follows in the log are still members, or may not have been added yet.
+    let (added_later, removed_later) = members::changed_by(&tail);
+    removed
+        .retain(|id| !removed_later.contains(id) && !members.iter().any(|member| member.id == *id));
+    let metadata = log.metadata;
+    let own = metadata.node_id;
+    // 3.4 may not have noted yet that the member was added.
+    if !members.iter().any(|member| member.id == own.0) && !added_later.contains(&own.0) {
+        return Err(Refusal::Removed(own));
+    }
+    let mut notes = lists.differences(&members);
+    if is_log_behind {
+        notes.push(format!(
+            "the log ends at entry {last_index}, before the database: it goes on behind entry {applied}"
+        ));
+    }
+    let v2_keys = v2_keys.shown();
+    if let Some(keys) = &v2_keys {
+        notes.push(format!(
+            "the keys of the v2 API are left out: it is not served ({keys})"
+        ));
+    }
+    Ok(GoMember {
+        metadata,
+        version,
+        database: database.path,
+        file: database.file,
+        applied: (applied, term),
+        last_index,
+        log_start: is_log_behind.then_some(start),
+        conf_state,
+        members,
+        removed,
+        v2_keys,
+        notes,
+    })
+}
+
+impl GoMember {
+    /// Builds this server's database. It is not installed yet.
+    pub fn import(&self, importer: &Importer) -> Result<Imported, StoreError> {
+        let edit = Edit {
+            without: vec![Bucket::Members, Bucket::MembersRemoved],
+            then: Some(Checkpoint {
+                applied_index: self.applied.0,
+                applied_term: self.applied.1,
+                conf_state: self.conf_state.clone(),
+                buckets: members::rows(&self.members, &self.removed),
+                ..Checkpoint::default()
+            }),
+        };
+        importer.import(&self.file, &edit)
+    }
+
+    /// Has the log go on behind the database, if it ends before it. Nobody else may have the log open.
+    pub fn extend_log(&self, disk: &Arc<dyn Disk>, wal_dir: &Path) -> Result<(), WalError> {
+        let Some(start) = &self.log_start else {
+            return Ok(());
+        };
+        let (index, term) = self.applied;
+        let options = wal::Options::default();
+        let (mut wal, recovered) = Wal::open(disk.clone(), wal_dir, start, options)?;
+        let mut hard_state = recovered.hard_state;
+        hard_state.commit = index;
+        hard_state.term = hard_state.term.max(term);
+        wal.append_snapshot(index, term, &self.conf_state)?;
+        wal.append(Some(&hard_state), &[])?;
+        wal.sync().map(drop)
+    }
+
+    /// Refuses data with keys of the v2 API, unless they may be dropped.
+    pub fn check_v2_keys(&self, may_drop: bool) -> Result<(), Refusal> {
+        match &self.v2_keys {
+            Some(keys) if !may_drop => Err(Refusal::V2Keys(keys.clone())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses a file system without space for the new database.
+    pub fn check_space(&self, disk: &dyn Disk, directory: &Path) -> Result<(), Refusal> {
+        let Some(free_bytes) = disk.free_bytes(directory) else {
+            return Ok(());
+        };
+        let needed_bytes = |pages: u64| {
+            let content_bytes = pages.saturating_mul(self.file.page_bytes());
+            let needed_bytes = content_bytes.saturating_add(content_bytes / OVERHEAD_DIVISOR);
+            needed_bytes.max(SPACE_BYTES_MIN)
+        };
+        if needed_bytes(self.file.high_water_pages()) <= free_bytes {
+            return Ok(());
+        }
+        // Unused pages are not taken over, but finding them means reading everything.
+        let pages = self.file.pages_in_use().map_err(Refusal::Database)?;
+        match needed_bytes(pages) {
+            needed_bytes if needed_bytes > free_bytes => Err(Refusal::Space {
+                directory: directory.to_owned(),
+                needed_bytes,
+                free_bytes,
+            }),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// A log with its snapshot records.
+struct Log<'a> {
+    disk: &'a dyn Disk,
+    wal_dir: &'a Path,
+    member_dir: &'a Path,
+    metadata: Metadata,
+    /// Those from which a member can start.
+    marks: Vec<WalSnapshot>,
+}
+
+impl<'a> Log<'a> {
+    /// `applied` is the last entry in the database: it is committed, even if the log does not say so yet.
+    fn new(
+        disk: &'a dyn Disk,
+        wal_dir: &'a Path,
+        member_dir: &'a Path,
+        applied: u64,
+    ) -> Result<Self, Refusal> {
+        let failed = |error| log_error(error, member_dir);
+        let mut marks = wal::valid_snapshots(disk, wal_dir).map_err(failed)?;
+        marks.extend(wal::newest_snapshot(disk, wal_dir, applied).map_err(failed)?);
+        let mut log = Self {
+            disk,
+            wal_dir,
+            member_dir,
+            metadata: Metadata::default(),
+            marks,
+        };
+        let newest = log.newest(u64::MAX).cloned().unwrap_or_default();
+        log.metadata = log.read(&newest)?.metadata;
+        Ok(log)
+    }
+
+    /// The latest snapshot record up to an entry.
+    fn newest(&self, index: u64) -> Option<&WalSnapshot> {
+        let marks = self.marks.iter().filter(|mark| mark.index <= index);
+        marks.max_by_key(|mark| mark.index)
+    }
+
+    fn read(&self, from: &WalSnapshot) -> Result<Recovered, Refusal> {
+        let read = wal::read(self.disk, self.wal_dir, from);
+        read.map_err(|error| log_error(error, self.member_dir))
+    }
+
+    /// The newest `.snap` file up to the entry `applied`, or nothing if the log is complete, and the entries behind it.
+    /// `recovered` are the contents of the log after `start`.
+    fn history(
+        &self,
+        recovered: Recovered,
+        start: &WalSnapshot,
+        applied: u64,
+        snap_dir: &Path,
+    ) -> Option<(Option<snap_file::SnapFile>, Vec<Entry>)> {
+        let mut marks: Vec<_> = (self.marks.iter())
+            .filter(|mark| mark.index <= applied)
+            .collect();
+        marks.sort_by_key(|mark| std::cmp::Reverse(mark.index));
+        let mut recovered = Some(recovered);
+        for mark in marks {
+            let file = match mark.index {
+                0 => None,
+                index => Some(snap_file::read(self.disk, snap_dir, index, mark.term)),
+            };
+            if matches!(file, Some(None)) {
+                continue;
+            }
+            let log = match mark.index == start.index {
+                true => recovered.take(),
+                false => self.read(mark).ok(),
+            };
+            return Some((file.flatten(), log?.entries));
+        }
+        None
+    }
+}
+
+fn log_error(error: WalError, member_dir: &Path) -> Refusal {
+    match error {
+        WalError::Io {
+            operation,
+            path,
+            source,
+        } => Refusal::io(operation, &path, member_dir)(source),
+        error => Refusal::Log(error),
+    }
+}
+
+/// etcd's database file.
+struct Database {
+    path: PathBuf,
+    file: File,
+    /// The last applied entry; 0 if the file does not name one.
+    applied: u64,
+    /// Its term; 0 in files of etcd 3.4.
+    term: u64,
+    conf_state: Option<ConfState>,
+    /// From 3.6 on.
+    storage_version: Option<String>,
+}
+
+impl Database {
+    fn open(disk: &dyn Disk, path: PathBuf, member_dir: &Path) -> Result<Self, Refusal> {
+        let file = File::open(disk, &path).map_err(|error| match error {
+            BboltError::Io { error, .. } => {
+                let error = std::io::Error::new(error.kind(), error.to_string());
+                Refusal::io("read", &path, member_dir)(error)
+            }
+            error => Refusal::Database(error),
+        })?;
+        let mut this = Self {
+            applied: applied_index(&file)?,
+            term: 0,
+            conf_state: None,
+            storage_version: None,
+            path,
+            file,
+        };
+        let mut meta = Vec::new();
+        this.visit(Bucket::Meta, |key, value| {
+            meta.push((key.to_vec(), value.to_vec()));
+            Some(())
+        })?;
+        for (key, value) in meta {
+            let malformed = || this.malformed(&key);
+            match key.as_slice() {
+                b"term" => {
+                    let bytes = value.as_slice().try_into().map_err(|_| malformed())?;
+                    this.term = u64::from_be_bytes(bytes);
+                }
+                b"confState" => {
+                    let conf_state = serde_json::from_slice(&value);
+                    this.conf_state = Some(conf_state.map_err(|_| malformed())?);
+                }
+                b"storageVersion" => {
+                    this.storage_version = Some(String::from_utf8_lossy(&value).into_owned());
+                }
+                _ => {}
+            }
+        }
+        Ok(this)
+    }
+
+    /// The database of a snapshot from the leader, which takes this one's place.
+    fn received(
+        self,
+        disk: &dyn Disk,
+        snapshot: &WalSnapshot,
+        member_dir: &Path,
+    ) -> Result<Self, Refusal> {
+        let name = format!("{:016x}.snap.db", snapshot.index);
+        let path = self.path.with_file_name(name);
+        let mut received = match Self::open(disk, path.clone(), member_dir) {
+            Err(Refusal::Io { error, .. }) if error.kind() == std::io::ErrorKind::NotFound => {
+                return Err(Refusal::SnapshotMissing {
+                    database: self.path,
+                    applied: self.applied,
+                    index: snapshot.index,
+                    missing: path,
+                });
+            }
+            opened => opened?,
+        };
+        // It is the state as of the snapshot, whatever 3.4 has noted in it.
+        received.applied = received.applied.max(snapshot.index);
+        Ok(received)
+    }
+
+    /// Passes all rows of a bucket to `row`, which returns `None` for an invalid one.
+    fn visit(
+        &self,
+        bucket: Bucket,
+        mut row: impl FnMut(&[u8], &[u8]) -> Option<()>,
+    ) -> Result<(), Refusal> {
+        let found = self.file.find_bucket(bucket.name());
+        let Some(found) = found.map_err(Refusal::Database)? else {
+            return Ok(());
+        };
+        let mut rows = self.file.rows(&found);
+        while let Some((key, value)) = rows.next().map_err(Refusal::Database)? {
+            row(key, value).ok_or_else(|| self.malformed(key))?;
+        }
+        Ok(())
+    }
+
+    fn malformed(&self, key: &[u8]) -> Refusal {
+        Refusal::Row {
+            database: self.path.clone(),
+            row: String::from_utf8_lossy(key).into_owned(),
+        }
+    }
+
+    fn has_keys(&self) -> Result<bool, Refusal> {
+        let found = self.file.find_bucket(KEY_BUCKET);
+        let Some(found) = found.map_err(Refusal::Database)? else {
+            return Ok(false);
+        };
+        let mut rows = self.file.rows(&found);
+        Ok(rows.next().map_err(Refusal::Database)?.is_some())
+    }
+
+    /// Whether no member has ever stored anything in it.
+    fn is_unused(&self) -> Result<bool, Refusal> {
+        let (members, _) = self.members()?;
+        Ok(self.applied == 0 && members.members().next().is_none() && !self.has_keys()?)
+    }
+
+    /// The members, and the IDs of removed ones.
+    fn members(&self) -> Result<(Membership, BTreeSet<u64>), Refusal> {
+        let mut members = Membership::default();
+        let mut removed = BTreeSet::new();
+        self.visit(Bucket::Members, |key, value| {
+            members.restore(Bucket::Members, key, value)
+        })?;
+        self.visit(Bucket::MembersRemoved, |key, _| {
+            let id = std::str::from_utf8(key).ok()?;
+            removed.insert(u64::from_str_radix(id, 16).ok()?);
+            Some(())
+        })?;
+        Ok((members, removed))
+    }
+
+    /// The minor version of the etcd that wrote it.
+    fn version(&self) -> Result<String, Refusal> {
+        let Some(noted) = &self.storage_version else {
+            let version = if self.term > 0 { "3.5" } else { "3.4" };
+            return Ok(version.to_owned());
+        };
+        let mut numbers = noted.split('.').map(str::parse::<u64>);
+        match (numbers.next(), numbers.next()) {
+            (Some(Ok(3)), Some(Ok(minor))) if minor <= NEWEST_MINOR => Ok(format!("3.{minor}")),
+            _ => Err(Refusal::TooNew(noted.clone())),
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Why data of Go etcd cannot be taken over. Every text says what to do.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use etcd_base::disk::REBUILD;
+use etcd_base::types::MemberId;
+use etcd_storage::bbolt::BboltError;
+use etcd_storage::store::StoreError;
+use etcd_storage::wal::WalError;
+
+/// See the module documentation.
+#[derive(Debug, thiserror::Error)]
+pub enum Refusal {
+    #[error(
+        "{} has the state of a member, but there is no log in {}: if that etcd ran with --wal-dir, set the same \
+         --wal-dir (ETCD_WAL_DIR) here; otherwise put the log files back, or {REBUILD}",
+        .database.display(), .wal_dir.display()
+    )]
+    LogMissing { database: PathBuf, wal_dir: PathBuf },
+    #[error("another etcd is running on {}: stop it first", .0.display())]
+    InUse(PathBuf),
+    #[error("{}: permission denied: chown -R etcd:etcd {} (or whatever user this etcd runs as)", .path.display(), .directory.display())]
+    Forbidden { path: PathBuf, directory: PathBuf },
+    #[error("{operation} {}: {error}", .path.display())]
+    Io {
+        operation: &'static str,
+        path: PathBuf,
+        error: io::Error,
+    },
+    #[error("{0}")]
+    Log(WalError),
+    #[error("{0}: {REBUILD}")]
+    Database(BboltError),
+    #[error(
+        "{}: the row {row} cannot be read: {REBUILD}", .database.display()
+    )]
+    Row { database: PathBuf, row: String },
+    #[error(
+        "the log continues from a snapshot at entry {index}, but {} ends at entry {applied} and {} is missing: put \
+         that file back, or {REBUILD}",
+        .database.display(), .missing.display()
+    )]
+    SnapshotMissing {
+        database: PathBuf,
+        applied: u64,
+        index: u64,
+        missing: PathBuf,
+    },
+    #[error(
+        "{} has keys, but does not say up to which entry of the log: it was not written by etcd, or is damaged. \
+         To use its keys in a new cluster: etcdutl snapshot restore --skip-hash-check", .0.display()
+    )]
+    IndexMissing(PathBuf),
+    #[error(
+        "the log ends at entry {last}, but this member had already got to entry {reached}: log files are missing. \
+         Put them back, or {REBUILD}"
+    )]
+    LogTooShort { last: u64, reached: u64 },
+    #[error(
+        "who the members of the cluster are cannot be told: {0}. Start the former etcd once more and stop it after a \
+         snapshot (--snapshot-count=10, then a few writes), or {REBUILD}"
+    )]
+    Members(String),
+    #[error(
+        "member {0} has been permanently removed from the cluster: delete its data, add it again with etcdctl member \
+         add, and start it with --initial-cluster-state=existing"
+    )]
+    Removed(MemberId),
+    #[error(
+        "the data is of etcd {0}, and this etcd reads versions up to 3.7: use a newer release, or downgrade the \
+         cluster first (etcdctl downgrade)"
+    )]
+    TooNew(String),
+    #[error(
+        "taking over needs {needed_bytes} bytes in {}, where {free_bytes} are free: free some space, or mount a larger \
+         file system there", .directory.display()
+    )]
+    Space {
+        directory: PathBuf,
+        needed_bytes: u64,
+        free_bytes: u64,
+    },
+    #[error(
+        "the data has keys of the v2 API ({0}), which this etcd does not serve and a rollback does not bring back. With the \
+         former etcd, move their clients to v3 (Patroni: etcd3 instead of etcd) and delete them (curl -X DELETE \
+         'URL/v2/keys/NAME?recursive=true'). To drop them instead: ETCD_DROP_V2_KEYS=true (--drop-v2-keys)"
+    )]
+    V2Keys(String),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl Refusal {
+    /// Whether a later attempt may succeed although nobody changes the data.
+    pub fn may_pass(&self) -> bool {
+        matches!(
+            self,
+            Self::InUse(_)
+                | Self::Io { .. }
+                | Self::Space { .. }
+                | Self::Store(
+                    StoreError::InUse(_) | StoreError::NoSpace(_) | StoreError::Io { .. }
+                )
+        )
+    }
+
+    /// An I/O error. Without permission, the data belongs to another user.
+    pub(super) fn io(
+        operation: &'static str,
+        path: &Path,
+        directory: &Path,
+    ) -> impl FnOnce(io::Error) -> Self {
+        move |error| match error.kind() {
+            io::ErrorKind::PermissionDenied => Self::Forbidden {
+                path: path.to_owned(),
+                directory: directory.to_owned(),
+            },
+            _ => Self::Io {
+                operation,
+                path: path.to_owned(),
+                error,
+            },
+        }
+    }
+}

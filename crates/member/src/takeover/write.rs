@@ -1,0 +1,234 @@
+//! Writes the files from which etcd in Go goes on as the same member.
+//!
+//! The log stays: its format is etcd's. It gets a record of a snapshot at the last entry of the database, the same state
+//! is written in etcd's format, and a `.snap` file names the members for etcd 3.5 and 3.6. The two databases change
+//! places last. Until then this server can start from the directory as before, and an interrupted attempt can be repeated.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use semver::Version;
+
+use super::snap_file;
+use etcd_base::disk::{Disk, RealDisk, create_dir_all};
+use etcd_base::pb::raftpb::Entry;
+use etcd_core::machine::{Command, Request};
+use etcd_core::membership::{Downgrade, Membership};
+use etcd_storage::bbolt::{
+    RowSource, RowVisitor, SizeVisitor, WriteError, sync_parent, write_beside,
+};
+use etcd_storage::store::{self, Bucket, Frozen, Loaded, PAGE_CACHE_BYTES, Store, StoreError};
+use etcd_storage::wal::{self, Wal, WalError};
+
+/// etcd's database until it takes its place. etcd removes files with this prefix.
+const NEW_FILE: &str = "db.tmp.migrate";
+/// The name under which this server's database is kept.
+const FORMER_FILE: &str = "state.redb.before-migrate";
+/// The oldest etcd that can go on from here.
+pub const OLDEST: Version = Version::new(3, 5, 0);
+/// The first version that stores its version in the database.
+pub const FIRST_NOTED: Version = Version::new(3, 6, 0);
+/// The newest etcd in Go.
+pub const NEWEST: Version = Version::new(3, 7, 0);
+
+/// Why the data could not be written for etcd. The member can still be started as before.
+#[derive(Debug, thiserror::Error)]
+pub enum Obstacle {
+    #[error("the directory is in the format of etcd in Go already")]
+    MigratedAlready,
+    #[error("this member has not applied anything yet: start it once, then stop it")]
+    NothingApplied,
+    #[error("log files are missing: see --wal-dir")]
+    LogMissing,
+    #[error(
+        "the log has changes that are not in the database yet and that this version of etcd cannot apply: start this \
+         etcd once, stop it with systemctl stop etcd, and repeat"
+    )]
+    NewerEntries,
+    #[error("the list of members cannot be read")]
+    Members,
+    #[error(
+        "the value of key {key:?} at revision {revision} is damaged on disk: start this etcd, delete the key or put it \
+         again, compact the history up to that revision, and repeat"
+    )]
+    Damaged { key: String, revision: i64 },
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Log(#[from] WalError),
+    #[error(transparent)]
+    Database(#[from] WriteError<StoreError>),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// What was written.
+pub struct Written {
+    /// Where this server's own state is kept.
+    pub former_file: PathBuf,
+    /// The version that a cluster of several members still has, if etcd of the target version does not join it.
+    pub cluster_version: Option<Version>,
+}
+
+/// Writes the data of a stopped member for a version of etcd in Go.
+pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Written, Obstacle> {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let member_dir = &std::path::absolute(member_dir)?;
+    let wal_dir = &std::path::absolute(wal_dir)?;
+    if !Store::exists(&*disk, member_dir) && store::database_path(member_dir).exists() {
+        return Err(Obstacle::MigratedAlready);
+    }
+    let (store, loaded) = Store::open(disk.clone(), member_dir, PAGE_CACHE_BYTES)?;
+    let (index, term) = (loaded.applied_index, loaded.applied_term);
+    let conf_state = loaded.conf_state.clone();
+    if index == 0 {
+        return Err(Obstacle::NothingApplied);
+    }
+    let at = wal::newest_snapshot(&*disk, wal_dir, index)?;
+    let at = at.ok_or(Obstacle::LogMissing)?;
+    let (mut wal, log_tail) = Wal::open(disk.clone(), wal_dir, &at, wal::Options::default())?;
+    let mut later = log_tail.entries.iter().filter(|entry| entry.index > index);
+    if log_tail.snapshots.iter().any(|mark| mark.index > index)
+        || later.any(|entry| is_newer(entry, target))
+    {
+        return Err(Obstacle::NewerEntries);
+    }
+
+    let mut membership = membership(&loaded)?;
+    let version = membership
+        .version()
+        .and_then(|text| Version::parse(text).ok());
+    let newer = version.filter(|version| version > target);
+    if newer.is_some() {
+        membership.set_version(target.to_string());
+    }
+    // 3.5 does not start while a downgrade to another version is in force.
+    if membership.downgrade().target_version != target.to_string() {
+        membership.set_downgrade(Downgrade::default());
+    }
+
+    let snap_dir = member_dir.join("snap");
+    create_dir_all(&*disk, &snap_dir)?;
+    let frozen = store.frozen()?;
+    let state = ForGo::new(&frozen, &loaded, &membership, target);
+    let database = write_beside(&state, &snap_dir.join(NEW_FILE))?;
+    if let Some((revision, key)) = store.damage().records().first() {
+        return Err(Obstacle::Damaged {
+            key: String::from_utf8_lossy(key).into_owned(),
+            revision: revision.main,
+        });
+    }
+    let (at_end, members) = ((index, term), membership.to_tree());
+    snap_file::write(&*disk, &snap_dir, at_end, conf_state.clone(), members)?;
+
+    let mut hard_state = log_tail.hard_state;
+    hard_state.commit = hard_state.commit.max(index);
+    hard_state.term = hard_state.term.max(term);
+    if at.index < index {
+        wal.append_snapshot(index, term, &conf_state)?;
+    }
+    wal.append(Some(&hard_state), &[])?;
+    wal.sync()?;
+    drop(wal);
+    database.install()?;
+    store::move_out_of_place(&*disk, member_dir)?;
+    disk.rename(&snap_dir.join(NEW_FILE), &store::database_path(member_dir))?;
+    disk.sync_dir(&snap_dir)?;
+    drop(frozen);
+    store.close()?;
+    let former_file = member_dir.join(FORMER_FILE);
+    fs::rename(store::staged_path(member_dir), &former_file)?;
+    sync_parent(&former_file)?;
+    Ok(Written {
+        former_file,
+        cluster_version: newer.filter(|_| membership.members().count() > 1),
+    })
+}
+
+/// Whether a version of etcd would stop at an entry.
+fn is_newer(entry: &Entry, target: &Version) -> bool {
+    let newer = |version: &str| Version::parse(version).is_ok_and(|version| version > *target);
+    match Request::of_entry(entry).map(|request| request.command) {
+        Some(Command::ClusterVersionSet(set)) => newer(&set.ver),
+        Some(Command::DowngradeInfoSet(set)) => set.enabled,
+        Some(Command::DowngradeVersionTest(test)) => newer(&test.ver),
+        _ => false,
+    }
+}
+
+fn membership(loaded: &Loaded) -> Result<Membership, Obstacle> {
+    let mut membership = Membership::default();
+    for row in &loaded.buckets {
+        if [Bucket::Members, Bucket::MembersRemoved, Bucket::Cluster].contains(&row.bucket) {
+            let restored = membership.restore(row.bucket, &row.key, &row.value);
+            restored.ok_or(Obstacle::Members)?;
+        }
+    }
+    Ok(membership)
+}
+
+/// The state with the version of another etcd.
+struct ForGo<'a> {
+    state: &'a Frozen,
+    /// Buckets with changed rows.
+    changed: BTreeMap<&'static str, BTreeMap<Vec<u8>, Vec<u8>>>,
+}
+
+impl<'a> ForGo<'a> {
+    fn new(state: &'a Frozen, loaded: &Loaded, members: &Membership, target: &Version) -> Self {
+        let mut changed = BTreeMap::new();
+        for bucket in [Bucket::Meta, Bucket::Cluster] {
+            let rows = loaded.buckets.iter().filter(|row| row.bucket == bucket);
+            let rows: BTreeMap<_, _> = rows
+                .map(|row| (row.key.to_vec(), row.value.to_vec()))
+                .collect();
+            changed.insert(bucket.name(), rows);
+        }
+        let version = members.version().map(str::to_owned);
+        if let Some(meta) = changed.get_mut(Bucket::Meta.name()) {
+            meta.remove(b"storageVersion".as_slice());
+            let noted = version.clone().filter(|version| {
+                *target >= FIRST_NOTED
+                    && Version::parse(version).is_ok_and(|version| version >= FIRST_NOTED)
+            });
+            if let Some(version) = noted {
+                meta.insert(b"storageVersion".to_vec(), version.into_bytes());
+            }
+        }
+        if let Some(cluster) = changed.get_mut(Bucket::Cluster.name()) {
+            if !members.downgrade().enabled {
+                cluster.remove(b"downgrade".as_slice());
+            }
+            if let Some(version) = version {
+                cluster.insert(b"clusterVersion".to_vec(), version.into_bytes());
+            }
+        }
+        Self { state, changed }
+    }
+}
+
+impl RowSource for ForGo<'_> {
+    type Error = StoreError;
+
+    fn buckets(&self) -> Vec<&str> {
+        self.state.buckets()
+    }
+
+    fn sizes(&self, bucket: &str, row: &mut SizeVisitor<'_>) -> Result<(), StoreError> {
+        match self.changed.get(bucket) {
+            None => self.state.sizes(bucket, row)?,
+            Some(rows) => rows.iter().for_each(|(key, value)| row(key, value.len())),
+        }
+        Ok(())
+    }
+
+    fn rows(&self, bucket: &str, row: &mut RowVisitor<'_>) -> Result<io::Result<()>, StoreError> {
+        match self.changed.get(bucket) {
+            None => self.state.rows(bucket, row),
+            Some(rows) => Ok(rows.iter().try_for_each(|(key, value)| row(key, value))),
+        }
+    }
+}

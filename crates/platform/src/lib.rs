@@ -1,0 +1,10 @@
+//! Integration with the host: logging, metrics, tracing, networking, TLS and systemd.
+//!
+//! Servers, proxies and command-line tools share it. It knows nothing about raft or stored data.
+
+pub mod logging;
+pub mod metrics;
+pub mod net;
+pub mod systemd;
+pub mod tls;
+pub mod traces;

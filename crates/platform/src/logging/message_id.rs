@@ -1,0 +1,34 @@
+//! `MESSAGE_ID`s of lines explained in the journal's catalog (`systemd/etcd.catalog`).
+
+pub const LEADER_CHANGED: &str = "13158360fa854eaea9147bd8766519e1";
+/// Syncing the log takes too long.
+pub const SLOW_FSYNC: &str = "1de6562e6a604a049697418e4f699f1a";
+/// The storage quota is exceeded; writes are refused.
+pub const QUOTA_EXCEEDED: &str = "4ad0aa0604714ee9a3a60c99bc5ebb61";
+/// Certificates were reloaded.
+pub const CERTIFICATES_RELOADED: &str = "1bb82da1d2114b7d9aa3204f10e1bad2";
+/// New certificates are unusable; the old ones remain in use.
+pub const CERTIFICATES_KEPT: &str = "10c1abceb23444529beac8f02c0c46c1";
+/// A certificate expires soon, or has expired.
+pub const CERTIFICATE_EXPIRES: &str = "67497b3718244343b878260cc8cad751";
+/// The configuration is invalid; etcd does not start.
+pub const CONFIGURATION_WRONG: &str = "5ec87da170d14361a048cfa64bc924cd";
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_identity_is_in_the_catalog() {
+        let catalog = include_str!("../../../../systemd/etcd.catalog");
+        for id in [
+            super::LEADER_CHANGED,
+            super::SLOW_FSYNC,
+            super::QUOTA_EXCEEDED,
+            super::CERTIFICATES_RELOADED,
+            super::CERTIFICATES_KEPT,
+            super::CERTIFICATE_EXPIRES,
+            super::CONFIGURATION_WRONG,
+        ] {
+            assert!(catalog.contains(&format!("-- {id}")), "{id}");
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Logging: etcd's JSON or console format on streams and files, structured fields in the journal.
+//!
+//! Code logs with `tracing`, using etcd's messages, field names and field order:
+//!
+//! ```ignore
+//! use etcd::logging::{GoDuration, HumanBytes, List};
+//!
+//! tracing::info!(
+//!     "local-member-id" = %id,                          // Display: a text, hexadecimal for ids
+//!     "listen-peer-urls" = %List(&urls),                // an array of texts
+//!     "quota-size-bytes" = bytes,                       // integers stay numbers
+//!     "quota-size" = %HumanBytes(bytes),                // "2.1 GB"
+//!     took = %GoDuration::from(elapsed),                // "1m0.5s"
+//!     "enabled backend quota"
+//! );
+//! tracing::warn!(error = %error, message_id = SLOW_FSYNC, "slow fdatasync");
+//! tracing::info!(target: "raft", "{text}");             // from the logger `raft`
+//! ```
+//!
+//! `message_id` is not a field of the line but refers to the journal's catalog. Use [`Line`] for what `tracing` does
+//! not support: more than 32 fields, names known only at run time, `fatal`, or lines created before [`init`].
+//!
+//! Keys are in zap's order: level, ts, logger, caller, msg, fields. `caller` is `module/file.rs:line`. Error lines have
+//! no `stacktrace`: capturing one takes milliseconds, inlining makes it unreliable in release builds, and nothing reads
+//! etcd's.
+//!
+//! **Invariant: logging never blocks.** A line is either queued or dropped and counted ([`dropped`]); a single thread
+//! writes. Only lines above level error block, for up to two seconds, because the process ends after them.
+
+use std::fs::OpenOptions;
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+
+use tracing_subscriber::layer::SubscriberExt;
+
+mod encode;
+mod fields;
+mod journal;
+#[cfg(test)]
+mod journal_reference;
+mod level;
+mod line;
+pub mod message_id;
+mod options;
+mod rate_limit;
+mod rotate;
+mod sample;
+mod subscriber;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+pub use etcd_base::go::{GoDuration, HumanBytes};
+pub use fields::List;
+pub use level::Level;
+pub use line::{FieldValue, Line};
+pub use options::{Format, Options, Output, Rotation};
+pub use rate_limit::RateLimit;
+
+use encode::Encoder;
+use etcd_base::disk::open_or_create;
+use etcd_base::go::os_error_text;
+use journal::Journal;
+use rotate::RotatingFile;
+use writer::{Sink, Writer};
+
+static WRITER: OnceLock<Arc<Writer>> = OnceLock::new();
+
+/// Why logging could not be initialised. The texts are etcd's.
+#[derive(Debug, thiserror::Error)]
+pub enum LogError {
+    #[error("open sink {path:?}: open {path}: {reason}")]
+    Open {
+        path: String,
+        reason: String,
+        kind: io::ErrorKind,
+    },
+    /// The journal is not available.
+    #[error("{0}")]
+    Journal(String),
+    #[error("cannot start the log thread: {0}")]
+    Thread(#[from] io::Error),
+    /// Called twice, or another part of the process has set up `tracing`.
+    #[error("logging is already set up")]
+    Twice,
+}
+
+/// Opens the outputs, starts the log thread and installs it as the global `tracing` subscriber.
+///
+/// From then on panics are logged too.
+pub fn init(options: &Options) -> Result<(), LogError> {
+    let sinks = open_sinks(options)?;
+    let writer = Writer::start(options.level, sinks)?;
+    let events = subscriber::Events {
+        writer: Arc::clone(&writer),
+    };
+    let subscriber = tracing_subscriber::registry().with(events);
+    tracing::subscriber::set_global_default(subscriber).map_err(|_| LogError::Twice)?;
+    WRITER.set(writer).map_err(|_| LogError::Twice)?;
+    std::panic::set_hook(Box::new(|panic| {
+        let payload = panic.payload();
+        let text = payload.downcast_ref::<String>().map(String::as_str);
+        let text = text
+            .or_else(|| payload.downcast_ref::<&str>().copied())
+            .unwrap_or("panic");
+        let mut line = Line::new(Level::Panic, text.to_owned());
+        if let Some(place) = panic.location() {
+            line = line.at(place.file().to_owned(), place.line());
+        }
+        let thread = std::thread::current();
+        emit(line.with("thread", thread.name().unwrap_or("unnamed")));
+    }));
+    Ok(())
+}
+
+/// Whether the outputs can be opened. Creates missing files.
+pub fn probe(options: &Options) -> Result<(), LogError> {
+    open_sinks(options).map(drop)
+}
+
+/// Logs a line. Before [`init`] it is written immediately in the default format.
+pub fn emit(line: Line) {
+    match WRITER.get() {
+        Some(writer) => writer.emit(line),
+        None => {
+            let sinks = open_sinks(&Options::default());
+            writer::write_directly(&mut sinks.unwrap_or_default(), &line);
+        }
+    }
+}
+
+/// Formats a line in zap's console format with times in whole seconds, like etcd's offline tools. Ends in a line feed.
+pub fn console_line(line: &Line) -> String {
+    let mut text = String::new();
+    Encoder::to_the_second().encode(line, &mut text);
+    text
+}
+
+/// Formats a line as a JSON object. Ends in a line feed.
+pub fn json_line(line: &Line) -> String {
+    let mut text = String::new();
+    Encoder::new(Format::Json).encode(line, &mut text);
+    text
+}
+
+/// Waits up to two seconds until all lines are written. Call this before the process exits.
+pub fn flush() {
+    if let Some(writer) = WRITER.get() {
+        writer.flush();
+    }
+}
+
+/// Number of lines lost so far because an output was too slow or failed.
+pub fn dropped() -> u64 {
+    WRITER.get().map_or(0, |writer| writer.dropped())
+}
+
+fn open_sinks(options: &Options) -> Result<Vec<Sink>, LogError> {
+    let mut sinks = Vec::new();
+    let text = |out: Box<dyn io::Write + Send>| Sink::Text(Encoder::new(options.format), out);
+    for output in &options.outputs {
+        sinks.push(match output {
+            Output::Stderr => text(Box::new(io::stderr())),
+            Output::Stdout => text(Box::new(io::stdout())),
+            Output::Journal => Sink::Journal(Journal::connect().map_err(LogError::Journal)?),
+            Output::Default if journal::reads_stderr() => match Journal::connect() {
+                Ok(journal) => Sink::Journal(journal),
+                Err(_) => text(Box::new(io::stderr())),
+            },
+            Output::Default => text(Box::new(io::stderr())),
+            Output::File(path) => text(open_file(path, options.rotation.as_ref())?),
+        });
+    }
+    Ok(sinks)
+}
+
+fn open_file(
+    path: &str,
+    rotation: Option<&Rotation>,
+) -> Result<Box<dyn io::Write + Send>, LogError> {
+    let opened: io::Result<Box<dyn io::Write + Send>> = match rotation {
+        Some(rotation) => RotatingFile::open(Path::new(path), rotation.clone())
+            .map(|file| Box::new(file) as Box<dyn io::Write + Send>),
+        None => open_or_create(Path::new(path), OpenOptions::new().append(true).mode(0o644))
+            .map(|file| Box::new(file) as Box<dyn io::Write + Send>),
+    };
+    opened.map_err(|error| LogError::Open {
+        path: path.to_owned(),
+        reason: os_error_text(&error),
+        kind: error.kind(),
+    })
+}

@@ -1,0 +1,161 @@
+//! Connects to network addresses.
+
+use std::fmt;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use nix::sys::socket::{setsockopt, sockopt};
+use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::{Address, Stream};
+use etcd_base::go::os_error_text;
+
+/// Inactivity after which the kernel checks whether the other side still exists, and the interval between its nine
+/// attempts. Otherwise a client whose machine is gone would keep its connection and watchers for hours.
+const KEEP_ALIVE_SECONDS: u32 = 30;
+
+/// Makes the kernel detect dead connections. Accepted connections inherit the option from their listener.
+pub fn keep_alive(socket: &impl AsFd) -> io::Result<()> {
+    setsockopt(socket, sockopt::KeepAlive, &true)?;
+    setsockopt(socket, sockopt::TcpKeepIdle, &KEEP_ALIVE_SECONDS)?;
+    setsockopt(socket, sockopt::TcpKeepInterval, &KEEP_ALIVE_SECONDS)?;
+    Ok(())
+}
+
+/// Connects, optionally from a specific local address. Errors have the text of Go's library; timeouts are of kind
+/// `TimedOut`.
+pub async fn dial(
+    address: &Address,
+    from: Option<IpAddr>,
+    time_limit: Duration,
+) -> io::Result<Stream> {
+    match address {
+        Address::Tcp(host, port) => Ok(Stream::Tcp(dial_tcp(host, *port, from, time_limit).await?)),
+        Address::Unix(path) => {
+            let connected = timeout(time_limit, UnixStream::connect(path)).await;
+            let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+            let failed = |error| named(&error, format_args!("dial unix {}", path.display()));
+            connected.map(Stream::Unix).map_err(failed)
+        }
+    }
+}
+
+/// Tries the addresses of a host in turn.
+async fn dial_tcp(
+    host: &str,
+    port: u16,
+    from: Option<IpAddr>,
+    time_limit: Duration,
+) -> io::Result<TcpStream> {
+    let deadline = Instant::now() + time_limit;
+    let host = if host.is_empty() { "localhost" } else { host };
+    let failed =
+        |kind, reason: &str| io::Error::new(kind, format!("dial tcp: lookup {host}: {reason}"));
+    let addresses = match timeout_at(deadline, lookup_host((host, port))).await {
+        Ok(Ok(addresses)) => addresses.collect::<Vec<_>>(),
+        Ok(Err(error)) => return Err(failed(kind(&error), &os_error_text(&error))),
+        Err(_) => return Err(failed(io::ErrorKind::TimedOut, "i/o timeout")),
+    };
+    let mut last = failed(io::ErrorKind::NotFound, "no such host");
+    for (at, address) in addresses.iter().enumerate() {
+        // An address that does not respond must leave time for the others.
+        let untried = u32::try_from(addresses.len() - at).unwrap_or(u32::MAX);
+        let share = deadline.saturating_duration_since(Instant::now()) / untried;
+        let connected = timeout(share, connect(*address, from)).await;
+        match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+            Ok(stream) => return Ok(stream),
+            Err(error) => last = named(&error, format_args!("dial tcp {address}")),
+        }
+    }
+    Err(last)
+}
+
+async fn connect(address: SocketAddr, from: Option<IpAddr>) -> io::Result<TcpStream> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    if let Some(from) = from {
+        socket.bind((from, 0).into())?;
+    }
+    keep_alive(&socket)?;
+    let stream = socket.connect(address).await?;
+    // Messages are small, and each is waited for.
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+fn named(error: &io::Error, what: fmt::Arguments<'_>) -> io::Error {
+    let text = match (error.kind(), error.raw_os_error()) {
+        (io::ErrorKind::TimedOut, None) => format!("{what}: i/o timeout"),
+        _ => format!("{what}: connect: {}", os_error_text(error)),
+    };
+    io::Error::new(kind(error), text)
+}
+
+/// The kind of an error. A lack of descriptors or buffers, which has none, is `QuotaExceeded`.
+fn kind(error: &io::Error) -> io::ErrorKind {
+    match error.raw_os_error() {
+        Some(libc::EMFILE | libc::ENFILE | libc::ENOBUFS) => io::ErrorKind::QuotaExceeded,
+        _ => error.kind(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MOMENT: Duration = Duration::from_millis(100);
+
+    #[tokio::test]
+    async fn errors_are_gos() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        drop(listener);
+        let nobody = Address::Tcp("127.0.0.1".to_owned(), port);
+        let error = dial(&nobody, None, MOMENT).await.unwrap_err();
+        let refused = format!("dial tcp 127.0.0.1:{port}: connect: connection refused");
+        assert_eq!(error.to_string(), refused);
+
+        let nowhere = Address::Unix("/nowhere/etcd.sock".into());
+        let error = dial(&nowhere, None, MOMENT).await.unwrap_err();
+        let missing = "dial unix /nowhere/etcd.sock: connect: no such file or directory";
+        assert_eq!(error.to_string(), missing);
+    }
+
+    #[tokio::test]
+    async fn who_does_not_answer_is_given_up() {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        // This listener accepts nothing: once one connection is waiting, the kernel ignores further ones.
+        let listener = socket.listen(0).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let busy = Address::Tcp("127.0.0.1".to_owned(), port);
+        let mut waiting = Vec::new();
+        let error = loop {
+            match dial(&busy, None, MOMENT).await {
+                Ok(stream) => waiting.push(stream),
+                Err(error) => break error,
+            }
+            assert!(waiting.len() < 10, "the kernel takes them all");
+        };
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        let text = format!("dial tcp 127.0.0.1:{port}: i/o timeout");
+        assert_eq!(error.to_string(), text);
+    }
+
+    #[tokio::test]
+    async fn a_connection_comes_from_the_address_asked_for() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let address = Address::Tcp("127.0.0.1".to_owned(), port);
+        let from = IpAddr::from([127, 0, 0, 2]);
+        let near = dial(&address, Some(from), Duration::from_secs(5)).await;
+        let (_far, remote) = listener.accept().await.unwrap();
+        assert_eq!(remote.ip(), from);
+        assert_eq!(near.unwrap().local(), Some(remote));
+    }
+}

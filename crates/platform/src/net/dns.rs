@@ -1,0 +1,339 @@
+//! DNS lookups: SRV records, and the addresses and names of hosts.
+
+use std::cmp::Reverse;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use hickory_resolver::config::{LookupIpStrategy, ResolveHosts, ResolverConfig, ResolverOpts};
+use hickory_resolver::proto::op::{Query, ResponseCode};
+use hickory_resolver::proto::rr::RecordType;
+use hickory_resolver::proto::rr::rdata::{PTR, SRV};
+use hickory_resolver::proto::{ProtoError, ProtoErrorKind};
+use hickory_resolver::{Hosts, Name, ResolveError, TokioResolver};
+
+use super::resolv_conf;
+use etcd_base::go::os_error_text;
+
+/// A DNS resolver. Errors have the text of Go's library, such as `lookup x on 10.0.0.1:53: no such host`.
+pub struct Resolver {
+    resolver: TokioResolver,
+    /// What `/etc/hosts` says comes first.
+    hosts: Arc<Hosts>,
+}
+
+/// A place where a service is, from an SRV record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ServiceRecord {
+    /// Has a dot at its end, as in the record.
+    pub host: String,
+    pub port: u16,
+    /// Places with higher numbers are only for when all others fail.
+    pub priority: u16,
+    /// Its share among places of the same priority.
+    pub weight: u16,
+}
+
+impl From<&SRV> for ServiceRecord {
+    fn from(record: &SRV) -> Self {
+        Self {
+            host: record.target().to_string(),
+            port: record.port(),
+            priority: record.priority(),
+            weight: record.weight(),
+        }
+    }
+}
+
+impl Resolver {
+    /// Uses the system's configuration.
+    pub fn of_system() -> Result<Self, String> {
+        let (config, options) = resolv_conf::of_system();
+        let hosts = Hosts::from_system().unwrap_or_default();
+        Ok(Self::new(config, options, hosts))
+    }
+
+    fn new(config: ResolverConfig, mut options: ResolverOpts, hosts: Hosts) -> Self {
+        options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
+        options.use_hosts_file = ResolveHosts::Never;
+        let builder = TokioResolver::builder_with_config(config, Default::default());
+        let mut resolver = builder.with_options(options).build();
+        let hosts = Arc::new(hosts);
+        resolver.set_hosts(hosts.clone());
+        Self { resolver, hosts }
+    }
+
+    /// Hosts and ports of a service such as `_etcd-client._tcp.example.com`, preferred ones first.
+    pub async fn services(&self, name: &str) -> Result<Vec<(String, u16)>, String> {
+        let records = self.service_records(name).await?.into_iter();
+        Ok(records.map(|record| (record.host, record.port)).collect())
+    }
+
+    /// The same with what the records say about the preference.
+    pub async fn service_records(&self, name: &str) -> Result<Vec<ServiceRecord>, String> {
+        let found = self.search(name, |name| self.resolver.srv_lookup(name));
+        let found = found.await?;
+        let mut records: Vec<_> = found.iter().map(ServiceRecord::from).collect();
+        records.sort_by_key(|record| (record.priority, Reverse(record.weight)));
+        Ok(records)
+    }
+
+    /// All addresses of a host, at least one, those of IPv4 first.
+    pub async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
+        if let Ok(address) = host.parse() {
+            return Ok(vec![address]);
+        }
+        let known = self.known_addresses(host);
+        if !known.is_empty() {
+            return Ok(known);
+        }
+        let found = self.search(host, |name| self.resolver.lookup_ip(name));
+        let mut found: Vec<_> = found.await?.iter().collect();
+        found.sort_by_key(IpAddr::is_ipv6);
+        Ok(found)
+    }
+
+    /// The addresses in `/etc/hosts`.
+    fn known_addresses(&self, host: &str) -> Vec<IpAddr> {
+        let Ok(name) = Name::from_str_relaxed(host.to_lowercase()) else {
+            return Vec::new();
+        };
+        let families = [RecordType::A, RecordType::AAAA].into_iter();
+        let queries = families.map(|family| Query::query(name.clone(), family));
+        let found = queries.filter_map(|query| self.hosts.lookup_static_host(&query));
+        let addresses = found.flat_map(|found| {
+            let addresses = found.iter().filter_map(|record| record.ip_addr());
+            addresses.collect::<Vec<_>>()
+        });
+        addresses.collect()
+    }
+
+    /// The names of the host with this address.
+    pub async fn names(&self, address: IpAddr) -> Result<Vec<String>, String> {
+        let found = self.resolver.reverse_lookup(address).await;
+        let found = found.map_err(|error| self.failed(&address.to_string(), &error))?;
+        let name = |name: &PTR| name.to_string().trim_end_matches('.').to_owned();
+        Ok(found.iter().map(name).collect())
+    }
+
+    /// Asks for a name by itself and in the domains of the search list. If it is found nowhere, a server that failed is a
+    /// better reason than one that does not know it.
+    async fn search<T, F>(&self, name: &str, ask: impl Fn(Name) -> F) -> Result<T, String>
+    where
+        F: Future<Output = Result<T, ResolveError>>,
+    {
+        let mut failure: Option<ResolveError> = None;
+        for name in self.full_names(name)? {
+            match ask(name).await {
+                Ok(found) => return Ok(found),
+                Err(error) => {
+                    failure = Some(match failure {
+                        Some(former) if !is_missing(&former) => former,
+                        _ => error,
+                    });
+                }
+            }
+        }
+        Err(match failure {
+            Some(error) => self.failed(name, &error),
+            None => format!("lookup {name}: no such host"),
+        })
+    }
+
+    /// A name with enough dots is first tried as it is, and others last. With a dot at the end it is complete.
+    fn full_names(&self, name: &str) -> Result<Vec<Name>, String> {
+        let missing = |_| format!("lookup {name}: no such host");
+        let mut whole = Name::from_str_relaxed(name).map_err(missing)?;
+        if whole.is_fqdn() || whole.is_localhost() {
+            whole.set_fqdn(true);
+            return Ok(vec![whole]);
+        }
+        let dots = name.matches('.').count();
+        let domains = self.resolver.config().search().iter();
+        let in_domains = domains.filter_map(|domain| whole.clone().append_domain(domain).ok());
+        let mut names: Vec<_> = in_domains.collect();
+        whole.set_fqdn(true);
+        match dots >= self.resolver.options().ndots {
+            true => names.insert(0, whole),
+            false => names.push(whole),
+        }
+        Ok(names)
+    }
+
+    fn failed(&self, name: &str, error: &ResolveError) -> String {
+        let server = self.resolver.config().name_servers().first();
+        let server = server.map(|server| format!(" on {}", server.socket_addr));
+        let server = server.unwrap_or_default();
+        let reason = match error.proto().map(ProtoError::kind) {
+            _ if is_missing(error) => "no such host".to_owned(),
+            Some(ProtoErrorKind::NoRecordsFound { .. }) => "server misbehaving".to_owned(),
+            Some(ProtoErrorKind::Timeout) => "i/o timeout".to_owned(),
+            Some(ProtoErrorKind::Io(error)) => os_error_text(error),
+            _ => error.to_string(),
+        };
+        format!("lookup {name}{server}: {reason}")
+    }
+}
+
+/// Whether a server says that there is no such name or record, and not merely that it cannot answer.
+fn is_missing(error: &ResolveError) -> bool {
+    use ResponseCode::{NXDomain, NoError};
+    let kind = error.proto().map(ProtoError::kind);
+    matches!(
+        kind,
+        Some(ProtoErrorKind::NoRecordsFound {
+            response_code: NXDomain | NoError,
+            ..
+        })
+    )
+}
+
+#[cfg(any(test, feature = "test-support"))]
+impl Resolver {
+    /// Queries a name server that serves these records, one per line: `name SRV priority weight port host`, `name A
+    /// address`, `name AAAA address` or `name PTR host`. For `name FAIL` it cannot answer. The search list is
+    /// `search.test`. Also returns the server's address.
+    pub async fn of_zone(zone: &str) -> (Self, std::net::SocketAddr) {
+        use hickory_resolver::config::NameServerConfig;
+        use hickory_resolver::proto::op::{Message, MessageType};
+        use hickory_resolver::proto::rr::{RData, Record};
+        use hickory_resolver::proto::xfer::Protocol;
+
+        let (failing, zone): (Vec<_>, Vec<_>) =
+            zone.lines().partition(|line| line.ends_with(" FAIL"));
+        let failing = failing.iter().map(|line| line.replace(" FAIL", ""));
+        let failing: Vec<_> = failing.collect();
+
+        let record = |line: &str| {
+            let words: Vec<_> = line.split_whitespace().collect();
+            let (name, data) = match words[..] {
+                [name, "A", address] => (name, RData::A(address.parse().unwrap())),
+                [name, "AAAA", address] => (name, RData::AAAA(address.parse().unwrap())),
+                [name, "SRV", priority, weight, port, host] => {
+                    let number = |text: &str| text.parse().unwrap();
+                    let host = Name::from_ascii(host).unwrap();
+                    let service = SRV::new(number(priority), number(weight), number(port), host);
+                    (name, RData::SRV(service))
+                }
+                [name, "PTR", host] => (name, RData::PTR(PTR(Name::from_ascii(host).unwrap()))),
+                _ => panic!("{line:?} is no record"),
+            };
+            Record::from_rdata(Name::from_ascii(name).unwrap(), 60, data)
+        };
+        let records: Vec<Record> = zone.into_iter().map(record).collect();
+        let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let address = socket.local_addr().unwrap();
+        tokio::spawn(async move {
+            let mut bytes = [0; 512];
+            loop {
+                let (length, from) = socket.recv_from(&mut bytes).await.unwrap();
+                let question = Message::from_vec(&bytes[..length]).unwrap();
+                let query = question.query().unwrap().clone();
+                let mut reply = Message::new();
+                for record in &records {
+                    if record.name() == query.name() && record.record_type() == query.query_type() {
+                        reply.add_answer(record.clone());
+                    }
+                }
+                let code = match reply.answers().is_empty() {
+                    true if failing.contains(&query.name().to_string()) => ResponseCode::ServFail,
+                    true => ResponseCode::NXDomain,
+                    false => ResponseCode::NoError,
+                };
+                reply
+                    .set_id(question.id())
+                    .set_message_type(MessageType::Response)
+                    .set_response_code(code)
+                    .set_recursion_available(true)
+                    .add_query(query);
+                socket
+                    .send_to(&reply.to_vec().unwrap(), from)
+                    .await
+                    .unwrap();
+            }
+        });
+        let server = NameServerConfig::new(address, Protocol::Udp);
+        let search = vec![Name::from_ascii("search.test.").unwrap()];
+        let config = ResolverConfig::from_parts(None, search, vec![server]);
+        let mut hosts = Hosts::default();
+        let known = "10.0.9.1 Known\n2001:db8::9 known\n";
+        hosts.read_hosts_conf(known.as_bytes()).unwrap();
+        (Self::new(config, ResolverOpts::default(), hosts), address)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn services_come_in_order_and_hosts_have_addresses() {
+        let (resolver, server) = Resolver::of_zone(
+            "_x._tcp.ex.test. SRV 1 0 1 later.ex.test.\n\
+             _x._tcp.ex.test. SRV 0 1 2 lighter.ex.test.\n\
+             _x._tcp.ex.test. SRV 0 9 3 first.ex.test.\n\
+             first.ex.test. A 10.0.0.1",
+        )
+        .await;
+        let found = resolver.services("_x._tcp.ex.test").await.unwrap();
+        let hosts: Vec<_> = found.iter().map(|(host, _)| host.as_str()).collect();
+        assert_eq!(
+            hosts,
+            ["first.ex.test.", "lighter.ex.test.", "later.ex.test."]
+        );
+        assert_eq!(
+            resolver.services("_y._tcp.ex.test").await,
+            Err(format!("lookup _y._tcp.ex.test on {server}: no such host"))
+        );
+    }
+
+    async fn addresses(resolver: &Resolver, host: &str) -> Result<Vec<String>, String> {
+        let found = resolver.addresses(host).await?;
+        Ok(found.iter().map(IpAddr::to_string).collect())
+    }
+
+    #[tokio::test]
+    async fn hosts_have_addresses_of_both_families() {
+        let (resolver, _) = Resolver::of_zone(
+            "both.ex.test. AAAA 2001:db8::1\n\
+             both.ex.test. A 10.0.0.1\n\
+             new.ex.test. AAAA 2001:db8::2\n\
+             known. A 10.0.0.3",
+        )
+        .await;
+        let of = async |host: &str| addresses(&resolver, host).await.unwrap();
+        assert_eq!(of("both.ex.test").await, ["10.0.0.1", "2001:db8::1"]);
+        assert_eq!(of("new.ex.test.").await, ["2001:db8::2"]);
+        assert_eq!(of("::1").await, ["::1"]);
+        assert_eq!(of("localhost").await, ["127.0.0.1", "::1"]);
+        // The file of hosts comes first.
+        assert_eq!(of("known").await, ["10.0.9.1", "2001:db8::9"]);
+    }
+
+    #[tokio::test]
+    async fn names_are_also_searched_in_the_hosts_domains() {
+        let (resolver, _) = Resolver::of_zone(
+            "_x._tcp.inner.search.test. SRV 0 0 1 m1.inner.search.test.\n\
+             m1.search.test. A 10.0.0.1",
+        )
+        .await;
+        let found = resolver.services("_x._tcp.inner").await.unwrap();
+        assert_eq!(found, [("m1.inner.search.test.".to_owned(), 1)]);
+        assert!(resolver.services("_x._tcp.inner.").await.is_err());
+        assert_eq!(addresses(&resolver, "m1").await.unwrap(), ["10.0.0.1"]);
+    }
+
+    #[tokio::test]
+    async fn a_server_that_fails_has_not_said_that_there_is_no_such_host() {
+        let (resolver, server) = Resolver::of_zone("_x._tcp.ex.test. FAIL\nm1. FAIL").await;
+        for (name, found) in [
+            (
+                "_x._tcp.ex.test",
+                resolver.services("_x._tcp.ex.test").await.err(),
+            ),
+            ("m1", resolver.addresses("m1").await.err()),
+        ] {
+            let text = format!("lookup {name} on {server}: server misbehaving");
+            assert_eq!(found, Some(text));
+        }
+    }
+}

@@ -1,0 +1,556 @@
+//! HTTP/1.1 client. Bodies can be streamed in both directions without a time limit.
+//!
+//! hyper-util manages idle connections, and hyper-timeout limits pauses. This module opens the connections: over TCP,
+//! Unix sockets or a proxy, optionally with TLS, whose files are read again when they change.
+
+use std::error::Error;
+use std::io;
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{HOST, HeaderValue, PROXY_AUTHORIZATION};
+use http::{Request, Response, Uri};
+use http_body_util::combinators::{MapErr, UnsyncBoxBody};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
+use hyper_timeout::TimeoutConnector;
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tower::Service;
+
+use super::{Address, ForwardProxies, Stream, Url, dial};
+use crate::tls;
+use etcd_base::go::os_error_text;
+use etcd_base::types::BoxError;
+
+/// The body of a response while it is received.
+pub type ResponseBody = MapErr<Incoming, fn(hyper::Error) -> io::Error>;
+
+/// Time limit for TLS handshakes.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time a connection stays idle. etcd closes its connections after 5 s, and a request sent at that moment is
+/// lost.
+const IDLE_MAX: Duration = Duration::from_secs(4);
+
+/// Connection options of a client.
+#[derive(Clone, Debug, Default)]
+pub struct HttpOptions {
+    /// For `https` and `unixs`. `None`: servers need a certificate from a CA trusted by the system.
+    pub tls: Option<Arc<tls::Client>>,
+    /// Time limit for resolving the host name and connecting.
+    pub dial_timeout: Duration,
+    /// Longest pause in reading or writing. Writing postpones the end of a pause in reading.
+    pub pause_max: Duration,
+    /// Idle connections kept per server; 0: a new connection for every request.
+    pub idle_connections_max: usize,
+    /// Local address to connect from.
+    pub local_address: Option<IpAddr>,
+}
+
+/// An HTTP client. Clones share idle connections.
+#[derive(Clone)]
+pub struct HttpClient {
+    client: Client<TimeoutConnector<Dialer>, UnsyncBoxBody<Bytes, BoxError>>,
+    proxies: Arc<ForwardProxies>,
+}
+
+impl HttpClient {
+    /// Creates a client; it connects on first use. Proxies are taken from the environment.
+    pub fn new(options: HttpOptions) -> Self {
+        Self::with_idle_timeout(options, IDLE_MAX)
+    }
+
+    /// Creates a client for servers that keep idle connections longer than etcd does.
+    pub fn with_idle_timeout(options: HttpOptions, idle_timeout: Duration) -> Self {
+        Self::with_proxies(options, idle_timeout, ForwardProxies::from_environment())
+    }
+
+    fn with_proxies(options: HttpOptions, idle_timeout: Duration, proxies: ForwardProxies) -> Self {
+        let proxies = Arc::new(proxies);
+        let (pause_max, idle_max) = (options.pause_max, options.idle_connections_max);
+        let mut connector = TimeoutConnector::new(Dialer {
+            options: Arc::new(options),
+            proxies: proxies.clone(),
+        });
+        connector.set_read_timeout(Some(pause_max));
+        connector.set_write_timeout(Some(pause_max));
+        connector.set_reset_reader_on_write(true);
+        let client = Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(idle_timeout)
+            .pool_max_idle_per_host(idle_max)
+            .build(connector);
+        Self { client, proxies }
+    }
+
+    /// Sends a request to the server in `url`. The request's URI consists of a path and an optional query. Dropping the
+    /// response body closes the connection.
+    pub async fn send<B>(
+        &self,
+        url: &Url,
+        request: Request<B>,
+    ) -> io::Result<Response<ResponseBody>>
+    where
+        B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+    {
+        let (mut head, body) = request.into_parts();
+        head.uri = target(url, &head.uri).map_err(io::Error::other)?;
+        if url.is_unix() {
+            head.headers
+                .insert(HOST, HeaderValue::from_static("localhost"));
+        } else if !url.is_tls()
+            && let Some(proxy) = self.proxies.of(&head.uri)
+            && let Some(login) = proxy.login()
+        {
+            head.headers.insert(PROXY_AUTHORIZATION, login.clone());
+        }
+        let body = body.map_err(Into::into).boxed_unsync();
+        let response = self.client.request(Request::from_parts(head, body)).await;
+        let response = response.map_err(|error| in_gos_words(&error, "EOF"))?;
+        Ok(response.map(|body| body.map_err(broken as fn(_) -> _)))
+    }
+
+    /// Sends a request and reads the entire response, which must be short.
+    pub async fn ask(
+        &self,
+        url: &Url,
+        request: Request<Bytes>,
+        answer_bytes_max: usize,
+    ) -> io::Result<Response<Bytes>> {
+        let (head, body) = self.send(url, request.map(Full::new)).await?.into_parts();
+        let body = Limited::new(body, answer_bytes_max).collect().await;
+        let body = body.map_err(|error| match error.downcast::<io::Error>() {
+            Ok(error) => *error,
+            Err(error) => io::Error::other(error),
+        })?;
+        Ok(Response::from_parts(head, body.to_bytes()))
+    }
+
+    /// Sends a GET request.
+    pub async fn get(
+        &self,
+        url: &Url,
+        path: &str,
+        answer_bytes_max: usize,
+    ) -> io::Result<Response<Bytes>> {
+        let request = Request::get(path).body(Bytes::new());
+        let request = request.map_err(io::Error::other)?;
+        self.ask(url, request, answer_bytes_max).await
+    }
+}
+
+/// The complete URI of a request. The path of a Unix socket is encoded as a host name in hexadecimal digits.
+fn target(url: &Url, path: &Uri) -> Result<Uri, BoxError> {
+    let authority = match url.address()? {
+        Address::Tcp(..) => url.authority().to_owned(),
+        Address::Unix(path) => hex::encode(path.as_os_str().as_encoded_bytes()),
+    };
+    let target = Uri::builder()
+        .scheme(url.scheme().to_string().as_str())
+        .authority(authority)
+        .path_and_query(path.path_and_query().map_or("/", |path| path.as_str()));
+    Ok(target.build()?)
+}
+
+/// Returns the first system error, or error of this program, among the causes.
+fn in_gos_words(error: &(dyn Error + 'static), end: &str) -> io::Error {
+    let ended = || io::Error::new(io::ErrorKind::UnexpectedEof, end.to_owned());
+    let mut last = error;
+    loop {
+        if let Some(error) = last.downcast_ref::<io::Error>() {
+            return match error.kind() {
+                io::ErrorKind::TimedOut if error.get_ref().is_none() => {
+                    io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")
+                }
+                io::ErrorKind::UnexpectedEof => ended(),
+                kind => io::Error::new(kind, os_error_text(error)),
+            };
+        }
+        if let Some(error) = last.downcast_ref::<hyper::Error>()
+            && error.is_incomplete_message()
+        {
+            return ended();
+        }
+        match last.source() {
+            Some(source) => last = source,
+            None => return io::Error::other(last.to_string()),
+        }
+    }
+}
+
+fn broken(error: hyper::Error) -> io::Error {
+    in_gos_words(&error, "unexpected EOF")
+}
+
+/// Opens connections for the client.
+#[derive(Clone)]
+struct Dialer {
+    options: Arc<HttpOptions>,
+    proxies: Arc<ForwardProxies>,
+}
+
+impl Service<Uri> for Dialer {
+    type Response = TokioIo<Stream>;
+    type Error = io::Error;
+    type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<Stream>>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let dialer = self.clone();
+        Box::pin(async move { dialer.open(uri).await.map(TokioIo::new) })
+    }
+}
+
+impl Dialer {
+    async fn open(&self, uri: Uri) -> io::Result<Stream> {
+        let scheme = uri.scheme_str().unwrap_or_default();
+        let authority = uri.authority().map_or("", |authority| authority.as_str());
+        let address = match scheme.starts_with("unix") {
+            true => {
+                let path = String::from_utf8(hex::decode(authority).map_err(io::Error::other)?);
+                Address::Unix(path.map_err(io::Error::other)?.into())
+            }
+            false => Address::from_authority(authority).map_err(io::Error::other)?,
+        };
+        let is_encrypted = ["https", "unixs"].contains(&scheme);
+        let stream = match self.proxies.of(&uri) {
+            None => self.dial(&address).await?,
+            Some(proxy) if is_encrypted => {
+                let (from, time_limit) = (self.options.local_address, self.options.dial_timeout);
+                proxy.tunnel(uri, from, time_limit).await?
+            }
+            // Plaintext requests are sent to the proxy itself.
+            Some(proxy) => match self.dial(&proxy.address()?).await? {
+                Stream::Tcp(stream) => Stream::Proxied(stream),
+                other => other,
+            },
+        };
+        if !is_encrypted {
+            return Ok(stream);
+        }
+        let tls = match &self.options.tls {
+            Some(tls) => tls.clone(),
+            None => tls::Client::load(Default::default()).map_err(io::Error::other)?,
+        };
+        let handshake = tls.connect(address.server_name(), stream, "http/1.1");
+        let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await;
+        let stream = stream.unwrap_or_else(|_| {
+            let text = "net/http: TLS handshake timeout";
+            Err(io::Error::new(io::ErrorKind::TimedOut, text))
+        });
+        Ok(Stream::Tls(Box::new(stream?)))
+    }
+
+    async fn dial(&self, address: &Address) -> io::Result<Stream> {
+        dial(
+            address,
+            self.options.local_address,
+            self.options.dial_timeout,
+        )
+        .await
+    }
+}
+
+impl Connection for Stream {
+    fn connected(&self) -> Connected {
+        Connected::new().proxy(matches!(self, Self::Proxied(_)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use futures_util::{StreamExt, TryStreamExt, stream};
+    use http::header::DATE;
+    use http_body::Frame;
+    use http_body_util::StreamBody;
+    use hyper::server::conn::http1;
+    use hyper::service::service_fn;
+    use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+    use tokio::net::{TcpListener, UnixListener};
+    use tokio::sync::mpsc;
+
+    use super::*;
+
+    type Reply = Response<UnsyncBoxBody<Bytes, Infallible>>;
+
+    fn proxies(variable: &str, url: String) -> ForwardProxies {
+        ForwardProxies::from_variables(|name| (name == variable).then(|| url.clone()))
+    }
+
+    fn options() -> HttpOptions {
+        HttpOptions {
+            tls: None,
+            dial_timeout: Duration::from_secs(5),
+            pause_max: Duration::from_secs(5),
+            idle_connections_max: 0,
+            local_address: None,
+        }
+    }
+
+    fn reply(text: impl Into<Bytes>) -> Reply {
+        Response::new(Full::new(text.into()).boxed_unsync())
+    }
+
+    /// Serves the requests of one connection.
+    async fn answer<S, F>(io: S, handler: impl Fn(Request<Incoming>) -> F)
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+        F: Future<Output = Reply>,
+    {
+        let service = service_fn(|request| {
+            let reply = handler(request);
+            async { Ok::<_, Infallible>(reply.await) }
+        });
+        let _ = http1::Builder::new()
+            .serve_connection(TokioIo::new(io), service)
+            .await;
+    }
+
+    /// Starts a server that responds with `handler`, which gets the number of the connection.
+    async fn serve<F>(
+        handler: impl Fn(u16, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+    ) -> Url
+    where
+        F: Future<Output = Reply> + Send,
+    {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(async move {
+            for number in 0.. {
+                let (stream, _) = listener.accept().await.unwrap();
+                let handler = handler.clone();
+                tokio::spawn(async move { answer(stream, move |it| handler(number, it)).await });
+            }
+        });
+        Url::parse(&format!("http://{address}")).unwrap()
+    }
+
+    async fn text(client: &HttpClient, url: &Url, path: &str) -> io::Result<String> {
+        let answer = client.get(url, path, 1000).await?;
+        Ok(String::from_utf8(answer.into_body().to_vec()).unwrap())
+    }
+
+    #[tokio::test]
+    async fn connections_are_kept_or_each_request_has_its_own() {
+        let url = serve(|number, request| async move {
+            reply(format!(
+                "{number} {} {}",
+                request.uri(),
+                request.headers()[HOST].to_str().unwrap()
+            ))
+        })
+        .await;
+        let host = url.authority();
+        let kept = HttpClient::new(HttpOptions {
+            idle_connections_max: 1,
+            ..options()
+        });
+        for path in ["/a", "/b?c=d"] {
+            assert_eq!(
+                text(&kept, &url, path).await.unwrap(),
+                format!("0 {path} {host}")
+            );
+        }
+        let fresh = HttpClient::new(options());
+        for number in 1..3 {
+            let answer = text(&fresh, &url, "/").await.unwrap();
+            assert_eq!(answer, format!("{number} / {host}"));
+        }
+    }
+
+    #[tokio::test]
+    async fn an_answer_goes_on_until_it_pauses_for_too_long() {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        let receiver = Arc::new(tokio::sync::Mutex::new(receiver));
+        let url = serve(move |_, _| {
+            let receiver = receiver.clone();
+            async move {
+                let body = stream::unfold(receiver, |receiver| async {
+                    let piece: Bytes = receiver.lock().await.recv().await?;
+                    Some((Ok(Frame::data(piece)), receiver))
+                });
+                Response::new(StreamBody::new(body).boxed_unsync())
+            }
+        })
+        .await;
+        let client = HttpClient::new(HttpOptions {
+            pause_max: Duration::from_secs(1),
+            ..options()
+        });
+        sender.send(Bytes::from_static(b"0")).unwrap();
+        let answer = client.send(&url, Request::new(Full::default())).await;
+        let mut pieces = answer.unwrap().into_body().into_data_stream();
+        assert_eq!(pieces.next().await.unwrap().unwrap(), "0");
+        for _ in 0..3 {
+            tokio::time::sleep(Duration::from_millis(400)).await;
+            sender.send(Bytes::from_static(b"1")).unwrap();
+            assert_eq!(pieces.next().await.unwrap().unwrap(), "1");
+        }
+        let error = pieces.next().await.unwrap().unwrap_err();
+        assert_eq!(
+            (error.kind(), error.to_string()),
+            (io::ErrorKind::TimedOut, "i/o timeout".into())
+        );
+    }
+
+    #[tokio::test]
+    async fn a_request_streams_for_longer_than_a_pause() {
+        const PIECES: usize = 64;
+        let url = serve(|_, request| async move {
+            let pieces = request.into_body().into_data_stream();
+            let bytes = pieces.try_fold(0, |sum, piece| async move { Ok(sum + piece.len()) });
+            reply(bytes.await.unwrap().to_string())
+        })
+        .await;
+        let client = HttpClient::new(HttpOptions {
+            pause_max: Duration::from_secs(1),
+            ..options()
+        });
+        let piece = Bytes::from(vec![0; 1 << 20]);
+        let pieces = stream::iter(0..PIECES).then(move |at| {
+            let piece = piece.clone();
+            async move {
+                if at % 16 == 0 {
+                    tokio::time::sleep(Duration::from_millis(400)).await;
+                }
+                io::Result::Ok(Frame::data(piece))
+            }
+        });
+        let request = Request::post("/").body(StreamBody::new(pieces)).unwrap();
+        let answer = client.send(&url, request).await.unwrap();
+        let answer = answer.into_body().collect().await.unwrap().to_bytes();
+        assert_eq!(answer, (PIECES << 20).to_string());
+    }
+
+    #[tokio::test]
+    async fn what_goes_wrong_is_told_in_gos_words() {
+        let client = HttpClient::new(options());
+        let url = serve(|_, _| async { reply(vec![b'x'; 1001]) }).await;
+        let error = text(&client, &url, "/").await.unwrap_err().to_string();
+        assert_eq!(error, "length limit exceeded");
+
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let url = Url::parse(&url).unwrap();
+        let (error, ()) = tokio::join!(text(&client, &url, "/"), async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.read_u8().await.unwrap();
+            stream.shutdown().await.unwrap();
+            let _ = stream.read_to_end(&mut Vec::new()).await;
+        });
+        assert_eq!(error.unwrap_err().to_string(), "EOF");
+        drop(listener);
+        let error = text(&client, &url, "/").await.unwrap_err().to_string();
+        let refused = format!("dial tcp {}: connect: connection refused", url.authority());
+        assert_eq!(error, refused);
+    }
+
+    /// TLS settings for a server, and for a client that trusts it, for one host.
+    fn tls_for(host: &str, directory: &std::path::Path) -> (Arc<tls::Server>, Arc<tls::Client>) {
+        let made = tls::self_signed(directory, &[host.to_owned()], 1, true).unwrap();
+        let server = tls::Server::load(tls::ServerOptions {
+            usage: "net-tests",
+            cert_file: made.cert_file.clone(),
+            key_file: made.key_file,
+            ..Default::default()
+        });
+        let client = tls::Client::load(tls::ClientOptions {
+            trusted_ca_file: Some(made.cert_file),
+            ..Default::default()
+        });
+        (server.unwrap(), client.unwrap())
+    }
+
+    #[tokio::test]
+    async fn paths_are_spoken_to_with_tls_or_without() {
+        let directory = tempfile::tempdir().unwrap();
+        let (server, tls) = tls_for("localhost", directory.path());
+        let path = directory.path().join("localhost:1");
+        let listener = UnixListener::bind(&path).unwrap();
+        tokio::spawn(async move {
+            let name = |request: Request<Incoming>| {
+                let host = request.headers()[HOST].clone();
+                async move { reply(host.as_bytes().to_vec()) }
+            };
+            answer(listener.accept().await.unwrap().0, name).await;
+            let acceptor = tokio_rustls::TlsAcceptor::from(server.config());
+            let stream = listener.accept().await.unwrap().0;
+            answer(acceptor.accept(stream).await.unwrap(), name).await;
+        });
+        let tls = Some(tls);
+        let client = HttpClient::new(HttpOptions { tls, ..options() });
+        for scheme in ["unix", "unixs"] {
+            let url = Url::parse(&format!("{scheme}://{}", path.display())).unwrap();
+            assert_eq!(text(&client, &url, "/").await.unwrap(), "localhost");
+        }
+    }
+
+    #[tokio::test]
+    async fn proxies_pass_on_what_is_not_for_this_host() {
+        let proxy = serve(|_, request| async move {
+            let login = request.headers().get(PROXY_AUTHORIZATION).cloned();
+            reply(format!(
+                "{} {}",
+                request.uri(),
+                login.unwrap().to_str().unwrap()
+            ))
+        })
+        .await;
+        let matcher = proxies(
+            "HTTP_PROXY",
+            format!("http://me:secret@{}", proxy.authority()),
+        );
+        let client = HttpClient::with_proxies(options(), IDLE_MAX, matcher);
+        let far = Url::parse("http://etcd.example:2380").unwrap();
+        let passed = text(&client, &far, "/version").await.unwrap();
+        assert_eq!(
+            passed,
+            "http://etcd.example:2380/version Basic bWU6c2VjcmV0"
+        );
+        let near = serve(|_, request| async move { reply(request.uri().to_string()) }).await;
+        assert_eq!(text(&client, &near, "/version").await.unwrap(), "/version");
+    }
+
+    #[tokio::test]
+    async fn encrypted_requests_go_through_a_tunnel() {
+        let directory = tempfile::tempdir().unwrap();
+        let (server, tls) = tls_for("etcd.example", directory.path());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let proxy = proxies(
+            "HTTPS_PROXY",
+            format!("http://{}", listener.local_addr().unwrap()),
+        );
+        tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut head = Vec::new();
+            while !head.ends_with(b"\r\n\r\n") {
+                head.push(stream.read_u8().await.unwrap());
+            }
+            assert!(head.starts_with(b"CONNECT etcd.example:2380 HTTP/1.1\r\n"));
+            stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+            let acceptor = tokio_rustls::TlsAcceptor::from(server.config());
+            let stream = acceptor.accept(stream).await.unwrap();
+            answer(
+                stream,
+                |request| async move { reply(request.uri().to_string()) },
+            )
+            .await;
+        });
+        let tls = Some(tls);
+        let client = HttpClient::with_proxies(HttpOptions { tls, ..options() }, IDLE_MAX, proxy);
+        let url = Url::parse("https://etcd.example:2380").unwrap();
+        let answer = client.get(&url, "/version", 1000).await.unwrap();
+        assert!(answer.headers().contains_key(DATE));
+        assert_eq!(answer.into_body(), "/version");
+    }
+}

@@ -1,0 +1,268 @@
+//! TLS errors, in the words that etcd's users search for.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::pki_types::UnixTime;
+use rustls::{
+    AlertDescription, CertificateError, InvalidMessage, PeerIncompatible, PeerMisbehaved,
+};
+
+use super::flaw::{FileError, Malformed, file_name};
+use etcd_base::go::os_error_text;
+
+/// Why a TLS configuration cannot be built.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    #[error("open {}: {reason}", file_name(path))]
+    Open { path: PathBuf, reason: String },
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// The key does not match the certificate.
+    #[error("tls: private key does not match public key: cert-file {}, key-file {}", cert.display(), key.display())]
+    KeyMismatch { cert: PathBuf, key: PathBuf },
+    /// Only certificate or key is set.
+    #[error(
+        "KeyFile and CertFile must both be present[key: {}, cert: {}]",
+        file_name(key),
+        file_name(cert)
+    )]
+    HalfPair { cert: PathBuf, key: PathBuf },
+    /// Clients cannot be restricted by both.
+    #[error(
+        "AllowedCNs and AllowedHostnames are mutually exclusive (cns={cns:?}, hostnames={hostnames:?})"
+    )]
+    TwoAllowLists {
+        cns: Vec<String>,
+        hostnames: Vec<String>,
+    },
+    /// Client certificates are required, but there is no CA.
+    #[error(
+        "client certificates cannot be verified without a CA: set --trusted-ca-file (or its peer form)"
+    )]
+    NoClientCa,
+    #[error("unexpected TLS cipher suite {0:?}")]
+    UnknownCipherSuite(String),
+    /// All listed suites exist, but none is supported by the library.
+    #[error(
+        "none of the cipher suites {0} is supported: add one with ECDHE and GCM or CHACHA20_POLY1305"
+    )]
+    NoUsableCipherSuite(String),
+    /// The library rejects the combination of versions and cipher suites.
+    #[error("tls: {0}")]
+    Protocol(rustls::Error),
+    /// A self-signed certificate could not be created.
+    #[error("{0}")]
+    SelfSigned(String),
+}
+
+impl From<Malformed> for Distrust {
+    fn from(reason: Malformed) -> Self {
+        Self::Unfit(reason.to_string())
+    }
+}
+
+impl From<Malformed> for rustls::Error {
+    fn from(reason: Malformed) -> Self {
+        Distrust::from(reason).into()
+    }
+}
+
+/// Why a certificate is not trusted, in the words of Go's library.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Distrust {
+    /// Not valid yet. Unix times.
+    #[error("{EXPIRED}: current time {} is before {}", time(*now), time(*not_before))]
+    NotValidYet { now: i64, not_before: i64 },
+    /// No longer valid. Unix times.
+    #[error("{EXPIRED}: current time {} is after {}", time(*now), time(*not_after))]
+    Expired { now: i64, not_after: i64 },
+    #[error("unhandled critical extension")]
+    UnhandledCriticalExtension,
+    /// Not signed by a trusted CA. If a CA has the right name, contains the reason why it was rejected, and its name.
+    #[error("certificate signed by unknown authority{}", hint(.0))]
+    UnknownAuthority(Option<(String, String)>),
+    /// A server certificate for another host.
+    #[error("{0}")]
+    NotForHost(String),
+    /// It, or one above it, violates another rule.
+    #[error("{0}")]
+    Unfit(String),
+}
+
+const EXPIRED: &str = "certificate has expired or is not yet valid";
+
+fn time(unix: i64) -> String {
+    jiff::Timestamp::from_second(unix).map_or_else(|_| unix.to_string(), |time| time.to_string())
+}
+
+fn hint(authority: &Option<(String, String)>) -> String {
+    let hint = authority.as_ref().map(|(reason, name)| {
+        format!(
+            " (possibly because of \"x509: {reason}\" while trying to verify candidate authority \
+             certificate {name:?})"
+        )
+    });
+    hint.unwrap_or_default()
+}
+
+/// The error determines the alert sent to the peer, so the library's errors are used where they have the right one.
+impl From<Distrust> for rustls::Error {
+    fn from(reason: Distrust) -> Self {
+        let error = match reason {
+            Distrust::NotValidYet { now, not_before } => CertificateError::NotValidYetContext {
+                time: unix_time(now),
+                not_before: unix_time(not_before),
+            },
+            Distrust::Expired { now, not_after } => CertificateError::ExpiredContext {
+                time: unix_time(now),
+                not_after: unix_time(not_after),
+            },
+            Distrust::UnhandledCriticalExtension => CertificateError::UnhandledCriticalExtension,
+            Distrust::UnknownAuthority(None) => CertificateError::UnknownIssuer,
+            other => CertificateError::Other(rustls::OtherError(Arc::new(other))),
+        };
+        Self::InvalidCertificate(error)
+    }
+}
+
+fn unix_time(seconds: i64) -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_secs(seconds.try_into().unwrap_or(0)))
+}
+
+impl TlsError {
+    pub fn open(path: &Path, error: &io::Error) -> Self {
+        TlsError::Open {
+            path: path.to_owned(),
+            reason: os_error_text(error),
+        }
+    }
+}
+
+/// Whether the peer has merely disconnected, which is only logged at debug level.
+pub fn is_end_of_stream(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    tls_error(error).is_none()
+        && matches!(error.kind(), UnexpectedEof | BrokenPipe | ConnectionReset)
+}
+
+/// IP addresses and DNS names of a certificate that was rejected because of its names.
+pub fn rejected_names(error: &io::Error) -> Option<(Vec<&str>, Vec<&str>)> {
+    match tls_error(error)? {
+        rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext {
+            presented,
+            ..
+        }) => {
+            let is_address = |name: &&str| name.parse::<std::net::IpAddr>().is_ok();
+            Some(presented.iter().map(String::as_str).partition(is_address))
+        }
+        _ => None,
+    }
+}
+
+fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
+    error.get_ref()?.downcast_ref()
+}
+
+/// Why a handshake failed, in the words of Go's library.
+pub fn handshake_error_text(error: &io::Error) -> String {
+    let Some(cause) = tls_error(error) else {
+        return match error.kind() {
+            io::ErrorKind::UnexpectedEof => "EOF".to_owned(),
+            io::ErrorKind::TimedOut => "i/o timeout".to_owned(),
+            _ => os_error_text(error),
+        };
+    };
+    match cause {
+        rustls::Error::NoCertificatesPresented => {
+            "tls: client didn't provide a certificate".to_owned()
+        }
+        rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            NOT_A_HANDSHAKE.to_owned()
+        }
+        rustls::Error::AlertReceived(alert) => {
+            format!("remote error: tls: {}", alert_text(*alert))
+        }
+        rustls::Error::InvalidCertificate(reason) => certificate_text(reason),
+        rustls::Error::PeerIncompatible(reason) => incompatible_text(reason),
+        // rustls has no option to ignore the name, and the handshake's transcript forbids removing it.
+        rustls::Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName) => {
+            "tls: the client's server name (SNI) is not a host name: configure it without port, brackets or commas"
+                .to_owned()
+        }
+        other => format!("tls: {other}"),
+    }
+}
+
+/// Go's error if the first record is not TLS.
+const NOT_A_HANDSHAKE: &str = "tls: first record does not look like a TLS handshake";
+
+/// The error for a connection whose first bytes are not a TLS record.
+pub fn not_a_handshake() -> io::Error {
+    let error = rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType);
+    io::Error::new(io::ErrorKind::InvalidData, error)
+}
+
+fn certificate_text(reason: &CertificateError) -> String {
+    let seconds = |time: &UnixTime| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
+    let reason = match reason {
+        CertificateError::NotValidForNameContext { .. } | CertificateError::NotValidForName => {
+            return "client certificate authentication failed".to_owned();
+        }
+        CertificateError::Revoked => return "transport: certificate revoked".to_owned(),
+        CertificateError::UnknownIssuer => Distrust::UnknownAuthority(None),
+        CertificateError::UnhandledCriticalExtension => Distrust::UnhandledCriticalExtension,
+        CertificateError::ExpiredContext { time, not_after } => Distrust::Expired {
+            now: seconds(time),
+            not_after: seconds(not_after),
+        },
+        CertificateError::NotValidYetContext { time, not_before } => Distrust::NotValidYet {
+            now: seconds(time),
+            not_before: seconds(not_before),
+        },
+        CertificateError::Other(reason) => Distrust::Unfit(reason.to_string()),
+        other => Distrust::Unfit(other.to_string()),
+    };
+    format!("tls: failed to verify certificate: x509: {reason}")
+}
+
+fn incompatible_text(reason: &PeerIncompatible) -> String {
+    match reason {
+        PeerIncompatible::NoCipherSuitesInCommon => {
+            "tls: no cipher suite supported by both client and server".to_owned()
+        }
+        PeerIncompatible::Tls12NotOffered
+        | PeerIncompatible::Tls12NotOfferedOrEnabled
+        | PeerIncompatible::Tls13RequiredForQuic
+        | PeerIncompatible::SupportedVersionsExtensionRequired => {
+            "tls: client offered only unsupported versions".to_owned()
+        }
+        other => format!("tls: {other:?}"),
+    }
+}
+
+/// Go's names of the alerts that a peer may send during a handshake.
+fn alert_text(alert: AlertDescription) -> String {
+    let text = match alert {
+        AlertDescription::HandshakeFailure => "handshake failure",
+        AlertDescription::BadCertificate => "bad certificate",
+        AlertDescription::UnsupportedCertificate => "unsupported certificate",
+        AlertDescription::CertificateRevoked => "revoked certificate",
+        AlertDescription::CertificateExpired => "expired certificate",
+        AlertDescription::CertificateUnknown => "unknown certificate",
+        AlertDescription::UnknownCA => "unknown certificate authority",
+        AlertDescription::AccessDenied => "access denied",
+        AlertDescription::DecodeError => "error decoding message",
+        AlertDescription::DecryptError => "error decrypting message",
+        AlertDescription::ProtocolVersion => "protocol version not supported",
+        AlertDescription::InternalError => "internal error",
+        AlertDescription::UserCanceled => "user canceled",
+        AlertDescription::UnrecognisedName => "unrecognized name",
+        AlertDescription::CertificateRequired => "certificate required",
+        AlertDescription::NoApplicationProtocol => "no application protocol",
+        other => return format!("alert({})", u8::from(other)),
+    };
+    text.to_owned()
+}

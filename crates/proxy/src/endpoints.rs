@@ -1,0 +1,63 @@
+//! The endpoints that DNS lists.
+
+use etcd_cli::Flags;
+use etcd_client::{Endpoint, TlsOptions, discover_records, probe};
+use etcd_platform::logging::List;
+use etcd_platform::net::{Resolver, ServiceRecord};
+
+/// Endpoints that DNS lists, with their records; none without `--discovery-srv`. Unless insecure ones are accepted, only
+/// those count that prove who they are.
+pub(super) async fn discover(
+    flags: &Flags,
+    cacert: &str,
+) -> Result<Vec<(String, ServiceRecord)>, String> {
+    let domain = flags.text("discovery-srv");
+    if domain.is_empty() {
+        return Ok(Vec::new());
+    }
+    let suffix = flags.text("discovery-srv-name");
+    let listed = discover_records(&Resolver::of_system()?, &domain, &suffix).await;
+    let listed = listed.map_err(|error| error.to_string())?;
+    tracing::info!(
+        "srv-server" = domain,
+        endpoints = %List(&urls(&listed)),
+        "discovered cluster from SRV"
+    );
+    if flags.bool("insecure-discovery") {
+        return Ok(listed);
+    }
+    let tls = TlsOptions {
+        cacert: cacert.to_owned(),
+        server_name: domain.clone(),
+        ..TlsOptions::default()
+    };
+    let tls = tls.load().map_err(|error| error.to_string())?;
+    let mut valid = Vec::new();
+    for (url, record) in listed {
+        let found = match url.starts_with("https://") {
+            true => probe(&Endpoint::parse(&url), tls.as_deref()).await,
+            false => Default::default(),
+        };
+        let distrust = found.distrust.map(|distrust| distrust.to_string());
+        let unencrypted = (found.speaks_tls != Some(true)).then(|| "no TLS".to_owned());
+        match found.unreachable.or(distrust).or(unencrypted) {
+            None => valid.push((url, record)),
+            Some(error) => tracing::warn!(
+                "srv-server" = domain,
+                endpoint = url,
+                error,
+                "failed to validate discovered endpoints"
+            ),
+        }
+    }
+    tracing::info!(
+        "srv-server" = domain,
+        endpoints = %List(&urls(&valid)),
+        "using validated discovered SRV endpoints"
+    );
+    Ok(valid)
+}
+
+fn urls(listed: &[(String, ServiceRecord)]) -> Vec<String> {
+    listed.iter().map(|(url, _)| url.clone()).collect()
+}

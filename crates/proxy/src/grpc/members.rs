@@ -1,0 +1,156 @@
+//! The proxies that clients are told about in place of the cluster's members, so that they stay with them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::encoded::Encoded;
+use super::namespace::Namespace;
+use etcd_base::pb::etcdserverpb::{Member, MemberListResponse, PutRequest, RangeRequest};
+use etcd_client::{Client, Error, Session, prefix_end};
+
+/// Pause before a lost registration is renewed.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Time limit for looking up the others.
+const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) struct Members {
+    /// `--advertise-client-url`; empty: clients see the cluster's members.
+    pub(super) advertised: String,
+    /// The key below which all proxies register, as the cluster knows it.
+    pub(super) registry: Option<Bytes>,
+    pub(super) host_name: String,
+    pub(super) client: Client,
+}
+
+/// A registration, in the format of etcd's naming library.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Registration {
+    op: u8,
+    addr: String,
+    /// JSON in JSON.
+    metadata: String,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Metadata {
+    name: String,
+}
+
+impl Members {
+    /// `prefix`: see `--resolver-prefix`; may be empty.
+    pub(super) fn new(
+        client: Client,
+        advertised: String,
+        prefix: &str,
+        namespace: &Namespace,
+    ) -> Self {
+        let registry = (!prefix.is_empty()).then(|| {
+            let key = Bytes::from(format!("{prefix}/"));
+            namespace.range(&key, &Bytes::new()).0
+        });
+        let host_name = nix::unistd::gethostname().unwrap_or_default();
+        Self {
+            advertised,
+            registry,
+            host_name: host_name.to_string_lossy().into_owned(),
+            client,
+        }
+    }
+
+    /// Whether clients see proxies.
+    pub(super) fn are_proxies(&self) -> bool {
+        !self.advertised.is_empty()
+    }
+
+    /// All registered proxies, or only this one.
+    pub(super) async fn list(&self) -> Result<Encoded, Status> {
+        let mut members = self.registered().await.unwrap_or_default();
+        if members.is_empty() {
+            members.push(member(self.host_name.clone(), self.advertised.clone()));
+        }
+        let response = MemberListResponse {
+            header: None,
+            members,
+        };
+        Ok(Encoded(response.encode_to_vec().into()))
+    }
+
+    async fn registered(&self) -> Result<Vec<Member>, Error> {
+        let Some(registry) = &self.registry else {
+            return Ok(Vec::new());
+        };
+        let request = RangeRequest {
+            key: registry.clone(),
+            range_end: prefix_end(registry).into(),
+            serializable: true,
+            ..Default::default()
+        };
+        let deadline = Some(Instant::now() + LOOK_UP_TIMEOUT);
+        let found = self.client.range(request, deadline).await?.kvs.into_iter();
+        let registrations = found.filter_map(|pair| {
+            let registration: Registration = serde_json::from_slice(&pair.fields().value).ok()?;
+            let metadata = serde_json::from_str(&registration.metadata);
+            let Metadata { name } = metadata.unwrap_or_default();
+            Some(member(name, registration.addr))
+        });
+        Ok(registrations.collect())
+    }
+
+    /// Keeps this proxy registered.
+    pub(super) async fn register(&self, ttl_seconds: i64) {
+        let Some(registry) = &self.registry else {
+            return;
+        };
+        loop {
+            match self.register_once(registry, ttl_seconds).await {
+                Ok(session) => {
+                    tracing::info!(
+                        addr = self.advertised,
+                        "lease-ttl" = ttl_seconds,
+                        "registered session with lease"
+                    );
+                    session.lost().await;
+                    tracing::warn!("session expired; possible network partition or server restart");
+                    tracing::warn!("creating a new session to rejoin");
+                }
+                Err(error) => tracing::warn!(%error, "failed to create a session"),
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn register_once(&self, registry: &[u8], ttl_seconds: i64) -> Result<Session, Error> {
+        let session = Session::start(&self.client, ttl_seconds).await?;
+        let metadata = Metadata {
+            name: self.host_name.clone(),
+        };
+        let text = |error: serde_json::Error| Error::Local(error.to_string());
+        let registration = Registration {
+            op: 0,
+            addr: self.advertised.clone(),
+            metadata: serde_json::to_string(&metadata).map_err(text)?,
+        };
+        let put = PutRequest {
+            key: [registry, self.advertised.as_bytes()].concat().into(),
+            value: serde_json::to_vec(&registration).map_err(text)?.into(),
+            lease: session.lease(),
+            ..Default::default()
+        };
+        self.client.put(put, None).await?;
+        Ok(session)
+    }
+}
+
+fn member(name: String, client_url: String) -> Member {
+    Member {
+        name,
+        client_ur_ls: vec![client_url],
+        ..Default::default()
+    }
+}

@@ -1,0 +1,313 @@
+//! `etcd grpc-proxy start`: many clients share a few connections to the cluster.
+//!
+//! Calls are passed on as they are (`upstream`), with the caller's token, and responses come back with their codes. What the
+//! proxy has to look into is in `routes`: watches, which clients share (`watch`), and keys, if clients see a part of them
+//! only (`namespace`) or responses must not get older (`ordering`).
+//!
+//! The name in a client's certificate cannot be passed on: etcd's protocol has no place for it. So users need tokens, and
+//! the proxy's own certificate may have no name.
+//!
+//! Deliberately absent: state. A proxy can be stopped at any time, and clients go on at another.
+
+mod encoded;
+mod kv;
+mod leasing;
+mod members;
+mod namespace;
+mod ordering;
+mod pages;
+mod pool;
+mod routes;
+mod services;
+mod settings;
+mod upstream;
+mod watch;
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::{Request, Version};
+use http_body_util::Either;
+use hyper::body::Incoming;
+
+use super::endpoints::discover;
+use super::process::descriptors_max;
+use etcd_base::pb::etcdserverpb::MemberListRequest;
+use etcd_cli::Flags;
+use etcd_client::log::Logger;
+use etcd_client::{Client, ClientConfig, Credentials, Endpoint};
+use etcd_member::gateway::{Backend, json_api};
+use etcd_member::http::client_endpoints::JsonApi;
+use etcd_member::http::{CorsHeaders, Places, RemoteEnd, Serving, bind, serve_requests};
+use etcd_platform::logging::List;
+use etcd_platform::net::reply::Reply;
+use etcd_platform::net::{Address, HttpClient, HttpOptions, Resolver};
+use etcd_platform::systemd::Notifier;
+use kv::Kv;
+use leasing::Leasing;
+use members::Members;
+use ordering::HighWaterMark;
+use pages::Pages;
+use pool::Pool;
+use services::Services;
+use settings::Listen;
+use upstream::Upstream;
+
+/// Time limit for logging in, which the proxy does not do, and for connecting to members' pages.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// One in this many file descriptors is kept for the connections of the [`Pool`].
+const UPSTREAM_SHARE: usize = 8;
+
+/// Runs the proxy. Returns why it cannot.
+pub(super) fn start(flags: Flags) -> Pin<Box<dyn Future<Output = String> + Send>> {
+    Box::pin(async move {
+        match run(&flags).await {
+            Err(reason) => reason,
+            Ok(never) => match never {},
+        }
+    })
+}
+
+async fn run(flags: &Flags) -> Result<Infallible, String> {
+    settings::check(flags)?;
+    let listen = settings::listen(flags)?;
+    let bound =
+        bind(&resolved(&listen.address).await?, false).map_err(|error| error.to_string())?;
+    tracing::info!(
+        address = listen.text,
+        "listening for gRPC proxy client requests"
+    );
+    let endpoints = endpoints(flags).await?;
+    let client = connect(flags, endpoints.clone()).await?;
+    let namespace = settings::namespace(flags);
+    let limit = |name| usize::try_from(flags.int(name)).unwrap_or(usize::MAX);
+    let upstream = Arc::new(Upstream {
+        client: client.clone(),
+        streams: Pool::new(client.clone()),
+        send_bytes_max: limit("max-send-bytes"),
+        receive_bytes_max: limit("max-recv-bytes"),
+    });
+    let notes = flags.bytes("experimental-leasing-prefix");
+    let leasing = (!notes.is_empty()).then(|| {
+        tracing::warn!(
+            "--experimental-leasing-prefix only makes writes wait for proxies that own keys; this proxy owns none and \
+             forwards all reads"
+        );
+        Leasing {
+            upstream: upstream.clone(),
+            notes: namespace.range(&notes.into(), &Bytes::new()).0,
+            namespace: namespace.0.clone(),
+        }
+    });
+    let is_ordered = flags.bool("experimental-serializable-ordering");
+    let kv = Kv {
+        upstream,
+        leasing,
+        ordering: is_ordered.then(HighWaterMark::default),
+        namespace,
+    };
+    let members = Arc::new(Members::new(
+        client.clone(),
+        flags.text("advertise-client-url"),
+        &flags.text("resolver-prefix"),
+        &kv.namespace,
+    ));
+    let ttl_seconds = flags.int("resolver-ttl");
+    let registered = members.clone();
+    tokio::spawn(async move { registered.register(ttl_seconds).await });
+    let interval = flags.duration("endpoints-auto-sync-interval");
+    if !interval.is_zero() {
+        tokio::spawn(follow_members(kv.upstream.clone(), interval));
+    }
+    let logs_calls = flags.bool("experimental-enable-grpc-logging");
+    let services = Services::new(kv, members, logs_calls);
+    let pages = Arc::new(pages(flags, client, &endpoints)?);
+    serve(bound, listen, services, pages)?;
+    tracing::info!(address = flags.text("listen-addr"), "started gRPC proxy");
+    Notifier::default().ready();
+    std::future::pending().await
+}
+
+/// Listeners take IP addresses only.
+async fn resolved(address: &Address) -> Result<Address, String> {
+    let Address::Tcp(host, port) = address else {
+        return Ok(address.clone());
+    };
+    if host.is_empty() {
+        return Ok(Address::Tcp("0.0.0.0".to_owned(), *port));
+    }
+    let found = Resolver::of_system()?.addresses(host).await;
+    let found = found.map_err(|reason| format!("listen tcp: {reason}"))?;
+    let host = found
+        .first()
+        .map_or_else(|| host.clone(), ToString::to_string);
+    Ok(Address::Tcp(host, *port))
+}
+
+async fn endpoints(flags: &Flags) -> Result<Vec<String>, String> {
+    let found = discover(flags, &flags.text("cacert")).await?;
+    if !found.is_empty() {
+        return Ok(found.into_iter().map(|(url, _)| url).collect());
+    }
+    let given = flags.list("endpoints").into_iter();
+    Ok(given.map(|endpoint| endpoint.trim().to_owned()).collect())
+}
+
+async fn connect(flags: &Flags, endpoints: Vec<String>) -> Result<Client, String> {
+    let tls = settings::cluster_tls(flags)?;
+    if tls.insecure_skip_verify {
+        tracing::warn!(
+            "--insecure-skip-tls-verify was given, this grpc proxy process skips authentication of etcd server TLS \
+             certificates. This option should be enabled only for testing purposes."
+        );
+    }
+    let client = Client::connect(ClientConfig {
+        endpoints,
+        dial_timeout: DIAL_TIMEOUT,
+        keepalive_time: flags.duration("dial-keepalive-time"),
+        keepalive_timeout: flags.duration("dial-keepalive-timeout"),
+        request_bytes_max: ClientConfig::REQUEST_BYTES_MAX,
+        response_bytes_max: ClientConfig::RESPONSE_BYTES_MAX,
+        proxies: None,
+        tls: tls.load().map_err(|error| error.to_string())?,
+        credentials: Credentials::None,
+        logger: Logger::silent(),
+    });
+    client.await.map_err(|error| error.to_string())
+}
+
+/// Goes on with the endpoints that the members of the cluster advertise.
+async fn follow_members(upstream: Arc<Upstream>, interval: Duration) {
+    let mut known = Vec::new();
+    loop {
+        tokio::time::sleep(interval).await;
+        let deadline = Some(tokio::time::Instant::now() + DIAL_TIMEOUT);
+        let request = MemberListRequest { linearizable: true };
+        let listed = match upstream.client.member_list(request, deadline).await {
+            Ok(listed) => listed.members,
+            Err(error) => {
+                tracing::info!(%error, "Auto sync endpoints failed.");
+                continue;
+            }
+        };
+        let of_members = listed.into_iter().filter(|member| !member.is_learner);
+        let mut found: Vec<_> = of_members.flat_map(|member| member.client_ur_ls).collect();
+        found.sort_unstable();
+        if !found.is_empty() && found != known {
+            tracing::info!(endpoints = %List(&found), "resolved endpoints of the cluster");
+            upstream.streams.set_endpoints(&found);
+            known = found;
+        }
+    }
+}
+
+fn pages(flags: &Flags, client: Client, endpoints: &[String]) -> Result<Pages, String> {
+    let tls = settings::cluster_tls(flags)?;
+    let tls = tls.load().map_err(|error| error.to_string())?;
+    let members = endpoints.iter().filter_map(|endpoint| {
+        let endpoint = Endpoint::parse(endpoint);
+        let is_tls = endpoint.tls(tls.clone()).is_ok_and(|tls| tls.is_some());
+        endpoint.url(is_tls).ok()
+    });
+    Ok(Pages {
+        client,
+        members: members.collect(),
+        http: HttpClient::new(HttpOptions {
+            tls,
+            dial_timeout: DIAL_TIMEOUT,
+            pause_max: DIAL_TIMEOUT,
+            ..Default::default()
+        }),
+        profiles: flags.bool("enable-pprof"),
+    })
+}
+
+fn serve(
+    bound: etcd_member::http::Bound,
+    listen: Listen,
+    services: Services,
+    pages: Arc<Pages>,
+) -> Result<(), String> {
+    let places = descriptors_max().div_ceil(UPSTREAM_SHARE) * (UPSTREAM_SHARE - 1);
+    let serving = Serving::new(Places {
+        clients: places,
+        metrics: places,
+        peers: 0,
+    });
+    if let Some(tls) = &listen.tls {
+        tokio::spawn(tls.clone().follow());
+    }
+    if let Some(url) = &listen.metrics {
+        let address = url.address()?;
+        let bound = bind(&address, false).map_err(|error| error.to_string())?;
+        tracing::info!(address = %url, "gRPC proxy listening for metrics");
+        let (tls, pages) = (listen.tls.clone().filter(|_| url.is_tls()), pages.clone());
+        serve_requests(
+            bound,
+            &serving,
+            tls,
+            listen.http2.clone(),
+            move |_, request| {
+                let pages = pages.clone();
+                async move { pages.answer(&request).await }
+            },
+        );
+    }
+    let calls = services.clone();
+    let json = Arc::new(json_api(Backend {
+        message_bytes_max: services.message_bytes_max(),
+        call: Box::new(move |remote, _, request| calls.call(remote, request)),
+        calls_max: listen.http2.concurrent_streams_max,
+        certificates_name_users: Box::new(|| false),
+    }));
+    let access = listen.access;
+    let answer = move |remote: &Arc<RemoteEnd>, request: Request<Incoming>| {
+        let content_type = request.headers().get(CONTENT_TYPE);
+        let is_grpc = request.version() == Version::HTTP_2
+            && content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
+        let running = match is_grpc {
+            true => Either::Left(services.call(remote.address, request)),
+            false => Either::Right(Box::pin(page(
+                access.check(&request, remote),
+                json.clone(),
+                pages.clone(),
+                remote.clone(),
+                request,
+            ))),
+        };
+        async move {
+            match running {
+                Either::Left(call) => call.await.map(Either::Left),
+                Either::Right(page) => page.await.map(Either::Right),
+            }
+        }
+    };
+    serve_requests(bound, &serving, listen.tls, listen.http2, answer);
+    Ok(())
+}
+
+/// Everything that is not gRPC.
+async fn page(
+    admitted: Result<CorsHeaders, Reply>,
+    json: Arc<JsonApi>,
+    pages: Arc<Pages>,
+    remote: Arc<RemoteEnd>,
+    request: Request<Incoming>,
+) -> Reply {
+    let cors = match admitted {
+        Ok(cors) => cors,
+        Err(refusal) => return refusal,
+    };
+    let path = request.uri().path();
+    let is_json = path.starts_with("/v3/") || path.starts_with("/v3beta/");
+    let mut reply = match is_json {
+        true => json(remote, request).await,
+        false => pages.answer(&request).await,
+    };
+    cors.apply(reply.headers_mut());
+    reply
+}

@@ -1,0 +1,123 @@
+//! The HTTP pages of the proxy: its own health and metrics, and those of the cluster.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::{Method, Request, StatusCode};
+use serde_json::json;
+use tokio::time::Instant;
+
+use etcd_base::pb::etcdserverpb::WatchCreateRequest;
+use etcd_client::{Client, text};
+use etcd_member::http::scrape_metrics;
+use etcd_platform::logging::List;
+use etcd_platform::metrics;
+use etcd_platform::net::reply::{self, Reply, error, method_not_allowed, not_found};
+use etcd_platform::net::{HttpClient, Url};
+
+/// Time limit for the read of a health check, and for its watch.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
+/// Interval for asking whether the watch has begun.
+const PROGRESS_PAUSE: Duration = Duration::from_millis(100);
+/// Maximum size of a member's page.
+const PAGE_BYTES_MAX: usize = 64 << 20;
+/// The key that health checks read.
+const HEALTH_KEY: &[u8] = b"a";
+
+pub(super) struct Pages {
+    /// For the cluster.
+    pub(super) client: Client,
+    pub(super) http: HttpClient,
+    /// The members, one of which is asked for its pages.
+    pub(super) members: Vec<Url>,
+    /// Whether to serve `/debug/pprof/`.
+    pub(super) profiles: bool,
+}
+
+impl Pages {
+    pub(super) async fn answer<B>(&self, request: &Request<B>) -> Reply {
+        match request.uri().path() {
+            // Clients of the JSON API look at the version first.
+            path @ ("/metrics" | "/version") => self.member_page(path).await,
+            "/proxy/metrics" => scrape_metrics(request),
+            "/health" => health(request, read(&self.client)).await,
+            "/proxy/health" => health(request, read_and_watch(&self.client)).await,
+            path if path.starts_with("/debug/pprof/") && self.profiles => {
+                etcd_member::http::profiles(request.uri()).await
+            }
+            _ => not_found(),
+        }
+    }
+
+    /// A page of the first member that responds.
+    async fn member_page(&self, path: &str) -> Reply {
+        let mut reason = String::new();
+        for member in &self.members {
+            match self.http.get(member, path, PAGE_BYTES_MAX).await {
+                Ok(response) => {
+                    let (head, body) = response.into_parts();
+                    let content_type = head.headers.get(CONTENT_TYPE).cloned();
+                    let mut reply = reply::ok(content_type.unwrap_or(reply::PLAIN_TEXT), body);
+                    *reply.status_mut() = head.status;
+                    return reply;
+                }
+                Err(error) => reason = error.to_string(),
+            }
+        }
+        tracing::warn!(members = %List(&self.members), path, error = reason, "no member responds");
+        error(StatusCode::INTERNAL_SERVER_ERROR, reason)
+    }
+}
+
+/// What clients of the proxy need. That they can reach it is shown by the request for this page.
+async fn read_and_watch(client: &Client) -> Result<(), String> {
+    read(client).await?;
+    let watching = async {
+        let stream = client.watch_stream(false);
+        let create = WatchCreateRequest {
+            key: Bytes::from_static(HEALTH_KEY),
+            ..Default::default()
+        };
+        let mut watcher = stream.watch(create).await;
+        loop {
+            // Only answered once the watch has begun.
+            stream.request_progress().await;
+            let next = tokio::time::timeout(PROGRESS_PAUSE, watcher.next()).await;
+            if next.is_ok() {
+                return;
+            }
+        }
+    };
+    let watched = tokio::time::timeout(WATCH_TIMEOUT, watching).await;
+    watched.map_err(|_| "WATCH TIMEOUT".to_owned())
+}
+
+/// A linearizable read. Without a user it may be refused, which also shows that the cluster works.
+async fn read(client: &Client) -> Result<(), String> {
+    let deadline = Some(Instant::now() + READ_TIMEOUT);
+    match client.get(HEALTH_KEY, deadline).await {
+        Err(error) if !error.is(text::PERMISSION_DENIED) && !error.is(text::USER_EMPTY) => {
+            Err(format!("GET ERROR:{error}"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The response in the format of a member's `/health`.
+async fn health<B>(request: &Request<B>, check: impl Future<Output = Result<(), String>>) -> Reply {
+    if request.method() != Method::GET {
+        return method_not_allowed(Some("GET"));
+    }
+    let checked = check.await;
+    let reason = checked.as_ref().err().map_or("", String::as_str);
+    let output = json!({ "health": checked.is_ok().to_string(), "reason": reason }).to_string();
+    if checked.is_ok() {
+        metrics::global().health_success.inc();
+        return reply::ok(reply::PLAIN_TEXT, output);
+    }
+    metrics::global().health_failures.inc();
+    tracing::warn!(output, "status-code" = 503, "/health error");
+    error(StatusCode::SERVICE_UNAVAILABLE, output)
+}

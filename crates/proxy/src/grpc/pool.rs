@@ -1,0 +1,49 @@
+//! Connections for streams, whose clients may stop reading.
+//!
+//! Unread streams use up what a connection has in common: its flow-control window, and the member's limit on concurrent long
+//! reads. With few enough of them on each connection, neither runs out.
+
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+
+use etcd_client::Client;
+
+/// Half of a member's limit on long reads.
+const STREAMS_PER_CONNECTION_MAX: usize = 64;
+
+pub(super) struct Pool {
+    /// Also used for unary calls, and never closed.
+    first: Arc<Client>,
+    /// Each stream holds a reference; the last one closes the connections.
+    clients: Mutex<Vec<Weak<Client>>>,
+}
+
+impl Pool {
+    pub(super) fn new(client: Client) -> Self {
+        let first = Arc::new(client);
+        Self {
+            clients: Mutex::new(vec![Arc::downgrade(&first)]),
+            first,
+        }
+    }
+
+    /// A client for one more stream.
+    pub(super) fn get(&self) -> Arc<Client> {
+        let mut clients = self.clients.lock();
+        clients.retain(|client| client.strong_count() > 0);
+        let mut with_room =
+            (clients.iter()).filter(|it| it.strong_count() < STREAMS_PER_CONNECTION_MAX);
+        with_room.find_map(Weak::upgrade).unwrap_or_else(|| {
+            let client = Arc::new(self.first.with_own_connections());
+            clients.push(Arc::downgrade(&client));
+            client
+        })
+    }
+
+    pub(super) fn set_endpoints(&self, endpoints: &[String]) {
+        for client in self.clients.lock().iter().filter_map(Weak::upgrade) {
+            client.set_endpoints(endpoints);
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! What the flags say, checked in etcd's order and words.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::namespace::Namespace;
+use etcd_base::go::quote;
+use etcd_cli::Flags;
+use etcd_client::TlsOptions;
+use etcd_member::http::{Access, Http2Settings};
+use etcd_platform::net::{Address, Url};
+use etcd_platform::tls::{self, Protocol, Version};
+
+/// How clients are served.
+pub(super) struct Listen {
+    pub(super) address: Address,
+    /// `--listen-addr` as it was given.
+    pub(super) text: String,
+    pub(super) tls: Option<Arc<tls::Server>>,
+    pub(super) metrics: Option<Url>,
+    pub(super) http2: Http2Settings,
+    /// Who may use anything but gRPC.
+    pub(super) access: Access,
+}
+
+/// Checks that need neither files nor a network.
+pub(super) fn check(flags: &Flags) -> Result<(), String> {
+    let (prefix, ttl) = (flags.text("resolver-prefix"), flags.int("resolver-ttl"));
+    if !prefix.is_empty() && ttl < 1 {
+        return Err(format!("invalid resolver-ttl {ttl}"));
+    }
+    if prefix.is_empty() && ttl > 0 {
+        return Err(format!("invalid resolver-prefix {}", quote(&prefix)));
+    }
+    let advertised = flags.text("advertise-client-url");
+    if !prefix.is_empty() && advertised.is_empty() {
+        return Err(format!(
+            "invalid advertise-client-url {}",
+            quote(&advertised)
+        ));
+    }
+    if flags.bool("auto-tls") && flags.uint("self-signed-cert-validity") == 0 {
+        return Err("selfSignedCertValidity is invalid,it should be greater than 0".to_owned());
+    }
+    protocol(flags).map(drop)
+}
+
+fn protocol(flags: &Flags) -> Result<Protocol, String> {
+    let (min, max) = (flags.text("tls-min-version"), flags.text("tls-max-version"));
+    let version = |flag: &str, text: &str| match text {
+        "" => Ok(None),
+        "TLS1.2" => Ok(Some(Version::Tls12)),
+        "TLS1.3" => Ok(Some(Version::Tls13)),
+        text => Err(format!(
+            "{flag} is invalid: unexpected TLS version {} (must be one of: TLS1.2, TLS1.3)",
+            quote(text)
+        )),
+    };
+    let version_min = version("tls-min-version", &min)?.unwrap_or_default();
+    let version_max = version("tls-max-version", &max)?;
+    if version_max.is_some_and(|version_max| version_min > version_max) {
+        return Err(format!(
+            "min version ({min}) is greater than max version ({max})"
+        ));
+    }
+    let cipher_suites = flags.list("listen-cipher-suites");
+    if version_min == Version::Tls13 && !cipher_suites.is_empty() {
+        return Err("cipher suites cannot be configured when only TLS1.3 is enabled".to_owned());
+    }
+    for suite in &cipher_suites {
+        tls::check_cipher_suite(suite).map_err(|error| error.to_string())?;
+    }
+    Ok(Protocol {
+        cipher_suites,
+        version_min,
+        version_max,
+    })
+}
+
+pub(super) fn listen(flags: &Flags) -> Result<Listen, String> {
+    let text = flags.text("listen-addr");
+    let address = Address::parse(&text).map_err(|reason| format!("listen tcp: {reason}"))?;
+    let metrics = match flags.text("metrics-addr").as_str() {
+        "" => None,
+        url => Some(Url::parse(url).map_err(|reason| format!("cannot parse {url:?}: {reason}"))?),
+    };
+    let interval = flags.duration("grpc-keepalive-interval");
+    let timeout = flags.duration("grpc-keepalive-timeout");
+    Ok(Listen {
+        tls: listen_tls(flags, &address)?,
+        address,
+        text,
+        metrics,
+        access: Access::new(&flags.list("host-whitelist"), &flags.list("cors")),
+        http2: Http2Settings {
+            concurrent_streams_max: u32::try_from(flags.uint("max-concurrent-streams"))
+                .unwrap_or(u32::MAX),
+            keepalive_interval: Some(interval).filter(|interval| !interval.is_zero()),
+            keepalive_timeout: match timeout {
+                Duration::ZERO => Duration::from_secs(20),
+                timeout => timeout,
+            },
+        },
+    })
+}
+
+fn listen_tls(flags: &Flags, address: &Address) -> Result<Option<Arc<tls::Server>>, String> {
+    let file =
+        |name| Some(PathBuf::from(flags.text(name))).filter(|path| !path.as_os_str().is_empty());
+    let (cert, key, ca) = (file("cert-file"), file("key-file"), file("trusted-ca-file"));
+    let (cert_file, key_file) = match (cert, key) {
+        (None, None) if ca.is_none() && !flags.bool("auto-tls") => return Ok(None),
+        (None, None) if ca.is_none() => {
+            let directory = PathBuf::from(flags.text("data-dir")).join("fixtures/proxy");
+            let years = u32::try_from(flags.uint("self-signed-cert-validity"));
+            let hosts = [address.server_name().to_owned()];
+            let made = tls::self_signed(&directory, &hosts, years.unwrap_or(u32::MAX), true);
+            let made = made.map_err(|error| error.to_string())?;
+            (made.cert_file, made.key_file)
+        }
+        (cert, key) => (cert.unwrap_or_default(), key.unwrap_or_default()),
+    };
+    let empty = |path: &PathBuf| path.as_os_str().is_empty();
+    if empty(&cert_file) || empty(&key_file) {
+        let error = tls::TlsError::HalfPair {
+            cert: cert_file,
+            key: key_file,
+        };
+        return Err(error.to_string());
+    }
+    let server = tls::Server::load(tls::ServerOptions {
+        usage: "client",
+        cert_file,
+        key_file,
+        client_cert_auth: ca.is_some(),
+        trusted_ca_file: ca,
+        crl_file: file("client-crl-file"),
+        protocol: protocol(flags)?,
+        ..Default::default()
+    });
+    server.map(Some).map_err(|error| error.to_string())
+}
+
+/// TLS towards the cluster. A certificate with a name would make all clients the user of that name.
+pub(super) fn cluster_tls(flags: &Flags) -> Result<TlsOptions, String> {
+    let cert = flags.text("cert");
+    if !cert.is_empty() {
+        let file = std::fs::read(&cert)
+            .map_err(|error| format!("open {cert}: {}", etcd_base::go::os_error_text(&error)))?;
+        // What is wrong with a file is found when it is used.
+        let found = tls::certificate(&file).ok();
+        let name = found.and_then(|found| tls::common_name(&found.item));
+        if let Some(name) = name.filter(|name| !name.is_empty()) {
+            return Err(format!("cert has non empty Common Name ({name}): {cert}"));
+        }
+    }
+    Ok(TlsOptions {
+        cert,
+        key: flags.text("key"),
+        cacert: flags.text("cacert"),
+        server_name: String::new(),
+        insecure_transport: true,
+        insecure_skip_verify: flags.bool("insecure-skip-tls-verify"),
+    })
+}
+
+pub(super) fn namespace(flags: &Flags) -> Namespace {
+    Namespace(Bytes::from(flags.bytes("namespace")))
+}

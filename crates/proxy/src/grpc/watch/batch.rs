@@ -1,0 +1,271 @@
+//! Events of one response, encoded once for all watchers.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int64};
+
+use etcd_base::pb::etcdserverpb::WatchResponse;
+use etcd_base::pb::{Event, KeyValue};
+use etcd_member::rpc::wire::Outgoing;
+
+/// Field numbers of `WatchResponse`.
+const HEADER: u32 = 1;
+const WATCH_ID: u32 = 2;
+const FRAGMENT: u32 = 7;
+const EVENTS: u32 = 11;
+
+/// Size of a `fragment` field that is set.
+const FRAGMENT_BYTES: usize = 2;
+/// Responses that are larger are split for watchers that support it, as by the server.
+const RESPONSE_BYTES_MAX: usize = 2 << 20;
+
+pub(super) struct Batch {
+    /// The header as a field of every response.
+    header_field: Bytes,
+    changes: Vec<Change>,
+    /// Memory for it all.
+    pub(super) bytes: usize,
+}
+
+struct Change {
+    revision: i64,
+    /// The event as a field of a response, with and without the pair before it.
+    whole: Bytes,
+    plain: Bytes,
+}
+
+/// What a watcher wants to know.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Wishes {
+    pub(super) watch_id: i64,
+    /// The first revision.
+    pub(super) next: i64,
+    pub(super) previous_pair: bool,
+    pub(super) fragments: bool,
+}
+
+impl Batch {
+    /// `None` if the response has no events. Keys lose the first `prefix_bytes`.
+    pub(super) fn new(response: WatchResponse, prefix_bytes: usize) -> Option<Self> {
+        let header = response.header.unwrap_or_default();
+        let change = |event: Event| change(event, prefix_bytes);
+        let changes: Vec<_> = response.events.into_iter().map(change).collect();
+        let bytes = changes.iter().map(Change::bytes).sum();
+        (!changes.is_empty()).then(|| Self {
+            header_field: field(HEADER, &header),
+            changes,
+            bytes,
+        })
+    }
+
+    /// The revision of its first event.
+    pub(super) fn first(&self) -> i64 {
+        self.changes.first().map_or(0, |change| change.revision)
+    }
+
+    /// The revision of its last event. All events of a revision are in the same batch.
+    pub(super) fn last(&self) -> i64 {
+        self.changes.last().map_or(0, |change| change.revision)
+    }
+
+    pub(super) fn events(&self) -> usize {
+        self.changes.len()
+    }
+
+    /// Writes the response for a watcher, if it has events for it.
+    pub(super) fn write(&self, wishes: &Wishes, out: &mut Outgoing) {
+        let wanted = self
+            .changes
+            .iter()
+            .filter(|change| change.revision >= wishes.next);
+        let wanted: Vec<&Bytes> = wanted
+            .map(|change| match wishes.previous_pair {
+                true => &change.whole,
+                false => &change.plain,
+            })
+            .collect();
+        let mut rest = &wanted[..];
+        while !rest.is_empty() {
+            let mut bytes = self.header_field.len();
+            let fits = |event: &&&Bytes| {
+                let is_first = bytes == self.header_field.len();
+                bytes += event.len();
+                is_first || bytes < RESPONSE_BYTES_MAX
+            };
+            let count = match wishes.fragments {
+                true => rest.iter().take_while(fits).count(),
+                false => rest.len(),
+            };
+            let (piece, more) = rest.split_at(count);
+            self.write_response(wishes.watch_id, piece, !more.is_empty(), out);
+            rest = more;
+        }
+    }
+
+    fn write_response(&self, id: i64, events: &[&Bytes], has_more: bool, out: &mut Outgoing) {
+        let id_bytes = match id {
+            0 => 0,
+            id => int64::encoded_len(WATCH_ID, &id),
+        };
+        let flag_bytes = if has_more { FRAGMENT_BYTES } else { 0 };
+        let events_bytes: usize = events.iter().map(|event| event.len()).sum();
+        let length = self.header_field.len() + id_bytes + flag_bytes + events_bytes;
+        out.encoded(length, |buffer| {
+            buffer.put_slice(&self.header_field);
+            if id != 0 {
+                int64::encode(WATCH_ID, &id, buffer);
+            }
+            if has_more {
+                encode_key(FRAGMENT, WireType::Varint, buffer);
+                buffer.put_u8(1);
+            }
+            events.iter().for_each(|event| buffer.put_slice(event));
+        });
+    }
+}
+
+impl Change {
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.whole.len() + self.plain.len()
+    }
+}
+
+fn change(event: Event, prefix_bytes: usize) -> Change {
+    let mut event = event.into_fields();
+    let without_prefix = |pair: KeyValue| {
+        let mut pair = pair.into_fields();
+        pair.key = pair.key.slice(prefix_bytes.min(pair.key.len())..);
+        KeyValue::from(pair)
+    };
+    if prefix_bytes > 0 {
+        event.kv = event.kv.map(without_prefix);
+        event.prev_kv = event.prev_kv.map(without_prefix);
+    }
+    let pair = event.kv.as_ref().map(KeyValue::fields).unwrap_or_default();
+    let whole = field(EVENTS, &event);
+    let plain = match event.prev_kv.take() {
+        Some(_) => field(EVENTS, &event),
+        None => whole.clone(),
+    };
+    Change {
+        revision: pair.mod_revision,
+        whole,
+        plain,
+    }
+}
+
+/// A message as a field of another.
+fn field(number: u32, message: &impl Message) -> Bytes {
+    let length = message.encoded_len();
+    let mut field = BytesMut::with_capacity(1 + encoded_len_varint(length as u64) + length);
+    encode_key(number, WireType::LengthDelimited, &mut field);
+    encode_varint(length as u64, &mut field);
+    message.encode_raw(&mut field);
+    field.freeze()
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use etcd_base::pb::etcdserverpb::ResponseHeader;
+    use etcd_base::pb::{EventFields, KeyValueFields};
+    use etcd_member::rpc::wire::FRAME_HEAD_BYTES;
+    use etcd_platform::metrics;
+
+    fn event(revision: i64, key: &str, value: &[u8], is_delete: bool) -> Event {
+        let pair = |mod_revision| {
+            KeyValue::from(KeyValueFields {
+                key: Bytes::copy_from_slice(key.as_bytes()),
+                value: Bytes::copy_from_slice(value),
+                mod_revision,
+                ..Default::default()
+            })
+        };
+        Event::from(EventFields {
+            r#type: i32::from(is_delete),
+            kv: Some(pair(revision)),
+            prev_kv: Some(pair(revision - 1)),
+        })
+    }
+
+    /// A response with puts of these revisions and this size.
+    pub(in super::super) fn puts(revisions: &[i64], value_bytes: usize) -> WatchResponse {
+        let value = vec![0; value_bytes];
+        let events = revisions
+            .iter()
+            .map(|at| event(*at, "team/a", &value, false));
+        WatchResponse {
+            header: Some(ResponseHeader {
+                revision: *revisions.last().unwrap(),
+                ..Default::default()
+            }),
+            events: events.collect(),
+            ..Default::default()
+        }
+    }
+
+    /// What a watcher receives.
+    pub(in super::super) fn written(batch: &Batch, wishes: Wishes) -> Vec<WatchResponse> {
+        let method = metrics::global().grpc.method("/etcdserverpb.Watch/Watch");
+        let mut out = Outgoing::new(false, method.unwrap());
+        batch.write(&wishes, &mut out);
+        let mut bytes = out.take().unwrap_or_default();
+        let mut responses = Vec::new();
+        while !bytes.is_empty() {
+            let head = bytes.split_to(FRAME_HEAD_BYTES);
+            let length = u32::from_be_bytes(head[1..].try_into().unwrap());
+            let message = bytes.split_to(length as usize);
+            responses.push(WatchResponse::decode(message).unwrap());
+        }
+        responses
+    }
+
+    #[test]
+    fn each_watcher_gets_what_it_asked_for() {
+        let mut response = puts(&[5, 6], 1);
+        response.events.push(event(7, "team/a", b"", true));
+        let batch = Batch::new(response, "team/".len()).unwrap();
+        assert_eq!(batch.last(), 7);
+        let revisions = |wishes| {
+            let responses = written(&batch, wishes);
+            let events = responses.into_iter().flat_map(|response| response.events);
+            let revision = |event: Event| {
+                let event = event.into_fields();
+                let pair = event.kv.unwrap().into_fields();
+                assert_eq!(pair.key, "a");
+                (pair.mod_revision, event.prev_kv.is_some())
+            };
+            events.map(revision).collect::<Vec<_>>()
+        };
+        let all = Wishes {
+            watch_id: 3,
+            ..Default::default()
+        };
+        assert_eq!(revisions(all), [(5, false), (6, false), (7, false)]);
+        let later = Wishes {
+            next: 6,
+            previous_pair: true,
+            ..all
+        };
+        assert_eq!(revisions(later), [(6, true), (7, true)]);
+        assert_eq!(written(&batch, all)[0].watch_id, 3);
+        let future = Wishes { next: 8, ..all };
+        assert_eq!(written(&batch, future), []);
+    }
+
+    #[test]
+    fn large_responses_are_split_for_those_who_can_join_them() {
+        let batch = Batch::new(puts(&[2, 3, 4], 900 << 10), 0).unwrap();
+        let parts = |fragments| {
+            let wishes = Wishes {
+                fragments,
+                ..Default::default()
+            };
+            let responses = written(&batch, wishes).into_iter();
+            let part = |response: WatchResponse| (response.events.len(), response.fragment);
+            responses.map(part).collect::<Vec<_>>()
+        };
+        assert_eq!(parts(false), [(3, false)]);
+        assert_eq!(parts(true), [(2, true), (1, false)]);
+    }
+}

@@ -1,0 +1,83 @@
+//! The queue of a client's stream.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, ready};
+
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use super::batch::{Batch, Wishes};
+use etcd_base::pb::etcdserverpb::WatchResponse;
+
+/// What may wait for a client before its watchers are paused.
+const WAITING_BYTES_MAX: usize = if cfg!(test) { 2_000 } else { 8 << 20 };
+/// Counted for each delivery in addition to its events.
+const DELIVERY_BYTES: usize = 256;
+
+pub(super) enum Delivery {
+    Events(Arc<Batch>, Wishes),
+    Response(WatchResponse),
+    /// The client has read everything from before the pause of its watchers.
+    Resume,
+    End(Status),
+}
+
+/// The sending end.
+pub(super) struct Outbox {
+    deliveries: mpsc::UnboundedSender<(Delivery, usize)>,
+    waiting_bytes: Arc<AtomicUsize>,
+    /// A batch for several watchers of the stream takes its memory once.
+    last_batch: Weak<Batch>,
+}
+
+/// The receiving end.
+pub(super) struct Inbox {
+    deliveries: mpsc::UnboundedReceiver<(Delivery, usize)>,
+    waiting_bytes: Arc<AtomicUsize>,
+}
+
+pub(super) fn queue() -> (Outbox, Inbox) {
+    let (sender, receiver) = mpsc::unbounded_channel();
+    let waiting_bytes = Arc::new(AtomicUsize::new(0));
+    let outbox = Outbox {
+        deliveries: sender,
+        waiting_bytes: waiting_bytes.clone(),
+        last_batch: Weak::new(),
+    };
+    let inbox = Inbox {
+        deliveries: receiver,
+        waiting_bytes,
+    };
+    (outbox, inbox)
+}
+
+impl Outbox {
+    pub(super) fn is_full(&self) -> bool {
+        self.waiting_bytes.load(Ordering::Relaxed) > WAITING_BYTES_MAX
+    }
+
+    /// Adds a delivery, also if the queue is full.
+    pub(super) fn send(&mut self, delivery: Delivery) {
+        let mut bytes = DELIVERY_BYTES;
+        if let Delivery::Events(batch, _) = &delivery
+            && self.last_batch.as_ptr() != Arc::as_ptr(batch)
+        {
+            self.last_batch = Arc::downgrade(batch);
+            bytes += batch.bytes;
+        }
+        self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
+        // A stream that is dropped removes its watchers itself.
+        let _ = self.deliveries.send((delivery, bytes));
+    }
+}
+
+impl Inbox {
+    pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Delivery>> {
+        let next = ready!(self.deliveries.poll_recv(cx));
+        Poll::Ready(next.map(|(delivery, bytes)| {
+            self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            delivery
+        }))
+    }
+}

@@ -1,0 +1,96 @@
+//! Progress notifications, periodic and requested.
+//!
+//! A member ignores a progress request while any watch of the stream is behind. On the shared stream that may be another
+//! client's, so requests are repeated until they are answered.
+
+use super::{NO_WATCH_ID, SharedWatcher, Sharing, Source};
+use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
+use etcd_base::pb::etcdserverpb::{ResponseHeader, WatchProgressRequest, WatchResponse};
+
+impl Sharing {
+    pub(in super::super) fn request_progress(&mut self, stream: u64) {
+        self.progress.waiting.insert(stream);
+        if self.progress.asked.is_empty() {
+            self.ask_progress();
+        }
+    }
+
+    /// Repeats a progress request that has been unanswered since the previous call.
+    pub(in super::super) fn tick(&mut self) {
+        if std::mem::replace(&mut self.progress.is_overdue, true) {
+            self.ask_progress();
+        }
+    }
+
+    fn ask_progress(&mut self) {
+        let progress = &mut self.progress;
+        progress.asked.extend(progress.waiting.drain());
+        // As on a member, a stream without watchers gets no response.
+        let has_watchers = |id: &u64| {
+            self.streams
+                .get(id)
+                .is_some_and(|it| !it.watchers.is_empty())
+        };
+        progress.asked.retain(has_watchers);
+        if !progress.asked.is_empty() {
+            (progress.last_feed, progress.is_overdue) = (self.last_upstream_id, false);
+            self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+        }
+    }
+
+    /// Passes on the response to a progress request.
+    pub(super) fn report_progress(&mut self, header: ResponseHeader) {
+        // It may be the late response to an earlier request, from before the member knew the newest feeds.
+        let last_answered = self.unanswered.front().map_or(i64::MAX, |(id, _)| id - 1);
+        let last_feed = self.progress.last_feed.min(last_answered);
+        let has_more = !self.progress.waiting.is_empty();
+        let is_behind = |watcher: &SharedWatcher| {
+            let is_covered = matches!(watcher.source, Source::Feed(feed) if feed <= last_feed);
+            watcher.is_created && !(is_covered && has_started(watcher, header))
+        };
+        for stream in std::mem::take(&mut self.progress.asked) {
+            if self.watchers_of(stream, is_behind).is_empty() {
+                self.respond(stream, progress(header, NO_WATCH_ID));
+            } else {
+                self.progress.waiting.insert(stream);
+            }
+        }
+        if has_more {
+            self.ask_progress();
+        }
+    }
+
+    /// Passes on the periodic notification of a feed.
+    pub(super) fn notify_progress(&mut self, feed: i64, header: ResponseHeader) {
+        let Some(feed) = self.feeds.get_mut(&feed) else {
+            return;
+        };
+        feed.advance(header.revision);
+        for id in feed.watchers.clone() {
+            let is_read = self
+                .streams
+                .get(&id.0)
+                .is_some_and(|it| !it.outbox.is_full());
+            if is_read
+                && self
+                    .watcher(id)
+                    .is_some_and(|it| it.wants_progress && has_started(it, header))
+            {
+                self.respond(id.0, progress(header, id.1));
+            }
+        }
+    }
+}
+
+/// A client resumes after the revision of a notification, so that must not be before the watcher's start.
+fn has_started(watcher: &SharedWatcher, header: ResponseHeader) -> bool {
+    watcher.wishes.next - 1 <= header.revision
+}
+
+fn progress(header: ResponseHeader, watch_id: i64) -> WatchResponse {
+    WatchResponse {
+        header: Some(header),
+        watch_id,
+        ..Default::default()
+    }
+}

@@ -1,0 +1,90 @@
+//! What both programs need of their process: settings from the environment, a log, threads, file descriptors.
+
+use std::os::unix::ffi::OsStrExt;
+use std::pin::Pin;
+
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use tokio::runtime::Builder;
+
+use etcd_cli::exit::{Failure, code};
+use etcd_cli::{Flags, Invocation};
+use etcd_platform::logging::{self, Level, Line, Options};
+use etcd_platform::systemd::Notifier;
+
+/// A program: it only returns if it cannot start or go on.
+pub(super) type Start = fn(Flags) -> Pin<Box<dyn Future<Output = String> + Send>>;
+
+/// Runs a program with threads of its own.
+pub(super) async fn run(mut invocation: Invocation, start: Start) -> Result<(), Failure> {
+    let parent = invocation.path.0[invocation.path.0.len() - 2].name;
+    let strangers = read_environment(&mut invocation.flags, parent)?;
+    let level = match invocation.flags.find("debug") {
+        Some(_) if invocation.flags.bool("debug") => Level::Debug,
+        _ => Level::Info,
+    };
+    logging::init(&Options {
+        level,
+        ..Options::default()
+    })
+    .map_err(Failure::error)?;
+    for variable in strangers {
+        let line = Line::warn("unrecognized environment variable");
+        logging::emit(line.with("environment-variable", variable));
+    }
+    let runtime = Builder::new_multi_thread().enable_all().build();
+    let runtime = runtime.map_err(Failure::error)?;
+    let ended = runtime.spawn(start(invocation.flags)).await;
+    runtime.shutdown_background();
+    let reason = ended.unwrap_or_else(|panic| panic.to_string());
+    Notifier::default().failed(0, &reason);
+    logging::flush();
+    // As in etcd, which does not write `Error:` in front.
+    match parent {
+        "gateway" => println!("{reason}"),
+        _ => eprintln!("{reason}"),
+    }
+    Err(Failure::silent(code::ERROR))
+}
+
+/// `ETCD_GATEWAY_LISTEN_ADDR` for `--listen-addr` of `gateway`.
+fn prefix(command: &str) -> String {
+    format!("ETCD_{}_", command.to_uppercase().replace('-', "_"))
+}
+
+/// Sets the flags that the command line does not have. Returns variables that look like flags and are none.
+fn read_environment(flags: &mut Flags, command: &str) -> Result<Vec<String>, Failure> {
+    let prefix = prefix(command);
+    let mut strangers = Vec::new();
+    for (variable, value) in std::env::vars_os() {
+        let variable = variable.to_string_lossy().into_owned();
+        let Some(name) = variable.strip_prefix(&prefix) else {
+            continue;
+        };
+        let name = name.to_lowercase().replace('_', "-");
+        match flags.find(&name) {
+            // Words for the command line, split up by the service manager.
+            None if name == "options" => {}
+            None => strangers.push(variable),
+            Some(_) if value.is_empty() || flags.is_given(&name) => {}
+            Some(flag) => flags
+                .set(flag, value.as_bytes())
+                .map_err(|reason| Failure::error(format!("{variable}: {reason}")))?,
+        }
+    }
+    Ok(strangers)
+}
+
+/// File descriptors for everything except connections.
+const FILES_MAX: u64 = 64;
+
+/// File descriptors for connections and pipes. Raises the limit to the maximum first, as Go programs do.
+pub(super) fn descriptors_max() -> usize {
+    let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else {
+        return 1;
+    };
+    let limit = match setrlimit(Resource::RLIMIT_NOFILE, hard, hard) {
+        Ok(()) => hard,
+        Err(_) => soft,
+    };
+    limit.saturating_sub(FILES_MAX).clamp(1, 1 << 30) as usize
+}

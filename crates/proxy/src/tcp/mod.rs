@@ -1,0 +1,221 @@
+//! `etcd gateway start`: passes on connections to the members of a cluster, without looking into them.
+//!
+//! Every connection of a client has one to an endpoint (`endpoints` chooses it). Threads of their own (`relay`) copy bytes
+//! both ways (`copy`) until both sides have said that they are done, or one of them is gone. TLS passes through.
+//!
+//! Deliberately absent: health checks beyond connecting, and moving a connection to another endpoint: clients do that.
+
+mod copy;
+mod endpoints;
+mod pipe;
+mod relay;
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+
+use super::endpoints::discover;
+use super::process::descriptors_max;
+use endpoints::Endpoints;
+use etcd_cli::Flags;
+use etcd_member::http::{Bound, bind};
+use etcd_platform::logging::{GoDuration, List};
+use etcd_platform::net::{Address, Resolver, ServiceRecord, Stream, dial, url};
+use etcd_platform::systemd::Notifier;
+use relay::Relay;
+
+/// Time for a connection to an endpoint, before the next one is tried.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval for trying endpoints again if `--retry-delay` is 0.
+const RETRY_DELAY_DEFAULT: Duration = Duration::from_secs(300);
+/// Pause after a failed accept: the cause, such as too many open files, persists for a while.
+const ERROR_PAUSE: Duration = Duration::from_millis(100);
+const SOCKETS_PER_CLIENT: usize = 2;
+
+/// Messages that arrive no longer interrupt whoever is running. On a busy machine, clients and members can so write what they
+/// have, and it is passed on together; an idle processor still takes up each message at once (ADR 30).
+///
+/// Applies to this thread and to those that it starts.
+pub(super) fn interrupt_nobody() {
+    // SAFETY: all fields are numbers, and zero is the only priority there is for this policy.
+    let priority: libc::sched_param = unsafe { std::mem::zeroed() };
+    // SAFETY: the call only reads the priority. A sandbox may refuse it; the unit has the same setting.
+    unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &raw const priority) };
+}
+
+/// Runs the gateway. Returns why it cannot.
+pub(super) fn start(flags: Flags) -> Pin<Box<dyn Future<Output = String> + Send>> {
+    Box::pin(async move {
+        match run(&flags).await {
+            Err(reason) => reason,
+            Ok(never) => match never {},
+        }
+    })
+}
+
+async fn run(flags: &Flags) -> Result<std::convert::Infallible, String> {
+    let arguments: Vec<_> = std::env::args().collect();
+    tracing::info!(args = %List(&arguments), "Running: ");
+    let listen_addr = flags.text("listen-addr");
+    let records = records(flags).await?;
+    let listen = Address::parse(&listen_addr);
+    let Ok(Address::Tcp(host, port)) = listen else {
+        return Err(format!("failed to validate listen address: {listen_addr}"));
+    };
+    let resolver = Resolver::of_system()?;
+    let own = resolver.addresses(&host).await;
+    let own = own.map_err(|_| format!("failed to resolve listen host: {host}"))?;
+    for record in &records {
+        let target = &record.host;
+        let found = resolver.addresses(target).await;
+        let found = found.map_err(|_| format!("failed to resolve endpoint host: {target}"))?;
+        if let Some(itself) = found.iter().find(|address| own.contains(address))
+            && record.port == port
+        {
+            return Err(format!(
+                "SRV or endpoint ({target}:{port}->{itself}:{port}) should not resolve to the gateway listen addr ({listen_addr})"
+            ));
+        }
+    }
+    if records.is_empty() {
+        return Err("no endpoints found".to_owned());
+    }
+    let host = own.first().map_or(host, ToString::to_string);
+    let bound = bind(&Address::Tcp(host, port), false).map_err(|error| error.to_string())?;
+    let retry_delay = match flags.duration("retry-delay") {
+        Duration::ZERO => RETRY_DELAY_DEFAULT,
+        delay => delay,
+    };
+    let relay = Relay::start().map_err(|error| format!("failed to start threads: {error}"))?;
+    let endpoints = Arc::new(Endpoints::new(records));
+    tokio::spawn(retry(endpoints.clone(), retry_delay));
+    Notifier::default().ready();
+    tracing::info!(endpoints = %List(&endpoints.addresses()), "ready to proxy client requests");
+    serve(&bound, relay, endpoints, retry_delay).await
+}
+
+/// What DNS lists or, if that is nothing, `--endpoints`.
+async fn records(flags: &Flags) -> Result<Vec<ServiceRecord>, String> {
+    let found = discover(flags, &flags.text("trusted-ca-file")).await?;
+    if !found.is_empty() {
+        return Ok(found.into_iter().map(|(_, record)| record).collect());
+    }
+    let endpoints = flags.list("endpoints").into_iter();
+    let record = |endpoint: String| {
+        let endpoint = endpoint.trim();
+        let place = match url::split(endpoint) {
+            Ok((_, authority, _)) if !authority.is_empty() => authority,
+            _ => endpoint,
+        };
+        match Address::parse(place) {
+            Ok(Address::Tcp(host, port)) => Ok(ServiceRecord {
+                host,
+                port,
+                ..ServiceRecord::default()
+            }),
+            _ => Err(format!("error parsing endpoint {place:?}")),
+        }
+    };
+    endpoints.map(record).collect()
+}
+
+async fn serve(
+    bound: &Bound,
+    relay: Relay,
+    endpoints: Arc<Endpoints>,
+    retry_delay: Duration,
+) -> Result<std::convert::Infallible, String> {
+    let relay = Arc::new(relay);
+    let clients_max = pipe::reserve(descriptors_max()) / SOCKETS_PER_CLIENT;
+    let places = Arc::new(Semaphore::new(clients_max.max(1)));
+    loop {
+        // Further clients wait in the queue of the socket.
+        let place = places.clone().acquire_owned().await;
+        let place = place.map_err(|closed| closed.to_string())?;
+        let client = match bound.accept().await {
+            Ok(Stream::Tcp(client)) => client,
+            Ok(_) => continue,
+            Err(error) => {
+                tracing::warn!(address = bound.local(), %error, "failed to accept a connection");
+                tokio::time::sleep(ERROR_PAUSE).await;
+                continue;
+            }
+        };
+        let (relay, endpoints) = (relay.clone(), endpoints.clone());
+        tokio::spawn(async move {
+            let Some(endpoint) = connect(&endpoints, retry_delay).await else {
+                return;
+            };
+            let join = || relay.join(client.into_std()?, endpoint.into_std()?, place);
+            if let Err(error) = join() {
+                tracing::warn!(%error, "failed to pass on a connection");
+            }
+        });
+    }
+}
+
+/// Connects to an endpoint; `None` if all have failed.
+async fn connect(endpoints: &Endpoints, retry_delay: Duration) -> Option<TcpStream> {
+    let mut tried = Vec::new();
+    while let Some((at, address)) = endpoints.choose(&tried) {
+        tried.push(at);
+        match dial_endpoint(&address).await {
+            Ok(stream) => {
+                activate(endpoints, at, &address);
+                return Some(stream);
+            }
+            Err(error) if is_local(&error) => {
+                tracing::warn!(%address, %error, "the gateway lacks a file descriptor, memory or a local port for a connection");
+            }
+            Err(error) if endpoints.set_active(at, false) => tracing::warn!(
+                %address,
+                interval = %GoDuration::from(retry_delay),
+                %error,
+                "deactivated endpoint"
+            ),
+            Err(_) => {}
+        }
+    }
+    None
+}
+
+/// Whether a failure to connect says nothing about the endpoint.
+fn is_local(error: &io::Error) -> bool {
+    use io::ErrorKind::{AddrNotAvailable, OutOfMemory, QuotaExceeded};
+    matches!(error.kind(), AddrNotAvailable | OutOfMemory | QuotaExceeded)
+}
+
+fn activate(endpoints: &Endpoints, at: usize, address: &Address) {
+    if endpoints.set_active(at, true) {
+        tracing::info!(%address, "activated");
+    }
+}
+
+async fn dial_endpoint(address: &Address) -> io::Result<TcpStream> {
+    match dial(address, None, CONNECT_TIMEOUT).await? {
+        Stream::Tcp(stream) => Ok(stream),
+        _ => Err(io::ErrorKind::Unsupported.into()),
+    }
+}
+
+/// Tries endpoints that could not be reached from time to time.
+async fn retry(endpoints: Arc<Endpoints>, interval: Duration) {
+    loop {
+        tokio::time::sleep(interval).await;
+        for (at, address) in endpoints.inactive() {
+            match dial_endpoint(&address).await {
+                Ok(_) => activate(&endpoints, at, &address),
+                Err(error) => tracing::warn!(
+                    %address,
+                    interval = %GoDuration::from(interval),
+                    %error,
+                    "failed to activate endpoint (stay inactive for another interval)"
+                ),
+            }
+        }
+    }
+}

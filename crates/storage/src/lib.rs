@@ -1,0 +1,7 @@
+//! The on-disk formats: the write-ahead log, the database (redb) and etcd's bbolt files, which snapshots use.
+//!
+//! This crate owns durability and corruption detection. It does not interpret what it stores.
+
+pub mod bbolt;
+pub mod store;
+pub mod wal;

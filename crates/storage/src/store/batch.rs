@@ -1,0 +1,83 @@
+//! The revisions in a bbolt file, encoded for the database in batches, so that the next can be prepared while one is written.
+
+use prost::Message;
+
+use super::schema::{RevisionKey, encode_record, encode_row, revision_key};
+use super::{RevisionRow, StoreError};
+use crate::bbolt;
+use etcd_base::pb::KeyValueFields;
+use etcd_base::types::Revision;
+
+/// Size of a batch, which is written in a transaction. Small in tests, so that there are several.
+const BATCH_BYTES: usize = if cfg!(test) { 2_000 } else { 4 << 20 };
+
+#[derive(Default)]
+pub(super) struct Batch {
+    encoded: Vec<u8>,
+    /// Each revision with the ends of its row and of its record.
+    ends: Vec<(RevisionKey, usize, usize)>,
+}
+
+impl Batch {
+    /// Reads the next; `None` at the end.
+    pub(super) fn read(rows: &mut bbolt::Rows<'_>) -> Result<Option<Self>, StoreError> {
+        let mut batch = Self::default();
+        // With room for the last record, unless it is a large one.
+        batch.encoded.reserve(BATCH_BYTES + (BATCH_BYTES >> 4));
+        while batch.encoded.len() < BATCH_BYTES {
+            let Some((key, record)) = rows.next()? else {
+                break;
+            };
+            let row = row_of(key, record).ok_or_else(|| StoreError::ImportRow(hex::encode(key)))?;
+            let key = revision_key(row.revision);
+            encode_row(&row, record.len(), &mut batch.encoded);
+            let row_end = batch.encoded.len();
+            encode_record(&key, record, &mut batch.encoded);
+            batch.ends.push((key, row_end, batch.encoded.len()));
+        }
+        Ok((!batch.ends.is_empty()).then_some(batch))
+    }
+
+    /// The row of each revision.
+    pub(super) fn rows(&self) -> impl Iterator<Item = (RevisionKey, &[u8])> {
+        self.revisions().map(|(key, row, _)| (key, row))
+    }
+
+    /// The record of each.
+    pub(super) fn records(&self) -> impl Iterator<Item = (RevisionKey, &[u8])> {
+        self.revisions().map(|(key, _, record)| (key, record))
+    }
+
+    fn revisions(&self) -> impl Iterator<Item = (RevisionKey, &[u8], &[u8])> {
+        let mut begin = 0;
+        self.ends.iter().map(move |&(key, row_end, end)| {
+            let row = &self.encoded[begin..row_end];
+            begin = end;
+            (key, row, &self.encoded[row_end..end])
+        })
+    }
+}
+
+/// Everything in a record of the `key` bucket except the value.
+pub(super) fn row_of(key: &[u8], record: &[u8]) -> Option<RevisionRow> {
+    let (revision, tombstone) = Revision::from_key(key)?;
+    if revision.main < 0 || revision.sub < 0 {
+        return None;
+    }
+    let fields = KeyValueFields::decode(record).ok()?;
+    let mut row = RevisionRow {
+        revision,
+        tombstone,
+        key: fields.key,
+        create_revision: 0,
+        version: 0,
+        lease: 0,
+        record_bytes: u32::try_from(record.len()).ok()?,
+    };
+    if !tombstone {
+        row.create_revision = fields.create_revision;
+        row.version = fields.version;
+        row.lease = fields.lease;
+    }
+    Some(row)
+}

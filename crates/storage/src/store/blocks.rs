@@ -1,0 +1,568 @@
+//! A file of checksummed blocks underneath the database engine.
+//!
+//! redb trusts the pages it reads: it only verifies its own checksums during repair. A flipped bit would cause a wrong
+//! result or a panic, or a damaged free list might later cause used pages to be overwritten. Here each block has a
+//! CRC32C of its content and number, which is verified on every read from the file. redb therefore either reads what it
+//! has written, or gets an error that names the offset.
+//!
+//! ```text
+//! head (4 KiB: two copies of redb's header)  | group 0 | group 1 | …
+//! group: one block of checksums, then 1016 blocks of data (about 4 MiB)
+//! ```
+//!
+//! This is as crash-safe as redb alone:
+//! - All commits here use redb's two-phase mode, so unsynced blocks after a crash are never part of the state named by
+//!   the durable header, whether or not they match their checksums.
+//! - Checksums are rewritten in place, in sectors of 512 bytes with a checksum each. A disk writes a sector either
+//!   completely or not at all, and in both cases the checksums of unchanged blocks are intact.
+//! - The header is also written in place, as redb does. It has two copies with sequence numbers, one of which survives
+//!   an interrupted write or damage.
+//!
+//! Damaged pages in the table of records are repaired as far as possible (`salvage`); damage anywhere else is an error.
+//!
+//! While a database is built that is worthless after a crash, its syncs only begin, so that the next rows are prepared while the
+//! disk writes.
+//!
+//! Blocks that were never written cannot be read, so zeroed parts of the file are detected as well. The head contains
+//! the minimum length of the file: it is updated before the file shrinks and after it has grown, with a sync in
+//! between.
+//!
+//! Deliberately absent: locks. Whoever opens the file has already locked it.
+
+use std::io::{self, IoSlice};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
+use redb::StorageBackend;
+
+use super::gathered::{BLOCK_BYTES, Gathered};
+use super::salvage::keep_records;
+use etcd_base::disk::DiskFile;
+
+/// The unit that a disk writes atomically.
+const SECTOR_BYTES: usize = 512;
+/// Number of checksums in a sector; the last slot is for the checksum of the sector itself.
+const SECTOR_SUMS: usize = SECTOR_BYTES / 4 - 1;
+/// Number of data blocks in a group, which is the number of checksums in a block.
+pub(super) const GROUP_BLOCKS: usize = SECTOR_SUMS * (BLOCK_BYTES / SECTOR_BYTES);
+
+/// Magic number of each copy of the head.
+const HEAD_MAGIC: [u8; 8] = *b"etcdst\x00\x01";
+/// Offsets of the copies, far enough apart that local damage does not affect both.
+const HEAD_COPIES: [usize; 2] = [0, BLOCK_BYTES / 2];
+/// Offsets of the sequence number and of redb's bytes in a copy.
+const HEAD_SEQUENCE_AT: usize = 8;
+const HEAD_BLOCKS_AT: usize = 16;
+const HEAD_CONTENT_AT: usize = 24;
+/// Maximum number of redb's bytes in a copy. redb uses 320.
+const HEAD_CONTENT_BYTES: usize = 480;
+
+/// Whether the first block of a file has the magic number in either copy of the head.
+pub(super) fn has_head(block: &[u8; BLOCK_BYTES]) -> bool {
+    HEAD_COPIES
+        .iter()
+        .any(|at| block[*at..].starts_with(&HEAD_MAGIC))
+}
+
+/// The error for a damaged block, wrapped in an [`io::Error`].
+#[derive(Debug, thiserror::Error)]
+#[error("damaged at offset {offset}: {reason}")]
+pub(super) struct DamagedBlock {
+    /// Offset of the damage in the file.
+    pub(super) offset: u64,
+    pub(super) reason: &'static str,
+}
+
+fn damaged(offset: u64, reason: &'static str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, DamagedBlock { offset, reason })
+}
+
+/// What the disk does for a database.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DiskUse {
+    pub bytes_written: u64,
+    /// Time spent in writes.
+    pub write: Duration,
+    /// Time spent in syncs.
+    pub sync: Duration,
+}
+
+impl DiskUse {
+    pub(super) fn since(self, earlier: Self) -> Self {
+        Self {
+            bytes_written: self.bytes_written - earlier.bytes_written,
+            write: self.write - earlier.write,
+            sync: self.sync - earlier.sync,
+        }
+    }
+}
+
+/// What the disk has done for the file so far.
+#[derive(Debug, Default)]
+pub(super) struct Traffic {
+    bytes_written: AtomicU64,
+    write_nanoseconds: AtomicU64,
+    sync_nanoseconds: AtomicU64,
+}
+
+impl Traffic {
+    pub(super) fn so_far(&self) -> DiskUse {
+        let duration = |sum: &AtomicU64| Duration::from_nanos(sum.load(Ordering::Relaxed));
+        DiskUse {
+            bytes_written: self.bytes_written.load(Ordering::Relaxed),
+            write: duration(&self.write_nanoseconds),
+            sync: duration(&self.sync_nanoseconds),
+        }
+    }
+}
+
+/// Adds the duration of `with` to a sum.
+fn timed<R>(nanoseconds: &AtomicU64, with: impl FnOnce() -> R) -> R {
+    let began = Instant::now();
+    let result = with();
+    nanoseconds.fetch_add(began.elapsed().as_nanos() as u64, Ordering::Relaxed);
+    result
+}
+
+/// The file as seen by redb, without checksums.
+pub(super) struct BlockFile {
+    file: Box<dyn DiskFile>,
+    head: Mutex<Head>,
+    groups: RwLock<Vec<Arc<Mutex<Group>>>>,
+    /// Blocks that redb has written but the file does not have yet. They are written before the head is, and before a
+    /// sync or a read of them.
+    gathered: RwLock<Gathered>,
+    is_draft: Arc<AtomicBool>,
+    traffic: Arc<Traffic>,
+}
+
+/// redb's header with additional fields.
+struct Head {
+    /// Incremented with each write.
+    sequence: u64,
+    /// Minimum number of data blocks in the file.
+    blocks: u64,
+    content: [u8; HEAD_CONTENT_BYTES],
+}
+
+/// Checksums of the blocks in a group; 0 for blocks never written.
+#[derive(Default)]
+struct Group {
+    /// `None` until needed.
+    sums: Option<Box<[u32; GROUP_BLOCKS]>>,
+    /// Whether they have changed since they were last written.
+    dirty: bool,
+}
+
+/// Blocks that are contiguous in the file.
+struct Run {
+    group: usize,
+    /// Index of the first block within its group.
+    first: usize,
+    blocks: usize,
+    /// Offset in the file.
+    file_offset: u64,
+    /// Offset in the caller's buffer.
+    buffer_offset: usize,
+}
+
+impl BlockFile {
+    /// Opens a file, which may be empty.
+    pub(super) fn open(file: Box<dyn DiskFile>) -> io::Result<Self> {
+        let file_bytes = file.size()?;
+        let head = match file_bytes {
+            0 => Head::empty(),
+            bytes if bytes < BLOCK_BYTES as u64 => {
+                return Err(damaged(0, "truncated within the head"));
+            }
+            _ => {
+                let mut block = [0; BLOCK_BYTES];
+                read_whole(&*file, &mut block, 0)?;
+                Head::decode(&block)?
+            }
+        };
+        let blocks = logical_blocks(file_bytes);
+        if blocks < head.blocks {
+            return Err(damaged(file_bytes, "the rest of the file is missing"));
+        }
+        let this = Self {
+            file,
+            head: Mutex::new(head),
+            groups: RwLock::default(),
+            gathered: RwLock::default(),
+            is_draft: Arc::default(),
+            traffic: Arc::default(),
+        };
+        this.resize_groups(blocks);
+        Ok(this)
+    }
+
+    /// Counters of data written from now on.
+    pub(super) fn traffic(&self) -> Arc<Traffic> {
+        self.traffic.clone()
+    }
+
+    /// Whether what is written now is worthless after a crash.
+    pub(super) fn is_draft(&self) -> Arc<AtomicBool> {
+        self.is_draft.clone()
+    }
+
+    fn resize_groups(&self, blocks: u64) {
+        let groups = (blocks as usize).div_ceil(GROUP_BLOCKS);
+        self.groups.write().resize_with(groups, Arc::default);
+    }
+
+    fn write_file(&self, offset: u64, parts: &[IoSlice<'_>]) -> io::Result<()> {
+        let traffic = &self.traffic;
+        let bytes: usize = parts.iter().map(|part| part.len()).sum();
+        traffic
+            .bytes_written
+            .fetch_add(bytes as u64, Ordering::Relaxed);
+        timed(&traffic.write_nanoseconds, || {
+            self.file.write_parts_at(parts, offset)
+        })
+    }
+
+    fn sync_file(&self) -> io::Result<()> {
+        timed(&self.traffic.sync_nanoseconds, || {
+            match self.is_draft.load(Ordering::Relaxed) {
+                true => self.file.begin_sync(),
+                false => self.file.sync_data(),
+            }
+        })
+    }
+
+    /// Readers can continue in the meantime, since writes may take long on a busy disk.
+    fn write_gathered(&self) -> io::Result<()> {
+        let gathered = self.gathered.upgradable_read();
+        gathered.write_all(|offset, blocks| self.write_file(offset, blocks))?;
+        RwLockUpgradableReadGuard::upgrade(gathered).clear();
+        Ok(())
+    }
+
+    fn write_head(&self, content: &[u8]) -> io::Result<()> {
+        self.write_gathered()?;
+        let mut head = self.head.lock();
+        let place = head.content.get_mut(..content.len());
+        place
+            .ok_or_else(|| unaligned(0, content.len()))?
+            .copy_from_slice(content);
+        head.blocks = logical_blocks(self.file.size()?);
+        self.write_next(&mut head)
+    }
+
+    fn write_next(&self, head: &mut Head) -> io::Result<()> {
+        head.sequence += 1;
+        self.write_file(0, &[IoSlice::new(&head.encode())])
+    }
+
+    /// Updates the head before the file shrinks to this many blocks.
+    fn shrink_head(&self, blocks: u64) -> io::Result<()> {
+        let mut head = self.head.lock();
+        if blocks >= head.blocks {
+            return Ok(());
+        }
+        head.blocks = blocks;
+        self.write_next(&mut head)?;
+        self.sync_file()
+    }
+
+    /// Calls `with` with the checksums of a group, reading them first if necessary.
+    fn with_group<R>(
+        &self,
+        index: usize,
+        with: impl FnOnce(&mut [u32; GROUP_BLOCKS], &mut bool) -> R,
+    ) -> io::Result<R> {
+        let group = self.groups.read().get(index).cloned();
+        let group = group.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
+        let mut group = group.lock();
+        let Group { sums, dirty } = &mut *group;
+        let sums = match sums {
+            Some(sums) => sums,
+            None => sums.insert(self.read_sums(index)?),
+        };
+        Ok(with(sums, dirty))
+    }
+
+    fn read_sums(&self, group: usize) -> io::Result<Box<[u32; GROUP_BLOCKS]>> {
+        let mut block = [0; BLOCK_BYTES];
+        let offset = group_offset(group);
+        read_whole(&*self.file, &mut block, offset)?;
+        decode_sums(&block).map_err(|sector| {
+            let at = offset + (sector * SECTOR_BYTES) as u64;
+            damaged(at, "a sector of checksums is corrupted")
+        })
+    }
+
+    fn check_run(&self, run: &Run, data: &[u8]) -> io::Result<()> {
+        for (index, block) in data.chunks(BLOCK_BYTES).enumerate() {
+            let expected = self.with_group(run.group, |sums, _| sums[run.first + index])?;
+            let reason = match expected {
+                0 => "this block was never written",
+                sum if sum != block_sum(run.number(index), block) => "this block is corrupted",
+                _ => continue,
+            };
+            let offset = run.file_offset + (index * BLOCK_BYTES) as u64;
+            return Err(damaged(offset, reason));
+        }
+        Ok(())
+    }
+
+    /// Writes changed checksums.
+    fn write_sums(&self) -> io::Result<()> {
+        let groups = self.groups.read().clone();
+        for (index, group) in groups.iter().enumerate() {
+            let mut group = group.lock();
+            let Group { sums, dirty } = &mut *group;
+            if let Some(sums) = sums.as_deref().filter(|_| *dirty) {
+                self.write_file(group_offset(index), &[IoSlice::new(&encode_sums(sums))])?;
+                *dirty = false;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl StorageBackend for BlockFile {
+    fn len(&self) -> io::Result<u64> {
+        let bytes = self.file.size()?;
+        Ok(match bytes {
+            0 => 0,
+            bytes => (1 + logical_blocks(bytes)) * BLOCK_BYTES as u64,
+        })
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        if offset < BLOCK_BYTES as u64 {
+            let head = self.head.lock();
+            let content = head
+                .content
+                .get(offset as usize..offset as usize + out.len());
+            out.copy_from_slice(content.ok_or_else(|| unaligned(offset, out.len()))?);
+            return Ok(());
+        }
+        let mut damage = None;
+        for run in runs(offset, out.len())? {
+            let part = &mut out[run.buffer_offset..run.buffer_offset + run.blocks * BLOCK_BYTES];
+            let is_gathered = self.gathered.read().overlaps(run.file_offset, part.len());
+            if is_gathered {
+                self.write_gathered()?;
+            }
+            read_whole(&*self.file, part, run.file_offset)?;
+            match self.check_run(&run, part) {
+                // Disk errors may be temporary, and data must not be discarded because of them.
+                Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
+                checked => damage = damage.or(checked.err()),
+            }
+        }
+        // redb reads whole pages.
+        match damage {
+            Some(damage) if !keep_records(out) => Err(damage),
+            _ => Ok(()),
+        }
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        // Checksums beyond the end can remain: those blocks are written before they are read again.
+        let blocks = (len / BLOCK_BYTES as u64).saturating_sub(1);
+        self.write_gathered()?;
+        self.shrink_head(blocks)?;
+        self.file.set_size(file_bytes(blocks))?;
+        self.resize_groups(blocks);
+        Ok(())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.write_gathered()?;
+        self.write_sums()?;
+        self.sync_file()
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        if offset == 0 {
+            return self.write_head(data);
+        }
+        for run in runs(offset, data.len())? {
+            let part = &data[run.buffer_offset..run.buffer_offset + run.blocks * BLOCK_BYTES];
+            self.with_group(run.group, |sums, dirty| {
+                let sums = sums[run.first..].iter_mut();
+                for (index, (block, sum)) in part.chunks(BLOCK_BYTES).zip(sums).enumerate() {
+                    *sum = block_sum(run.number(index), block);
+                }
+                *dirty = true;
+            })?;
+            let mut gathered = self.gathered.write();
+            gathered.put(run.file_offset, part);
+            let is_full = gathered.is_full();
+            drop(gathered);
+            if is_full {
+                self.write_gathered()?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl std::fmt::Debug for BlockFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("BlockFile").field(&self.file).finish()
+    }
+}
+
+impl Head {
+    fn empty() -> Self {
+        Self {
+            sequence: 0,
+            blocks: 0,
+            content: [0; HEAD_CONTENT_BYTES],
+        }
+    }
+
+    /// Decodes the latest intact copy.
+    fn decode(block: &[u8; BLOCK_BYTES]) -> io::Result<Self> {
+        let copies = HEAD_COPIES
+            .iter()
+            .filter_map(|at| Self::decode_copy(&block[*at..*at + SECTOR_BYTES]));
+        let newest = copies.max_by_key(|copy| copy.sequence);
+        newest.ok_or_else(|| {
+            damaged(
+                0,
+                "this is not a state file, or both copies of its head are lost",
+            )
+        })
+    }
+
+    fn decode_copy(sector: &[u8]) -> Option<Self> {
+        let (body, sum) = sector.split_last_chunk()?;
+        let number = |at: usize| Some(u64::from_le_bytes(*body.get(at..)?.first_chunk()?));
+        let content = body.get(HEAD_CONTENT_AT..HEAD_CONTENT_AT + HEAD_CONTENT_BYTES)?;
+        let intact =
+            body.starts_with(&HEAD_MAGIC) && crc32c::crc32c(body) == u32::from_le_bytes(*sum);
+        intact.then_some(Self {
+            sequence: number(HEAD_SEQUENCE_AT)?,
+            blocks: number(HEAD_BLOCKS_AT)?,
+            content: content.try_into().ok()?,
+        })
+    }
+
+    fn encode(&self) -> [u8; BLOCK_BYTES] {
+        let mut sector = [0; SECTOR_BYTES];
+        sector[..HEAD_SEQUENCE_AT].copy_from_slice(&HEAD_MAGIC);
+        sector[HEAD_SEQUENCE_AT..HEAD_BLOCKS_AT].copy_from_slice(&self.sequence.to_le_bytes());
+        sector[HEAD_BLOCKS_AT..HEAD_CONTENT_AT].copy_from_slice(&self.blocks.to_le_bytes());
+        sector[HEAD_CONTENT_AT..HEAD_CONTENT_AT + HEAD_CONTENT_BYTES]
+            .copy_from_slice(&self.content);
+        let sum = crc32c::crc32c(&sector[..SECTOR_BYTES - 4]);
+        sector[SECTOR_BYTES - 4..].copy_from_slice(&sum.to_le_bytes());
+        let mut block = [0; BLOCK_BYTES];
+        for at in HEAD_COPIES {
+            block[at..at + SECTOR_BYTES].copy_from_slice(&sector);
+        }
+        block
+    }
+}
+
+impl Run {
+    /// Number of this run's block `index` in the whole file.
+    fn number(&self, index: usize) -> u64 {
+        (self.group * GROUP_BLOCKS + self.first + index) as u64
+    }
+}
+
+fn read_whole(file: &dyn DiskFile, out: &mut [u8], offset: u64) -> io::Result<()> {
+    if file.read_at(out, offset)? < out.len() {
+        return Err(damaged(offset, "the file ends within this block"));
+    }
+    Ok(())
+}
+
+/// The checksum of a block, never 0.
+fn block_sum(number: u64, block: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(&number.to_le_bytes()), block).max(1)
+}
+
+fn encode_sums(sums: &[u32; GROUP_BLOCKS]) -> [u8; BLOCK_BYTES] {
+    let mut block = [0; BLOCK_BYTES];
+    let sectors = block.chunks_exact_mut(SECTOR_BYTES);
+    for (sector, sums) in sectors.zip(sums.chunks_exact(SECTOR_SUMS)) {
+        let (body, own) = sector.split_at_mut(SECTOR_BYTES - 4);
+        for (place, sum) in body.chunks_exact_mut(4).zip(sums) {
+            place.copy_from_slice(&sum.to_le_bytes());
+        }
+        own.copy_from_slice(&crc32c::crc32c(body).to_le_bytes());
+    }
+    block
+}
+
+/// Decodes a block of checksums, or returns which sector is damaged. A sector of zeros was never written.
+fn decode_sums(block: &[u8; BLOCK_BYTES]) -> Result<Box<[u32; GROUP_BLOCKS]>, usize> {
+    let mut sums = Box::new([0; GROUP_BLOCKS]);
+    let places = sums.chunks_exact_mut(SECTOR_SUMS);
+    for (index, (sector, places)) in block.chunks_exact(SECTOR_BYTES).zip(places).enumerate() {
+        if sector.iter().all(|byte| *byte == 0) {
+            continue;
+        }
+        let (body, own) = sector.split_at(SECTOR_BYTES - 4);
+        if crc32c::crc32c(body).to_le_bytes() != own {
+            return Err(index);
+        }
+        for (place, sum) in places.iter_mut().zip(body.chunks_exact(4)) {
+            *place = u32::from_le_bytes([sum[0], sum[1], sum[2], sum[3]]);
+        }
+    }
+    Ok(sums)
+}
+
+/// Offset of a group's checksums in the file.
+fn group_offset(group: usize) -> u64 {
+    ((1 + group * (1 + GROUP_BLOCKS)) * BLOCK_BYTES) as u64
+}
+
+/// Size of a file with this many data blocks.
+fn file_bytes(blocks: u64) -> u64 {
+    (1 + blocks + blocks.div_ceil(GROUP_BLOCKS as u64)) * BLOCK_BYTES as u64
+}
+
+/// Number of complete data blocks in a file of this size.
+fn logical_blocks(file_bytes: u64) -> u64 {
+    let group_blocks = 1 + GROUP_BLOCKS as u64;
+    let blocks = (file_bytes / BLOCK_BYTES as u64).saturating_sub(1);
+    blocks / group_blocks * GROUP_BLOCKS as u64 + (blocks % group_blocks).saturating_sub(1)
+}
+
+/// Splits whole blocks at group boundaries. Offsets are those of redb: after the head, without checksums.
+fn runs(offset: u64, bytes: usize) -> io::Result<Vec<Run>> {
+    if offset < BLOCK_BYTES as u64
+        || !offset.is_multiple_of(BLOCK_BYTES as u64)
+        || !bytes.is_multiple_of(BLOCK_BYTES)
+    {
+        return Err(unaligned(offset, bytes));
+    }
+    let mut runs = Vec::with_capacity(1);
+    let mut block = (offset / BLOCK_BYTES as u64 - 1) as usize;
+    let mut done = 0;
+    while done < bytes {
+        let (group, first) = (block / GROUP_BLOCKS, block % GROUP_BLOCKS);
+        let blocks = (GROUP_BLOCKS - first).min((bytes - done) / BLOCK_BYTES);
+        runs.push(Run {
+            group,
+            first,
+            blocks,
+            file_offset: group_offset(group) + ((1 + first) * BLOCK_BYTES) as u64,
+            buffer_offset: done,
+        });
+        block += blocks;
+        done += blocks * BLOCK_BYTES;
+    }
+    Ok(runs)
+}
+
+/// redb only accesses its header and whole pages.
+fn unaligned(offset: u64, bytes: usize) -> io::Error {
+    io::Error::new(
+        io::ErrorKind::InvalidInput,
+        format!("{bytes} bytes at {offset} are not whole blocks"),
+    )
+}

@@ -1,0 +1,267 @@
+//! Writes a checkpoint in a single transaction: sorted appends at the end of the tables, removals, and the other
+//! buckets.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use redb::{CursorMut, Table, TableDefinition, WriteTransaction};
+
+use super::StoreError;
+use super::batch::Batch;
+use super::change::{Bucket, BucketWrite, Change, Checkpoint};
+use super::database::Database;
+use super::schema::{
+    ABOUT, ABOUT_CONTENT_BYTES, BUCKETS, META_CONF_STATE, META_INDEX, META_TERM, RECORDS,
+    REVISION_KEY_BYTES, ROWS, RevisionKey, StoredKey, bucket_key, encode_record, encode_row,
+    revision_key,
+};
+use etcd_base::types::Revision;
+
+/// Size of a run of appended records. The database keeps a run in memory until it ends, in addition to its pages.
+const RUN_BYTES: u64 = 64 * 1024;
+
+/// A transaction that tracks the size of the content.
+pub(super) struct Transaction<'a> {
+    database: &'a Database,
+    txn: WriteTransaction,
+    content_bytes: u64,
+}
+
+impl<'a> Transaction<'a> {
+    /// `content_bytes` is the current size of the content.
+    pub(super) fn new(database: &'a Database, txn: WriteTransaction, content_bytes: u64) -> Self {
+        Self {
+            database,
+            txn,
+            content_bytes,
+        }
+    }
+
+    /// Commits it; returns the size of the content.
+    pub(super) fn commit(self) -> Result<u64, StoreError> {
+        let content_bytes = self.content_bytes;
+        self.database.check(|| {
+            let mut about = self.txn.open_table(ABOUT)?;
+            about.insert(ABOUT_CONTENT_BYTES, content_bytes)?;
+            Ok(())
+        })?;
+        self.database.commit(self.txn)?;
+        Ok(content_bytes)
+    }
+
+    /// Writes the effects of a checkpoint.
+    pub(super) fn write(&mut self, checkpoint: &Checkpoint) -> Result<(), StoreError> {
+        let mut removed = checkpoint.removed.clone();
+        removed.sort_unstable();
+        let changes = checkpoint.changes.iter().flat_map(|batch| batch.iter());
+        // Revisions removed by the same checkpoint are never written.
+        let kept = changes.filter(|change| removed.binary_search(&change.row.revision).is_err());
+        let mut kept = kept.peekable();
+        while kept.peek().is_some() {
+            self.append(|appender| appender.push_changes(&mut kept))?;
+        }
+        self.remove(&removed)?;
+        let mut writes = latest_writes(&checkpoint.buckets);
+        // Serializing numbers and lists of numbers does not fail.
+        let conf_state = serde_json::to_vec(&checkpoint.conf_state).unwrap_or_default();
+        let meta = [
+            (META_INDEX, checkpoint.applied_index.to_be_bytes().to_vec()),
+            (META_TERM, checkpoint.applied_term.to_be_bytes().to_vec()),
+            (META_CONF_STATE, conf_state),
+        ];
+        for (key, value) in &meta {
+            writes.insert(bucket_key(Bucket::Meta, key), Some(value));
+        }
+        self.write_buckets(writes)
+    }
+
+    /// Appends revisions supplied by `fill`, which must be newer than all existing ones.
+    pub(super) fn append<R>(
+        &mut self,
+        fill: impl FnOnce(&mut Appender<'_>) -> Result<R, StoreError>,
+    ) -> Result<R, StoreError> {
+        let database = self.database;
+        let (mut rows, mut records) =
+            database.check(|| Ok((self.txn.open_table(ROWS)?, self.txn.open_table(RECORDS)?)))?;
+        let end = Bound::<StoredKey>::Unbounded;
+        let (rows, records) =
+            database.check(|| Ok((rows.upper_bound_mut(end)?, records.upper_bound_mut(end)?)))?;
+        let mut appender = Appender {
+            database,
+            rows,
+            records,
+            row: Vec::new(),
+            record: Vec::new(),
+            appended_bytes: 0,
+        };
+        let filled = fill(&mut appender)?;
+        self.content_bytes += appender.appended_bytes;
+        database.check(|| {
+            appender.rows.close()?;
+            appender.records.close()?;
+            Ok(())
+        })?;
+        Ok(filled)
+    }
+
+    /// Appends a batch of revisions, which must be newer than all existing ones. Their rows are written side by side, because
+    /// every start reads them, and no records.
+    pub(super) fn append_batch(&mut self, batch: &Batch) -> Result<(), StoreError> {
+        self.append_to(ROWS, batch.rows())?;
+        let mut records = batch.records().peekable();
+        while records.peek().is_some() {
+            let mut bytes = 0;
+            let run = std::iter::from_fn(|| {
+                let next = records.next_if(|_| bytes < RUN_BYTES)?;
+                bytes += next.1.len() as u64;
+                Some(next)
+            });
+            self.append_to(RECORDS, run)?;
+        }
+        Ok(())
+    }
+
+    fn append_to<'b>(
+        &mut self,
+        table: TableDefinition<'_, StoredKey, &'static [u8]>,
+        entries: impl Iterator<Item = (RevisionKey, &'b [u8])>,
+    ) -> Result<(), StoreError> {
+        let mut bytes = 0;
+        self.database.check(|| {
+            let mut table = self.txn.open_table(table)?;
+            let mut end = table.upper_bound_mut(Bound::<StoredKey>::Unbounded)?;
+            for (key, value) in entries {
+                end.insert_before(&key, value)?;
+                bytes += (REVISION_KEY_BYTES + value.len()) as u64;
+            }
+            Ok(end.close()?)
+        })?;
+        self.content_bytes += bytes;
+        Ok(())
+    }
+
+    /// Removes the given sorted revisions; missing ones are ignored.
+    pub(super) fn remove(&mut self, removed: &[Revision]) -> Result<(), StoreError> {
+        if removed.is_empty() {
+            return Ok(());
+        }
+        let mut bytes = 0;
+        self.database.check(|| {
+            for table in [ROWS, RECORDS] {
+                let mut table = self.txn.open_table(table)?;
+                for revision in removed {
+                    bytes += remove_one(&mut table, *revision)?;
+                }
+            }
+            Ok(())
+        })?;
+        self.content_bytes = self.content_bytes.saturating_sub(bytes);
+        Ok(())
+    }
+
+    /// Writes rows of the other buckets, given by their full keys.
+    pub(super) fn write_buckets(
+        &mut self,
+        writes: impl IntoIterator<Item = (impl AsRef<[u8]>, Option<impl AsRef<[u8]>>)>,
+    ) -> Result<(), StoreError> {
+        let (mut added, mut removed) = (0, 0);
+        self.database.check(|| {
+            let mut table = self.txn.open_table(BUCKETS)?;
+            for (key, value) in writes {
+                let key = key.as_ref();
+                let old = match value {
+                    Some(value) => {
+                        let value = value.as_ref();
+                        added += (key.len() + value.len()) as u64;
+                        table.insert(key, value)?
+                    }
+                    None => table.remove(key)?,
+                };
+                removed += old.map_or(0, |old| (key.len() + old.value().len()) as u64);
+            }
+            Ok(())
+        })?;
+        self.content_bytes = (self.content_bytes + added).saturating_sub(removed);
+        Ok(())
+    }
+}
+
+/// Appends to both tables of revisions.
+pub(super) struct Appender<'a> {
+    database: &'a Database,
+    rows: CursorMut<'a, StoredKey, &'static [u8]>,
+    records: CursorMut<'a, StoredKey, &'static [u8]>,
+    row: Vec<u8>,
+    record: Vec<u8>,
+    appended_bytes: u64,
+}
+
+impl Appender<'_> {
+    /// Size of the data appended so far.
+    pub(super) fn appended_bytes(&self) -> u64 {
+        self.appended_bytes
+    }
+
+    /// Appends a revision in stored form. `None` as record means that it is known to be damaged.
+    pub(super) fn push(
+        &mut self,
+        key: RevisionKey,
+        row: &[u8],
+        record: Option<&[u8]>,
+    ) -> Result<(), StoreError> {
+        self.database.check(|| {
+            self.rows.insert_before(&key, row)?;
+            record.map_or(Ok(()), |record| self.records.insert_before(&key, record))?;
+            Ok(())
+        })?;
+        let record_bytes = record.map_or(0, |record| REVISION_KEY_BYTES + record.len());
+        self.appended_bytes += (REVISION_KEY_BYTES + row.len() + record_bytes) as u64;
+        Ok(())
+    }
+
+    /// Appends changes until the run is long enough.
+    fn push_changes<'a>(
+        &mut self,
+        changes: &mut impl Iterator<Item = &'a Change>,
+    ) -> Result<(), StoreError> {
+        while self.appended_bytes < RUN_BYTES {
+            let Some(Change { row, record, .. }) = changes.next() else {
+                break;
+            };
+            self.push_row(row, record)?;
+        }
+        Ok(())
+    }
+
+    fn push_row(&mut self, row: &super::RevisionRow, record: &[u8]) -> Result<(), StoreError> {
+        let key = revision_key(row.revision);
+        let mut encoded = (
+            std::mem::take(&mut self.row),
+            std::mem::take(&mut self.record),
+        );
+        encoded.0.clear();
+        encode_row(row, record.len(), &mut encoded.0);
+        encoded.1.clear();
+        encode_record(&key, record, &mut encoded.1);
+        let pushed = self.push(key, &encoded.0, Some(&encoded.1));
+        (self.row, self.record) = encoded;
+        pushed
+    }
+}
+
+/// Removes a revision from a table if it exists; returns the size of the removed data.
+fn remove_one(
+    table: &mut Table<'_, StoredKey, &'static [u8]>,
+    revision: Revision,
+) -> Result<u64, redb::Error> {
+    let old = table.remove(&revision_key(revision))?;
+    Ok(old.map_or(0, |old| (REVISION_KEY_BYTES + old.value().len()) as u64))
+}
+
+/// The last write to each row, by full key.
+pub(super) fn latest_writes(writes: &[BucketWrite]) -> BTreeMap<Vec<u8>, Option<&[u8]>> {
+    let writes = writes.iter();
+    writes
+        .map(|write| (bucket_key(write.bucket, &write.key), write.value.as_deref()))
+        .collect()
+}

@@ -1,0 +1,279 @@
+//! An open database file, and the reference to the current one.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::ArcSwap;
+use redb::{ReadTransaction, ReadableDatabase, WriteTransaction};
+
+use super::behind::WrittenBehind;
+use super::blocks::{BlockFile, Traffic};
+use super::paths::DatabasePaths;
+use super::schema::{
+    ABOUT, ABOUT_CONTENT_BYTES, ABOUT_FORMAT, ABOUT_RESTORE, BUCKETS, FORMAT, RECORDS, ROWS,
+};
+use super::{Damage, DiskUse, StoreError};
+use etcd_base::disk::DiskFile;
+use etcd_base::types::RestoreId;
+
+/// Size of the page cache for tools that open a database for a moment; up to half of it may be dirty pages.
+pub const PAGE_CACHE_BYTES: usize = 16 << 20;
+
+pub(super) struct Database {
+    redb: redb::Database,
+    is_draft: Arc<AtomicBool>,
+    traffic: Arc<Traffic>,
+    path: PathBuf,
+    damage: Arc<Damage>,
+    /// The original error; redb itself only reports that there was a previous one.
+    first_error: OnceLock<StoreError>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Opening {
+    Trusting,
+    Verifying,
+    WrittenBehind,
+}
+
+impl Database {
+    /// Opens the database in `file`, which must have this format.
+    pub(super) fn open(
+        file: Box<dyn DiskFile>,
+        paths: &DatabasePaths,
+        cache_bytes: usize,
+    ) -> Result<Self, StoreError> {
+        Self::open_as(file, paths, cache_bytes, Opening::Trusting)
+    }
+
+    /// The same after verifying the checksums in redb's trees. Those of the blocks are not enough for a file that was copied
+    /// while it changed: each block may be intact, but from another commit.
+    pub(super) fn open_verified(
+        file: Box<dyn DiskFile>,
+        paths: &DatabasePaths,
+        cache_bytes: usize,
+    ) -> Result<Self, StoreError> {
+        Self::open_as(file, paths, cache_bytes, Opening::Verifying)
+    }
+
+    fn open_as(
+        file: Box<dyn DiskFile>,
+        paths: &DatabasePaths,
+        cache_bytes: usize,
+        opening: Opening,
+    ) -> Result<Self, StoreError> {
+        let path = paths.path();
+        let bytes = file.size().map_err(|error| StoreError::io(&path, error))?;
+        if bytes == 0 {
+            return Err(StoreError::damaged(&path, Some(0), "the file is empty"));
+        }
+        let database = Self::attach(file, paths, cache_bytes, opening)?;
+        database.check_format()?;
+        Ok(database)
+    }
+
+    /// Durably creates a database without rows in an empty file. `behind`: another thread writes to it.
+    pub(super) fn create(
+        file: Box<dyn DiskFile>,
+        paths: &DatabasePaths,
+        cache_bytes: usize,
+        behind: bool,
+    ) -> Result<Self, StoreError> {
+        let opening = if behind {
+            Opening::WrittenBehind
+        } else {
+            Opening::Trusting
+        };
+        let database = Self::attach(file, paths, cache_bytes, opening)?;
+        let txn = database.begin_write()?;
+        database.check(|| {
+            txn.open_table(ROWS)?;
+            txn.open_table(RECORDS)?;
+            txn.open_table(BUCKETS)?;
+            let mut about = txn.open_table(ABOUT)?;
+            about.insert(ABOUT_FORMAT, FORMAT)?;
+            if let Some(restore_id) = paths.restore_id() {
+                about.insert(ABOUT_RESTORE, restore_id.0)?;
+            }
+            Ok(())
+        })?;
+        database.commit(txn)?;
+        Ok(database)
+    }
+
+    fn attach(
+        file: Box<dyn DiskFile>,
+        paths: &DatabasePaths,
+        cache_bytes: usize,
+        opening: Opening,
+    ) -> Result<Self, StoreError> {
+        let path = paths.path();
+        let failed = |error| StoreError::io(&path, error);
+        let file = BlockFile::open(file).map_err(failed)?;
+        let (traffic, is_draft) = (file.traffic(), file.is_draft());
+        let mut builder = redb::Builder::new();
+        builder.set_cache_size(cache_bytes);
+        builder.set_check_integrity_on_open(opening == Opening::Verifying);
+        let redb = match opening == Opening::WrittenBehind {
+            true => builder.create_with_backend(WrittenBehind::new(file).map_err(failed)?),
+            false => builder.create_with_backend(file),
+        };
+        let redb = redb.map_err(|error| StoreError::redb(&path, error.into()))?;
+        Ok(Self {
+            redb,
+            is_draft,
+            traffic,
+            path,
+            damage: paths.damage().clone(),
+            first_error: OnceLock::new(),
+        })
+    }
+
+    fn check_format(&self) -> Result<(), StoreError> {
+        match self.about(ABOUT_FORMAT)? {
+            Some(FORMAT) => Ok(()),
+            Some(found) => Err(StoreError::Format {
+                path: self.path.clone(),
+                found,
+                expected: FORMAT,
+            }),
+            None => Err(StoreError::damaged(
+                &self.path,
+                None,
+                "it has no format version",
+            )),
+        }
+    }
+
+    fn about(&self, name: &str) -> Result<Option<u64>, StoreError> {
+        self.read(|txn| {
+            let about = txn.open_table(ABOUT)?;
+            Ok(about.get(name)?.map(|number| number.value()))
+        })
+    }
+
+    /// The restore that has created it, together with its log.
+    pub(super) fn restore_id(&self) -> Result<Option<RestoreId>, StoreError> {
+        Ok(self.about(ABOUT_RESTORE)?.map(RestoreId))
+    }
+
+    pub(super) fn set_restore_id(&self, restore_id: RestoreId) -> Result<(), StoreError> {
+        let txn = self.begin_write()?;
+        self.check(|| {
+            let mut about = txn.open_table(ABOUT)?;
+            about.insert(ABOUT_RESTORE, restore_id.0)?;
+            Ok(())
+        })?;
+        self.commit(txn)
+    }
+
+    /// Total size of all keys and values.
+    pub(super) fn content_bytes(&self) -> Result<u64, StoreError> {
+        Ok(self.about(ABOUT_CONTENT_BYTES)?.unwrap_or(0))
+    }
+
+    /// The path of the file, for messages.
+    pub(super) fn path(&self) -> &PathBuf {
+        &self.path
+    }
+
+    /// The damaged records found in it.
+    pub(super) fn damage(&self) -> &Damage {
+        &self.damage
+    }
+
+    /// Whether it has failed.
+    pub(super) fn has_failed(&self) -> bool {
+        self.first_error.get().is_some()
+    }
+
+    /// What the disk has done for the file since it was opened.
+    pub(super) fn disk_use(&self) -> DiskUse {
+        self.traffic.so_far()
+    }
+
+    /// Starts a transaction after which a crash requires no repair.
+    pub(super) fn begin_write(&self) -> Result<WriteTransaction, StoreError> {
+        self.is_draft.store(false, Ordering::Relaxed);
+        self.check(|| {
+            let mut txn = self.redb.begin_write()?;
+            // Commits in two phases and includes the allocator state, so that opening the file after a crash does not
+            // need to verify or rebuild anything.
+            txn.set_quick_repair(true);
+            Ok(txn)
+        })
+    }
+
+    /// Starts a transaction on a file that is worthless after a crash.
+    pub(super) fn begin_draft(&self) -> Result<WriteTransaction, StoreError> {
+        self.is_draft.store(true, Ordering::Relaxed);
+        self.check(|| Ok(self.redb.begin_write()?))
+    }
+
+    pub(super) fn commit(&self, txn: WriteTransaction) -> Result<(), StoreError> {
+        self.check(|| Ok(txn.commit()?))
+    }
+
+    /// A view of the last commit.
+    pub(super) fn begin_read(&self) -> Result<ReadTransaction, StoreError> {
+        self.check(|| Ok(self.redb.begin_read()?))
+    }
+
+    /// Reads from the last commit.
+    pub(super) fn read<R>(
+        &self,
+        read: impl FnOnce(&ReadTransaction) -> Result<R, redb::Error>,
+    ) -> Result<R, StoreError> {
+        let txn = self.begin_read()?;
+        self.check(|| read(&txn))
+    }
+
+    /// Runs `with` and adds the file name to its error.
+    pub(super) fn check<R>(
+        &self,
+        with: impl FnOnce() -> Result<R, redb::Error>,
+    ) -> Result<R, StoreError> {
+        with().map_err(|error| {
+            let error = StoreError::redb(&self.path, error);
+            self.first_error.get_or_init(|| error).clone()
+        })
+    }
+}
+
+/// State shared by the writer and all readers.
+pub(super) struct CurrentDatabase {
+    /// The database to read from. Replaced as a whole.
+    pub(super) current: ArcSwap<Database>,
+    /// The first error. All later calls return it, because memory and disk may differ after it.
+    failed: OnceLock<StoreError>,
+}
+
+impl CurrentDatabase {
+    pub(super) fn new(database: Arc<Database>) -> Arc<Self> {
+        Arc::new(Self {
+            current: ArcSwap::new(database),
+            failed: OnceLock::new(),
+        })
+    }
+
+    /// Runs `with` unless there was an earlier failure, and remembers its failure. Damaged records are not remembered,
+    /// because others are still readable.
+    pub(super) fn attempt<R>(
+        &self,
+        with: impl FnOnce() -> Result<R, StoreError>,
+    ) -> Result<R, StoreError> {
+        self.check()?;
+        with().inspect_err(|error| {
+            if !matches!(error, StoreError::DamagedRecord { .. }) {
+                // Another thread may have failed first.
+                let _ = self.failed.set(error.clone());
+            }
+        })
+    }
+
+    /// Returns the first error, if there was one.
+    pub(super) fn check(&self) -> Result<(), StoreError> {
+        self.failed.get().map_or(Ok(()), |error| Err(error.clone()))
+    }
+}

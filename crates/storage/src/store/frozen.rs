@@ -1,0 +1,427 @@
+//! The complete state as of one checkpoint, for hashes and snapshots.
+//!
+//! A snapshot is created even if a record is damaged: a backup that lacks one value is better than none. The value is
+//! then replaced by zero bytes of the same length, because the planned file size includes it. Its key and metadata are
+//! known from its row. The remains of the value are not used, since they could not be told from correct data; the log
+//! names the key.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+use prost::encoding::encoded_len_varint;
+use redb::ReadOnlyTable;
+
+use super::database::Database;
+use super::revisions::{Revisions, damaged_record, row_of};
+use super::schema::{
+    BUCKETS, META_CONF_STATE, META_INDEX, META_STORAGE_VERSION, META_TERM, bucket_key,
+    revision_key, revision_of,
+};
+use super::{Bucket, RowRef, StoreError};
+use crate::bbolt::{Builder, Layout, RowSource, RowVisitor, SizeVisitor, WriteError};
+use etcd_base::pb::KeyValueFields;
+use etcd_base::pb::raftpb::ConfState;
+use etcd_base::types::Revision;
+
+/// Name of the bucket of revisions, which is not a [`Bucket`].
+pub(super) const KEY_BUCKET: &str = "key";
+/// Amount of data read per step.
+const STEP_BYTES: usize = if cfg!(test) { 10_000 } else { 512 * 1024 };
+/// Number of rows examined per planning step.
+const STEP_ROWS: usize = if cfg!(test) { 100 } else { 20_000 };
+/// Marks a tombstone in the key of a revision.
+const TOMBSTONE_MARK: u8 = b't';
+
+/// The complete state as of the last checkpoint at the time of creation.
+///
+/// Space freed by later checkpoints is not reused while this exists, so do not keep it for long.
+pub struct Frozen {
+    revisions: Revisions,
+    buckets: ReadOnlyTable<&'static [u8], &'static [u8]>,
+    applied_index: u64,
+    applied_term: u64,
+    /// Declared last, so that it is dropped after the tables.
+    database: Arc<Database>,
+}
+
+impl Frozen {
+    pub(super) fn new(database: Arc<Database>) -> Result<Self, StoreError> {
+        let txn = database.begin_read()?;
+        let mut frozen = Self {
+            revisions: Revisions::open(&database, &txn)?,
+            buckets: database.check(|| Ok(txn.open_table(BUCKETS)?))?,
+            applied_index: 0,
+            applied_term: 0,
+            database,
+        };
+        let number = |stored: &[u8]| stored.try_into().map_or(0, u64::from_be_bytes);
+        frozen.applied_index = frozen.meta(META_INDEX, number)?;
+        frozen.applied_term = frozen.meta(META_TERM, number)?;
+        Ok(frozen)
+    }
+
+    fn meta<T: Default>(&self, key: &[u8], decode: impl Fn(&[u8]) -> T) -> Result<T, StoreError> {
+        let key = bucket_key(Bucket::Meta, key);
+        let stored = self
+            .database
+            .check(|| Ok(self.buckets.get(key.as_slice())?))?;
+        Ok(stored.map_or_else(T::default, |stored| decode(stored.value())))
+    }
+
+    /// Voters and learners in this state.
+    pub fn conf_state(&self) -> Result<ConfState, StoreError> {
+        self.meta(META_CONF_STATE, |stored| {
+            serde_json::from_slice(stored).unwrap_or_default()
+        })
+    }
+
+    /// Index of the last applied entry.
+    pub fn applied_index(&self) -> u64 {
+        self.applied_index
+    }
+
+    /// Term of that entry.
+    pub fn applied_term(&self) -> u64 {
+        self.applied_term
+    }
+
+    /// The checksum returned by Maintenance.Hash.
+    pub fn hash(&self) -> Result<u32, StoreError> {
+        let mut hashing = Hashing::default();
+        loop {
+            if let Some(hash) = hashing.step(self)? {
+                return Ok(hash);
+            }
+        }
+    }
+
+    /// Calls `row` with the rows of a bucket from key `from` on, until it returns false; that row is then where to
+    /// continue. Returns whether the end of the bucket was reached. `instead` supplies a replacement for damaged
+    /// records.
+    fn rows_from(
+        &self,
+        bucket: &str,
+        from: &mut Vec<u8>,
+        instead: Instead,
+        row: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<bool, StoreError> {
+        let begin = std::mem::take(from);
+        let mut visit = |key: &[u8], value: &[u8]| {
+            let goes_on = row(key, value);
+            if !goes_on {
+                from.extend_from_slice(key);
+            }
+            goes_on
+        };
+        match Bucket::ALL.into_iter().find(|known| known.name() == bucket) {
+            Some(bucket) => self.visit_bucket(bucket, &begin, &mut visit)?,
+            None => self.visit_revisions(&begin, instead, &mut visit)?,
+        }
+        Ok(from.is_empty())
+    }
+
+    /// Everything about all revisions except their values. Does not read records.
+    pub fn revisions(&self, visit: &mut dyn FnMut(RowRef<'_>)) -> Result<(), StoreError> {
+        let database = &self.database;
+        self.revisions
+            .scan_rows(database, Revision::default(), &mut |row| {
+                visit(row);
+                true
+            })
+    }
+
+    /// [`Frozen::rows_from`] with sizes instead of values. Does not read records.
+    fn sizes_from(
+        &self,
+        bucket: &str,
+        from: &mut Vec<u8>,
+        row: &mut dyn FnMut(&[u8], usize) -> bool,
+    ) -> Result<bool, StoreError> {
+        if bucket != KEY_BUCKET {
+            return self.rows_from(bucket, from, Self::refuse, &mut |key, value| {
+                row(key, value.len())
+            });
+        }
+        let begin = first_revision(&std::mem::take(from));
+        self.revisions
+            .scan_rows(&self.database, begin, &mut |stored| {
+                let key = bucket_row_key(&stored);
+                let goes_on = row(key.as_bytes(), stored.record_bytes as usize);
+                if !goes_on {
+                    from.extend_from_slice(key.as_bytes());
+                }
+                goes_on
+            })?;
+        Ok(from.is_empty())
+    }
+
+    fn visit_bucket(
+        &self,
+        bucket: Bucket,
+        from: &[u8],
+        row: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), StoreError> {
+        let number = bucket as u8;
+        let (from, to) = ([&[number], from].concat(), [number + 1]);
+        let range = from.as_slice()..to.as_slice();
+        let entries = self.database.check(|| Ok(self.buckets.range(range)?))?;
+        for entry in entries {
+            let (key, value) = self.database.check(|| Ok(entry?))?;
+            if !row(key.value().get(1..).unwrap_or_default(), value.value()) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn visit_revisions(
+        &self,
+        from: &[u8],
+        instead: Instead,
+        row: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), StoreError> {
+        let begin = revision_key(first_revision(from));
+        self.revisions.scan(&self.database, begin, &mut |stored| {
+            let revision = revision_of(&stored.key);
+            let decoded = row_of(&self.database, revision, stored.row)?;
+            let key = bucket_row_key(&decoded);
+            Ok(match stored.record() {
+                Some(record) => row(key.as_bytes(), record),
+                None => row(key.as_bytes(), &instead(self, &decoded)?),
+            })
+        })
+    }
+
+    /// Reports a damaged record as an error.
+    fn refuse(&self, row: &RowRef<'_>) -> Result<Vec<u8>, StoreError> {
+        Err(damaged_record(&self.database, row))
+    }
+
+    /// Replaces a damaged record by one with zeros.
+    fn replace(&self, row: &RowRef<'_>) -> Result<Vec<u8>, StoreError> {
+        let error = damaged_record(&self.database, row);
+        zeroed_record(row).ok_or(error)
+    }
+}
+
+/// Supplies a replacement for a damaged record.
+type Instead = fn(&Frozen, &RowRef<'_>) -> Result<Vec<u8>, StoreError>;
+
+/// A record of the same length as the damaged one, with zeros as its value.
+fn zeroed_record(row: &RowRef<'_>) -> Option<Vec<u8>> {
+    const VALUE_TAG_BYTES: usize = 1;
+    let mut record = KeyValueFields {
+        key: Bytes::copy_from_slice(row.key),
+        create_revision: row.create_revision,
+        mod_revision: row.revision.main,
+        version: row.version,
+        lease: row.lease,
+        value: Bytes::new(),
+    };
+    let left = (row.record_bytes as usize).checked_sub(record.encoded_len())?;
+    if left > 0 {
+        let mut sizes = (0..left).rev().take(VALUE_TAG_BYTES + 5);
+        let fits = |size: &usize| VALUE_TAG_BYTES + encoded_len_varint(*size as u64) + size == left;
+        record.value = vec![0; sizes.find(fits)?].into();
+    }
+    Some(record.encode_to_vec())
+}
+
+/// The revision in a key of the `key` bucket; the first one for an empty key.
+fn first_revision(key: &[u8]) -> Revision {
+    Revision::from_key(key).map_or(Revision::default(), |(revision, _)| revision)
+}
+
+/// A revision's key in etcd's `key` bucket.
+struct BucketRowKey {
+    bytes: [u8; Revision::KEY_BYTES + 1],
+    length: usize,
+}
+
+impl BucketRowKey {
+    fn as_bytes(&self) -> &[u8] {
+        &self.bytes[..self.length]
+    }
+}
+
+fn bucket_row_key(row: &RowRef<'_>) -> BucketRowKey {
+    let mut bytes = [TOMBSTONE_MARK; Revision::KEY_BYTES + 1];
+    bytes[..Revision::KEY_BYTES].copy_from_slice(&row.revision.to_key());
+    BucketRowKey {
+        bytes,
+        length: Revision::KEY_BYTES + usize::from(row.tombstone),
+    }
+}
+
+/// Rows of the meta bucket that differ between members.
+fn is_member_specific(key: &[u8]) -> bool {
+    [META_INDEX, META_TERM, META_STORAGE_VERSION].contains(&key)
+}
+
+impl RowSource for Frozen {
+    type Error = StoreError;
+
+    fn buckets(&self) -> Vec<&str> {
+        let mut names: Vec<&str> = Bucket::ALL.iter().map(|bucket| bucket.name()).collect();
+        names.push(KEY_BUCKET);
+        names.sort_unstable();
+        names
+    }
+
+    fn sizes(&self, bucket: &str, row: &mut SizeVisitor<'_>) -> Result<(), StoreError> {
+        self.sizes_from(bucket, &mut Vec::new(), &mut |key, value_bytes| {
+            row(key, value_bytes);
+            true
+        })?;
+        Ok(())
+    }
+
+    fn rows(&self, bucket: &str, row: &mut RowVisitor<'_>) -> Result<io::Result<()>, StoreError> {
+        let mut stopped = Ok(());
+        self.rows_from(bucket, &mut Vec::new(), Self::replace, &mut |key, value| {
+            stopped = row(key, value);
+            stopped.is_ok()
+        })?;
+        Ok(stopped)
+    }
+}
+
+/// The progress of a walk over all rows.
+#[derive(Default)]
+struct Cursor {
+    /// Index of the bucket.
+    bucket: usize,
+    /// The key of the next row; empty at the start.
+    from: Vec<u8>,
+}
+
+impl Cursor {
+    fn bucket<'a>(&self, frozen: &'a Frozen) -> Option<&'a str> {
+        frozen.buckets().get(self.bucket).copied()
+    }
+
+    fn next_bucket(&mut self) {
+        self.bucket += 1;
+        self.from.clear();
+    }
+}
+
+/// Computes the checksum returned by Maintenance.Hash: a CRC32C of each bucket's name, keys and values, without data
+/// that legitimately differs between members.
+#[derive(Default)]
+pub struct Hashing {
+    place: Cursor,
+    hash: u32,
+}
+
+impl Hashing {
+    /// Continues for a few milliseconds; returns the hash when it is complete.
+    pub fn step(&mut self, frozen: &Frozen) -> Result<Option<u32>, StoreError> {
+        let mut bytes = 0;
+        while let Some(bucket) = self.place.bucket(frozen) {
+            let mut hash = self.hash;
+            if self.place.from.is_empty() {
+                hash = crc32c::crc32c_append(hash, bucket.as_bytes());
+            }
+            let from = &mut self.place.from;
+            let ended = frozen.rows_from(bucket, from, Frozen::refuse, &mut |key, value| {
+                if bytes >= STEP_BYTES {
+                    return false;
+                }
+                bytes += key.len() + value.len();
+                if bucket != Bucket::Meta.name() || !is_member_specific(key) {
+                    hash = crc32c::crc32c_append(hash, key);
+                    hash = crc32c::crc32c_append(hash, value);
+                }
+                true
+            })?;
+            self.hash = hash;
+            if !ended {
+                return Ok(None);
+            }
+            self.place.next_bucket();
+        }
+        Ok(Some(self.hash))
+    }
+}
+
+/// Builds a snapshot: a bbolt file that is first planned and then written front to back.
+///
+/// This happens in steps of a few milliseconds, so no thread is needed while the client receives the previous piece.
+pub struct Snapshot {
+    place: Cursor,
+    file: Builder,
+    planned: Option<Layout>,
+}
+
+impl Default for Snapshot {
+    fn default() -> Self {
+        Self {
+            place: Cursor::default(),
+            file: Builder::plan(),
+            planned: None,
+        }
+    }
+}
+
+impl Snapshot {
+    /// Continues planning. Returns the exact size of the file, without checksum, once it is known.
+    pub fn plan(&mut self, frozen: &Frozen) -> Result<Option<u64>, WriteError<StoreError>> {
+        let mut rows = 0;
+        while let Some(bucket) = self.place.bucket(frozen) {
+            let (file, mut refused) = (&mut self.file, Ok(()));
+            let ended = frozen.sizes_from(bucket, &mut self.place.from, &mut |key, value_bytes| {
+                if rows == STEP_ROWS {
+                    return false;
+                }
+                rows += 1;
+                refused = file.size(key, value_bytes);
+                refused.is_ok()
+            });
+            let ended = ended.map_err(WriteError::Source)?;
+            refused?;
+            if !ended {
+                return Ok(None);
+            }
+            self.file.end_bucket(bucket)?;
+            self.place.next_bucket();
+        }
+        let layout = self.file.end();
+        *self = Self {
+            place: Cursor::default(),
+            file: Builder::write(&layout),
+            planned: Some(layout),
+        };
+        Ok(Some(layout.file_bytes()))
+    }
+
+    /// Returns the next part of the file; empty at the end. Planning must be complete, with the same view.
+    pub fn write(&mut self, frozen: &Frozen) -> Result<Vec<u8>, WriteError<StoreError>> {
+        while let Some(bucket) = self.place.bucket(frozen) {
+            let (file, mut refused) = (&mut self.file, Ok(()));
+            let from = &mut self.place.from;
+            let ended = frozen.rows_from(bucket, from, Frozen::replace, &mut |key, value| {
+                if file.written().len() >= STEP_BYTES {
+                    return false;
+                }
+                refused = file.row(key, value);
+                refused.is_ok()
+            });
+            let ended = ended.map_err(WriteError::Source)?;
+            refused?;
+            if !ended {
+                return Ok(std::mem::take(self.file.written()));
+            }
+            self.file.end_bucket(bucket)?;
+            self.place.next_bucket();
+        }
+        if let Some(planned) = self.planned.take() {
+            if self.file.end() != planned {
+                return Err(WriteError::Changed);
+            }
+        }
+        Ok(std::mem::take(self.file.written()))
+    }
+}

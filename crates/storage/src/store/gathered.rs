@@ -1,0 +1,118 @@
+//! Buffers blocks on their way to the file, so that adjacent ones are written in a single call.
+//!
+//! redb writes the pages of a commit individually, and neighbours far apart: its buffer is divided by offset. The overhead of a
+//! system call for each would exceed the cost of writing the data.
+
+use std::collections::BTreeMap;
+use std::io::{self, IoSlice};
+
+use etcd_base::disk::PARTS_MAX;
+
+/// Size of a block, and of redb's pages.
+pub(super) const BLOCK_BYTES: usize = 4096;
+/// Maximum number of buffered blocks: 8 MiB, more than most commits write, because neighbours only meet at the end.
+const GATHERED_BLOCKS_MAX: usize = 2048;
+/// Maximum number of blocks in a single write: 1 MiB.
+const CALL_BLOCKS_MAX: usize = 256;
+const _: () = assert!(CALL_BLOCKS_MAX <= PARTS_MAX);
+
+/// Blocks by file offset.
+#[derive(Default)]
+pub(super) struct Gathered {
+    blocks: BTreeMap<u64, Box<[u8]>>,
+}
+
+impl Gathered {
+    /// Adds whole blocks at `offset` in the file, replacing buffered ones.
+    pub(super) fn put(&mut self, offset: u64, data: &[u8]) {
+        let offsets = (offset..).step_by(BLOCK_BYTES);
+        for (at, block) in offsets.zip(data.chunks(BLOCK_BYTES)) {
+            self.blocks.insert(at, block.into());
+        }
+    }
+
+    /// Whether there is enough data to write.
+    pub(super) fn is_full(&self) -> bool {
+        self.blocks.len() >= GATHERED_BLOCKS_MAX
+    }
+
+    /// Whether any of the bytes at `offset` are buffered.
+    pub(super) fn overlaps(&self, offset: u64, bytes: usize) -> bool {
+        let mut there = self.blocks.range(offset..offset + bytes as u64);
+        there.next().is_some()
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.blocks.clear();
+    }
+
+    /// Passes all blocks to `write`, with adjacent ones combined. They remain buffered, so that readers can still find
+    /// them.
+    pub(super) fn write_all(
+        &self,
+        mut write: impl FnMut(u64, &[IoSlice<'_>]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut start = 0;
+        let mut run = Vec::with_capacity(CALL_BLOCKS_MAX);
+        for (&offset, block) in &self.blocks {
+            let end = start + (run.len() * BLOCK_BYTES) as u64;
+            let goes_on = offset == end && run.len() < CALL_BLOCKS_MAX;
+            if !goes_on {
+                if !run.is_empty() {
+                    write(start, &run)?;
+                }
+                run.clear();
+                start = offset;
+            }
+            run.push(IoSlice::new(block));
+        }
+        if run.is_empty() {
+            return Ok(());
+        }
+        write(start, &run)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neighbours_leave_together_and_the_last_content_wins() {
+        let block = |byte: u8| vec![byte; BLOCK_BYTES];
+        let at = |block: u64| block * BLOCK_BYTES as u64;
+        let mut gathered = Gathered::default();
+        gathered.put(at(5), &block(5));
+        gathered.put(at(3), &[block(3), block(4)].concat());
+        gathered.put(at(9), &block(1));
+        gathered.put(at(9), &block(9));
+        assert!(gathered.overlaps(at(4), 2 * BLOCK_BYTES));
+        assert!(!gathered.overlaps(at(6), 3 * BLOCK_BYTES));
+        let mut written = Vec::new();
+        let write = |offset, blocks: &[IoSlice<'_>]| {
+            let blocks: Vec<u8> = blocks.iter().flat_map(|it| it.to_vec()).collect();
+            written.push((offset, blocks));
+            Ok(())
+        };
+        gathered.write_all(write).unwrap();
+        let run = [block(3), block(4), block(5)].concat();
+        assert_eq!(written, [(at(3), run), (at(9), block(9))]);
+        assert!(gathered.overlaps(at(9), BLOCK_BYTES));
+        gathered.clear();
+        assert!(!gathered.overlaps(0, 100 * BLOCK_BYTES));
+    }
+
+    #[test]
+    fn a_long_run_is_cut() {
+        let mut gathered = Gathered::default();
+        gathered.put(0, &vec![1; 3 * CALL_BLOCKS_MAX / 2 * BLOCK_BYTES]);
+        let mut calls = Vec::new();
+        let write = |offset, blocks: &[IoSlice<'_>]| {
+            calls.push((offset, blocks.len()));
+            Ok(())
+        };
+        gathered.write_all(write).unwrap();
+        let second = (CALL_BLOCKS_MAX * BLOCK_BYTES) as u64;
+        assert_eq!(calls, [(0, CALL_BLOCKS_MAX), (second, CALL_BLOCKS_MAX / 2)]);
+    }
+}

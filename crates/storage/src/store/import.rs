@@ -1,0 +1,205 @@
+//! Builds a database from a bbolt file: a snapshot, or the database of a stopped etcd.
+//!
+//! It is built beside the current database, if there is one, on any thread. The caller decides when it becomes the current
+//! one: immediately when restoring a member, and once the raft log has recorded it for a snapshot from the leader. Until
+//! then it stays under a name of its own.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::sync_channel;
+use std::thread;
+
+use super::batch::Batch;
+use super::database::CurrentDatabase;
+use super::frozen::KEY_BUCKET;
+use super::loaded::load;
+use super::paths::DatabasePaths;
+use super::schema::{META_INDEX, bucket_key};
+use super::successor::{Finished, Successor};
+use super::{Bucket, Checkpoint, DiskUse, Loaded, Reader, StoreError};
+use crate::bbolt;
+use etcd_base::disk::Disk;
+use etcd_base::types::RestoreId;
+
+/// Number of batches that wait to be written.
+const BATCHES_WAITING_MAX: usize = 2;
+
+/// Modifications during the import.
+#[derive(Clone, Debug, Default)]
+pub struct Edit {
+    /// Buckets to leave out.
+    pub without: Vec<Bucket>,
+    /// A checkpoint to write at the end. Its applied index may be lower than that of the file. `None`: the file's index
+    /// is kept.
+    pub then: Option<Checkpoint>,
+}
+
+/// Builds databases from bbolt files. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Importer {
+    pub(super) paths: DatabasePaths,
+    pub(super) cache_bytes: usize,
+    /// Whether the processors have nobody else to serve, so that threads can read, insert and write at the same time.
+    pub(super) is_alone: bool,
+}
+
+impl Importer {
+    /// For a directory without a database.
+    pub fn vacant(
+        disk: Arc<dyn Disk>,
+        directory: &Path,
+        cache_bytes: usize,
+    ) -> Result<Self, StoreError> {
+        let paths = DatabasePaths::new(disk, directory);
+        paths.require_vacant()?;
+        Ok(Self {
+            paths,
+            cache_bytes,
+            is_alone: true,
+        })
+    }
+
+    /// For a directory whose database is in use.
+    pub(super) fn beside(paths: &DatabasePaths, cache_bytes: usize) -> Self {
+        Self {
+            paths: paths.of_received(),
+            cache_bytes,
+            is_alone: false,
+        }
+    }
+
+    /// Builds a database. Its file remains until it is installed or discarded, even if the process ends.
+    pub fn import(&self, file: &bbolt::File, edit: &Edit) -> Result<Imported, StoreError> {
+        let mut finished = self.fill(file, edit)?;
+        finished.keep()?;
+        self.imported(finished)
+    }
+
+    /// Whether a previous process left a database, complete or not.
+    pub fn has_imported(&self) -> Result<bool, StoreError> {
+        self.paths.has_new()
+    }
+
+    /// Opens it. Only a database that [`Importer::import`] has returned is known to be complete.
+    pub fn reopen(&self) -> Result<Imported, StoreError> {
+        self.imported(Finished::open(&self.paths, self.cache_bytes)?)
+    }
+
+    /// Removes it.
+    pub fn discard(&self) {
+        self.paths.discard_new();
+    }
+
+    /// Fills a database from `source`.
+    fn fill(&self, source: &bbolt::File, edit: &Edit) -> Result<Finished, StoreError> {
+        let mut successor = Successor::begin(&self.paths, self.cache_bytes, self.is_alone)?;
+        self.write_batches(source, |batch| {
+            successor.step(|transaction| transaction.append_batch(batch))
+        })?;
+        let mut writes = Vec::new();
+        for bucket in Bucket::ALL {
+            if edit.without.contains(&bucket) {
+                continue;
+            }
+            let Some(found) = source.find_bucket(bucket.name())? else {
+                continue;
+            };
+            let mut rows = source.rows(&found);
+            while let Some((key, value)) = rows.next()? {
+                writes.push((bucket_key(bucket, key), Some(value.to_vec())));
+            }
+        }
+        successor.finish(|transaction| {
+            transaction.write_buckets(writes)?;
+            match &edit.then {
+                Some(checkpoint) => transaction.write(checkpoint),
+                None => Ok(()),
+            }
+        })
+    }
+
+    /// Passes all batches of a file to `write`.
+    fn write_batches(
+        &self,
+        file: &bbolt::File,
+        mut write: impl FnMut(&Batch) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let Some(bucket) = file.find_bucket(KEY_BUCKET)? else {
+            return Ok(());
+        };
+        let mut rows = file.rows(&bucket);
+        if !self.is_alone {
+            while let Some(batch) = Batch::read(&mut rows)? {
+                write(&batch)?;
+            }
+            return Ok(());
+        }
+        thread::scope(|scope| {
+            let (batches, received) = sync_channel(BATCHES_WAITING_MAX);
+            // Ends early if nobody takes any more.
+            let read = move || {
+                while let Some(batch) = Batch::read(&mut rows).transpose() {
+                    if batches.send(batch).is_err() {
+                        break;
+                    }
+                }
+            };
+            let reader = thread::Builder::new().spawn_scoped(scope, read);
+            reader.map_err(|error| StoreError::io(&self.paths.path(), error))?;
+            received.into_iter().try_for_each(|batch| write(&batch?))
+        })
+    }
+
+    fn imported(&self, finished: Finished) -> Result<Imported, StoreError> {
+        Ok(Imported {
+            importer: self.clone(),
+            loaded: load(finished.database())?,
+            finished,
+        })
+    }
+}
+
+/// A database that is complete but not installed.
+pub struct Imported {
+    pub(super) importer: Importer,
+    pub(super) finished: Finished,
+    pub(super) loaded: Loaded,
+}
+
+impl Imported {
+    /// Its contents except for the revisions.
+    pub fn loaded(&self) -> &Loaded {
+        &self.loaded
+    }
+
+    /// Reads its revisions.
+    pub fn reader(&self) -> Reader {
+        Reader::new(CurrentDatabase::new(self.finished.database().clone()))
+    }
+
+    /// Makes it belong to the log of this restore.
+    pub fn set_restore_id(&self, restore_id: RestoreId) -> Result<(), StoreError> {
+        self.finished.database().set_restore_id(restore_id)
+    }
+
+    /// What the disk has done for it.
+    pub fn disk_use(&self) -> DiskUse {
+        self.finished.database().disk_use()
+    }
+
+    /// Removes it.
+    pub fn discard(self) {
+        self.finished.discard();
+    }
+}
+
+/// The last entry that the state in a file has applied; 0 for none.
+pub fn applied_index(file: &bbolt::File) -> Result<u64, StoreError> {
+    let Some(meta) = file.find_bucket(Bucket::Meta.name())? else {
+        return Ok(0);
+    };
+    let mut rows = file.rows_from(&meta, META_INDEX);
+    let row = rows.next()?.filter(|(key, _)| *key == META_INDEX);
+    let index = row.and_then(|(_, value)| value.try_into().ok());
+    Ok(index.map_or(0, u64::from_be_bytes))
+}

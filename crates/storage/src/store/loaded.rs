@@ -1,0 +1,119 @@
+//! What a start reads from the database: everything except the revisions.
+
+use bytes::Bytes;
+use redb::ReadableTable;
+
+use super::database::Database;
+use super::schema::{
+    AUTH_ENABLED, BUCKETS, META_CONF_STATE, META_FINISHED_COMPACT, META_INDEX,
+    META_SCHEDULED_COMPACT, META_TERM, ROWS, revision_of, split_bucket_key,
+};
+use super::{Bucket, StoreError};
+use etcd_base::pb::raftpb::ConfState;
+use etcd_base::types::{RestoreId, Revision};
+
+/// The state as of the last checkpoint, except for the revisions.
+#[derive(Clone, Debug, Default)]
+pub struct Loaded {
+    /// Index of the last applied entry; 0: none.
+    pub applied_index: u64,
+    /// Term of that entry.
+    pub applied_term: u64,
+    /// Voters and learners as of that entry.
+    pub conf_state: ConfState,
+    /// All rows of all buckets except `key`, sorted by bucket name and key.
+    pub buckets: Vec<BucketRow>,
+    /// Revision of the last requested compaction. If it is higher than the finished one, compaction must continue.
+    pub scheduled_compact: Option<i64>,
+    /// Revision of the last finished compaction.
+    pub finished_compact: Option<i64>,
+    /// The highest stored revision.
+    pub last_revision: Option<Revision>,
+    /// The restore that has created the database, together with its log.
+    pub restore_id: Option<RestoreId>,
+}
+
+impl Loaded {
+    /// The current main revision: the highest one mentioned anywhere, and at least 1.
+    pub fn current_revision(&self) -> i64 {
+        let last = self.last_revision.map_or(1, |revision| revision.main);
+        let compacted = self.finished_compact.max(self.scheduled_compact);
+        last.max(compacted.unwrap_or(1)).max(1)
+    }
+}
+
+/// A row of any bucket except `key`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BucketRow {
+    pub bucket: Bucket,
+    pub key: Bytes,
+    pub value: Bytes,
+}
+
+impl BucketRow {
+    /// Whether the row says that authentication is enabled.
+    pub fn is_auth_enabled(&self) -> bool {
+        let row = (self.bucket, &*self.key, &*self.value);
+        row == (Bucket::Auth, AUTH_ENABLED, &[1])
+    }
+}
+
+/// Reads all buckets except `key`, and the highest revision.
+pub(super) fn load(database: &Database) -> Result<Loaded, StoreError> {
+    let mut loaded = Loaded::default();
+    loaded.last_revision = database.read(|txn| {
+        let rows = txn.open_table(ROWS)?;
+        let last = rows.last()?;
+        Ok(last.map(|(key, _)| revision_of(key.value())))
+    })?;
+    loaded.restore_id = database.restore_id()?;
+    loaded.buckets = bucket_rows(database)?;
+    let malformed = |key: &[u8]| {
+        let reason = format!("meta row {} is malformed", String::from_utf8_lossy(key));
+        StoreError::damaged(database.path(), None, reason)
+    };
+    for row in loaded
+        .buckets
+        .iter()
+        .filter(|row| row.bucket == Bucket::Meta)
+    {
+        let number = || {
+            let bytes = row.value.as_ref().try_into().map(u64::from_be_bytes);
+            bytes.map_err(|_| malformed(&row.key))
+        };
+        let revision = || match Revision::from_key(&row.value) {
+            Some((revision, _)) => Ok(Some(revision.main)),
+            None => Err(malformed(&row.key)),
+        };
+        match row.key.as_ref() {
+            META_INDEX => loaded.applied_index = number()?,
+            META_TERM => loaded.applied_term = number()?,
+            META_CONF_STATE => {
+                let state = serde_json::from_slice(&row.value);
+                loaded.conf_state = state.map_err(|_| malformed(&row.key))?;
+            }
+            META_SCHEDULED_COMPACT => loaded.scheduled_compact = revision()?,
+            META_FINISHED_COMPACT => loaded.finished_compact = revision()?,
+            _ => {}
+        }
+    }
+    Ok(loaded)
+}
+
+/// All rows of all buckets except `key`.
+pub(super) fn bucket_rows(database: &Database) -> Result<Vec<BucketRow>, StoreError> {
+    let txn = database.begin_read()?;
+    let entries = database.check(|| Ok(txn.open_table(BUCKETS)?.range::<&[u8]>(..)?))?;
+    let mut rows = Vec::new();
+    for entry in entries {
+        let (key, value) = database.check(|| Ok(entry?))?;
+        let (bucket, key) = split_bucket_key(key.value())
+            .ok_or_else(|| StoreError::damaged(database.path(), None, "unknown bucket"))?;
+        rows.push(BucketRow {
+            bucket,
+            key: Bytes::copy_from_slice(key),
+            value: Bytes::copy_from_slice(value.value()),
+        });
+    }
+    Ok(rows)
+}

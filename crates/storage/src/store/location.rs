@@ -1,0 +1,200 @@
+//! Where a member's database is (ADR 33).
+//!
+//! It is at `snap/db`, where etcd has its own, and `state.redb` is a link to it. The first database of a directory is built as
+//! the file `state.redb`, while `snap/db` may still be etcd's database or the mark of a restore, and then moved. Directories of
+//! earlier releases are in that state, too. As long as `state.redb` is anything but that link, it is the database.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use super::blocks::has_head;
+use crate::bbolt;
+use etcd_base::disk::{Access, BLOCK_BYTES, Disk, create_dir_all, follow_links};
+
+const STAGED: &str = "state.redb";
+const PLACE: &str = "snap/db";
+/// For a second database of this server, as `cp -rL` leaves it.
+const SUPERSEDED: &str = "snap/db.superseded";
+
+/// The path of a member's database, of this server or of etcd.
+pub fn database_path(member_dir: &Path) -> PathBuf {
+    member_dir.join(PLACE)
+}
+
+/// Where a database is before it is moved into place, and after it is moved out.
+pub fn staged_path(member_dir: &Path) -> PathBuf {
+    member_dir.join(STAGED)
+}
+
+/// Whether a file is a database of this server, judging by its first block.
+pub fn is_native(disk: &dyn Disk, path: &Path) -> bool {
+    first_block(disk, path).is_ok_and(|block| has_head(&block))
+}
+
+fn first_block(disk: &dyn Disk, path: &Path) -> io::Result<[u8; BLOCK_BYTES]> {
+    let mut block = [0; BLOCK_BYTES];
+    // Opening a FIFO would block.
+    if path.metadata().is_ok_and(|found| !found.is_file()) {
+        return Ok(block);
+    }
+    disk.open(path, Access::Read)?.read_at(&mut block, 0)?;
+    Ok(block)
+}
+
+fn has_link(member_dir: &Path) -> bool {
+    let target = staged_path(member_dir).read_link();
+    target.is_ok_and(|target| target == Path::new(PLACE))
+}
+
+fn is_staged(disk: &dyn Disk, member_dir: &Path) -> bool {
+    let names = disk.names(member_dir).unwrap_or_default();
+    names.iter().any(|name| name == STAGED) && !has_link(member_dir)
+}
+
+/// Whether `snap/db` is this server's. With the link, so is a file that is damaged beyond recognition, or unreadable.
+pub(super) fn is_in_place(disk: &dyn Disk, member_dir: &Path) -> bool {
+    match first_block(disk, &database_path(member_dir)) {
+        Ok(block) => has_head(&block) || has_link(member_dir) && !bbolt::has_magic(&block),
+        Err(error) => error.kind() != ErrorKind::NotFound && has_link(member_dir),
+    }
+}
+
+pub(super) fn exists(disk: &dyn Disk, member_dir: &Path) -> bool {
+    is_staged(disk, member_dir) || is_in_place(disk, member_dir)
+}
+
+/// The file that is the database, or that a first one is built as.
+pub fn locate(disk: &dyn Disk, member_dir: &Path) -> PathBuf {
+    match !is_staged(disk, member_dir) && is_in_place(disk, member_dir) {
+        true => follow_links(&database_path(member_dir)),
+        false => follow_links(&staged_path(member_dir)),
+    }
+}
+
+/// Removes the link, which remains if somebody replaces `snap/db` by a database of etcd.
+pub fn remove_link(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
+    match has_link(member_dir) {
+        true => disk.remove_file(&staged_path(member_dir)),
+        false => Ok(()),
+    }
+}
+
+/// Makes both names lead to the database, which the caller has locked. `snap/db` must not be etcd's. Returns where another
+/// database that had this name is kept.
+pub fn move_into_place(disk: &dyn Disk, member_dir: &Path) -> io::Result<Option<PathBuf>> {
+    let (place, staged) = (database_path(member_dir), staged_path(member_dir));
+    let snap_dir = member_dir.join("snap");
+    let mut superseded = None;
+    if is_staged(disk, member_dir) {
+        let file = follow_links(&staged);
+        if (file.canonicalize()).is_ok_and(|file| place.canonicalize().is_ok_and(|it| it == file)) {
+            return Ok(None);
+        }
+        create_dir_all(disk, &snap_dir)?;
+        if is_native(disk, &place) {
+            disk.rename(&place, superseded.insert(member_dir.join(SUPERSEDED)))?;
+        } else if first_block(disk, &place).is_ok_and(|block| bbolt::has_magic(&block)) {
+            return Err(io::Error::other("snap/db is a database of etcd in Go"));
+        }
+        // A file that somebody has put on another file system stays there.
+        let stays = [ErrorKind::CrossesDevices, ErrorKind::ResourceBusy];
+        let moved = (file == staged).then(|| disk.rename(&staged, &place));
+        match moved.filter(|moved| !moved.as_ref().is_err_and(|it| stays.contains(&it.kind()))) {
+            Some(moved) => moved?,
+            None => disk.symlink(&std::path::absolute(file)?, &place)?,
+        }
+        disk.sync_dir(&snap_dir)?;
+        disk.sync_dir(member_dir)?;
+    }
+    if !is_staged(disk, member_dir) && !has_link(member_dir) {
+        // Only scripts use it: a file system without links or without space is no reason to stop.
+        let _ = disk.symlink(Path::new(PLACE), &staged);
+    }
+    Ok(superseded)
+}
+
+/// Makes the database independent of `snap/db`, which can then be replaced.
+pub fn move_out_of_place(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
+    if is_staged(disk, member_dir) {
+        return Ok(());
+    }
+    let (place, staged) = (database_path(member_dir), staged_path(member_dir));
+    match follow_links(&place) {
+        file if file == place => disk.rename(&place, &staged)?,
+        file => disk.symlink(&std::path::absolute(file)?, &staged)?,
+    }
+    disk.sync_dir(member_dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::store::{Checkpoint, PAGE_CACHE_BYTES, Store};
+    use etcd_base::disk::RealDisk;
+
+    /// A directory as earlier releases left it.
+    fn staged(member_dir: &Path, applied_index: u64) {
+        fs::create_dir_all(member_dir).unwrap();
+        let mut store = Store::create(Arc::new(RealDisk), member_dir, PAGE_CACHE_BYTES).unwrap();
+        let checkpoint = Checkpoint {
+            applied_index,
+            ..Checkpoint::default()
+        };
+        store.write(&checkpoint).unwrap();
+    }
+
+    /// Starts on a directory, and replaces the file. Returns the applied index, and whether a file was set aside.
+    fn start(member_dir: &Path) -> (u64, bool) {
+        let (mut store, _) = Store::open(Arc::new(RealDisk), member_dir, PAGE_CACHE_BYTES).unwrap();
+        let superseded = store.move_into_place().unwrap();
+        store.defragment().unwrap();
+        let file = store.path().canonicalize().unwrap();
+        assert_eq!(database_path(member_dir).canonicalize().unwrap(), file);
+        assert_eq!(staged_path(member_dir).canonicalize().unwrap(), file);
+        (store.applied_index(), superseded.is_some())
+    }
+
+    #[test]
+    fn both_names_lead_to_the_database_whatever_happened_to_them() {
+        let root = tempfile::tempdir().unwrap();
+        let (member, other) = (&root.path().join("member"), &root.path().join("other"));
+        staged(member, 7);
+        assert_eq!([start(member), start(member)], [(7, false); 2]);
+        assert!(!database_path(member).is_symlink());
+
+        fs::remove_file(staged_path(member)).unwrap();
+        assert_eq!(start(member), (7, false), "a crash before the link");
+        move_out_of_place(&RealDisk, member).unwrap();
+        assert!(!database_path(member).exists());
+        assert_eq!(start(member), (7, false), "an interrupted rollback");
+
+        staged(other, 9);
+        fs::rename(staged_path(other), staged_path(member)).unwrap();
+        assert_eq!(start(member), (9, true), "a file was put back");
+
+        fs::write(database_path(member), b"").unwrap();
+        assert!(
+            exists(&RealDisk, member),
+            "a truncated database is no restore"
+        );
+    }
+
+    #[test]
+    fn a_database_behind_a_link_stays_where_it_is() {
+        for name in [STAGED, PLACE] {
+            let root = tempfile::tempdir().unwrap();
+            let (member, other) = (&root.path().join("member"), &root.path().join("other"));
+            staged(other, 7);
+            fs::create_dir_all(member.join("snap")).unwrap();
+            std::os::unix::fs::symlink(staged_path(other), member.join(name)).unwrap();
+            assert_eq!([start(member), start(member)], [(7, false); 2]);
+            move_out_of_place(&RealDisk, member).unwrap();
+            fs::remove_file(database_path(member)).unwrap();
+            assert_eq!(start(member), (7, false));
+            assert!(staged_path(other).symlink_metadata().unwrap().is_file());
+        }
+    }
+}

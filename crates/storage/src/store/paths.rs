@@ -1,0 +1,213 @@
+//! The paths of the database file and its successor.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::{Damage, StoreError, location};
+use etcd_base::disk::{Access, Disk, DiskFile, RealDisk};
+use etcd_base::types::RestoreId;
+
+/// Added to the name of a database being built to replace the current one.
+const NEW: &str = ".new";
+/// Added to the name of a database built from a received snapshot, until it is installed.
+const RECEIVED: &str = ".received";
+
+/// Unit of `st_blocks`, independent of the file system.
+const STAT_BLOCK_BYTES: u64 = 512;
+
+/// Where a database is.
+///
+/// The lock belongs to the file itself, so it stays with the file when a successor takes its name.
+#[derive(Clone, Debug)]
+pub(super) struct DatabasePaths {
+    disk: Arc<dyn Disk>,
+    member_dir: PathBuf,
+    /// The file. In the member's directory there may be a link to it instead.
+    path: PathBuf,
+    /// The successor, which takes its name.
+    new_path: PathBuf,
+    damage: Arc<Damage>,
+    /// The restore that has created the database. Its successors have the same.
+    restore_id: Option<RestoreId>,
+}
+
+impl DatabasePaths {
+    pub(super) fn new(disk: Arc<dyn Disk>, member_dir: &Path) -> Self {
+        let path = location::locate(&*disk, member_dir);
+        Self {
+            disk,
+            member_dir: member_dir.to_owned(),
+            new_path: with_suffix(&path, NEW),
+            path,
+            damage: Arc::default(),
+            restore_id: None,
+        }
+    }
+
+    /// For a file that belongs to no member.
+    pub(super) fn of_file(path: &Path) -> Self {
+        Self {
+            disk: Arc::new(RealDisk),
+            member_dir: PathBuf::new(),
+            new_path: with_suffix(path, NEW),
+            path: path.to_owned(),
+            damage: Arc::default(),
+            restore_id: None,
+        }
+    }
+
+    /// See [`location::move_into_place`].
+    pub(super) fn move_into_place(&mut self) -> Result<Option<PathBuf>, StoreError> {
+        let moved = location::move_into_place(&*self.disk, &self.member_dir);
+        let place = location::database_path(&self.member_dir);
+        let superseded = moved.map_err(|error| StoreError::io(&place, error))?;
+        self.path = location::locate(&*self.disk, &self.member_dir);
+        self.new_path = with_suffix(&self.path, NEW);
+        Ok(superseded)
+    }
+
+    /// Space left on its file system; `None` if unknown.
+    pub(super) fn free_bytes(&self) -> Option<u64> {
+        self.disk.free_bytes(&self.path)
+    }
+
+    /// The same place, whose databases belong to a restore.
+    pub(super) fn of_restore(self, restore_id: Option<RestoreId>) -> Self {
+        Self { restore_id, ..self }
+    }
+
+    pub(super) fn restore_id(&self) -> Option<RestoreId> {
+        self.restore_id
+    }
+
+    /// The same place, with another file name for the successor: defragmentation may be building one as well.
+    pub(super) fn of_received(&self) -> Self {
+        Self {
+            new_path: received_path(&self.path),
+            ..self.clone()
+        }
+    }
+
+    /// The damaged records found here.
+    pub(super) fn damage(&self) -> &Arc<Damage> {
+        &self.damage
+    }
+
+    /// Path of the database file.
+    pub(super) fn path(&self) -> PathBuf {
+        self.path.clone()
+    }
+
+    fn directory(&self) -> &Path {
+        self.path.parent().unwrap_or(Path::new("/"))
+    }
+
+    pub(super) fn exists(&self) -> Result<bool, StoreError> {
+        self.has(&self.path)
+    }
+
+    /// Refuses a directory that has a database.
+    pub(super) fn require_vacant(&self) -> Result<(), StoreError> {
+        match self.exists()? {
+            true => Err(StoreError::Exists(self.path())),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether the successor's file exists.
+    pub(super) fn has_new(&self) -> Result<bool, StoreError> {
+        self.has(&self.new_path)
+    }
+
+    fn has(&self, path: &Path) -> Result<bool, StoreError> {
+        let names = self.disk.names(self.directory());
+        let names = names.map_err(|error| StoreError::io(&self.path, error))?;
+        Ok(names.iter().any(|name| path.ends_with(name)))
+    }
+
+    /// Disk space used by the database. Its size, if the operating system does not report it (as for a simulated disk).
+    pub(super) fn allocated_bytes(&self) -> Result<u64, StoreError> {
+        if let Ok(metadata) = fs::metadata(&self.path) {
+            return Ok(metadata.blocks() * STAT_BLOCK_BYTES);
+        }
+        let size = self
+            .disk
+            .open(&self.path, Access::Read)
+            .and_then(|file| file.size());
+        size.map_err(|error| StoreError::io(&self.path, error))
+    }
+
+    /// Opens and locks the database file, and removes an incomplete successor left by a crash.
+    pub(super) fn open(&self) -> Result<Box<dyn DiskFile>, StoreError> {
+        if !self.exists()? {
+            return Err(StoreError::Missing(self.path()));
+        }
+        let file = self.locked(&self.path, Access::Write)?;
+        if self.has_new()? {
+            let removed = self.disk.remove_file(&self.new_path);
+            removed.map_err(|error| StoreError::io(&self.new_path, error))?;
+        }
+        Ok(file)
+    }
+
+    /// Creates an empty, locked file for a successor or the first database.
+    pub(super) fn create_new(&self) -> Result<Box<dyn DiskFile>, StoreError> {
+        // Truncated only after locking, because it may belong to another process.
+        let file = self.locked(&self.new_path, Access::Create)?;
+        file.set_size(0)
+            .map_err(|error| StoreError::io(&self.new_path, error))?;
+        Ok(file)
+    }
+
+    /// Opens and locks the successor.
+    pub(super) fn open_new(&self) -> Result<Box<dyn DiskFile>, StoreError> {
+        self.locked(&self.new_path, Access::Write)
+    }
+
+    /// Makes the successor's name durable.
+    pub(super) fn sync_new(&self) -> Result<(), StoreError> {
+        let synced = self.disk.sync_dir(self.directory());
+        synced.map_err(|error| StoreError::io(&self.new_path, error))
+    }
+
+    /// Removes an abandoned successor to free its disk space. If this fails, the next start does it.
+    pub(super) fn discard_new(&self) {
+        let _ = self.disk.remove_file(&self.new_path);
+    }
+
+    /// Durably renames the successor to the current database.
+    pub(super) fn install_new(&self) -> Result<(), StoreError> {
+        let rename = || -> io::Result<()> {
+            self.disk.rename(&self.new_path, &self.path)?;
+            self.disk.sync_dir(self.directory())
+        };
+        rename().map_err(|error| StoreError::io(&self.new_path, error))
+    }
+
+    fn locked(&self, path: &Path, access: Access) -> Result<Box<dyn DiskFile>, StoreError> {
+        let open = || -> io::Result<_> {
+            let file = self.disk.open(path, access)?;
+            let locked = file.try_lock()?;
+            Ok(locked.then_some(file))
+        };
+        match open() {
+            Ok(Some(file)) => Ok(file),
+            Ok(None) => Err(StoreError::InUse(path.to_owned())),
+            Err(error) => Err(StoreError::io(path, error)),
+        }
+    }
+}
+
+/// Where a snapshot from the leader is until it replaces the database at `path`.
+pub fn received_path(path: &Path) -> PathBuf {
+    with_suffix(path, RECEIVED)
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut path = path.as_os_str().to_owned();
+    path.push(suffix);
+    path.into()
+}

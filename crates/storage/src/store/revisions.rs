@@ -1,0 +1,162 @@
+//! Reads both tables of revisions side by side, as of one commit.
+
+use bytes::Bytes;
+use prost::Message;
+use redb::{ReadOnlyTable, ReadTransaction};
+
+use super::database::Database;
+use super::schema::{
+    RECORD_SUM_BYTES, RECORDS, ROWS, RevisionKey, StoredKey, decode_record, decode_row,
+    encode_record, revision_key, revision_of,
+};
+use super::{RowRef, StoreError};
+use etcd_base::pb::KeyValueFields;
+use etcd_base::types::Revision;
+
+/// A table keyed by revision.
+pub(super) type RevisionTable = ReadOnlyTable<StoredKey, &'static [u8]>;
+
+/// The tables, which keep their commit alive.
+pub(super) struct Revisions {
+    rows: RevisionTable,
+    records: RevisionTable,
+}
+
+/// A stored revision.
+#[derive(Clone, Copy)]
+pub(super) struct StoredRevision<'a> {
+    pub(super) key: RevisionKey,
+    /// Encoded.
+    pub(super) row: &'a [u8],
+    /// Encoded; `None` if damaged.
+    pub(super) stored_record: Option<&'a [u8]>,
+}
+
+impl<'a> StoredRevision<'a> {
+    /// The record without its checksum.
+    pub(super) fn record(&self) -> Option<&'a [u8]> {
+        self.stored_record?.get(RECORD_SUM_BYTES..)
+    }
+}
+
+impl Revisions {
+    /// Opens the tables as of the commit seen by `txn`.
+    pub(super) fn open(database: &Database, txn: &ReadTransaction) -> Result<Self, StoreError> {
+        database.check(|| {
+            Ok(Self {
+                rows: txn.open_table(ROWS)?,
+                records: txn.open_table(RECORDS)?,
+            })
+        })
+    }
+
+    /// Calls `visit` with each revision from `from` on until it returns false.
+    pub(super) fn scan(
+        &self,
+        database: &Database,
+        from: RevisionKey,
+        visit: &mut dyn FnMut(StoredRevision<'_>) -> Result<bool, StoreError>,
+    ) -> Result<(), StoreError> {
+        let (rows, mut records) = database.check(|| {
+            Ok((
+                self.rows.range::<&RevisionKey>(&from..)?,
+                self.records.range::<&RevisionKey>(&from..)?,
+            ))
+        })?;
+        let mut next = database.check(|| Ok(records.next().transpose()?))?;
+        let mut restored = Vec::new();
+        for row in rows {
+            let (key, row) = database.check(|| Ok(row?))?;
+            let key = *key.value();
+            // Removed records recovered from a damaged page have no row.
+            while next.as_ref().is_some_and(|(of, _)| *of.value() < key) {
+                next = database.check(|| Ok(records.next().transpose()?))?;
+            }
+            let found = next.as_ref().filter(|(of, _)| *of.value() == key);
+            let found = found.map(|(_, stored)| stored.value());
+            let mut stored_record = found.filter(|stored| decode_record(&key, stored).is_some());
+            if stored_record.is_none() {
+                let row = row_of(database, revision_of(&key), row.value())?;
+                if let Some(record) = record_of_row(&row) {
+                    restored.clear();
+                    encode_record(&key, &record, &mut restored);
+                    stored_record = Some(&restored);
+                }
+            }
+            let stored = StoredRevision {
+                key,
+                row: row.value(),
+                stored_record,
+            };
+            if !visit(stored)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Calls `visit` with each row from `from` on until it returns false. Does not read records.
+    pub(super) fn scan_rows(
+        &self,
+        database: &Database,
+        from: Revision,
+        visit: &mut dyn FnMut(RowRef<'_>) -> bool,
+    ) -> Result<(), StoreError> {
+        scan_rows(database, &self.rows, from, i64::MAX, visit)
+    }
+}
+
+/// Calls `visit` with the rows between a revision and a main revision (exclusive), until it returns false.
+pub(super) fn scan_rows(
+    database: &Database,
+    rows: &RevisionTable,
+    from: Revision,
+    below: i64,
+    visit: &mut dyn FnMut(RowRef<'_>) -> bool,
+) -> Result<(), StoreError> {
+    if from.main >= below {
+        return Ok(());
+    }
+    let (from, below) = (revision_key(from), revision_key(Revision::new(below, 0)));
+    for entry in database.check(|| Ok(rows.range::<&RevisionKey>(&from..&below)?))? {
+        let (key, row) = database.check(|| Ok(entry?))?;
+        if !visit(row_of(database, revision_of(key.value()), row.value())?) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Decodes a row from the database.
+pub(super) fn row_of<'a>(
+    database: &Database,
+    revision: Revision,
+    stored: &'a [u8],
+) -> Result<RowRef<'a>, StoreError> {
+    decode_row(revision, stored).ok_or_else(|| {
+        let Revision { main, sub } = revision;
+        let reason = format!("the row of revision {main}/{sub} is invalid");
+        StoreError::damaged(database.path(), None, reason)
+    })
+}
+
+/// The record of a row without a value, which contains nothing else than the row.
+pub(super) fn record_of_row(row: &RowRef<'_>) -> Option<Bytes> {
+    if row.record_bytes == 0 {
+        return Some(Bytes::new());
+    }
+    let deleted = KeyValueFields {
+        key: Bytes::copy_from_slice(row.key),
+        ..KeyValueFields::default()
+    };
+    row.tombstone.then(|| deleted.encode_to_vec().into())
+}
+
+/// The error for a missing or corrupted record.
+pub(super) fn damaged_record(database: &Database, row: &RowRef<'_>) -> StoreError {
+    database.damage().found(row.revision, row.key);
+    StoreError::DamagedRecord {
+        revision: row.revision,
+        key: Bytes::copy_from_slice(row.key),
+    }
+}

@@ -1,0 +1,350 @@
+//! The single writer: opens the database, writes checkpoints, creates readers.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::checkpoint::Transaction;
+use super::database::{CurrentDatabase, Database, PAGE_CACHE_BYTES};
+use super::loaded::load;
+use super::location;
+use super::paths::DatabasePaths;
+use super::successor::{Defragmentation, Finished, Successor};
+use super::{Checkpoint, Damage, DiskUse, Frozen, Imported, Importer, Loaded, Reader, StoreError};
+use etcd_base::disk::{Access, Disk, Overlay};
+use etcd_base::failpoint;
+use etcd_base::types::RestoreId;
+
+/// Statistics of writing a checkpoint.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Written {
+    /// Bytes written to the file.
+    pub bytes: u64,
+    /// Time to prepare the transaction.
+    pub prepare: Duration,
+    /// Time that the disk needed to make it durable.
+    pub commit: Duration,
+}
+
+/// Size of the database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Size {
+    /// Disk space used by the file.
+    pub allocated_bytes: u64,
+    /// The part of it that is not available for new content; an estimate.
+    pub in_use_bytes: u64,
+}
+
+/// The state of a defragmentation.
+#[derive(Clone, Debug)]
+pub enum Defragmented {
+    Partly,
+    /// The file is as small as its content permits.
+    Wholly,
+    /// The defragmentation failed, for instance because the disk lacks the space. The database is unchanged.
+    GivenUp(StoreError),
+}
+
+/// The database, owned by the single thread that writes to it.
+pub struct Store {
+    paths: DatabasePaths,
+    cache_bytes: usize,
+    shared: Arc<CurrentDatabase>,
+    /// Index of the last checkpoint.
+    applied_index: u64,
+    /// Total size of all keys and values.
+    content_bytes: u64,
+    defragmentation: Option<Defragmentation>,
+    /// Replaced databases that may still be in use by readers. Closing one takes a while, so it is done here and not by
+    /// a reader.
+    replaced: Vec<Arc<Database>>,
+}
+
+impl Store {
+    /// Creates a new database. There must be none yet.
+    pub fn create(
+        disk: Arc<dyn Disk>,
+        directory: &Path,
+        cache_bytes: usize,
+    ) -> Result<Self, StoreError> {
+        let paths = DatabasePaths::new(disk, directory);
+        paths.require_vacant()?;
+        let successor = Successor::begin(&paths, cache_bytes, false)?;
+        // Another process may have created one in the meantime, so check again while holding the lock of the new file.
+        paths.require_vacant()?;
+        let built = successor.finish(|_| Ok(()))?.install()?;
+        Ok(Self::new(paths, cache_bytes, built, 0))
+    }
+
+    /// Whether there is a database in a directory.
+    pub fn exists(disk: &dyn Disk, directory: &Path) -> bool {
+        location::exists(disk, directory)
+    }
+
+    /// Opens the database and reads everything except the revisions.
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        directory: &Path,
+        cache_bytes: usize,
+    ) -> Result<(Self, Loaded), StoreError> {
+        let paths = DatabasePaths::new(disk, directory);
+        let file = paths.open()?;
+        let database = Database::open(file, &paths, cache_bytes)?;
+        Self::loaded(database, paths, cache_bytes)
+    }
+
+    /// Opens a file of any name, such as a copy, after verifying all of it. The file never changes: writes stay in memory.
+    pub fn open_copy(disk: &dyn Disk, path: &Path) -> Result<(Self, Loaded), StoreError> {
+        let failed = |error| StoreError::io(path, error);
+        // Only a file that is open for writing can be locked.
+        let file = match disk.open(path, Access::Write) {
+            Ok(file) if file.try_lock().is_ok_and(|locked| !locked) => {
+                return Err(StoreError::InUse(path.to_owned()));
+            }
+            opened => opened.or_else(|_| disk.open(path, Access::Read)),
+        };
+        let file = Box::new(file.and_then(Overlay::new).map_err(failed)?);
+        let paths = DatabasePaths::of_file(path);
+        let opened = Database::open_verified(file, &paths, PAGE_CACHE_BYTES)
+            .and_then(|database| Self::loaded(database, paths, PAGE_CACHE_BYTES));
+        opened.map_err(|error| match error {
+            StoreError::Damaged { path, reason, .. } => StoreError::Torn { path, reason },
+            other => other,
+        })
+    }
+
+    fn loaded(
+        database: Database,
+        paths: DatabasePaths,
+        cache_bytes: usize,
+    ) -> Result<(Self, Loaded), StoreError> {
+        let loaded = load(&database)?;
+        let paths = paths.of_restore(loaded.restore_id);
+        let content_bytes = database.content_bytes()?;
+        let built = (Arc::new(database), content_bytes);
+        Ok((
+            Self::new(paths, cache_bytes, built, loaded.applied_index),
+            loaded,
+        ))
+    }
+
+    pub(super) fn new(
+        paths: DatabasePaths,
+        cache_bytes: usize,
+        built: (Arc<Database>, u64),
+        applied_index: u64,
+    ) -> Self {
+        let (database, content_bytes) = built;
+        Self {
+            paths,
+            cache_bytes,
+            shared: CurrentDatabase::new(database),
+            applied_index,
+            content_bytes,
+            defragmentation: None,
+            replaced: Vec::new(),
+        }
+    }
+
+    /// Moves the file to `snap/db` unless it is there. No successor may exist. Returns where another database that had this name is
+    /// kept.
+    pub fn move_into_place(&mut self) -> Result<Option<PathBuf>, StoreError> {
+        self.paths.move_into_place()
+    }
+
+    /// Creates a reader for any number of threads. It remains valid when the database is replaced.
+    pub fn reader(&self) -> Reader {
+        Reader::new(self.shared.clone())
+    }
+
+    /// The complete state as of the last checkpoint.
+    pub fn frozen(&self) -> Result<Frozen, StoreError> {
+        let current = self.shared.current.load_full();
+        self.shared.attempt(|| Frozen::new(current))
+    }
+
+    /// Index of the last checkpoint.
+    pub fn applied_index(&self) -> u64 {
+        self.applied_index
+    }
+
+    /// Writes a checkpoint, which is durable when this returns. After an error, a restart finds either all of it or
+    /// nothing.
+    pub fn write(&mut self, checkpoint: &Checkpoint) -> Result<Written, StoreError> {
+        let shared = self.shared.clone();
+        shared.attempt(|| self.write_checkpoint(checkpoint))
+    }
+
+    fn write_checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<Written, StoreError> {
+        if checkpoint.applied_index < self.applied_index {
+            return Err(StoreError::Refused(format!(
+                "applied index {} is behind {}, which is already stored",
+                checkpoint.applied_index, self.applied_index
+            )));
+        }
+        let database = self.shared.current.load();
+        let before = database.disk_use();
+        let began = Instant::now();
+        failpoint::hit("beforeStartDBTxn");
+        let txn = database.begin_write()?;
+        let mut transaction = Transaction::new(&database, txn, self.content_bytes);
+        failpoint::hit("afterStartDBTxn");
+        failpoint::hit("commitBeforePreCommitHook");
+        transaction.write(checkpoint)?;
+        failpoint::hit("commitAfterPreCommitHook");
+        let filled = database.disk_use();
+        failpoint::hit("beforeCommit");
+        self.content_bytes = transaction.commit()?;
+        failpoint::hit("afterCommit");
+        let committed = database.disk_use();
+        let took = began.elapsed();
+        self.applied_index = checkpoint.applied_index;
+        self.paths.damage().forget(&checkpoint.removed);
+        if let Some(defragmentation) = &mut self.defragmentation {
+            defragmentation.note_removed(&checkpoint.removed);
+        }
+        self.close_replaced();
+        let DiskUse { write, sync, .. } = committed.since(filled);
+        Ok(Written {
+            bytes: committed.since(before).bytes_written,
+            prepare: took.saturating_sub(write + sync),
+            commit: write + sync,
+        })
+    }
+
+    /// Gives the database to a new cluster: the checkpoint is the first of its log, which belongs to this restore.
+    pub fn begin_log(
+        &mut self,
+        checkpoint: &Checkpoint,
+        restore_id: RestoreId,
+    ) -> Result<(), StoreError> {
+        self.applied_index = 0;
+        self.write(checkpoint)?;
+        self.shared.current.load().set_restore_id(restore_id)
+    }
+
+    /// Releases all unused space at once. Readers can continue; checkpoints have to wait.
+    pub fn defragment(&mut self) -> Result<(), StoreError> {
+        loop {
+            match self.defragment_step()? {
+                Defragmented::Partly => {}
+                Defragmented::Wholly => return Ok(()),
+                Defragmented::GivenUp(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Starts or continues releasing unused space for about 12 ms. Checkpoints can be written between steps.
+    pub fn defragment_step(&mut self) -> Result<Defragmented, StoreError> {
+        self.shared.check()?;
+        let current = self.shared.current.load_full();
+        let finished = match self.copy_step(&current) {
+            Ok(None) => return Ok(Defragmented::Partly),
+            Ok(Some(finished)) => finished,
+            Err(error) if current.has_failed() => return self.shared.attempt(|| Err(error)),
+            Err(error) => return Ok(Defragmented::GivenUp(error)),
+        };
+        failpoint::hit("defragBeforeRename");
+        let built = self.shared.attempt(|| finished.install())?;
+        self.replace(built);
+        Ok(Defragmented::Wholly)
+    }
+
+    /// Ends a defragmentation and removes its copy.
+    pub fn abandon_defragmentation(&mut self) {
+        self.defragmentation = None;
+    }
+
+    /// Copies the next part to the smaller database; returns it when it is complete.
+    fn copy_step(&mut self, current: &Database) -> Result<Option<Finished>, StoreError> {
+        let mut defragmentation = match self.defragmentation.take() {
+            Some(defragmentation) => defragmentation,
+            None => {
+                failpoint::hit("defragBeforeCopy");
+                Defragmentation::begin(&self.paths, self.cache_bytes)?
+            }
+        };
+        if defragmentation.step(current)? {
+            return defragmentation.finish(current).map(Some);
+        }
+        self.defragmentation = Some(defragmentation);
+        Ok(None)
+    }
+
+    /// Creates databases that can replace this one.
+    pub fn importer(&self) -> Importer {
+        Importer::beside(&self.paths, self.cache_bytes)
+    }
+
+    /// Replaces the entire state by an imported one, for snapshots from the leader. Existing readers read the new state
+    /// from now on.
+    pub fn install(&mut self, imported: Imported) -> Result<Loaded, StoreError> {
+        let Imported {
+            finished, loaded, ..
+        } = imported;
+        self.defragmentation = None;
+        let built = self.shared.attempt(|| finished.install())?;
+        self.paths.damage().clear();
+        self.replace(built);
+        self.applied_index = loaded.applied_index;
+        Ok(loaded)
+    }
+
+    fn replace(&mut self, (database, content_bytes): (Arc<Database>, u64)) {
+        let replaced = self.shared.current.swap(database);
+        self.replaced.push(replaced);
+        self.content_bytes = content_bytes;
+        self.close_replaced();
+    }
+
+    fn close_replaced(&mut self) {
+        self.replaced
+            .retain(|database| Arc::strong_count(database) > 1);
+    }
+
+    /// The damaged records found so far, including those in replaced databases.
+    pub fn damage(&self) -> Arc<Damage> {
+        self.paths.damage().clone()
+    }
+
+    /// Path of the database file.
+    pub fn path(&self) -> PathBuf {
+        self.paths.path()
+    }
+
+    /// Space left on the database's file system; `None` if unknown.
+    pub fn free_bytes(&self) -> Option<u64> {
+        self.paths.free_bytes()
+    }
+
+    /// The current size of the database.
+    pub fn size(&self) -> Result<Size, StoreError> {
+        let allocated_bytes = self.paths.allocated_bytes()?;
+        Ok(Size {
+            allocated_bytes,
+            in_use_bytes: self.content_bytes.min(allocated_bytes),
+        })
+    }
+
+    /// Closes the store. All data is already durable; this only reports an error not yet returned.
+    pub fn close(self) -> Result<(), StoreError> {
+        self.shared.check()
+    }
+}
+
+impl Imported {
+    /// Makes it the first database of its directory.
+    pub fn install(self) -> Result<Store, StoreError> {
+        let Importer {
+            paths, cache_bytes, ..
+        } = self.importer;
+        paths.require_vacant()?;
+        let built = self.finished.install()?;
+        Ok(Store::new(
+            paths,
+            cache_bytes,
+            built,
+            self.loaded.applied_index,
+        ))
+    }
+}

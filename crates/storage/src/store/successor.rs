@@ -1,0 +1,210 @@
+//! Builds a database next to the current one and then replaces it: for the first database, a defragmented copy, or an
+//! import.
+//!
+//! It grows under a temporary name in transactions that do not survive a crash, ends with a durable one, and is then
+//! renamed. There is therefore always exactly one complete database, or none before the first. An abandoned successor
+//! leaves nothing behind.
+
+use std::sync::Arc;
+
+use super::StoreError;
+use super::checkpoint::{Appender, Transaction};
+use super::database::Database;
+use super::loaded::bucket_rows;
+use super::paths::DatabasePaths;
+use super::revisions::{Revisions, row_of};
+use super::schema::{RevisionKey, bucket_key, revision_key, revision_of};
+use etcd_base::types::Revision;
+
+/// Amount of data copied per defragmentation step. A step takes about 12 ms plus one sync, during which others may have
+/// to wait. Small in tests, so that there are several steps.
+const STEP_BYTES: u64 = if cfg!(test) { 2_000 } else { 2 << 20 };
+
+/// A database under construction.
+pub(super) struct Successor {
+    database: Database,
+    file: NewFile,
+    content_bytes: u64,
+}
+
+/// A complete and durable database that has not replaced the current one yet.
+pub(super) struct Finished {
+    database: Arc<Database>,
+    file: NewFile,
+    content_bytes: u64,
+}
+
+/// The file.
+struct NewFile {
+    paths: DatabasePaths,
+    /// Otherwise dropping this removes the file.
+    stays: bool,
+}
+
+impl Drop for NewFile {
+    fn drop(&mut self) {
+        if !self.stays {
+            self.paths.discard_new();
+        }
+    }
+}
+
+impl Finished {
+    /// Opens one that a previous process finished.
+    pub(super) fn open(paths: &DatabasePaths, cache_bytes: usize) -> Result<Self, StoreError> {
+        let database = Database::open(paths.open_new()?, paths, cache_bytes)?;
+        Ok(Self {
+            content_bytes: database.content_bytes()?,
+            database: Arc::new(database),
+            file: NewFile {
+                paths: paths.clone(),
+                stays: true,
+            },
+        })
+    }
+
+    /// What is in it.
+    pub(super) fn database(&self) -> &Arc<Database> {
+        &self.database
+    }
+
+    /// Keeps the file even if this value is dropped.
+    pub(super) fn keep(&mut self) -> Result<(), StoreError> {
+        self.file.paths.sync_new()?;
+        self.file.stays = true;
+        Ok(())
+    }
+
+    /// Removes it.
+    pub(super) fn discard(mut self) {
+        self.file.stays = false;
+    }
+
+    /// Replaces the current database. Returns the new one and the size of its content. After an error it is unknown
+    /// which of the two is in place.
+    pub(super) fn install(mut self) -> Result<(Arc<Database>, u64), StoreError> {
+        self.file.stays = true;
+        self.file.paths.install_new()?;
+        Ok((self.database, self.content_bytes))
+    }
+}
+
+impl Successor {
+    /// Creates a successor without rows. `behind`: another thread writes to its file.
+    pub(super) fn begin(
+        paths: &DatabasePaths,
+        cache_bytes: usize,
+        behind: bool,
+    ) -> Result<Self, StoreError> {
+        let locked = paths.create_new()?;
+        let file = NewFile {
+            paths: paths.clone(),
+            stays: false,
+        };
+        Ok(Self {
+            database: Database::create(locked, paths, cache_bytes, behind)?,
+            file,
+            content_bytes: 0,
+        })
+    }
+
+    /// Runs `with` in a transaction that need not survive a crash.
+    pub(super) fn step<R>(
+        &mut self,
+        with: impl FnOnce(&mut Transaction<'_>) -> Result<R, StoreError>,
+    ) -> Result<R, StoreError> {
+        let txn = self.database.begin_draft()?;
+        let mut transaction = Transaction::new(&self.database, txn, self.content_bytes);
+        let done = with(&mut transaction)?;
+        self.content_bytes = transaction.commit()?;
+        Ok(done)
+    }
+
+    /// Runs `with` in a final, durable transaction.
+    pub(super) fn finish(
+        self,
+        with: impl FnOnce(&mut Transaction<'_>) -> Result<(), StoreError>,
+    ) -> Result<Finished, StoreError> {
+        let txn = self.database.begin_write()?;
+        let mut transaction = Transaction::new(&self.database, txn, self.content_bytes);
+        with(&mut transaction)?;
+        let content_bytes = transaction.commit()?;
+        Ok(Finished {
+            database: Arc::new(self.database),
+            file: self.file,
+            content_bytes,
+        })
+    }
+}
+
+/// A defragmentation in progress.
+pub(super) struct Defragmentation {
+    successor: Successor,
+    /// The first revision not copied yet.
+    next: RevisionKey,
+    /// Revisions removed since the last step.
+    removed: Vec<Revision>,
+}
+
+impl Defragmentation {
+    pub(super) fn begin(paths: &DatabasePaths, cache_bytes: usize) -> Result<Self, StoreError> {
+        Ok(Self {
+            successor: Successor::begin(paths, cache_bytes, false)?,
+            next: revision_key(Revision::default()),
+            removed: Vec::new(),
+        })
+    }
+
+    /// Records what a checkpoint has removed. Added revisions are found at the end.
+    pub(super) fn note_removed(&mut self, removed: &[Revision]) {
+        let copied = removed
+            .iter()
+            .filter(|revision| revision_key(**revision) < self.next);
+        self.removed.extend(copied);
+    }
+
+    /// Copies the next part of `current`; returns true when nothing is left.
+    pub(super) fn step(&mut self, current: &Database) -> Result<bool, StoreError> {
+        let mut removed = std::mem::take(&mut self.removed);
+        removed.sort_unstable();
+        let from = self.next;
+        let next = self.successor.step(|transaction| {
+            transaction.remove(&removed)?;
+            transaction.append(|appender| copy_revisions(current, from, appender))
+        })?;
+        self.next = next.unwrap_or(self.next);
+        Ok(next.is_none())
+    }
+
+    /// Copies the small remainder.
+    pub(super) fn finish(self, current: &Database) -> Result<Finished, StoreError> {
+        let rows = bucket_rows(current)?.into_iter();
+        let writes = rows.map(|row| (bucket_key(row.bucket, &row.key), Some(row.value)));
+        self.successor
+            .finish(|transaction| transaction.write_buckets(writes))
+    }
+}
+
+/// Copies revisions for one step; returns where to continue, or `None` at the end.
+fn copy_revisions(
+    current: &Database,
+    from: RevisionKey,
+    appender: &mut Appender<'_>,
+) -> Result<Option<RevisionKey>, StoreError> {
+    let mut next = None;
+    let revisions = Revisions::open(current, &current.begin_read()?)?;
+    revisions.scan(current, from, &mut |stored| {
+        if appender.appended_bytes() >= STEP_BYTES {
+            next = Some(stored.key);
+            return Ok(false);
+        }
+        if stored.stored_record.is_none() {
+            // Copying only its row keeps it marked as damaged.
+            let row = row_of(current, revision_of(&stored.key), stored.row)?;
+            current.damage().found(row.revision, row.key);
+        }
+        appender.push(stored.key, stored.row, stored.stored_record)?;
+        Ok(true)
+    })?;
+    Ok(next)
+}

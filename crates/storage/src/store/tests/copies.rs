@@ -1,0 +1,52 @@
+//! Copies of a database that were made while it was written to.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+
+use super::sample::{Model, create, state};
+use crate::store::{Store, StoreError};
+use etcd_base::disk::{BLOCK_BYTES, RealDisk};
+
+#[test]
+fn a_copy_is_the_state_of_one_checkpoint_or_is_refused() {
+    let (mut whole, mut torn) = (0, 0);
+    let directory = tempfile::tempdir().unwrap();
+    let (mut store, mut model) = (create(&directory), Model::new(1));
+    let source = fs::File::open(store.path()).unwrap();
+    let path = directory.path().join("copy");
+    for seed in 0..40 {
+        let mut random = SmallRng::seed_from_u64(seed);
+        store.write(&model.next_checkpoint()).unwrap();
+        let expected = model.state.clone();
+        // After the first block, the copy has the checksums of blocks from the same moment as the blocks.
+        let pause = [1, random.random_range(1..40)][seed as usize % 2] * BLOCK_BYTES;
+        let mut copy = vec![0; pause];
+        let read = source.read_at(&mut copy, 0).unwrap();
+        copy.truncate(read);
+        for _ in 0..random.random_range(0..5) {
+            store.write(&model.next_checkpoint()).unwrap();
+        }
+        copy.extend(
+            fs::read(store.path())
+                .unwrap()
+                .get(read..)
+                .unwrap_or_default(),
+        );
+        fs::write(&path, &copy).unwrap();
+        match Store::open_copy(&RealDisk, &path) {
+            Ok((opened, loaded)) => {
+                assert!(state(&opened, &loaded).unwrap() == expected, "seed {seed}");
+                whole += 1;
+            }
+            Err(StoreError::Torn { .. }) => torn += 1,
+            Err(other) => panic!("seed {seed}: {other}"),
+        }
+        assert!(fs::read(&path).unwrap() == copy, "the copy has changed");
+        // Processes that other tests start may still have its lock.
+        fs::remove_file(&path).unwrap();
+    }
+    assert!(whole > 5 && torn > 5, "{whole} whole, {torn} torn");
+}

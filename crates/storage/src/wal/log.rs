@@ -1,0 +1,516 @@
+//! The log, as used by its single writer.
+
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::error::{WalError, io_error};
+use super::last_block::LastBlock;
+use super::record::{self, Encoder};
+use super::repair;
+use super::replay::{Keep, Recovered, Replay};
+use super::segment::{self, Name, Segment, open_all};
+use super::{Metadata, Options, WalSnapshot};
+use etcd_base::disk::{Access, BLOCK_BYTES, Disk};
+use etcd_base::fault::{Fault, is_planted};
+use etcd_base::pb::raftpb::{ConfState, Entry, HardState};
+
+/// Names of incomplete segments; etcd also uses the second.
+const TEMPORARY: [&str; 2] = ["0.tmp", "1.tmp"];
+
+/// Distance between the last record and the end of the prepared space.
+const PREPARED_AHEAD_BYTES: u64 = 64 * 1024;
+/// Space is not prepared for larger syncs: they are dominated by the data itself, and writing zeros would double it.
+const PREPARED_WRITE_BYTES_MAX: u64 = 16 * 1024;
+/// Size of appended records that do not wait for a sync to be written.
+const APPENDED_BYTES_MAX: usize = 1 << 20;
+
+/// A log opened for appending. It locks its segments until it is dropped.
+#[derive(Debug)]
+pub struct Wal {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    options: Options,
+    /// In encoded form; every segment repeats it exactly.
+    metadata: Bytes,
+    /// The last hard state written; repeated at the start of every segment.
+    hard_state: HardState,
+    /// Index of the last entry or snapshot written; determines the name of the next segment.
+    last_index: u64,
+    /// Segments still needed, in sequence. The last one always exists and is the one written to.
+    segments: Vec<Segment>,
+    /// Offset of the next record in the last segment. Records that are not written yet are in `encoder`.
+    offset: u64,
+    /// The same at the time of the last sync.
+    synced_offset: u64,
+    /// The end of the part of the last segment that has been written before, with records or zeros.
+    prepared_offset: u64,
+    encoder: Encoder,
+    last_block: LastBlock,
+    /// Whether anything was written since the last sync.
+    dirty: bool,
+    poisoned: bool,
+}
+
+impl Wal {
+    /// Creates a log in a directory without one; its parent must exist. The result is either complete and durable, or
+    /// nothing. Other files stay: the directory may be a file system of its own, with its `lost+found`.
+    pub fn create(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        metadata: Metadata,
+        options: Options,
+    ) -> Result<Self, WalError> {
+        require_vacant(&*disk, dir)?;
+        let parent = etcd_base::disk::parent_of(dir);
+        match disk.create_dir(dir) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            created => created.map_err(io_error("create", dir))?,
+        }
+        disk.sync_dir(parent).map_err(io_error("sync", parent))?;
+        let mut wal = Self {
+            disk: disk.clone(),
+            dir: dir.to_owned(),
+            options,
+            metadata: record::encode_metadata(metadata),
+            hard_state: HardState::default(),
+            last_index: 0,
+            segments: Vec::new(),
+            offset: 0,
+            synced_offset: 0,
+            prepared_offset: 0,
+            encoder: Encoder::new(0),
+            last_block: LastBlock::new(&[]),
+            dirty: false,
+            poisoned: false,
+        };
+        let first = Name {
+            sequence: 0,
+            first_index: 0,
+        };
+        match wal.begin_segment(first, |encoder| encoder.snapshot(0, 0, None)) {
+            Ok(_) => Ok(wal),
+            Err(error) => {
+                if !matches!(error, WalError::Locked { .. }) {
+                    // Frees the disk space. If this fails, the next attempt does it.
+                    let _ = remove_temporary(&*disk, dir);
+                }
+                Err(error)
+            }
+        }
+    }
+
+    /// Opens a log for appending and reads everything after the snapshot `at`, of which the log must have a record. An
+    /// incomplete write at the end is repaired. If another process has the log open, nothing is changed.
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        at: &WalSnapshot,
+        options: Options,
+    ) -> Result<(Self, Recovered), WalError> {
+        let names = segment::needed(dir, &segment::list(&*disk, dir)?, at.index)?;
+        let segments = open_all(&*disk, dir, &names, Access::Write)?;
+        for segment in &segments {
+            let path = segment.name.path(dir);
+            if !segment.file.try_lock().map_err(io_error("lock", &path))? {
+                return Err(WalError::Locked { path });
+            }
+        }
+        let (replay, ending) = Replay::run(dir, &segments, Keep::Behind(at.index))?;
+        let (metadata, last_index) = (replay.metadata.clone(), replay.last_index);
+        let mut recovered = replay.finish(dir, at)?;
+        remove_temporary(&*disk, dir)?;
+        let mut last_block = LastBlock::new(&[]);
+        if let Some(tail) = segments.last() {
+            recovered.repair = repair::prepare(&*disk, dir, tail, &ending, options.segment_bytes)?;
+            let read = read_last_block(tail, ending.offset);
+            last_block = read.map_err(tail_error("read", tail, dir))?;
+        }
+        let wal = Self {
+            disk,
+            dir: dir.to_owned(),
+            options,
+            metadata,
+            hard_state: recovered.hard_state.clone(),
+            last_index,
+            segments,
+            offset: ending.offset,
+            synced_offset: ending.offset,
+            prepared_offset: ending.offset,
+            encoder: Encoder::new(ending.crc),
+            last_block,
+            dirty: false,
+            poisoned: false,
+        };
+        Ok((wal, recovered))
+    }
+
+    /// Index of the last entry or snapshot written.
+    pub fn last_index(&self) -> u64 {
+        self.last_index
+    }
+
+    /// Appends entries and a hard state together. They are durable after [`Wal::sync`]. Returns their size in the log.
+    ///
+    /// Entries must be consecutive. They may replace earlier ones, but must not leave a gap.
+    pub fn append(
+        &mut self,
+        hard_state: Option<&HardState>,
+        entries: &[Entry],
+    ) -> Result<usize, WalError> {
+        let hard_state = hard_state.filter(|state| **state != HardState::default());
+        if let Some(state) = hard_state.filter(|state| !record::is_state(state)) {
+            let what = format!("a hard state without a term, {state:?},");
+            return Err(WalError::Refused { what });
+        }
+        let last = self.check_entries(entries)?;
+        let appended = self.encode(|encoder| {
+            entries.iter().for_each(|entry| encoder.entry(entry));
+            hard_state
+                .into_iter()
+                .for_each(|state| encoder.state(state));
+        })?;
+        self.last_index = last;
+        if let Some(state) = hard_state {
+            self.hard_state.clone_from(state);
+        }
+        Ok(appended)
+    }
+
+    /// Durably records that there is a snapshot of the state up to `index`.
+    pub fn append_snapshot(
+        &mut self,
+        index: u64,
+        term: u64,
+        conf_state: &ConfState,
+    ) -> Result<(), WalError> {
+        self.encode(|encoder| encoder.snapshot(index, term, Some(conf_state)))?;
+        self.last_index = self.last_index.max(index);
+        self.sync().map(drop)
+    }
+
+    /// Writes what was appended, unless that is a single step with making it durable. [`Wal::sync`] does so, too; this is for
+    /// callers that measure both. Returns whether anything was written.
+    pub fn write(&mut self) -> Result<bool, WalError> {
+        self.unless_poisoned(
+            |wal| match wal.is_one_step() || wal.encoder.bytes().is_empty() {
+                true => Ok(false),
+                false => wal.write_appended().map(|()| true),
+            },
+        )
+    }
+
+    /// Makes everything appended so far durable. Starts a new segment if the last one is full, and returns it.
+    pub fn sync(&mut self) -> Result<Option<PathBuf>, WalError> {
+        self.unless_poisoned(|wal| {
+            if wal.is_one_step() {
+                wal.write_in_one_step()?;
+            }
+            wal.write_appended()?;
+            if wal.offset >= wal.options.segment_bytes {
+                return wal.cut().map(Some);
+            }
+            if wal.dirty {
+                wal.prepare()?;
+                wal.sync_tail()?;
+            }
+            Ok(None)
+        })
+    }
+
+    /// Releases segments that are not needed to continue from the snapshot at `index`, so that they become surplus
+    /// ([`Wal::surplus`]). Their contents must be durable elsewhere.
+    pub fn release_to(&mut self, index: u64) {
+        let at = self
+            .segments
+            .iter()
+            .position(|segment| segment.name.first_index >= index);
+        let keep_from = at.unwrap_or(self.segments.len()).saturating_sub(1);
+        self.segments.drain(..keep_from);
+    }
+
+    /// Released segments, oldest first, without which at most `segments_max` remain or all are needed; 0 keeps all.
+    pub fn surplus(&self, segments_max: usize) -> Result<Surplus, WalError> {
+        let mut files = Vec::new();
+        if segments_max > 0 {
+            let names = segment::list(&*self.disk, &self.dir)?;
+            let held = self.segments.first().map(|segment| segment.name);
+            let count = names.len().saturating_sub(segments_max);
+            let released = names.into_iter().take_while(|name| Some(*name) < held);
+            files.extend(released.take(count).map(|name| name.path(&self.dir)));
+        }
+        Ok(Surplus {
+            disk: self.disk.clone(),
+            dir: self.dir.clone(),
+            files,
+        })
+    }
+
+    /// Rejects entries that could not be read back; returns the last index after they are written.
+    fn check_entries(&self, entries: &[Entry]) -> Result<u64, WalError> {
+        let mut last = self.last_index;
+        for (i, entry) in entries.iter().enumerate() {
+            let index = entry.index;
+            let replaces = i == 0 && (1..=last).contains(&index);
+            if !replaces && last.checked_add(1) != Some(index) {
+                let what = format!("entry {index} after entry {last}");
+                return Err(WalError::Refused { what });
+            }
+            if !record::is_entry(entry) {
+                let (kind, term) = (entry.entry_type, entry.term);
+                let what = format!("entry {index} of type {kind} and term {term}");
+                return Err(WalError::Refused { what });
+            }
+            last = index;
+        }
+        Ok(last)
+    }
+
+    /// Appends records. They are written together, unless there are very many.
+    fn encode(&mut self, encode: impl FnOnce(&mut Encoder)) -> Result<usize, WalError> {
+        self.unless_poisoned(|wal| {
+            let before = wal.encoder.bytes().len();
+            encode(&mut wal.encoder);
+            let appended = wal.encoder.bytes().len() - before;
+            wal.offset += appended as u64;
+            if wal.encoder.bytes().len() > APPENDED_BYTES_MAX {
+                wal.write_appended()?;
+            }
+            Ok(appended)
+        })
+    }
+
+    /// Whether a single step writes what was appended and makes it durable: it is small, its space is prepared, and nothing
+    /// else waits for a sync.
+    fn is_one_step(&self) -> bool {
+        let end = self.offset.next_multiple_of(BLOCK_BYTES as u64);
+        let is_prepared = self.options.sync && end <= self.prepared_offset;
+        let bytes = self.encoder.bytes().len();
+        let is_small = bytes > 0 && self.last_block.has_room_behind(bytes);
+        is_prepared && is_small && !self.dirty && !is_planted(Fault::SkipFsync)
+    }
+
+    /// Writes what was appended and makes it durable, unless it is too much or the file system cannot do this.
+    fn write_in_one_step(&mut self) -> Result<(), WalError> {
+        let records = self.encoder.bytes();
+        let offset = self.offset - (self.last_block.records().len() + records.len()) as u64;
+        let blocks = self.last_block.followed_by(records);
+        let (Some(blocks), Some(tail)) = (blocks, self.segments.last()) else {
+            return Ok(());
+        };
+        let written = tail.file.write_durably(blocks, offset);
+        if written.map_err(tail_error("write to", tail, &self.dir))? {
+            self.synced_offset = self.offset;
+            self.end_write();
+        }
+        Ok(())
+    }
+
+    /// Writes what was appended, behind what is in the last block: the page cache would have to read that.
+    fn write_appended(&mut self) -> Result<(), WalError> {
+        let records = self.encoder.bytes();
+        if records.is_empty() {
+            return Ok(());
+        }
+        let parts = [self.last_block.records(), records];
+        let offset = self.offset - parts.iter().map(|it| it.len() as u64).sum::<u64>();
+        let tail = self.tail()?;
+        let written = tail.file.write_parts_at(&parts.map(IoSlice::new), offset);
+        written.map_err(tail_error("write to", tail, &self.dir))?;
+        self.dirty = true;
+        self.end_write();
+        Ok(())
+    }
+
+    fn end_write(&mut self) {
+        self.last_block.advance(self.encoder.bytes());
+        self.encoder.clear();
+    }
+
+    /// Runs an operation that leaves the disk in an unknown state if it fails.
+    fn unless_poisoned<T>(
+        &mut self,
+        operation: impl FnOnce(&mut Self) -> Result<T, WalError>,
+    ) -> Result<T, WalError> {
+        if self.poisoned {
+            return Err(WalError::Poisoned);
+        }
+        let result = operation(self);
+        self.poisoned = result.is_err();
+        result
+    }
+
+    /// Finishes a full segment and starts the next one.
+    fn cut(&mut self) -> Result<PathBuf, WalError> {
+        let tail = self.tail()?;
+        let name = Name {
+            sequence: tail.name.sequence.saturating_add(1),
+            first_index: self.last_index.saturating_add(1),
+        };
+        // Removes the reserved space after the last record, where readers expect the end.
+        let truncated = tail.file.set_size(self.offset);
+        truncated.map_err(tail_error("truncate", tail, &self.dir))?;
+        self.sync_tail()?;
+
+        let state = self.hard_state.clone();
+        self.begin_segment(name, |encoder| {
+            if state != HardState::default() {
+                encoder.state(&state);
+            }
+        })
+    }
+
+    /// Durably creates a segment with this head, and continues after it.
+    fn begin_segment(
+        &mut self,
+        name: Name,
+        head: impl FnOnce(&mut Encoder),
+    ) -> Result<PathBuf, WalError> {
+        let temporary = &self.dir.join(TEMPORARY[0]);
+        // Truncated only after locking, because it may belong to another process that creates a log here.
+        let file = self
+            .disk
+            .open(temporary, Access::Create)
+            .map_err(io_error("create", temporary))?;
+        if !file.try_lock().map_err(io_error("lock", temporary))? {
+            return Err(WalError::Locked {
+                path: temporary.to_owned(),
+            });
+        }
+        if self.segments.is_empty() {
+            // That process may have finished before.
+            require_vacant(&*self.disk, &self.dir)?;
+        }
+        let bytes = self.options.segment_bytes;
+        file.set_size(0)
+            .and_then(|()| file.allocate(bytes))
+            .map_err(io_error("reserve space for", temporary))?;
+        self.encoder.crc();
+        self.encoder.metadata(&self.metadata);
+        head(&mut self.encoder);
+        file.write_at(self.encoder.bytes(), 0)
+            .map_err(io_error("write to", temporary))?;
+        self.offset = self.encoder.bytes().len() as u64;
+        self.synced_offset = 0;
+        self.prepared_offset = 0;
+        self.last_block = LastBlock::new(self.encoder.bytes());
+        self.encoder.clear();
+        self.segments.push(Segment { name, file });
+        self.sync_tail()?;
+        let path = name.path(&self.dir);
+        self.disk
+            .rename(temporary, &path)
+            .map_err(io_error("rename the new segment to", &path))?;
+        sync_dir(&*self.disk, &self.dir)?;
+        Ok(path)
+    }
+
+    /// If a small sync has exceeded the prepared space, prepares more: the first write to reserved space makes
+    /// fdatasync commit the file system's journal, which more than doubles its duration.
+    fn prepare(&mut self) -> Result<(), WalError> {
+        let synced_bytes = self.offset - self.synced_offset;
+        if self.offset <= self.prepared_offset || !self.options.sync {
+            return Ok(());
+        }
+        self.prepared_offset = self.offset;
+        let from = self.offset.next_multiple_of(BLOCK_BYTES as u64);
+        let to = (from + PREPARED_AHEAD_BYTES).min(self.options.segment_bytes);
+        if synced_bytes > PREPARED_WRITE_BYTES_MAX || from >= to {
+            return Ok(());
+        }
+        let tail = self.tail()?;
+        let prepared = tail.file.prepare(from, (to - from) as usize);
+        if prepared.map_err(tail_error("write to", tail, &self.dir))? {
+            self.prepared_offset = to;
+        }
+        Ok(())
+    }
+
+    fn tail(&self) -> Result<&Segment, WalError> {
+        self.segments.last().ok_or_else(|| WalError::NotFound {
+            dir: self.dir.clone(),
+        })
+    }
+
+    fn sync_tail(&mut self) -> Result<(), WalError> {
+        if self.options.sync && !is_planted(Fault::SkipFsync) {
+            let tail = self.tail()?;
+            tail.file
+                .sync_data()
+                .map_err(tail_error("sync", tail, &self.dir))?;
+        }
+        self.dirty = false;
+        self.synced_offset = self.offset;
+        Ok(())
+    }
+}
+
+/// Reads the block of a segment in which the log ends at `end`.
+fn read_last_block(tail: &Segment, end: u64) -> io::Result<LastBlock> {
+    let mut records = vec![0; (end % BLOCK_BYTES as u64) as usize];
+    let start = end - records.len() as u64;
+    match tail.file.read_at(&mut records, start)? == records.len() {
+        true => Ok(LastBlock::new(&records)),
+        false => Err(io::ErrorKind::UnexpectedEof.into()),
+    }
+}
+
+/// Like [`io_error`], which would put a path together for every write.
+fn tail_error<'a>(
+    operation: &'static str,
+    tail: &'a Segment,
+    dir: &'a Path,
+) -> impl FnOnce(io::Error) -> WalError + 'a {
+    move |source| io_error(operation, &tail.name.path(dir))(source)
+}
+
+/// Segments that are no longer needed.
+pub struct Surplus {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    files: Vec<PathBuf>,
+}
+
+impl Surplus {
+    pub fn is_empty(&self) -> bool {
+        self.files.is_empty()
+    }
+
+    /// Deletes the files and returns their paths. The file system may take tens of milliseconds for each.
+    pub fn delete(self) -> Result<Vec<PathBuf>, WalError> {
+        for path in &self.files {
+            let removed = self.disk.remove_file(path);
+            removed.map_err(io_error("remove", path))?;
+        }
+        if !self.files.is_empty() {
+            sync_dir(&*self.disk, &self.dir)?;
+        }
+        Ok(self.files)
+    }
+}
+
+fn sync_dir(disk: &dyn Disk, dir: &Path) -> Result<(), WalError> {
+    disk.sync_dir(dir).map_err(io_error("sync", dir))
+}
+
+fn require_vacant(disk: &dyn Disk, dir: &Path) -> Result<(), WalError> {
+    match segment::list(disk, dir)?.is_empty() {
+        true => Ok(()),
+        false => Err(WalError::Exists {
+            dir: dir.to_owned(),
+        }),
+    }
+}
+
+/// Deletes segments that were prepared but never used.
+fn remove_temporary(disk: &dyn Disk, dir: &Path) -> Result<(), WalError> {
+    for path in TEMPORARY.map(|name| dir.join(name)) {
+        match disk.remove_file(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            removed => removed.map_err(io_error("remove", &path))?,
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,312 @@
+//! Reads a log and combines its records.
+
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+
+use super::decoder::{Decoder, Ending};
+use super::error::{WalError, io_error};
+use super::record::{self, Record, RecordKind};
+use super::repair::Repair;
+use super::segment::{self, Segment, open_all};
+use super::segment_reader::SegmentReader;
+use super::{Metadata, WalSnapshot};
+use etcd_base::disk::{Access, Disk};
+use etcd_base::pb::raftpb::{Entry, HardState};
+
+/// The contents of a log after a snapshot.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Recovered {
+    pub metadata: Metadata,
+    /// The last hard state written; all zeros if there was none.
+    pub hard_state: HardState,
+    /// The entries after the snapshot, without gaps. The last ones may not be committed.
+    pub entries: Vec<Entry>,
+    /// All snapshot records in the segments read, in order.
+    pub snapshots: Vec<WalSnapshot>,
+    /// The repair that was necessary, if any.
+    pub repair: Option<Repair>,
+}
+
+/// The contents of a single segment; see [`decode_segment`].
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Decoded {
+    pub recovered: Recovered,
+    /// Offset after the last record.
+    pub end: u64,
+    /// Whether an incompletely written record follows.
+    pub torn: bool,
+}
+
+/// Whether a directory contains a log.
+pub fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, WalError> {
+    Ok(!segment::list(disk, dir)?.is_empty())
+}
+
+/// Whose log this is.
+pub fn metadata(disk: &dyn Disk, dir: &Path) -> Result<Metadata, WalError> {
+    let names = segment::list(disk, dir)?;
+    // Every segment repeats it.
+    let last = names.last().ok_or_else(|| WalError::NotFound {
+        dir: dir.to_owned(),
+    })?;
+    let path = last.path(dir);
+    let file = disk
+        .open(&path, Access::Read)
+        .map_err(io_error("open", &path))?;
+    let source = SegmentReader::of_file(&*file).map_err(io_error("read", &path))?;
+    let mut decoder = Decoder::new(source, path, None, true);
+    let first = decoder.next()?;
+    let metadata = first.and_then(|(_, record)| record::decode_metadata(record.data));
+    metadata.ok_or_else(|| decoder.corrupt(0, "the segment ends before its metadata"))
+}
+
+/// Reads a log without locking or changing it, up to the point where it is currently being written.
+pub fn read(disk: &dyn Disk, dir: &Path, at: &WalSnapshot) -> Result<Recovered, WalError> {
+    read_with_end(disk, dir, at).map(|(recovered, _)| recovered)
+}
+
+/// The same, and whether the log ends with an incomplete write.
+pub fn read_with_end(
+    disk: &dyn Disk,
+    dir: &Path,
+    at: &WalSnapshot,
+) -> Result<(Recovered, bool), WalError> {
+    let names = segment::needed(dir, &segment::list(disk, dir)?, at.index)?;
+    let segments = open_all(disk, dir, &names, Access::Read)?;
+    let (replay, ending) = Replay::run(dir, &segments, Keep::Behind(at.index))?;
+    Ok((replay.finish(dir, at)?, ending.torn))
+}
+
+/// The snapshot records from which a member can start: those up to the last commit index written.
+pub fn valid_snapshots(disk: &dyn Disk, dir: &Path) -> Result<Vec<WalSnapshot>, WalError> {
+    let names = segment::list(disk, dir)?;
+    if names.is_empty() {
+        return Err(WalError::NotFound {
+            dir: dir.to_owned(),
+        });
+    }
+    let segments = open_all(disk, dir, segment::contiguous(&names), Access::Read)?;
+    let (mut replay, _) = Replay::run(dir, &segments, Keep::Nothing)?;
+    replay
+        .snapshots
+        .retain(|snapshot| snapshot.index <= replay.hard_state.commit);
+    Ok(replay.snapshots)
+}
+
+/// The latest snapshot record up to `applied`, the last entry in the database. It is valid even if the log does not yet
+/// say that this entry is committed. Reads segments backwards and only as many as necessary.
+pub fn newest_snapshot(
+    disk: &dyn Disk,
+    dir: &Path,
+    applied: u64,
+) -> Result<Option<WalSnapshot>, WalError> {
+    let names = segment::list(disk, dir)?;
+    let names = segment::contiguous(&names);
+    let mut count = 1;
+    loop {
+        let last = &names[names.len().saturating_sub(count)..];
+        let segments = open_all(disk, dir, last, Access::Read)?;
+        let (replay, _) = Replay::run(dir, &segments, Keep::Nothing)?;
+        let marks = replay.snapshots.into_iter();
+        let newest = marks
+            .filter(|mark| mark.index <= applied)
+            .max_by_key(|mark| mark.index);
+        if newest.is_some() || count >= names.len() {
+            return Ok(newest);
+        }
+        count *= 2;
+    }
+}
+
+/// Decodes a segment as if it were the only one of a log. Never panics, whatever the bytes.
+pub fn decode_segment(bytes: &[u8]) -> Result<Decoded, WalError> {
+    let source = SegmentReader::of_bytes(Bytes::copy_from_slice(bytes));
+    let decoder = Decoder::new(source, PathBuf::from("segment"), None, true);
+    let mut replay = Replay::new(Keep::All);
+    let ending = replay.segment(decoder)?;
+    Ok(Decoded {
+        recovered: replay.recovered(),
+        end: ending.offset,
+        torn: ending.torn,
+    })
+}
+
+/// Selects the entries to return.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Keep {
+    /// All entries after this index.
+    Behind(u64),
+    All,
+    Nothing,
+}
+
+/// The combined contents of the records read so far.
+#[derive(Debug)]
+pub(super) struct Replay {
+    keep: Keep,
+    entries: Vec<Entry>,
+    hard_state: HardState,
+    /// In encoded form.
+    pub(super) metadata: Bytes,
+    snapshots: Vec<WalSnapshot>,
+    /// Index of the last entry or snapshot written.
+    pub(super) last_index: u64,
+    /// The term of the entry before the first one kept, if known.
+    start_term: Option<u64>,
+}
+
+impl Replay {
+    fn new(keep: Keep) -> Self {
+        Self {
+            keep,
+            start_term: None,
+            entries: Vec::new(),
+            hard_state: HardState::default(),
+            metadata: Bytes::new(),
+            snapshots: Vec::new(),
+            last_index: 0,
+        }
+    }
+
+    /// Reads consecutive segments; also returns the state at the end of the last one.
+    pub(super) fn run(
+        dir: &Path,
+        segments: &[Segment],
+        keep: Keep,
+    ) -> Result<(Self, Ending), WalError> {
+        let mut replay = Self::new(keep);
+        let mut ending = None::<Ending>;
+        for (i, segment) in segments.iter().enumerate() {
+            let path = segment.name.path(dir);
+            let source = SegmentReader::of_file(&*segment.file).map_err(io_error("read", &path))?;
+            let crc = ending.map(|ending| ending.crc);
+            let last = i + 1 == segments.len();
+            ending = Some(replay.segment(Decoder::new(source, path, crc, last))?);
+        }
+        let ending = ending.ok_or_else(|| WalError::NotFound {
+            dir: dir.to_owned(),
+        })?;
+        Ok((replay, ending))
+    }
+
+    fn segment(&mut self, mut decoder: Decoder<'_>) -> Result<Ending, WalError> {
+        while let Some((at, record)) = decoder.next()? {
+            self.record(record)
+                .map_err(|what| decoder.corrupt(at, what))?;
+        }
+        decoder.ending()
+    }
+
+    fn record(&mut self, record: Record) -> Result<(), String> {
+        match record.kind {
+            // Only relevant to the decoder.
+            RecordKind::Crc => {}
+            RecordKind::Metadata if self.metadata.is_empty() => {
+                self.metadata = Bytes::copy_from_slice(&record.data);
+            }
+            RecordKind::Metadata if self.metadata == record.data => {}
+            RecordKind::Metadata => return Err(self.other_metadata(record.data)),
+            RecordKind::State => {
+                self.hard_state =
+                    record::decode_state(record.data).ok_or("this is not a hard state")?;
+            }
+            RecordKind::Snapshot => {
+                let snapshot =
+                    record::decode_snapshot(record.data).ok_or("this is not a snapshot record")?;
+                self.last_index = self.last_index.max(snapshot.index);
+                if self.keep == Keep::Behind(snapshot.index) {
+                    let term = self.start_term.replace(snapshot.term);
+                    // The leader had other entries up to this index, so the following ones are invalid.
+                    if term != Some(snapshot.term) {
+                        self.entries.clear();
+                    }
+                }
+                self.snapshots.push(snapshot);
+            }
+            RecordKind::Entry if self.keep == Keep::Nothing => {}
+            RecordKind::Entry => {
+                self.entry(record::decode_entry(record.data).ok_or("this is not an entry")?)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn entry(&mut self, entry: Entry) -> Result<(), String> {
+        let start = match self.keep {
+            Keep::Behind(index) => index,
+            Keep::All | Keep::Nothing => {
+                self.entries
+                    .first()
+                    .map_or(entry.index, |first| first.index)
+                    - 1
+            }
+        };
+        let index = entry.index;
+        self.last_index = index;
+        if index <= start {
+            // It replaced all later entries, including those after the snapshot, which a new leader has either sent
+            // again or not.
+            self.entries.clear();
+            self.start_term = (index == start).then_some(entry.term);
+            return Ok(());
+        }
+        let place = usize::try_from(index - start - 1).unwrap_or(usize::MAX);
+        if place > self.entries.len() {
+            let last = start.saturating_add(self.entries.len() as u64);
+            return Err(format!(
+                "entry {index} follows entry {last}: the entries in between are missing"
+            ));
+        }
+        // Entries of a new leader replace uncommitted ones.
+        self.entries.truncate(place);
+        self.entries.push(entry);
+        Ok(())
+    }
+
+    fn other_metadata(&self, data: Bytes) -> String {
+        let text = |data| match record::decode_metadata(data) {
+            Some(Metadata {
+                node_id,
+                cluster_id,
+                ..
+            }) => format!("member {node_id} of cluster {cluster_id}"),
+            None => "nobody".to_owned(),
+        };
+        format!(
+            "this segment belongs to {}, the log to {}",
+            text(data),
+            text(self.metadata.clone())
+        )
+    }
+
+    /// Returns the contents if the snapshot they should start from is among them.
+    pub(super) fn finish(self, dir: &Path, at: &WalSnapshot) -> Result<Recovered, WalError> {
+        let found = self.snapshots.iter().filter(|mark| mark.index == at.index);
+        let terms = found.map(|mark| mark.term).collect::<Vec<_>>();
+        match terms.first() {
+            _ if terms.contains(&at.term) => Ok(self.recovered()),
+            Some(found) => Err(WalError::SnapshotMismatch {
+                dir: dir.to_owned(),
+                index: at.index,
+                term: at.term,
+                found: *found,
+            }),
+            None => Err(WalError::SnapshotNotFound {
+                dir: dir.to_owned(),
+                index: at.index,
+                term: at.term,
+            }),
+        }
+    }
+
+    fn recovered(self) -> Recovered {
+        Recovered {
+            metadata: record::decode_metadata(self.metadata).unwrap_or_default(),
+            hard_state: self.hard_state,
+            entries: self.entries,
+            snapshots: self.snapshots,
+            repair: None,
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Reads a segment through a sliding window. The log may be larger than memory, and keeping an entry only keeps its
+//! window in memory, not the whole segment.
+
+use std::io;
+
+use bytes::{Bytes, BytesMut};
+
+use etcd_base::disk::DiskFile;
+
+/// Size of a window.
+const WINDOW_BYTES: u64 = 256 << 10;
+
+/// Random access to a segment.
+pub(super) struct SegmentReader<'a> {
+    file: Option<&'a dyn DiskFile>,
+    size: u64,
+    window: Bytes,
+    window_at: u64,
+}
+
+impl<'a> SegmentReader<'a> {
+    pub(super) fn of_file(file: &'a dyn DiskFile) -> io::Result<Self> {
+        let size = file.size()?;
+        Ok(Self {
+            file: Some(file),
+            size,
+            window: Bytes::new(),
+            window_at: 0,
+        })
+    }
+
+    /// Reads a segment in memory.
+    pub(super) fn of_bytes(bytes: Bytes) -> Self {
+        Self {
+            file: None,
+            size: bytes.len() as u64,
+            window: bytes,
+            window_at: 0,
+        }
+    }
+
+    /// Size of the segment including its unused end.
+    pub(super) fn size(&self) -> u64 {
+        self.size
+    }
+
+    /// The bytes from `at` to `end`, or to the end of the segment if that is earlier.
+    pub(super) fn bytes(&mut self, at: u64, end: u64) -> io::Result<Bytes> {
+        let end = end.min(self.size);
+        if at >= end {
+            return Ok(Bytes::new());
+        }
+        let window_end = self.window_at + self.window.len() as u64;
+        if at < self.window_at || end > window_end {
+            self.read(at, end)?;
+        }
+        let from = (at - self.window_at) as usize;
+        let to = ((end - self.window_at) as usize).min(self.window.len());
+        Ok(self.window.slice(from.min(to)..to))
+    }
+
+    fn read(&mut self, at: u64, end: u64) -> io::Result<()> {
+        let Some(file) = self.file else { return Ok(()) };
+        let end = end.max(at + WINDOW_BYTES).min(self.size);
+        let mut window = BytesMut::zeroed((end - at) as usize);
+        let read = file.read_at(&mut window, at)?;
+        window.truncate(read);
+        self.window = window.freeze();
+        self.window_at = at;
+        Ok(())
+    }
+
+    /// The length field at `at`; `None` beyond the end.
+    pub(super) fn length_field(&mut self, at: u64) -> io::Result<Option<u64>> {
+        let bytes = self.bytes(at, at + 8)?;
+        Ok(bytes.as_ref().try_into().ok().map(u64::from_le_bytes))
+    }
+}

@@ -1,0 +1,18 @@
+//! Diagnosis of a cluster, for `etcdctl doctor` and the console.
+//!
+//! [`rules`] turns [`facts`] into findings without I/O, so each rule can be tested without a cluster. [`reported`]
+//! applies the rules to what members report about themselves.
+
+mod backups;
+mod certificate;
+mod facts;
+mod finding;
+pub(crate) mod prometheus;
+mod reported;
+mod rules;
+
+pub(crate) use certificate::Certificate;
+pub(crate) use facts::{EndpointFacts, Facts, is_nearly_full, named_with_size, seconds_now};
+pub(crate) use finding::{Finding, Severity};
+pub(crate) use reported::{fsync_seconds, judge};
+pub(crate) use rules::diagnose;
