@@ -30,6 +30,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use clap::Parser;
 use etcd::internals::pb::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use rand::rngs::SmallRng;
@@ -59,67 +60,41 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(60);
 /// Makes checkpoints and snapshots frequent.
 const FLAGS: &[&str] = &["--snapshot-count=500"];
 
+/// Kills a member under load and verifies that nothing is lost.
+#[derive(Parser)]
 struct Options {
+    /// The server to test
+    #[arg(long, default_value = env!("CARGO_BIN_EXE_etcd"))]
     binary: PathBuf,
+    #[arg(long, default_value_t = 8)]
     kills: u64,
+    #[arg(long, default_value_t = 16)]
     writers: usize,
+    #[arg(long, default_value_t = 1)]
     seed: u64,
-}
-
-fn options() -> Result<Options, String> {
-    let mut options = Options {
-        binary: env!("CARGO_BIN_EXE_etcd").into(),
-        kills: 8,
-        writers: 16,
-        seed: 1,
-    };
-    let mut words = std::env::args().skip(1);
-    while let Some(word) = words.next() {
-        let mut value = || words.next().ok_or(format!("{word} needs a value"));
-        let number = |text: String| text.parse::<u64>().map_err(|error| error.to_string());
-        match word.as_str() {
-            "--binary" => options.binary = value()?.into(),
-            "--kills" => options.kills = number(value()?)?,
-            "--writers" => options.writers = number(value()?)? as usize,
-            "--seed" => options.seed = number(value()?)?,
-            // cargo passes its own arguments to every test binary.
-            _ => {}
-        }
-    }
-    Ok(options)
+    #[command(flatten)]
+    harness: libtest_mimic::Arguments,
 }
 
 fn main() -> ExitCode {
-    // Required by cargo-nextest.
-    if std::env::args().any(|word| word == "--list") {
-        if !std::env::args().any(|word| word == "--ignored") {
-            println!("kills: test");
-        }
-        return ExitCode::SUCCESS;
-    }
-    let options = match options() {
-        Ok(options) => options,
-        Err(error) => {
-            eprintln!("crash: {error}");
-            return ExitCode::from(2);
-        }
-    };
-    let mut trial = Trial::new(&options);
+    let options = Options::parse();
+    let harness = options.harness.clone();
+    let trial = libtest_mimic::Trial::test("kills", move || kills(&options));
+    libtest_mimic::run(&harness, vec![trial]).exit_code()
+}
+
+fn kills(options: &Options) -> Result<(), libtest_mimic::Failed> {
+    let mut trial = Trial::new(options);
     for kill in 1..=options.kills {
-        if let Err(loss) = trial.round(options.writers) {
-            println!("kill {kill}: {loss}\n{}", trial.member.log());
-            return ExitCode::FAILURE;
-        }
+        let outcome = trial.round(options.writers);
+        outcome.map_err(|loss| format!("kill {kill}: {loss}\n{}", trial.member.log()))?;
     }
-    if let Err(loss) = trial.finish() {
-        println!("at the end: {loss}\n{}", trial.member.log());
-        return ExitCode::FAILURE;
-    }
+    let outcome = trial.finish();
+    outcome.map_err(|loss| format!("at the end: {loss}\n{}", trial.member.log()))?;
     println!("{}", trial.summary(options.kills));
-    // With fewer writes, hardly anything would have been tested.
     match trial.acknowledged > options.kills * options.writers as u64 {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+        true => Ok(()),
+        false => Err("too few writes were acknowledged to test anything".into()),
     }
 }
 

@@ -28,13 +28,26 @@ mod watch;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// The command-line options.
+use clap::Parser;
+use libtest_mimic::{Arguments, Trial};
+
+/// Tests the command-line programs with running servers.
+#[derive(Clone, Parser)]
 pub struct Options {
+    #[arg(long, default_value = env!("CARGO_BIN_EXE_etcdctl"))]
     pub etcdctl: PathBuf,
+    #[arg(long, default_value = env!("CARGO_BIN_EXE_etcdutl"))]
     pub etcdutl: PathBuf,
+    #[arg(long, default_value = env!("CARGO_BIN_EXE_etcd"))]
     pub server: PathBuf,
+    /// Server restarts in the test `watch`
+    #[arg(long, default_value_t = 4)]
     pub restarts: u64,
+    /// Changes of the holder in the test `lock`
+    #[arg(long, default_value_t = 25)]
     pub hand_overs: usize,
+    #[command(flatten)]
+    harness: Arguments,
 }
 
 /// A test, which returns a summary or an error.
@@ -50,64 +63,15 @@ const PROOFS: [(&str, Proof); 6] = [
 ];
 
 fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    // Required by cargo-nextest.
-    if words.iter().any(|word| word == "--list") {
-        if !words.iter().any(|word| word == "--ignored") {
-            PROOFS.iter().for_each(|(name, _)| println!("{name}: test"));
-        }
-        return ExitCode::SUCCESS;
-    }
-    let (options, named) = match options(&words) {
-        Ok(parsed) => parsed,
-        Err(error) => {
-            eprintln!("ctl: {error}");
-            return ExitCode::from(2);
-        }
-    };
-    let mut failed = false;
-    for (name, prove) in PROOFS {
-        if !named.is_empty() && !named.contains(&name) {
-            continue;
-        }
-        match prove(&options) {
-            Ok(found) => println!("{name}: {found}"),
-            Err(wrong) => {
-                failed = true;
-                println!("{name}: FAILED: {wrong}");
-            }
-        }
-    }
-    match failed {
-        true => ExitCode::FAILURE,
-        false => ExitCode::SUCCESS,
-    }
-}
-
-fn options(words: &[String]) -> Result<(Options, Vec<&'static str>), String> {
-    let mut options = Options {
-        etcdctl: env!("CARGO_BIN_EXE_etcdctl").into(),
-        etcdutl: env!("CARGO_BIN_EXE_etcdutl").into(),
-        server: env!("CARGO_BIN_EXE_etcd").into(),
-        restarts: 4,
-        hand_overs: 25,
-    };
-    let mut named = Vec::new();
-    let mut words = words.iter();
-    while let Some(word) = words.next() {
-        let mut value = || words.next().ok_or(format!("{word} needs a value"));
-        let number = |text: &String| text.parse::<u64>().map_err(|error| error.to_string());
-        match word.as_str() {
-            "--etcdctl" => options.etcdctl = value()?.into(),
-            "--etcdutl" => options.etcdutl = value()?.into(),
-            "--server" => options.server = value()?.into(),
-            "--restarts" => options.restarts = number(value()?)?,
-            "--hand-overs" => options.hand_overs = number(value()?)? as usize,
-            // cargo passes its own arguments to every test binary.
-            name => named.extend(PROOFS.iter().map(|(n, _)| *n).filter(|n| *n == name)),
-        }
-    }
-    Ok((options, named))
+    let options = Options::parse();
+    let trials = PROOFS.map(|(name, prove)| {
+        let options = options.clone();
+        Trial::test(name, move || {
+            println!("{name}: {}", prove(&options)?);
+            Ok(())
+        })
+    });
+    libtest_mimic::run(&options.harness, trials.into()).exit_code()
 }
 
 /// Fails with this message unless the condition is true.

@@ -2,7 +2,7 @@
 //! sizes.
 //!
 //! `cargo test --test diff -- --etcd PATH [--binary PATH] [--seeds N] [--calls N] [--seed S]`. Without `--etcd`, as in
-//! a plain `cargo test`, there is nothing to compare with, and the program reports that and exits.
+//! a plain `cargo test`, there is nothing to compare with, and the tests are ignored.
 //!
 //! All calls are generated from a seed: ranges with every option, puts, deletes, nested transactions, compactions,
 //! leases and watchers, including ones that cause errors. At the end of a run, the HashKV of both histories must be
@@ -19,82 +19,52 @@ mod watchers;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use futures_util::{StreamExt, stream};
+use clap::Parser;
+use libtest_mimic::{Arguments, Trial};
 
 use calls::{Call, Generator};
 use member::Member;
 use watchers::Watchers;
 
+/// Compares the responses of this server with those of etcd.
+#[derive(Parser)]
 struct Options {
+    /// The etcd to compare with
+    #[arg(long)]
     etcd: Option<PathBuf>,
-    /// This server.
+    /// This server
+    #[arg(long, default_value = env!("CARGO_BIN_EXE_etcd"))]
     binary: PathBuf,
+    /// Run seeds 1 to this one
+    #[arg(long, default_value_t = 20)]
     seeds: u64,
-    first_seed: u64,
+    /// Run only this seed
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Calls for each seed
+    #[arg(long, default_value_t = 10_000)]
     calls: u64,
-}
-
-fn options() -> Result<Options, String> {
-    let mut options = Options {
-        etcd: None,
-        binary: env!("CARGO_BIN_EXE_etcd").into(),
-        seeds: 20,
-        first_seed: 1,
-        calls: 10_000,
-    };
-    let mut words = std::env::args().skip(1);
-    while let Some(word) = words.next() {
-        let mut value = || words.next().ok_or(format!("{word} needs a value"));
-        let number = |text: String| text.parse::<u64>().map_err(|error| error.to_string());
-        match word.as_str() {
-            "--etcd" => options.etcd = Some(value()?.into()),
-            "--binary" => options.binary = value()?.into(),
-            "--seeds" => options.seeds = number(value()?)?,
-            "--calls" => options.calls = number(value()?)?,
-            "--seed" => {
-                options.first_seed = number(value()?)?;
-                options.seeds = 1;
-            }
-            // cargo passes its own arguments to every test binary.
-            _ => {}
-        }
-    }
-    Ok(options)
+    #[command(flatten)]
+    harness: Arguments,
 }
 
 fn main() -> ExitCode {
-    let options = match options() {
-        Ok(options) => options,
-        Err(error) => {
-            eprintln!("diff: {error}");
-            return ExitCode::from(2);
-        }
-    };
-    let Some(etcd) = &options.etcd else {
-        println!("diff: no --etcd PATH given, nothing to compare with");
-        return ExitCode::SUCCESS;
-    };
-    let runtime = tokio::runtime::Runtime::new().expect("runtime");
-    let seeds = options.first_seed..options.first_seed + options.seeds;
-    let runs = stream::iter(seeds).map(async |seed| {
-        let ours = Member::start_binary(&options.binary, &["--log-level=info"]);
-        let theirs = Member::start_binary(etcd, &["--log-level=info"]);
-        match compare(&ours, &theirs, seed, options.calls).await {
-            Ok(compared) => println!("seed {seed}: {compared} answers equal"),
-            Err(difference) => {
-                println!("seed {seed}: {difference}");
-                return 1;
-            }
-        }
-        0
+    let mut options = Options::parse();
+    options.harness.test_threads.get_or_insert(AT_ONCE);
+    let seeds = options.seed.map_or(1..=options.seeds, |seed| seed..=seed);
+    let trials = seeds.map(|seed| {
+        let (binary, etcd, calls) = (options.binary.clone(), options.etcd.clone(), options.calls);
+        let trial = Trial::test(format!("same_responses_{seed}"), move || {
+            let etcd = etcd.ok_or("nothing to compare with: pass --etcd PATH")?;
+            let ours = Member::start_binary(&binary, &["--log-level=info"]);
+            let theirs = Member::start_binary(&etcd, &["--log-level=info"]);
+            let runtime = tokio::runtime::Runtime::new()?;
+            runtime.block_on(compare(&ours, &theirs, seed, calls))?;
+            Ok(())
+        });
+        trial.with_ignored_flag(options.etcd.is_none())
     });
-    let failed: u64 = runtime.block_on(runs.buffer_unordered(AT_ONCE).fold(0, async |a, b| a + b));
-    println!("{} passed, {failed} failed", options.seeds - failed);
-    if failed == 0 {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    libtest_mimic::run(&options.harness, trials.collect()).exit_code()
 }
 
 /// Seeds compared at the same time. Most of it is spent waiting for watchers.
@@ -102,7 +72,7 @@ const AT_ONCE: usize = 10;
 /// Number of calls between comparisons of watch events.
 const WATCH_ROUND: u64 = 100;
 
-async fn compare(ours: &Member, theirs: &Member, seed: u64, calls: u64) -> Result<u64, String> {
+async fn compare(ours: &Member, theirs: &Member, seed: u64, calls: u64) -> Result<(), String> {
     let mut generator = Generator::new(seed);
     let mut left = calls::Server::connect(&ours.endpoint).await;
     let mut right = calls::Server::connect(&theirs.endpoint).await;
@@ -131,5 +101,5 @@ async fn compare(ours: &Member, theirs: &Member, seed: u64, calls: u64) -> Resul
             "history differs at the end\n  ours {a}\n  etcd {b}"
         ));
     }
-    Ok(calls)
+    Ok(())
 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! cargo test --test sim                          the smoke set: some seeds, one of them twice, planted faults
+//! cargo test --test sim -- --list                the names in the smoke set, for use as filters
 //! cargo test --test sim -- 4711                  one seed, with its trace
 //! cargo test --test sim -- --seeds 1000          seeds 1 to 1000
 //! cargo test --test sim -- --seeds 201-400       these seeds
@@ -31,11 +32,15 @@ mod swarm;
 mod trace;
 mod world;
 
+use std::cell::Cell;
+use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{LazyLock, Mutex};
 
+use clap::Parser;
 use etcd::internals::fault::{Fault, plant};
+use libtest_mimic::{Arguments, Failed, Trial};
 use world::{Summary, World};
 
 /// Seeds of the smoke set.
@@ -45,164 +50,138 @@ const STOPS_SEEDS: [u64; 4] = [1, 2, 3, 4];
 /// Seeds a planted fault may take to be found. The rarest shows in one of 25.
 const PLANTED_SEEDS_MAX: u64 = 200;
 
+/// The sum over all seeds that passed: shows what the runs covered.
+static TOTAL: LazyLock<Mutex<Summary>> = LazyLock::new(Mutex::default);
+
+thread_local! {
+    /// Set during the search for a planted fault, whose panics are not worth printing.
+    static EXPECTS_PANIC: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Simulates clusters. A filter that is a number replays that seed with its trace.
+#[derive(Parser)]
+struct Options {
+    /// Run seeds 1 to N, or FIRST-LAST
+    #[arg(long, value_parser = parse_seeds)]
+    seeds: Option<RangeInclusive<u64>>,
+    /// Search for every planted fault, or for this one
+    #[arg(long, value_name = "FAULT", value_parser = parse_fault)]
+    planted: Option<Option<Fault>>,
+    /// Run the scenario of a partitioned follower
+    #[arg(long)]
+    away: bool,
+    /// Run the scenario of leaders that stop, with its trace
+    #[arg(long, value_name = "SEED")]
+    stops: Option<u64>,
+    #[command(flatten)]
+    harness: Arguments,
+}
+
+fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>, std::num::ParseIntError> {
+    let (first, last) = text.split_once('-').unwrap_or(("1", text));
+    Ok(first.parse()?..=last.parse()?)
+}
+
+fn parse_fault(name: &str) -> Result<Fault, String> {
+    let mut faults = Fault::ALL.into_iter();
+    let fault = faults.find(|fault| format!("{fault:?}") == name);
+    fault.ok_or_else(|| format!("expected one of {:?}", Fault::ALL))
+}
+
 fn main() -> ExitCode {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    let is_fine = match args.as_slice() {
-        // What cargo-nextest asks of a test binary.
-        [rest @ .., "terse"] | ["--list", rest @ ..] => {
-            if !rest.contains(&"--ignored") {
-                println!("smoke: test");
-            }
-            true
-        }
-        ["--seeds", seeds] => match seeds.split_once('-') {
-            Some((first, last)) => run_seeds(number(first), number(last)),
-            None => run_seeds(1, number(seeds)),
-        },
-        ["--planted"] => run_planted(),
-        ["--planted", fault, seed] => replay(number(seed), Some(named(fault))),
-        ["--away"] => run_away(),
-        ["--stops", seed] => run_stops(&[number(seed)], true),
-        [seed] if seed.parse::<u64>().is_ok() => replay(number(seed), None),
-        _ => {
-            run_seeds(1, SMOKE_SEEDS)
-                && run_twice(7)
-                && run_away()
-                && run_stops(&STOPS_SEEDS, false)
-                && run_planted()
-        }
-    };
-    if is_fine {
-        ExitCode::SUCCESS
+    let mut options = Options::parse();
+    let filter = options.harness.filter.as_deref();
+    let replayed = filter.and_then(|filter| filter.parse::<u64>().ok());
+    let trials: Vec<Trial> = if let Some(seed) = replayed {
+        options.harness.filter = None;
+        vec![replay(seed, options.planted.flatten())]
+    } else if let Some(seeds) = options.seeds {
+        seeds.map(random_failures).collect()
+    } else if let Some(fault) = options.planted {
+        let faults = fault.map_or(Fault::ALL.to_vec(), |fault| vec![fault]);
+        faults.into_iter().map(planted).collect()
+    } else if let Some(seed) = options.stops {
+        vec![stops(seed, true)]
+    } else if options.away {
+        vec![away()]
     } else {
-        ExitCode::FAILURE
+        // The longest first, so that all threads finish at about the same time.
+        (Fault::ALL.into_iter().map(planted))
+            .chain([away(), twice(7)])
+            .chain(STOPS_SEEDS.map(|seed| stops(seed, false)))
+            .chain((1..=SMOKE_SEEDS).map(random_failures))
+            .collect()
+    };
+    let print_panic = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        if !EXPECTS_PANIC.get() {
+            print_panic(panic);
+        }
+    }));
+    let conclusion = libtest_mimic::run(&options.harness, trials);
+    let total = *TOTAL.lock().expect("total");
+    if total.events > 0 {
+        eprintln!("sim: {total:?}");
     }
-}
-
-fn number(text: &str) -> u64 {
-    text.parse()
-        .unwrap_or_else(|_| panic!("{text} is not a number"))
-}
-
-/// The fault with this name, as `--planted` prints it.
-fn named(name: &str) -> Fault {
-    let fault = Fault::ALL
-        .into_iter()
-        .find(|fault| format!("{fault:?}") == name);
-    fault.unwrap_or_else(|| panic!("no fault is called {name}: {:?}", Fault::ALL))
+    conclusion.exit_code()
 }
 
 /// One run; a panic counts as a violation.
 fn run(seed: u64, fault: Option<Fault>, is_verbose: bool) -> Result<Summary, String> {
     plant(fault);
+    EXPECTS_PANIC.set(fault.is_some() && !is_verbose);
     let run = AssertUnwindSafe(|| World::new(seed, fault, is_verbose).run());
-    catch_unwind(run).unwrap_or_else(|_| Err("panic, see above".to_owned()))
-}
-
-/// Does the same with every item, on all cores. Results keep the order of the items.
-fn on_all_cores<I: Copy + Sync, R: Send>(items: &[I], work: impl Fn(I) -> R + Sync) -> Vec<R> {
-    let next = AtomicUsize::new(0);
-    let worker = || {
-        let mut done = Vec::new();
-        loop {
-            let at = next.fetch_add(1, Ordering::Relaxed);
-            let Some(&item) = items.get(at) else {
-                return done;
-            };
-            done.push((at, work(item)));
-        }
-    };
-    let workers = std::thread::available_parallelism().map_or(1, usize::from);
-    let mut done = std::thread::scope(|scope| {
-        let workers: Vec<_> = (0..workers).map(|_| scope.spawn(worker)).collect();
-        let done = workers.into_iter().map(|worker| worker.join());
-        done.flat_map(|done| done.expect("runs catch their panics"))
-            .collect::<Vec<_>>()
-    });
-    done.sort_unstable_by_key(|(at, _)| *at);
-    done.into_iter().map(|(_, result)| result).collect()
-}
-
-fn run_seeds(first: u64, last: u64) -> bool {
-    let seeds: Vec<u64> = (first..=last).collect();
-    let outcomes = on_all_cores(&seeds, |seed| {
-        let outcome = run(seed, None, false);
-        if let Err(violation) = &outcome {
-            eprintln!("seed {seed}: {violation}\n    replay: cargo test --test sim -- {seed}");
-        }
-        outcome
-    });
-    let mut total = Summary::default();
-    let mut failed = Vec::new();
-    for (seed, outcome) in seeds.into_iter().zip(outcomes) {
-        match outcome {
-            Ok(summary) => total.add(&summary),
-            Err(_) => failed.push(seed),
-        }
-    }
-    println!("sim: seeds {first} to {last}: {total:?}");
-    if !failed.is_empty() {
-        println!("sim: {} seeds failed: {failed:?}", failed.len());
-    }
-    failed.is_empty()
-}
-
-/// The same seed gives the same run.
-fn run_twice(seed: u64) -> bool {
-    let traces = on_all_cores(&[seed, seed], |seed| {
-        run(seed, None, false).map(|summary| summary.trace)
-    });
-    let is_same = traces[0] == traces[1];
-    let result = if is_same { "equal" } else { "DIFFERENT" };
-    println!("sim: seed {seed} twice: {result} traces");
-    is_same
-}
-
-fn run_away() -> bool {
+    let outcome = catch_unwind(run);
+    // The next trial reuses this thread.
     plant(None);
-    let outcome = World::follower_was_away();
-    if let Err(violation) = &outcome {
-        println!("sim: a follower was away: {violation}");
-    }
-    outcome.is_ok()
+    EXPECTS_PANIC.set(false);
+    outcome.unwrap_or_else(|_| Err("panic".to_owned()))
 }
 
-fn run_stops(seeds: &[u64], is_verbose: bool) -> bool {
-    plant(None);
-    let outcomes = on_all_cores(seeds, |seed| World::leaders_stop(seed, is_verbose));
-    let violations: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();
-    println!(
-        "sim: leaders that stop: {} violations {violations:?}",
-        violations.len()
-    );
-    violations.is_empty()
+fn random_failures(seed: u64) -> Trial {
+    Trial::test(format!("seed_{seed}"), move || {
+        let summary = run(seed, None, false).map_err(|violation| {
+            format!("{violation}\n    replay: cargo test --test sim -- {seed}")
+        })?;
+        TOTAL.lock().expect("total").add(&summary);
+        Ok(())
+    })
 }
 
-/// Every planted fault is found, or the checks are blind.
-fn run_planted() -> bool {
-    if !cfg!(debug_assertions) {
-        println!("sim: a release build has no planted faults");
-        return true;
-    }
-    // The panics of a broken cluster are expected.
-    std::panic::set_hook(Box::new(|_| ()));
-    let found = on_all_cores(&Fault::ALL, |fault| {
-        let find = |seed| {
-            let violation = run(seed, Some(fault), false).err()?;
-            Some(format!("seed {seed}: {violation}"))
-        };
-        let found = (1..=PLANTED_SEEDS_MAX).find_map(find);
-        let text = found.as_deref().unwrap_or("NOT FOUND");
-        println!("sim: planted {fault:?}: {text}");
-        found.is_some()
+fn replay(seed: u64, fault: Option<Fault>) -> Trial {
+    Trial::test(format!("seed_{seed}"), move || {
+        println!("seed {seed}: {:?}", run(seed, fault, true)?);
+        Ok(())
+    })
+}
+
+fn twice(seed: u64) -> Trial {
+    Trial::test("same_seed_same_trace", move || {
+        let trace = || run(seed, None, false).map(|summary| summary.trace);
+        assert_eq!(trace()?, trace()?, "seed {seed}");
+        Ok(())
+    })
+}
+
+fn away() -> Trial {
+    Trial::test("follower_was_away", || {
+        World::follower_was_away().map_err(Failed::from)
+    })
+}
+
+fn stops(seed: u64, is_verbose: bool) -> Trial {
+    Trial::test(format!("leaders_stop_{seed}"), move || {
+        World::leaders_stop(seed, is_verbose).map_err(Failed::from)
+    })
+}
+
+/// Every planted fault is found, or the checks are blind. A release build has no planted faults.
+fn planted(fault: Fault) -> Trial {
+    let trial = Trial::test(format!("planted_{fault:?}"), move || {
+        let find = |seed: u64| Some((seed, run(seed, Some(fault), false).err()?));
+        let (seed, violation) = (1..=PLANTED_SEEDS_MAX).find_map(find).ok_or("not found")?;
+        println!("sim: planted {fault:?}: seed {seed}: {violation}");
+        Ok(())
     });
-    drop(std::panic::take_hook());
-    found.into_iter().all(|is_found| is_found)
-}
-
-fn replay(seed: u64, fault: Option<Fault>) -> bool {
-    let outcome = run(seed, fault, true);
-    println!("seed {seed}: {outcome:?}");
-    outcome.is_ok()
+    trial.with_ignored_flag(!cfg!(debug_assertions))
 }
