@@ -1,4 +1,4 @@
-//! Three processes as one cluster: one start for all cases, which follow each other.
+//! Three processes as one cluster. Most cases share one start and follow each other.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -18,10 +18,10 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::member::{Member, free_port};
 
-/// Whoever waits for something that is under way gives up after this.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// Less than the request timeout, more than two elections.
-const REMOVAL_MAX: Duration = Duration::from_secs(6);
+/// Detects a hang; no test measures speed with it.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// The server's request timeout with the default election timeout.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 /// Writers under a hand-over, on each member.
 const WRITERS: usize = 8;
 
@@ -30,6 +30,19 @@ struct Cluster {
 }
 
 impl Cluster {
+    fn start() -> Self {
+        let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
+        let flags = [
+            "--feature-gates=CompactHashCheck=true",
+            "--compact-hash-check-time=500ms",
+            // Otherwise only members that ran for 5 s may be removed.
+            "--strict-reconfig-check=false",
+        ];
+        Self {
+            members: Member::start_cluster(&[binary; 3], &flags),
+        }
+    }
+
     async fn channel(&self, member: usize) -> Channel {
         let endpoint = format!("http://{}", self.members[member].endpoint);
         let endpoint = Endpoint::from_shared(endpoint).expect("endpoint");
@@ -72,6 +85,13 @@ impl Cluster {
         }
     }
 
+    /// How often these members reached their election timeout. Only that starts a pre-vote; a leadership transfer does not.
+    fn election_timeouts(&self, members: &[usize]) -> usize {
+        let logs = members.iter().map(|member| self.members[*member].log());
+        logs.map(|log| log.matches("became pre-candidate").count())
+            .sum()
+    }
+
     /// Every member holds the same.
     async fn assert_equal(&self) {
         let mut hashes = Vec::new();
@@ -100,16 +120,7 @@ fn put(key: &str, value: &str) -> pb::PutRequest {
 
 #[test]
 fn three_members_are_one_cluster() {
-    let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
-    let flags = [
-        "--feature-gates=CompactHashCheck=true",
-        "--compact-hash-check-time=500ms",
-        // Otherwise only members that ran for 5 s may be removed.
-        "--strict-reconfig-check=false",
-    ];
-    let mut cluster = Cluster {
-        members: Member::start_cluster(&[binary; 3], &flags),
-    };
+    let mut cluster = Cluster::start();
     let runtime = tokio::runtime::Runtime::new().expect("runtime");
     runtime.block_on(async {
         every_member_takes_writes_and_sees_those_of_the_others(&cluster).await;
@@ -118,7 +129,6 @@ fn three_members_are_one_cluster() {
         a_leader_that_stops_fails_nobody(&mut cluster).await;
         a_leader_that_is_killed_is_replaced(&mut cluster).await;
         cluster.assert_equal().await;
-        a_leader_that_hangs_can_be_removed_through_any_member(&cluster).await;
         a_learner_becomes_a_voter_by_itself(&cluster).await;
     });
 }
@@ -160,6 +170,7 @@ async fn leases_live_by_the_leaders_clock(cluster: &Cluster) {
     let other = cluster.channel(followers.next().expect("another")).await;
     let grant = pb::LeaseGrantRequest { ttl: 60, id: 7 };
     lease.lease_grant(grant).await.expect("grant");
+    let before_renewal = Instant::now();
     // One alone, and several that arrive together.
     for leases in [&[(7, 60)][..], &[(8, 0)], &[(7, 60), (8, 0), (7, 60)]] {
         let requests = leases
@@ -174,7 +185,10 @@ async fn leases_live_by_the_leaders_clock(cluster: &Cluster) {
     let question = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
     let left = LeaseClient::new(other).lease_time_to_live(question).await;
     let left = left.expect("time to live").into_inner();
-    assert_eq!((left.granted_ttl, left.ttl), (60, 59));
+    assert_eq!(left.granted_ttl, 60);
+    // The TTL is rounded down, and cannot have lost more time than has passed here.
+    let passed = before_renewal.elapsed().as_secs() as i64;
+    assert!((59 - passed..=59).contains(&left.ttl), "{left:?}");
     lease
         .lease_revoke(pb::LeaseRevokeRequest { id: 7 })
         .await
@@ -196,7 +210,8 @@ async fn the_leader_compares_what_is_compacted(cluster: &Cluster) {
     }
 }
 
-/// Requests through the members that stay are all answered, and none waits for long.
+/// No request through the remaining members fails or waits for an election timeout. The simulation limits their
+/// latency, in virtual time (`leaders_stop`).
 async fn a_leader_that_stops_fails_nobody(cluster: &mut Cluster) {
     let leader = cluster.leader(&[0, 1, 2]).await;
     let others: Vec<_> = (0..3).filter(|member| *member != leader).collect();
@@ -204,33 +219,27 @@ async fn a_leader_that_stops_fails_nobody(cluster: &mut Cluster) {
     let mut writers = Vec::new();
     for writer in 0..WRITERS {
         let mut client = KvClient::new(cluster.channel(others[writer % 2]).await);
+        let request = put(&format!("writer {writer}"), "x");
+        client.put(request.clone()).await.expect("first write");
         let stopped = stopped.clone();
         writers.push(tokio::spawn(async move {
-            let mut longest = Duration::ZERO;
             while !*stopped.borrow() {
-                let began = Instant::now();
-                let request = put(&format!("writer {writer}"), "x");
-                client.put(request).await.expect("no write fails");
-                longest = longest.max(began.elapsed());
+                client.put(request.clone()).await.expect("no write fails");
             }
-            longest
+            client.put(request).await.expect("write to the new leader");
         }));
     }
-    let began = Instant::now();
-    let member = &mut cluster.members[leader];
-    let status = tokio::task::block_in_place(|| member.terminate());
-    let took = began.elapsed();
+    let term = cluster.status(leader).await.raft_term;
+    let timeouts = cluster.election_timeouts(&others);
+    let status = tokio::task::block_in_place(|| cluster.members[leader].terminate());
+    let member = &cluster.members[leader];
     assert_eq!(status.code(), Some(0), "{}", member.log());
     stop.send_replace(true);
     for writer in writers {
-        let longest = writer.await.expect("writer");
-        // An election alone takes a second and more.
-        assert!(
-            longest < Duration::from_millis(900),
-            "a write took {longest:?}"
-        );
+        writer.await.expect("writer");
     }
-    assert!(took < Duration::from_secs(5), "{took:?}");
+    assert_eq!(cluster.status(others[0]).await.raft_term, term + 1);
+    assert_eq!(cluster.election_timeouts(&others), timeouts);
     assert!(member.log().contains("leadership transfer finished"));
     tokio::task::block_in_place(|| cluster.members[leader].restart());
 }
@@ -238,19 +247,36 @@ async fn a_leader_that_stops_fails_nobody(cluster: &mut Cluster) {
 async fn a_leader_that_is_killed_is_replaced(cluster: &mut Cluster) {
     let leader = cluster.leader(&[0, 1, 2]).await;
     let others: Vec<_> = (0..3).filter(|member| *member != leader).collect();
+    let timeouts = cluster.election_timeouts(&others);
     cluster.members[leader].kill();
     // Writes that a member forwarded to the old leader are lost with it.
     cluster.leader(&others).await;
     for &member in &others {
         cluster.put(member, "k", "without it").await;
     }
+    // Also proves that the counter works. The log is written asynchronously.
+    let deadline = Instant::now() + PATIENCE;
+    while cluster.election_timeouts(&others) == timeouts {
+        assert!(Instant::now() < deadline, "no pre-vote was logged");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
     tokio::task::block_in_place(|| cluster.members[leader].restart());
     let found = cluster.get(leader, "k").await;
     assert_eq!(found.as_deref(), Some(&b"without it"[..]));
 }
 
-/// Only one of the others can become the leader. The removal must not wait until the member that was asked leads.
-async fn a_leader_that_hangs_can_be_removed_through_any_member(cluster: &Cluster) {
+/// Only one of the others can become the leader. A member that waits until it leads itself uses up its request timeout in
+/// every attempt, whereas a stalled machine only spoils single attempts.
+#[test]
+fn a_leader_that_hangs_can_be_removed_through_any_member() {
+    let runtime = tokio::runtime::Runtime::new().expect("runtime");
+    let mut attempts = (0..5).map(|_| Cluster::start());
+    let is_prompt = attempts.any(|cluster| runtime.block_on(remove_frozen_leader(&cluster)));
+    assert!(is_prompt, "every removal ran into the request timeout");
+}
+
+/// Asks both other members at once. Returns whether both responded before their request timeout.
+async fn remove_frozen_leader(cluster: &Cluster) -> bool {
     let leader = cluster.leader(&[0, 1, 2]).await;
     let id = cluster.status(leader).await.leader;
     let mut clients = Vec::new();
@@ -259,6 +285,7 @@ async fn a_leader_that_hangs_can_be_removed_through_any_member(cluster: &Cluster
     }
     let pid = Pid::from_raw(cluster.members[leader].pid() as i32);
     kill(pid, Signal::SIGSTOP).expect("signal");
+    let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
     let removals: JoinSet<_> = clients
         .into_iter()
         .map(|mut client| async move {
@@ -266,25 +293,21 @@ async fn a_leader_that_hangs_can_be_removed_through_any_member(cluster: &Cluster
             removed.map(|_| ()).map_err(|status| status.code())
         })
         .collect();
-    let answers = tokio::time::timeout(REMOVAL_MAX, removals.join_all()).await;
-    let mut answers = answers.expect("both members answer before a client gives up");
+    let Ok(mut answers) = tokio::time::timeout_at(deadline, removals.join_all()).await else {
+        return false;
+    };
     answers.sort_by_key(Result::is_err);
     assert!(answers[0].is_ok(), "{answers:?}");
     assert!(
         matches!(answers[1], Ok(()) | Err(Code::NotFound)),
         "{answers:?}"
     );
+    true
 }
 
 /// The client that has added it need not do anything else.
 async fn a_learner_becomes_a_voter_by_itself(cluster: &Cluster) {
-    let mut running = None;
-    for member in 0..3 {
-        let status = tokio::time::timeout(Duration::from_secs(1), cluster.status(member));
-        running = running.or(status.await.ok().map(|_| member));
-    }
-    let channel = cluster.channel(running.expect("a running member")).await;
-    let mut client = ClusterClient::new(channel);
+    let mut client = ClusterClient::new(cluster.channel(0).await);
     let port = free_port();
     let request = pb::MemberAddRequest {
         peer_ur_ls: vec![format!("http://127.0.0.1:{port}")],

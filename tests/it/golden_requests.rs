@@ -3,9 +3,12 @@
 //!
 //! Each line is one step: a call with etcd's response, or an action on a stream with the messages that followed.
 //! `cluster_id`, `member_id` and `raft_term` are not compared, nor are fields that a line marks as volatile.
+//!
+//! The times in a recording are those of the machine that made it, so a replay does not take them as limits: it waits for
+//! expected messages, repeats reads of asynchronous results, and renews short leases until the scenario lets them expire.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -20,8 +23,10 @@ use crate::member::Member;
 use crate::rpc::{self, DynamicCodec};
 
 const NOT_COMPARED: [&str; 3] = ["cluster_id", "member_id", "raft_term"];
-const CALL_MAX: Duration = Duration::from_secs(20);
-const RECEIVE_MAX: Duration = Duration::from_secs(5);
+/// Detects a hang; no step measures speed with it.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// The minimum TTL in seconds, as in a response. A slow replay can outlast it.
+const SHORT_TTL: &str = "2";
 
 /// The result of a step, in the format of the recording.
 #[derive(Default)]
@@ -51,6 +56,8 @@ struct Runner {
     variables: BTreeMap<String, String>,
     streams: BTreeMap<String, Stream>,
     calls: BTreeMap<String, tokio::task::JoinHandle<Reply>>,
+    /// IDs of the leases that are renewed before each step, in the order of their grants.
+    short_leases: Vec<Value>,
 }
 
 /// Replays `tests/golden/<name>.jsonl` and compares every step.
@@ -78,9 +85,11 @@ fn replay(name: &str) {
             variables: BTreeMap::new(),
             streams: BTreeMap::new(),
             calls: BTreeMap::new(),
+            short_leases: Vec::new(),
         };
         let mut wrong = Vec::new();
         let mut compared = 0;
+        let mut follows_pause = false;
         for (number, step) in steps.iter().enumerate() {
             if ["rpc", "stream", "wait", "sleep_ms"]
                 .iter()
@@ -88,9 +97,18 @@ fn replay(name: &str) {
             {
                 continue;
             }
-            let outcome = runner.step(step).await;
+            let (want, deadline) = (recorded(step), Instant::now() + PATIENCE);
+            let got = loop {
+                let outcome = runner.step(step).await;
+                let got = observed(&outcome);
+                let may_repeat = may_be_early(step, &outcome, follows_pause);
+                if got == want || !may_repeat || Instant::now() > deadline {
+                    break got;
+                }
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            };
+            follows_pause = step.contains_key("sleep_ms") || step.contains_key("async");
             compared += 1;
-            let (want, got) = (recorded(step), observed(&outcome));
             if want != got {
                 wrong.push(format!(
                     "step {}: {}\n  want {want}\n  got  {got}",
@@ -103,6 +121,23 @@ fn replay(name: &str) {
         wrong
     });
     assert!(wrong.is_empty(), "{name}:\n{}", wrong.join("\n"));
+}
+
+/// Whether an unexpected outcome may only mean that the member is not that far yet. Such steps change nothing.
+fn may_be_early(step: &Map<String, Value>, outcome: &Outcome, follows_pause: bool) -> bool {
+    match text(step, "rpc") {
+        Some("KV/Range") => follows_pause,
+        Some("Maintenance/Alarm") => follows_pause && step.get("request") == Some(&json!({})),
+        // Ends at the client's deadline, possibly before the first message.
+        Some("Election/Observe") => outcome.responses.is_empty(),
+        Some(_) => false,
+        // A periodic progress notification from before the preceding write.
+        None => {
+            let first = outcome.responses.first().and_then(Value::as_object);
+            let has_only_header = first.is_some_and(|fields| fields.len() == 1);
+            step.contains_key("timeout_ms") && has_only_header
+        }
+    }
 }
 
 fn call(step: &Map<String, Value>) -> Value {
@@ -138,6 +173,11 @@ fn text<'a>(step: &'a Map<String, Value>, key: &str) -> Option<&'a str> {
 
 impl Runner {
     async fn step(&mut self, step: &Map<String, Value>) -> Outcome {
+        if step.contains_key("sleep_ms") || step.contains_key("timeout_ms") {
+            // The scenario waits for time to pass, and with it for leases to expire.
+            self.short_leases.clear();
+        }
+        self.renew_short_leases().await;
         let mut outcome = Outcome::default();
         if let Some(milliseconds) = number(step, "sleep_ms") {
             tokio::time::sleep(Duration::from_millis(milliseconds)).await;
@@ -149,14 +189,33 @@ impl Runner {
         } else {
             self.call_step(step, &mut outcome).await;
         }
+        if text(step, "rpc") == Some("Lease/LeaseGrant")
+            && let Some(lease) = &outcome.response
+            && lease["TTL"] == SHORT_TTL
+        {
+            let id = self.substitute(lease["ID"].as_str().expect("lease ID"));
+            self.short_leases.push(json!(id));
+        }
         outcome
+    }
+
+    /// One at a time, because `LeaseLeases` sorts by expiry.
+    async fn renew_short_leases(&self) {
+        for id in &self.short_leases {
+            let mut stream = self.open(&Map::new(), "Lease/LeaseKeepAlive");
+            let request = rpc::build(stream.method.input(), &json!({ "ID": id }));
+            let requests = stream.requests.take().expect("open");
+            requests.send(request).await.expect("keep-alive");
+            let reply = tokio::time::timeout(PATIENCE, stream.replies.recv()).await;
+            assert!(matches!(reply, Ok(Some(Received::Message(_)))), "{id}");
+        }
     }
 
     async fn call_step(&mut self, step: &Map<String, Value>, outcome: &mut Outcome) {
         let method = rpc::method(text(step, "rpc").expect("rpc"));
         let mut request = Request::new(self.request(step, method.input()));
         self.add_metadata(step, &mut request);
-        let limit = number(step, "timeout_ms").map_or(CALL_MAX, Duration::from_millis);
+        let limit = number(step, "timeout_ms").map_or(PATIENCE, Duration::from_millis);
         request.set_timeout(limit);
         let mut client = self.client.clone();
         let codec = DynamicCodec(method.clone());
@@ -190,7 +249,6 @@ impl Runner {
         match text(step, "async") {
             Some(name) => {
                 self.calls.insert(name.to_owned(), tokio::spawn(call));
-                tokio::time::sleep(Duration::from_millis(200)).await;
             }
             None => {
                 let reply = call.await;
@@ -221,7 +279,10 @@ impl Runner {
             }
             _ => {}
         }
-        let limit = number(step, "timeout_ms").map_or(RECEIVE_MAX, Duration::from_millis);
+        // A recorded timeout only applies where it is the expected outcome, which a slow machine cannot change.
+        let expects_timeout = text(step, "message").is_some_and(|text| text.starts_with('('));
+        let limit = number(step, "timeout_ms").filter(|_| expects_timeout);
+        let limit = limit.map_or(PATIENCE, Duration::from_millis);
         for _ in 0..number(step, "recv").unwrap_or(0) {
             if !self.receive(step, &name, limit, outcome).await {
                 if outcome.code.is_empty() {
