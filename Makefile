@@ -1,4 +1,4 @@
-# The project's commands. `make run` and `make test` only need a Rust toolchain and make; they install everything else.
+# The project's commands. `make run` and `make test` only need a Rust toolchain and make; as root, they install the rest.
 
 CARGO ?= cargo
 PREFIX ?= /usr
@@ -15,6 +15,11 @@ SCENARIO ?=
 MEMBERS ?= 1
 SECONDS ?= 600
 RUNS ?= 100
+CRATE ?=
+# Compiled test programs of etcd, and the source tree in which they look for their fixtures.
+COMMON_TESTS ?=
+E2E_TESTS ?=
+ROBUSTNESS_TESTS ?=
 ETCD_SOURCE ?=
 CLIENT ?=
 PROXY ?=
@@ -49,7 +54,7 @@ FISH_COMPLETION_DIR ?= $(PREFIX)/share/fish/vendor_completions.d
 # yes: also install settings that require systemd 254 or newer.
 SYSTEMD_254 ?= no
 
-.PHONY: help run cluster build release profile test lint fmt sim archive-sim crash power-cuts bit-flips watch lock doctor load clients suites robustness fuzz bench diff install ci packages lab-test clean
+.PHONY: help run cluster build release profile test check lint fmt sim archive-sim crash power-cuts bit-flips watch lock doctor load clients suites robustness fuzz bench diff install ci packages lab-test deps clean
 
 help:
 	@sed -n 's/^## //p' $(MAKEFILE_LIST)
@@ -63,34 +68,35 @@ cluster: deps
 	$(CARGO) build --bin etcd --bin etcdctl
 	@packaging/cluster $(or $(CARGO_TARGET_DIR),target)/debug
 
-## test       run all tests that must pass before a change is merged
-# Clippy is a compiler, too: the sources are checked while they are built, instead of once more.
+## test       run all checks that must pass before a merge, and list those that this machine cannot run
 test: deps
-	$(CARGO) fmt --check
-	@packaging/deps browser
-	@packaging/deps minio
-	RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__ \
-		$(CARGO) test --features bench --quiet
-	@packaging/deps promtool
-	packaging/check
+	@CARGO='$(CARGO)' tests/run
 
-## lint       check formatting, clippy and documentation
+## check      quick loop: formatting, clippy, library tests and tidy; CRATE=core checks only etcd-core
+SELECTED = $(if $(CRATE),--package etcd-$(CRATE),--workspace)
+check: deps
+	$(CARGO) fmt $(if $(CRATE),$(SELECTED),--all) --check
+	$(CARGO) clippy $(SELECTED) --all-targets --all-features -- -D warnings
+	$(CARGO) test $(SELECTED) --quiet --lib $(if $(CRATE),,--features bench --test tidy)
+
+## lint       run rustfmt, clippy, rustdoc and the linters of other languages
 lint: deps
-	$(CARGO) fmt --check
-	$(CARGO) clippy --all-targets --features bench -- -D warnings
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --no-deps --document-private-items --quiet
+	$(CARGO) fmt --all --check
+	tests/lint
+	$(CARGO) clippy --workspace --all-targets --all-features -- -D warnings
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps --document-private-items --quiet
 
 ## fmt        format the sources
 fmt:
-	$(CARGO) fmt
+	$(CARGO) fmt --all
 
 ## sim        simulate $(SEEDS) clusters with faults
 sim: deps
-	$(CARGO) test --quiet --test sim -- --seeds $(SEEDS)
+	$(CARGO) test --quiet --test sim -- --quiet --seeds $(SEEDS)
 
 ## archive-sim simulate the life cycles of $(SEEDS) archives
 archive-sim: deps
-	ARCHIVE_SEEDS=$(SEEDS) $(CARGO) test --quiet --lib life_cycle -- --nocapture
+	ARCHIVE_SEEDS=$(SEEDS) $(CARGO) test --quiet --package etcd-archive --lib life_cycle -- --nocapture
 
 ## crash      kill a member $(KILLS) times under load from 64 writers; nothing may be lost
 crash: deps
@@ -99,11 +105,11 @@ crash: deps
 
 ## power-cuts simulate $(CUTS) power failures with log and database; synced data must survive
 power-cuts: deps
-	POWER_CUTS=$(CUTS) $(CARGO) test --quiet --lib power_cut -- --nocapture
+	POWER_CUTS=$(CUTS) $(CARGO) test --quiet --package etcd-storage --lib power_cut -- --nocapture
 
 ## bit-flips  flip every bit of a small log and a small database; each must be harmless or detected
 bit-flips: deps
-	FLIP_EVERY=1 $(CARGO) test --quiet --lib every_flipped_bit -- --nocapture
+	FLIP_EVERY=1 $(CARGO) test --quiet --package etcd-storage --lib every_flipped_bit -- --nocapture
 
 ## watch      test etcdctl watch across $(RESTARTS) restarts of the server (or of ETCD=path)
 watch: deps
@@ -138,19 +144,29 @@ clients: deps
 	tests/clients/run --etcd $(or $(ETCD),$(RELEASE)/etcd) \
 		--libraries $(or $(CARGO_TARGET_DIR),target)/clients $(if $(THROUGH),--through $(THROUGH)) $(CLIENT)
 
-## suites     run the common and e2e tests of etcd's sources in ETCD_SOURCE=path; SCENARIO=name
-suites: deps
-	@packaging/deps load
-	$(CARGO) build --features failpoints --bins
-	cd $(ETCD_SOURCE)/tests && go test -tags e2e ./common ./e2e -p 1 -count=1 -timeout 2h -v \
-		-run 'Test$(SCENARIO)' -bin-dir $(abspath $(or $(CARGO_TARGET_DIR),target)/debug)
+# $(call upstream,DIRECTORY,PROGRAM): a command that runs one of etcd's test programs with our debug build.
+upstream = cd $(if $(ETCD_SOURCE),$(abspath $(ETCD_SOURCE))/tests/$(1),.) && \
+	$(abspath $(2)) -bin-dir $(abspath $(or $(CARGO_TARGET_DIR),target)/debug)
+# $(call programs,PATHS,VARIABLES): stops before the build unless there are paths, and all exist.
+programs = $(if $(strip $(1)),,$(error set $(2) to the path of a compiled test program of etcd; ETCD_SOURCE is only \
+	its working directory. See CONTRIBUTING.md))$(foreach path,$(1),$(if $(wildcard $(path)),,$(error $(path) does not exist)))
 
-## robustness run the robustness suite of etcd's sources in ETCD_SOURCE=path $(RUNS) times; SCENARIO=name
+## suites     run etcd's compiled tests COMMON_TESTS=path and E2E_TESTS=path in ETCD_SOURCE=path; SCENARIO=name
+SUITE_FLAGS = -test.v -test.timeout 2h -test.run 'Test$(SCENARIO)'
+suites: deps
+	$(call programs,$(COMMON_TESTS) $(E2E_TESTS),COMMON_TESTS or E2E_TESTS)
+	$(CARGO) build --features failpoints --bins
+	failed=0; \
+	$(if $(COMMON_TESTS),($(call upstream,common,$(COMMON_TESTS)) $(SUITE_FLAGS)) || failed=1;) \
+	$(if $(E2E_TESTS),($(call upstream,e2e,$(E2E_TESTS)) $(SUITE_FLAGS)) || failed=1;) \
+	exit $$failed
+
+## robustness run etcd's compiled tests ROBUSTNESS_TESTS=path in ETCD_SOURCE=path $(RUNS) times; SCENARIO=name
 robustness: deps
-	@packaging/deps load
+	$(call programs,$(ROBUSTNESS_TESTS),ROBUSTNESS_TESTS)
 	$(CARGO) build --features failpoints --bin etcd --bin etcdctl
-	cd $(ETCD_SOURCE)/tests && go test ./robustness -count=$(RUNS) -timeout 24h \
-		-run 'TestRobustness/$(SCENARIO)' -bin-dir $(abspath $(or $(CARGO_TARGET_DIR),target)/debug)
+	$(call upstream,robustness,$(ROBUSTNESS_TESTS)) -test.count $(RUNS) -test.timeout 24h \
+		-test.run 'TestRobustness/$(SCENARIO)'
 
 ## fuzz       fuzz every decoder for $(FUZZ_SECONDS) s; needs a nightly toolchain
 fuzz: deps
@@ -254,8 +270,9 @@ lab-test: deps
 	$(BUILD_RELEASE) --features bench --bin etcd-bench
 	PACKAGES=$(PACKAGES) ETCD_BENCH=$(RELEASE)/etcd-bench packaging/lab test
 
-## ci         run all required checks
-ci: test
+## ci         the same as test, but no check may be skipped
+ci:
+	@CI=true $(MAKE) --no-print-directory test
 
 deps:
 	@packaging/deps

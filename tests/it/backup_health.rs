@@ -135,7 +135,9 @@ fn a_dead_archiver_shows_on_every_member_until_it_is_forgotten() {
 fn the_console_shows_the_backup_also_if_it_cannot_be_saved() {
     let member = Member::start(&[]);
     fs::create_dir(member.data_dir().join(format!("{FILE}.tmp"))).expect("directory");
-    let mut browser = Browser::start();
+    let Some(mut browser) = Browser::start() else {
+        return;
+    };
     browser.open(&format!("http://{}/", member.endpoint));
     browser.shows("No backup reports to this cluster.");
     let failing = json!({

@@ -9,6 +9,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
+use crate::skip::skip;
+
 /// Maximum time until a page shows something, on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 const STARTS_MAX: usize = 3;
@@ -31,14 +33,19 @@ pub struct Browser {
 }
 
 impl Browser {
-    pub fn start() -> Self {
+    /// Without Chromium, reports the test as skipped and returns `None`.
+    pub fn start() -> Option<Self> {
+        if Command::new("chromium").arg("--version").output().is_err() {
+            skip("the web console", "apt-get install chromium");
+            return None;
+        }
         // On a busy machine, it sometimes ends before it has begun.
         let launched = (0..STARTS_MAX).find_map(|_| {
             let mut browser = Self::launch();
             let answer = browser.ask("Browser.getVersion", &json!({}));
             answer.is_some().then_some(browser)
         });
-        let mut browser = launched.expect("chromium runs; `packaging/deps browser` installs it");
+        let mut browser = launched.expect("chromium is installed, but does not start");
         let target = browser.call("Target.createTarget", json!({ "url": "about:blank" }));
         let attach = json!({ "targetId": target["targetId"], "flatten": true });
         browser.page = browser.call("Target.attachToTarget", attach)["sessionId"].take();
@@ -46,7 +53,7 @@ impl Browser {
             browser.call(domain, json!({}));
         }
         browser.looks(1280, 900, "light");
-        browser
+        Some(browser)
     }
 
     fn launch() -> Self {

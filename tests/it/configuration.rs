@@ -214,7 +214,7 @@ fn write_certificates(directory: &Path) {
     });
     write("joined.crt", &format!("{a}{b}"));
     write("half.crt", &a[..a.len() / 2]);
-    let encrypted = include_str!("../../src/tls/testdata/encrypted.pem");
+    let encrypted = include_str!("../../crates/platform/src/tls/testdata/encrypted.pem");
     write("encrypted.key", encrypted);
     // Root can read it nevertheless, and then both have to accept it.
     fs::copy(directory.join("a.key"), directory.join("secret.key")).expect("file");

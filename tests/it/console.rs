@@ -61,7 +61,9 @@ fn fill(member: &Member) {
 fn a_visitor_finds_reads_and_changes_keys() {
     let member = Member::start(&[]);
     fill(&member);
-    let mut browser = Browser::start();
+    let Some(mut browser) = Browser::start() else {
+        return;
+    };
     // Whoever types the address is led to the console.
     browser.open(&format!("http://{}/", member.endpoint));
     browser.shows("There is only one member. If it fails, everything stops.");
@@ -172,7 +174,9 @@ fn a_visitor_sees_what_the_user_may_see() {
     ] {
         etcdctl(&member, &command.split(' ').collect::<Vec<_>>());
     }
-    let mut browser = Browser::start();
+    let Some(mut browser) = Browser::start() else {
+        return;
+    };
     let log_in = |browser: &mut Browser, name: &str, password: &str| {
         browser.fill("[name=name]", name);
         browser.fill("[name=password]", password);
@@ -218,7 +222,9 @@ fn a_visitor_sees_what_the_user_may_see() {
 fn a_member_that_is_lost_is_missed() {
     let binary = std::path::Path::new(env!("CARGO_BIN_EXE_etcd"));
     let mut members = Member::start_cluster(&[binary; 3], &[]);
-    let mut browser = Browser::start();
+    let Some(mut browser) = Browser::start() else {
+        return;
+    };
     browser.open(&format!("http://{}/console/", members[0].endpoint));
     browser.shows("1 of 3 members may fail without an outage.");
     browser.until("document.querySelectorAll('.members tbody tr').length === 3");

@@ -1,5 +1,6 @@
 //! Every kind of text that people hand over, saved as their editors do it: the result is that of the clean file, or a message
-//! names the cause. Snapshots, which are no text, are in `src/utl/tests.rs`, and more forms of keys in `src/tls/tests`.
+//! names the cause. Snapshots, which are no text, are in `src/utl/tests.rs`, and more forms of keys in
+//! `crates/platform/src/tls/tests`.
 
 use std::fs;
 use std::path::Path;

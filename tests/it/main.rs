@@ -27,5 +27,6 @@ mod restore;
 mod restore_prefix;
 mod rpc;
 mod secrets;
+mod skip;
 mod takeover;
 mod websocket;

@@ -1,6 +1,6 @@
 //! Compares `/metrics` of a member after one call of everything with those of etcd 3.7.1 after the same calls.
 //!
-//! `tests/golden/metrics.txt` contains the values; types, labels and bounds are in `src/metrics/testdata/families.txt`.
+//! `tests/golden/metrics.txt` contains the values; types, labels and bounds are in `crates/platform/src/metrics/testdata/families.txt`.
 //! With `ETCD=path` the test runs with etcd instead, which is how the values were recorded.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +18,7 @@ use crate::http;
 use crate::member::Member;
 use crate::rpc::{self, DynamicCodec};
 
-const FAMILIES: &str = include_str!("../../src/metrics/testdata/families.txt");
+const FAMILIES: &str = include_str!("../../crates/platform/src/metrics/testdata/families.txt");
 const VALUES: &str = include_str!("../golden/metrics.txt");
 
 /// Families that only appear with peers, or after calls that this test does not make.

@@ -8,6 +8,7 @@ use std::process::Command;
 
 use crate::http;
 use crate::member::{Member, free_port};
+use crate::skip::skip;
 
 #[test]
 fn memory_is_locked_or_the_start_is_refused() {
@@ -20,6 +21,10 @@ fn memory_is_locked_or_the_start_is_refused() {
     let tried = tried.expect("etcd");
     if String::from_utf8_lossy(&tried.stderr).contains("LimitMEMLOCK=infinity") {
         assert_eq!(tried.status.code(), Some(REFUSED));
+        skip(
+            "--memory-mlock",
+            "run with CAP_IPC_LOCK or `ulimit -l unlimited`",
+        );
         return;
     }
     let member = Member::start(&["--memory-mlock"]);

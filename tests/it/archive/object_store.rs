@@ -1,9 +1,9 @@
 //! The same in a real object store: the program that the variable `MINIO` names, which `packaging/deps minio` installs.
 
-use std::io::Write;
 use std::net::TcpStream;
 
 use super::*;
+use crate::skip::skip;
 
 const KEY: &str = "archiver";
 const SECRET: &str = "correct-horse-battery";
@@ -64,10 +64,9 @@ impl Drop for ObjectStore {
 fn a_bucket_is_as_good_as_a_directory() {
     let program = std::env::var("MINIO").unwrap_or_default();
     if !Path::new(&program).exists() {
-        // Not captured, so that it is also seen if all tests pass.
-        let _ = writeln!(
-            std::io::stderr(),
-            "NOT TESTED: archives in object stores; run packaging/deps minio, and set MINIO to the program"
+        skip(
+            "archives in an object store",
+            "install micromamba and run `make test`, or set MINIO to the path of a minio server",
         );
         return;
     }
