@@ -16,7 +16,7 @@ use etcd_core::auth::Tokens;
 use etcd_core::mvcc::{check_delete, check_put, check_range, check_range_stream, check_txn};
 use etcd_core::raft::eraftpb::{ConfChange, ConfState, Entry, EntryType, HardState};
 use etcd_core::raft::{Config, Core, Restored};
-use etcd_member::gateway::{read_json, read_websocket};
+use etcd_member::json_api::{read_json, read_websocket};
 use etcd_member::peer::read_stream;
 use etcd_member::rpc::{read_messages, verify_token};
 use etcd_platform::tls;

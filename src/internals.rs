@@ -1,5 +1,4 @@
-//! What the simulation, the tests with real processes and the benchmarks use. Everything else is private, so that the
-//! compiler reports what nothing uses.
+//! Paths that earlier releases exported. New code uses the crates in `crates/`.
 
 pub mod bbolt {
     pub use etcd_storage::bbolt::File;
@@ -34,10 +33,12 @@ pub mod mvcc {
     pub use etcd_core::mvcc::{KvHash, MvccError};
 }
 pub mod net {
-    pub use etcd_platform::net::{Gathered, HttpOptions};
+    pub use etcd_platform::net::{CoalescingWriter as Gathered, HttpOptions};
 }
 pub mod node {
-    pub use etcd_member::node::{Beginning, CorruptionChecks, Logins, Received, Settings, open};
+    pub use etcd_member::node::{
+        Bootstrap as Beginning, CorruptionChecks, Logins, Received, Settings, open,
+    };
 }
 pub mod pb {
     pub use etcd_base::pb::{Event, EventType, KeyValue, KeyValueFields, etcdserverpb, inspectpb};

@@ -6,16 +6,16 @@ mod backup_metrics;
 mod bootstrap;
 mod check;
 mod contradictions;
-mod ending;
-mod filling;
+mod downgrade;
+mod exit;
 mod listeners;
 mod memory;
 mod overview;
 mod peer_client;
+mod quota_warning;
 mod running_cluster;
 mod settings;
 mod status;
-mod way_back;
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -28,7 +28,6 @@ use tokio::sync::oneshot;
 
 use crate::config::{self, Config, Done, Start};
 use crate::discovery;
-use ending::Stop;
 use etcd_base::secrets::without_secrets;
 use etcd_base::types::MemberId;
 use etcd_member::http::Shutdown;
@@ -40,6 +39,7 @@ use etcd_platform::net::HttpClient;
 use etcd_platform::systemd::{self, Notifier};
 use etcd_platform::traces;
 use etcd_proxy as proxy;
+use exit::Stop;
 use listeners::Listeners;
 
 /// Number of threads for blocking calls: starting and stopping the member, and name resolution. Long reads have their
@@ -62,7 +62,7 @@ const REMOVAL_MAX: Duration = Duration::from_secs(5);
 const TASKS_MAX: Duration = Duration::from_millis(500);
 /// After a leadership transfer this member keeps running for this time, because others send requests here until they know
 /// the new leader.
-const FAREWELL: Duration = Duration::from_millis(200);
+const DRAIN: Duration = Duration::from_millis(200);
 /// During startup, the service manager is asked for this much more time…
 const START_EXTENSION: Duration = Duration::from_secs(30);
 /// …at this interval.
@@ -124,7 +124,7 @@ fn serve(config: Config) -> ExitCode {
             runtime.shutdown_timeout(TASKS_MAX);
             result.map(|older_version| {
                 if let Some(target) = older_version {
-                    way_back::write(&config, &target);
+                    downgrade::write(&config, &target);
                 }
             })
         }
@@ -158,16 +158,16 @@ async fn member(config: &Config) -> Result<Option<Version>, Stop> {
     if !has_begun {
         notifier.status("looking for the other members");
         let http = HttpClient::new(peer_client::options(config)?);
-        let beginning = async {
+        let bootstrap = async {
             let cluster = bootstrap::initial_cluster(config).await?;
             logging::emit(config.settings.startup_line(false, ""));
-            bootstrap::beginning(config, cluster, &http).await
+            bootstrap::bootstrap(config, cluster, &http).await
         };
         let found = tokio::select! {
-            found = waiting(&notifier, QUORUM_PATIENCE, || 0, beginning) => found?,
+            found = waiting(&notifier, QUORUM_PATIENCE, || 0, bootstrap) => found?,
             () = signals.stop() => return Ok(None),
         };
-        settings.beginning = Some(found);
+        settings.bootstrap = Some(found);
     } else {
         logging::emit(config.settings.startup_line(true, ""));
         announce::initial_cluster_ignored(config);
@@ -225,8 +225,8 @@ async fn member(config: &Config) -> Result<Option<Version>, Stop> {
                 announce::removed();
                 break true;
             }
-            Some(done) = running.farewells.recv() => {
-                tokio::spawn(farewell(serving.clients(), done));
+            Some(done) = running.drains.recv() => {
+                tokio::spawn(drain(serving.clients(), done));
             }
             asked = signals.next() => match asked {
                 Asked::Stop => break false,
@@ -279,8 +279,8 @@ async fn stop(
     notifier.stopping("stopping");
     announce::closing(config, "closing etcd server");
     // Must come first: requests that arrive in the meantime wait for the next leader.
-    let farewell = match transfer_leadership(&running.handle).await {
-        true => FAREWELL,
+    let drain = match transfer_leadership(&running.handle).await {
+        true => DRAIN,
         false => Duration::ZERO,
     };
     let drained = async {
@@ -290,8 +290,8 @@ async fn stop(
             () = silence(SILENCE_MAX) => serving.finish_clients(Duration::ZERO).await,
         }
     };
-    tokio::join!(drained, tokio::time::sleep(farewell));
-    let older_version = way_back::target(&running.handle.view().membership);
+    tokio::join!(drained, tokio::time::sleep(drain));
+    let older_version = downgrade::target(&running.handle.view().membership);
     let stopped = tokio::task::spawn_blocking(move || running.stop()).await;
     serving.finish_peers().await;
     stopped.map_err(|error| Stop::Failure(error.to_string()))?;
@@ -301,7 +301,7 @@ async fn stop(
 
 /// Has clients go on at other members, because this one is about to be removed, and reports when their calls have ended.
 /// They may return if it is not.
-async fn farewell(clients: Shutdown, done: oneshot::Sender<()>) {
+async fn drain(clients: Shutdown, done: oneshot::Sender<()>) {
     clients.send_away();
     let _ = tokio::time::timeout(CALLS_MAX, silence(CALLS_PAUSE)).await;
     let _ = done.send(());

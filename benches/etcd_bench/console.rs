@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use clap::Args;
-use etcd::internals::pb::inspectpb as pb;
+use etcd_base::pb::inspectpb as pb;
 use nix::sys::signal::Signal;
 use pb::inspection_client::InspectionClient;
 use pb::level_request::Order;

@@ -9,9 +9,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use clap::Subcommand;
-use etcd::internals::client::RequestBody;
-use etcd::internals::net::Gathered;
-use etcd::internals::pb::etcdserverpb as pb;
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_client::RequestBody;
+use etcd_platform::net::CoalescingWriter;
 use hdrhistogram::Histogram;
 use http_body_util::{BodyExt, Full};
 use hyper_util::client::legacy::Client;
@@ -186,7 +186,7 @@ pub(crate) async fn connect(endpoints: &str, count: usize) -> Result<Vec<Channel
             async move {
                 let stream = TcpStream::connect(address).await?;
                 stream.set_nodelay(true)?;
-                Ok::<_, std::io::Error>(TokioIo::new(Gathered::new(stream)))
+                Ok::<_, std::io::Error>(TokioIo::new(CoalescingWriter::new(stream)))
             }
         });
         let channel = endpoint.connect_with_connector(dial).await;

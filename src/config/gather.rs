@@ -10,7 +10,7 @@ use super::{environment, file, resolve, table, unintended};
 use etcd_platform::logging::Line;
 
 /// The settings as given, before validation.
-pub(super) struct Gathered {
+pub(super) struct RawSettings {
     pub(super) settings: Settings,
     /// Read errors in order of occurrence.
     pub(super) failures: Vec<Misconfiguration>,
@@ -18,7 +18,7 @@ pub(super) struct Gathered {
     path: Option<String>,
 }
 
-impl Gathered {
+impl RawSettings {
     /// Returns the configuration, or the failure etcd would report along with the settings.
     pub(super) fn resolve(
         self,
@@ -49,7 +49,7 @@ impl Gathered {
 }
 
 /// Adds the file, or otherwise the variables, to the flags.
-pub(super) fn gather(sources: &Sources<'_>, flags: Settings, notes: &mut Vec<Line>) -> Gathered {
+pub(super) fn gather(sources: &Sources<'_>, flags: Settings, notes: &mut Vec<Line>) -> RawSettings {
     let path = file_path(sources, &flags);
     if path.is_empty() {
         let mut settings = flags;
@@ -63,7 +63,7 @@ pub(super) fn gather(sources: &Sources<'_>, flags: Settings, notes: &mut Vec<Lin
             .into_iter()
             .map(Misconfiguration::Environment)
             .collect();
-        return Gathered {
+        return RawSettings {
             settings,
             failures,
             path: None,
@@ -84,7 +84,7 @@ pub(super) fn gather(sources: &Sources<'_>, flags: Settings, notes: &mut Vec<Lin
         }
         Err(refusal) => vec![Misconfiguration::File(refusal)],
     };
-    Gathered {
+    RawSettings {
         settings,
         failures,
         path: Some(path),

@@ -212,11 +212,11 @@ fn examine(sources: &Sources<'_>) -> (Report, Option<Config>) {
         problems.push(Misconfiguration::Positional(word).problem(&settings, sources));
     }
     let mut notes = Vec::new();
-    let mut gathered = gather(sources, settings, &mut notes);
-    for unread in std::mem::take(&mut gathered.failures) {
-        problems.push(unread.problem(&gathered.settings, sources));
+    let mut raw = gather(sources, settings, &mut notes);
+    for unread in std::mem::take(&mut raw.failures) {
+        problems.push(unread.problem(&raw.settings, sources));
     }
-    let (settings, config) = match gathered.resolve(sources, &mut notes) {
+    let (settings, config) = match raw.resolve(sources, &mut notes) {
         Ok(config) => (config.settings.clone(), Some(config)),
         Err(refused) => {
             let (error, settings) = *refused;

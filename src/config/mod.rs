@@ -136,8 +136,8 @@ fn start_member(sources: &Sources<'_>) -> Start {
     if flags.bool("version") {
         return Start::Done(Done::printed(version_text()));
     }
-    let gathered = gather(sources, flags, &mut notes);
-    match gathered.resolve(sources, &mut notes) {
+    let raw = gather(sources, flags, &mut notes);
+    match raw.resolve(sources, &mut notes) {
         Ok(config) => Start::Run(Box::new(Run { config, notes })),
         Err(refused) => {
             let (failure, settings) = *refused;

@@ -666,7 +666,7 @@ fn differences(facts: &Facts, about: &mut About) {
             "finish the upgrade: the cluster has the features of its oldest member only",
         );
     }
-    way_back(&statuses, about);
+    downgrade(&statuses, about);
     let leaders = distinct(&|status| format!("{:x} in term {}", status.leader, status.raft_term));
     if leaders.len() > 1 && statuses.iter().all(|(_, status)| status.leader != 0) {
         about.warning(
@@ -690,7 +690,7 @@ fn differences(facts: &Facts, about: &mut About) {
 }
 
 /// An older cluster version is what lets members go back to that etcd.
-fn way_back(statuses: &[(&String, &pb::StatusResponse)], about: &mut About) {
+fn downgrade(statuses: &[(&String, &pb::StatusResponse)], about: &mut About) {
     let minor = |text: &str| text.split('.').nth(1)?.parse::<u64>().ok();
     let minors = |of: fn(&pb::StatusResponse) -> &str| {
         statuses

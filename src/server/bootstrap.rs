@@ -10,7 +10,7 @@ use crate::config::{Config, EXIT_CONFIG, EXIT_FAILURE, InitialCluster, Mismatch,
 use crate::discovery::{self, Query, members_in_dns};
 use etcd_base::types::{MemberId, RestoreId};
 use etcd_core::membership::Member;
-use etcd_member::node::Beginning;
+use etcd_member::node::Bootstrap;
 use etcd_platform::logging;
 use etcd_platform::net::{HttpClient, Resolver, Url};
 use etcd_platform::tls;
@@ -113,11 +113,11 @@ pub(super) async fn check_cluster(
 }
 
 /// Determines the cluster that the member founds or joins.
-pub(super) async fn beginning(
+pub(super) async fn bootstrap(
     config: &Config,
     cluster: InitialCluster,
     http: &HttpClient,
-) -> Result<Beginning, StartRefusal> {
+) -> Result<Bootstrap, StartRefusal> {
     let name = &config.member.name;
     check_cluster(config, &cluster).await?;
     let members = with_ids(config, &cluster)?;
@@ -166,7 +166,7 @@ async fn found(
     members: Vec<Member>,
     others: &[Url],
     http: &HttpClient,
-) -> Result<Beginning, StartRefusal> {
+) -> Result<Bootstrap, StartRefusal> {
     let name = &config.member.name;
     let own = members.iter().find(|member| member.name == *name);
     let own = MemberId(own.map_or(0, |member| member.id));
@@ -190,15 +190,15 @@ async fn found(
     }
     match uses_discovery_service(config) {
         true => discover(config, own).await,
-        false => Ok(Beginning {
+        false => Ok(Bootstrap {
             restore_id,
-            ..Beginning::found(own, members)
+            ..Bootstrap::new_cluster(own, members)
         }),
     }
 }
 
 /// Founds a cluster with those whom the discovery service names.
-async fn discover(config: &Config, own: MemberId) -> Result<Beginning, StartRefusal> {
+async fn discover(config: &Config, own: MemberId) -> Result<Bootstrap, StartRefusal> {
     tracing::info!("Bootstrapping cluster using v3 discovery.");
     let service = &config.cluster.discovery_service;
     let registered = InitialCluster::of(&config.member.name, &config.cluster.advertise_peer_urls);
@@ -217,7 +217,7 @@ async fn discover(config: &Config, own: MemberId) -> Result<Beginning, StartRefu
              /_etcd/registry/TOKEN/_config/size 3",
         )
     })?;
-    Ok(Beginning::found(own, with_ids(config, &cluster)?))
+    Ok(Bootstrap::new_cluster(own, with_ids(config, &cluster)?))
 }
 
 async fn join(
@@ -225,7 +225,7 @@ async fn join(
     members: &[Member],
     others: &[Url],
     http: &HttpClient,
-) -> Result<Beginning, StartRefusal> {
+) -> Result<Bootstrap, StartRefusal> {
     const COMPARE: &str = "--initial-cluster must have exactly the members and peer URLs that etcdctl member list shows; a new \
                            member is added with etcdctl member add before its first start";
     let running = ask_members(http, others, JOINER_PATIENCE, true).await;
@@ -270,12 +270,12 @@ async fn join(
             "give this member the --max-learners of the others",
         ));
     }
-    Ok(Beginning {
+    Ok(Bootstrap {
         cluster_id: running.id,
         member_id: own,
         restore_id: running.restore_id,
         members: running.members,
-        is_founding: false,
+        is_new_cluster: false,
     })
 }
 
@@ -396,7 +396,7 @@ pub(super) mod tests {
     }
 
     /// Starts member `b` at `http://127.0.0.1:1`, with others in its initial cluster.
-    async fn begin(others: &str, flags: &[&str]) -> Result<Beginning, StartRefusal> {
+    async fn begin(others: &str, flags: &[&str]) -> Result<Bootstrap, StartRefusal> {
         let mut words = vec![
             "--name=b".to_owned(),
             "--initial-advertise-peer-urls=http://127.0.0.1:1".to_owned(),
@@ -411,7 +411,7 @@ pub(super) mod tests {
             idle_connections_max: 0,
             local_address: None,
         });
-        beginning(&config, initial_cluster(&config).await?, &http).await
+        bootstrap(&config, initial_cluster(&config).await?, &http).await
     }
 
     fn listed(id: u64, url: &str, client_urls: &str) -> String {
@@ -426,7 +426,7 @@ pub(super) mod tests {
         let began = begin(&format!(",a={url}"), &["--initial-cluster-token=t"])
             .await
             .unwrap();
-        assert!(began.is_founding);
+        assert!(began.is_new_cluster);
         let itself = etcd_core::membership::member_id(&["http://127.0.0.1:1".to_owned()], "t");
         assert_eq!(began.member_id, itself);
         assert_eq!(began.members.len(), 2);
@@ -485,7 +485,7 @@ pub(super) mod tests {
             (began.cluster_id, began.member_id),
             (ClusterId(0x7b), MemberId(6))
         );
-        assert!(!began.is_founding);
+        assert!(!began.is_new_cluster);
         assert_eq!(began.restore_id, Some(RestoreId::ANY), "etcd does not say");
         let urls: Vec<_> = began
             .members
@@ -526,8 +526,8 @@ pub(super) mod tests {
             }
             let began = begin(&format!(",a={first},c={second}"), &[JOIN]).await;
             match began {
-                Ok(beginning) => {
-                    assert_eq!((beginning.member_id, is_refused), (MemberId(6), false))
+                Ok(bootstrap) => {
+                    assert_eq!((bootstrap.member_id, is_refused), (MemberId(6), false))
                 }
                 Err(refusal) => {
                     assert_eq!(refusal.text, "member 6 has already been bootstrapped");

@@ -147,7 +147,7 @@ async fn cluster(config: &Config) -> Result<(), Stop> {
     // A discovery service would count this as the member's registration.
     match bootstrap::uses_discovery_service(config) {
         true => bootstrap::check_cluster(config, &cluster).await?,
-        false => drop(bootstrap::beginning(config, cluster, &http).await?),
+        false => drop(bootstrap::bootstrap(config, cluster, &http).await?),
     }
     Ok(())
 }

@@ -10,10 +10,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Stop, overview};
 use crate::config::{self, Config, Tls};
-use etcd_member::gateway::{Backend, json_api};
 use etcd_member::http::client_endpoints::{Endpoints, Traffic, serve_clients, serve_metrics};
 use etcd_member::http::peer_endpoints::{PeerEndpoints, serve_peers};
-use etcd_member::http::{self, Access, Bound, Http2Settings, Places};
+use etcd_member::http::{self, Access, Bound, ConnectionLimits, Http2Settings};
+use etcd_member::json_api::{Backend, json_api};
 use etcd_member::node::NodeHandle;
 use etcd_member::rpc;
 use etcd_platform::logging::List;
@@ -42,7 +42,7 @@ pub(super) struct Listeners {
     metrics: Vec<(Bound, bool)>,
     client_tls: Option<Arc<tls::Server>>,
     peer_tls: Option<Arc<tls::Server>>,
-    places: Places,
+    places: ConnectionLimits,
 }
 
 pub(super) struct Serving {
@@ -61,7 +61,7 @@ pub(super) struct Serving {
 impl Listeners {
     /// Binds all sockets. `places` limits the number of connections. Errors have etcd's texts. Addresses, certificates
     /// and names may become available after this start.
-    pub(super) fn bind(config: &Config, places: Places) -> Result<Self, Stop> {
+    pub(super) fn bind(config: &Config, places: ConnectionLimits) -> Result<Self, Stop> {
         let listen = &config.listen;
         tracing::info!(
             "listen-peer-urls" = %List(&listen.peer_urls),
@@ -440,7 +440,7 @@ const CLIENTS_FEW: usize = 1000;
 
 /// Raises the limit of file descriptors to the maximum, like Go programs do, and divides them. The error says how to
 /// get more.
-pub(super) fn places() -> Result<Places, String> {
+pub(super) fn places() -> Result<ConnectionLimits, String> {
     let limit = getrlimit(Resource::RLIMIT_NOFILE);
     let (soft, hard) = limit.map_err(|error| format!("file descriptor limit: {error}"))?;
     let limit = match setrlimit(Resource::RLIMIT_NOFILE, hard, hard) {
@@ -459,7 +459,7 @@ pub(super) fn places() -> Result<Places, String> {
 }
 
 /// Clients get as many connections as in etcd, unless the other listeners need them.
-fn divide(descriptors: u64) -> Result<Places, String> {
+fn divide(descriptors: u64) -> Result<ConnectionLimits, String> {
     let share = (descriptors / SHARE).max(SHARE_MIN);
     let reserved = FILES_MAX + 2 * share;
     if descriptors <= reserved {
@@ -469,7 +469,7 @@ fn divide(descriptors: u64) -> Result<Places, String> {
         ));
     }
     let places = |descriptors| usize::try_from(descriptors).unwrap_or(usize::MAX);
-    Ok(Places {
+    Ok(ConnectionLimits {
         clients: places(descriptors - reserved),
         metrics: places(share),
         peers: places(share),
@@ -489,7 +489,7 @@ mod tests {
         assert_eq!(divided, divide(hard).unwrap());
 
         // etcd leaves 250 of 400 to clients.
-        let few = Places {
+        let few = ConnectionLimits {
             clients: 250,
             metrics: 50,
             peers: 50,

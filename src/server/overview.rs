@@ -12,7 +12,7 @@ use etcd_base::pb::inspectpb::{Backup, MemberReport, MemberState, OverviewRespon
 use etcd_base::types::MemberId;
 use etcd_core::membership::Member;
 use etcd_member::node::{BackupTable, NodeHandle};
-use etcd_member::rpc::Judge;
+use etcd_member::rpc::Diagnose;
 
 /// All visitors of this time get the same response.
 const FRESH: Duration = Duration::from_millis(1500);
@@ -20,7 +20,7 @@ const FRESH: Duration = Duration::from_millis(1500);
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Judges the cluster when somebody asks.
-pub(super) fn judge(node: NodeHandle) -> Judge {
+pub(super) fn judge(node: NodeHandle) -> Diagnose {
     let state = Arc::new(Mutex::new(Overview {
         node,
         latest: None,

@@ -39,7 +39,7 @@ pub(super) fn node(config: &Config) -> Result<node::Settings, Stop> {
         http: super::peer_client::options(config)?,
         server_version: config.cluster.reported_version,
         hurries_first_election: config.raft.hurries_first_election,
-        beginning: None,
+        bootstrap: None,
         force_new_cluster: config.cluster.force_new,
         strict_reconfiguration: config.cluster.strict_reconfiguration,
         heartbeat_interval: config.raft.heartbeat_interval,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::backup_metrics;
 use super::contradictions::Expected;
-use super::filling::Filling;
+use super::quota_warning::QuotaWarning;
 use crate::config::Config;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::types::MemberId;
@@ -29,7 +29,7 @@ const FSYNC_WINDOW: Duration = Duration::from_secs(60);
 pub(super) struct Line {
     node: NodeHandle,
     quota_bytes: u64,
-    filling: Filling,
+    quota_warning: QuotaWarning,
     /// What is open to everyone against the configuration's intent.
     unprotected: Option<Finding>,
     /// TLS configurations of the listeners.
@@ -46,7 +46,7 @@ impl Line {
         Self {
             node,
             quota_bytes,
-            filling: Filling::new(quota_bytes),
+            quota_warning: QuotaWarning::new(quota_bytes),
             unprotected: config.unprotected().map(|text| Finding {
                 urgency: Urgency::Unprotected,
                 text,
@@ -116,9 +116,9 @@ impl Line {
         });
         let contradictions = contradictions.into_iter().map(Finding::from);
         let unprotected = self.unprotected.clone().into_iter();
-        let filling = self.filling.finding();
+        let quota_warning = self.quota_warning.finding();
         let findings = unprotected.chain(refused).chain(contradictions);
-        findings.chain(filling)
+        findings.chain(quota_warning)
     }
 
     /// The number of reachable members, the number of all, and the state of each other member.
@@ -160,7 +160,7 @@ impl Line {
         let mut window_began = tokio::time::Instant::now();
         loop {
             timer.tick().await;
-            self.filling.look(&self.node).await;
+            self.quota_warning.look(&self.node).await;
             notifier.status(&self.text().await.to_string());
             if window_began.elapsed() >= FSYNC_WINDOW {
                 window_began = tokio::time::Instant::now();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde_json::json;
 
 use etcd_base::types::{BoxError, Revision};
-use etcd_storage::bbolt::{Beside, File, write_beside};
+use etcd_storage::bbolt::{AtomicFile, File, write_beside};
 use etcd_storage::store::{Bucket, BucketWrite};
 
 use super::bootstrap::Founding;
@@ -19,7 +19,7 @@ pub(super) fn write(
     founding: &Founding,
     raised: Option<Revision>,
     snap_dir: &Path,
-) -> Result<Beside, BoxError> {
+) -> Result<AtomicFile, BoxError> {
     let (_, rows) = founding.membership()?;
     let edited = edited(file, founding, rows, raised)?;
     Ok(write_beside(&edited, &snap_dir.join("db"))?)

@@ -26,14 +26,14 @@ impl MemberLog {
             entries: log.entries,
             is_whole,
         };
-        let beginning = wal::read(&RealDisk, directory, &WalSnapshot::default());
+        let bootstrap = wal::read(&RealDisk, directory, &WalSnapshot::default());
         // The log of a restored cluster begins as well, but not with an empty state.
-        if let Ok(log) = beginning {
+        if let Ok(log) = bootstrap {
             return Ok(of(log, metadata.restore_id == Some(RestoreId::default())));
         }
         let mut marks = wal::valid_snapshots(&RealDisk, directory)?;
         marks.sort_by_key(|mark| mark.index);
-        let mut last = beginning;
+        let mut last = bootstrap;
         for mark in marks {
             last = wal::read(&RealDisk, directory, &mark);
             // Where the leader's snapshot took the place of entries, the log has a gap.

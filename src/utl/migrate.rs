@@ -22,7 +22,7 @@ use super::database::{self, Database};
 use super::edited::{Edited, write_file};
 use super::etcd_version::{FIRST_NOTED, OLDEST, parse};
 use super::log::log;
-use super::{go_back, take_over, wal_version};
+use super::{downgrade, take_over, wal_version};
 
 pub(super) static COMMAND: Command = Command {
     name: "migrate",
@@ -65,7 +65,7 @@ fn short(version: &Version) -> String {
 
 fn run(invocation: &Invocation) -> Result<(), Failure> {
     let ways: [(_, fn(&Invocation) -> Result<(), Failure>); 2] =
-        [("dry-run", take_over::tell), ("to", go_back::run)];
+        [("dry-run", take_over::tell), ("to", downgrade::run)];
     for (flag, run) in ways {
         if invocation.flags.is_given(flag) {
             invocation.require_flags(&["data-dir"])?;

@@ -129,7 +129,7 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
         &flags.text("initial-advertise-peer-urls"),
     )
     .map_err(Failure::error)?;
-    let places = Places::choose(
+    let directories = Directories::choose(
         flags.text("data-dir"),
         flags.text("wal-dir"),
         &flags.text("name"),
@@ -140,9 +140,9 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
     let say = |message: &'static str| {
         log(Line::info(message)
             .with("path", snapshot.as_str())
-            .display("wal-dir", places.wal.display())
-            .with("data-dir", places.data_text.as_str())
-            .display("snap-dir", places.snap.display())
+            .display("wal-dir", directories.wal.display())
+            .with("data-dir", directories.data_text.as_str())
+            .display("snap-dir", directories.snap.display())
             .with(
                 "initial-memory-map-size",
                 flags.uint("initial-memory-map-size"),
@@ -161,7 +161,7 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
         }
     }
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let member_dir = places.member_dir().map_err(Failure::error)?;
+    let member_dir = directories.member_dir().map_err(Failure::error)?;
     let _mark = Unfinished::mark(disk.clone(), &member_dir).map_err(Failure::error)?;
     let restored: Result<_, BoxError> = async {
         remove_remains(&*disk, &member_dir)?;
@@ -194,8 +194,8 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
             latest => bump.raise(latest?.unwrap_or(0), located.known)?,
         };
         log_members(&founding);
-        let _shown = progress::spinner(format!("restoring to {}", places.data_text));
-        let wal_dir = std::path::absolute(&places.wal)?;
+        let _shown = progress::spinner(format!("restoring to {}", directories.data_text));
+        let wal_dir = std::path::absolute(&directories.wal)?;
         let member = New {
             founding: &founding,
             raised: &raised,
@@ -238,7 +238,7 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
         let _ = remove_remains(&*disk, &member_dir);
         log(
             Line::warn("etcd will not start from this directory until a restore succeeds or the directory is removed")
-                .with("data-dir", places.data_text.as_str()),
+                .with("data-dir", directories.data_text.as_str()),
         );
         Failure::error(reason)
     })?;
@@ -314,7 +314,7 @@ pub(super) fn check_sha256(path: &Path, skip: bool, shown: &Shown) -> Result<(),
 }
 
 /// The directories of the new member.
-struct Places {
+struct Directories {
     /// As given by the user, for messages.
     data_text: String,
     data: PathBuf,
@@ -322,7 +322,7 @@ struct Places {
     snap: PathBuf,
 }
 
-impl Places {
+impl Directories {
     /// Rejects directories that contain anything except the remains of an interrupted restore.
     fn choose(data_dir: String, wal_dir: String, name: &str) -> Result<Self, BoxError> {
         let data_text = match data_dir.is_empty() {
@@ -420,7 +420,7 @@ impl New<'_> {
         verify: impl FnOnce() -> Result<(), BoxError> + Send,
         disk: &Arc<dyn Disk>,
     ) -> Result<(), BoxError> {
-        let mut then = self.beginning()?;
+        let mut then = self.bootstrap()?;
         if self.disable_auth {
             then.buckets.extend(auth_disabled(file)?);
         }
@@ -451,7 +451,7 @@ impl New<'_> {
         let (mut database, unchanged) = replay.finish()?;
         let state = database.frozen()?;
         let restore_id = self.replayed_id(&state, unchanged.as_ref(), self.disable_auth)?;
-        let mut then = self.beginning()?;
+        let mut then = self.bootstrap()?;
         let mut old = Vec::new();
         for bucket in MEMBERS {
             state.rows(bucket.name(), &mut |key, _| {
@@ -519,7 +519,7 @@ impl New<'_> {
     }
 
     /// What makes the database that of a new cluster, apart from the old members.
-    fn beginning(&self) -> Result<Checkpoint, BoxError> {
+    fn bootstrap(&self) -> Result<Checkpoint, BoxError> {
         let (_, members) = self.founding.membership()?;
         let mut then = Checkpoint {
             applied_index: self.founding.index(),

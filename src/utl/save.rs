@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use super::log::log;
-use super::take_over::places;
+use super::take_over::directories;
 use crate::ctl::print::say;
 use crate::ctl::progress;
 use etcd_archive::Replay;
@@ -42,7 +42,7 @@ pub(super) static COMMAND: Command = Command {
 fn run(invocation: &Invocation) -> Result<(), Failure> {
     invocation.takes(1..=1, "snapshot save expects one argument <filename>")?;
     invocation.require_flags(&["data-dir"])?;
-    let (member_dir, wal_dir) = places(invocation);
+    let (member_dir, wal_dir) = directories(invocation);
     let path = PathBuf::from(invocation.text(0));
     let shown = progress::spinner(format!("saving {}", path.display()));
     let revision = save(&member_dir, &wal_dir, &path).map_err(Failure::error)?;

@@ -13,7 +13,7 @@ use etcd_storage::store::Store;
 
 pub(super) fn tell(invocation: &Invocation) -> Result<(), Failure> {
     let data_dir = PathBuf::from(invocation.flags.text("data-dir"));
-    let (member_dir, wal_dir) = places(invocation);
+    let (member_dir, wal_dir) = directories(invocation);
     if Store::exists(&RealDisk, &member_dir) {
         let data_dir = data_dir.display();
         println!(
@@ -45,7 +45,7 @@ pub(super) fn tell(invocation: &Invocation) -> Result<(), Failure> {
 }
 
 /// The member directory and that of the log.
-pub(super) fn places(invocation: &Invocation) -> (PathBuf, PathBuf) {
+pub(super) fn directories(invocation: &Invocation) -> (PathBuf, PathBuf) {
     let member_dir = Path::new(&invocation.flags.text("data-dir")).join("member");
     let wal_dir = match invocation.flags.text("wal-dir") {
         given if given.is_empty() => member_dir.join("wal"),

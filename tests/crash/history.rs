@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use etcd::internals::pb::etcdserverpb as pb;
-use etcd::internals::pb::{EventType, KeyValue, KeyValueFields};
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_base::pb::{EventType, KeyValue, KeyValueFields};
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 use tokio_stream::StreamExt;

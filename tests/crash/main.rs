@@ -31,7 +31,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::Parser;
-use etcd::internals::pb::etcdserverpb as pb;
+use etcd_base::pb::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};

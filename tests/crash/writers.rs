@@ -1,7 +1,7 @@
 //! Clients that put ascending numbers one at a time.
 
 use bytes::Bytes;
-use etcd::internals::pb::etcdserverpb as pb;
+use etcd_base::pb::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use tonic::transport::Channel;
 

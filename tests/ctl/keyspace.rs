@@ -3,7 +3,7 @@
 
 use std::process::{Command, Output, Stdio};
 
-use etcd::internals::pb::etcdserverpb as pb;
+use etcd_base::pb::etcdserverpb as pb;
 use serde_json::Value;
 
 use crate::member::Member;

@@ -1,7 +1,7 @@
 //! Generates random calls from a seed, and formats responses as text for comparison.
 
 use bytes::Bytes;
-use etcd::internals::pb::etcdserverpb as pb;
+use etcd_base::pb::etcdserverpb as pb;
 use pb::cluster_client::ClusterClient;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::kv_client::KvClient;
@@ -482,7 +482,7 @@ fn settle(request: &pb::RangeRequest, reply: &mut pb::RangeResponse) {
 
 fn settle_ties(request: &pb::RangeRequest, reply: &mut pb::RangeResponse) {
     let target = request.sort_target();
-    let element = |kv: &etcd::internals::pb::KeyValue| {
+    let element = |kv: &etcd_base::pb::KeyValue| {
         let fields = kv.fields();
         match target {
             SortTarget::Key => (0, fields.key),

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use etcd::internals::bbolt::File;
-use etcd::internals::pb::KeyValueFields;
-use etcd::internals::pb::etcdserverpb as pb;
+use etcd_base::pb::KeyValueFields;
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_storage::bbolt::File;
 use jiff::Timestamp;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use etcd::internals::pb::etcdserverpb as pb;
+use etcd_base::pb::etcdserverpb as pb;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pb::cluster_client::ClusterClient;

@@ -388,7 +388,7 @@ impl Runner {
     }
 
     fn fail(&self, step: &Map<String, Value>, status: &Status, outcome: &mut Outcome) {
-        outcome.code = etcd::internals::metrics::grpc_code_name(status.code()).to_owned();
+        outcome.code = etcd_platform::metrics::grpc_code_name(status.code()).to_owned();
         outcome.message = status.message().to_owned();
         if step.contains_key("timeout_ms")
             && (outcome.code == "DeadlineExceeded" || status.message() == "Timeout expired")

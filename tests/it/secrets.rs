@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use etcd::internals::pb::etcdserverpb as pb;
+use etcd_base::pb::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;
 use tonic::transport::{Channel, Endpoint};

@@ -1,8 +1,8 @@
 //! Who uses the cluster: clients that read and write, holders of leases, watchers.
 
 use bytes::Bytes;
-use etcd::internals::types::LeaseId;
-use etcd::internals::watch::StreamId;
+use etcd_base::types::LeaseId;
+use etcd_core::watch::StreamId;
 
 use crate::random::Micros;
 use crate::request::{Outcome, Seen};

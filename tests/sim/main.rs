@@ -39,7 +39,7 @@ use std::process::ExitCode;
 use std::sync::{LazyLock, Mutex};
 
 use clap::Parser;
-use etcd::internals::fault::{Fault, plant};
+use etcd_base::fault::{Fault, plant};
 use libtest_mimic::{Arguments, Failed, Trial};
 use world::{Summary, World};
 

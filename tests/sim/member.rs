@@ -9,18 +9,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use etcd::internals::bbolt;
-use etcd::internals::disk::{self, Disk, SimulatedDisk};
-use etcd::internals::lease::Expiry;
-use etcd::internals::machine::Machine;
-use etcd::internals::net::HttpOptions;
-use etcd::internals::node::{self, Beginning, CorruptionChecks, Logins, Received, Settings};
-use etcd::internals::raft::eraftpb::{Entry, Snapshot};
-use etcd::internals::raft::{Config, Driver, Restored, Write};
-use etcd::internals::store::{self, Change, Checkpoint, Store, Values};
-use etcd::internals::types::MemberId;
-use etcd::internals::wal::{self, Wal};
-use etcd::internals::watch::{Delivery, Hub, Outbox, StreamId};
+use etcd_base::disk::{self, Disk, SimulatedDisk};
+use etcd_base::types::MemberId;
+use etcd_core::lease::Expiry;
+use etcd_core::machine::Machine;
+use etcd_core::raft::eraftpb::{Entry, Snapshot};
+use etcd_core::raft::{Config, Driver, Restored, Write};
+use etcd_core::watch::{Delivery, Hub, Outbox, StreamId};
+use etcd_member::node::{self, Bootstrap, CorruptionChecks, Logins, Received, Settings};
+use etcd_platform::net::HttpOptions;
+use etcd_storage::bbolt;
+use etcd_storage::store::{self, Change, Checkpoint, Store, Values};
+use etcd_storage::wal::{self, Wal};
 
 use crate::random::{MILLISECOND, Micros, Random};
 use crate::request::member;
@@ -149,9 +149,9 @@ impl Up {
 impl Member {
     /// A member that has yet to start for the first time; the founding members are 1 to `founders`.
     pub(crate) fn new(id: u64, founders: u64, swarm: &Swarm) -> Self {
-        let found = Beginning::found(MemberId(id), (1..=founders).map(member).collect());
-        let beginning = Beginning {
-            is_founding: id <= founders,
+        let found = Bootstrap::new_cluster(MemberId(id), (1..=founders).map(member).collect());
+        let bootstrap = Bootstrap {
+            is_new_cluster: id <= founders,
             ..found
         };
         // Nobody dials here.
@@ -171,7 +171,7 @@ impl Member {
             http,
             server_version: "3.7.1",
             hurries_first_election: false,
-            beginning: Some(beginning),
+            bootstrap: Some(bootstrap),
             force_new_cluster: false,
             strict_reconfiguration: false,
             heartbeat_interval: HEARTBEAT,

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use etcd::internals::raft::eraftpb::{Message, MessageType};
+use etcd_core::raft::eraftpb::{Message, MessageType};
 
 use crate::random::{MILLISECOND, Micros, Random, SECOND};
 

@@ -1,15 +1,15 @@
 //! Requests as clients and operators send them, and what the answers tell them.
 
 use bytes::Bytes;
-use etcd::internals::machine::{Command, Published, Request};
-use etcd::internals::membership::Member;
-use etcd::internals::mvcc::{KvHash, MvccError};
-use etcd::internals::pb::KeyValue;
-use etcd::internals::pb::etcdserverpb::{
+use etcd_base::pb::KeyValue;
+use etcd_base::pb::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
     RangeRequest, RequestHeader,
 };
-use etcd::internals::raft::eraftpb::ConfChange;
+use etcd_core::machine::{Command, Published, Request};
+use etcd_core::membership::Member;
+use etcd_core::mvcc::{KvHash, MvccError};
+use etcd_core::raft::eraftpb::ConfChange;
 use prost::Message as _;
 use serde_json::json;
 

@@ -1,6 +1,6 @@
-//! What goes wrong by chance, drawn for every run. (`etcd::internals::fault` has what goes wrong on purpose.)
+//! What goes wrong by chance, drawn for every run. (`etcd_base::fault` has what goes wrong on purpose.)
 
-use etcd::internals::raft::{Config, FETCH_BYTES_MAX};
+use etcd_core::raft::{Config, FETCH_BYTES_MAX};
 
 use crate::net::Quality;
 use crate::random::{MILLISECOND, Micros, Random, SECOND};

@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::fmt;
 
 use bytes::Bytes;
-use etcd::internals::fault::Fault;
-use etcd::internals::raft::eraftpb::Message;
-use etcd::internals::raft::{Fetch, Role};
+use etcd_base::fault::Fault;
+use etcd_core::raft::eraftpb::Message;
+use etcd_core::raft::{Fetch, Role};
 
 use crate::checks::Checks;
 use crate::client::{Client, LeaseHolder, Operation, Watcher};

@@ -17,11 +17,11 @@ mod archiver;
 mod catalog;
 mod clock;
 mod log_file;
-mod moment;
 mod name;
 mod position;
 mod reader;
 mod recovery;
+mod recovery_target;
 mod replay;
 mod retention;
 mod selection;
@@ -38,12 +38,12 @@ pub use clock::{TimeBounds, at_millisecond, local};
 pub use log_file::ArchivedEntry;
 #[cfg(any(test, feature = "test-support"))]
 pub use log_file::pack;
-pub use moment::parse as parse_time;
 #[cfg(any(test, feature = "test-support"))]
 pub use name::LogName;
 pub use name::{Name, SnapshotName, TimelineId};
 pub use reader::{Piece, read};
 pub use recovery::{Archive, Recovered, Replayed};
+pub use recovery_target::parse as parse_time;
 pub use replay::Replay;
 pub use retention::Retention;
 pub use selection::Wanted;

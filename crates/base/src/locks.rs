@@ -65,7 +65,7 @@ impl From<LockError> for tonic::Status {
 
 /// A place in the queue of a lock or an election.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct QueuePosition {
     /// The common prefix of all keys in the queue.
     prefix: Bytes,
     /// The key that stands for this place.
@@ -84,7 +84,7 @@ pub struct Joined {
     is_first: bool,
 }
 
-impl Place {
+impl QueuePosition {
     pub fn new(name: &[u8], lease: i64) -> Self {
         let prefix = prefix(name);
         let sign = if lease < 0 { "-" } else { "" };

@@ -5,7 +5,7 @@
 
 use super::endpoint::Endpoint;
 use super::request_body::RequestBody;
-use etcd_platform::net::{ForwardProxies, Gathered, Stream, address_text, dial};
+use etcd_platform::net::{CoalescingWriter, ForwardProxies, Stream, address_text, dial};
 use etcd_platform::tls::{self, handshake_error_text};
 use http_body_util::BodyExt;
 use http_body_util::combinators::MapErr;
@@ -105,7 +105,7 @@ impl Connection {
             .keep_alive_interval(options.keepalive_time.max(KEEPALIVE_TIME_MIN))
             .keep_alive_timeout(options.keepalive_timeout)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .handshake(TokioIo::new(Gathered::new(watched)))
+            .handshake(TokioIo::new(CoalescingWriter::new(watched)))
             .await
             .map_err(|error| format!("error reading server preface: {error}"))?;
         let mut connection = Box::pin(connection);

@@ -2,7 +2,7 @@
 
 use super::{Client, Error, Session};
 use bytes::Bytes;
-use etcd_base::locks::{LockError, Place, Store};
+use etcd_base::locks::{LockError, QueuePosition, Store};
 use etcd_base::pb::etcdserverpb as pb;
 use futures_util::stream::{SelectAll, Stream, StreamExt, unfold};
 use std::future::ready;
@@ -16,14 +16,14 @@ const JOIN_EXTRA_TIME: Duration = Duration::from_secs(1);
 /// A lock, or a candidacy in an election.
 pub struct Candidate<'a> {
     session: &'a Session,
-    place: Place,
+    position: QueuePosition,
 }
 
 impl<'a> Candidate<'a> {
     /// Does not contact the server.
     pub fn new(session: &'a Session, name: &[u8]) -> Self {
-        let place = Place::new(name, session.lease());
-        Self { session, place }
+        let position = QueuePosition::new(name, session.lease());
+        Self { session, position }
     }
 
     /// Waits for the lock or to be elected, and returns the revision at which that was the case. Leaves the queue when
@@ -40,8 +40,8 @@ impl<'a> Candidate<'a> {
             gave_up.cancelled().await;
             tokio::time::sleep(JOIN_EXTRA_TIME).await;
         };
-        let joined = or_given_up(too_late, self.place.join(client, proposal)).await?;
-        match or_given_up(gave_up.cancelled(), self.place.turn(client, &joined)).await {
+        let joined = or_given_up(too_late, self.position.join(client, proposal)).await?;
+        match or_given_up(gave_up.cancelled(), self.position.turn(client, &joined)).await {
             Ok(header) => Ok(header.revision),
             Err(error) => {
                 // The caller learns why it was not elected, not why its key could not be deleted.
@@ -53,12 +53,12 @@ impl<'a> Candidate<'a> {
 
     /// Releases the lock, gives up leadership, or leaves the queue.
     pub async fn resign(&self) -> Result<(), Error> {
-        self.place.leave(self.session.client()).await.map(drop)
+        self.position.leave(self.session.client()).await.map(drop)
     }
 
     /// The key that represents this candidate.
     pub fn key(&self) -> &[u8] {
-        &self.place.key
+        &self.position.key
     }
 }
 

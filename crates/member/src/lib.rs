@@ -2,8 +2,8 @@
 //!
 //! This crate owns time, concurrency and sockets. Decisions about data belong to the core, configuration to the caller.
 
-pub mod gateway;
 pub mod http;
+pub mod json_api;
 pub mod node;
 pub mod peer;
 pub mod rpc;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio_util::sync::CancellationToken;
 
-use crate::node::{Beginning, CorruptionChecks, Logins, Running, Settings, start};
+use crate::node::{Bootstrap, CorruptionChecks, Logins, Running, Settings, start};
 use crate::rpc::{Limits, Services, TokenKind};
 use etcd_base::pb::etcdserverpb::PutRequest;
 use etcd_core::auth::Caller;
@@ -28,7 +28,7 @@ pub fn settings(directory: &std::path::Path) -> Settings {
         http: http_options(),
         server_version: "3.7.1",
         hurries_first_election: false,
-        beginning: Some(Beginning::found(
+        bootstrap: Some(Bootstrap::new_cluster(
             id,
             vec![Member {
                 id: id.0,

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use etcd::internals::pb::etcdserverpb::watch_request::RequestUnion;
-use etcd::internals::pb::etcdserverpb::*;
+use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
+use etcd_base::pb::etcdserverpb::*;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
@@ -282,7 +282,7 @@ impl Caller {
         before: Situation,
         prefix: String,
         revision: i64,
-        pairs: &[etcd::internals::pb::KeyValue],
+        pairs: &[etcd_base::pb::KeyValue],
     ) {
         let (phase, pairs) = (
             self.run.phase_since(before),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use etcd::internals::pb::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use etcd_base::pb::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use prost::Message;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio_stream::wrappers::UnboundedReceiverStream;

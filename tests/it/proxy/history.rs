@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use etcd::internals::pb::{Event, EventType, KeyValue};
+use etcd_base::pb::{Event, EventType, KeyValue};
 
 /// A change of a key. Values are unique, and compared without their padding.
 #[derive(Clone, Debug, PartialEq)]

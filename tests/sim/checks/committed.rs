@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use etcd::internals::raft::eraftpb::Entry;
+use etcd_core::raft::eraftpb::Entry;
 
 use super::{Verdict, fingerprint};
 

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use etcd::internals::raft::eraftpb::{HardState, Message, MessageType};
-use etcd::internals::raft::{Restored, Write};
+use etcd_core::raft::eraftpb::{HardState, Message, MessageType};
+use etcd_core::raft::{Restored, Write};
 
 use super::Verdict;
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use etcd::internals::types::LeaseId;
+use etcd_base::types::LeaseId;
 
 use super::Verdict;
 use crate::random::Micros;

@@ -14,9 +14,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use etcd::internals::machine::{Applied, ApplyError, Response};
-use etcd::internals::pb::{Event, EventType, KeyValue};
-use etcd::internals::store::Change;
+use etcd_base::pb::{Event, EventType, KeyValue};
+use etcd_core::machine::{Applied, ApplyError, Response};
+use etcd_storage::store::Change;
 
 use super::Verdict;
 use crate::client::{Answer, Operation};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use etcd::internals::raft::eraftpb::{Entry, Message, MessageType};
+use etcd_core::raft::eraftpb::{Entry, Message, MessageType};
 
 use super::{Verdict, fingerprint};
 

@@ -12,7 +12,7 @@ mod one_leader;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use etcd::internals::raft::eraftpb::Entry;
+use etcd_core::raft::eraftpb::Entry;
 
 pub(crate) type Verdict = Result<(), String>;
 

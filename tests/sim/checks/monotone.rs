@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use etcd::internals::raft::CoreStatus;
-use etcd::internals::raft::eraftpb::HardState;
+use etcd_core::raft::CoreStatus;
+use etcd_core::raft::eraftpb::HardState;
 
 use super::Verdict;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use etcd::internals::raft::eraftpb::{Message, MessageType};
+use etcd_core::raft::eraftpb::{Message, MessageType};
 
 use super::Verdict;
 

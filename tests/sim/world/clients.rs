@@ -1,8 +1,8 @@
 //! Clients that read and write, holders of leases, and who compacts.
 
 use bytes::Bytes;
-use etcd::internals::raft::Role;
-use etcd::internals::types::LeaseId;
+use etcd_base::types::LeaseId;
+use etcd_core::raft::Role;
 
 use super::{Event, OPERATIONS_AFTER_HEAL, World};
 use crate::client::{Answer, Kind, Operation};

@@ -3,11 +3,11 @@
 use std::error::Error;
 use std::fmt::Display;
 
-use etcd::internals::machine::{Effect, Request};
-use etcd::internals::raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
-use etcd::internals::raft::{Actions, Core, CoreStatus, Fetch, Proposal, Rejected, Role, Write};
-use etcd::internals::store::Checkpoint;
-use etcd::internals::wal::WalError;
+use etcd_core::machine::{Effect, Request};
+use etcd_core::raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
+use etcd_core::raft::{Actions, Core, CoreStatus, Fetch, Proposal, Rejected, Role, Write};
+use etcd_storage::store::Checkpoint;
+use etcd_storage::wal::WalError;
 
 use super::{Event, SnapshotBody, World};
 use crate::client::Answer;

@@ -1,6 +1,6 @@
 //! Scenarios in which nothing goes wrong by chance, and what must come of them.
 
-use etcd::internals::raft::{Config, FETCH_BYTES_MAX};
+use etcd_core::raft::{Config, FETCH_BYTES_MAX};
 
 use super::World;
 use crate::member::Writer;
@@ -14,7 +14,7 @@ const CATCHING_UP_TIME: u64 = 60 * SECOND;
 /// Leaders that stop in a run.
 const HAND_OVERS: u64 = 6;
 /// How long a member goes on after it has handed over.
-const FAREWELL: u64 = 200 * MILLISECOND;
+const DRAIN: u64 = 200 * MILLISECOND;
 /// How long a member that crashed may take until it is up and knows the leader.
 const RESTART_MAX: u64 = 4 * SECOND;
 /// How long clients wait for an answer.
@@ -95,7 +95,7 @@ impl World {
                 world.run_until(world.now + MILLISECOND, |_| false)?;
             }
             world.set_closed(leader, true);
-            world.run_until(world.now + FAREWELL, |_| false)?;
+            world.run_until(world.now + DRAIN, |_| false)?;
             world.crash(leader);
             world.run_until(world.now + RESTART_MAX + PATIENCE, |_| false)?;
             world.set_closed(leader, false);

@@ -1,7 +1,7 @@
 //! What goes wrong by chance, and changes of members.
 
-use etcd::internals::raft::{Proposal, Role};
-use etcd::internals::types::MemberId;
+use etcd_base::types::MemberId;
+use etcd_core::raft::{Proposal, Role};
 
 use super::{Event, World};
 use crate::member::{Member, Writer};

@@ -1,8 +1,8 @@
 //! Watchers, and the thread that tells them.
 
 use bytes::Bytes;
-use etcd::internals::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
-use etcd::internals::watch::{Delivery, Events};
+use etcd_base::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use etcd_core::watch::{Delivery, Events};
 use prost::Message as _;
 
 use super::{Event, World};

@@ -14,13 +14,13 @@ mod backoff;
 mod collector;
 mod context;
 mod environment;
-mod follower;
 mod health;
 mod maintenance;
 mod member;
 mod outbox;
 mod resume;
 mod session;
+mod tailer;
 
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
@@ -34,11 +34,11 @@ use tokio_util::sync::CancellationToken;
 
 use self::context::ArchiverContext;
 pub use self::environment::{Downloaded, Entries, Environment, FollowError, News, Source};
-use self::follower::Follower;
 use self::health::{Activity, Health};
 use self::maintenance::Maintenance;
 use self::outbox::Outbox;
 pub use self::outbox::Spool;
+use self::tailer::Tailer;
 use super::retention::Retention;
 use super::storage::Storage;
 
@@ -83,9 +83,9 @@ impl Archiver {
         let connected = RefCell::new(None);
         let (orders, ordered) = mpsc::channel(1);
         let archiving = async {
-            let follower = Follower::new(&context, &connected, ordered);
+            let tailer = Tailer::new(&context, &connected, ordered);
             let maintenance = Maintenance::new(&context, orders, self.retention);
-            futures_util::future::join(follower.run(), maintenance.run(keep)).await;
+            futures_util::future::join(tailer.run(), maintenance.run(keep)).await;
             let _ = timeout(FLUSH_MAX, context.outbox.drained()).await;
         };
         let retrying = async {

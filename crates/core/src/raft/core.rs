@@ -1,6 +1,6 @@
 //! [`Core`]: one member of a raft group, with inputs and outputs. See the parent module for the rules.
 
-mod alone;
+mod single_member;
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -25,7 +25,7 @@ use etcd_platform::tls;
 
 /// Connection limits by audience. Clients that use up theirs do not affect probes, scrapes and other members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Places {
+pub struct ConnectionLimits {
     /// Shared by all client listeners.
     pub clients: usize,
     /// Shared by all listeners for metrics and health.
@@ -39,19 +39,18 @@ pub struct Places {
 pub struct Serving {
     pub shutdown: Shutdown,
     /// Free places by [`Audience`].
-    places: [Arc<Semaphore>; 3],
+    slots: [Arc<Semaphore>; 3],
     /// Limits log lines about failed handshakes.
     rejections: Arc<RateLimit<String>>,
 }
 
 impl Serving {
     /// Creates the state with these connection limits; further connections wait.
-    pub fn new(places: Places) -> Self {
-        let semaphore =
-            |places: usize| Arc::new(Semaphore::new(places.min(Semaphore::MAX_PERMITS)));
+    pub fn new(slots: ConnectionLimits) -> Self {
+        let semaphore = |slots: usize| Arc::new(Semaphore::new(slots.min(Semaphore::MAX_PERMITS)));
         Self {
             shutdown: Shutdown::default(),
-            places: [places.clients, places.metrics, places.peers].map(semaphore),
+            slots: [slots.clients, slots.metrics, slots.peers].map(semaphore),
             rejections: Arc::default(),
         }
     }
@@ -120,21 +119,21 @@ pub(super) fn serve<R, F>(
     let tasks = serving.shutdown.tasks.clone();
     let mut connection_limit = ConnectionLimit {
         audience,
-        places: serving.places[audience as usize].clone(),
+        slots: serving.slots[audience as usize].clone(),
         last_warning: None,
     };
     tasks.spawn(async move {
         loop {
             let next = async {
                 let stream = bound.accept().await?;
-                let place = connection_limit.place(&stream).await;
-                Ok::<_, io::Error>((stream, place))
+                let slot = connection_limit.slot(&stream).await;
+                Ok::<_, io::Error>((stream, slot))
             };
             let next = tokio::select! {
                 () = serving.shutdown.closing() => return,
                 next = next => next,
             };
-            let (stream, place) = match next {
+            let (stream, slot) = match next {
                 Ok(next) => next,
                 Err(error) => {
                     tracing::warn!(address = bound.local(), %error, "failed to accept a connection");
@@ -148,7 +147,7 @@ pub(super) fn serve<R, F>(
                 limit: serving.rejections.clone(),
             };
             serving.shutdown.tasks.spawn(async move {
-                let _place = place;
+                let _place = slot;
                 let opened = tokio::select! {
                     // A client that sent its first request at once is turned away like any other.
                     biased;
@@ -195,16 +194,16 @@ pub(super) fn serve_http<A, F>(
 /// Limits the number of connections of a listener.
 struct ConnectionLimit {
     audience: Audience,
-    places: Arc<Semaphore>,
+    slots: Arc<Semaphore>,
     /// When the last log line about a waiting connection was written.
     last_warning: Option<Instant>,
 }
 
 impl ConnectionLimit {
     /// Waits for a free place.
-    async fn place(&mut self, stream: &Stream) -> Option<OwnedSemaphorePermit> {
-        if let Ok(place) = self.places.clone().try_acquire_owned() {
-            return Some(place);
+    async fn slot(&mut self, stream: &Stream) -> Option<OwnedSemaphorePermit> {
+        if let Ok(slot) = self.slots.clone().try_acquire_owned() {
+            return Some(slot);
         }
         let listener = self.audience.listener();
         metrics::global().connections_waited.with(&[listener]).inc();
@@ -220,7 +219,7 @@ impl ConnectionLimit {
             );
         }
         // The semaphore is never closed.
-        self.places.clone().acquire_owned().await.ok()
+        self.slots.clone().acquire_owned().await.ok()
     }
 }
 

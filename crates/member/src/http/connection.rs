@@ -21,7 +21,6 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::authority::AnyAuthority;
-use super::late_pongs::LatePongs;
 use super::rejections::{Resets, log_http1_error, log_http2_error, log_reset};
 use super::shutdown::Shutdown;
 use super::socket::writes_to;
@@ -202,7 +201,7 @@ pub(super) async fn run_http2<S, H, F, B>(
     let address = remote.address;
     let io = AnyAuthority::new(InTurns { io, read_bytes: 0 });
     let io = Resets::new(io, move |reason| log_reset(address, reason));
-    let io = TokioIo::new(LatePongs::new(io));
+    let io = TokioIo::new(io);
     let connection = settings.builder().serve_connection(io, service);
     let mut connection = pin!(connection);
     let end = tokio::select! {

@@ -13,7 +13,7 @@
 //! Invariants: connections never outlive `Shutdown::finish`; no endpoint here waits for anything but a linearizable
 //! read or a profile; a plaintext port never responds to a TLS hello, nor a TLS port to plaintext.
 //!
-//! Deliberately absent: the gRPC services (module `rpc`), the JSON API (`gateway`), raft streams between peers, and
+//! Deliberately absent: the gRPC services (module `rpc`), the JSON API (`json_api`), raft streams between peers, and
 //! enforcement of `grpc-keepalive-min-time` with `GOAWAY too_many_pings`: hyper answers
 //! pings below any layer that could count them, and so cheaply that counting would be pointless.
 
@@ -27,7 +27,6 @@ mod console;
 mod debug;
 mod frames;
 mod health;
-mod late_pongs;
 mod member;
 pub mod peer_endpoints;
 mod profile;
@@ -42,7 +41,7 @@ mod socket;
 #[cfg(test)]
 mod tests;
 
-pub use accept::{Places, Serving};
+pub use accept::{ConnectionLimits, Serving};
 pub use access::{Access, CorsHeaders};
 pub use bind::{Bound, bind};
 pub use connection::{Http2Settings, RemoteEnd, Takeover};

@@ -13,7 +13,7 @@ use super::accept::{Audience, Serving, serve_http};
 use super::bind::Bound;
 use super::client_endpoints::version;
 use super::member::ServedMember;
-use crate::node::{FAREWELL_PATH, NodeError, REPORT_PATH};
+use crate::node::{DRAIN_PATH, NodeError, REPORT_PATH};
 use crate::peer::{Peers, RESTORE_ID};
 use etcd_base::pb::Renewals;
 use etcd_base::pb::etcdserverpb::{
@@ -74,7 +74,7 @@ where
                 reply
             }
             "/members/hashkv" => hash_kv(member, request).await?,
-            path if path.starts_with(FAREWELL_PATH) => farewell(member, &request).await?,
+            path if path.starts_with(DRAIN_PATH) => drain(member, &request).await?,
             REPORT_PATH => ok(PROTOBUF, member.report().encode_to_vec()),
             "/downgrade/enabled" => downgrade_enabled(member, &request).await?,
             "/leases" => keep_alive(member, decode(request).await?).await?,
@@ -260,10 +260,10 @@ where
 }
 
 /// Only members of this etcd ask for it.
-async fn farewell<B>(member: &impl ServedMember, request: &Request<B>) -> Result<Reply, Reply> {
+async fn drain<B>(member: &impl ServedMember, request: &Request<B>) -> Result<Reply, Reply> {
     check_method(request, "POST")?;
     check_cluster(member, request)?;
-    let rest = request.uri().path().strip_prefix(FAREWELL_PATH);
+    let rest = request.uri().path().strip_prefix(DRAIN_PATH);
     match rest.unwrap_or_default() {
         "" => member.send_clients_away().await,
         leaving => {

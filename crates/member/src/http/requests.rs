@@ -10,7 +10,7 @@ use super::accept::{Audience, Opened, Serving, serve};
 use super::bind::Bound;
 use super::connection::{Http2Settings, RemoteEnd, run_http1, run_http2};
 use etcd_base::types::BoxError;
-use etcd_platform::net::Gathered;
+use etcd_platform::net::CoalescingWriter;
 use etcd_platform::tls;
 
 /// Serves HTTP/1 and HTTP/2 until shutdown: with TLS if it is configured, in plaintext otherwise.
@@ -31,7 +31,16 @@ pub fn serve_requests<A, F, B>(
         async move {
             let answer = |request| answer(&remote, request);
             match is_http2 {
-                true => run_http2(Gathered::new(io), &http2, &shutdown, &remote, answer).await,
+                true => {
+                    run_http2(
+                        CoalescingWriter::new(io),
+                        &http2,
+                        &shutdown,
+                        &remote,
+                        answer,
+                    )
+                    .await
+                }
                 false => run_http1(io, &shutdown, &remote, answer).await,
             }
         }

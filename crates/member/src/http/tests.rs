@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 
-mod farewell;
+mod drain;
 
 use super::client_endpoints::{Endpoints, Traffic, serve_clients, serve_metrics};
 use super::connection::RemoteEnd;
@@ -202,12 +202,12 @@ fn any_port() -> Bound {
     bind(&Address::Tcp("127.0.0.1".into(), 0), false).unwrap()
 }
 
-/// State with `places` connections for each kind of listener.
-fn serving(places: usize) -> Serving {
-    Serving::new(Places {
-        clients: places,
-        metrics: places,
-        peers: places,
+/// State with `slots` connections for each kind of listener.
+fn serving(slots: usize) -> Serving {
+    Serving::new(ConnectionLimits {
+        clients: slots,
+        metrics: slots,
+        peers: slots,
     })
 }
 

@@ -36,7 +36,7 @@ use etcd_platform::systemd::Progress;
 use etcd_platform::traces::Waiting;
 use etcd_storage::bbolt;
 use etcd_storage::store::Values;
-use etcd_storage::wal::LogFollower;
+use etcd_storage::wal::LogTailer;
 
 /// Leases whose keys are checked in one step; writes wait meanwhile.
 const LEASES_PER_STEP_MAX: usize = 1_000;
@@ -345,9 +345,9 @@ impl NodeHandle {
     }
 
     /// Reads the committed entries in this member's log, from one on.
-    pub fn follow_log(&self, next_index: u64) -> LogFollower {
+    pub fn follow_log(&self, next_index: u64) -> LogTailer {
         let wal_dir = &self.shared.settings.wal_dir;
-        LogFollower::new(Arc::new(RealDisk), wal_dir, next_index)
+        LogTailer::new(Arc::new(RealDisk), wal_dir, next_index)
     }
 
     /// A durable view of everything applied so far, for a client's snapshot or hash.

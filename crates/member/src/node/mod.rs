@@ -15,7 +15,7 @@
 //! for, and rejects new proposals in the meantime.
 //!
 //! What threads send each other and how a member is configured is in `messages` and `settings`, below everything else. Above
-//! them are `threads`, `reads` (long reads, and the views that they read), `duties` (what a member does unasked) and `startup`.
+//! them are `threads`, `reads` (long reads, and the views that they read), `tasks` (what a member does unasked) and `startup`.
 //!
 //! A thread that cannot continue (after an I/O error, or if state contradicts the log) reports a [`Failure`], and the
 //! process stops: nothing is retried after an unknown outcome.
@@ -23,9 +23,8 @@
 mod answers;
 mod backups;
 mod clock;
-mod duties;
+mod drain;
 mod error;
-mod farewell;
 mod handle;
 mod leases;
 mod membership;
@@ -40,6 +39,7 @@ mod request_id;
 mod settings;
 mod shared;
 mod startup;
+mod tasks;
 #[cfg(test)]
 mod tests;
 mod threads;
@@ -47,15 +47,15 @@ mod watch_inbox;
 mod watches;
 
 pub use backups::{BackupTable, RejectedReport};
+pub use drain::DRAIN_PATH;
 pub use error::{Failure, NodeError, StartError};
-pub use farewell::FAREWELL_PATH;
 pub use handle::NodeHandle;
 pub use leases::LeaseLeft;
 pub use reads::frozen_views::FrozenView;
 pub use reads::read_pool::{ClientAddress, LongRead};
 pub use reports::REPORT_PATH;
 pub use settings::{AutoCompaction, CorruptionChecks, Identity, Logins, Settings};
-pub use startup::beginning::Beginning;
+pub use startup::bootstrap::Bootstrap;
 pub use startup::foreign_data::refuse_others_data;
 pub use startup::open::{has_begun, open};
 pub use startup::start::{Running, start};

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::node::startup::beginning::Beginning;
+use crate::node::startup::bootstrap::Bootstrap;
 use etcd_base::types::{ClusterId, MemberId, Origin, RestoreId};
 use etcd_platform::net::HttpOptions;
 
@@ -48,7 +48,7 @@ pub struct Settings {
     /// Whether the first election starts early once the other members are connected.
     pub hurries_first_election: bool,
     /// The cluster to found or join. Only used if there is no data.
-    pub beginning: Option<Beginning>,
+    pub bootstrap: Option<Bootstrap>,
     /// Remove all other members from the cluster.
     pub force_new_cluster: bool,
     /// Reject membership changes that could lose quorum.

@@ -68,7 +68,7 @@ pub(crate) struct Shared {
     pub(crate) tokens: Timed<Tokens>,
     pub(crate) backups: Backups,
     /// Requests to send clients to other members. Each is answered when their calls have ended.
-    pub(crate) farewells: mpsc::Sender<oneshot::Sender<()>>,
+    pub(crate) drains: mpsc::Sender<oneshot::Sender<()>>,
     pub(crate) raft_status: Arc<RaftStatus>,
     pub(crate) wal_status: WalStatus,
     /// The state as of the last applied entry.

@@ -82,7 +82,7 @@ fn the_lease_clock_goes_on_only_when_what_it_revoked_is_gone() {
         });
         let granted = futures_util::future::join_all(grants).await;
         assert!(granted.iter().all(Result::is_ok));
-        super::duties::lease_clock::revoke(node, None, &leases).await;
+        super::tasks::lease_clock::revoke(node, None, &leases).await;
         assert_eq!(node.leases().count(), 0);
         tokio::task::spawn_blocking(move || running.stop())
             .await

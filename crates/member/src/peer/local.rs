@@ -6,7 +6,7 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderValue};
 use tokio::runtime::Handle;
 
-use super::greeting::{
+use super::handshake::{
     CLUSTER_ID, CLUSTER_VERSION_MIN, IS_NEW, OLDEST_CLUSTER_VERSION, PEER_URLS, SERVER_FROM,
     SERVER_VERSION,
 };
@@ -40,7 +40,7 @@ pub(super) struct Local {
     pub(super) settings: Settings,
     pub(super) receiver: Arc<dyn Receiver>,
     pub(super) runtime: Handle,
-    /// Headers of all requests; use [`Local::greeting`].
+    /// Headers of all requests; use [`Local::handshake`].
     headers: HeaderMap,
     /// Opens a connection per stream.
     pub(super) streams: HttpClient,
@@ -72,7 +72,7 @@ impl Local {
     }
 
     /// The headers of a request to another member.
-    pub(super) fn greeting(&self) -> HeaderMap {
+    pub(super) fn handshake(&self) -> HeaderMap {
         let mut headers = self.headers.clone();
         if self.receiver.is_new() {
             headers.insert(IS_NEW, HeaderValue::from_static("true"));

@@ -20,7 +20,7 @@ mod clock_offset;
 mod codec;
 #[cfg(any(test, feature = "fuzz"))]
 mod fuzz;
-mod greeting;
+mod handshake;
 mod local;
 mod peers;
 mod post;

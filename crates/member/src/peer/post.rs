@@ -8,7 +8,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Request, StatusCode};
 use prost::Message as _;
 
-use super::greeting::{ANSWER_BYTES_MAX, PeerError};
+use super::handshake::{ANSWER_BYTES_MAX, PeerError};
 use super::queue::Receiver;
 use super::remote::Remote;
 use etcd_core::raft::eraftpb::Message;
@@ -57,7 +57,7 @@ pub(super) fn request<B>(
     let mut request = Request::new(body);
     *request.method_mut() = http::Method::POST;
     *request.uri_mut() = http::Uri::from_static(path);
-    *request.headers_mut() = remote.local.greeting();
+    *request.headers_mut() = remote.local.handshake();
     let content_type = HeaderValue::from_static(content_type);
     request.headers_mut().insert(CONTENT_TYPE, content_type);
     request

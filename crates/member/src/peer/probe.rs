@@ -8,7 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use tokio::time::{MissedTickBehavior, interval_at};
 
 use super::clock_offset::ClockOffset;
-use super::greeting::{ANSWER_BYTES_MAX, PeerError};
+use super::handshake::{ANSWER_BYTES_MAX, PeerError};
 use super::remote::Remote;
 use etcd_base::go::GoDuration;
 use etcd_platform::metrics;

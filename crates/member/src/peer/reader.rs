@@ -10,7 +10,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
 
 use super::append_reorderer::AppendReorderer;
 use super::codec::{self, AppendDecoder, MESSAGE_BYTES_MAX, Malformed};
-use super::greeting::{PeerError, RAFT_TO};
+use super::handshake::{PeerError, RAFT_TO};
 use super::remote::Remote;
 use super::stream_kind::StreamKind;
 use etcd_platform::net::{ResponseBody, Url};
@@ -89,7 +89,7 @@ async fn dial(remote: &Remote, kind: StreamKind, url: &Url) -> Result<ResponseBo
     let path = format!("/raft/stream/{}/{}", kind.path(), local.settings.member_id);
     let mut request = Request::new(Empty::<Bytes>::new());
     *request.uri_mut() = path.parse().map_err(std::io::Error::other)?;
-    *request.headers_mut() = local.greeting();
+    *request.headers_mut() = local.handshake();
     let to = HeaderValue::try_from(remote.id.to_string()).map_err(std::io::Error::other)?;
     request.headers_mut().insert(RAFT_TO, to);
     let answer = local.streams.send(url, request).await?;

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use http::StatusCode;
 
-use super::greeting::{
+use super::handshake::{
     CLUSTER_MISMATCH, INCOMPATIBLE_VERSION, OTHER_DATA, OTHER_DATA_THAN_CLUSTER, REMOVED_SENDER,
 };
 

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::clock_offset::ClockOffset;
-use super::greeting::PeerError;
+use super::handshake::PeerError;
 use super::local::Local;
 use super::queue::{Outlet, Sender};
 use super::restore_id::Data;

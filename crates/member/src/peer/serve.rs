@@ -12,7 +12,7 @@ use http_body_util::{BodyDataStream, BodyExt};
 use prost::Message as _;
 
 use super::codec::MESSAGE_BYTES_MAX;
-use super::greeting::{
+use super::handshake::{
     CLUSTER_ID, CLUSTER_VERSION_MIN, IS_NEW, OLDEST_CLUSTER_VERSION, PEER_URLS, RAFT_TO,
     SERVER_FROM, SERVER_VERSION,
 };

@@ -13,7 +13,7 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 
 use super::codec;
-use super::greeting::PeerError;
+use super::handshake::PeerError;
 use super::post::request;
 use super::remote::Remote;
 use etcd_base::go::HumanBytes;

@@ -22,7 +22,7 @@ use etcd_base::pb::archivepb::{
 };
 use etcd_base::pb::etcdserverpb::ResponseHeader;
 use etcd_core::auth::{Auth, AuthError, Caller, Right};
-use etcd_storage::wal::LogFollower;
+use etcd_storage::wal::LogTailer;
 
 /// Size of the entries in one response, apart from the last.
 const BATCH_BYTES: usize = 1 << 20;
@@ -145,7 +145,7 @@ struct Following {
     node: NodeHandle,
     login: Login,
     read: LongRead,
-    log: LogFollower,
+    log: LogTailer,
     /// Whether there was more than one response can have.
     is_behind: bool,
 }

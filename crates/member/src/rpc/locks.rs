@@ -21,7 +21,7 @@ use super::server::Server;
 use super::status;
 use super::wire::Context;
 use crate::node::{ClientAddress, NodeError, WatchStream};
-use etcd_base::locks::{self, Observer, Place, Store};
+use etcd_base::locks::{self, Observer, QueuePosition, Store};
 use etcd_base::pb::etcdserverpb::*;
 use etcd_base::pb::v3electionpb::*;
 use etcd_base::pb::v3lockpb::*;
@@ -42,12 +42,12 @@ impl Server {
         request: LockRequest,
     ) -> Result<LockResponse, Status> {
         let keys = self.keys(context).await?;
-        let place = Place::new(&request.name, keys.lease(request.lease).await?);
+        let position = QueuePosition::new(&request.name, keys.lease(request.lease).await?);
         let lost = self.leader_guard(&context.headers);
-        let won = keys.win(place, None, lost).await?;
+        let won = keys.win(position, None, lost).await?;
         Ok(LockResponse {
             header: Some(won.header),
-            key: won.place.key,
+            key: won.position.key,
         })
     }
 
@@ -75,16 +75,18 @@ impl Server {
         request: CampaignRequest,
     ) -> Result<CampaignResponse, Status> {
         let keys = self.keys(context).await?;
-        let place = Place::new(&request.name, keys.lease(request.lease).await?);
+        let position = QueuePosition::new(&request.name, keys.lease(request.lease).await?);
         let lost = self.leader_guard(&context.headers);
-        let Won { place, joined, .. } = keys.win(place, Some(request.value), lost).await?;
+        let Won {
+            position, joined, ..
+        } = keys.win(position, Some(request.value), lost).await?;
         Ok(CampaignResponse {
             header: Some(joined),
             leader: Some(LeaderKey {
                 name: request.name,
-                key: place.key,
-                rev: place.create_revision,
-                lease: place.lease,
+                key: position.key,
+                rev: position.create_revision,
+                lease: position.lease,
             }),
         })
     }
@@ -95,8 +97,8 @@ impl Server {
         request: ProclaimRequest,
     ) -> Result<ProclaimResponse, Status> {
         let keys = self.keys(context).await?;
-        let place = keys.place_of(request.leader).await?;
-        let header = Some(place.proclaim(&keys, request.value).await?);
+        let position = keys.place_of(request.leader).await?;
+        let header = Some(position.proclaim(&keys, request.value).await?);
         Ok(ProclaimResponse { header })
     }
 
@@ -106,8 +108,8 @@ impl Server {
         request: ResignRequest,
     ) -> Result<ResignResponse, Status> {
         let keys = self.keys(context).await?;
-        let place = keys.place_of(request.leader).await?;
-        let header = Some(place.leave(&keys).await?);
+        let position = keys.place_of(request.leader).await?;
+        let header = Some(position.leave(&keys).await?);
         Ok(ResignResponse { header })
     }
 
@@ -173,7 +175,7 @@ struct Keys {
 
 /// The first place in a queue.
 struct Won {
-    place: Place,
+    position: QueuePosition,
     /// The header of the response with which the place was taken.
     joined: ResponseHeader,
     /// The header of the response that showed it to be the first one.
@@ -206,20 +208,20 @@ impl Keys {
     }
 
     /// The place described by a caller's earlier response.
-    async fn place_of(&self, leader: Option<LeaderKey>) -> Result<Place, Status> {
+    async fn place_of(&self, leader: Option<LeaderKey>) -> Result<QueuePosition, Status> {
         let leader = leader.ok_or_else(status::missing_leader)?;
         let lease = self.lease(leader.lease).await?;
-        let mut place = Place::new(&leader.name, lease);
-        place.key = leader.key;
-        place.create_revision = leader.rev;
-        Ok(place)
+        let mut position = QueuePosition::new(&leader.name, lease);
+        position.key = leader.key;
+        position.create_revision = leader.rev;
+        Ok(position)
     }
 
     /// Joins a queue and waits for the first place, or until `leader_lost`: a member without a leader would not see that it
     /// has won, while everybody else waits for the caller.
     async fn win(
         self,
-        mut place: Place,
+        mut position: QueuePosition,
         value: Option<Bytes>,
         leader_lost: impl Future<Output = Status> + Send + 'static,
     ) -> Result<Won, Status> {
@@ -228,21 +230,21 @@ impl Keys {
         let _waiting = gone.clone().drop_guard();
         // In a task of its own, so that the key can be deleted afterwards, and never while it is being created.
         let won = tokio::spawn(async move {
-            let joined = place.join(&self, value).await?;
+            let joined = position.join(&self, value).await?;
             let turn = tokio::select! {
                 () = gone.cancelled() => Err(Status::cancelled("context canceled")),
                 () = self.server.streams_end.cancelled() => Err(status::stopped()),
                 status = leader_lost => Err(status),
-                turn = place.turn(&self, &joined) => turn,
+                turn = position.turn(&self, &joined) => turn,
             };
             // Another call with the same lease may hold the lock with a key that existed before.
             if joined.is_new && (turn.is_err() || gone.is_cancelled()) {
-                self.server.leave(&place).await;
+                self.server.leave(&position).await;
             }
             Ok(Won {
                 header: turn?,
                 joined: joined.header,
-                place,
+                position,
             })
         });
         won.await.unwrap_or_else(|_| Err(status::stopped()))
@@ -251,10 +253,10 @@ impl Keys {
 
 impl Server {
     /// Gives up a place for a caller that may not be able to.
-    async fn leave(&self, place: &Place) {
+    async fn leave(&self, position: &QueuePosition) {
         let _place = self.lock_limits.leaving.acquire().await;
         loop {
-            let leaving = Command::Txn(place.leaving());
+            let leaving = Command::Txn(position.leaving());
             match self.node.propose(Caller::Member, leaving).await {
                 // Users or roles were being changed.
                 Err(NodeError::Apply(ApplyError::Auth(_))) => {}

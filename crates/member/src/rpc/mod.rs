@@ -8,12 +8,13 @@
 //! Handlers run within the connection's own task: neither unary calls nor watches spawn tasks, except for those that wait
 //! for a lock. Reads of many keys run on separate threads, so that they do not delay others.
 //!
-//! Deliberately absent: HTTP/1 (module `http`) and JSON (`gateway`).
+//! Deliberately absent: HTTP/1 (module `http`) and JSON (`json_api`).
 
 mod archive;
 mod auth;
 mod caller;
 mod cluster;
+mod diagnose;
 mod health;
 mod inspection;
 mod kv;
@@ -23,7 +24,9 @@ mod locks;
 mod login_rounds;
 mod maintenance;
 mod read;
+mod revision_times;
 mod routes;
+mod sampler;
 mod server;
 mod serving;
 mod slow;
@@ -37,7 +40,7 @@ pub mod wire;
 #[cfg(test)]
 mod tests;
 
-pub use inspection::Judge;
+pub use diagnose::Diagnose;
 pub use routes::Services;
 #[cfg(test)]
 pub(crate) use routes::paths;

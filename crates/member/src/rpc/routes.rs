@@ -12,7 +12,7 @@ use http_body::Body;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::inspection::Judge;
+use super::diagnose::Diagnose;
 use super::server::{Limits, Server};
 use super::slow::{self, Slow};
 use super::wire::{Call, Context, Method, ReplyBody, refuse, server_stream, stream, unary};
@@ -256,20 +256,20 @@ impl Services {
     }
 
     /// Answers requests for an overview with this.
-    pub fn judge_with(&self, judge: Judge) {
+    pub fn judge_with(&self, diagnose: Diagnose) {
         // Nobody sets it twice.
-        let _ = self.server.judge.set(judge);
+        let _ = self.server.diagnose.set(diagnose);
     }
 
     /// Notes every few seconds what the console shows of the past, until streams end.
     pub async fn take_notes(self, member_dir: PathBuf) {
         let Server {
-            notes,
+            sampler,
             node,
             streams_end,
             ..
         } = &*self.server;
-        notes.keep(node, &member_dir, streams_end).await;
+        sampler.keep(node, &member_dir, streams_end).await;
     }
 
     /// Maximum size of a request message.

@@ -10,9 +10,10 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::inspection::{Judge, Notes};
+use super::diagnose::Diagnose;
 use super::lock_limits::LockLimits;
 use super::login_rounds::LoginRounds;
+use super::sampler::Sampler;
 use super::serving::Serving;
 use super::status;
 use super::tokens::TokenKind;
@@ -67,8 +68,8 @@ pub(super) struct Server {
     /// Limits log lines about failed logins by address; Unix sockets count as one.
     pub(super) failed_logins: RateLimit<Option<IpAddr>>,
     pub(super) login_rounds: LoginRounds,
-    pub(super) notes: Notes,
-    pub(super) judge: OnceLock<Judge>,
+    pub(super) sampler: Sampler,
+    pub(super) diagnose: OnceLock<Diagnose>,
     versions: Versions,
 }
 
@@ -88,8 +89,8 @@ impl Server {
             lock_limits: LockLimits::default(),
             failed_logins: RateLimit::default(),
             login_rounds: LoginRounds::default(),
-            notes: Notes::default(),
-            judge: OnceLock::new(),
+            sampler: Sampler::default(),
+            diagnose: OnceLock::new(),
             versions: Versions::default(),
         }
     }

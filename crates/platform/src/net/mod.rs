@@ -8,10 +8,10 @@
 //! the content of requests.
 
 mod address;
+mod coalescing_writer;
 mod dial;
 mod dns;
 mod forward_proxy;
-mod gathered;
 mod http_client;
 pub mod reply;
 mod resolv_conf;
@@ -19,10 +19,10 @@ mod stream;
 pub mod url;
 
 pub use address::Address;
+pub use coalescing_writer::CoalescingWriter;
 pub use dial::{dial, keep_alive};
 pub use dns::{Resolver, ServiceRecord};
 pub use forward_proxy::ForwardProxies;
-pub use gathered::Gathered;
 pub use http_client::{HttpClient, HttpOptions, ResponseBody};
 pub use stream::{Stream, address_text};
 pub use url::Url;

@@ -40,9 +40,9 @@ use etcd_base::pb::etcdserverpb::MemberListRequest;
 use etcd_cli::Flags;
 use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Credentials, Endpoint};
-use etcd_member::gateway::{Backend, json_api};
 use etcd_member::http::client_endpoints::JsonApi;
-use etcd_member::http::{CorsHeaders, Places, RemoteEnd, Serving, bind, serve_requests};
+use etcd_member::http::{ConnectionLimits, CorsHeaders, RemoteEnd, Serving, bind, serve_requests};
+use etcd_member::json_api::{Backend, json_api};
 use etcd_platform::logging::List;
 use etcd_platform::net::reply::Reply;
 use etcd_platform::net::{Address, HttpClient, HttpOptions, Resolver};
@@ -233,7 +233,7 @@ fn serve(
     pages: Arc<Pages>,
 ) -> Result<(), String> {
     let places = descriptors_max().div_ceil(UPSTREAM_SHARE) * (UPSTREAM_SHARE - 1);
-    let serving = Serving::new(Places {
+    let serving = Serving::new(ConnectionLimits {
         clients: places,
         metrics: places,
         peers: 0,

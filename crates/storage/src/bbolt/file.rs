@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::ahead::Ahead;
 use super::page::{Header, META, Meta, PAGE_BYTES};
+use super::read_ahead::Ahead;
 use super::{BboltError, has_sha256, verify_sha256};
 use etcd_base::disk::{Access, Disk, DiskFile};
 

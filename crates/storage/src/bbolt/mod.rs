@@ -16,19 +16,19 @@
 //!
 //! Deliberately absent: modifying a file, nested buckets, the freelist (etcd does not persist one either).
 
-mod ahead;
-mod beside;
+mod atomic_file;
 mod buckets;
 mod error;
 mod file;
 mod layout;
 mod page;
+mod read_ahead;
 mod rows;
 mod sha256;
 #[cfg(test)]
 mod tests;
 
-pub use beside::{Beside, sync_parent, write_beside, write_snapshot_beside};
+pub use atomic_file::{AtomicFile, sync_parent, write_beside, write_snapshot_beside};
 pub use buckets::Bucket;
 pub use error::{BboltError, WriteError};
 pub use file::File;

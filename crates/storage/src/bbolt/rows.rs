@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use super::ahead::Ahead;
 use super::page::{
     BRANCH, ELEMENT_BYTES, HEADER_BYTES, Header, LEAF, LeafElement, branch_element, leaf_element,
 };
+use super::read_ahead::Ahead;
 use super::{BboltError, File};
 
 /// Deepest tree accepted. Full branches have dozens of children, so real trees have fewer than ten levels.

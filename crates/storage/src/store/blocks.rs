@@ -37,8 +37,8 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
 use redb::StorageBackend;
 
-use super::gathered::{BLOCK_BYTES, Gathered};
 use super::salvage::keep_records;
+use super::write_buffer::{BLOCK_BYTES, WriteBuffer};
 use etcd_base::disk::DiskFile;
 
 /// The unit that a disk writes atomically.
@@ -133,7 +133,7 @@ pub(super) struct BlockFile {
     groups: RwLock<Vec<Arc<Mutex<Group>>>>,
     /// Blocks that redb has written but the file does not have yet. They are written before the head is, and before a
     /// sync or a read of them.
-    gathered: RwLock<Gathered>,
+    buffered: RwLock<WriteBuffer>,
     is_draft: Arc<AtomicBool>,
     traffic: Arc<Traffic>,
 }
@@ -191,7 +191,7 @@ impl BlockFile {
             file,
             head: Mutex::new(head),
             groups: RwLock::default(),
-            gathered: RwLock::default(),
+            buffered: RwLock::default(),
             is_draft: Arc::default(),
             traffic: Arc::default(),
         };
@@ -235,18 +235,18 @@ impl BlockFile {
     }
 
     /// Readers can continue in the meantime, since writes may take long on a busy disk.
-    fn write_gathered(&self) -> io::Result<()> {
-        let gathered = self.gathered.upgradable_read();
-        gathered.write_all(|offset, blocks| self.write_file(offset, blocks))?;
-        RwLockUpgradableReadGuard::upgrade(gathered).clear();
+    fn write_buffered(&self) -> io::Result<()> {
+        let buffered = self.buffered.upgradable_read();
+        buffered.write_all(|offset, blocks| self.write_file(offset, blocks))?;
+        RwLockUpgradableReadGuard::upgrade(buffered).clear();
         Ok(())
     }
 
     fn write_head(&self, content: &[u8]) -> io::Result<()> {
-        self.write_gathered()?;
+        self.write_buffered()?;
         let mut head = self.head.lock();
-        let place = head.content.get_mut(..content.len());
-        place
+        let position = head.content.get_mut(..content.len());
+        position
             .ok_or_else(|| unaligned(0, content.len()))?
             .copy_from_slice(content);
         head.blocks = logical_blocks(self.file.size()?);
@@ -346,9 +346,9 @@ impl StorageBackend for BlockFile {
         let mut damage = None;
         for run in runs(offset, out.len())? {
             let part = &mut out[run.buffer_offset..run.buffer_offset + run.blocks * BLOCK_BYTES];
-            let is_gathered = self.gathered.read().overlaps(run.file_offset, part.len());
-            if is_gathered {
-                self.write_gathered()?;
+            let is_buffered = self.buffered.read().overlaps(run.file_offset, part.len());
+            if is_buffered {
+                self.write_buffered()?;
             }
             read_whole(&*self.file, part, run.file_offset)?;
             match self.check_run(&run, part) {
@@ -367,7 +367,7 @@ impl StorageBackend for BlockFile {
     fn set_len(&self, len: u64) -> io::Result<()> {
         // Checksums beyond the end can remain: those blocks are written before they are read again.
         let blocks = (len / BLOCK_BYTES as u64).saturating_sub(1);
-        self.write_gathered()?;
+        self.write_buffered()?;
         self.shrink_head(blocks)?;
         self.file.set_size(file_bytes(blocks))?;
         self.resize_groups(blocks);
@@ -375,7 +375,7 @@ impl StorageBackend for BlockFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.write_gathered()?;
+        self.write_buffered()?;
         self.write_sums()?;
         self.sync_file()
     }
@@ -393,12 +393,12 @@ impl StorageBackend for BlockFile {
                 }
                 *dirty = true;
             })?;
-            let mut gathered = self.gathered.write();
-            gathered.put(run.file_offset, part);
-            let is_full = gathered.is_full();
-            drop(gathered);
+            let mut buffered = self.buffered.write();
+            buffered.put(run.file_offset, part);
+            let is_full = buffered.is_full();
+            drop(buffered);
             if is_full {
-                self.write_gathered()?;
+                self.write_buffered()?;
             }
         }
         Ok(())
@@ -488,8 +488,8 @@ fn encode_sums(sums: &[u32; GROUP_BLOCKS]) -> [u8; BLOCK_BYTES] {
     let sectors = block.chunks_exact_mut(SECTOR_BYTES);
     for (sector, sums) in sectors.zip(sums.chunks_exact(SECTOR_SUMS)) {
         let (body, own) = sector.split_at_mut(SECTOR_BYTES - 4);
-        for (place, sum) in body.chunks_exact_mut(4).zip(sums) {
-            place.copy_from_slice(&sum.to_le_bytes());
+        for (position, sum) in body.chunks_exact_mut(4).zip(sums) {
+            position.copy_from_slice(&sum.to_le_bytes());
         }
         own.copy_from_slice(&crc32c::crc32c(body).to_le_bytes());
     }
@@ -508,8 +508,8 @@ fn decode_sums(block: &[u8; BLOCK_BYTES]) -> Result<Box<[u32; GROUP_BLOCKS]>, us
         if crc32c::crc32c(body).to_le_bytes() != own {
             return Err(index);
         }
-        for (place, sum) in places.iter_mut().zip(body.chunks_exact(4)) {
-            *place = u32::from_le_bytes([sum[0], sum[1], sum[2], sum[3]]);
+        for (position, sum) in places.iter_mut().zip(body.chunks_exact(4)) {
+            *position = u32::from_le_bytes([sum[0], sum[1], sum[2], sum[3]]);
         }
     }
     Ok(sums)

@@ -7,12 +7,12 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use redb::{ReadTransaction, ReadableDatabase, WriteTransaction};
 
-use super::behind::WrittenBehind;
 use super::blocks::{BlockFile, Traffic};
 use super::paths::DatabasePaths;
 use super::schema::{
     ABOUT, ABOUT_CONTENT_BYTES, ABOUT_FORMAT, ABOUT_RESTORE, BUCKETS, FORMAT, RECORDS, ROWS,
 };
+use super::write_behind::WriteBehind;
 use super::{Damage, DiskUse, StoreError};
 use etcd_base::disk::DiskFile;
 use etcd_base::types::RestoreId;
@@ -34,7 +34,7 @@ pub(super) struct Database {
 enum Opening {
     Trusting,
     Verifying,
-    WrittenBehind,
+    WriteBehind,
 }
 
 impl Database {
@@ -81,7 +81,7 @@ impl Database {
         behind: bool,
     ) -> Result<Self, StoreError> {
         let opening = if behind {
-            Opening::WrittenBehind
+            Opening::WriteBehind
         } else {
             Opening::Trusting
         };
@@ -115,8 +115,8 @@ impl Database {
         let mut builder = redb::Builder::new();
         builder.set_cache_size(cache_bytes);
         builder.set_check_integrity_on_open(opening == Opening::Verifying);
-        let redb = match opening == Opening::WrittenBehind {
-            true => builder.create_with_backend(WrittenBehind::new(file).map_err(failed)?),
+        let redb = match opening == Opening::WriteBehind {
+            true => builder.create_with_backend(WriteBehind::new(file).map_err(failed)?),
             false => builder.create_with_backend(file),
         };
         let redb = redb.map_err(|error| StoreError::redb(&path, error.into()))?;

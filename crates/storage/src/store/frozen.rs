@@ -312,7 +312,7 @@ impl Cursor {
 /// that legitimately differs between members.
 #[derive(Default)]
 pub struct Hashing {
-    place: Cursor,
+    position: Cursor,
     hash: u32,
 }
 
@@ -320,12 +320,12 @@ impl Hashing {
     /// Continues for a few milliseconds; returns the hash when it is complete.
     pub fn step(&mut self, frozen: &Frozen) -> Result<Option<u32>, StoreError> {
         let mut bytes = 0;
-        while let Some(bucket) = self.place.bucket(frozen) {
+        while let Some(bucket) = self.position.bucket(frozen) {
             let mut hash = self.hash;
-            if self.place.from.is_empty() {
+            if self.position.from.is_empty() {
                 hash = crc32c::crc32c_append(hash, bucket.as_bytes());
             }
-            let from = &mut self.place.from;
+            let from = &mut self.position.from;
             let ended = frozen.rows_from(bucket, from, Frozen::refuse, &mut |key, value| {
                 if bytes >= STEP_BYTES {
                     return false;
@@ -341,7 +341,7 @@ impl Hashing {
             if !ended {
                 return Ok(None);
             }
-            self.place.next_bucket();
+            self.position.next_bucket();
         }
         Ok(Some(self.hash))
     }
@@ -351,7 +351,7 @@ impl Hashing {
 ///
 /// This happens in steps of a few milliseconds, so no thread is needed while the client receives the previous piece.
 pub struct Snapshot {
-    place: Cursor,
+    position: Cursor,
     file: Builder,
     planned: Option<Layout>,
 }
@@ -359,7 +359,7 @@ pub struct Snapshot {
 impl Default for Snapshot {
     fn default() -> Self {
         Self {
-            place: Cursor::default(),
+            position: Cursor::default(),
             file: Builder::plan(),
             planned: None,
         }
@@ -370,27 +370,28 @@ impl Snapshot {
     /// Continues planning. Returns the exact size of the file, without checksum, once it is known.
     pub fn plan(&mut self, frozen: &Frozen) -> Result<Option<u64>, WriteError<StoreError>> {
         let mut rows = 0;
-        while let Some(bucket) = self.place.bucket(frozen) {
+        while let Some(bucket) = self.position.bucket(frozen) {
             let (file, mut refused) = (&mut self.file, Ok(()));
-            let ended = frozen.sizes_from(bucket, &mut self.place.from, &mut |key, value_bytes| {
-                if rows == STEP_ROWS {
-                    return false;
-                }
-                rows += 1;
-                refused = file.size(key, value_bytes);
-                refused.is_ok()
-            });
+            let ended =
+                frozen.sizes_from(bucket, &mut self.position.from, &mut |key, value_bytes| {
+                    if rows == STEP_ROWS {
+                        return false;
+                    }
+                    rows += 1;
+                    refused = file.size(key, value_bytes);
+                    refused.is_ok()
+                });
             let ended = ended.map_err(WriteError::Source)?;
             refused?;
             if !ended {
                 return Ok(None);
             }
             self.file.end_bucket(bucket)?;
-            self.place.next_bucket();
+            self.position.next_bucket();
         }
         let layout = self.file.end();
         *self = Self {
-            place: Cursor::default(),
+            position: Cursor::default(),
             file: Builder::write(&layout),
             planned: Some(layout),
         };
@@ -399,9 +400,9 @@ impl Snapshot {
 
     /// Returns the next part of the file; empty at the end. Planning must be complete, with the same view.
     pub fn write(&mut self, frozen: &Frozen) -> Result<Vec<u8>, WriteError<StoreError>> {
-        while let Some(bucket) = self.place.bucket(frozen) {
+        while let Some(bucket) = self.position.bucket(frozen) {
             let (file, mut refused) = (&mut self.file, Ok(()));
-            let from = &mut self.place.from;
+            let from = &mut self.position.from;
             let ended = frozen.rows_from(bucket, from, Frozen::replace, &mut |key, value| {
                 if file.written().len() >= STEP_BYTES {
                     return false;
@@ -415,7 +416,7 @@ impl Snapshot {
                 return Ok(std::mem::take(self.file.written()));
             }
             self.file.end_bucket(bucket)?;
-            self.place.next_bucket();
+            self.position.next_bucket();
         }
         if let Some(planned) = self.planned.take() {
             if self.file.end() != planned {

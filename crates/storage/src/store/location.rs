@@ -82,26 +82,28 @@ pub fn remove_link(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
 /// Makes both names lead to the database, which the caller has locked. `snap/db` must not be etcd's. Returns where another
 /// database that had this name is kept.
 pub fn move_into_place(disk: &dyn Disk, member_dir: &Path) -> io::Result<Option<PathBuf>> {
-    let (place, staged) = (database_path(member_dir), staged_path(member_dir));
+    let (position, staged) = (database_path(member_dir), staged_path(member_dir));
     let snap_dir = member_dir.join("snap");
     let mut superseded = None;
     if is_staged(disk, member_dir) {
         let file = follow_links(&staged);
-        if (file.canonicalize()).is_ok_and(|file| place.canonicalize().is_ok_and(|it| it == file)) {
+        if (file.canonicalize())
+            .is_ok_and(|file| position.canonicalize().is_ok_and(|it| it == file))
+        {
             return Ok(None);
         }
         create_dir_all(disk, &snap_dir)?;
-        if is_native(disk, &place) {
-            disk.rename(&place, superseded.insert(member_dir.join(SUPERSEDED)))?;
-        } else if first_block(disk, &place).is_ok_and(|block| bbolt::has_magic(&block)) {
+        if is_native(disk, &position) {
+            disk.rename(&position, superseded.insert(member_dir.join(SUPERSEDED)))?;
+        } else if first_block(disk, &position).is_ok_and(|block| bbolt::has_magic(&block)) {
             return Err(io::Error::other("snap/db is a database of etcd in Go"));
         }
         // A file that somebody has put on another file system stays there.
         let stays = [ErrorKind::CrossesDevices, ErrorKind::ResourceBusy];
-        let moved = (file == staged).then(|| disk.rename(&staged, &place));
+        let moved = (file == staged).then(|| disk.rename(&staged, &position));
         match moved.filter(|moved| !moved.as_ref().is_err_and(|it| stays.contains(&it.kind()))) {
             Some(moved) => moved?,
-            None => disk.symlink(&std::path::absolute(file)?, &place)?,
+            None => disk.symlink(&std::path::absolute(file)?, &position)?,
         }
         disk.sync_dir(&snap_dir)?;
         disk.sync_dir(member_dir)?;
@@ -118,9 +120,9 @@ pub fn move_out_of_place(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
     if is_staged(disk, member_dir) {
         return Ok(());
     }
-    let (place, staged) = (database_path(member_dir), staged_path(member_dir));
-    match follow_links(&place) {
-        file if file == place => disk.rename(&place, &staged)?,
+    let (position, staged) = (database_path(member_dir), staged_path(member_dir));
+    match follow_links(&position) {
+        file if file == position => disk.rename(&position, &staged)?,
         file => disk.symlink(&std::path::absolute(file)?, &staged)?,
     }
     disk.sync_dir(member_dir)

@@ -26,7 +26,6 @@
 //! Deliberately absent: retries, repair, redb's `compact` and savepoints.
 
 mod batch;
-mod behind;
 mod blocks;
 mod change;
 mod checkpoint;
@@ -35,7 +34,6 @@ mod database;
 mod error;
 mod foreign;
 mod frozen;
-mod gathered;
 mod import;
 mod loaded;
 mod location;
@@ -51,6 +49,8 @@ mod successor;
 mod tests;
 mod unfinished;
 mod values;
+mod write_behind;
+mod write_buffer;
 
 pub use blocks::DiskUse;
 pub use change::{Bucket, BucketWrite, Change, Checkpoint, RevisionRow, RowRef};

@@ -62,8 +62,8 @@ impl DatabasePaths {
     /// See [`location::move_into_place`].
     pub(super) fn move_into_place(&mut self) -> Result<Option<PathBuf>, StoreError> {
         let moved = location::move_into_place(&*self.disk, &self.member_dir);
-        let place = location::database_path(&self.member_dir);
-        let superseded = moved.map_err(|error| StoreError::io(&place, error))?;
+        let position = location::database_path(&self.member_dir);
+        let superseded = moved.map_err(|error| StoreError::io(&position, error))?;
         self.path = location::locate(&*self.disk, &self.member_dir);
         self.new_path = with_suffix(&self.path, NEW);
         Ok(superseded)

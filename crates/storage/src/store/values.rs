@@ -402,8 +402,8 @@ impl Shard {
         let Some(at) = self.find(revision) else {
             return;
         };
-        let place = self.first_place.wrapping_add(at as u32);
-        self.forget_place(revision, place);
+        let position = self.first_place.wrapping_add(at as u32);
+        self.forget_place(revision, position);
         let cached = &mut self.queue[at];
         self.bytes -= cached.record.len();
         cached.record = Bytes::new();
@@ -412,20 +412,20 @@ impl Shard {
 
     /// The position of a revision in the queue.
     fn find(&self, revision: Revision) -> Option<usize> {
-        let at = |place: u32| place.wrapping_sub(self.first_place) as usize;
+        let at = |position: u32| position.wrapping_sub(self.first_place) as usize;
         let hash = self.hash_builder.hash_one(revision);
-        let is_it = |&place: &u32| self.queue[at(place)].revision == revision;
-        self.places.find(hash, is_it).map(|&place| at(place))
+        let is_it = |&position: &u32| self.queue[at(position)].revision == revision;
+        self.places.find(hash, is_it).map(|&position| at(position))
     }
 
     fn push(&mut self, cached: Cached) {
         let (first, hash_builder) = (self.first_place, &self.hash_builder);
-        let place = first.wrapping_add(self.queue.len() as u32);
+        let position = first.wrapping_add(self.queue.len() as u32);
         let hash = hash_builder.hash_one(cached.revision);
         self.queue.push_back(cached);
         let queue = &self.queue;
-        self.places.insert_unique(hash, place, |&place| {
-            hash_builder.hash_one(queue[place.wrapping_sub(first) as usize].revision)
+        self.places.insert_unique(hash, position, |&position| {
+            hash_builder.hash_one(queue[position.wrapping_sub(first) as usize].revision)
         });
     }
 
@@ -436,9 +436,9 @@ impl Shard {
         Some(oldest)
     }
 
-    fn forget_place(&mut self, revision: Revision, place: u32) {
+    fn forget_place(&mut self, revision: Revision, position: u32) {
         let hash = self.hash_builder.hash_one(revision);
-        if let Ok(found) = self.places.find_entry(hash, |&other| other == place) {
+        if let Ok(found) = self.places.find_entry(hash, |&other| other == position) {
             found.remove();
         }
     }

@@ -54,7 +54,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Continues after a record read earlier by another decoder of this segment; see [`Decoder::place`].
+    /// Continues after a record read earlier by another decoder of this segment; see [`Decoder::position`].
     pub(super) fn go_to(&mut self, at: u64, crc: u32) {
         (self.at, self.crc) = (at, Some(crc));
         // The head of the segment has already been read.
@@ -62,7 +62,7 @@ impl<'a> Decoder<'a> {
     }
 
     /// Offset after the last record read, and the value of the chain there.
-    pub(super) fn place(&self) -> (u64, u32) {
+    pub(super) fn position(&self) -> (u64, u32) {
         (self.at, self.crc.unwrap_or_default())
     }
 

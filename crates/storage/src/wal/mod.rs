@@ -24,7 +24,6 @@
 
 mod decoder;
 mod error;
-mod follower;
 mod last_block;
 mod log;
 mod reader;
@@ -34,17 +33,18 @@ mod replay;
 mod segment;
 mod segment_reader;
 mod tail;
+mod tailer;
 #[cfg(test)]
 mod tests;
 
 pub use error::WalError;
-pub use follower::LogFollower;
 pub use log::Wal;
 pub use reader::LogReader;
 pub use replay::{
     Decoded, Recovered, decode_segment, exists, metadata, newest_snapshot, read, read_with_end,
     valid_snapshots,
 };
+pub use tailer::LogTailer;
 
 use etcd_base::pb::raftpb::ConfState;
 use etcd_base::types::{ClusterId, MemberId, Origin, RestoreId};

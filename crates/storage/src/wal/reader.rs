@@ -59,12 +59,15 @@ impl LogReader {
     ) -> Result<Vec<Entry>, WalError> {
         let names = segment::list(&*self.disk, &self.dir)?;
         let names = segment::contiguous(&names);
-        let known = self.places.iter().position(|place| place.index == first);
-        let mut place = known
+        let known = self
+            .places
+            .iter()
+            .position(|position| position.index == first);
+        let mut position = known
             .map(|at| self.places.swap_remove(at))
-            .filter(|place| names.contains(&place.segment));
-        let start = match &place {
-            Some(place) => names.iter().position(|name| *name == place.segment),
+            .filter(|position| names.contains(&position.segment));
+        let start = match &position {
+            Some(position) => names.iter().position(|name| *name == position.segment),
             None => names.iter().rposition(|name| name.first_index <= first),
         };
         let mut entries = Vec::new();
@@ -81,8 +84,8 @@ impl LogReader {
             let source = SegmentReader::of_file(&*file).map_err(io_error("read", &path))?;
             let is_last = names.last() == Some(name);
             let mut decoder = Decoder::new(source, path, None, is_last);
-            if let Some(place) = place.take() {
-                decoder.go_to(place.offset, place.crc);
+            if let Some(position) = position.take() {
+                decoder.go_to(position.offset, position.crc);
             }
             while let Some((at, record)) = decoder.next()? {
                 if record.kind != RecordKind::Entry {
@@ -97,7 +100,7 @@ impl LogReader {
                 let is_enough = entry.index == last || bytes >= bytes_max;
                 entries.push(entry);
                 if is_enough {
-                    let (offset, crc) = decoder.place();
+                    let (offset, crc) = decoder.position();
                     self.remember(Position {
                         index: first + entries.len() as u64,
                         segment: *name,
@@ -111,10 +114,10 @@ impl LogReader {
         Ok(entries)
     }
 
-    fn remember(&mut self, place: Position) {
+    fn remember(&mut self, position: Position) {
         if self.places.len() == PLACES_MAX {
             self.places.remove(0);
         }
-        self.places.push(place);
+        self.places.push(position);
     }
 }

@@ -251,15 +251,15 @@ impl Replay {
             self.start_term = (index == start).then_some(entry.term);
             return Ok(());
         }
-        let place = usize::try_from(index - start - 1).unwrap_or(usize::MAX);
-        if place > self.entries.len() {
+        let position = usize::try_from(index - start - 1).unwrap_or(usize::MAX);
+        if position > self.entries.len() {
             let last = start.saturating_add(self.entries.len() as u64);
             return Err(format!(
                 "entry {index} follows entry {last}: the entries in between are missing"
             ));
         }
         // Entries of a new leader replace uncommitted ones.
-        self.entries.truncate(place);
+        self.entries.truncate(position);
         self.entries.push(entry);
         Ok(())
     }

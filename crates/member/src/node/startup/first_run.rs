@@ -11,7 +11,7 @@ use http::Response;
 
 use crate::node::error::{StartError, failed};
 use crate::node::settings::{Identity, Settings};
-use crate::node::startup::beginning::FOUNDING_TERM;
+use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
 use crate::node::startup::open::Opened;
 use crate::peer;
 use etcd_base::types::{MemberId, RestoreId};
@@ -27,16 +27,16 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 pub(crate) fn check(
     opened: &Opened,
     settings: &Settings,
-    way_back: &str,
+    downgrade: &str,
 ) -> Result<(), StartError> {
     let own = &opened.identity;
     let is_restored = own.restore_id.is_some_and(RestoreId::is_of_snapshot);
-    let is_first_run = opened.restored.hard_state.term <= FOUNDING_TERM;
+    let is_first_run = opened.restored.hard_state.term <= BOOTSTRAP_TERM;
     let others = opened.known_members.members();
     let others = others.filter(|member| member.id != own.member_id.0);
     let urls = others.flat_map(|member| &member.peer_urls);
     let urls: Vec<_> = urls.flat_map(|url| Url::parse(url)).collect();
-    if !is_restored || !is_first_run || settings.beginning.is_some() || urls.is_empty() {
+    if !is_restored || !is_first_run || settings.bootstrap.is_some() || urls.is_empty() {
         return Ok(());
     }
     let http = HttpClient::new(settings.http.clone());
@@ -59,7 +59,7 @@ pub(crate) fn check(
     match answers.map_err(failed)?.into_iter().flatten().next() {
         None => Ok(()),
         Some(url) => Err(StartError::Refused(format!(
-            "the cluster of member {} goes on at {url} with other data than the restored snapshot: {way_back}",
+            "the cluster of member {} goes on at {url} with other data than the restored snapshot: {downgrade}",
             own.member_id
         ))),
     }

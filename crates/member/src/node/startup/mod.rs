@@ -1,6 +1,6 @@
 //! From a data directory to a running member.
 
-pub(crate) mod beginning;
+pub(crate) mod bootstrap;
 pub(crate) mod first_run;
 pub(crate) mod foreign_data;
 pub(crate) mod index;

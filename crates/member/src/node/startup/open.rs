@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use crate::node::error::{StartError, failed};
 use crate::node::settings::{Identity, Settings};
-use crate::node::startup::beginning::{FOUNDING_TERM, force_new_cluster, founders, removed};
+use crate::node::startup::bootstrap::{BOOTSTRAP_TERM, force_new_cluster, founders, removed};
 use crate::node::startup::foreign_data::refuse_others_data;
 use crate::node::startup::lines;
 use crate::node::startup::state::{State, finish_install};
@@ -66,19 +66,19 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
     let (mut wal, mut recovered, at) = open_log(disk, settings, database)?;
     let metadata = recovered.metadata;
     // A member stopped before its founding entries were committed starts over.
-    let newcomer = settings.beginning.as_ref().filter(|_| {
+    let newcomer = settings.bootstrap.as_ref().filter(|_| {
         let is_unused = at.index == 0 && recovered.hard_state.commit == 0;
         found.is_none() && is_unused
     });
-    if let Some(beginning) = newcomer {
+    if let Some(bootstrap) = newcomer {
         let whose = |log: Metadata| (log.node_id, log.cluster_id);
-        if whose(metadata) != whose(beginning.metadata()) {
+        if whose(metadata) != whose(bootstrap.metadata()) {
             return Err(StartError::Refused(format!(
                 "the log in {} was created for a different --initial-cluster and never used: remove it",
                 settings.wal_dir.display()
             )));
         }
-        (recovered.hard_state, recovered.entries) = beginning.write(&mut wal)?;
+        (recovered.hard_state, recovered.entries) = bootstrap.write(&mut wal)?;
     }
     let (store, loaded) = match found {
         Some(found) => found,
@@ -120,8 +120,8 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
         let commit_index = recovered.hard_state.commit;
         lines::member_starting(&metadata, newcomer.is_some(), commit_index);
     }
-    if let Some(beginning) = newcomer {
-        known_members = beginning.members.iter().cloned().collect();
+    if let Some(bootstrap) = newcomer {
+        known_members = bootstrap.members.iter().cloned().collect();
     } else if loaded.applied_index > 0 {
         known_members.clone_from(&published.membership);
     }
@@ -269,8 +269,8 @@ fn open_log(
         let parent = etcd_base::disk::parent_of(dir);
         create_dir_all(&**disk, parent)
             .map_err(|error| failed(format!("create {}: {error}", parent.display())))?;
-        let metadata = match &settings.beginning {
-            Some(beginning) => beginning.metadata(),
+        let metadata = match &settings.bootstrap {
+            Some(bootstrap) => bootstrap.metadata(),
             None => return Err(failed(format!("there is no log in {}", dir.display()))),
         };
         let wal = Wal::create(disk.clone(), dir, metadata, options).map_err(failed)?;
@@ -302,7 +302,7 @@ fn open_log(
         .is_some_and(RestoreId::is_of_snapshot);
     // Once the member has run, a release that knew no restore IDs may have replaced the database by the leader's. One that has
     // joined and heard of nobody yet has no term at all.
-    let is_unused = recovered.hard_state.term == FOUNDING_TERM;
+    let is_unused = recovered.hard_state.term == BOOTSTRAP_TERM;
     if database.is_some() && restore_id.is_none() && is_of_restore && is_unused {
         return Err(do_not_match(settings));
     }

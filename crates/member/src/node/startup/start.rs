@@ -10,11 +10,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::node::answers::answers;
 use crate::node::backups::Backups;
 use crate::node::clock::{Clock, Timed};
-use crate::node::duties::inbox::Inbox;
-use crate::node::duties::{
-    backup_reports, corruption, lease_clock, promotion, snapshot_receiver, snapshot_sender, space,
-    tasks, versions,
-};
 use crate::node::error::{Failure, StartError, failed};
 use crate::node::handle::NodeHandle;
 use crate::node::messages::RaftInput;
@@ -25,8 +20,13 @@ use crate::node::reads::read_pool::ReadPool;
 use crate::node::request_id::RequestIds;
 use crate::node::settings::{Identity, Settings};
 use crate::node::shared::Shared;
-use crate::node::startup::beginning::FOUNDING_TERM;
+use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
 use crate::node::startup::{first_run, open};
+use crate::node::tasks::inbox::Inbox;
+use crate::node::tasks::{
+    background, backup_reports, corruption, lease_clock, promotion, snapshot_receiver,
+    snapshot_sender, space, versions,
+};
 use crate::node::threads::apply::ApplyLoop;
 use crate::node::threads::apply::status::ApplyStatus;
 use crate::node::threads::checkpoint::CheckpointLoop;
@@ -62,7 +62,7 @@ pub struct Running {
     pub removed: watch::Receiver<bool>,
     /// Requests to send clients to other members, because this one is about to be removed. Each is to be answered when
     /// their calls have ended.
-    pub farewells: mpsc::Receiver<oneshot::Sender<()>>,
+    pub drains: mpsc::Receiver<oneshot::Sender<()>>,
     threads: Vec<JoinHandle<()>>,
     /// Background tasks that have not been started.
     tasks: Vec<BoxFuture<'static, ()>>,
@@ -73,8 +73,8 @@ pub struct Running {
 pub fn start(settings: Settings) -> Result<Running, StartError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let opened = open::open(&disk, &settings)?;
-    let way_back = way_back(&settings);
-    first_run::check(&opened, &settings, &way_back)?;
+    let downgrade = downgrade(&settings);
+    first_run::check(&opened, &settings, &downgrade)?;
     let (raft_sender, raft_inbox) = queue(RAFT_INBOX);
     let (effect_sender, effects) = mpsc::unbounded_channel();
     let (answer_sender, answers) = answers().map_err(failed)?;
@@ -82,7 +82,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     let (snapshots_wanted_sender, snapshots_wanted) = mpsc::unbounded_channel();
     let (snapshots_incoming_sender, snapshots_incoming) = mpsc::channel(1);
 
-    let (farewell_sender, farewells) = mpsc::channel(1);
+    let (drain_sender, drains) = mpsc::channel(1);
     let identity = opened.identity;
     let unix_milliseconds = jiff::Timestamp::now().as_millisecond() as u64;
     let hard_state = opened.restored.hard_state.clone();
@@ -99,13 +99,13 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     let removed = watch::Sender::new(state.membership.is_removed(identity.member_id));
     let inbox = Inbox {
         raft: raft_sender.clone(),
-        is_new: AtomicBool::new(hard_state.term <= FOUNDING_TERM),
+        is_new: AtomicBool::new(hard_state.term <= BOOTSTRAP_TERM),
         replayed_index: hard_state.commit,
         removed: removed.clone(),
         raft_status: raft_status.clone(),
         published: published.clone(),
         failures: failure_sender.clone(),
-        way_back,
+        downgrade,
         snapshots: snapshots_incoming_sender,
     };
     let peers = Peers::new(peer_settings(&settings, &identity), Arc::new(inbox));
@@ -130,7 +130,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         passwords: Passwords::new(settings.logins.bcrypt_cost),
         leases: Timed::new(clock, Expiry::of(machine.leases())),
         tokens: Timed::new(clock, Tokens::new(token_ttl_milliseconds)),
-        farewells: farewell_sender,
+        drains: drain_sender,
         raft_status,
         wal_status: WalStatus::default(),
         checkpoint_status: CheckpointStatus::new(state.applied_index),
@@ -141,14 +141,14 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     let reader = LogReader::new(disk.clone(), &shared.settings.wal_dir);
     let (fetch_sender, fetches) = queue(FETCH_QUEUE);
     let (checkpoint, checkpoints) = CheckpointLoop::new(disk, opened.store, shared.clone());
-    let (apply, (apply_sender, shortcut)) = ApplyLoop::new(
+    let (apply, apply_sender) = ApplyLoop::new(
         (opened.state, opened.snapshot_index),
         checkpoints,
         effect_sender,
         answer_sender,
         shared.clone(),
     );
-    let (wal, writes) = WalLoop::new(opened.wal, (apply_sender.clone(), shortcut), shared.clone());
+    let (wal, writes) = WalLoop::new(opened.wal, apply_sender.clone(), shared.clone());
     let raft = RaftLoop::new(
         driver,
         raft_inbox,
@@ -176,7 +176,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     let node = NodeHandle::new(shared, apply_sender);
     let mut tasks: Vec<BoxFuture<'static, ()>> = vec![
         Box::pin(answers.deliver()),
-        Box::pin(tasks::follow_effects(
+        Box::pin(background::follow_effects(
             node.clone(),
             effects,
             removed.clone(),
@@ -193,7 +193,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         handle: node,
         failures,
         removed: removed.subscribe(),
-        farewells,
+        drains,
         threads,
         tasks,
     })
@@ -215,7 +215,7 @@ fn chosen_tasks(node: &NodeHandle) -> Vec<BoxFuture<'static, ()>> {
     let shared = &node.shared;
     let mut tasks: Vec<BoxFuture<'static, ()>> = Vec::new();
     if shared.settings.hurries_first_election {
-        tasks.push(Box::pin(tasks::hurry_first_election(shared.clone())));
+        tasks.push(Box::pin(background::hurry_first_election(shared.clone())));
     }
     if let Some(quota_bytes) = shared.settings.quota_bytes {
         tasks.push(Box::pin(space::keep(node.clone(), quota_bytes)));
@@ -230,13 +230,16 @@ fn chosen_tasks(node: &NodeHandle) -> Vec<BoxFuture<'static, ()>> {
         tasks.push(Box::pin(checking));
     }
     if let Some(mode) = shared.settings.auto_compaction {
-        tasks.push(Box::pin(tasks::compact_automatically(node.clone(), mode)));
+        tasks.push(Box::pin(background::compact_automatically(
+            node.clone(),
+            mode,
+        )));
     }
     tasks
 }
 
 /// What to do about a member whose data does not belong to its cluster.
-fn way_back(settings: &Settings) -> String {
+fn downgrade(settings: &Settings) -> String {
     format!(
         "to bring it back, move {} away, run etcdctl member replace {name} {name} --peer-urls={}, and start it with the \
          settings which that prints; to restore the whole cluster instead, stop all members first, then restore the same \
@@ -261,10 +264,10 @@ impl Running {
         let node = self.handle.clone();
         async move {
             let settings = &node.shared.settings;
-            if settings.corruption_checks.initial && settings.beginning.is_none() {
+            if settings.corruption_checks.initial && settings.bootstrap.is_none() {
                 corruption::check_before_serving(&node).await?;
             }
-            tasks::publish_attributes(&node).await;
+            background::publish_attributes(&node).await;
             Ok(())
         }
     }

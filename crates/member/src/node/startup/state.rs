@@ -233,8 +233,8 @@ mod tests {
     use futures_util::{StreamExt, stream};
 
     use super::*;
-    use crate::node::duties::{snapshot_receiver, snapshot_sender};
-    use crate::node::{Beginning, Running, WatchStream, open, start};
+    use crate::node::tasks::{snapshot_receiver, snapshot_sender};
+    use crate::node::{Bootstrap, Running, WatchStream, open, start};
     use crate::peer::{SnapshotBody, SnapshotRefused};
     use crate::test_support::{put, runtime, settings};
     use etcd_base::disk::{Fault, RealDisk, SimulatedDisk};
@@ -270,7 +270,7 @@ mod tests {
     async fn prepare(leader: &Running, follower: &Running) -> (Message, SnapshotBody) {
         let prepared = snapshot_sender::prepare(&leader.handle).await.unwrap();
         let shared = &follower.handle.shared;
-        let members = &shared.settings.beginning.as_ref().unwrap().members;
+        let members = &shared.settings.bootstrap.as_ref().unwrap().members;
         let voters: Vec<_> = members.iter().map(|member| member.id).collect();
         let to = shared.identity.member_id.0;
         let from = voters.iter().copied().find(|id| *id != to).unwrap();
@@ -397,7 +397,7 @@ mod tests {
         let (two, three) = (member("two"), member("three"));
         let follower_settings = Settings {
             name: "two".to_owned(),
-            beginning: Some(Beginning::found(MemberId(two.id), vec![two, three])),
+            bootstrap: Some(Bootstrap::new_cluster(MemberId(two.id), vec![two, three])),
             value_cache_bytes_max: 0,
             ..settings(directories[1].path())
         };

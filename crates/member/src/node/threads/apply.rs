@@ -9,13 +9,12 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use flume::RecvTimeoutError;
-use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::node::answers::AnswerSender;
 use crate::node::error::NodeError;
 use crate::node::messages::{
-    Answers, ApplyInput, CheckpointInput, CheckpointTask, Committed, RaftInput, Then, Waiter,
+    Answers, ApplyInput, CheckpointInput, CheckpointTask, RaftInput, Then, Waiter,
 };
 use crate::node::queue::{Receiver, Sender, queue};
 use crate::node::shared::Shared;
@@ -52,28 +51,8 @@ const CHECKPOINT_RETRY: Duration = Duration::from_millis(1);
 const PRUNE_KEYS_MAX: usize = 500;
 
 pub(crate) struct ApplyLoop {
-    applier: Arc<Mutex<Applier>>,
+    applier: Applier,
     input: Receiver<ApplyInput>,
-}
-
-/// Applies an entry on the thread that has just committed it, which saves a lone client the way to another thread.
-pub(crate) struct Shortcut(Arc<Mutex<Applier>>);
-
-impl Shortcut {
-    /// Returns what is left to the `apply` thread: everything but a single entry whose turn it is, or an empty batch if a
-    /// checkpoint is due.
-    pub(crate) fn apply(&self, entries: Committed) -> Result<Option<Committed>, Fatal> {
-        let Some(mut applier) = self.0.try_lock() else {
-            return Ok(Some(entries));
-        };
-        // Others may still be in the queue, or on their way from there.
-        let next = applier.machine.applied_index() + 1;
-        if !matches!(&entries[..], [(entry, _)] if entry.index == next) {
-            return Ok(Some(entries));
-        }
-        applier.apply_batch(entries)?;
-        Ok(applier.is_checkpoint_due().then(Committed::new))
-    }
 }
 
 /// The state, and everything that follows from a change to it.
@@ -119,7 +98,7 @@ impl ApplyLoop {
         effects: mpsc::UnboundedSender<Effect>,
         answers: AnswerSender,
         shared: Arc<Shared>,
-    ) -> (Self, (Sender<ApplyInput>, Shortcut)) {
+    ) -> (Self, Sender<ApplyInput>) {
         let (sender, input) = queue(INPUTS_MAX);
         let mut applier = Applier {
             checkpoint: CheckpointDue::new(state.machine.applied_index(), snapshot_index),
@@ -133,28 +112,27 @@ impl ApplyLoop {
             shared,
         };
         applier.resume_compaction(state.unfinished_compaction);
-        let applier = Arc::new(Mutex::new(applier));
-        let shortcut = Shortcut(applier.clone());
-        (Self { applier, input }, (sender, shortcut))
+        (Self { applier, input }, sender)
     }
 
     /// Runs until told to stop, then hands over the last checkpoint.
     pub(crate) fn run(self) -> Result<(), BoxError> {
+        let Self {
+            mut applier,
+            input: inputs,
+        } = self;
         let mut next_timer = Instant::now() + TIMER;
         loop {
-            let applier = self.applier.lock();
             let held_up = applier.checkpoints.is_full() && applier.is_checkpoint_due();
             // Removed history is also written by checkpoints.
             let next_step = applier.compactions.next_step().filter(|_| !held_up);
-            drop(applier);
             let input = match (next_step, held_up) {
-                (_, true) => self.input.recv_timeout(CHECKPOINT_RETRY),
-                (Some(at), false) => self.input.recv_deadline(at.min(next_timer)),
-                (None, false) => self.input.recv_deadline(next_timer),
+                (_, true) => inputs.recv_timeout(CHECKPOINT_RETRY),
+                (Some(at), false) => inputs.recv_deadline(at.min(next_timer)),
+                (None, false) => inputs.recv_deadline(next_timer),
             };
-            let mut applier = self.applier.lock();
             let go_on = match input {
-                Ok(input) => applier.round(input, &self.input)?,
+                Ok(input) => applier.round(input, &inputs)?,
                 Err(error) => error == RecvTimeoutError::Timeout,
             };
             if !go_on {
@@ -174,7 +152,6 @@ impl ApplyLoop {
                 .rounds
                 .fetch_add(1, Ordering::Relaxed);
         }
-        let mut applier = self.applier.lock();
         applier.send_checkpoint();
         applier.shared.watches.0.stop();
         Ok(())

@@ -13,7 +13,6 @@ use flume::RecvTimeoutError;
 use crate::node::messages::{ApplyInput, WalTask};
 use crate::node::queue::{Receiver, Sender, queue};
 use crate::node::shared::Shared;
-use crate::node::threads::apply::Shortcut;
 use crate::node::threads::wal::commits::Commits;
 use etcd_base::failpoint;
 use etcd_base::types::BoxError;
@@ -35,7 +34,6 @@ pub(crate) struct WalLoop {
     tasks: Receiver<WalTask>,
     commits: Arc<Commits>,
     apply: Sender<ApplyInput>,
-    shortcut: Shortcut,
     shared: Arc<Shared>,
     /// Deletes segments that are no longer needed.
     purge: Option<JoinHandle<()>>,
@@ -44,7 +42,7 @@ pub(crate) struct WalLoop {
 impl WalLoop {
     pub(crate) fn new(
         wal: Wal,
-        (apply, shortcut): (Sender<ApplyInput>, Shortcut),
+        apply: Sender<ApplyInput>,
         shared: Arc<Shared>,
     ) -> (Self, (Sender<WalTask>, Arc<Commits>)) {
         let (sender, tasks) = queue(TASKS_MAX);
@@ -54,7 +52,6 @@ impl WalLoop {
             tasks,
             commits: commits.clone(),
             apply,
-            shortcut,
             shared,
             purge: None,
         };
@@ -153,11 +150,9 @@ impl WalLoop {
             let is_all = count == 1 && commits.is_some();
             if let Some((last, entries)) = commits {
                 // Raft must know of a write before a client can know of its result, and may pass on entries of later writes
-                // only behind these.
+                // only after these.
                 status.persisted.store(last, Ordering::Release);
-                if let Some(entries) = self.shortcut.apply(entries)? {
-                    let _ = self.apply.send(ApplyInput::Entries(entries));
-                }
+                let _ = self.apply.send(ApplyInput::Entries(entries));
             }
             status.persisted.store(ready, Ordering::Release);
             // Not by way of the raft thread, since the leader's clients wait for them.

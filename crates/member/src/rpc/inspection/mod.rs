@@ -3,12 +3,9 @@
 //! It answers from this member's state and tells callers nothing that they could not read otherwise. Whatever takes more than
 //! a moment is done in steps on the threads for long reads.
 
-mod judge;
 mod leases;
-mod notes;
 mod revision_at;
 mod revision_search;
-mod times;
 
 use std::time::{Duration, Instant};
 
@@ -26,8 +23,6 @@ use etcd_base::pb::inspectpb::{
 };
 use etcd_core::auth::{Access, Caller, Right};
 use etcd_core::mvcc::Visible;
-pub use judge::Judge;
-pub(super) use notes::Notes;
 
 /// After this time a search responds with what it has found so far.
 const SEARCH_TIME: Duration = Duration::from_millis(50);
@@ -108,7 +103,7 @@ impl Server {
         let mut response = versions.await?.map_err(status::of)?;
         let revision = view.mvcc.revision();
         for version in &mut response.versions {
-            version.time = self.notes.time_of(version.revision, revision);
+            version.time = self.sampler.time_of(version.revision, revision);
         }
         Ok(HistoryResponse {
             header: self.header_at(revision),
@@ -139,7 +134,7 @@ impl Server {
             quota: unsigned(self.limits.quota_bytes.unwrap_or(0)),
             usage: Some(usage),
             compact_revision,
-            compact_time: self.notes.time_of(compact_revision, view.mvcc.revision()),
+            compact_time: self.sampler.time_of(compact_revision, view.mvcc.revision()),
             largest,
         })
     }
@@ -182,14 +177,14 @@ impl Server {
         _: OverviewRequest,
     ) -> Result<OverviewResponse, Status> {
         let caller = self.visitor(context).await?;
-        let Some(judge) = self.judge.get() else {
+        let Some(diagnose) = self.diagnose.get() else {
             return Err(Status::unimplemented(
                 "etcdserver: nobody judges the cluster here",
             ));
         };
         let auth = self.node.view().auth.clone();
         let sees_keys = auth.check(&caller, Access::Read, ALL_KEYS, ALL_KEYS);
-        let response = judge(sees_keys.is_ok()).await;
+        let response = diagnose(sees_keys.is_ok()).await;
         let header = self.header();
         Ok(OverviewResponse { header, ..response })
     }
@@ -200,7 +195,7 @@ impl Server {
         request: SamplesRequest,
     ) -> Result<SamplesResponse, Status> {
         self.visitor(context).await?;
-        let samples = self.notes.samples(request.after);
+        let samples = self.sampler.samples(request.after);
         Ok(SamplesResponse { samples })
     }
 

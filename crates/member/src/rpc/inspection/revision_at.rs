@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tonic::Status;
 
-use super::notes;
 use super::revision_search::RevisionSearch;
 use crate::node::LongRead;
+use crate::rpc::sampler;
 use crate::rpc::server::Server;
 use crate::rpc::status;
 use crate::rpc::wire::Context;
@@ -37,9 +37,9 @@ impl Server {
         }
         // A member that lags would take its own past for the present.
         self.node.read_index().await?;
-        let mut moments = self.notes.moments();
+        let mut marks = self.sampler.marks();
         let view = self.node.view();
-        moments.push(notes::present(&view));
+        marks.push(sampler::present(&view));
         for span in &request.spans {
             view.auth
                 .check(&caller, Access::Read, &span.key, &span.range_end)
@@ -47,7 +47,7 @@ impl Server {
         }
         let read = self.node.begin_read(context.remote).await?;
         let mut search =
-            RevisionSearch::new(view.mvcc.clone(), request, &moments).map_err(status::of)?;
+            RevisionSearch::new(view.mvcc.clone(), request, &marks).map_err(status::of)?;
         let mut has_more = Ok(true);
         while has_more.map_err(status::of)? {
             (has_more, search) = read.step(move |_| (search.read_history(), search)).await?;

@@ -13,7 +13,7 @@ use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
 
-use super::times::Moment;
+use crate::rpc::revision_times::RevisionTime;
 use etcd_base::pb::KeyValue;
 use etcd_base::pb::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, request_op,
@@ -81,9 +81,9 @@ pub(super) struct RevisionSearch {
     spans: Vec<KeySpan>,
     time: i64,
     /// Changes up to the first are earlier than the time, those after the last are later.
-    window: Vec<Moment>,
+    window: Vec<RevisionTime>,
     /// The moment after which the log is read.
-    logged_from: Moment,
+    logged_from: RevisionTime,
     /// The span whose history is being read, and the next revision there.
     cursor: (usize, i64),
     /// The revision up to which `witnesses` is complete.
@@ -101,18 +101,18 @@ pub(super) struct RevisionSearch {
 }
 
 impl RevisionSearch {
-    /// `moments` are in order, and the last one is that of the view.
+    /// `marks` are in order, and the last one is that of the view.
     pub(super) fn new(
         view: View,
         request: RevisionAtRequest,
-        moments: &[Moment],
+        marks: &[RevisionTime],
     ) -> Result<Self, MvccError> {
-        let window = window(moments, request.time);
+        let window = window(marks, request.time);
         let end = window[window.len() - 1];
         if view.compact_revision() > end.revision {
             return Err(MvccError::Compacted);
         }
-        let logged_from = window.iter().find(|moment| moment.index != 0);
+        let logged_from = window.iter().find(|mark| mark.index != 0);
         let logged_from = logged_from.copied().unwrap_or(end);
         let mut search = Self {
             view,
@@ -374,32 +374,30 @@ impl RevisionSearch {
     fn noted_bounds(&self, revision: i64) -> UndecidedChange {
         let at = self.window.partition_point(|it| it.revision < revision);
         let (before, after) = self.window.split_at(at);
-        let earliest = before.iter().rev().find(|moment| moment.time != 0);
+        let earliest = before.iter().rev().find(|mark| mark.time != 0);
         UndecidedChange {
             revision,
-            earliest: earliest.map_or(0, |moment| moment.time),
+            earliest: earliest.map_or(0, |mark| mark.time),
             latest: after.iter().find_map(upper_bound).unwrap_or(UNBOUNDED),
         }
     }
 }
 
 /// The time by which a moment's revision existed.
-fn upper_bound(moment: &Moment) -> Option<i64> {
-    [moment.time, moment.observed]
-        .into_iter()
-        .find(|it| *it != 0)
+fn upper_bound(mark: &RevisionTime) -> Option<i64> {
+    [mark.time, mark.observed].into_iter().find(|it| *it != 0)
 }
 
 /// The moments around a time; never empty. If the clock was set back, it spans every pass over that time.
-fn window(moments: &[Moment], time: i64) -> Vec<Moment> {
-    let empty_store = Moment {
+fn window(marks: &[RevisionTime], time: i64) -> Vec<RevisionTime> {
+    let empty_store = RevisionTime {
         revision: 1,
-        ..Moment::default()
+        ..RevisionTime::default()
     };
-    let all = [&[empty_store], moments].concat();
+    let all = [&[empty_store], marks].concat();
     let from = time.saturating_sub(MARGIN_MILLISECONDS);
     let until = time.saturating_add(MARGIN_MILLISECONDS);
-    let is_before = |moment: &Moment| upper_bound(moment).is_none_or(|it| it < from);
+    let is_before = |mark: &RevisionTime| upper_bound(mark).is_none_or(|it| it < from);
     let before = &all[..all.iter().take_while(|it| is_before(it)).count()];
     let start = before.iter().rposition(|it| upper_bound(it).is_some());
     let start = start.unwrap_or(0);
@@ -434,7 +432,7 @@ mod tests {
     struct Past {
         mvcc: Mvcc,
         log: Vec<Request>,
-        moments: Vec<Moment>,
+        marks: Vec<RevisionTime>,
         changes: Vec<(i64, i64)>,
         now: i64,
     }
@@ -445,7 +443,7 @@ mod tests {
             let mut past = Self {
                 mvcc: Mvcc::new(Values::new(None, 1, 0)),
                 log: Vec::new(),
-                moments: Vec::new(),
+                marks: Vec::new(),
                 changes: Vec::new(),
                 now: START,
             };
@@ -536,7 +534,7 @@ mod tests {
         /// The log begins at index 2.
         fn note(&mut self) {
             let last = self.log.last();
-            self.moments.push(Moment {
+            self.marks.push(RevisionTime {
                 revision: self.mvcc.revision(),
                 time: last.map_or(0, |it| it.header.time_milliseconds as i64),
                 index: self.log.len() as u64 + 1,
@@ -551,7 +549,7 @@ mod tests {
             };
             let spans = vec![span("/a/0", ""), span("/a/1", "/a0")];
             let request = RevisionAtRequest { spans, time };
-            let mut search = RevisionSearch::new(self.mvcc.view(), request, &self.moments)?;
+            let mut search = RevisionSearch::new(self.mvcc.view(), request, &self.marks)?;
             while search.read_history()? {}
             while has_log && let Some(index) = search.next_index() {
                 search.read_entry(Some(self.log[index as usize - 2].clone()));
@@ -570,8 +568,8 @@ mod tests {
                 let revision = random.random_range(1..=past.mvcc.revision());
                 past.mvcc.compact(revision).unwrap();
             }
-            let forgotten = random.random_range(0..past.moments.len().min(3));
-            past.moments.drain(..forgotten);
+            let forgotten = random.random_range(0..past.marks.len().min(3));
+            past.marks.drain(..forgotten);
             for _ in 0..20 {
                 let time = random.random_range(START - 2000..past.now + 2000);
                 let found = match past.search(time, random.random_bool(0.8)) {

@@ -2,10 +2,10 @@
 
 mod damage;
 mod faults;
-mod follower;
 mod interchange;
 mod power_cuts;
 mod reader;
+mod tailer;
 mod use_cases;
 
 use std::path::{Path, PathBuf};

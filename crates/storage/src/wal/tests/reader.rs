@@ -26,18 +26,18 @@ fn old_entries_are_read_in_stretches_by_several_at_once() {
     let (_wal, kept) = written(&disk);
     let mut reader = LogReader::new(shared(&disk), dir());
     let mut followers = [Vec::new(), kept[..100].to_vec()];
-    while followers.iter().any(|follower| follower.len() < kept.len()) {
-        for follower in &mut followers {
-            let Some(next) = kept.get(follower.len()) else {
+    while followers.iter().any(|tailer| tailer.len() < kept.len()) {
+        for tailer in &mut followers {
+            let Some(next) = kept.get(tailer.len()) else {
                 continue;
             };
             let last = kept.iter().rfind(|entry| entry.term == next.term).unwrap();
             let read = reader.read(next.index, last.index, next.term, 500).unwrap();
             assert!((1..=10).contains(&read.len()), "{} entries", read.len());
-            follower.extend(read);
+            tailer.extend(read);
         }
     }
-    assert!(followers.iter().all(|follower| *follower == kept));
+    assert!(followers.iter().all(|tailer| *tailer == kept));
 }
 
 #[test]

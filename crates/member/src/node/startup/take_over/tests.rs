@@ -55,7 +55,7 @@ fn member_settings(directory: &Path, name: &str) -> Settings {
             true => wal_dir,
             false => own.wal_dir.clone(),
         },
-        beginning: None,
+        bootstrap: None,
         drops_v2_keys: true,
         wal_segment_bytes: 64_000_000,
         ..own
@@ -537,7 +537,7 @@ fn no_interruption_of_a_take_over_is_more_than_a_delay() {
     );
     let member = simulated(directory.path());
     let settings = Settings {
-        beginning: None,
+        bootstrap: None,
         drops_v2_keys: true,
         ..settings(Path::new("/data"))
     };

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 
-use crate::node::duties::versions;
 use crate::node::error::NodeError;
 use crate::node::handle::NodeHandle;
 use crate::node::messages::RaftInput;
 use crate::node::settings::AutoCompaction;
 use crate::node::shared::Shared;
 use crate::node::startup::lines;
+use crate::node::tasks::versions;
 use crate::node::threads::raft::status::Role;
 use etcd_base::pb::etcdserverpb::CompactionRequest;
 use etcd_base::pb::membershippb::{Attributes, ClusterMemberAttrSetRequest};
@@ -30,7 +30,7 @@ const HURRY_PEERS_MIN: usize = 2;
 /// Delay while the log rejects proposals until more entries are applied.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(10);
 /// Time for which a removed member continues to run, as in etcd.
-const FAREWELL: Duration = Duration::from_secs(1);
+const DRAIN: Duration = Duration::from_secs(1);
 /// Number of revision samples per period of a periodic compaction.
 const SAMPLES_PER_PERIOD: u32 = 10;
 
@@ -113,7 +113,7 @@ pub(crate) async fn follow_effects(
                     // Until then it helps the other members to commit the change.
                     let removed = removed.clone();
                     tokio::spawn(async move {
-                        tokio::time::sleep(FAREWELL).await;
+                        tokio::time::sleep(DRAIN).await;
                         removed.send_replace(true);
                     });
                 }

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::times::{Moment, Times, Unwritten};
+use super::revision_times::{RevisionTime, Times, Unwritten};
 use crate::node::NodeHandle;
 use etcd_base::disk::{Access, Disk, DiskFile, RealDisk};
 use etcd_base::pb::inspectpb::Sample;
@@ -24,26 +24,21 @@ const SAMPLES_MAX: usize = 120;
 const FILE: &str = "times";
 
 #[derive(Default)]
-pub(in crate::rpc) struct Notes(Mutex<Noted>);
+pub(super) struct Sampler(Mutex<Samples>);
 
 #[derive(Default)]
-struct Noted {
-    samples: VecDeque<(Sample, Moment)>,
+struct Samples {
+    samples: VecDeque<(Sample, RevisionTime)>,
     times: Times,
 }
 
-impl Notes {
+impl Sampler {
     /// Takes notes until `end`. `member_dir` has what a restart must not forget.
-    pub(in crate::rpc) async fn keep(
-        &self,
-        node: &NodeHandle,
-        member_dir: &Path,
-        end: &CancellationToken,
-    ) {
+    pub(super) async fn keep(&self, node: &NodeHandle, member_dir: &Path, end: &CancellationToken) {
         let counted = || {
             let all = metrics::global();
-            let moment = present(&node.view());
-            (all.grpc.unary_started(), moment, all.wal_fsync.snapshot())
+            let mark = present(&node.view());
+            (all.grpc.unary_started(), mark, all.wal_fsync.snapshot())
         };
         let path = member_dir.join(FILE);
         let forgets = |error: io::Error| {
@@ -106,27 +101,27 @@ impl Notes {
 
     /// When a revision was written, in milliseconds since 1970; 0 if that is no longer known. `latest` is the current one.
     pub(super) fn time_of(&self, revision: i64, latest: i64) -> i64 {
-        let now = Moment {
+        let now = RevisionTime {
             revision: latest,
             time: now_milliseconds(),
-            ..Moment::default()
+            ..RevisionTime::default()
         };
         self.0.lock().time_of(revision, now)
     }
 
     /// All moments that are noted, in order.
-    pub(super) fn moments(&self) -> Vec<Moment> {
+    pub(super) fn marks(&self) -> Vec<RevisionTime> {
         let noted = self.0.lock();
-        let samples = noted.samples.iter().map(|(_, moment)| *moment);
-        let mut moments: Vec<_> = noted.times.iter().chain(samples).collect();
-        moments.sort_by_key(|moment| (moment.revision, moment.index));
-        moments
+        let samples = noted.samples.iter().map(|(_, mark)| *mark);
+        let mut marks: Vec<_> = noted.times.iter().chain(samples).collect();
+        marks.sort_by_key(|mark| (mark.revision, mark.index));
+        marks
     }
 }
 
 /// The moment of a view that was just taken.
-pub(super) fn present(view: &Published) -> Moment {
-    Moment {
+pub(super) fn present(view: &Published) -> RevisionTime {
+    RevisionTime {
         revision: view.mvcc.revision(),
         time: view.time_milliseconds as i64,
         index: view.applied_index,
@@ -134,35 +129,35 @@ pub(super) fn present(view: &Published) -> Moment {
     }
 }
 
-fn open(path: &Path, now: Moment) -> io::Result<(Arc<dyn DiskFile>, Times)> {
+fn open(path: &Path, now: RevisionTime) -> io::Result<(Arc<dyn DiskFile>, Times)> {
     let file = RealDisk.open(path, Access::Create)?;
     let times = Times::read(&*file, now)?;
     Ok((file.into(), times))
 }
 
-impl Noted {
+impl Samples {
     /// Returns what [`Times::note`] does.
-    fn add(&mut self, sample: Sample, moment: Moment) -> Option<Unwritten> {
+    fn add(&mut self, sample: Sample, mark: RevisionTime) -> Option<Unwritten> {
         if self.samples.capacity() == 0 {
             self.samples.reserve_exact(SAMPLES_MAX);
         }
         if self.samples.len() == SAMPLES_MAX {
             self.samples.pop_front();
         }
-        self.samples.push_back((sample, moment));
-        self.times.note(moment)
+        self.samples.push_back((sample, mark));
+        self.times.note(mark)
     }
 
     /// The first time noted at which the revision was there.
-    fn time_of(&self, revision: i64, now: Moment) -> i64 {
-        let samples = self.samples.iter().map(|(_, moment)| *moment);
+    fn time_of(&self, revision: i64, now: RevisionTime) -> i64 {
+        let samples = self.samples.iter().map(|(_, mark)| *mark);
         let first = samples.clone().next().map_or(i64::MAX, |it| it.revision);
-        let times = self.times.iter().filter(|moment| moment.revision < first);
+        let times = self.times.iter().filter(|mark| mark.revision < first);
         let mut all = times.chain(samples).chain([now]);
         // What was there at the first note may be much older.
         let is_known = all.next().is_some_and(|it| revision > it.revision);
-        let noted = all.find(|moment| is_known && moment.revision >= revision);
-        noted.map_or(0, |moment| moment.time)
+        let noted = all.find(|mark| is_known && mark.revision >= revision);
+        noted.map_or(0, |mark| mark.time)
     }
 }
 
@@ -177,11 +172,11 @@ mod tests {
 
     #[test]
     fn a_day_of_revisions_and_ten_minutes_of_numbers_fit_into_75_kb() {
-        let mut noted = Noted::default();
-        let at = |time: i64| Moment {
+        let mut noted = Samples::default();
+        let at = |time: i64| RevisionTime {
             revision: time / 1_000,
             time,
-            ..Moment::default()
+            ..RevisionTime::default()
         };
         for time in (1..20_000).map(|tick| tick * 5_000) {
             let sample = Sample {
@@ -190,8 +185,8 @@ mod tests {
             };
             noted.add(sample, at(time));
         }
-        let bytes =
-            noted.samples.capacity() * size_of::<(Sample, Moment)>() + noted.times.heap_bytes();
+        let bytes = noted.samples.capacity() * size_of::<(Sample, RevisionTime)>()
+            + noted.times.heap_bytes();
         assert!(bytes < 75_000, "{bytes}");
         let now = at(100_000_000);
         for age in [0, 3, 400, 4_000, 80_000] {
@@ -201,6 +196,6 @@ mod tests {
             assert!((0..=off_max).contains(&off), "{age}: {off}");
         }
         assert_eq!(noted.time_of(1_000, now), 0, "more than a day ago");
-        assert_eq!(Noted::default().time_of(7, at(9_000)), 0);
+        assert_eq!(Samples::default().time_of(7, at(9_000)), 0);
     }
 }

@@ -7,7 +7,7 @@ use etcd_platform::logging::Line;
 
 use super::etcd_version::parse;
 use super::log::log;
-use super::take_over::places;
+use super::take_over::directories;
 
 pub(super) fn run(invocation: &Invocation) -> Result<(), Failure> {
     let text = invocation.flags.text("to");
@@ -17,7 +17,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Failure> {
         let reason = format!("--to={text}: choose 3.5, 3.6 or 3.7");
         return Err(Failure::args(reason));
     };
-    let (member_dir, wal_dir) = places(invocation);
+    let (member_dir, wal_dir) = directories(invocation);
     let written = write(&member_dir, &wal_dir, &target).map_err(Failure::error)?;
     if let Some(version) = written.cluster_version {
         log(Line::warn(

@@ -28,7 +28,7 @@ const LISTING_MAX: Duration = Duration::from_secs(60);
 /// How long an archiver that knows where to resume waits for the store's opinion.
 const OPTIONAL_LISTING_MAX: Duration = Duration::from_secs(20);
 
-pub(super) struct Follower<'a> {
+pub(super) struct Tailer<'a> {
     context: &'a ArchiverContext,
     /// The member that gets reports.
     connected: &'a RefCell<Option<Rc<dyn Source>>>,
@@ -42,7 +42,7 @@ pub(super) struct Follower<'a> {
     attempts_with_gap: Option<usize>,
 }
 
-impl<'a> Follower<'a> {
+impl<'a> Tailer<'a> {
     pub(super) fn new(
         context: &'a ArchiverContext,
         connected: &'a RefCell<Option<Rc<dyn Source>>>,

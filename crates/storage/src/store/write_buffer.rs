@@ -11,18 +11,18 @@ use etcd_base::disk::PARTS_MAX;
 /// Size of a block, and of redb's pages.
 pub(super) const BLOCK_BYTES: usize = 4096;
 /// Maximum number of buffered blocks: 8 MiB, more than most commits write, because neighbours only meet at the end.
-const GATHERED_BLOCKS_MAX: usize = 2048;
+const BUFFERED_BLOCKS_MAX: usize = 2048;
 /// Maximum number of blocks in a single write: 1 MiB.
 const CALL_BLOCKS_MAX: usize = 256;
 const _: () = assert!(CALL_BLOCKS_MAX <= PARTS_MAX);
 
 /// Blocks by file offset.
 #[derive(Default)]
-pub(super) struct Gathered {
+pub(super) struct WriteBuffer {
     blocks: BTreeMap<u64, Box<[u8]>>,
 }
 
-impl Gathered {
+impl WriteBuffer {
     /// Adds whole blocks at `offset` in the file, replacing buffered ones.
     pub(super) fn put(&mut self, offset: u64, data: &[u8]) {
         let offsets = (offset..).step_by(BLOCK_BYTES);
@@ -33,7 +33,7 @@ impl Gathered {
 
     /// Whether there is enough data to write.
     pub(super) fn is_full(&self) -> bool {
-        self.blocks.len() >= GATHERED_BLOCKS_MAX
+        self.blocks.len() >= BUFFERED_BLOCKS_MAX
     }
 
     /// Whether any of the bytes at `offset` are buffered.
@@ -81,37 +81,37 @@ mod tests {
     fn neighbours_leave_together_and_the_last_content_wins() {
         let block = |byte: u8| vec![byte; BLOCK_BYTES];
         let at = |block: u64| block * BLOCK_BYTES as u64;
-        let mut gathered = Gathered::default();
-        gathered.put(at(5), &block(5));
-        gathered.put(at(3), &[block(3), block(4)].concat());
-        gathered.put(at(9), &block(1));
-        gathered.put(at(9), &block(9));
-        assert!(gathered.overlaps(at(4), 2 * BLOCK_BYTES));
-        assert!(!gathered.overlaps(at(6), 3 * BLOCK_BYTES));
+        let mut buffered = WriteBuffer::default();
+        buffered.put(at(5), &block(5));
+        buffered.put(at(3), &[block(3), block(4)].concat());
+        buffered.put(at(9), &block(1));
+        buffered.put(at(9), &block(9));
+        assert!(buffered.overlaps(at(4), 2 * BLOCK_BYTES));
+        assert!(!buffered.overlaps(at(6), 3 * BLOCK_BYTES));
         let mut written = Vec::new();
         let write = |offset, blocks: &[IoSlice<'_>]| {
             let blocks: Vec<u8> = blocks.iter().flat_map(|it| it.to_vec()).collect();
             written.push((offset, blocks));
             Ok(())
         };
-        gathered.write_all(write).unwrap();
+        buffered.write_all(write).unwrap();
         let run = [block(3), block(4), block(5)].concat();
         assert_eq!(written, [(at(3), run), (at(9), block(9))]);
-        assert!(gathered.overlaps(at(9), BLOCK_BYTES));
-        gathered.clear();
-        assert!(!gathered.overlaps(0, 100 * BLOCK_BYTES));
+        assert!(buffered.overlaps(at(9), BLOCK_BYTES));
+        buffered.clear();
+        assert!(!buffered.overlaps(0, 100 * BLOCK_BYTES));
     }
 
     #[test]
     fn a_long_run_is_cut() {
-        let mut gathered = Gathered::default();
-        gathered.put(0, &vec![1; 3 * CALL_BLOCKS_MAX / 2 * BLOCK_BYTES]);
+        let mut buffered = WriteBuffer::default();
+        buffered.put(0, &vec![1; 3 * CALL_BLOCKS_MAX / 2 * BLOCK_BYTES]);
         let mut calls = Vec::new();
         let write = |offset, blocks: &[IoSlice<'_>]| {
             calls.push((offset, blocks.len()));
             Ok(())
         };
-        gathered.write_all(write).unwrap();
+        buffered.write_all(write).unwrap();
         let second = (CALL_BLOCKS_MAX * BLOCK_BYTES) as u64;
         assert_eq!(calls, [(0, CALL_BLOCKS_MAX), (second, CALL_BLOCKS_MAX / 2)]);
     }

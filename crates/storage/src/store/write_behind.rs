@@ -21,7 +21,7 @@ const BATCHES_MAX: usize = 8;
 
 /// See the module documentation.
 #[derive(Debug)]
-pub(super) struct WrittenBehind {
+pub(super) struct WriteBehind {
     file: Arc<BlockFile>,
     is_draft: Arc<AtomicBool>,
     queue: Mutex<Queue>,
@@ -54,7 +54,7 @@ enum Task {
     Report(SyncSender<io::Result<()>>),
 }
 
-impl WrittenBehind {
+impl WriteBehind {
     pub(super) fn new(file: BlockFile) -> io::Result<Self> {
         let (is_draft, file) = (file.is_draft(), Arc::new(file));
         let (tasks, received) = sync_channel(BATCHES_MAX);
@@ -80,7 +80,7 @@ impl WrittenBehind {
     }
 }
 
-impl Drop for WrittenBehind {
+impl Drop for WriteBehind {
     /// Whoever cares about errors has synced.
     fn drop(&mut self) {
         self.queue.get_mut().tasks = None;
@@ -156,7 +156,7 @@ fn failed_before() -> io::Error {
     io::Error::other("an earlier write has failed")
 }
 
-impl StorageBackend for WrittenBehind {
+impl StorageBackend for WriteBehind {
     fn len(&self) -> io::Result<u64> {
         self.settled()?.len()
     }
@@ -193,7 +193,7 @@ impl StorageBackend for WrittenBehind {
 mod tests {
     use std::path::Path;
 
-    use super::super::gathered::BLOCK_BYTES;
+    use super::super::write_buffer::BLOCK_BYTES;
     use super::*;
     use etcd_base::disk::{Access, Disk, Fault, SimulatedDisk};
 
@@ -202,8 +202,8 @@ mod tests {
         BlockFile::open(file).unwrap()
     }
 
-    fn behind(disk: &SimulatedDisk, blocks: u64) -> WrittenBehind {
-        let file = WrittenBehind::new(open(disk)).unwrap();
+    fn behind(disk: &SimulatedDisk, blocks: u64) -> WriteBehind {
+        let file = WriteBehind::new(open(disk)).unwrap();
         file.set_len((1 + blocks) * BLOCK_BYTES as u64).unwrap();
         file
     }

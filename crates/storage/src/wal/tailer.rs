@@ -21,26 +21,26 @@ use etcd_base::pb::raftpb::Entry;
 
 /// See the module documentation.
 #[derive(Debug)]
-pub struct LogFollower {
+pub struct LogTailer {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     /// Index of the next entry to return.
     next_index: u64,
     /// Entries from `next_index` on that may still be replaced.
     pending: VecDeque<Entry>,
-    place: Option<Place>,
+    position: Option<Position>,
 }
 
 /// Where to read on.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct Position {
     segment: Name,
     offset: u64,
     /// Value of the checksum chain there.
     crc: u32,
 }
 
-impl LogFollower {
+impl LogTailer {
     /// Follows the log in a directory from an entry on.
     pub fn new(disk: Arc<dyn Disk>, dir: &Path, next_index: u64) -> Self {
         Self {
@@ -48,7 +48,7 @@ impl LogFollower {
             dir: dir.to_owned(),
             next_index,
             pending: VecDeque::new(),
-            place: None,
+            position: None,
         }
     }
 
@@ -71,7 +71,7 @@ impl LogFollower {
         }
         let read = self.read_files(applied, bytes_max, &mut batch);
         if !matches!(read, Ok(true)) {
-            self.place = None;
+            self.position = None;
             // The next call comes to the same end.
             if !batch.is_empty() {
                 return Ok(Some(batch));
@@ -89,9 +89,11 @@ impl LogFollower {
     ) -> Result<bool, WalError> {
         let names = segment::list(&*self.disk, &self.dir)?;
         let names = segment::contiguous(&names);
-        let mut place = self.place.filter(|place| names.contains(&place.segment));
-        let start = match &place {
-            Some(place) => names.iter().position(|name| *name == place.segment),
+        let mut position = self
+            .position
+            .filter(|position| names.contains(&position.segment));
+        let start = match &position {
+            Some(position) => names.iter().position(|name| *name == position.segment),
             None => {
                 self.pending.clear();
                 let next_index = self.next_index;
@@ -112,8 +114,8 @@ impl LogFollower {
             let source = SegmentReader::of_file(&*file).map_err(io_error("read", &path))?;
             let is_last = names.last() == Some(name);
             let mut decoder = Decoder::new(source, path, None, is_last);
-            if let Some(place) = place.take() {
-                decoder.go_to(place.offset, place.crc);
+            if let Some(position) = position.take() {
+                decoder.go_to(position.offset, position.crc);
             }
             let mut bytes = 0;
             let mut is_enough = false;
@@ -154,8 +156,8 @@ impl LogFollower {
                     .sum::<usize>();
                 is_enough = bytes >= bytes_max || self.next_index > applied.0;
             }
-            let (offset, crc) = decoder.place();
-            self.place = Some(Place {
+            let (offset, crc) = decoder.position();
+            self.position = Some(Position {
                 segment: *name,
                 offset,
                 crc,

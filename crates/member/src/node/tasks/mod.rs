@@ -1,5 +1,6 @@
-//! Tasks of a running member: what it does unasked, alone or with the other members.
+//! The background tasks of a member.
 
+pub(crate) mod background;
 pub(crate) mod backup_reports;
 pub(crate) mod corruption;
 pub(crate) mod inbox;
@@ -9,5 +10,4 @@ pub(crate) mod promotion;
 pub(crate) mod snapshot_receiver;
 pub(crate) mod snapshot_sender;
 pub(crate) mod space;
-pub(crate) mod tasks;
 pub(crate) mod versions;

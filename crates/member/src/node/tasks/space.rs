@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::node::duties::tasks::compact;
 use crate::node::handle::NodeHandle;
+use crate::node::tasks::background::compact;
 use crate::node::threads::raft::status::Role;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;

@@ -13,13 +13,16 @@ use etcd_base::disk::{Access, Disk, RealDisk, follow_links, open_file};
 const BUFFER_BYTES: usize = 1 << 20;
 
 /// A complete and durable file that does not have its final name yet. Deleted on drop unless it is installed.
-pub struct Beside {
+pub struct AtomicFile {
     temporary: PathBuf,
     path: PathBuf,
 }
 
 /// Writes a bbolt file next to `path`.
-pub fn write_beside<S: RowSource>(source: &S, path: &Path) -> Result<Beside, WriteError<S::Error>> {
+pub fn write_beside<S: RowSource>(
+    source: &S,
+    path: &Path,
+) -> Result<AtomicFile, WriteError<S::Error>> {
     write(source, path, None)
 }
 
@@ -27,7 +30,7 @@ pub fn write_beside<S: RowSource>(source: &S, path: &Path) -> Result<Beside, Wri
 pub fn write_snapshot_beside<S: RowSource>(
     source: &S,
     path: &Path,
-) -> Result<Beside, WriteError<S::Error>> {
+) -> Result<AtomicFile, WriteError<S::Error>> {
     write(source, path, Some(Sha256::new()))
 }
 
@@ -35,11 +38,11 @@ fn write<S: RowSource>(
     source: &S,
     path: &Path,
     digest: Option<Sha256>,
-) -> Result<Beside, WriteError<S::Error>> {
+) -> Result<AtomicFile, WriteError<S::Error>> {
     let path = follow_links(path);
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
-    let beside = Beside {
+    let beside = AtomicFile {
         temporary: temporary.into(),
         path,
     };
@@ -47,7 +50,7 @@ fn write<S: RowSource>(
     Ok(beside)
 }
 
-impl Beside {
+impl AtomicFile {
     /// Gives the file its final name.
     pub fn install(self) -> io::Result<()> {
         let renamed = RealDisk.rename(&self.temporary, &self.path);
@@ -59,7 +62,7 @@ impl Beside {
     }
 }
 
-impl Drop for Beside {
+impl Drop for AtomicFile {
     fn drop(&mut self) {
         // Frees the disk space.
         let _ = fs::remove_file(&self.temporary);

@@ -8,13 +8,13 @@ use etcd_core::membership::{ConfigurationChange, Member, Membership, cluster_id}
 use etcd_storage::wal::{Metadata, Recovered, Wal};
 
 /// The term of the entries that found a cluster.
-pub(crate) const FOUNDING_TERM: u64 = 1;
+pub(crate) const BOOTSTRAP_TERM: u64 = 1;
 /// The peer URL etcd uses for members of which only the ID is known.
 const UNKNOWN_PEER_URL: &str = "http://localhost:2380";
 
 /// The cluster that a member without data founds or joins.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Beginning {
+pub struct Bootstrap {
     pub cluster_id: ClusterId,
     /// The ID of this member.
     pub member_id: MemberId,
@@ -24,19 +24,19 @@ pub struct Beginning {
     pub members: Vec<Member>,
     /// Whether the members are founding the cluster. If not, it is already running, and this member gets its state from
     /// the others.
-    pub is_founding: bool,
+    pub is_new_cluster: bool,
 }
 
-impl Beginning {
+impl Bootstrap {
     /// A new cluster with these members.
-    pub fn found(member_id: MemberId, mut members: Vec<Member>) -> Self {
+    pub fn new_cluster(member_id: MemberId, mut members: Vec<Member>) -> Self {
         members.sort_by_key(|member| member.id);
         Self {
             cluster_id: cluster_id(members.iter().map(|member| MemberId(member.id))),
             member_id,
             restore_id: Some(RestoreId::default()),
             members,
-            is_founding: true,
+            is_new_cluster: true,
         }
     }
 
@@ -53,12 +53,12 @@ impl Beginning {
     /// Writes the start of the log: for a founder one committed entry per member, sorted by ID; for a joining member
     /// nothing.
     pub(crate) fn write(&self, wal: &mut Wal) -> Result<(HardState, Vec<Entry>), StartError> {
-        if !self.is_founding {
+        if !self.is_new_cluster {
             return Ok(Default::default());
         }
         let changes = self.members.iter().cloned().map(ConfigurationChange::Add);
         let hard_state = HardState {
-            term: FOUNDING_TERM,
+            term: BOOTSTRAP_TERM,
             ..HardState::default()
         };
         append_committed(wal, hard_state, 1, changes)
@@ -88,10 +88,10 @@ fn append_committed(
 
 /// The founding members, according to the first entries of the log.
 pub(crate) fn founders(entries: &[Entry]) -> Membership {
-    let is_founding = |entry: &&Entry| {
-        entry.entry_type() == EntryType::EntryConfChange && entry.term == FOUNDING_TERM
+    let is_new_cluster = |entry: &&Entry| {
+        entry.entry_type() == EntryType::EntryConfChange && entry.term == BOOTSTRAP_TERM
     };
-    let changes = entries.iter().take_while(is_founding);
+    let changes = entries.iter().take_while(is_new_cluster);
     let founder = |entry: &Entry| match ConfigurationChange::decode(&entry.data) {
         Ok((_, ConfigurationChange::Add(member))) => Some(member),
         _ => None,
@@ -150,7 +150,7 @@ pub(crate) fn force_new_cluster(
         .chain(others.map(ConfigurationChange::Remove));
     let mut hard_state = recovered.hard_state.clone();
     let last_term = recovered.entries.last().map_or(0, |entry| entry.term);
-    hard_state.term = hard_state.term.max(last_term).max(FOUNDING_TERM);
+    hard_state.term = hard_state.term.max(last_term).max(BOOTSTRAP_TERM);
     let (hard_state, appended) = append_committed(wal, hard_state, wal.last_index() + 1, changes)?;
     tracing::info!(
         "cluster-id" = %recovered.metadata.cluster_id,
@@ -185,9 +185,9 @@ mod tests {
         (1..=count).map(member).collect()
     }
 
-    fn begin(disk: &Arc<dyn Disk>, beginning: Option<Beginning>) -> Result<Opened, StartError> {
+    fn begin(disk: &Arc<dyn Disk>, bootstrap: Option<Bootstrap>) -> Result<Opened, StartError> {
         let settings = Settings {
-            beginning,
+            bootstrap,
             ..settings(Path::new("/data"))
         };
         open(disk, &settings)
@@ -208,7 +208,7 @@ mod tests {
         assert!(!is_begun(&disk));
         let mut all = members(3);
         all.reverse();
-        let opened = begin(&disk, Some(Beginning::found(MemberId(2), all))).unwrap();
+        let opened = begin(&disk, Some(Bootstrap::new_cluster(MemberId(2), all))).unwrap();
         assert_eq!(opened.identity.member_id, MemberId(2));
         let restored = &opened.restored;
         assert_eq!(restored.conf_state.voters, [1, 2, 3]);
@@ -231,11 +231,11 @@ mod tests {
     #[test]
     fn a_member_that_joins_knows_the_others_and_has_nothing_else() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
-        let joining = Beginning {
+        let joining = Bootstrap {
             cluster_id: ClusterId(77),
             restore_id: Some(RestoreId(7)),
-            is_founding: false,
-            ..Beginning::found(MemberId(3), members(3))
+            is_new_cluster: false,
+            ..Bootstrap::new_cluster(MemberId(3), members(3))
         };
         let opened = begin(&disk, Some(joining)).unwrap();
         assert_eq!(opened.identity.cluster_id, ClusterId(77));
@@ -259,7 +259,8 @@ mod tests {
     #[test]
     fn a_member_forced_to_go_on_alone_keeps_all_it_has() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
-        let mut opened = begin(&disk, Some(Beginning::found(MemberId(2), members(3)))).unwrap();
+        let mut opened =
+            begin(&disk, Some(Bootstrap::new_cluster(MemberId(2), members(3)))).unwrap();
         let learner = Member {
             id: 4,
             peer_urls: vec!["http://m4:2380".to_owned()],
@@ -282,7 +283,7 @@ mod tests {
         opened.wal.sync().unwrap();
         drop(opened);
         let forced = Settings {
-            beginning: None,
+            bootstrap: None,
             force_new_cluster: true,
             ..settings(Path::new("/data"))
         };
@@ -309,13 +310,13 @@ mod tests {
     #[test]
     fn the_data_of_a_removed_member_starts_no_member() {
         let forced = Settings {
-            beginning: None,
+            bootstrap: None,
             force_new_cluster: true,
             ..settings(Path::new("/data"))
         };
         for is_applied in [false, true] {
             let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
-            let founding = Beginning::found(MemberId(2), members(3));
+            let founding = Bootstrap::new_cluster(MemberId(2), members(3));
             let mut opened = begin(&disk, Some(founding)).unwrap();
             let change = ConfigurationChange::Remove(MemberId(2));
             let removal = Entry {
@@ -351,7 +352,7 @@ mod tests {
     fn a_member_that_lacks_files_is_replaced() {
         for lost in ["/data/member/wal", "/data/member/snap/db"] {
             let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
-            let founding = Beginning::found(MemberId(2), members(3));
+            let founding = Bootstrap::new_cluster(MemberId(2), members(3));
             let mut opened = begin(&disk, Some(founding)).unwrap();
             for entry in &opened.restored.entries {
                 opened.state.machine.apply(entry, None).unwrap();

@@ -14,7 +14,7 @@ const STEP_PERCENT: i64 = 5;
 /// A size that is larger than the smallest one by less has not grown.
 const NOISE_PERCENT: i64 = 2;
 
-pub(super) struct Filling {
+pub(super) struct QuotaWarning {
     quota_bytes: i64,
     /// The smallest size since it began to grow, and when it had that.
     low: (i64, Timestamp),
@@ -22,7 +22,7 @@ pub(super) struct Filling {
     finding: Option<Finding>,
 }
 
-impl Filling {
+impl QuotaWarning {
     /// A quota of 0 means none.
     pub(super) fn new(quota_bytes: u64) -> Self {
         Self {
@@ -104,7 +104,7 @@ mod tests {
             running.spawn_tasks();
             running.ready().await.unwrap();
             let node = running.handle.clone();
-            let mut filling = Filling::new(1_000_000);
+            let mut quota_warning = QuotaWarning::new(1_000_000);
             let mut found = Vec::new();
             for number in 0..10 {
                 let key = format!("/jobs/done/{number}");
@@ -112,11 +112,11 @@ mod tests {
                 node.propose(Caller::Anonymous, put).await.unwrap();
                 node.freeze(None).await.unwrap();
                 tokio::time::sleep(std::time::Duration::from_millis(200)).await;
-                filling.look(&node).await;
-                found.push(filling.finding().is_some());
+                quota_warning.look(&node).await;
+                found.push(quota_warning.finding().is_some());
             }
             assert!(!found[5] && found[9], "{found:?}");
-            let text = filling.finding().unwrap().text;
+            let text = quota_warning.finding().unwrap().text;
             assert!(text.contains("/jobs/done/"), "{text}");
             tokio::task::spawn_blocking(move || running.stop())
                 .await

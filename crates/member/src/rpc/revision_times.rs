@@ -13,18 +13,18 @@ use std::io;
 use etcd_base::disk::DiskFile;
 
 /// One a minute for a day. Minutes begin with a change and end before the next note, so there may be a few more.
-const MOMENTS_MAX: usize = 1600;
+const MARKS_MAX: usize = 1600;
 const MINUTE_MILLISECONDS: u64 = 60_000;
 /// Size of a pair in the file: two numbers, big-endian.
 const PAIR_BYTES: usize = 16;
 /// Offset of the second area.
-const POSITIONS_OFFSET: usize = MOMENTS_MAX * PAIR_BYTES;
+const POSITIONS_OFFSET: usize = MARKS_MAX * PAIR_BYTES;
 /// Size of a record there: revision, index and time of observation, big-endian.
 const POSITION_BYTES: usize = 24;
 
 /// A revision, and when it was there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Moment {
+pub(super) struct RevisionTime {
     pub(super) revision: i64,
     /// When it was proposed, in milliseconds since 1970; 0 if nobody knows.
     pub(super) time: i64,
@@ -37,15 +37,15 @@ pub(super) struct Moment {
 /// A moment that is to be written to the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Unwritten {
-    moment: Moment,
+    mark: RevisionTime,
     place: usize,
 }
 
 impl Unwritten {
     pub(super) fn write(self, file: &dyn DiskFile) -> io::Result<()> {
-        let Self { moment, place } = self;
-        file.write_at(&moment.encode(), (place * PAIR_BYTES) as u64)?;
-        let position = [moment.revision, moment.index as i64, moment.observed];
+        let Self { mark, place } = self;
+        file.write_at(&mark.encode(), (place * PAIR_BYTES) as u64)?;
+        let position = [mark.revision, mark.index as i64, mark.observed];
         let offset = POSITIONS_OFFSET + place * POSITION_BYTES;
         file.write_at(position.map(i64::to_be_bytes).as_flattened(), offset as u64)
     }
@@ -54,73 +54,73 @@ impl Unwritten {
 /// The moments in order.
 #[derive(Default)]
 pub(super) struct Times {
-    moments: VecDeque<Moment>,
+    marks: VecDeque<RevisionTime>,
     /// Where the last one is in the file.
     place: usize,
 }
 
 impl Times {
     /// Goes on with the pairs of a file. `now` is the present state.
-    pub(super) fn read(file: &dyn DiskFile, now: Moment) -> io::Result<Self> {
-        let mut bytes = vec![0; POSITIONS_OFFSET + MOMENTS_MAX * POSITION_BYTES];
+    pub(super) fn read(file: &dyn DiskFile, now: RevisionTime) -> io::Result<Self> {
+        let mut bytes = vec![0; POSITIONS_OFFSET + MARKS_MAX * POSITION_BYTES];
         let length = file.read_at(&mut bytes, 0)?;
         let (pairs, _) = bytes[..length.min(POSITIONS_OFFSET)].as_chunks();
         let (positions, _) = bytes[POSITIONS_OFFSET..].as_chunks();
         let found = pairs.iter().zip(positions);
-        let found = found.map(|(pair, position)| Moment::decode(pair, position));
+        let found = found.map(|(pair, position)| RevisionTime::decode(pair, position));
         let found = found.enumerate();
         // All others were never written, or belong to another state.
-        let is_past = |moment: &Moment| (1..=now.revision).contains(&moment.revision);
-        let mut found: Vec<_> = found.filter(|(_, moment)| is_past(moment)).collect();
-        found.sort_unstable_by_key(|(_, moment)| moment.revision);
-        let mut moments = VecDeque::with_capacity(MOMENTS_MAX);
-        moments.extend(found.iter().map(|(_, moment)| *moment));
+        let is_past = |mark: &RevisionTime| (1..=now.revision).contains(&mark.revision);
+        let mut found: Vec<_> = found.filter(|(_, mark)| is_past(mark)).collect();
+        found.sort_unstable_by_key(|(_, mark)| mark.revision);
+        let mut marks = VecDeque::with_capacity(MARKS_MAX);
+        marks.extend(found.iter().map(|(_, mark)| *mark));
         let place = found.last().map_or(0, |(place, _)| *place);
-        Ok(Self { moments, place })
+        Ok(Self { marks, place })
     }
 
     /// Notes the present state. Returns what is to be written to the file.
-    pub(super) fn note(&mut self, now: Moment) -> Option<Unwritten> {
-        if let Some(last) = self.moments.back_mut()
+    pub(super) fn note(&mut self, now: RevisionTime) -> Option<Unwritten> {
+        if let Some(last) = self.marks.back_mut()
             && last.revision == now.revision
         {
             if last.index != 0 || now.index == 0 {
                 return None;
             }
             (last.index, last.observed) = (now.index, now.observed);
-            let (moment, place) = (*last, self.place);
-            return Some(Unwritten { moment, place });
+            let (mark, place) = (*last, self.place);
+            return Some(Unwritten { mark, place });
         }
-        let last = self.moments.back();
-        let before_last = self.moments.iter().nth_back(1);
+        let last = self.marks.back();
+        let before_last = self.marks.iter().nth_back(1);
         let is_same_minute = now.time != 0
             && before_last.is_some_and(|it| it.time.abs_diff(now.time) < MINUTE_MILLISECONDS);
         if is_same_minute {
-            self.moments.pop_back();
+            self.marks.pop_back();
         } else if last.is_some() {
-            self.place = (self.place + 1) % MOMENTS_MAX;
+            self.place = (self.place + 1) % MARKS_MAX;
         }
-        if self.moments.len() == MOMENTS_MAX {
-            self.moments.pop_front();
+        if self.marks.len() == MARKS_MAX {
+            self.marks.pop_front();
         }
-        self.moments.push_back(now);
+        self.marks.push_back(now);
         Some(Unwritten {
-            moment: now,
+            mark: now,
             place: self.place,
         })
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = Moment> {
-        self.moments.iter().copied()
+    pub(super) fn iter(&self) -> impl Iterator<Item = RevisionTime> {
+        self.marks.iter().copied()
     }
 
     #[cfg(test)]
     pub(super) fn heap_bytes(&self) -> usize {
-        self.moments.capacity() * size_of::<Moment>()
+        self.marks.capacity() * size_of::<RevisionTime>()
     }
 }
 
-impl Moment {
+impl RevisionTime {
     fn encode(self) -> [u8; PAIR_BYTES] {
         let mut pair = [0; PAIR_BYTES];
         pair[..8].copy_from_slice(&self.revision.to_be_bytes());
@@ -151,11 +151,11 @@ mod tests {
 
     const MINUTE: i64 = MINUTE_MILLISECONDS as i64;
 
-    fn at(revision: i64, time: i64) -> Moment {
-        Moment {
+    fn at(revision: i64, time: i64) -> RevisionTime {
+        RevisionTime {
             revision,
             time,
-            ..Moment::default()
+            ..RevisionTime::default()
         }
     }
 
@@ -163,14 +163,14 @@ mod tests {
     fn log_positions_outlast_a_restart_unless_an_earlier_release_replaced_their_pairs() {
         let disk = SimulatedDisk::new();
         let file = disk.open(Path::new("/times"), Access::Create).unwrap();
-        let positioned = |revision, time| Moment {
+        let positioned = |revision, time| RevisionTime {
             index: 70,
             observed: 80,
             ..at(revision, time)
         };
         let mut times = Times::default();
-        for moment in [positioned(2, MINUTE), positioned(3, 5 * MINUTE)] {
-            times.note(moment).unwrap().write(&*file).unwrap();
+        for mark in [positioned(2, MINUTE), positioned(3, 5 * MINUTE)] {
+            times.note(mark).unwrap().write(&*file).unwrap();
         }
         file.write_at(&at(4, 9).encode(), PAIR_BYTES as u64)
             .unwrap();
@@ -205,11 +205,11 @@ mod tests {
         }
         assert_eq!(
             file.size().unwrap(),
-            (MOMENTS_MAX * (PAIR_BYTES + POSITION_BYTES)) as u64
+            (MARKS_MAX * (PAIR_BYTES + POSITION_BYTES)) as u64
         );
-        let moments: Vec<_> = times.iter().collect();
-        assert_eq!(moments.last().unwrap().revision, latest);
-        let day = moments.last().unwrap().time - moments[0].time;
+        let marks: Vec<_> = times.iter().collect();
+        assert_eq!(marks.last().unwrap().revision, latest);
+        let day = marks.last().unwrap().time - marks[0].time;
         assert!(day > 24 * 60 * MINUTE, "{day}");
     }
 
@@ -219,25 +219,25 @@ mod tests {
         let disk = SimulatedDisk::new();
         let file = disk.open(Path::new("/times"), Access::Create).unwrap();
         let mut times = Times::read(&*file, at(1, 0)).unwrap();
-        for moment in [at(1, 0), at(3, 5 * MINUTE)] {
-            times.note(moment).unwrap().write(&*file).unwrap();
+        for mark in [at(1, 0), at(3, 5 * MINUTE)] {
+            times.note(mark).unwrap().write(&*file).unwrap();
         }
         let mut times = Times::read(&*file, at(4, 0)).unwrap();
         times.note(at(4, 0)).unwrap();
-        let moments: Vec<_> = times.iter().collect();
-        assert_eq!(moments, [at(1, 0), at(3, 5 * MINUTE), at(4, 0)]);
+        let marks: Vec<_> = times.iter().collect();
+        assert_eq!(marks, [at(1, 0), at(3, 5 * MINUTE), at(4, 0)]);
     }
 
     #[test]
     fn what_does_not_belong_to_the_state_is_left_out() {
         let disk = SimulatedDisk::new();
         let file = disk.open(Path::new("/times"), Access::Create).unwrap();
-        for (place, moment) in [at(0, 5), at(7, 70), at(9, 90), at(-3, 1), at(5, 50)]
+        for (place, mark) in [at(0, 5), at(7, 70), at(9, 90), at(-3, 1), at(5, 50)]
             .iter()
             .enumerate()
         {
             let offset = (place * PAIR_BYTES) as u64;
-            file.write_at(&moment.encode(), offset).unwrap();
+            file.write_at(&mark.encode(), offset).unwrap();
         }
         file.write_at(b"cut", 5 * PAIR_BYTES as u64).unwrap();
         let times = Times::read(&*file, at(8, 0)).unwrap();

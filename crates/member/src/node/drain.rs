@@ -16,9 +16,9 @@ use etcd_core::membership::Member;
 
 /// Where a member is asked to send its clients away. Followed by the ID of another member, it asks the leader to let that
 /// member's calls finish.
-pub const FAREWELL_PATH: &str = "/members/farewell";
+pub const DRAIN_PATH: &str = "/members/farewell";
 /// A member that takes longer for that is removed all the same.
-const FAREWELL_MAX: Duration = Duration::from_secs(3);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time in which the calls at a member finish that cannot send its clients away.
 const LAST_CALLS: Duration = Duration::from_millis(100);
 /// Maximum time for which writes wait because another member leaves.
@@ -41,24 +41,24 @@ impl NodeHandle {
         if self.peers().connected_since(id).is_none() {
             return;
         }
-        let Some(request) = self.farewell(FAREWELL_PATH.to_owned()) else {
+        let Some(request) = self.drain(DRAIN_PATH.to_owned()) else {
             return;
         };
         let asking = self.shared.ask(member, &request);
-        match timeout(FAREWELL_MAX, asking).await {
+        match timeout(DRAIN_TIMEOUT, asking).await {
             // etcd in Go does not know the request.
             Ok(Ok(reply)) if reply.status() == StatusCode::NOT_FOUND => {}
             _ => return,
         }
         if self.status().role == Role::Leader {
             self.let_calls_finish(id).await;
-        } else if let Some(request) = self.farewell(format!("{FAREWELL_PATH}/{}", id.0)) {
+        } else if let Some(request) = self.drain(format!("{DRAIN_PATH}/{}", id.0)) {
             let asking = self.shared.ask_leader(&request, |_| true);
-            let _ = timeout(FAREWELL_MAX, asking).await;
+            let _ = timeout(DRAIN_TIMEOUT, asking).await;
         }
     }
 
-    fn farewell(&self, path: String) -> Option<Request<Bytes>> {
+    fn drain(&self, path: String) -> Option<Request<Bytes>> {
         let request = Request::post(path)
             .header("x-etcd-cluster-id", self.identity().cluster_id.to_string())
             .body(Bytes::new());
@@ -68,7 +68,7 @@ impl NodeHandle {
     /// Sends the clients of this member to others. Returns when their calls have ended.
     pub async fn send_clients_away(&self) {
         let (done, ended) = oneshot::channel();
-        if self.shared.farewells.send(done).await.is_ok() {
+        if self.shared.drains.send(done).await.is_ok() {
             let _ = ended.await;
         }
     }

@@ -12,18 +12,18 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// More than this is written at once.
-const GATHERED_BYTES_MAX: usize = 16 << 10;
+const BUFFERED_BYTES_MAX: usize = 16 << 10;
 
 /// Only for users that read and flush whenever their task runs.
 #[derive(Debug)]
-pub struct Gathered<S> {
+pub struct CoalescingWriter<S> {
     io: S,
     written: BytesMut,
     /// Whether other tasks have run since there is something in `written`.
     has_waited: bool,
 }
 
-impl<S> Gathered<S> {
+impl<S> CoalescingWriter<S> {
     pub fn new(io: S) -> Self {
         Self {
             io,
@@ -33,7 +33,7 @@ impl<S> Gathered<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> Gathered<S> {
+impl<S: AsyncWrite + Unpin> CoalescingWriter<S> {
     fn poll_empty(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.written.is_empty() {
             match ready!(Pin::new(&mut self.io).poll_write(cx, &self.written))? {
@@ -48,7 +48,7 @@ impl<S: AsyncWrite + Unpin> Gathered<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Gathered<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for CoalescingWriter<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -59,7 +59,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Gathered<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Gathered<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingWriter<S> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -74,10 +74,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathered<S> {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let length = parts.iter().map(|part| part.len()).sum();
-        if self.written.len() + length > GATHERED_BYTES_MAX {
+        if self.written.len() + length > BUFFERED_BYTES_MAX {
             ready!(self.poll_empty(cx))?;
         }
-        if length > GATHERED_BYTES_MAX {
+        if length > BUFFERED_BYTES_MAX {
             return Pin::new(&mut self.io).poll_write_vectored(cx, parts);
         }
         for part in parts {
@@ -155,62 +155,62 @@ mod tests {
     }
 
     /// A turn of the connection's task: reads, and writes and flushes each message. Returns whether all is flushed.
-    fn turn(gathered: &mut Gathered<Writes>, messages: &[&[u8]]) -> bool {
+    fn turn(buffered: &mut CoalescingWriter<Writes>, messages: &[&[u8]]) -> bool {
         let mut cx = Context::from_waker(Waker::noop());
-        let mut gathered = Pin::new(gathered);
-        let _ = gathered
+        let mut buffered = Pin::new(buffered);
+        let _ = buffered
             .as_mut()
             .poll_read(&mut cx, &mut ReadBuf::new(&mut []));
         for message in messages {
             let mut rest = *message;
             while !rest.is_empty() {
-                match gathered.as_mut().poll_write(&mut cx, rest) {
+                match buffered.as_mut().poll_write(&mut cx, rest) {
                     Poll::Ready(taken) => rest = &rest[taken.unwrap()..],
                     Poll::Pending => return false,
                 }
             }
-            let _ = gathered.as_mut().poll_flush(&mut cx);
+            let _ = buffered.as_mut().poll_flush(&mut cx);
         }
-        gathered.poll_flush(&mut cx).is_ready()
+        buffered.poll_flush(&mut cx).is_ready()
     }
 
     #[test]
     fn what_is_written_at_the_same_time_leaves_together() {
-        let mut gathered = Gathered::new(Writes::default());
-        assert!(turn(&mut gathered, &[b"one", b"two", b"three"]));
-        assert!(gathered.io.lengths.is_empty());
-        assert!(turn(&mut gathered, &[]));
-        assert_eq!(gathered.io.bytes, b"onetwothree");
-        assert!(turn(&mut gathered, &[]));
-        assert_eq!(gathered.io.lengths, [11]);
+        let mut buffered = CoalescingWriter::new(Writes::default());
+        assert!(turn(&mut buffered, &[b"one", b"two", b"three"]));
+        assert!(buffered.io.lengths.is_empty());
+        assert!(turn(&mut buffered, &[]));
+        assert_eq!(buffered.io.bytes, b"onetwothree");
+        assert!(turn(&mut buffered, &[]));
+        assert_eq!(buffered.io.lengths, [11]);
     }
 
     #[test]
     fn nothing_is_lost_or_kept_back_however_much_is_written() {
-        let mut gathered = Gathered::new(Writes::default());
+        let mut buffered = CoalescingWriter::new(Writes::default());
         let message = |number: usize| vec![number as u8; number * 977 % 40_000];
         let messages: Vec<_> = (0..200).map(message).collect();
         for some in messages.chunks(3) {
             let some: Vec<_> = some.iter().map(Vec::as_slice).collect();
-            assert!(turn(&mut gathered, &some));
-            assert!(gathered.written.len() <= GATHERED_BYTES_MAX);
+            assert!(turn(&mut buffered, &some));
+            assert!(buffered.written.len() <= BUFFERED_BYTES_MAX);
         }
-        assert!(turn(&mut gathered, &[]));
-        assert!(turn(&mut gathered, &[b"end"]));
-        gathered.io.is_full = true;
-        assert!(!turn(&mut gathered, &[]), "the receiver is slow");
-        gathered.io.is_full = false;
-        assert!(turn(&mut gathered, &[]));
+        assert!(turn(&mut buffered, &[]));
+        assert!(turn(&mut buffered, &[b"end"]));
+        buffered.io.is_full = true;
+        assert!(!turn(&mut buffered, &[]), "the receiver is slow");
+        buffered.io.is_full = false;
+        assert!(turn(&mut buffered, &[]));
         let expected = [messages.concat(), b"end".to_vec()].concat();
-        assert!(gathered.io.bytes == expected);
+        assert!(buffered.io.bytes == expected);
     }
 
     #[test]
     fn closing_sends_the_rest() {
-        let mut gathered = Gathered::new(Writes::default());
-        assert!(turn(&mut gathered, &[b"rest"]));
+        let mut buffered = CoalescingWriter::new(Writes::default());
+        assert!(turn(&mut buffered, &[b"rest"]));
         let mut cx = Context::from_waker(Waker::noop());
-        assert!(Pin::new(&mut gathered).poll_shutdown(&mut cx).is_ready());
-        assert_eq!(gathered.io.bytes, b"rest");
+        assert!(Pin::new(&mut buffered).poll_shutdown(&mut cx).is_ready());
+        assert_eq!(buffered.io.bytes, b"rest");
     }
 }

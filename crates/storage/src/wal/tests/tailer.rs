@@ -36,7 +36,7 @@ proptest! {
     fn what_is_committed_arrives_once_and_in_order(steps in prop::collection::vec(step(), 1..150)) {
         let disk = disk();
         let mut wal = create(&disk);
-        let mut follower = LogFollower::new(shared(&disk), dir(), 1);
+        let mut tailer = LogTailer::new(shared(&disk), dir(), 1);
         let (mut log, mut committed, mut term) = (Vec::<Entry>::new(), 0, 1);
         let mut seen = Vec::new();
         for step in steps.into_iter().chain([Step::Read(usize::MAX)]) {
@@ -73,7 +73,7 @@ proptest! {
                         None => (0, 0),
                     };
                     loop {
-                        let read = follower.read(applied, bytes_max).unwrap().unwrap();
+                        let read = tailer.read(applied, bytes_max).unwrap().unwrap();
                         if read.is_empty() || bytes_max < usize::MAX {
                             seen.extend(read);
                             break;
@@ -98,8 +98,8 @@ fn who_is_too_late_learns_it() {
         wal.append(Some(&state(1, some[3].index)), some).unwrap();
         wal.sync().unwrap();
     }
-    let mut follower = LogFollower::new(shared(&disk), dir(), 3);
-    let first = follower.read((40, 1), 1).unwrap().unwrap();
+    let mut tailer = LogTailer::new(shared(&disk), dir(), 3);
+    let first = tailer.read((40, 1), 1).unwrap().unwrap();
     assert_eq!(first, entries[2..4]);
 
     // A snapshot from the leader takes the place of what this member lacks.
@@ -108,17 +108,17 @@ fn who_is_too_late_learns_it() {
         .unwrap();
     wal.sync().unwrap();
     let mut rest = Vec::new();
-    while let Some(some) = follower.read((61, 2), 5_000).unwrap() {
+    while let Some(some) = tailer.read((61, 2), 5_000).unwrap() {
         assert!(!some.is_empty());
         rest.extend(some);
     }
     assert_eq!(rest, entries[4..]);
-    assert_eq!(follower.next_index(), 41);
+    assert_eq!(tailer.next_index(), 41);
 
     wal.release_to(61);
     wal.surplus(1).unwrap().delete().unwrap();
-    let mut late = LogFollower::new(shared(&disk), dir(), 10);
+    let mut late = LogTailer::new(shared(&disk), dir(), 10);
     assert_eq!(late.read((61, 2), 5_000).unwrap(), None);
-    let mut next = LogFollower::new(shared(&disk), dir(), 61);
+    let mut next = LogTailer::new(shared(&disk), dir(), 61);
     assert_eq!(next.read((61, 2), 5_000).unwrap().unwrap().len(), 1);
 }

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::node::duties::snapshot_receiver::Incoming;
 use crate::node::error::Failure;
 use crate::node::messages::RaftInput;
 use crate::node::queue::{Refused, Sender};
+use crate::node::tasks::snapshot_receiver::Incoming;
 use crate::node::threads::apply::status::ApplyStatus;
 use crate::node::threads::raft::status::RaftStatus;
 use crate::peer::{Receiver, SnapshotBody, SnapshotRefused};
@@ -32,7 +32,7 @@ pub(crate) struct Inbox {
     pub(crate) published: Arc<ApplyStatus>,
     pub(crate) failures: mpsc::UnboundedSender<Failure>,
     /// What to do if this member does not belong to the cluster.
-    pub(crate) way_back: String,
+    pub(crate) downgrade: String,
     pub(crate) snapshots: mpsc::Sender<Incoming>,
 }
 
@@ -97,7 +97,7 @@ impl Receiver for Inbox {
         if !self.has_leader() {
             let _ = self.failures.send(Failure::refused(format!(
                 "member {than} and its cluster go on from other data than this member: {}",
-                self.way_back
+                self.downgrade
             )));
         }
     }
