@@ -2,7 +2,7 @@
 rule_files: [etcd.rules.yml]
 evaluation_interval: 1m
 tests:
-  # A healthy member raises nothing.
+  # A healthy member triggers no alerts.
   - interval: 1m
     input_series:
       - {series: 'up{job="etcd", instance="n1"}', values: '1x60'}
@@ -82,14 +82,14 @@ tests:
   # Backups: one job per situation.
   - interval: 1m
     input_series:
-      # Healthy, although one member is cut off.
+      # Healthy, although one member is partitioned.
       - {series: 'etcd_backup_recovery_point_age_seconds{job="healthy", instance="n1", kind="continuous"}', values: '8x200'}
       - {series: 'etcd_backup_recovery_point_age_seconds{job="healthy", instance="n2", kind="continuous"}', values: '8+60x200'}
       - {series: 'etcd_backup_failing_archivers{job="healthy", instance="n1", kind="continuous"}', values: '0x200'}
       - {series: 'etcd_backup_failing_archivers{job="healthy", instance="n2", kind="continuous"}', values: '1x200'}
       - {series: 'etcd_backup_archivers{job="healthy", instance="n1", kind="continuous"}', values: '1x200'}
       - {series: 'etcd_server_has_leader{job="healthy", instance="n1"}', values: '1x200'}
-      # It took hourly snapshots before.
+      # The same cluster previously used hourly snapshots.
       - {series: 'etcd_backup_recovery_point_age_seconds{job="healthy", instance="n1", kind="snapshot"}', values: '9000+60x200'}
       - {series: 'etcd_backup_snapshot_age_seconds{job="healthy", instance="n1", kind="snapshot"}', values: '9000+60x200'}
       - {series: 'etcd_backup_recovery_point_age_seconds{job="dead", instance="n1", kind="continuous"}', values: '8+60x200'}
