@@ -37,6 +37,7 @@ pub const TARGETS: &[Target] = &[
     ("websocket", websocket_frames),
     ("token", tokens),
     ("key", key_file),
+    ("chain", certificate_chain),
 ];
 
 /// A segment of the log. After a zero byte it is used as is, and read up to the first bad checksum. After any other
@@ -293,6 +294,27 @@ pub fn key_file(input: &[u8]) {
     }
 }
 
+/// DER certificates, each after its length in two bytes: the trusted ones, the peer's, and intermediates. Bit 0 of the
+/// first byte selects a server instead of a client, bit 1 two trusted certificates instead of one.
+pub fn certificate_chain(input: &[u8]) {
+    is_trusted(input);
+}
+
+fn is_trusted(input: &[u8]) -> bool {
+    let Some((&flags, mut rest)) = input.split_first() else {
+        return false;
+    };
+    let mut certificates = Vec::new();
+    while let Some((length, after)) = rest.split_first_chunk::<2>() {
+        let (der, after) = after.split_at(after.len().min(u16::from_be_bytes(*length).into()));
+        certificates.push(der);
+        rest = after;
+    }
+    let roots = certificates.len().min(1 + usize::from(flags >> 1 & 1));
+    let (roots, sent) = certificates.split_at(roots);
+    tls::verify_chain(roots, sent, flags & 1 == 1)
+}
+
 /// A configuration; the first byte selects its source.
 pub fn configuration(input: &[u8]) {
     let Some((&source, text)) = input.split_first() else {
@@ -361,6 +383,14 @@ mod tests {
             for input in corpus(name) {
                 target(&input);
             }
+        }
+    }
+
+    /// Otherwise the fuzzer would not get past the parser.
+    #[test]
+    fn the_chains_of_the_corpus_are_valid() {
+        for input in corpus("chain") {
+            assert!(is_trusted(&input));
         }
     }
 

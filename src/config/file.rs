@@ -12,7 +12,7 @@ use super::gates::FeatureGates;
 use super::settings::{Origin, Settings};
 use super::table::OPTIONS;
 use super::value::{Kind, Value};
-use super::yaml::{self, YamlNode, YamlText};
+use super::yaml::{self, KeyIndex, YamlNode};
 use etcd_platform::logging::Line;
 use etcd_platform::net::url;
 
@@ -94,7 +94,7 @@ pub(super) fn read(
     })?;
     let mut file = File {
         path,
-        source: YamlText::new(text),
+        keys: KeyIndex::default(),
         settings,
         notes,
     };
@@ -102,6 +102,7 @@ pub(super) fn read(
         line: error.line,
         ..file.refuse(FileError::Yaml(error.to_string()), None)
     })?;
+    file.keys = KeyIndex::new(text);
     match root {
         YamlNode::Null => Ok(()),
         YamlNode::Map(entries) => file.section("", entries),
@@ -115,7 +116,7 @@ pub(super) fn read(
 
 struct File<'a> {
     path: &'a Path,
-    source: YamlText<'a>,
+    keys: KeyIndex,
     settings: &'a mut Settings,
     notes: &'a mut Vec<Line>,
 }
@@ -132,10 +133,9 @@ impl File<'_> {
             } else {
                 format!("{prefix}.{key}")
             };
-            let node = self.source.resolve(&path, node);
             let mut sections = SECTIONS.into_iter();
             if let Some(section) = sections.find(|(known, _)| known.eq_ignore_ascii_case(&path)) {
-                self.enter(section, node)?;
+                self.enter(section, self.keys.resolve(&path, node))?;
             } else if let Some(at) = option_at(&path) {
                 self.option(at, node)?;
             } else {
@@ -177,7 +177,12 @@ impl File<'_> {
         let value = match node {
             // etcd treats the key as set but ignores its value.
             YamlNode::Null => so_far,
-            node => value_of(at, path, &node, &so_far)
+            node => value_of(at, path, &self.keys.resolve(path, node.clone()), &so_far)
+                .or_else(|error| match self.keys.find(path) {
+                    // Earlier releases accepted `{password: 0123}` as a string, which etcd does not.
+                    Some(key) if !key.is_inline => value_of(at, path, &node, &so_far),
+                    _ => Err(error),
+                })
                 .map_err(|error| self.refuse(error, Some(path)))?,
         };
         self.settings.set(at, value, origin);
@@ -199,7 +204,7 @@ impl File<'_> {
     }
 
     fn line(&self, path: &str) -> Option<usize> {
-        self.source.find(path).map(|place| place.line)
+        self.keys.find(path).map(|key| key.line)
     }
 }
 

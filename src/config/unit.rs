@@ -243,8 +243,10 @@ impl Unit {
 /// The unit that runs this process, if systemd has started it.
 pub(super) fn of_this_process(sources: &Sources<'_>) -> Option<Unit> {
     std::env::var_os("INVOCATION_ID")?;
-    let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
-    let mut names = groups.lines().filter_map(|group| group.rsplit('/').next());
+    let groups = procfs::process::Process::myself().ok()?.cgroups().ok()?.0;
+    let mut names = groups
+        .iter()
+        .filter_map(|group| group.pathname.rsplit('/').next());
     let name = names.find(|name| name.ends_with(".service"))?;
     Unit::load(name, sources).ok()
 }

@@ -1,10 +1,12 @@
 //! YAML as etcd reads it: YAML 1.1 scalars, and the last of duplicate keys wins.
 //!
 //! serde_norway implements YAML 1.2, in which `yes` is a string and `1_000` is not a number, and reports neither lines
-//! nor quotes. Both are looked up in the source text: [`YamlText::find`] handles the usual block layout and gives up on
-//! anything more complex.
+//! nor quotes. [`KeyIndex`] gets both from the events of libyaml-safer. Like etcd's parser, both derive from libyaml;
+//! `saphyr-parser` is stricter, and rejects for example a quoted value that continues without indentation.
 
+use libyaml_safer::{EventData, MappingStyle, Parser, ScalarStyle};
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use std::collections::HashMap;
 use std::fmt;
 
 use etcd_base::go::{parse_int, parse_uint};
@@ -58,86 +60,106 @@ impl YamlNode {
     }
 }
 
-/// The text of a file, for looking up keys.
-pub(super) struct YamlText<'a> {
-    lines: Vec<&'a str>,
-}
+/// Where the keys of a file are, and how their values are written.
+#[derive(Default)]
+pub(super) struct KeyIndex(Vec<KeyPosition>);
 
-/// The position of a key, and the rest of its line.
-pub(super) struct KeyPosition<'a> {
+pub(super) struct KeyPosition {
+    /// Dotted.
+    path: String,
     /// Counted from 1.
     pub line: usize,
-    rest: &'a str,
+    /// Whether the value is a scalar without quotes or tag.
+    is_plain: bool,
+    /// Whether the key is in a block mapping and its value on the same line.
+    pub is_inline: bool,
 }
 
-impl<'a> YamlText<'a> {
-    pub(super) fn new(text: &'a str) -> Self {
-        Self {
-            lines: text.lines().collect(),
+impl KeyIndex {
+    /// Indexes a text that [`parse`] has accepted.
+    pub(super) fn new(text: &str) -> Self {
+        /// An open mapping or sequence.
+        struct Level {
+            is_block_mapping: bool,
+            /// `None`: the keys at this level have no dotted path.
+            prefix: Option<String>,
+            /// The key, and its line, whose value comes next.
+            key: Option<(String, u64)>,
         }
+        let mut parser = Parser::new();
+        parser.set_input(text.as_bytes());
+        let (mut keys, mut levels) = (Vec::new(), Vec::<Level>::new());
+        let mut plain_anchors = HashMap::new();
+        for event in parser.map_while(Result::ok) {
+            let line = event.start_mark.line;
+            let (name, is_plain) = match &event.data {
+                EventData::Scalar {
+                    anchor,
+                    tag,
+                    value,
+                    style,
+                    ..
+                } => {
+                    let is_plain = *style == ScalarStyle::Plain && tag.is_none();
+                    plain_anchors.extend(anchor.clone().map(|anchor| (anchor, is_plain)));
+                    (value.as_str(), is_plain)
+                }
+                EventData::Alias { anchor } => ("", plain_anchors.get(anchor) == Some(&true)),
+                EventData::MappingStart { .. } | EventData::SequenceStart { .. } => ("", false),
+                EventData::MappingEnd | EventData::SequenceEnd => {
+                    levels.pop();
+                    continue;
+                }
+                _ => continue,
+            };
+            let mut prefix = levels.is_empty().then(String::new);
+            if let Some(Level {
+                is_block_mapping,
+                prefix: Some(parent),
+                key,
+            }) = levels.last_mut()
+            {
+                match key.take() {
+                    None => *key = Some((format!("{parent}{name}"), line)),
+                    Some((path, key_line)) => {
+                        prefix = Some(format!("{path}."));
+                        keys.push(KeyPosition {
+                            path,
+                            line: key_line as usize + 1,
+                            is_plain,
+                            is_inline: *is_block_mapping && key_line == line,
+                        });
+                    }
+                }
+            }
+            let (is_block_mapping, prefix) = match event.data {
+                EventData::MappingStart { style, .. } => (style == MappingStyle::Block, prefix),
+                EventData::SequenceStart { .. } => (false, None),
+                _ => continue,
+            };
+            levels.push(Level {
+                is_block_mapping,
+                prefix,
+                key: None,
+            });
+        }
+        Self(keys)
     }
 
-    /// The position of a dotted key in block layout; the last one if it is duplicated.
-    pub(super) fn find(&self, path: &str) -> Option<KeyPosition<'a>> {
-        let mut range = 0..self.lines.len();
-        let mut indent_min = 0;
-        let mut place = None;
-        for key in path.split('.') {
-            let (at, rest) = range
-                .clone()
-                .rev()
-                .filter(|at| indent_of(self.lines[*at]) >= indent_min)
-                .filter_map(|at| after_key(self.lines[at], key).map(|rest| (at, rest)))
-                .min_by_key(|(at, _)| indent_of(self.lines[*at]))?;
-            let indent = indent_of(self.lines[at]);
-            let below = |line: &&&str| line.trim().is_empty() || indent_of(line) > indent;
-            let length = self.lines[at + 1..range.end]
-                .iter()
-                .take_while(below)
-                .count();
-            range = at + 1..at + 1 + length;
-            indent_min = indent + 1;
-            place = Some(KeyPosition { line: at + 1, rest });
-        }
-        place
+    /// The position of a dotted key; the last one if it is duplicated.
+    pub(super) fn find(&self, path: &str) -> Option<&KeyPosition> {
+        self.0
+            .iter()
+            .rfind(|key| key.path.eq_ignore_ascii_case(path))
     }
 
     /// Interprets `node` at `path` by YAML 1.1's rules unless it is quoted.
     pub(super) fn resolve(&self, path: &str, node: YamlNode) -> YamlNode {
         match self.find(path) {
-            Some(place)
-                if place
-                    .rest
-                    .trim_start()
-                    .starts_with(['"', '\'', '|', '>', '!']) =>
-            {
-                node
-            }
-            Some(place) if !place.rest.trim().is_empty() => node.into_plain(),
+            Some(key) if key.is_plain => node.into_plain(),
             _ => node,
         }
     }
-}
-
-fn indent_of(line: &str) -> usize {
-    line.len() - line.trim_start_matches(' ').len()
-}
-
-fn after_key<'a>(line: &'a str, key: &str) -> Option<&'a str> {
-    let line = line.trim_start_matches(' ');
-    let quoted = line.starts_with(['"', '\'']);
-    let line = line.strip_prefix(['"', '\'']).unwrap_or(line);
-    let head = line.get(..key.len())?;
-    if !head.eq_ignore_ascii_case(key) {
-        return None;
-    }
-    let rest = line.get(key.len()..)?;
-    let rest = if quoted {
-        rest.strip_prefix(['"', '\''])?
-    } else {
-        rest
-    };
-    rest.trim_start().strip_prefix(':')
 }
 
 /// A YAML syntax error. Prints as the text after `yaml: ` in etcd's message.
@@ -292,24 +314,37 @@ mod tests {
     #[test]
     fn plain_scalars_follow_yaml_1_1() {
         let text = "a: yes\nb: 'yes'\nc: 1_000\ns:\n  d: off\ne: 010\nf:\n  yes\n";
-        let source = YamlText::new(text);
+        let source = KeyIndex::new(text);
         let of = |path: &str, text: &str| source.resolve(path, YamlNode::Text(text.into()));
         assert_eq!(of("a", "yes"), YamlNode::Bool(true));
         assert_eq!(of("b", "yes"), YamlNode::Text("yes".into()));
         assert_eq!(of("c", "1_000"), YamlNode::Int(1000));
         assert_eq!(of("s.d", "off"), YamlNode::Bool(false));
         assert_eq!(of("e", "010"), YamlNode::Int(8));
-        assert_eq!(of("f", "yes"), YamlNode::Text("yes".into()));
+        assert_eq!(of("f", "yes"), YamlNode::Bool(true));
     }
 
     #[test]
     fn keys_are_found_in_their_section() {
-        let source = YamlText::new("x:\n  k: 1\n\n# k: 2\ny:\n  z: 0\n  k: 3\nk: 4\n");
+        let source = KeyIndex::new("x:\n  k: 1\n\n# k: 2\ny:\n  z: 0\n  k: 3\nk: 4\n");
         let line = |path| source.find(path).map(|place| place.line);
         assert_eq!(line("x.k"), Some(2));
         assert_eq!(line("y.k"), Some(7));
         assert_eq!(line("k"), Some(8));
         assert_eq!(line("x.z"), None);
+    }
+
+    #[test]
+    fn keys_are_found_in_any_layout() {
+        let text = "a: \"x,\nb: y\"\nt: |\n  c: 1\nl: [{d: 1}, 2]\ns: {\n  e: &one on, f: 'on'}\ng: *one\n";
+        assert!(parse(text).is_ok());
+        let index = KeyIndex::new(text);
+        let line = |path| index.find(path).map(|key| key.line);
+        assert_eq!(["b", "c", "t.c", "d", "l.d"].map(line), [None; 5]);
+        assert_eq!(["l", "s.e", "g"].map(line), [5, 7, 8].map(Some));
+        let is_true =
+            |path| index.resolve(path, YamlNode::Text("on".into())) == YamlNode::Bool(true);
+        assert_eq!(["s.e", "s.f", "g"].map(is_true), [true, false, true]);
     }
 
     #[test]

@@ -22,9 +22,6 @@ use etcd_member::rpc::TokenKind;
 use etcd_platform::logging::{self, Level, Line, LogError, Output};
 use etcd_platform::net::{HttpClient, Url};
 
-/// State of a listening socket in `/proc/net/tcp`.
-const LISTENING: &str = "0A";
-
 /// Checks a configuration on this host and reports what it has found.
 pub(super) fn run(mut check: Check) -> Done {
     let found = match check.config.take() {
@@ -285,17 +282,12 @@ fn is_in_use(directory: &Path) -> bool {
 
 /// The ports on which processes listen, with their users.
 fn listening() -> Vec<(u16, u32)> {
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"]
-        .map(|path| fs::read_to_string(path).unwrap_or_default());
-    let rows = tables.iter().flat_map(|table| table.lines().skip(1));
-    let held = rows.filter_map(|row| {
-        let fields: Vec<_> = row.split_whitespace().collect();
-        let (_, port) = fields.get(1)?.rsplit_once(':')?;
-        let user = fields.get(7)?.parse().ok()?;
-        let port = u16::from_str_radix(port, 16).ok()?;
-        (*fields.get(3)? == LISTENING).then_some((port, user))
-    });
-    held.collect()
+    let tables = [procfs::net::tcp(), procfs::net::tcp6()];
+    let sockets = tables.into_iter().flat_map(Result::unwrap_or_default);
+    let listening = sockets.filter(|socket| socket.state == procfs::net::TcpState::Listen);
+    listening
+        .map(|socket| (socket.local_address.port(), socket.uid))
+        .collect()
 }
 
 fn is_active(unit: &str) -> bool {

@@ -2,6 +2,7 @@
 
 use nix::sys::mman::{MlockAllFlags, mlockall};
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
+use procfs::process::Process;
 
 use etcd_base::go::os_error_text;
 
@@ -16,8 +17,9 @@ pub(super) fn lock() -> Result<(), String> {
     // Raise the limit in case the process is allowed to.
     let _ = setrlimit(Resource::RLIMIT_MEMLOCK, unlimited, unlimited);
     let (limit, _) = getrlimit(Resource::RLIMIT_MEMLOCK).unwrap_or((0, 0));
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    if limit != unlimited && !is_exempt(&status) {
+    let status = Process::myself().and_then(|process| process.status());
+    let is_exempt = status.is_ok_and(|status| status.capeff >> LOCK_CAPABILITY & 1 == 1);
+    if limit != unlimited && !is_exempt {
         return Err(format!(
             "--memory-mlock needs an unlimited amount of locked memory, and the limit is {limit} bytes: set \
              LimitMEMLOCK=infinity in the unit"
@@ -27,25 +29,4 @@ pub(super) fn lock() -> Result<(), String> {
     let flags = MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE | as_used;
     mlockall(flags)
         .map_err(|error| format!("--memory-mlock: mlockall: {}", os_error_text(&error.into())))
-}
-
-/// Whether a process with this `/proc/<pid>/status` may lock any amount of memory.
-fn is_exempt(status: &str) -> bool {
-    let line = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
-    let set = line.and_then(|set| u64::from_str_radix(set.trim(), 16).ok());
-    set.is_some_and(|set| set >> LOCK_CAPABILITY & 1 == 1)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_capability_lifts_the_limit() {
-        assert!(is_exempt("Name:\tetcd\nCapEff:\t000001fffeffffff\n"));
-        assert!(!is_exempt(
-            "CapPrm:\t000001ffffffffff\nCapEff:\t0000000000000000\n"
-        ));
-        assert!(!is_exempt(""));
-    }
 }

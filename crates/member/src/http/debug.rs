@@ -3,6 +3,8 @@
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Request};
 use nix::sys::resource::{Resource, getrlimit};
+use procfs::FromRead;
+use procfs::process::StatM;
 use serde_json::{Value, json};
 
 use super::member::ServedMember;
@@ -36,15 +38,7 @@ fn variables(member: &impl ServedMember, command_line: &[String]) -> [(&'static 
 
 /// Memory sizes in bytes, under the names Go's tools expect.
 fn memory() -> Value {
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages: Vec<u64> = statm
-        .split(' ')
-        .filter_map(|text| text.trim().parse().ok())
-        .collect();
-    let page = nix::unistd::sysconf(nix::unistd::SysconfVar::PAGE_SIZE)
-        .ok()
-        .flatten();
-    let page = page.map_or(4096, |bytes| bytes as u64);
-    let bytes = |at: usize| pages.get(at).map_or(0, |pages| pages * page);
-    json!({ "Alloc": bytes(1), "HeapAlloc": bytes(1), "HeapSys": bytes(5), "Sys": bytes(5), "NumGC": 0 })
+    let pages = StatM::from_file("/proc/self/statm").map(|pages| [pages.resident, pages.data]);
+    let [resident, data] = pages.unwrap_or_default().map(|it| it * procfs::page_size());
+    json!({ "Alloc": resident, "HeapAlloc": resident, "HeapSys": data, "Sys": data, "NumGC": 0 })
 }

@@ -226,9 +226,9 @@ mod tests {
     #[tokio::test]
     async fn the_threads_are_only_a_little_nicer_than_others() {
         let niceness = || -> i32 {
-            let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
-            let (_, fields) = stat.rsplit_once(") ").unwrap();
-            fields.split(' ').nth(16).unwrap().parse().unwrap()
+            use procfs::FromRead;
+            let stat = procfs::process::Stat::from_file("/proc/thread-self/stat");
+            stat.unwrap().nice as i32
         };
         let passwords = Passwords::new(4);
         let found = passwords.run(client(1), || false, niceness).await.unwrap();

@@ -4,9 +4,9 @@
 //! bucket search and two relaxed atomic additions. Names, types, labels, bucket bounds, order and number format are
 //! etcd's, because dashboards and etcd's own tests depend on them; a golden list next to this file ensures that.
 //!
-//! The `prometheus` crate is not used because it formats numbers the Rust way (`1000000` where etcd writes `1e+06`),
-//! has no delimited protobuf format, and hashes label values under a lock for each observation unless every child is
-//! kept by hand.
+//! No Prometheus crate can keep this output. `prometheus` formats numbers with Rust's `Display`, also in labels: etcd's
+//! bucket `le="1.048576e+06"` would become `le="1048576"`, which is another series to Prometheus 2 and to the queries
+//! that name it. `prometheus-client` writes OpenMetrics, which adds `_total` to the names of counters.
 //!
 //! Invariants: families appear when they do in etcd, either from the start or with their first label value. Values that
 //! other modules keep anyway (revision, key count, index) are only read when metrics are gathered, by the function

@@ -9,7 +9,8 @@ use std::sync::LazyLock;
 
 use nix::sys::resource::{Resource, getrlimit};
 use nix::time::{ClockId, clock_gettime};
-use nix::unistd::{SysconfVar, sysconf};
+use procfs::FromRead;
+use procfs::process::{Stat, StatM};
 
 use super::family::{Family, MetricType, Quantile, Series, Summary, labels};
 
@@ -82,7 +83,6 @@ struct Process {
 
 impl Process {
     fn read() -> Self {
-        let text = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let limit = |of| getrlimit(of).map_or(0.0, |(soft, _)| soft as f64);
         let mut process = Process {
             descriptors_max: limit(Resource::RLIMIT_NOFILE),
@@ -90,41 +90,23 @@ impl Process {
             open_descriptors: open_descriptors(),
             ..Process::default()
         };
-        process.take_stat(&text("/proc/self/stat"));
-        process.take_statm(&text("/proc/self/statm"));
-        process.take_netstat(&text("/proc/self/net/netstat"));
+        if let Ok(stat) = Stat::from_file("/proc/self/stat") {
+            let ticks = procfs::ticks_per_second() as f64;
+            process.cpu_seconds = (stat.utime + stat.stime) as f64 / ticks;
+            process.threads = stat.num_threads as f64;
+            process.start_seconds = *BOOT_SECONDS + stat.starttime as f64 / ticks;
+            process.virtual_bytes = stat.vsize as f64;
+        }
+        if let Ok(pages) = StatM::from_file("/proc/self/statm") {
+            process.resident_bytes = (pages.resident * procfs::page_size()) as f64;
+            process.data_bytes = (pages.data * procfs::page_size()) as f64;
+        }
+        let netstat = std::fs::read_to_string("/proc/self/net/netstat");
+        process.take_netstat(&netstat.unwrap_or_default());
         process
     }
 
-    /// Parses `/proc/self/stat`. The command name may contain spaces and parentheses.
-    fn take_stat(&mut self, text: &str) {
-        let Some((_, rest)) = text.rsplit_once(')') else {
-            return;
-        };
-        // The first field after the name is number 3 in proc(5).
-        let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
-        let field = |number: usize| -> f64 {
-            fields
-                .get(number - 3)
-                .and_then(|text| text.parse().ok())
-                .unwrap_or_default()
-        };
-        let ticks = *TICKS_PER_SECOND;
-        self.cpu_seconds = (field(14) + field(15)) / ticks;
-        self.threads = field(20);
-        self.start_seconds = *BOOT_SECONDS + field(22) / ticks;
-        self.virtual_bytes = field(23);
-    }
-
-    fn take_statm(&mut self, text: &str) {
-        let mut pages = text
-            .split_ascii_whitespace()
-            .map(|text| text.parse().unwrap_or(0.0));
-        self.resident_bytes = pages.nth(1).unwrap_or_default() * *PAGE_BYTES;
-        self.data_bytes = pages.nth(3).unwrap_or_default() * *PAGE_BYTES;
-    }
-
-    /// Parses the octet counters of `/proc/self/net/netstat`, which has pairs of lines with names and values.
+    /// Parses the octet counters of `/proc/self/net/netstat`, which `procfs` does not read.
     fn take_netstat(&mut self, text: &str) {
         let mut lines = text.lines().filter(|line| line.starts_with("IpExt:"));
         let (Some(names), Some(values)) = (lines.next(), lines.next()) else {
@@ -263,16 +245,6 @@ fn open_descriptors() -> f64 {
     std::fs::read_dir("/proc/self/fd").map_or(0.0, |all| all.count().saturating_sub(1) as f64)
 }
 
-fn system(value: SysconfVar, otherwise: f64) -> f64 {
-    sysconf(value)
-        .ok()
-        .flatten()
-        .map_or(otherwise, |value| value as f64)
-}
-
-static TICKS_PER_SECOND: LazyLock<f64> = LazyLock::new(|| system(SysconfVar::CLK_TCK, 100.0));
-static PAGE_BYTES: LazyLock<f64> = LazyLock::new(|| system(SysconfVar::PAGE_SIZE, 4096.0));
-
 /// Unix time of the boot, determined once so that clock adjustments do not change the process's start time.
 static BOOT_SECONDS: LazyLock<f64> = LazyLock::new(|| {
     let seconds =
@@ -286,18 +258,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proc_files_are_read_by_position() {
+    fn octet_counters_are_found_by_name() {
         let mut process = Process::default();
-        process.take_stat("7 (a) b) S 1 2 3 4 5 6 7 8 9 10 200 100 0 0 20 0 9 0 500 4096000 77 1");
-        assert_eq!(process.cpu_seconds * *TICKS_PER_SECOND, 300.0);
-        assert_eq!((process.threads, process.virtual_bytes), (9.0, 4096000.0));
-        process.take_statm("1000 200 50 10 0 300 0\n");
-        assert_eq!(process.resident_bytes, 200.0 * *PAGE_BYTES);
-        assert_eq!(process.data_bytes, 300.0 * *PAGE_BYTES);
         process.take_netstat("TcpExt: A\nTcpExt: 1\nIpExt: X InOctets OutOctets\nIpExt: 0 5 6\n");
         assert_eq!((process.received_bytes, process.sent_bytes), (5.0, 6.0));
-        process.take_stat("");
-        process.take_statm("");
         process.take_netstat("IpExt:");
     }
 

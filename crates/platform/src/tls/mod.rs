@@ -23,6 +23,8 @@ mod der;
 mod error;
 mod files;
 mod flaw;
+#[cfg(feature = "fuzz")]
+mod fuzz;
 mod hosts;
 mod names;
 mod pem;
@@ -41,6 +43,8 @@ pub use error::{
     Distrust, TlsError, handshake_error_text, is_end_of_stream, not_a_handshake, rejected_names,
 };
 pub use flaw::Malformed;
+#[cfg(feature = "fuzz")]
+pub use fuzz::verify_chain;
 pub use pem::{certificate, private_key, public_key};
 pub use self_signed::self_signed;
 pub use server::{Server, ServerOptions};

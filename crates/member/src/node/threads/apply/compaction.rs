@@ -272,9 +272,9 @@ mod tests {
     #[test]
     fn background_threads_are_nicer_than_others() {
         let niceness = || -> i32 {
-            let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
-            let (_, fields) = stat.rsplit_once(") ").unwrap();
-            fields.split(' ').nth(16).unwrap().parse().unwrap()
+            use procfs::FromRead;
+            let stat = procfs::process::Stat::from_file("/proc/thread-self/stat");
+            stat.unwrap().nice as i32
         };
         let background = std::thread::spawn(move || {
             give_way();
