@@ -34,22 +34,22 @@ const EXAMPLES: &str =
   etcdctl snapshot archive /srv/backup
   etcdctl snapshot archive s3://bucket/etcd
 
-  # See what can be restored, and restore it
+  # List the recovery points, and restore one
   etcdutl backup list --from=/srv/backup
   etcdutl snapshot restore --from=/srv/backup --at='10 minutes ago' --bump-revision=auto --data-dir=restored.etcd";
 
 pub(super) static COMMAND: Command = Command {
     name: "archive",
     usage: "<directory or URL>",
-    short: "Archives hourly snapshots and every change between them, until it is stopped",
+    short: "Runs continuous archiving for point-in-time recovery (PITR)",
     examples: EXAMPLES,
     flags: &[
-        Flag::uint("keep-hourly", "hours of which every moment is kept").or("24"),
-        Flag::uint("keep-daily", "days of which the latest snapshot is kept").or("7"),
-        Flag::uint("keep-weekly", "weeks of which the latest snapshot is kept").or("5"),
+        Flag::uint("keep-hourly", "point-in-time recovery window in hours").or("24"),
+        Flag::uint("keep-daily", "number of daily snapshots to retain").or("7"),
+        Flag::uint("keep-weekly", "number of weekly snapshots to retain").or("5"),
         Flag::bool(
             "once",
-            "save one snapshot that retention leaves alone, delete nothing, and exit",
+            "save one snapshot that is exempt from retention, delete nothing, and exit",
         ),
     ],
     beyond: true,

@@ -1,4 +1,4 @@
-//! The flags that name a recovery point in an archive, for all commands that read one.
+//! The flags that select a recovery target in an archive, for all commands that read one.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,27 +14,24 @@ use etcd_platform::logging::{Line, console_line};
 
 pub(crate) const FROM: Flag = Flag::text(
     "from",
-    "where the archive is: a directory, s3://bucket/directory, gs://… or az://…",
+    "archive location: a directory, s3://bucket/directory, gs://… or az://…",
 )
 .beyond();
 pub(crate) const CHAIN: Flag = Flag::text(
     "chain",
-    "cluster or timeline in the archive, if several may be meant: see `etcdutl backup list`",
+    "cluster or timeline in the archive, if ambiguous: see `etcdutl backup list`",
 )
 .beyond();
 pub(crate) const AT: Flag = Flag::text(
     "at",
-    "restore the state of this time, such as \"2026-12-23 10:15:30\" or \"10 minutes ago\"",
+    "recovery target time, such as \"2026-12-23 10:15:30\" or \"10 minutes ago\"",
 )
 .beyond();
-pub(crate) const REVISION: Flag = Flag::uint(
-    "revision",
-    "restore the state after the change with this revision",
-)
-.beyond();
+pub(crate) const REVISION: Flag =
+    Flag::uint("revision", "recovery target revision (inclusive)").beyond();
 pub(crate) const INDEX: Flag = Flag::uint(
     "index",
-    "restore the state after this log entry, as printed for the other members",
+    "recovery target raft index (inclusive), as printed for restoring the other members",
 )
 .beyond();
 pub(crate) const ACCEPT_EARLIER: Flag = Flag::bool(
@@ -57,11 +54,14 @@ pub(crate) async fn open_location(location: &str) -> Result<Archive, Failure> {
     let last = Mutex::new(String::new());
     let notice = Arc::new(move |cause: &str| {
         if std::mem::replace(&mut *last.lock(), cause.to_owned()) != cause {
-            log(Line::warn("a request to the store failed; retrying").with("error", cause));
+            log(
+                Line::warn("a request to the archive storage failed; retrying")
+                    .with("error", cause),
+            );
         }
     });
     let storage = storage::open(location, notice).map_err(Failure::error)?;
-    let warn = |reason: &str| log(Line::warn("passed over a file").with("reason", reason));
+    let warn = |reason: &str| log(Line::warn("skipped a file").with("reason", reason));
     Archive::open(storage, warn).await.map_err(Failure::error)
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn wanted(invocation: &Invocation) -> Result<Wanted, Failure> {
         [false, false, true] => Target::Index(number("index")?.unsigned_abs()),
         _ => {
             return Err(Failure::args(
-                "--at, --revision and --index exclude each other",
+                "--at, --revision and --index are mutually exclusive",
             ));
         }
     };
@@ -118,8 +118,8 @@ pub(crate) async fn find(
     }
     if found.is_unproved {
         log(Line::warn(
-            "these log files are of archive format 1, which cannot prove that they are one history: `etcdutl backup verify` \
-             compares them with the cluster's hashes",
+            "these log files use archive format 1, which cannot prove that they belong to the same history: `etcdutl \
+             backup verify` compares them with the cluster's hashes",
         ));
     }
     log(Line::info("found the state in the archive")

@@ -15,29 +15,29 @@ pub(super) static COMMAND: Command = Command {
     name: "auth",
     usage: "<enable or disable>",
     group: etcd_cli::groups::AUTHENTICATION,
-    short: "Turns authentication on and off. `etcdctl auth --help` lists the subcommands",
-    long: "Turns authentication on and off",
+    short: "Manages authentication. `etcdctl auth --help` lists the subcommands",
+    long: "Manages authentication",
     children: &[&ENABLE, &DISABLE, &STATUS, &EXPLAIN],
     ..Command::NEW
 };
 
 static ENABLE: Command = Command {
     name: "enable",
-    short: "Turns authentication on",
+    short: "Enables authentication",
     run: Some(|invocation| Box::pin(enable(invocation))),
     ..Command::NEW
 };
 
 static DISABLE: Command = Command {
     name: "disable",
-    short: "Turns authentication off",
+    short: "Disables authentication",
     run: Some(|invocation| Box::pin(disable(invocation))),
     ..Command::NEW
 };
 
 static STATUS: Command = Command {
     name: "status",
-    short: "Tells whether authentication is on",
+    short: "Shows whether authentication is enabled",
     run: Some(|invocation| Box::pin(status(invocation))),
     ..Command::NEW
 };
@@ -51,7 +51,7 @@ static EXPLAIN: Command = Command {
         get::FROM_KEY,
         Flag::text(
             "range-end",
-            "all keys from <key> to this one, which is excluded",
+            "end of the key range that starts at <key> (exclusive)",
         ),
     ],
     run: Some(|invocation| Box::pin(explain(invocation))),
@@ -150,7 +150,7 @@ async fn explain(mut invocation: Invocation) -> Result<(), Failure> {
 fn range_text(key: &[u8], range_end: &[u8]) -> String {
     match range_end {
         [] => quote(key),
-        ALL_KEYS => format!("{} and all keys behind it", quote(key)),
+        ALL_KEYS => format!("{} and all keys after it", quote(key)),
         end => format!("{} to {}", quote(key), quote(end)),
     }
 }

@@ -11,29 +11,29 @@ use etcd_client::Error;
 
 pub(super) static COMMAND: Command = Command {
     name: "report",
-    short: "Reports a saved snapshot to the cluster, or has it forget a backup",
-    long: "Reports a saved snapshot to the cluster, or has it forget a backup.
+    short: "Reports a saved snapshot to the cluster, or unregisters a backup",
+    long: "Reports a saved snapshot to the cluster, or unregisters a backup.
 
 Members export the age of the last reported snapshot, and `etcdctl doctor` fails once it is older
 than two hours. Report periodic snapshots only, after they have been verified. `snapshot archive`
-reports by itself.
+reports automatically.
 
-Members remember a backup until it is forgotten. One that is still running returns with its next
-report. Requires the role root.",
+Members track a backup until it is unregistered with --forget. A backup that is still running is
+registered again by its next report. Requires the root role.",
     examples: "  # After each hourly snapshot
   etcdctl snapshot report --snapshot-age=0s
 
   # The host old-1 no longer takes backups
   etcdctl snapshot report --forget --archiver=old-1",
     flags: &[
-        Flag::duration("snapshot-age", "how long ago the snapshot was taken"),
+        Flag::duration("snapshot-age", "age of the snapshot"),
         Flag::bool(
             "forget",
-            "forget the backups of --archiver, or all backups without it",
+            "unregister the backups of --archiver, or all backups if --archiver is not set",
         ),
         Flag::text(
             "archiver",
-            "name of the backup; a report defaults to the host name",
+            "name of the backup (default when reporting: the host name)",
         ),
     ],
     beyond: true,
@@ -89,7 +89,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             code: Code::Unimplemented,
             ..
         }) => Err(Failure::error(
-            "this server does not accept backup reports: it is etcd in Go, a gRPC proxy or an older release. \
+            "this server does not accept backup reports: it is upstream etcd, a gRPC proxy or an older release. \
              Pass the endpoint of an upgraded member",
         )),
         Err(error) => Err(error.into()),

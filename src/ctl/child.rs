@@ -1,4 +1,4 @@
-//! Runs a user's command and reports its failure in Go's words.
+//! Runs a user's command and reports its failure with Go's error messages.
 
 use etcd_base::go::{os_error_text, quote};
 use etcd_cli::Arg;

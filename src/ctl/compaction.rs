@@ -15,7 +15,7 @@ pub(super) static COMMAND: Command = Command {
     name: "compaction",
     usage: "[options] <revision>",
     group: etcd_cli::groups::KEY_VALUE,
-    short: "Removes the history before a revision",
+    short: "Compacts the key-value history before a revision",
     flags: &[Flag::bool(
         "physical",
         "wait until all given endpoints have physically removed the old revisions",

@@ -19,9 +19,9 @@ pub(super) static COMMAND: Command = Command {
     short: "Removes a key or a range of keys [key, range_end)",
     flags: &[
         get::PREFIX,
-        Flag::bool("prev-kv", "return what was deleted"),
+        Flag::bool("prev-kv", "return the deleted key-value pairs"),
         get::FROM_KEY,
-        Flag::bool("range", "delete a range without the delay of two seconds"),
+        Flag::bool("range", "delete a range without the two-second delay"),
     ],
     run: Some(|invocation| Box::pin(run(invocation))),
     ..Command::NEW

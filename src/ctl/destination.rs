@@ -1,7 +1,7 @@
-//! Where a snapshot is written to: a file, or whatever reads a stream of bytes, such as a pipe or `/dev/stdout`.
+//! The destination of a snapshot: a file, or a stream such as a pipe or `/dev/stdout`.
 //!
-//! A file appears under its name only once it is complete, so it is written next to it and renamed. A pipe or a device
-//! must not be replaced like that: its reader would wait for ever, and under its name there would be an ordinary file.
+//! A file is replaced atomically: it is written under a temporary name and renamed. A pipe or a device must be written in
+//! place: a rename would replace it with a regular file and leave its reader waiting forever.
 
 use etcd_base::disk::follow_links;
 use etcd_base::go::os_error_text;
@@ -42,11 +42,11 @@ impl Destination {
             return Self::open_part(path);
         }
         if kind.is_dir() {
-            return Err(format!("{text} is a directory: name a file in it"));
+            return Err(format!("{text} is a directory: specify a file in it"));
         }
         if kind.is_block_device() {
             return Err(format!(
-                "{text} is a disk, whose content would be lost: name a file"
+                "{text} is a block device and would be overwritten: specify a file"
             ));
         }
         let stream = OpenOptions::new().write(true).open(path);
@@ -57,7 +57,7 @@ impl Destination {
     fn stream(text: &str, stream: File, is_stdout: bool) -> Result<(Self, File), String> {
         match stream.is_terminal() {
             true => Err(format!(
-                "{text} is a terminal: name a file, or redirect the output"
+                "{text} is a terminal: specify a file, or redirect the output"
             )),
             false => Ok((Self::Stream { is_stdout }, stream)),
         }
@@ -163,6 +163,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let text = directory.path().to_str().unwrap();
         let refused = Destination::open(text).map(drop).unwrap_err();
-        assert_eq!(refused, format!("{text} is a directory: name a file in it"));
+        assert_eq!(
+            refused,
+            format!("{text} is a directory: specify a file in it")
+        );
     }
 }

@@ -10,8 +10,8 @@ pub(super) static COMMAND: Command = Command {
     name: "downgrade",
     usage: "<TARGET_VERSION>",
     group: etcd_cli::groups::MAINTENANCE,
-    short: "Prepares a cluster for an older version. `etcdctl downgrade --help` lists the subcommands",
-    long: "Prepares a cluster for an older version",
+    short: "Manages cluster version downgrades. `etcdctl downgrade --help` lists the subcommands",
+    long: "Manages cluster version downgrades",
     children: &[&VALIDATE, &ENABLE, &CANCEL],
     ..Command::NEW
 };

@@ -46,17 +46,17 @@ pub(super) static FLAGS: [Flag; 21] = hidden([
     Flag::bool("hex", "print bytes and IDs in hexadecimal"),
     Flag::duration(
         "dial-timeout",
-        "time limit for logging in, and for the first connection, which gets at least 10s; 0s: none",
+        "timeout for authentication and for the first connection (at least 10s for the latter), 0s to disable",
     ).or("2s"),
-    Flag::duration("command-timeout", "timeout for short commands").or("5s"),
+    Flag::duration("command-timeout", "timeout for short-running commands").or("5s"),
     Flag::duration(
         "keepalive-time",
-        "inactivity after which a connection in use is pinged",
+        "idle time before a keepalive ping on a connection in use",
     )
     .or("2s"),
     Flag::duration(
         "keepalive-timeout",
-        "time to wait for a ping response before the connection is closed",
+        "time to wait for a keepalive response before closing the connection",
     )
     .or("6s"),
     Flag::int(
@@ -79,14 +79,14 @@ pub(super) static FLAGS: [Flag; 21] = hidden([
     .or("true"),
     Flag::bool(
         "insecure-skip-tls-verify",
-        "accept any server certificate (for tests only)",
+        "skip verification of server certificates (for testing only)",
     ),
     Flag::text("cert", "client certificate file"),
     Flag::text("key", "key file of the client certificate"),
-    Flag::text("cacert", "CA bundle to verify server certificates with"),
+    Flag::text("cacert", "CA bundle for verifying server certificates"),
     Flag::text(
         "auth-jwt-token",
-        "token to authenticate with, instead of --user",
+        "authentication token, instead of --user",
     ),
     Flag::text(
         "user",
@@ -98,7 +98,7 @@ pub(super) static FLAGS: [Flag; 21] = hidden([
     ),
     Flag::text(
         "discovery-srv",
-        "domain whose SRV records list the endpoints",
+        "domain to query for DNS SRV records of the endpoints",
     )
     .short('d'),
     Flag::text(

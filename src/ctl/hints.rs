@@ -46,7 +46,7 @@ const HINTS: &[(&str, &str)] = &[
     ("bad TTL", "write seconds without a unit, for example 60"),
     (
         "context deadline exceeded",
-        "no response in time. `etcdctl doctor` finds the cause; --command-timeout allows more time",
+        "the request timed out. `etcdctl doctor` finds the cause; --command-timeout allows more time",
     ),
     (
         "user name is empty",
@@ -66,12 +66,12 @@ const HINTS: &[(&str, &str)] = &[
     ),
     (
         "unknown service inspectpb",
-        "this endpoint is etcd in Go, which cannot tell: name another one with --endpoints",
+        "this endpoint runs upstream etcd, which does not support this command: select another one with --endpoints",
     ),
     (
         "database space exceeded",
-        "`etcdctl usage` shows what fills it; free space: `etcdctl compaction REVISION`, `etcdctl defrag --cluster`, and only then \
-         `etcdctl alarm disarm`",
+        "`etcdctl usage` shows space usage by prefix; to free space: `etcdctl compaction REVISION`, `etcdctl defrag \
+         --cluster`, and only then `etcdctl alarm disarm`",
     ),
     (
         "no leader",
@@ -99,7 +99,8 @@ const HINTS: &[(&str, &str)] = &[
     ),
     (
         "etcdserver: unhealthy cluster",
-        "start the members that are down (`etcdctl doctor` finds them); one that was just started counts after 5 seconds",
+        "start the members that are down (`etcdctl doctor` finds them); a member counts as healthy 5 seconds after \
+         it connects",
     ),
     (
         "unhealthy cluster",
@@ -107,7 +108,7 @@ const HINTS: &[(&str, &str)] = &[
     ),
     (
         "member not found",
-        "`etcdctl member list` lists the members and their ids",
+        "`etcdctl member list` lists the members and their IDs",
     ),
     (
         "not enough started members",

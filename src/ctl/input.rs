@@ -62,7 +62,7 @@ impl<R: Read> Lines<R> {
         if self.count == 1 {
             // All lines in one would be a transaction that nobody meant.
             if !is_terminated && line.trim_ascii_end().contains(&b'\r') {
-                let text = "standard input has the line ends of old Macs: save it with those of Unix or Windows";
+                let text = "standard input has CR line endings (classic Mac OS): convert them to LF or CRLF";
                 return Err(Error::new(ErrorKind::InvalidData, text));
             }
             require_utf8(&line)?;
@@ -97,6 +97,6 @@ mod tests {
         let refused = lines(b"\xff\xfea\0\n\0").unwrap_err();
         assert!(refused.to_string().contains("save it as UTF-8"));
         let refused = lines(b"a\r\rb\r").unwrap_err();
-        assert!(refused.to_string().contains("line ends"));
+        assert!(refused.to_string().contains("line endings"));
     }
 }

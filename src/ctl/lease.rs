@@ -54,7 +54,7 @@ static KEEP_ALIVE: Command = Command {
     name: "keep-alive",
     usage: "[options] <leaseID>",
     short: "Keeps a lease alive until it is revoked",
-    flags: &[Flag::bool("once", "renew it once and exit")],
+    flags: &[Flag::bool("once", "renew the lease once and exit")],
     run: Some(|invocation| Box::pin(keep_alive(invocation))),
     ..Command::NEW
 };

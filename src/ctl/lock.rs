@@ -13,7 +13,7 @@ pub(super) static COMMAND: Command = Command {
     short: "Acquires a lock and holds it",
     flags: &[Flag::int(
         "ttl",
-        "seconds until the lock is released if its holder dies",
+        "session TTL in seconds, after which the lock of a failed holder is released",
     )
     .or("10")],
     run: Some(|invocation| Box::pin(run(invocation))),

@@ -37,15 +37,15 @@ static ADD: Command = Command {
             "peer-urls",
             "peer URLs of the new member, separated by commas",
         ),
-        Flag::bool("learner", "add it as a learner, which does not vote"),
+        Flag::bool("learner", "add the member as a learner (non-voting)"),
         Flag::bool(
             "promote",
-            "add it as a learner that becomes a voter by itself once it has caught up",
+            "add the member as a learner, and promote it automatically once it has caught up",
         )
         .beyond(),
         Flag::bool(
             "force",
-            "add it even if its peer URLs cannot be reached and the cluster would lose quorum",
+            "add the member even if its peer URLs are unreachable and the cluster would lose quorum",
         )
         .beyond(),
     ],
@@ -121,7 +121,8 @@ async fn add(mut invocation: Invocation) -> Result<(), Failure> {
     let added = response.member.clone().unwrap_or_default();
     if promote && !added.awaits_promotion {
         complain(format_args!(
-            "Warning: this server promotes no learners: run etcdctl member promote {:x} once it has caught up",
+            "Warning: this server does not promote learners automatically: run etcdctl member promote {:x} once it \
+             has caught up",
             added.id
         ));
     }
@@ -223,11 +224,11 @@ async fn awaited(client: &Client, learner: &pb::Member, deadline: Deadline) -> S
     };
     match (own, applied(client).await) {
         (Some(own), Some(all)) => format!(
-            "it has caught up: it is at entry {own} of {all}. A leader that runs etcd in Go with authentication needs \
-             etcdctl member promote {:x}",
+            "it has caught up: it is at entry {own} of {all}. If the leader runs upstream etcd with authentication \
+             enabled, run etcdctl member promote {:x}",
             learner.id
         ),
-        _ => "it can be reached and has caught up".to_owned(),
+        _ => "it is reachable and has caught up".to_owned(),
     }
 }
 

@@ -50,10 +50,10 @@ async fn listener(url: &Url) -> Option<String> {
     match answer.headers().get("x-etcd-cluster-id") {
         Some(id) => {
             let id = String::from_utf8_lossy(id.as_bytes());
-            Some(format!("a member of cluster {id} serves there already"))
+            Some(format!("the address is already in use by a member of cluster {id}"))
         }
         None => Some(
-            "something else than a member's peer port answers there; clients' is 2379, members' 2380".to_owned(),
+            "the address is in use, but not as an etcd peer port; the default ports are 2379 for clients and 2380 for peers".to_owned(),
         ),
     }
 }

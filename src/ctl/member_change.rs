@@ -1,8 +1,8 @@
-//! What the commands that change the members share: reading URLs, and saying how a new member is started.
+//! Shared by the membership commands: parsing URLs, and printing how to start a new member.
 //!
-//! A server refuses a change that could cost the quorum, and only counts members that have been connected to it for
-//! five seconds. A replacement makes several changes in a row, so it repeats those that come too early. `member add` and
-//! `member remove` do not: scripts expect the server's answer at once.
+//! A server rejects a change that could cause quorum loss, and counts only members that have been connected to it for
+//! five seconds. A replacement makes several changes in a row, so it retries those that come too early. `member add` and
+//! `member remove` do not: scripts expect an immediate response.
 
 use std::time::Duration;
 

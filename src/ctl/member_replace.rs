@@ -43,7 +43,7 @@ caught up, it is promoted, and the old member is removed. If this is interrupted
 };
 
 async fn run(mut invocation: Invocation) -> Result<(), Failure> {
-    let needed = "member replace needs the old member's id or name, and the new member's name";
+    let needed = "member replace needs the old member's ID or name, and the new member's name";
     invocation.takes(2..=2, needed)?;
     let (old, name) = (invocation.text(0), invocation.text(1));
     let given = invocation.flags.text("peer-urls");
@@ -62,7 +62,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         && let Some(other) = members.iter().find(has_name)
     {
         return Err(Failure::args(format!(
-            "member {:x} is called {name} already; if it has replaced the old one: etcdctl member remove {:x}",
+            "member {:x} is already named {name}; if it has replaced the old one: etcdctl member remove {:x}",
             other.id, old.id
         )));
     }
@@ -92,8 +92,9 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let problems = member_address::problems(&new_urls).await;
     if !problems.is_empty() && !invocation.flags.bool("force") {
         let problems = problems.join("\n");
-        let message =
-            format!("{problems}\ncorrect --peer-urls; --force skips this check, if it is mistaken");
+        let message = format!(
+            "{problems}\ncorrect --peer-urls; if they are correct, skip this check with --force"
+        );
         return Err(Failure::error(message));
     }
     let is_up = answers(&spec, old).await;
@@ -103,7 +104,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     }
     if is_up && !old.is_learner && !invocation.flags.bool("force") {
         return Err(Failure::error(format!(
-            "member {:x} is up, and the new one is to have its peer URLs: stop it first",
+            "member {:x} is running and uses the new member's peer URLs: stop it first",
             old.id
         )));
     }
@@ -117,7 +118,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let needed = answering.len().div_ceil(2) + 1;
     if !old.is_learner && up < needed {
         return Err(Failure::error(format!(
-            "only {up} of the other {} voting members answer, and {needed} are needed: start them first",
+            "only {up} of the other {} voting members respond, and {needed} are needed: start them first",
             answering.len()
         )));
     }
@@ -136,15 +137,15 @@ fn find<'a>(members: &'a [pb::Member], wanted: &str, new: &str) -> Result<&'a pb
             let known = known.map(|member| format!("{:x} {}", member.id, member.name));
             let known = known.collect::<Vec<_>>().join(", ");
             let next = match members.iter().any(|member| member.name == new) {
-                true => format!("If {new} was to replace it, nothing is left to do"),
+                true => format!("If {new} is its replacement, nothing is left to do"),
                 false => "If it has been removed already, use etcdctl member add".to_owned(),
             };
             Err(Failure::args(format!(
-                "there is no member {wanted}; there are {known}. {next}"
+                "there is no member {wanted}; the members are {known}. {next}"
             )))
         }
         (Some(_), Some(_)) => Err(Failure::args(format!(
-            "several members are called {wanted}: give an id"
+            "several members are named {wanted}: specify an ID"
         ))),
     }
 }
@@ -282,7 +283,7 @@ mod tests {
             Ok(0xb2)
         );
         let message = |wanted| find(&members, wanted, "one").unwrap_err().message.unwrap();
-        assert!(message("two").contains("give an id"));
+        assert!(message("two").contains("specify an ID"));
         assert!(message("three").contains("a1 one, b2 two, c3 two"));
         assert!(message("three").contains("nothing is left to do"));
     }

@@ -35,7 +35,7 @@ pub(super) static COMMAND: Command = Command {
         ),
         Flag::text(
             "dest-cacert",
-            "CA bundle to verify the destination's certificate with",
+            "CA bundle for verifying the destination's certificate",
         ),
         Flag::bool(
             "dest-insecure-transport",

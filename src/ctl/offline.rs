@@ -15,10 +15,10 @@ pub(super) fn set_program(etcdutl: &'static Program) {
 pub(super) static RESTORE: Command = Command {
     name: "restore",
     usage: "<filename>",
-    short: "Deprecated name of `etcdutl snapshot restore`",
+    short: "Deprecated alias of `etcdutl snapshot restore`",
     flags: &[
-        Flag::text("data-dir", "directory to create"),
-        Flag::text("wal-dir", "directory for the log"),
+        Flag::text("data-dir", "data directory to create"),
+        Flag::text("wal-dir", "directory for the write-ahead log (WAL)"),
         Flag::text(
             "initial-cluster",
             "members of the new cluster, as name=url,...",
@@ -29,12 +29,15 @@ pub(super) static RESTORE: Command = Command {
         ),
         Flag::text("initial-advertise-peer-urls", "peer URLs of this member"),
         Flag::text("name", "name of this member"),
-        Flag::bool("skip-hash-check", "accept a copied database"),
+        Flag::bool(
+            "skip-hash-check",
+            "skip the integrity hash check (for a database copied from a data directory)",
+        ),
         Flag::text("initial-memory-map-size", "has no effect"),
-        Flag::text("bump-revision", "raise the revision by this much"),
+        Flag::text("bump-revision", "increase the revision by this amount"),
         Flag::bool(
             "mark-compacted",
-            "mark all revisions up to the raised one as compacted",
+            "mark all revisions up to the bumped revision as compacted",
         ),
     ],
     run: Some(|invocation| Box::pin(run(invocation, &["snapshot", "restore"]))),
@@ -44,7 +47,7 @@ pub(super) static RESTORE: Command = Command {
 pub(super) static STATUS: Command = Command {
     name: "status",
     usage: "<filename>",
-    short: "Deprecated name of `etcdutl snapshot status`",
+    short: "Deprecated alias of `etcdutl snapshot status`",
     run: Some(|invocation| Box::pin(run(invocation, &["snapshot", "status"]))),
     ..DEPRECATED
 };

@@ -44,7 +44,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     if let Some(ignored) = invocation.args.get(2) {
         let ignored = String::from_utf8_lossy(ignored);
         complain(format_args!(
-            "warning: {ignored:?} is ignored, as is everything behind it: put a value with blanks in quotes"
+            "warning: {ignored:?} is ignored, as are all arguments after it: quote a value that contains spaces"
         ));
     }
     let deadline = invocation.deadline();

@@ -1,4 +1,4 @@
-//! `restore`: brings keys of a running cluster back to an earlier state.
+//! `restore`: point-in-time recovery of selected keys in a running cluster.
 //!
 //! ```text
 //!   options ──► source (history, snapshot file or archive) ──► plan ──► report, confirmation ──► apply
@@ -44,7 +44,7 @@ pub(super) static COMMAND: Command = Command {
     long: "Restores keys of a running cluster to an earlier state, taken from the cluster's own history, from
 an archive (--from) or from a snapshot file. Shows the difference first and writes only when
 confirmed. Keys that change in the meantime are reported, not overwritten. An interrupted restore
-can be repeated.",
+can be run again.",
     examples: "  etcdctl restore --prefix /app/ --at \"2026-12-23 10:15:30\"
   etcdctl restore --prefix /app/ --revision 4711 --from s3://backups/etcd --yes
   etcdctl restore --exact-key /registry/namespaces/a --prefix /registry/secrets/a/ --snapshot etcd.db",

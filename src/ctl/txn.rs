@@ -70,7 +70,7 @@ fn read<R: Read>(
     prompt("failure requests (get, put, del):")?;
     let failure = section(lines, parse_request)?;
     if lines.count == 0 {
-        let text = "EOF: standard input is empty, `etcdctl txn --help` shows what belongs there";
+        let text = "EOF: standard input is empty, `etcdctl txn --help` shows the expected format";
         return Err(Failure::new(code::INVALID_INPUT, text));
     }
     if !lines.is_terminal && lines.has_text_left() {

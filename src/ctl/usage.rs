@@ -1,4 +1,4 @@
-//! `usage`: what fills the database.
+//! `usage`: database space usage by key prefix.
 
 use crate::ctl::GlobalFlags;
 use etcd_base::pb::inspectpb::UsageRequest;
@@ -18,17 +18,19 @@ pub(super) static COMMAND: Command = Command {
     name: "usage",
     usage: "[options] [prefix]",
     group: etcd_cli::groups::KEY_VALUE,
-    short: "Shows what fills the database",
-    long: "Shows what fills the database: the number of keys under each prefix, the size of their current
+    short: "Shows database space usage",
+    long:
+        "Shows database space usage: the number of keys under each prefix, the size of their current
 values and of their history, which compaction removes, and how often they have changed since the
-last one; then the largest keys and those that change most. Parts of keys end with a slash.",
+last compaction. Also lists the largest and the most frequently changed keys. Keys are split into
+path segments at slashes.",
     flags: &[
         Flag::uint(
             "depth",
-            "number of parts behind the prefix by which keys are put together",
+            "number of path segments after the prefix to group keys by",
         )
         .or("2"),
-        Flag::text("sort", "by size, history, keys or changes")
+        Flag::text("sort", "sort by size, history, keys or changes")
             .or("size")
             .offering(&["size", "history", "keys", "changes"]),
         Flag::uint("limit", "maximum length of each list").or("10"),

@@ -40,10 +40,10 @@ static ADD: Command = Command {
     short: "Adds a user",
     flags: &[
         INTERACTIVE,
-        Flag::text("new-user-password", "the password"),
+        Flag::text("new-user-password", "password of the new user"),
         Flag::bool(
             "no-password",
-            "create the user without a password; it is identified by client certificates",
+            "create the user without a password; it authenticates with a client certificate (mTLS)",
         ),
     ],
     run: Some(|invocation| Box::pin(add(invocation))),

@@ -16,7 +16,7 @@ pub(crate) static COMMAND: Command = Command {
 pub(super) static OPTIONS: Command = Command {
     name: "options",
     group: etcd_cli::groups::UTILITY,
-    short: "Lists the flags that all commands have",
+    short: "Lists the global flags",
     run: Some(|invocation| Box::pin(options(invocation))),
     ..Command::NEW
 };

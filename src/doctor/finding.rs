@@ -1,4 +1,4 @@
-//! A problem of a cluster, and what to do about it.
+//! A cluster problem and its fix.
 
 use serde::Serialize;
 

@@ -1,5 +1,5 @@
-//! Judges a cluster by what its members report about themselves: what `etcdctl doctor` would find, except for problems of its
-//! user's machine and network.
+//! Diagnoses a cluster from its members' reports: the findings of `etcdctl doctor`, except for problems of the client's
+//! machine and network.
 
 use super::certificate::Certificate;
 use super::facts::{EndpointFacts, Facts, named_with_size, seconds_now};

@@ -232,7 +232,7 @@ fn same_member(first: &EndpointFacts, second: &EndpointFacts, about: &mut About)
     if first.given && second.given {
         about.notice(
             "same-member",
-            format!("it leads to the same member as {}", first.endpoint),
+            format!("it points to the same member as {}", first.endpoint),
             "list each member once; otherwise the client cannot fail over when this one fails",
         );
     }
@@ -324,7 +324,7 @@ fn answer(all: &Facts, facts: &EndpointFacts, about: &mut About) {
         about.critical(
             "no-answer",
             format!("the server accepts connections but does not respond: {error} {connection}"),
-            "look at its status and log (`systemctl status etcd`, `journalctl -u etcd`): it waits for a leader until a \
+            "check its status and log (`systemctl status etcd`, `journalctl -u etcd`): it waits for a leader until a \
              majority of the members is up, and a hanging disk blocks all responses",
         );
     }
@@ -453,17 +453,16 @@ fn settings(facts: &EndpointFacts, about: &mut About) {
         if option == "cluster-version-max" {
             about.warning(
                 "way-back-closed",
-                "the cluster has a newer version than its --cluster-version-max: older members cannot return",
+                "the cluster has a newer version than its --cluster-version-max: rollback to the older version is \
+                 not possible",
                 "lower the version with `etcdctl downgrade enable`, or remove the option",
             );
             continue;
         }
         about.warning(
             "settings-contradict-data",
-            format!(
-                "its --{option} contradicts its data: it may not be in the cluster it is meant for"
-            ),
-            "`systemctl status etcd` on its machine says how, and what to do",
+            format!("its --{option} contradicts its data: it may be a member of the wrong cluster"),
+            "`systemctl status etcd` on its machine shows the details and the fix",
         );
     }
 }
@@ -494,22 +493,22 @@ fn latency(facts: &EndpointFacts, about: &mut About) {
         "etcd_disk_wal_fsync_duration_seconds",
         FSYNC_SECONDS_MAX,
         "slow-fsync",
-        "the fsyncs of the log",
+        "WAL fsyncs",
         disk,
     );
     check(
         "etcd_disk_backend_commit_duration_seconds",
         COMMIT_SECONDS_MAX,
         "slow-commit",
-        "the database's commits",
+        "backend commits",
         disk,
     );
     check(
         "etcd_network_peer_round_trip_time_seconds",
         ROUND_TRIP_SECONDS_MAX,
         "slow-peers",
-        "the round trips to peers",
-        "bring the members closer together, or raise --heartbeat-interval and --election-timeout",
+        "peer round trips",
+        "reduce the network latency between the members, or raise --heartbeat-interval and --election-timeout",
     );
 }
 
@@ -539,8 +538,9 @@ fn alarms(facts: &Facts, about: &mut About) {
             pb::AlarmType::Corrupt => about.critical(
                 "alarm-corrupt",
                 "the member's data differs from the others'",
-                "find out whose data is wrong: `etcdctl endpoint hashkv --cluster`. Replace the members that differ from \
-                 the majority, one after the other (`etcdctl member replace NAME NAME`), then run `etcdctl alarm disarm`",
+                "identify the inconsistent members: `etcdctl endpoint hashkv --cluster`. Replace the members that \
+                 differ from the majority, one at a time (`etcdctl member replace NAME NAME`), then run `etcdctl \
+                 alarm disarm`",
             ),
             pb::AlarmType::None => {}
         }
@@ -569,8 +569,8 @@ fn quorum(facts: &Facts, about: &mut About) {
         about.critical(
             "quorum-lost",
             format!("only {up} of {all} voting members respond; {majority} are required"),
-            "start the others, and check that the members reach each other's peer URLs. Only if their machines are gone \
-             for good: see \"When the quorum is lost\" in /usr/share/doc/etcd-server/clusters.md",
+            "start the others, and check that the members reach each other's peer URLs. Only if their machines are \
+             permanently lost: see \"Recovering from quorum loss\" in /usr/share/doc/etcd-server/clusters.md",
         );
     } else if up == majority && all > 1 && up < all {
         about.warning(
@@ -578,7 +578,7 @@ fn quorum(facts: &Facts, about: &mut About) {
             format!(
                 "{up} of {all} voting members respond: the cluster tolerates no further failure"
             ),
-            "start the members that are down; if a machine is gone for good: `etcdctl member replace`",
+            "start the members that are down; if a machine is permanently lost: `etcdctl member replace`",
         );
     }
     if all.is_multiple_of(2) {
@@ -672,7 +672,7 @@ fn differences(facts: &Facts, about: &mut About) {
         about.warning(
             "leader-disagreement",
             format!("they follow different leaders: {}", leaders.join(", ")),
-            "check again in a moment; if it persists, check the network between the members",
+            "run the check again; if this persists, check the network between the members for a partition",
         );
     }
     let ahead = statuses.iter().map(|(_, status)| status.raft_index).max();
@@ -709,10 +709,10 @@ fn downgrade(statuses: &[(&String, &pb::StatusResponse)], about: &mut About) {
     }
     about.notice(
         "way-back-open",
-        format!("the cluster has version 3.{cluster}: its members can go back to that etcd, one after the other"),
+        format!("the cluster has version 3.{cluster}: a rolling rollback to etcd 3.{cluster} is still possible"),
         format!(
-            "to keep this possible, set --cluster-version-max=3.{cluster} on all members of this etcd before the last older \
-             one is replaced; to end it, remove the option"
+            "to keep rollback possible, set --cluster-version-max=3.{cluster} on all upgraded members before \
+             upgrading the last one; to finalize the upgrade, remove the option"
         ),
     );
 }

@@ -100,7 +100,7 @@ fn commands(command: &Command, reader: HelpReader) -> String {
         groups.map(|title| section(title, &|child| !child.beyond && child.group == *title));
     let mut text: String = groups.collect();
     if children.iter().any(|child| child.beyond) {
-        text += &section("Beyond etcd", &|child| child.beyond);
+        text += &section("Extensions to etcd", &|child| child.beyond);
     }
     text
 }

@@ -1,4 +1,4 @@
-//! Passes on calls that others have encoded, over this client's connections.
+//! Forwards already encoded calls over this client's connections.
 
 use super::Client;
 use super::connection::ResponseBody;

@@ -1,6 +1,6 @@
-//! A request whose last message says that it is the last one, as grpc-go's do.
+//! A request body that sets END_STREAM on its last message, as grpc-go does.
 //!
-//! Otherwise an empty frame follows it, for which each side wakes up once more.
+//! Otherwise an empty frame follows, which costs each side another wakeup.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};

@@ -1,4 +1,4 @@
-//! TLS for client connections: what the flags say about it.
+//! TLS configuration for client connections.
 //!
 //! Files are read when the configuration is built, so a wrong path is reported before any request. Plaintext
 //! connections need none of this.

@@ -24,11 +24,11 @@ static GATEWAY: Command = Command {
             INSECURE_DISCOVERY,
             Flag::text(
                 "trusted-ca-file",
-                "CA bundle to verify endpoints from DNS discovery with",
+                "CA bundle for verifying endpoints from DNS discovery",
             ),
             Flag::duration(
                 "retry-delay",
-                "time until an endpoint that could not be reached is tried again",
+                "delay before retrying an unreachable endpoint",
             )
             .or("1m0s"),
         ],
@@ -59,17 +59,17 @@ static GRPC_PROXY: Command = Command {
             ENDPOINTS,
             Flag::duration(
                 "endpoints-auto-sync-interval",
-                "interval for taking the endpoints from the cluster's member list, 0s for never",
+                "interval for syncing the endpoints with the cluster's member list, 0s to disable",
             )
             .or("0s"),
             Flag::duration(
                 "dial-keepalive-time",
-                "inactivity after which a connection to the cluster is pinged, at least 10s",
+                "idle time before a keepalive ping to the cluster, at least 10s",
             )
             .or("0s"),
             Flag::duration(
                 "dial-keepalive-timeout",
-                "time to wait for a ping response before the connection is closed",
+                "time to wait for a keepalive response before closing the connection",
             )
             .or("20s"),
             Flag::bool(
@@ -78,20 +78,20 @@ static GRPC_PROXY: Command = Command {
             ),
             Flag::text(
                 "advertise-client-url",
-                "address that clients see as the only member; empty: they see the cluster's members",
+                "address advertised to clients as the only member (empty: advertise the cluster's members)",
             )
             .or("127.0.0.1:23790"),
             Flag::text(
                 "resolver-prefix",
-                "prefix below which proxies register, so that clients see all of them as members",
+                "key prefix under which proxies register, so that clients see all of them as members",
             ),
             Flag::int(
                 "resolver-ttl",
-                "seconds after which the registration of a lost proxy ends",
+                "TTL of the proxy's registration in seconds",
             ),
             Flag::text(
                 "namespace",
-                "prefix put in front of all keys, which clients do not see",
+                "prefix added to all keys, transparently to clients",
             ),
             Flag::bool("enable-pprof", "serve a CPU profile at /debug/pprof/profile"),
             Flag::text("data-dir", "directory for the certificate of --auto-tls")
@@ -100,41 +100,41 @@ static GRPC_PROXY: Command = Command {
             Flag::int("max-recv-bytes", "maximum response size in bytes").or("2147483647"),
             Flag::duration(
                 "grpc-keepalive-min-time",
-                "no effect: clients may ping as often as they want",
+                "no effect: client pings are not rate-limited",
             )
             .or("5s"),
             Flag::duration(
                 "grpc-keepalive-interval",
-                "inactivity after which a client is pinged, 0s for never",
+                "idle time before a keepalive ping to a client, 0s to disable",
             )
             .or("2h0m0s"),
             Flag::duration(
                 "grpc-keepalive-timeout",
-                "time to wait for a client's ping response before its connection is closed",
+                "time to wait for a client's keepalive response before closing its connection",
             )
             .or("20s"),
             Flag::text(
                 "cert",
-                "certificate to identify with to the cluster; without a common name",
+                "client certificate file for connections to the cluster; must not have a common name (CN)",
             ),
-            Flag::text("key", "key file of that certificate"),
-            Flag::text("cacert", "CA bundle to verify the cluster's certificates with"),
+            Flag::text("key", "key file for --cert"),
+            Flag::text("cacert", "CA bundle for verifying the cluster's certificates"),
             Flag::bool(
                 "insecure-skip-tls-verify",
-                "accept any certificate of the cluster (for tests only)",
+                "skip verification of the cluster's certificates (for testing only)",
             ),
-            Flag::text("cert-file", "certificate for clients"),
-            Flag::text("key-file", "key file of the certificate for clients"),
+            Flag::text("cert-file", "server certificate file presented to clients"),
+            Flag::text("key-file", "key file for --cert-file"),
             Flag::text(
                 "trusted-ca-file",
-                "CA bundle to verify clients with, which then need certificates",
+                "CA bundle for verifying client certificates; enables mutual TLS (mTLS)",
             ),
             Flag::list(
                 "listen-cipher-suites",
                 "TLS 1.2 cipher suites for clients, separated by commas",
             ),
             Flag::bool("auto-tls", "serve clients with a self-signed certificate"),
-            Flag::text("client-crl-file", "list of revoked client certificates"),
+            Flag::text("client-crl-file", "certificate revocation list (CRL) file for client certificates"),
             Flag::uint(
                 "self-signed-cert-validity",
                 "validity of the self-signed certificate in years",
@@ -148,16 +148,16 @@ static GRPC_PROXY: Command = Command {
             ),
             Flag::bool(
                 "experimental-serializable-ordering",
-                "never answer with an older revision than before, whichever member responds",
+                "guarantee that the revisions of serializable reads never decrease, even across members",
             ),
             Flag::text(
                 "experimental-leasing-prefix",
-                "prefix below which other proxies keep notes of the keys that they own",
+                "key prefix under which other proxies record key ownership (leasing protocol)",
             ),
-            Flag::bool("experimental-enable-grpc-logging", "log every call"),
+            Flag::bool("experimental-enable-grpc-logging", "log every gRPC call"),
             Flag::list(
                 "cors",
-                "web origins allowed to use the JSON API, separated by commas (*: all)",
+                "CORS origins allowed to use the JSON API, separated by commas (*: all)",
             )
             .or("*"),
             Flag::list(
@@ -165,10 +165,10 @@ static GRPC_PROXY: Command = Command {
                 "host names accepted from HTTP clients without TLS, separated by commas (*: all)",
             )
             .or("*"),
-            Flag::bool("debug", "log more"),
+            Flag::bool("debug", "enable debug logging"),
             Flag::uint(
                 "max-concurrent-streams",
-                "maximum number of concurrent calls of a client's connection",
+                "maximum number of concurrent streams per client connection",
             )
             .or("4294967295"),
         ],
@@ -182,7 +182,7 @@ const ENDPOINTS: Flag =
     Flag::list("endpoints", "endpoints of the cluster, separated by commas").or("127.0.0.1:2379");
 const DISCOVERY_SRV: Flag = Flag::text(
     "discovery-srv",
-    "domain whose SRV records list the endpoints",
+    "domain to query for DNS SRV records of the endpoints",
 );
 const DISCOVERY_SRV_NAME: Flag = Flag::text(
     "discovery-srv-name",

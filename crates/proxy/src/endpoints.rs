@@ -1,4 +1,4 @@
-//! The endpoints that DNS lists.
+//! Endpoint discovery through DNS SRV records.
 
 use etcd_cli::Flags;
 use etcd_client::{Endpoint, TlsOptions, discover_records, probe};

@@ -1,10 +1,10 @@
-//! `etcd gateway` and `etcd grpc-proxy`: programs between clients and a cluster.
+//! `etcd gateway` and `etcd grpc-proxy`: proxies between clients and a cluster.
 //!
-//! [`tcp`] passes on connections without looking into them: clients need to know one address only. [`grpc`] speaks the API:
-//! many clients share a few connections, and thousands of watchers of the same keys one watch.
+//! [`tcp`] is a layer 4 proxy that gives clients a single address. [`grpc`] is a layer 7 proxy: it multiplexes many clients
+//! over a few connections, and coalesces watchers of the same keys into one watch.
 //!
-//! Both take their settings from flags or, beyond etcd, from variables such as `ETCD_GATEWAY_LISTEN_ADDR`, so that units
-//! have them in a file. Neither keeps data.
+//! Both read their settings from flags or, as an extension to etcd, from variables such as `ETCD_GATEWAY_LISTEN_ADDR`, so
+//! that systemd units can use an environment file. Both are stateless.
 
 mod commands;
 mod endpoints;

@@ -1,4 +1,4 @@
-//! What both programs need of their process: settings from the environment, a log, threads, file descriptors.
+//! Process setup for both proxies: environment variables, logging, threads and file descriptors.
 
 use std::os::unix::ffi::OsStrExt;
 use std::pin::Pin;

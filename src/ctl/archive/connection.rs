@@ -80,10 +80,12 @@ fn follow_error(endpoint: &str, status: &Status) -> FollowError {
     FollowError::Failed(match status.code() {
         Code::OutOfRange => return FollowError::NotInLog,
         Code::Unimplemented => {
-            format!("{endpoint} is etcd in Go, which cannot send its log: name another endpoint")
+            format!(
+                "{endpoint} runs upstream etcd, which does not support WAL streaming: use another endpoint"
+            )
         }
         Code::PermissionDenied => format!(
-            "{endpoint}: {}: the archiver's user needs the role root",
+            "{endpoint}: {}: the archiver's user needs the root role",
             status.message()
         ),
         _ => format!("{endpoint}: {}", status.message()),
@@ -106,7 +108,7 @@ impl Source for MemberConnection {
     async fn follow(&self, first_index: u64) -> Result<Entries, FollowError> {
         // A deadline would apply to the whole stream.
         let opened = timeout(2 * CALL_MAX, self.client.follow(first_index, None)).await;
-        let opened = opened.map_err(|_| self.failed("no answer"))?;
+        let opened = opened.map_err(|_| self.failed("request timed out"))?;
         let endpoint = self.endpoint.clone();
         let stream = opened.map_err(|status| follow_error(&endpoint, &status))?;
         Ok(stream

@@ -1,4 +1,4 @@
-//! The machine that the archiver runs on: its clock, its way to the members, the journal and the status line of the service.
+//! The archiver's environment: clock, member connections, journal and systemd status line.
 
 use std::cell::RefCell;
 use std::rc::Rc;

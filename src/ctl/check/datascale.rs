@@ -21,7 +21,7 @@ pub(super) static COMMAND: Command = Command {
             "s(mall): 10000 keys, m(edium): 100000, l(arge): 1000000, xl (xLarge): 3000000",
         )
         .or("s"),
-        Flag::text("prefix", "prefix of the keys that are written").or("/etcdctl-check-datascale/"),
+        Flag::text("prefix", "prefix for the test keys").or("/etcdctl-check-datascale/"),
         AUTO_COMPACT,
         AUTO_DEFRAG,
     ],

@@ -1,4 +1,4 @@
-//! Puts that a check makes, what they took, and the clean-up behind them.
+//! The write load of a check, its latencies, and the cleanup afterwards.
 
 use std::time::{Duration, Instant};
 

@@ -24,7 +24,7 @@ pub(super) static COMMAND: Command = Command {
         )
         .or("s")
         .offering(&["small", "medium", "large", "xLarge"]),
-        Flag::text("prefix", "prefix of the keys that are written").or("/etcdctl-check-perf/"),
+        Flag::text("prefix", "prefix for the test keys").or("/etcdctl-check-perf/"),
         AUTO_COMPACT,
         AUTO_DEFRAG,
     ],

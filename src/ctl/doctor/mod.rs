@@ -15,13 +15,13 @@ use std::io::IsTerminal;
 pub(super) static COMMAND: Command = Command {
     name: "doctor",
     group: etcd_cli::groups::MAINTENANCE,
-    short: "Diagnoses problems of a cluster and suggests fixes",
-    long: "Diagnoses problems of a cluster and suggests fixes.
+    short: "Diagnoses cluster problems and suggests fixes",
+    long: "Diagnoses cluster problems and suggests fixes.
 
 Checks the endpoints and every member they list: connections, certificates, clocks, leader and
 quorum, alarms, space, disk and network latency, versions, backups. Makes no changes.
 
-The exit code is 1 if something needs to be done, and 0 otherwise. Supported output formats are
+The exit code is 1 if action is required, and 0 otherwise. Supported output formats are
 simple and json.",
     beyond: true,
     run: Some(|invocation| Box::pin(run(invocation))),
@@ -90,7 +90,7 @@ impl Printable for Report {
         };
         let count = counted(self.findings.len(), "finding");
         let endpoints = self.endpoints.join(", ");
-        Ok(writeln!(out, "{count}, {verdict} (looked at {endpoints})")?)
+        Ok(writeln!(out, "{count}, {verdict} (checked {endpoints})")?)
     }
 
     fn json(&self, out: &mut String, _: bool) -> Printed {

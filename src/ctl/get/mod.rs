@@ -13,8 +13,11 @@ use etcd_cli::exit::{Failure, code};
 use etcd_cli::{Arg, Command, Flag, Flags, Invocation};
 use etcd_client::{ALL_KEYS, prefix_end};
 
-pub(super) const PREFIX: Flag = Flag::bool("prefix", "all keys that begin with <key>");
-pub(super) const FROM_KEY: Flag = Flag::bool("from-key", "all keys from <key> on, in byte order");
+pub(super) const PREFIX: Flag = Flag::bool("prefix", "all keys with the prefix <key>");
+pub(super) const FROM_KEY: Flag = Flag::bool(
+    "from-key",
+    "all keys greater than or equal to <key>, in byte order",
+);
 
 pub(super) static COMMAND: Command = Command {
     name: "get",
@@ -28,7 +31,7 @@ pub(super) static COMMAND: Command = Command {
         )
         .or("l")
         .offering(&["l", "s"]),
-        Flag::text("order", "ASCEND or DESCEND").offering(&["ASCEND", "DESCEND"]),
+        Flag::text("order", "sort order: ASCEND or DESCEND").offering(&["ASCEND", "DESCEND"]),
         Flag::text(
             "sort-by",
             "field to sort by: CREATE, KEY, MODIFY, VALUE or VERSION",
@@ -48,7 +51,7 @@ pub(super) static COMMAND: Command = Command {
             "omit keys last modified before this revision",
         ),
         Flag::int("max-mod-rev", "omit keys last modified after this revision"),
-        Flag::bool("stream", "have the server stream the result in chunks"),
+        Flag::bool("stream", "stream the result from the server in chunks"),
         Flag::bool(
             "tree",
             "show all keys, or those that begin with <key>, as a tree with sizes",

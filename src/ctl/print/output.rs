@@ -1,4 +1,4 @@
-//! Where output goes, and why it may not.
+//! The output writer and its errors.
 
 use std::io::Write;
 

@@ -1,4 +1,4 @@
-//! Output of what keys take.
+//! Output of `usage`.
 
 use super::{Display, Encoded, Out, Printable, Printed, encode};
 use etcd_base::go::HumanBytes;

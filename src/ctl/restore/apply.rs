@@ -1,7 +1,7 @@
-//! Writes a plan in transactions, each guarded by the revisions of its keys as they were compared.
+//! Applies a plan in transactions, each guarded by the revisions that its keys had when they were compared.
 //!
-//! The guards make a transaction safe to repeat. When they fail, the keys are read: one that is as wanted is done, whoever
-//! wrote it, which also covers lost responses; one with another revision is a conflict; the rest are written again.
+//! The guards make a transaction safe to retry. When they fail, the keys are read. A key that already has the target value is
+//! done, which also covers lost responses; a key with another revision is a conflict; the rest are written again.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What a restore asks of a cluster, so that tests can put a model in its place, and what its errors mean.
+//! The cluster interface of a restore, which tests implement with a model, and the classification of its errors.
 
 use std::time::Duration;
 

@@ -21,15 +21,15 @@ pub(super) const FLAGS: &[Flag] = &[
     FROM,
     CHAIN,
     ACCEPT_EARLIER,
-    Flag::text("snapshot", "take the keys from this snapshot file"),
-    Flag::bool("delete-newer", "delete keys that did not exist at the target"),
+    Flag::text("snapshot", "restore the keys from this snapshot file"),
+    Flag::bool("delete-newer", "delete keys that did not exist at the recovery target"),
     Flag::text(
         "expired-leases",
-        "keys whose lease is gone: skip, or detach to restore them as permanent keys (default: skip them and fail)",
+        "keys whose lease no longer exists: skip, or detach to restore them as permanent keys (default: skip them and fail)",
     )
     .offering(&["skip", "detach"]),
     Flag::bool("dry-run", "show the difference and write nothing"),
-    Flag::bool("yes", "write without asking"),
+    Flag::bool("yes", "do not prompt for confirmation"),
 ];
 
 /// Where the earlier state comes from.
@@ -56,7 +56,7 @@ impl RestoreOptions {
     pub(super) fn read(invocation: &Invocation) -> Result<Self, Failure> {
         invocation.takes(
             ..=0,
-            "restore takes no arguments: name keys with --prefix or --exact-key",
+            "restore takes no arguments: select keys with --prefix or --exact-key",
         )?;
         let flags = &invocation.flags;
         for name in [AT.name, FROM.name, CHAIN.name, "snapshot"] {
@@ -117,7 +117,7 @@ fn selection(invocation: &Invocation) -> Result<Vec<Selector>, Failure> {
     }
     match selectors.is_empty() {
         true => Err(Failure::args(
-            "name the keys to restore with --prefix or --exact-key",
+            "select the keys to restore with --prefix or --exact-key",
         )),
         false => Ok(selection::disjoint(selectors)),
     }
@@ -135,27 +135,29 @@ fn wanted(invocation: &Invocation) -> Result<Wanted, Failure> {
     let time = time.map(|text| parse_time(&text, &Zoned::now()));
     let time = time.transpose().map_err(Failure::args)?;
     if time.is_some() && revision.is_some() {
-        return refused("--at and --revision exclude each other");
+        return refused("--at and --revision are mutually exclusive");
     }
     let has_from = flags.is_given(FROM.name);
     let snapshot = match (flags.is_given("snapshot"), has_from) {
-        (true, true) => return refused("--from and --snapshot exclude each other"),
+        (true, true) => return refused("--from and --snapshot are mutually exclusive"),
         (true, false) => Some(flags.text("snapshot")),
         (false, _) => Some(flags.text(FROM.name)).filter(|from| Path::new(from).is_file()),
     };
     let is_archive = has_from && snapshot.is_none();
     for name in [CHAIN.name, ACCEPT_EARLIER.name] {
         if flags.is_given(name) && !is_archive {
-            return refused(&format!("--{name} needs an archive: name it with --from"));
+            return refused(&format!(
+                "--{name} requires an archive: specify it with --from"
+            ));
         }
     }
     match (snapshot, time, revision) {
         (Some(_), Some(_), _) => refused(
-            "a snapshot file has no times: leave out --at for its last state, or use --revision",
+            "a snapshot file has no timestamps: omit --at to restore its latest state, or use --revision",
         ),
         (Some(path), None, _) => Ok(Wanted::Snapshot(path.into(), revision)),
         // The latest state is the one with the accident.
-        (None, None, None) => refused("name the state to restore with --at or --revision"),
+        (None, None, None) => refused("specify a recovery target with --at or --revision"),
         _ if is_archive => Ok(Wanted::Archive),
         (None, Some(time), _) => Ok(Wanted::HistoryAt(time)),
         (None, None, Some(revision)) => Ok(Wanted::History(revision)),

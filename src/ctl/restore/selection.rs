@@ -1,4 +1,4 @@
-//! The keys that a restore is about: prefixes and single keys.
+//! The keys selected for a restore: prefixes and single keys.
 
 use std::fmt;
 

@@ -126,7 +126,8 @@ impl<'a> RestoreSource<'a> {
         match keys == expected {
             true => Ok(()),
             false => Err(Failure::error(
-                "the time was looked up for other keys than are read: connect to a member instead of a proxy, or use --revision",
+                "the time lookup and the read cover different keys, as with a namespaced proxy: connect to a member \
+                 instead of a proxy, or use --revision",
             )),
         }
     }
@@ -168,7 +169,7 @@ fn scratch() -> Result<TempDir, Failure> {
     created.map_err(|error| {
         let error = path_error("create a directory in", &parent, &error);
         Failure::error(format!(
-            "{error}: set TMPDIR to one with room for the database"
+            "{error}: set TMPDIR to a directory with enough space for the database"
         ))
     })
 }
@@ -214,7 +215,7 @@ async fn revision_at(
             Failure::error(format!("the state at {time} has been compacted: {ADD_FROM}"))
         }
         Error::Rpc { code: Code::Unimplemented, .. } => Failure::error(format!(
-            "this server cannot tell the revision of a time: use --revision, or {ADD_FROM}"
+            "this server cannot map a time to a revision: use --revision, or {ADD_FROM}"
         )),
         Error::DeadlineExceeded => Failure::error(
             "looking up the revision timed out: check the cluster's health, or raise --command-timeout",
@@ -225,7 +226,7 @@ async fn revision_at(
         return Ok(found);
     }
     let mut message = format!(
-        "cannot tell which of these changes came before {time}: choose one with --revision, or {ADD_FROM}\n  \
+        "cannot determine which of these changes came before {time}: choose one with --revision, or {ADD_FROM}\n  \
          --revision {}: the state before all of them",
         found.revision
     );

@@ -28,12 +28,12 @@ pub(super) static COMMAND: Command = Command {
     group: etcd_cli::groups::MAINTENANCE,
     short: "Shows live activity of the members",
     long: "Shows live activity of the members: leader, terms, database sizes, requests and their
-latency, watchers, and how far members are behind. Press Ctrl-C to exit.
+latency, watchers, and replica lag. Press Ctrl-C to exit.
 
 If the output is not a terminal, or is JSON, it is printed once. Supported output formats are
 simple and json.",
     flags: &[
-        Flag::duration("interval", "interval between readings").or("2s"),
+        Flag::duration("interval", "refresh interval").or("2s"),
         Flag::bool(
             "prefixes",
             "also show the key prefixes that are slowest to read",

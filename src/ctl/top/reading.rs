@@ -1,4 +1,4 @@
-//! What one member has said of itself.
+//! One sample of a member's status and metrics.
 
 use std::sync::Arc;
 use std::time::Instant;

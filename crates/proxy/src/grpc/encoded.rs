@@ -1,4 +1,4 @@
-//! Messages that are passed on without being decoded.
+//! Messages that are forwarded without being decoded.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};

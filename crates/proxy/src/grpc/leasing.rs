@@ -1,9 +1,9 @@
-//! The writers' side of etcd's leasing protocol, with which its proxies answer linearizable reads of keys that they own.
+//! The writer side of etcd's leasing protocol, which lets etcd's proxies serve linearizable reads of keys that they own.
 //!
-//! The owner of a key has a note below a prefix that all proxies share, under a lease. Whoever wants to write the key puts
-//! `REVOKE` into the note, and waits until the owner has removed it or its lease has expired.
+//! The owner of a key holds a leased ownership record under a prefix that all proxies share. A writer puts `REVOKE` into
+//! the record, and waits until the owner deletes it or its lease expires.
 //!
-//! This proxy owns no keys: an owner notices neither a restore nor that authentication was enabled (ADR 29).
+//! This proxy owns no keys: an owner cannot detect a restore, or that authentication was enabled (ADR 29).
 
 use std::sync::Arc;
 
@@ -176,7 +176,7 @@ impl Leasing {
 }
 
 fn unexpected() -> Status {
-    Status::internal("the cluster has responded to something else")
+    Status::internal("unexpected response type from the cluster")
 }
 
 fn operation(request: Request) -> RequestOp {

@@ -1,4 +1,4 @@
-//! The proxies that clients are told about in place of the cluster's members, so that they stay with them.
+//! The member list served to clients. It lists proxies instead of members, so that endpoint sync does not bypass them.
 
 use std::time::Duration;
 

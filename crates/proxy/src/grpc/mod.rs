@@ -1,13 +1,13 @@
-//! `etcd grpc-proxy start`: many clients share a few connections to the cluster.
+//! `etcd grpc-proxy start`: multiplexes many clients over a few connections to the cluster.
 //!
-//! Calls are passed on as they are (`upstream`), with the caller's token, and responses come back with their codes. What the
-//! proxy has to look into is in `routes`: watches, which clients share (`watch`), and keys, if clients see a part of them
-//! only (`namespace`) or responses must not get older (`ordering`).
+//! Calls are forwarded unchanged (`upstream`) with the caller's token, and responses keep their status codes. `routes` lists
+//! what the proxy must decode: watches, which are coalesced (`watch`), and keys, if clients are confined to a prefix
+//! (`namespace`) or revisions must be monotonic (`ordering`).
 //!
-//! The name in a client's certificate cannot be passed on: etcd's protocol has no place for it. So users need tokens, and
-//! the proxy's own certificate may have no name.
+//! etcd's protocol cannot forward the common name of a client certificate. Users therefore need tokens, and the proxy's own
+//! certificate must not have a common name.
 //!
-//! Deliberately absent: state. A proxy can be stopped at any time, and clients go on at another.
+//! The proxy is stateless: it can be stopped at any time, and clients fail over to another.
 
 mod encoded;
 mod kv;

@@ -1,4 +1,4 @@
-//! Clients that see only the keys with a certain prefix, and see them without it.
+//! `--namespace`: confines clients to a key prefix, which is added to requests and stripped from responses.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;

@@ -1,6 +1,6 @@
-//! `--experimental-serializable-ordering`: no response is older than one before, whichever member sends it.
+//! `--experimental-serializable-ordering`: response revisions never decrease, whichever member responds.
 //!
-//! Only serializable reads can be, and only they are ever repeated.
+//! Only serializable reads can be stale, so only they are retried.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The HTTP pages of the proxy: its own health and metrics, and those of the cluster.
+//! The HTTP endpoints of the proxy: its own health and metrics, and those of the cluster.
 
 use std::time::Duration;
 
@@ -66,7 +66,7 @@ impl Pages {
                 Err(error) => reason = error.to_string(),
             }
         }
-        tracing::warn!(members = %List(&self.members), path, error = reason, "no member responds");
+        tracing::warn!(members = %List(&self.members), path, error = reason, "all members are unreachable");
         error(StatusCode::INTERNAL_SERVER_ERROR, reason)
     }
 }

@@ -1,7 +1,7 @@
-//! Connections for streams, whose clients may stop reading.
+//! A connection pool for streams, whose clients may stop reading.
 //!
-//! Unread streams use up what a connection has in common: its flow-control window, and the member's limit on concurrent long
-//! reads. With few enough of them on each connection, neither runs out.
+//! Stalled streams exhaust per-connection resources: the flow-control window, and the member's limit on concurrent long
+//! reads. Limiting the streams per connection prevents both.
 
 use std::sync::{Arc, Weak};
 

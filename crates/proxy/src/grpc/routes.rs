@@ -1,4 +1,4 @@
-//! What the proxy does with each method. Behind a namespace, a method that is not listed as translated or forwarded is refused.
+//! How the proxy handles each method. With a namespace, a method that is not listed as translated or forwarded is rejected.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {

@@ -1,4 +1,4 @@
-//! The services of the proxy: which calls are passed on, and which it answers itself.
+//! The gRPC services of the proxy: which calls it forwards, and which it handles itself.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -101,7 +101,7 @@ impl Services {
         if route == Route::Unscoped && !self.0.kv.namespace.is_everything() {
             // With this code, clients use what they would with etcd in Go.
             let text = format!(
-                "grpc-proxy: {path} is not available behind --namespace; connect to a member"
+                "grpc-proxy: {path} is not available with --namespace; connect to a member"
             );
             return Box::pin(std::future::ready(refuse(Status::unimplemented(text))));
         }

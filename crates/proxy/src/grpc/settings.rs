@@ -1,4 +1,4 @@
-//! What the flags say, checked in etcd's order and words.
+//! The proxy's settings, validated in etcd's order and with etcd's error messages.
 
 use std::path::PathBuf;
 use std::sync::Arc;

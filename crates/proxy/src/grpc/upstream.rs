@@ -1,4 +1,4 @@
-//! Calls to the cluster: many clients share the connections of one.
+//! Calls to the cluster, multiplexed over the connections of one upstream client.
 
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -1,8 +1,7 @@
 //! Copies bytes between two connections.
 //!
-//! Short messages pass through a buffer, which costs a system call less than anything else. Once one has filled it, the
-//! kernel moves what follows through a pipe, without a copy, until the sender pauses. An idle connection has neither buffer
-//! nor pipe.
+//! Short messages pass through a buffer, which saves a system call. Once a read fills the buffer, the following data is
+//! spliced through a pipe (zero-copy) until the sender pauses. An idle connection holds neither a buffer nor a pipe.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};

@@ -1,4 +1,4 @@
-//! Chooses the endpoint for a new connection, as SRV records say: by priority, then by weight.
+//! Chooses the endpoint for a new connection, as for SRV records: by priority, then by weight.
 
 use parking_lot::Mutex;
 use rand::Rng;

@@ -1,9 +1,9 @@
-//! `etcd gateway start`: passes on connections to the members of a cluster, without looking into them.
+//! `etcd gateway start`: a TCP proxy for the members of a cluster.
 //!
-//! Every connection of a client has one to an endpoint (`endpoints` chooses it). Threads of their own (`relay`) copy bytes
-//! both ways (`copy`) until both sides have said that they are done, or one of them is gone. TLS passes through.
+//! Each client connection gets one upstream connection, to an endpoint chosen by `endpoints`. Dedicated threads (`relay`) copy
+//! bytes in both directions (`copy`) until both sides have shut down or one connection fails. TLS passes through.
 //!
-//! Deliberately absent: health checks beyond connecting, and moving a connection to another endpoint: clients do that.
+//! Deliberately absent: health checks beyond connecting, and failover of established connections: clients reconnect.
 
 mod copy;
 mod endpoints;
@@ -152,7 +152,7 @@ async fn serve(
             };
             let join = || relay.join(client.into_std()?, endpoint.into_std()?, place);
             if let Err(error) = join() {
-                tracing::warn!(%error, "failed to pass on a connection");
+                tracing::warn!(%error, "failed to forward a connection");
             }
         });
     }
@@ -169,7 +169,7 @@ async fn connect(endpoints: &Endpoints, retry_delay: Duration) -> Option<TcpStre
                 return Some(stream);
             }
             Err(error) if is_local(&error) => {
-                tracing::warn!(%address, %error, "the gateway lacks a file descriptor, memory or a local port for a connection");
+                tracing::warn!(%address, %error, "the gateway is out of file descriptors, memory or local ports");
             }
             Err(error) if endpoints.set_active(at, false) => tracing::warn!(
                 %address,

@@ -1,7 +1,7 @@
-//! Pipes through which the kernel moves bytes from one socket to another.
+//! Pipes for splicing bytes from one socket to another.
 //!
-//! A connection has one only while it moves much at once. Unprivileged users have few pages for pipes, and thousands of
-//! idle connections would use them up.
+//! A connection holds one only during a bulk transfer. Unprivileged users have a small limit on pipe pages, which thousands
+//! of idle connections would exhaust.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};

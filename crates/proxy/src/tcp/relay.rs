@@ -1,7 +1,7 @@
-//! Threads that pass on bytes between clients and endpoints.
+//! Threads that relay bytes between clients and endpoints.
 //!
-//! Each waits for its connections itself: tokio would take a quarter of the time that the gateway needs (ADR 30). No
-//! connection can hold up the others: their threads never wait for one, and all have their turns.
+//! Each runs its own event loop: tokio would account for a quarter of the gateway's time (ADR 30). No connection can starve
+//! the others: I/O is non-blocking, and connections are served in turn.
 
 use std::io;
 use std::mem::take;

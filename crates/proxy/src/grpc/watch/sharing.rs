@@ -1,12 +1,12 @@
-//! Which watcher is served by which upstream watch. Knows no clock and does no I/O.
+//! Assigns watchers to upstream watches. Uses no clock and does no I/O.
 //!
 //! A topic has one live feed, which starts at the member's current revision. Watchers that start before its latest event are
-//! served by a catch-up feed, until that has reached them. A watcher whose client does not read is paused, and continues in the
+//! served by a catch-up feed until they have caught up. A watcher whose client does not read is paused, and resumes in the
 //! same way.
 //!
-//! The member decides about every new watcher: a create request on the shared stream, the probe, is accepted or refused as
-//! the client's would be, and names the revision at which the watcher starts. The probe for a topic's first watcher stays as
-//! the live feed. No feed outlives the stream, since the next one may lead to a restored cluster.
+//! The member validates every new watcher: a create request on the shared stream, the probe, is accepted or rejected as the
+//! client's would be, and returns the watcher's start revision. The probe for a topic's first watcher becomes the live feed.
+//! No feed outlives the stream, since the next stream may connect to a restored cluster.
 
 mod progress;
 #[cfg(test)]

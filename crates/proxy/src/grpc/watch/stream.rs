@@ -1,4 +1,4 @@
-//! A client's stream of shared watches: passes on its requests, and writes its deliveries.
+//! A client's stream of shared watches: forwards its requests and writes its responses.
 //!
 //! All work happens while the response is polled, so the stream needs no task, and the requests of a client that does not
 //! read wait as well.
