@@ -80,7 +80,7 @@ const KINDS: &[Kind] = &[
     (
         "transaction",
         "$CTL del k >/dev/null && $CTL txn <$F",
-        &[("old Mac", "line ends"), ("UTF-16", "save it as UTF-8")],
+        &[("old Mac", "line endings"), ("UTF-16", "save it as UTF-8")],
     ),
     (
         "password",

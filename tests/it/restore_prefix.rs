@@ -183,7 +183,7 @@ fn a_snapshot_is_restored_within_small_limits_and_leases_are_respected() {
         &format!("{team} --revision 999"),
         "choose one from 1 to",
     );
-    fails(&member, &format!("{team} --at now"), "has no times");
+    fails(&member, &format!("{team} --at now"), "no timestamps");
     let mut content = std::fs::read(&file).expect("snapshot");
     *content.last_mut().expect("checksum") ^= 1;
     std::fs::write(&file, content).expect("snapshot");
@@ -233,8 +233,8 @@ fn mistakes_write_nothing_and_permission_on_the_prefix_suffices() {
         ("--prefix /a/ --revision 2 --from=", "--from is empty"),
         ("--prefix /a/", "--at or --revision"),
         ("--revision 2", "--prefix or --exact-key"),
-        ("--prefix /a/ --revision 2 --at now", "exclude each other"),
-        ("--prefix /a/ --revision 2 --chain x", "needs an archive"),
+        ("--prefix /a/ --revision 2 --at now", "mutually exclusive"),
+        ("--prefix /a/ --revision 2 --chain x", "an archive"),
         ("--prefix /a/ --revision 99", "has not reached revision 99"),
         ("--prefix /a/ --revision 2 -w table", "not supported"),
         ("--prefix /b/ --revision 2", "nothing to restore"),

@@ -159,7 +159,7 @@ fn a_moment_is_restored_from_a_snapshot_of_etcd_and_the_log_behind_it() {
         assert!(refused.contains("leave it out"), "{refused}");
     }
     let both = archive.restore("--at=now --revision=5").unwrap_err();
-    assert!(both.contains("exclude each other"), "{both}");
+    assert!(both.contains("mutually exclusive"), "{both}");
 }
 
 #[test]
