@@ -156,7 +156,7 @@ async fn member(config: &Config) -> Result<Option<Version>, Stop> {
     let places = listeners::places().map_err(Stop::Configuration)?;
     let listeners = Listeners::bind(config, places)?;
     if !has_begun {
-        notifier.status("looking for the other members");
+        notifier.status("discovering the other members");
         let http = HttpClient::new(peer_client::options(config)?);
         let bootstrap = async {
             let cluster = bootstrap::initial_cluster(config).await?;

@@ -17,22 +17,22 @@ pub(super) struct ConfigCommand {
 
 #[derive(Subcommand)]
 pub(super) enum Task {
-    /// Report mistakes, where they are, and how to fix them
+    /// Report configuration errors with their location and a fix
     Check(Input),
     /// Show the effective value of every option
     Show {
         /// Show where each value comes from
         #[arg(long)]
         origin: bool,
-        /// Omit options at their default
+        /// Omit options that have their default value
         #[arg(long)]
         changed: bool,
         #[command(flatten)]
         input: Input,
     },
-    /// Print a file with every option at its default
+    /// Print a sample file with every option and its default
     Sample {
-        /// Type of file
+        /// File format
         #[arg(long, value_enum)]
         format: SampleFormat,
     },
@@ -44,7 +44,7 @@ pub(super) enum Task {
 
 #[derive(clap::Args)]
 pub(super) struct Input {
-    /// Form of the output
+    /// Output format
     #[arg(short, long, value_enum, default_value = "simple")]
     pub(super) write_out: Form,
     #[command(flatten)]
@@ -57,7 +57,7 @@ pub(super) struct MemberInput {
     /// Read variables from a file, as EnvironmentFile= does
     #[arg(long, value_name = "FILE")]
     pub(super) env_file: Vec<PathBuf>,
-    /// Use what systemd passes on to a unit instead of this shell's variables
+    /// Use the flags and environment of a systemd unit instead of the current environment
     #[arg(
         long,
         value_name = "UNIT",
@@ -75,7 +75,7 @@ pub(super) struct MemberInput {
 #[command(
     name = "discovery",
     bin_name = "etcd discovery",
-    about = "Look at how the members of a new cluster find each other"
+    about = "Inspect member discovery for a new cluster"
 )]
 pub(super) struct DiscoveryCommand {
     #[command(subcommand)]
@@ -84,7 +84,7 @@ pub(super) struct DiscoveryCommand {
 
 #[derive(Subcommand)]
 pub(super) enum DiscoveryTask {
-    /// Show the records of --discovery-srv, which one is this member, and why the others are not
+    /// Show the SRV records of --discovery-srv, which one matches this member, and why the others do not
     Check(MemberInput),
 }
 

@@ -1,4 +1,4 @@
-//! The end of a process that does not run a member: its output and exit status.
+//! The output and exit status of a process that does not run a member.
 
 use std::{fmt, io};
 

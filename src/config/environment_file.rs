@@ -1,8 +1,8 @@
-//! systemd's `EnvironmentFile`, read exactly as systemd reads it.
+//! Parses systemd's `EnvironmentFile` exactly as systemd does.
 //!
-//! It looks like a shell script and is none: there is no `export`, nothing is expanded, a `#` after a value belongs to it,
-//! and a quote only counts at the beginning of a value or after another quoted part. Lines that are no assignment are
-//! skipped without a word; they are kept here, so that [`super::unintended`] can name them.
+//! The format resembles a shell script but is not one: there is no `export`, nothing is expanded, a `#` after a value is part
+//! of it, and a quote only counts at the beginning of a value or after another quoted part. systemd silently skips lines that
+//! are not assignments; they are kept here, so that [`super::unintended`] can report them.
 
 use std::iter::Peekable;
 use std::str::Chars;
@@ -42,7 +42,7 @@ pub(super) struct Skipped {
 /// Why systemd ignores a whole file.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Unreadable {
-    #[error("it is not a text file in UTF-8, but perhaps in UTF-16")]
+    #[error("it is not UTF-8 text; it may be UTF-16")]
     Encoding,
     #[error("line {0} is not in UTF-8")]
     Line(usize),

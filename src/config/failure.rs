@@ -97,7 +97,7 @@ impl Misconfiguration {
             Self::Positional(word) => {
                 let fix = match (word.strip_prefix('-'), word.split_once('=')) {
                     _ if word.starts_with(['‐', '–', '—', '−']) => {
-                        "write -- in place of the dash, which is another character".to_owned()
+                        "replace the typographic dash with --".to_owned()
                     }
                     (Some(_), _) => "remove the - or -- before it".to_owned(),
                     (None, Some((name, _))) => format!("write --{name}=…"),
@@ -156,7 +156,7 @@ fn refusal_advice(refusal: &LocatedFileError) -> (Option<String>, String) {
             "save the file as UTF-8".to_owned()
         }
         (FileError::Yaml(_), None) => {
-            "write YAML: one KEY: VALUE per line, with ordinary blanks".to_owned()
+            "write YAML: one KEY: VALUE per line, with ASCII spaces".to_owned()
         }
         (_, None) => "add indented KEY: VALUE lines below it, or remove it".to_owned(),
     };

@@ -54,14 +54,14 @@ pub const GATES: &[Gate] = &[
     gate(
         "CompactHashCheck",
         Stage::Alpha,
-        "the leader compares hashes of compactions",
+        "the leader periodically compares the members' compaction hashes",
     ),
     gate(
         "FastLeaseKeepAlive",
         Stage::Beta,
-        "renew leases without waiting for apply",
+        "renew leases without waiting for pending entries to be applied",
     )
-    .no_effect("a lease that exists is always renewed without waiting"),
+    .no_effect("existing leases are always renewed without waiting"),
     gate(
         "InitialCorruptCheck",
         Stage::Alpha,
@@ -70,20 +70,20 @@ pub const GATES: &[Gate] = &[
     gate(
         "LeaseCheckpoint",
         Stage::Alpha,
-        "replicate the time leases have left",
+        "replicate the remaining TTL of leases",
     ),
     gate(
         "LeaseCheckpointPersist",
         Stage::Alpha,
-        "store the time leases have left",
+        "persist the remaining TTL of leases",
     )
-    .no_effect("LeaseCheckpoint always stores it"),
+    .no_effect("LeaseCheckpoint always persists it"),
     gate(
         "PriorityRequest",
         Stage::Alpha,
-        "lease revocation passes an overloaded queue",
+        "prioritize lease revocations under overload",
     )
-    .no_effect("revocations have no priority: one that is refused is retried"),
+    .no_effect("revocations are not prioritized; rejected ones are retried"),
     gate(
         "SetMemberLocalAddr",
         Stage::Alpha,

@@ -1,4 +1,4 @@
-//! Gathers the settings from all sources, up to the configuration or the first mistake.
+//! Merges the settings from all sources, and resolves them to a configuration or the first error.
 
 use std::path::Path;
 

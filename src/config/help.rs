@@ -30,7 +30,7 @@ pub(super) const USAGE: &str = "Usage:
     Durations in the file are whole nanoseconds.
 
   etcd config check [flags]
-    Check a configuration and say how to fix mistakes.
+    Validate a configuration and suggest fixes.
 
   etcd config show [--origin] [flags]
     Show the effective value of every option and where it comes from.
@@ -39,13 +39,13 @@ pub(super) const USAGE: &str = "Usage:
     Print a sample configuration with every option.
 
   etcd discovery check [flags]
-    Show the DNS records of --discovery-srv, and which one is this member.
+    Show the DNS records of --discovery-srv, and which one matches this member.
 
   etcd gateway start [flags]
-    Pass on connections to the members of a cluster.
+    Run a TCP proxy that forwards connections to the members of a cluster.
 
   etcd grpc-proxy start [flags]
-    Share connections and watches of a cluster among many clients.
+    Run a gRPC proxy that shares connections and coalesces watches among clients.
 ";
 
 /// All flags by group.

@@ -183,9 +183,9 @@ impl<'a> Given<'a> {
         let unit = self.unit.as_ref()?;
         let is_hidden = unit.flags(&self.sources.variables).is_none();
         is_hidden.then(|| Problem {
-            fix: Some("give its flags after --unit".to_owned()),
+            fix: Some("pass etcd's flags after --unit".to_owned()),
             ..Problem::warning(
-                "the unit starts etcd through another program, whose flags for it are not checked"
+                "the unit starts etcd through a wrapper program, so etcd's flags are not checked"
                     .to_owned(),
             )
         })

@@ -1,4 +1,5 @@
-//! Settings of etcd 3.4 to 3.6 that 3.7 has removed. This server takes over their data, so it accepts their configuration.
+//! Options of etcd 3.4 to 3.6 that 3.7 removed. This server migrates data from those versions, so it accepts their
+//! configuration.
 
 use super::options::Opt;
 use super::settings::{Setting, Settings};
@@ -34,7 +35,7 @@ pub(super) fn translate(settings: &mut Settings, notes: &mut Vec<Line>) -> Resul
         let row = settings.get(name).clone();
         if let Some(at) = position(name).filter(|_| row.value.to_string() == old) {
             let line = warning(
-                "this value was removed; using its successor",
+                "this value was removed; using its replacement",
                 &OPTIONS[at],
                 &row,
             );
@@ -70,8 +71,8 @@ fn translate_option(settings: &mut Settings, option: &Opt, row: Setting) -> Opti
         }
     };
     let message = match is_overridden {
-        true => "option was replaced, and its successor is set as well; it has no effect",
-        false => "option was replaced; using its successor",
+        true => "option was replaced, and its replacement is also set; it has no effect",
+        false => "option was replaced; using its replacement",
     };
     let line = warning(message, option, &row).with("successor", option.support.successor()?);
     if let Some(value) = value.filter(|_| !is_overridden) {

@@ -1,19 +1,24 @@
-//! Configuration: one [option table](table), three sources, one typed [`Config`].
+//! Configuration: one [option table](table), three sources, one typed [`Config`]. Also implements `etcd config` and parses
+//! `etcd discovery`.
 //!
 //! ```text
 //! command_line ┐
-//! environment  ├─> settings (value + origin of every option) ─> validate ─> resolve ─> Config
+//! environment  ├─> gather ─> settings (value + origin of every option) ─> resolve (with validate) ─> Config
 //! file (yaml)  ┘
 //! ```
 //!
-//! Precedence is etcd's. Without a file: flag, then `ETCD_*`, then default; a flag and its variable
-//! together are fatal. With `--config-file` or `ETCD_CONFIG_FILE`: the file alone.
+//! Precedence is etcd's. Without a file: flag, then `ETCD_*`, then default, which `ETCD_DEFAULT_*` can replace; a flag and its
+//! variable together are fatal. With `--config-file` or `ETCD_CONFIG_FILE`: the file alone, except for the two
+//! `--raft-*-timeout` flags, which have no key in it. `legacy` maps the options of etcd 3.4 to 3.6 to their replacements.
 //!
-//! Exit status: 0 for help and version, 2 for an invalid command line, [`EXIT_CONFIG`] (78) for any other configuration
-//! error, where etcd uses 1. It tells systemd that restarting will not help.
+//! `inspect` checks and shows a configuration without starting a member. It can also read a systemd unit with its drop-ins
+//! (`unit`) and environment files (`environment_file`). `unintended` and `protection` warn about likely mistakes.
 //!
-//! Deliberately absent: drop-in directories, includes, variables in values. Changes take effect at the next start; only
-//! log level and certificates can change at run time.
+//! Exit status: 0 for help and version, 2 for an invalid command line, [`EXIT_CONFIG`] (78) for any other configuration error,
+//! where etcd uses 1. It tells systemd that restarting will not help.
+//!
+//! Deliberately absent: includes, and variable expansion in values. Changes take effect at the next start; only the contents of
+//! certificate files are reloaded at run time.
 
 use etcd_platform::logging::Line;
 use failure::Misconfiguration;

@@ -1,5 +1,4 @@
-//! Authentication and encryption that options ask for, and that a URL or another option switches off: everything works,
-//! for everyone.
+//! Detects authentication or encryption that is configured, but silently disabled by a URL scheme or another option.
 
 use super::model::{Config, Tls};
 use super::settings::Settings;
@@ -42,7 +41,7 @@ const PEER: Side = Side {
         "peer-crl-file",
     ],
     auto_tls: "peer-auto-tls",
-    fix: "write https:// in listen-peer-urls, and with etcdctl member update in the URLs that the cluster knows",
+    fix: "write https:// in listen-peer-urls, and change the registered peer URLs with etcdctl member update",
 };
 
 /// A URL that lacks what the options ask for.
@@ -108,7 +107,7 @@ fn open_urls(config: &Config) -> Vec<Open<'_>> {
 impl Open<'_> {
     fn fix(&self) -> &'static str {
         match self.url.is_tls() {
-            true => "use certificates of a CA",
+            true => "use CA-signed certificates",
             false => self.side.fix,
         }
     }
@@ -119,7 +118,7 @@ impl Open<'_> {
         let (schemes, option) = (side.schemes, side.client_cert_auth);
         let text = if url.is_tls() {
             format!(
-                "--{option} is ignored: with --{} nobody is verified",
+                "--{option} is ignored: with --{} certificates are not verified",
                 side.auto_tls
             )
         } else if self.lacks_authentication {
@@ -143,6 +142,6 @@ fn without_effect(side: &Side, tls: &Tls, settings: &Settings) -> Option<Line> {
     }
     let mut restrictions = side.restrictions.into_iter();
     let given = restrictions.find(|name| !settings.is_default(name))?;
-    let text = format!("--{given} is ignored: connecting requires no certificate");
+    let text = format!("--{given} is ignored: client certificates are not required");
     Some(Line::warn(text).with("fix", format!("set {} and a CA", side.client_cert_auth)))
 }

@@ -1,4 +1,4 @@
-//! What `etcd config check` and `etcd config show` have found, as text and JSON.
+//! The results of `etcd config check` and `etcd config show`, as text and JSON.
 
 use std::fmt::{self, Write as _};
 

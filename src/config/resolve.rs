@@ -67,7 +67,7 @@ fn clear_initial_cluster(settings: &mut Settings) {
     settings.derive(
         "initial-cluster",
         Value::Text(String::new()),
-        "discovery finds the members",
+        "discovery provides the members",
     );
 }
 

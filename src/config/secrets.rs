@@ -1,4 +1,4 @@
-//! Which parts of an option's value logs and reports may show.
+//! Redacts secrets in option values for logs and reports.
 
 use super::options::Opt;
 use super::table::{OPTIONS, position};

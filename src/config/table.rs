@@ -23,13 +23,13 @@ const fn ignored(name: &'static str) -> Opt {
 const fn legacy(name: &'static str, kind: Kind, support: Support) -> Opt {
     Opt {
         support,
-        ..opt(name, kind, "", Hidden, "Of an earlier version of etcd.")
+        ..opt(name, kind, "", Hidden, "Option of an earlier etcd version.")
     }
 }
 
 const NO_V2: &str = "the v2 API is not served";
 /// For options of etcd's storage engine.
-const NO_BBOLT: &str = "the storage engine here is not bbolt and schedules its own commits";
+const NO_BBOLT: &str = "the storage engine is not bbolt and schedules its own commits";
 /// For options of etcd's connections to itself.
 const NO_CLIENT: &str = "the member does not connect to itself";
 /// The only stage left in etcd 3.7, whatever is set.
@@ -51,50 +51,50 @@ pub const OPTIONS: &[Opt] = &[
     opt("snapshot-count", Uint64, "10000", Member, "Number of applied entries between snapshots."),
     opt("heartbeat-interval", Uint, "100", Member, "Heartbeat interval in milliseconds."),
     opt("election-timeout", Uint, "1000", Member, "Election timeout in milliseconds; at least 5 heartbeat intervals."),
-    opt("initial-election-tick-advance", Bool, "true", Member, "Shorten the first election timeout after a start."),
-    opt("listen-peer-urls", UrlSet, "http://localhost:2380", Member, "URLs to listen on for other members."),
+    opt("initial-election-tick-advance", Bool, "true", Member, "Shorten the first election timeout after startup."),
+    opt("listen-peer-urls", UrlSet, "http://localhost:2380", Member, "URLs to listen on for peer traffic."),
     opt("listen-client-urls", UrlSet, "http://localhost:2379", Member, "URLs to listen on for clients: gRPC, and HTTP unless listen-client-http-urls is set."),
     opt("listen-client-http-urls", UrlSet, "", Member, "URLs to listen on for HTTP clients; listen-client-urls then serve gRPC only."),
     opt("max-snapshots", Uint, "5", Member, "Snapshot files to keep (0: all).")
-        .no_effect("snapshots are not kept as files here")
+        .no_effect("Raft snapshots are not stored as files")
         .deprecated("--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
     opt("max-wals", Uint, "5", Member, "Write-ahead log files to keep (0: all)."),
     opt("memory-mlock", Bool, "false", Member, "Lock the process in RAM so that it is never swapped out; needs LimitMEMLOCK=infinity."),
     opt("quota-backend-bytes", Int64, "0", Member, "Database size in bytes above which writes are refused and an alarm is raised (0: 2 GiB, negative: no quota)."),
-    opt("backend-bbolt-freelist-type", Text, "", Member, "Freelist type of etcd's storage engine.")
+    opt("backend-bbolt-freelist-type", Text, "", Member, "Freelist type of the bbolt backend.")
         .effectively("map")
         .no_effect(NO_BBOLT),
-    opt("backend-batch-interval", Duration, "", Member, "Maximum time between commits of etcd's storage engine.")
+    opt("backend-batch-interval", Duration, "", Member, "Maximum time between commits of the bbolt backend.")
         .no_effect(NO_BBOLT),
-    opt("backend-batch-limit", Int, "0", Member, "Maximum number of changes between commits of etcd's storage engine.")
+    opt("backend-batch-limit", Int, "0", Member, "Maximum number of changes between commits of the bbolt backend.")
         .no_effect(NO_BBOLT),
     opt("max-txn-ops", Uint, "128", Member, "Maximum number of operations in a transaction."),
     opt("max-request-bytes", Uint, "1572864", Member, "Maximum size of a client request in bytes."),
     opt("max-concurrent-streams", Uint32, "4294967295", Member, "Maximum number of concurrent streams per client connection.")
         .effectively("math.MaxUint32"),
     opt("grpc-keepalive-min-time", Duration, "5s", Member, "Minimum interval between client pings; clients that ping more often are disconnected.")
-        .no_effect("the HTTP/2 library answers pings itself, at negligible cost"),
-    opt("grpc-keepalive-interval", Duration, "2h", Member, "Inactivity after which a client is pinged (0: never)."),
-    opt("grpc-keepalive-timeout", Duration, "20s", Member, "Time a client has to answer a ping before it is disconnected (0: no limit)."),
+        .no_effect("the HTTP/2 library responds to pings itself, at negligible cost"),
+    opt("grpc-keepalive-interval", Duration, "2h", Member, "Idle time before the server sends a keepalive ping to a client (0: never)."),
+    opt("grpc-keepalive-timeout", Duration, "20s", Member, "Timeout for the response to a keepalive ping, after which the client is disconnected (0: no limit)."),
     opt("socket-reuse-port", Bool, "false", Member, "Set SO_REUSEPORT on listeners, so that several processes can share a port.")
         .key("socket-options.reuse-port"),
     opt("socket-reuse-address", Bool, "false", Member, "Set SO_REUSEADDR on listeners, so that a port in TIME_WAIT can be reused.")
         .key("socket-options.reuse-address")
         .no_effect("it is always set"),
     opt("enable-grpc-gateway", Bool, "true", Member, "Serve the JSON API under /v3/."),
-    opt("enable-console", Bool, "true", Member, "Serve the console for browsers under /console/; it needs the JSON API.").beyond(),
-    opt("raft-read-timeout", Duration, "5s", Member, "Read timeout on connections between members; at least 5s.")
+    opt("enable-console", Bool, "true", Member, "Serve the web console under /console/; requires the JSON API.").beyond(),
+    opt("raft-read-timeout", Duration, "5s", Member, "Read timeout on peer connections; at least 5s.")
         .not_in_file(),
-    opt("raft-write-timeout", Duration, "5s", Member, "Write timeout on connections between members; at least 5s.")
+    opt("raft-write-timeout", Duration, "5s", Member, "Write timeout on peer connections; at least 5s.")
         .not_in_file(),
     opt("feature-gates", Gates, "", Member, "Feature gates to set: Name=true,Name=false."),
     //
-    opt("initial-advertise-peer-urls", UrlSet, "http://localhost:2380", Clustering, "URLs at which other members reach this one."),
+    opt("initial-advertise-peer-urls", UrlSet, "http://localhost:2380", Clustering, "Peer URLs to advertise to the other members."),
     opt("initial-cluster", Text, "default=http://localhost:2380", Clustering, "All members of a new cluster: name=url,name=url."),
-    opt("initial-cluster-state", Choice(&["new", "existing"]), "new", Clustering, "new to found a cluster, existing to join one; ignored if the member has data."),
-    opt("initial-cluster-token", Text, "etcd-cluster", Clustering, "Distinguishes clusters that have the same URLs."),
-    opt("advertise-client-urls", UrlSet, "http://localhost:2379", Clustering, "URLs at which clients reach this member."),
-    opt("discovery-token", Text, "", Clustering, "Discovery service: token of the cluster to form.")
+    opt("initial-cluster-state", Choice(&["new", "existing"]), "new", Clustering, "new to bootstrap a cluster, existing to join one; ignored if the member has data."),
+    opt("initial-cluster-token", Text, "etcd-cluster", Clustering, "Bootstrap token that distinguishes clusters with the same peer URLs."),
+    opt("advertise-client-urls", UrlSet, "http://localhost:2379", Clustering, "Client URLs to advertise."),
+    opt("discovery-token", Text, "", Clustering, "Discovery service: token of the cluster to bootstrap.")
         .key("discovery-config.token"),
     opt("discovery-endpoints", TextSet, "", Clustering, "Discovery service: endpoints.")
         .key("discovery-config.client.endpoints")
@@ -105,54 +105,54 @@ pub const OPTIONS: &[Opt] = &[
         .key("discovery-config.client.request-timeout"),
     opt("discovery-keepalive-time", Duration, "2s", Clustering, "Discovery service: interval between keep-alive pings.")
         .key("discovery-config.client.keepalive-time"),
-    opt("discovery-keepalive-timeout", Duration, "6s", Clustering, "Discovery service: time the server has to answer a ping.")
+    opt("discovery-keepalive-timeout", Duration, "6s", Clustering, "Discovery service: timeout for the response to a keep-alive ping.")
         .key("discovery-config.client.keepalive-timeout"),
     opt("discovery-insecure-transport", Bool, "true", Clustering, "Discovery service: connect without TLS.")
         .key("discovery-config.client.secure.insecure-transport"),
-    opt("discovery-insecure-skip-tls-verify", Bool, "false", Clustering, "Discovery service: accept any certificate.")
+    opt("discovery-insecure-skip-tls-verify", Bool, "false", Clustering, "Discovery service: skip server certificate verification.")
         .key("discovery-config.client.secure.insecure-skip-tls-verify"),
     opt("discovery-cert", Text, "", Clustering, "Discovery service: client certificate file.")
         .key("discovery-config.client.secure.cert"),
     opt("discovery-key", Text, "", Clustering, "Discovery service: client key file.")
         .key("discovery-config.client.secure.key"),
-    opt("discovery-cacert", Text, "", Clustering, "Discovery service: file of trusted CAs.")
+    opt("discovery-cacert", Text, "", Clustering, "Discovery service: trusted CA file.")
         .key("discovery-config.client.secure.cacert"),
-    opt("discovery-server-name", Text, "", Clustering, "Discovery service: name expected in its certificate.")
+    opt("discovery-server-name", Text, "", Clustering, "Discovery service: expected server name in its certificate.")
         .key("discovery-config.client.secure.server-name")
         .only_in_file(),
     opt("discovery-user", Text, "", Clustering, "Discovery service: user, or user:password.")
         .key("discovery-config.client.auth.username"),
     opt("discovery-password", Text, "", Clustering, "Discovery service: password.")
         .key("discovery-config.client.auth.password"),
-    opt("discovery-auth-token", Text, "", Clustering, "Discovery service: token to authenticate with.")
+    opt("discovery-auth-token", Text, "", Clustering, "Discovery service: authentication token.")
         .key("discovery-config.client.auth.token")
         .only_in_file(),
-    opt("discovery-fallback", Choice(&["exit", "proxy"]), "exit", Clustering, "What to do if discovery fails; only exit is supported.")
+    opt("discovery-fallback", Choice(&["exit", "proxy"]), "exit", Clustering, "Behavior when discovery fails; only exit is supported.")
         .not_in_file(),
     opt("discovery-srv", Text, "", Clustering, "DNS domain whose SRV records list the members."),
     opt("discovery-srv-name", Text, "", Clustering, "Suffix of the SRV service name to query."),
-    opt("strict-reconfig-check", Bool, "true", Clustering, "Reject membership changes that would lose quorum."),
-    opt("cluster-version-max", Choice(&["3.7", "3.6", "3.5"]), "3.7", Clustering, "Version that the cluster does not exceed, so that members can return to etcd of that version.")
+    opt("strict-reconfig-check", Bool, "true", Clustering, "Reject membership changes that would cause quorum loss."),
+    opt("cluster-version-max", Choice(&["3.7", "3.6", "3.5"]), "3.7", Clustering, "Maximum cluster version; keeps a rollback to upstream etcd of that version possible.")
         .beyond(),
-    opt("pre-vote", Bool, "true", Clustering, "Run a pre-vote round before an election, so that a returning member does not disturb the cluster."),
+    opt("pre-vote", Bool, "true", Clustering, "Run a pre-vote round before an election, so that a member that rejoins after a network partition does not disrupt the cluster."),
     opt("auto-compaction-retention", Text, "0", Clustering, "History to keep: hours or a duration in periodic mode, revisions in revision mode (0: all)."),
     opt("auto-compaction-mode", Text, "periodic", Clustering, "periodic to keep history by time, revision to keep a number of revisions."),
-    opt("auto-compaction-early", Bool, "true", Clustering, "Let automatic compaction remove history before its retention ends when the quota is about to be exceeded.")
+    opt("auto-compaction-early", Bool, "true", Clustering, "Let automatic compaction remove history within the retention period when the database is about to exceed its quota.")
         .beyond(),
-    opt("drop-v2-keys", Bool, "false", Clustering, "Take over the data of etcd in Go even if it has keys of the v2 API, which are then lost.")
+    opt("drop-v2-keys", Bool, "false", Clustering, "Migrate an upstream etcd data directory even if it contains v2 keys, which are discarded.")
         .beyond(),
-    opt("v2-deprecation", Stages(V2_STAGES), "", Clustering, "Deprecation stage of the v2 store, which this server lacks. Stages after write-only imply drop-v2-keys.")
+    opt("v2-deprecation", Stages(V2_STAGES), "", Clustering, "Deprecation stage of the v2 store, which this server does not implement. Stages after write-only imply drop-v2-keys.")
         .effectively("write-only")
         .deprecated("--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring user input. Later stages only imply --drop-v2-keys."),
     //
-    opt("cert-file", Text, "", Security, "Certificate presented to clients.").key("client-transport-security.cert-file"),
-    opt("key-file", Text, "", Security, "Key of cert-file.").key("client-transport-security.key-file"),
-    opt("client-cert-auth", Bool, "false", Security, "Require client certificates.")
+    opt("cert-file", Text, "", Security, "TLS certificate presented to clients.").key("client-transport-security.cert-file"),
+    opt("key-file", Text, "", Security, "Private key for cert-file.").key("client-transport-security.key-file"),
+    opt("client-cert-auth", Bool, "false", Security, "Require client certificates (mTLS).")
         .key("client-transport-security.client-cert-auth"),
     opt("client-cert-file", Text, "", Security, "Certificate for the member's own client connections (empty: cert-file).")
         .key("client-transport-security.client-cert-file")
         .no_effect(NO_CLIENT),
-    opt("client-key-file", Text, "", Security, "Key of client-cert-file.")
+    opt("client-key-file", Text, "", Security, "Private key for client-cert-file.")
         .key("client-transport-security.client-key-file")
         .no_effect(NO_CLIENT),
     opt("client-crl-file", Text, "", Security, "Certificate revocation list for client certificates.").not_in_file(),
@@ -166,31 +166,31 @@ pub const OPTIONS: &[Opt] = &[
     opt("client-skip-client-san-verification", Bool, "false", Security, "Accepted for compatibility.")
         .key("client-transport-security.skip-client-san-verification")
         .only_in_file()
-        .no_effect("it concerns connections between members"),
+        .no_effect("it applies only to peer connections"),
     opt("trusted-ca-file", Text, "", Security, "CAs trusted to sign client certificates.")
         .key("client-transport-security.trusted-ca-file"),
     opt("auto-tls", Bool, "false", Security, "Generate a self-signed certificate for client connections.")
         .key("client-transport-security.auto-tls"),
-    opt("peer-cert-file", Text, "", Security, "Certificate presented to other members.").key("peer-transport-security.cert-file"),
-    opt("peer-key-file", Text, "", Security, "Key of peer-cert-file.").key("peer-transport-security.key-file"),
-    opt("peer-client-cert-auth", Bool, "false", Security, "Require certificates from other members.")
+    opt("peer-cert-file", Text, "", Security, "TLS certificate presented to peers.").key("peer-transport-security.cert-file"),
+    opt("peer-key-file", Text, "", Security, "Private key for peer-cert-file.").key("peer-transport-security.key-file"),
+    opt("peer-client-cert-auth", Bool, "false", Security, "Require client certificates from peers (mTLS).")
         .key("peer-transport-security.client-cert-auth"),
-    opt("peer-client-cert-file", Text, "", Security, "Certificate for connections to other members (empty: peer-cert-file).")
+    opt("peer-client-cert-file", Text, "", Security, "Client certificate for outgoing peer connections (empty: peer-cert-file).")
         .key("peer-transport-security.client-cert-file"),
-    opt("peer-client-key-file", Text, "", Security, "Key of peer-client-cert-file.")
+    opt("peer-client-key-file", Text, "", Security, "Private key for peer-client-cert-file.")
         .key("peer-transport-security.client-key-file"),
-    opt("peer-trusted-ca-file", Text, "", Security, "CAs trusted to sign members' certificates.")
+    opt("peer-trusted-ca-file", Text, "", Security, "CAs trusted to sign peer certificates.")
         .key("peer-transport-security.trusted-ca-file"),
-    opt("peer-cert-allowed-cn", TextList, "", Security, "Common names accepted in members' certificates.")
+    opt("peer-cert-allowed-cn", TextList, "", Security, "Common names accepted in peer certificates.")
         .key("peer-transport-security.allowed-cn")
         .list(),
-    opt("peer-cert-allowed-hostname", TextList, "", Security, "Host names accepted in members' certificates.")
+    opt("peer-cert-allowed-hostname", TextList, "", Security, "Host names accepted in peer certificates.")
         .key("peer-transport-security.allowed-hostname")
         .list(),
     opt("peer-auto-tls", Bool, "false", Security, "Generate a self-signed certificate for peer connections.")
         .key("peer-transport-security.auto-tls"),
     opt("self-signed-cert-validity", Uint, "1", Security, "Validity of self-signed certificates in years."),
-    opt("peer-crl-file", Text, "", Security, "Certificate revocation list for members' certificates.").not_in_file(),
+    opt("peer-crl-file", Text, "", Security, "Certificate revocation list for peer certificates.").not_in_file(),
     opt("cipher-suites", TextList, "", Security, "TLS 1.2 cipher suites to offer, by IANA name (empty: all secure ones).").list(),
     opt("cors", Origins, "*", Security, "Web origins allowed to use the HTTP API (*: all)."),
     opt("host-whitelist", TextSet, "*", Security, "Host names accepted from HTTP clients without TLS (*: all)."),
@@ -199,11 +199,11 @@ pub const OPTIONS: &[Opt] = &[
     //
     opt("auth-token", Text, "simple", Auth, "Type of authentication tokens: simple, or jwt with its options."),
     opt("bcrypt-cost", Uint, "10", Auth, "bcrypt cost of password hashes, 4 to 31."),
-    opt("auth-token-ttl", Uint, "300", Auth, "Seconds after which an unused simple token expires."),
+    opt("auth-token-ttl", Uint, "300", Auth, "Time in seconds after which an unused simple token expires."),
     //
-    opt("enable-pprof", Bool, "false", Monitoring, "Serve a CPU profile at /debug/pprof/profile to every client that can connect."),
-    opt("metrics", Text, "basic", Monitoring, "basic, or extensive to add latency histograms of every call."),
-    opt("listen-metrics-urls", UrlSet, "", Monitoring, "Additional URLs for /metrics and health checks; https uses the certificate for clients."),
+    opt("enable-pprof", Bool, "false", Monitoring, "Serve a CPU profile at /debug/pprof/profile to any client that can connect."),
+    opt("metrics", Text, "basic", Monitoring, "Level of detail: basic, or extensive to add latency histograms for every gRPC method."),
+    opt("listen-metrics-urls", UrlSet, "", Monitoring, "Additional URLs for /metrics and health checks; https uses cert-file."),
     //
     opt("logger", Text, "zap", Logging, "Logger; only zap is supported."),
     opt("log-outputs", TextSet, "default", Logging, "Log destinations: default, stderr, stdout, systemd/journal or file names.").list(),
@@ -211,32 +211,32 @@ pub const OPTIONS: &[Opt] = &[
     opt("log-format", Text, "json", Logging, "Log format: json or console."),
     opt("enable-log-rotation", Bool, "false", Logging, "Rotate the log file when it reaches its maximum size."),
     opt("log-rotation-config-json", Text, LOG_ROTATION, Logging, "Log rotation: megabytes per file, days and number of files to keep (0: all), local time in names, gzip."),
-    opt("warning-unary-request-duration", Duration, "300ms", Logging, "Log unary calls that take longer than this."),
+    opt("warning-unary-request-duration", Duration, "300ms", Logging, "Log unary requests that take longer than this."),
     //
     opt("enable-distributed-tracing", Bool, "false", Tracing, "Export OpenTelemetry traces with OTLP over gRPC."),
     opt("distributed-tracing-address", Text, "localhost:4317", Tracing, "host:port of the trace collector."),
     opt("distributed-tracing-service-name", Text, "etcd", Tracing, "Service name in traces; the same on all members."),
-    opt("distributed-tracing-instance-id", Text, "", Tracing, "Instance id in traces; unique to each member."),
-    opt("distributed-tracing-sampling-rate", Int, "0", Tracing, "Calls to sample per million; a call with a traceparent follows its caller."),
+    opt("distributed-tracing-instance-id", Text, "", Tracing, "Instance ID in traces; unique to each member."),
+    opt("distributed-tracing-sampling-rate", Int, "0", Tracing, "Requests to sample per million; a request with a traceparent inherits the caller's sampling decision."),
     //
-    opt("corrupt-check-time", Duration, "0s", Features, "Interval between comparisons of all members' data (0: never)."),
+    opt("corrupt-check-time", Duration, "0s", Features, "Interval between corruption checks, which compare all members' data (0: never)."),
     opt("compact-hash-check-time", Duration, "1m", Features, "Interval between comparisons of all members' compaction hashes."),
-    opt("compaction-batch-limit", Int, "0", Features, "Maximum number of revisions removed per compaction step.")
+    opt("compaction-batch-limit", Int, "0", Features, "Maximum number of revisions removed per compaction batch.")
         .effectively("1000")
-        .no_effect("history is removed in short steps between writes"),
-    opt("peer-skip-client-san-verification", Bool, "false", Features, "Skip host name verification of members' certificates.")
+        .no_effect("compaction runs in small batches between writes"),
+    opt("peer-skip-client-san-verification", Bool, "false", Features, "Skip verification of the subject alternative names (SAN) in peer client certificates.")
         .key("peer-transport-security.skip-client-san-verification"),
-    opt("watch-progress-notify-interval", Duration, "", Features, "Time without events after which a watcher gets a progress notification.")
+    opt("watch-progress-notify-interval", Duration, "", Features, "Interval between progress notifications to idle watchers.")
         .effectively("10m"),
-    opt("warning-apply-duration", Duration, "100ms", Features, "Log entries that take longer than this to apply."),
-    opt("bootstrap-defrag-threshold-megabytes", Uint, "0", Features, "Defragment at startup if that frees at least this much (0: never)."),
+    opt("warning-apply-duration", Duration, "100ms", Features, "Log a warning for entries that take longer than this to apply."),
+    opt("bootstrap-defrag-threshold-megabytes", Uint, "0", Features, "Defragment at startup if that frees at least this many megabytes (0: never)."),
     opt("max-learners", Int, "1", Features, "Maximum number of learners in the cluster."),
-    opt("compaction-sleep-interval", Duration, "", Features, "Pause before each compaction step."),
-    opt("downgrade-check-time", Duration, "5s", Features, "Interval between checks of a downgrade's progress (0: never).")
-        .no_effect("the leader at the end of a downgrade has the older version, so it is not this program"),
-    opt("snapshot-catchup-entries", Uint64, "5000", Features, "Number of raft entries kept after a snapshot for slow members. If not set, also the newest 256 MiB."),
+    opt("compaction-sleep-interval", Duration, "", Features, "Pause before each compaction batch."),
+    opt("downgrade-check-time", Duration, "5s", Features, "Interval between downgrade status checks (0: never).")
+        .no_effect("the leader that completes a downgrade runs the older upstream etcd"),
+    opt("snapshot-catchup-entries", Uint64, "5000", Features, "Number of Raft entries kept after a snapshot so that slow followers can catch up. If not set, the newest 256 MiB are also kept."),
     //
-    opt("force-new-cluster", Bool, "false", Unsafe, "Found a new single-member cluster from this member's data."),
+    opt("force-new-cluster", Bool, "false", Unsafe, "Force a new single-member cluster from this member's data."),
     opt("unsafe-no-fsync", Bool, "false", Unsafe, "Disable fsync; a power failure loses data."),
     //
     opt("config-file", Text, "", Hidden, "Configuration file; all other flags and variables are then ignored.").not_in_file(),
@@ -283,18 +283,18 @@ pub const OPTIONS: &[Opt] = &[
     legacy("experimental-txn-mode-write-with-shared-buffer", Bool, Gate("TxnModeWriteWithSharedBuffer")),
     legacy("log-output", TextSet, Renamed("log-outputs")).list(),
     legacy("debug", Bool, Implies("log-level", "debug")),
-    legacy("log-package-levels", Text, Removed("there is only log-level")),
+    legacy("log-package-levels", Text, Removed("only log-level is supported")),
     legacy("enable-v2", Bool, Removed(NO_V2)),
     legacy("experimental-enable-v2v3", Text, Removed(NO_V2)),
-    legacy("discovery", Text, Removed("a member with data needs no discovery, and one without refuses to start")),
-    legacy("discovery-proxy", Text, Removed("there is no v2 discovery")),
-    legacy("next-cluster-version-compatible", Bool, Removed("cluster-version-max limits the version of the cluster")),
-    legacy("proxy", Text, Removed("there is no v2 proxy, so only off is accepted")),
-    legacy("proxy-dial-timeout", Uint, Removed("there is no v2 proxy")),
-    legacy("proxy-failure-wait", Uint, Removed("there is no v2 proxy")),
-    legacy("proxy-read-timeout", Uint, Removed("there is no v2 proxy")),
-    legacy("proxy-refresh-interval", Uint, Removed("there is no v2 proxy")),
-    legacy("proxy-write-timeout", Uint, Removed("there is no v2 proxy")),
+    legacy("discovery", Text, Removed("v2 discovery was removed; a member with data ignores it, and one without data refuses to start")),
+    legacy("discovery-proxy", Text, Removed("v2 discovery was removed")),
+    legacy("next-cluster-version-compatible", Bool, Removed("use cluster-version-max to limit the cluster version")),
+    legacy("proxy", Text, Removed("the v2 proxy was removed, so only off is accepted")),
+    legacy("proxy-dial-timeout", Uint, Removed("the v2 proxy was removed")),
+    legacy("proxy-failure-wait", Uint, Removed("the v2 proxy was removed")),
+    legacy("proxy-read-timeout", Uint, Removed("the v2 proxy was removed")),
+    legacy("proxy-refresh-interval", Uint, Removed("the v2 proxy was removed")),
+    legacy("proxy-write-timeout", Uint, Removed("the v2 proxy was removed")),
 ];
 
 /// The index of an option in [`OPTIONS`].

@@ -1,8 +1,7 @@
-//! Settings that say something else than whoever wrote them meant.
+//! Detects settings that are accepted but probably do not do what was intended.
 //!
-//! systemd skips a line it does not understand, and etcd ignores a variable it does not know, so the setting is lost and
-//! everything starts. Values are taken as they are written, and `$(hostname)` becomes the name of a member. All of this is
-//! named here, with the line as it should be.
+//! systemd skips lines it cannot parse, and etcd ignores unknown variables, so the member starts without the setting. Values
+//! are taken literally, so `$(hostname)` becomes the name of a member. Each case is reported with the corrected line.
 
 use std::path::Path;
 
@@ -56,7 +55,7 @@ fn lost_in(path: &Path, parsed: &Parsed) -> Vec<Line> {
     let skipped = parsed.skipped.iter().filter_map(|skipped| {
         let (name, value) = parts(skipped);
         let (variable, shown) = meant(&name, &value)?;
-        let text = format!("{variable} is not set: systemd does not understand this line");
+        let text = format!("{variable} is not set: systemd cannot parse this line");
         Some(line(skipped.line, text, format!("write {shown}")))
     });
     let misnamed = parsed.assignments.iter().filter_map(|assignment| {
@@ -71,14 +70,14 @@ fn lost_in(path: &Path, parsed: &Parsed) -> Vec<Line> {
         .filter(|assignment| assignment.is_open);
     let open = open.map(|assignment| {
         let text = format!(
-            "the quote in the value of {} is not closed: the rest of the file belongs to it",
+            "the quote in the value of {} is not closed: the value includes the rest of the file",
             assignment.name
         );
         line(assignment.line, text, "close the quote".to_owned())
     });
     let comments = parsed.open_comments.iter().map(|number| {
         let text =
-            "this comment ends in a backslash: before systemd 254, the next line belongs to it";
+            "this comment ends in a backslash: before systemd 254, it continues on the next line";
         line(*number, text.to_owned(), "remove the backslash".to_owned())
     });
     skipped
@@ -188,14 +187,14 @@ fn odd_retention(settings: &Settings) -> Option<Line> {
     let (text, fix) = match (settings.text("auto-compaction-mode"), number) {
         ("revision", Err(_)) => (
             format!(
-                "auto-compaction-retention={retention} is a time, which the mode \"revision\" takes for a huge number of \
+                "auto-compaction-retention={retention} is a duration, which the mode \"revision\" reads as a huge number of \
                  revisions: nothing is ever compacted"
             ),
             "write a number of revisions, or remove auto-compaction-mode",
         ),
         ("periodic", Ok(hours @ HOURS_ODD..)) => (
-            format!("auto-compaction-retention={hours} keeps the history of {hours} hours"),
-            "write a time such as 8h; for a number of revisions, set auto-compaction-mode to revision",
+            format!("auto-compaction-retention={hours} keeps {hours} hours of history"),
+            "write a duration such as 8h; for a number of revisions, set auto-compaction-mode to revision",
         ),
         _ => return None,
     };
@@ -217,19 +216,18 @@ fn oddity(option: &Opt, value: &str, origin: &Origin) -> Option<(String, String)
         return Some(match value.contains("://") {
             true => (
                 format!(
-                    "the value of {name} has a password in it, which is not used and which others can read"
+                    "the value of {name} contains a password, which is not used and is visible to others"
                 ),
                 "remove user:password@".to_owned(),
             ),
             false => (
-                format!("the value of {name} is a key or a certificate itself"),
-                "save it as a file, and write the name of the file".to_owned(),
+                format!("the value of {name} is the content of a key or certificate, not a path"),
+                "save it to a file, and specify the path".to_owned(),
             ),
         });
     }
     if let Some(intended) = intended(value) {
-        let text =
-            format!("the value of {name} has a character that does not belong to it: {value:?}");
+        let text = format!("the value of {name} contains a stray character: {value:?}");
         return Some((text, write(&intended)));
     }
     if matches!(
@@ -239,18 +237,20 @@ fn oddity(option: &Opt, value: &str, origin: &Origin) -> Option<(String, String)
         .iter()
         .any(|any| value.contains(any))
     {
-        let text = format!("{name} has an address that others take for their own host: {value:?}");
-        let fix = "write the name or address at which they reach this one";
+        let text = format!(
+            "{name} contains a wildcard address, which other hosts cannot connect to: {value:?}"
+        );
+        let fix = "use a host name or address that other hosts can reach";
         return Some((text, fix.to_owned()));
     }
     if let Some((before, _)) = value.split_once(" #") {
-        let text = format!("the value of {name} includes the comment behind it: {value:?}");
+        let text = format!("the value of {name} includes a trailing comment: {value:?}");
         return Some((text, write(before.trim_end())));
     }
     is_expression(value).then(|| {
         let text =
             format!("the value of {name} is taken literally, because no shell reads it: {value:?}");
-        (text, "write the value itself".to_owned())
+        (text, "write the literal value".to_owned())
     })
 }
 

@@ -36,7 +36,7 @@ pub(super) fn initial_cluster_ignored(config: &Config) {
     let is_given = |option: &&'static str| config.settings.is_set(option);
     let ignored: Vec<_> = options.into_iter().filter(is_given).collect();
     if !ignored.is_empty() {
-        let line = Line::info("options for the first start are ignored: the member has data");
+        let line = Line::info("bootstrap options are ignored: the member already has data");
         logging::emit(line.list("options", &ignored));
     }
 }

@@ -1,4 +1,4 @@
-//! How a member without data finds its cluster: it founds one or joins one.
+//! Bootstraps a member without data: it creates a new cluster or joins an existing one.
 //!
 //! The checks, their order and their texts are etcd's; each error also says what to do. Nothing is written before all
 //! checks have passed.
@@ -20,8 +20,8 @@ const FOUNDER_PATIENCE: Duration = Duration::from_secs(1);
 /// How long a joining member waits for the others.
 const JOINER_PATIENCE: Duration = Duration::from_secs(10);
 /// What to do about a member without data that the cluster counts on.
-const REPLACE: &str = "the cluster runs and has this member, whose data is gone: replace it with etcdctl member replace NAME NAME \
-                       --peer-urls=URL, and start it with the settings which that prints";
+const REPLACE: &str = "this member belongs to a running cluster but has lost its data: replace it with etcdctl member \
+                       replace NAME NAME --peer-urls=URL, and start it with the settings that the command prints";
 
 /// Why a member cannot start.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,8 +57,7 @@ pub(super) async fn initial_cluster(config: &Config) -> Result<InitialCluster, S
     let cluster = &config.cluster;
     let text = |error: String| format!("error setting up initial cluster: {error}");
     if cluster.needs_v2_discovery {
-        let reason =
-            "--discovery was removed in etcd 3.7, and this member would found a cluster of its own";
+        let reason = "--discovery was removed in etcd 3.7, and this member would bootstrap a separate cluster";
         let fix = "use --discovery-token with --discovery-endpoints, --discovery-srv or --initial-cluster";
         Err(mistake(text(reason.to_owned()), fix))
     } else if uses_discovery_service(config) {
@@ -72,7 +71,7 @@ pub(super) async fn initial_cluster(config: &Config) -> Result<InitialCluster, S
         found.map_err(|error| {
             failure(
                 text(error),
-                "run etcd discovery check: it shows the records, and which one is this member",
+                "run etcd discovery check: it shows the records, and which one matches this member",
             )
         })
     } else {
@@ -102,11 +101,11 @@ pub(super) async fn check_cluster(
     }
     cluster
         .check_duplicates()
-        .map_err(|text| mistake(text, "give each member peer URLs of its own"))?;
+        .map_err(|text| mistake(text, "give each member unique peer URLs"))?;
     if config.cluster.join_existing && uses_discovery_service(config) {
         return Err(mistake(
             "discovery URL should not be set when joining existing initial cluster",
-            "remove --discovery-token and --discovery-endpoints, and name the members in --initial-cluster",
+            "remove --discovery-token and --discovery-endpoints, and list the members in --initial-cluster",
         ));
     }
     Ok(())
@@ -137,7 +136,7 @@ fn with_ids(config: &Config, cluster: &InitialCluster) -> Result<Vec<Member>, St
         false => &config.cluster.token,
     };
     let members = cluster.with_ids(token);
-    members.map_err(|text| mistake(text, "give each member peer URLs of its own"))
+    members.map_err(|text| mistake(text, "give each member unique peer URLs"))
 }
 
 /// Checks that both lists of URLs lead to the same addresses. Resolving host names may take a while.
@@ -149,7 +148,7 @@ async fn check_advertised(config: &Config, cluster: InitialCluster) -> Result<()
         true => failure(mismatch.text, "every member must be able to resolve the others' names"),
         false => mistake(
             mismatch.text,
-            "--initial-cluster must have this member's --initial-advertise-peer-urls, to the letter on every member",
+            "--initial-cluster must contain this member's --initial-advertise-peer-urls, spelled identically on every member",
         ),
     })
 }
@@ -183,7 +182,7 @@ async fn found(
         restore_id = running.restore_id;
         if restore_id.is_some_and(RestoreId::is_of_snapshot) {
             return Err(mistake(
-                "the others were restored from a snapshot, and this member has no data",
+                "the other members were restored from a snapshot, and this member has no data",
                 "restore the same snapshot on this member as well, with etcdutl snapshot restore",
             ));
         }
@@ -213,7 +212,7 @@ async fn discover(config: &Config, own: MemberId) -> Result<Bootstrap, StartRefu
         tracing::warn!("do not reuse discovery token; generate a new one to bootstrap a cluster");
         failure(
             error.to_string(),
-            "each new cluster needs a token of its own, and its size at the discovery service: etcdctl put \
+            "each new cluster needs a unique token, and its size registered with the discovery service: etcdctl put \
              /_etcd/registry/TOKEN/_config/size 3",
         )
     })?;
@@ -232,7 +231,7 @@ async fn join(
     let running = running.map_err(|error| {
         failure(
             format!("cannot fetch cluster info from peer urls: {error}"),
-            "a member of --initial-cluster must run, and be reachable from here at its peer URL",
+            "at least one member in --initial-cluster must be running and reachable at its peer URL",
         )
     })?;
     let invalid = |reason: &str| {
@@ -259,15 +258,15 @@ async fn join(
     if !running.takes_this_version(own, http, limit).await {
         return Err(failure(
             "incompatible with current running cluster",
-            "the warnings before this line say which versions do not fit; a member joins a cluster of its own minor version or \
-             an older one, and none that is being downgraded",
+            "see the preceding warnings for the incompatible versions; a member can join a cluster of the same or an older \
+             minor version, unless a downgrade is in progress",
         ));
     }
     let learners = running.members.iter().filter(|member| member.is_learner);
     if learners.count() as i64 > config.cluster.learners_max {
         return Err(failure(
             "membership: too many learner members in cluster",
-            "give this member the --max-learners of the others",
+            "set --max-learners to the same value as on the other members",
         ));
     }
     Ok(Bootstrap {

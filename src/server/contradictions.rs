@@ -1,11 +1,11 @@
-//! Settings that contradict the member's data.
+//! Detects settings that contradict the member's data.
 //!
-//! What a member's settings say about its cluster only counts at its first start. Somebody who changes them later may
-//! expect otherwise: the member of a package that was installed and started, for example, does not join those that are
-//! listed afterwards, but goes on as a cluster of its own.
+//! Bootstrap options only apply at a member's first start, which can surprise an operator who changes them later. For example,
+//! a member that was started on package installation does not join the members listed afterwards, but remains a single-member
+//! cluster.
 //!
-//! An old `--initial-cluster` is no contradiction, however much the cluster has changed since. One is only reported if it
-//! cannot ever have been true of this cluster.
+//! An outdated `--initial-cluster` is not a contradiction, however much the membership has changed. It is only reported if it
+//! can never have described this cluster.
 
 use crate::config::{Config, InitialCluster};
 use etcd_base::types::MemberId;
@@ -126,7 +126,7 @@ impl Expected {
             let names = strangers.join(", ");
             let problem = match has_always_been_alone {
                 true => format!(
-                    "--initial-cluster lists {names}, but this member is a cluster of its own"
+                    "--initial-cluster lists {names}, but this member is a single-member cluster"
                 ),
                 false => format!("--initial-cluster lists {names}: not members of this cluster"),
             };
@@ -134,7 +134,7 @@ impl Expected {
         } else {
             let has_others = !has_always_been_alone || self.founded(own);
             let option = self.discovery.filter(|_| !has_others)?;
-            let problem = format!("--{option} is set, but this member is a cluster of its own");
+            let problem = format!("--{option} is set, but this member is a single-member cluster");
             (option, problem)
         };
         Some(Contradiction {
@@ -142,8 +142,8 @@ impl Expected {
             urgency: Urgency::Astray,
             problem,
             fix: format!(
-                "to start over with the others, stop etcd, move {} away and start it; to keep the data and have others join, \
-                 use etcdctl member add; if all is well, correct the setting",
+                "to bootstrap with the other members, stop etcd, move {} away and start it; to keep the data and add \
+                 members, use etcdctl member add; if the membership is as intended, correct the setting",
                 self.member_dir
             ),
         })
@@ -201,11 +201,11 @@ impl Expected {
             option: "initial-cluster-token",
             urgency: Urgency::Ineffective,
             problem: format!(
-                "this cluster was not founded with --initial-cluster-token={}, but without a token",
+                "this cluster was bootstrapped without a token, not with --initial-cluster-token={}",
                 self.token
             ),
             fix: format!(
-                "to found another one, stop etcd on all members, move {} away and start it; otherwise remove the setting",
+                "to bootstrap a new cluster, stop etcd on all members, move {} away and start it; otherwise remove the setting",
                 self.member_dir
             ),
         })
@@ -226,7 +226,7 @@ impl Expected {
             option: "initial-advertise-peer-urls",
             urgency: Urgency::Ineffective,
             problem: format!(
-                "the other members use {} for this one, not --initial-advertise-peer-urls={}",
+                "the other members use {} for this member, not --initial-advertise-peer-urls={}",
                 own.peer_urls.join(","),
                 given.join(",")
             ),
@@ -267,8 +267,8 @@ impl Expected {
         Some(Contradiction {
             option: "name",
             urgency: Urgency::Ineffective,
-            problem: format!("member {:x} is called {}, too", other.id, self.name),
-            fix: "give each member a --name of its own".to_owned(),
+            problem: format!("member {:x} is also named {}", other.id, self.name),
+            fix: "give each member a unique --name".to_owned(),
         })
     }
 }
@@ -340,7 +340,7 @@ mod tests {
         let first = text.contradictions(&alone.0, &alone.1).remove(0);
         assert_eq!(
             first.problem,
-            "--initial-cluster lists b, c, but this member is a cluster of its own"
+            "--initial-cluster lists b, c, but this member is a single-member cluster"
         );
     }
 

@@ -1,6 +1,6 @@
-//! Leaves the data for the older etcd that is to run next, while a downgrade is in force.
+//! Converts the data for the older upstream etcd on shutdown, while a downgrade is enabled.
 //!
-//! etcd's own data needs no conversion for that, so whoever downgrades a cluster just starts the other program.
+//! Upstream etcd needs no conversion step in a downgrade, so operators expect to simply start the older binary.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
@@ -36,7 +36,7 @@ pub(super) fn write(config: &Config, target: &Version) {
     metrics::global().end_gathering();
     let text = format!("{}.{}", target.major, target.minor);
     let notifier = Notifier::default();
-    notifier.stopping(&format!("writing the data for etcd {text}"));
+    notifier.stopping(&format!("converting the data for etcd {text}"));
     let (end, ended) = channel::<()>();
     let written = thread::scope(|scope| {
         scope.spawn({
@@ -52,7 +52,7 @@ pub(super) fn write(config: &Config, target: &Version) {
         Ok(written) => tracing::info!(
             version = text,
             "former-file" = %written.former_file.display(),
-            "wrote the data for the etcd of the downgrade, which can now be started on it"
+            "converted the data for the downgrade; the target version of etcd can now be started"
         ),
         Err(error) => tracing::warn!(
             version = text,
@@ -61,7 +61,7 @@ pub(super) fn write(config: &Config, target: &Version) {
                 "etcdutl migrate --data-dir {} --to={text}",
                 config.member.data_dir.display()
             ),
-            "failed to write the data for the etcd of the downgrade"
+            "failed to convert the data for the downgrade"
         ),
     }
 }

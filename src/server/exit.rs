@@ -1,7 +1,7 @@
-//! How a member ends: its exit status, and what log and service manager are told.
+//! The exit status of a member, and what it reports to the log and the service manager.
 //!
-//! Status 78 keeps a service manager from trying again. It is for everything that will be the same at the next start unless
-//! somebody changes something. Damaged data is not: a cable may be the cause.
+//! Status 78 prevents a restart by the service manager. It is used for errors that persist until an operator intervenes. Data
+//! corruption is not one of them, because the cause may be transient, such as a loose cable.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -72,7 +72,7 @@ impl Stop {
         match failure.map(Self::from) {
             Some(Self::Failure(text)) => Self::Ended(text),
             Some(stop) => stop,
-            None => Self::Ended("a thread ended".to_owned()),
+            None => Self::Ended("a thread exited".to_owned()),
         }
     }
 
@@ -99,12 +99,12 @@ impl Stop {
             }
             Self::Removed(member_dir) => Account {
                 fix: Some(format!(
-                    "to bring it back as a new member, move {} away, run etcdctl member add, and start it with the settings \
-                     which that prints",
+                    "to rejoin as a new member, move {} away, run etcdctl member add, and start it with the settings that \
+                     the command prints",
                     member_dir.display()
                 )),
                 ..account(
-                    "the server has stopped for good",
+                    "the server has stopped permanently",
                     "the member has been permanently removed from the cluster".to_owned(),
                     EXIT_CONFIG,
                 )
@@ -206,7 +206,7 @@ mod tests {
                 1,
                 "wal: I/O error",
             ),
-            (Stop::ended(None), 1, "a thread ended"),
+            (Stop::ended(None), 1, "a thread exited"),
             // A disk, an address, a name.
             (Stop::Failure(text("no space left")), 1, "no space left"),
         ] {

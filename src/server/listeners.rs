@@ -452,7 +452,7 @@ pub(super) fn places() -> Result<ConnectionLimits, String> {
         tracing::warn!(
             limit,
             "max-client-connections" = places.clients,
-            "few file descriptors, and so few connections; raise LimitNOFILE of the unit or ulimit -Hn"
+            "the file descriptor limit is low and restricts the number of connections; raise LimitNOFILE of the unit or ulimit -Hn"
         );
     }
     Ok(places)

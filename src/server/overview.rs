@@ -1,4 +1,4 @@
-//! The state of the cluster for visitors of the console: what all members report, and what `etcdctl doctor` would say.
+//! The cluster overview for the console: the status of all members, and the findings of `etcdctl doctor`.
 
 use std::collections::HashMap;
 use std::sync::Arc;

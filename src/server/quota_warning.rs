@@ -1,4 +1,4 @@
-//! Tells what fills a database before it is full.
+//! Warns before the database reaches its quota, and reports the prefix that uses the most space.
 
 use jiff::Timestamp;
 
@@ -53,7 +53,7 @@ impl QuotaWarning {
             self.told_percent = percent;
             match node.largest_prefix().await {
                 Ok(largest) => self.tell(percent, largest),
-                Err(error) => tracing::debug!(%error, "cannot tell what fills the database"),
+                Err(error) => tracing::debug!(%error, "failed to analyze database usage"),
             }
         }
     }
@@ -77,14 +77,14 @@ impl QuotaWarning {
             "largest-prefix" = prefix,
             "live-size" = %live,
             "history-size" = %history,
-            fix = "etcdctl usage shows more; compact history, delete keys, or raise --quota-backend-bytes",
+            fix = "see etcdctl usage for details; compact history, delete keys, or raise --quota-backend-bytes",
             "the database is filling up"
         );
         self.finding = Some(Finding {
             urgency: Urgency::Filling,
             text: format!(
-                "the database is {percent} % full and has grown since {since}, most is in {prefix} ({live}, and {history} of \
-                 history): see etcdctl usage"
+                "the database is {percent} % full and has grown since {since}; the largest share is in {prefix} ({live}, \
+                 and {history} of history): see etcdctl usage"
             ),
         });
     }

@@ -275,7 +275,9 @@ async fn get<T: DeserializeOwned>(
     let (head, body) = answer.map_err(|error| failed(&error))?.into_parts();
     let body = serde_json::from_slice(&body).map_err(|error| {
         let status = head.status;
-        failed(&format!("unexpected answer with status {status}: {error}"))
+        failed(&format!(
+            "unexpected response with status {status}: {error}"
+        ))
     })?;
     Ok((head.headers, body))
 }

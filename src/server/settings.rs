@@ -131,7 +131,7 @@ pub(super) fn unusable(directory: &Path, error: &io::Error) -> Stop {
         ),
         ErrorKind::PermissionDenied => {
             format!(
-                "; make {} belong to the user etcd runs as",
+                "; change the owner of {} to the user etcd runs as",
                 directory.display()
             )
         }

@@ -18,7 +18,7 @@ use etcd_platform::logging::Line;
 
 pub(super) static COMMAND: Command = Command {
     name: "backup",
-    short: "Lists and verifies what `etcdctl snapshot archive` has written",
+    short: "Lists and verifies archives written by `etcdctl snapshot archive`",
     children: &[&LIST, &VERIFY],
     beyond: true,
     ..Command::NEW
@@ -42,7 +42,7 @@ static VERIFY: Command = Command {
 
 const SCRATCH: Flag = Flag::text(
     "scratch-dir",
-    "where to restore to for a moment; it needs as much room as the database (default: $TMPDIR)",
+    "directory for the temporary restore; needs as much free space as the database (default: $TMPDIR)",
 );
 const MAX_AGE: Flag = Flag::duration(
     "max-age",
@@ -54,7 +54,7 @@ async fn list(invocation: Invocation) -> Result<(), Failure> {
     let catalog = archived::open(&invocation).await?.catalog;
     if catalog.timelines.is_empty() {
         log(Line::warn(
-            "this location has no archive: check it, and name the directory above the timelines",
+            "no archive at this location: specify the directory that contains the timelines",
         ));
     }
     display.show(&catalog)

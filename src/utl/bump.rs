@@ -1,5 +1,5 @@
-//! Keeps the revision from going backwards unnoticed in a restore. Clients that have seen a later one, such as kube-apiserver,
-//! would keep their caches and miss changes until the cluster has caught up with them.
+//! Prevents the revision from going backwards unnoticed in a restore. Clients that have seen a later revision, such as
+//! kube-apiserver, would keep stale caches and miss changes until the cluster reaches that revision again.
 
 use std::path::Path;
 
@@ -17,7 +17,7 @@ const MARGIN: i64 = 1_000_000_000;
 
 pub(super) const FLAG: Flag = Flag::text(
     "bump-revision",
-    "amount by which to raise the revision, which requires --mark-compacted; auto: past every revision in the backups",
+    "amount to add to the revision (requires --mark-compacted), or auto to exceed every revision in the backups",
 )
 .offering(&["auto"]);
 
@@ -129,8 +129,8 @@ impl Bump {
             Self::Auto => {
                 if known.highest_of_any == 0 {
                     log(Line::warn(
-                        "nothing is known of later revisions than this snapshot's: if the cluster has been restored since it was \
-                         taken, give --bump-revision a number that goes past them",
+                        "no revisions after this snapshot are known: if the cluster has been restored since it was taken, \
+                         set --bump-revision to a number that exceeds them",
                     ));
                 }
                 let highest = known.highest_of_any.max(latest);
@@ -181,8 +181,8 @@ impl Raised {
             .into());
         }
         log(Line::warn(
-            "this repeats an earlier restore, whose cluster has a later revision by now. That is right for a further member of \
-             that cluster; to replace it, restore again with --bump-revision=auto",
+            "this repeats an earlier restore, whose cluster has since reached a later revision. This is correct for another \
+             member of that cluster; to replace the cluster, restore again with --bump-revision=auto",
         )
         .with("revision", revision.main)
         .with("highest-revision", *highest));

@@ -1,4 +1,4 @@
-//! Opens a snapshot, or the database of a stopped member of either etcd.
+//! Opens a snapshot, or the database of a stopped member in bbolt or native format.
 
 use std::fs::{File as OsFile, TryLockError};
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
-//! Says what is wrong with a file that was given as a snapshot, and what to do about it.
+//! Diagnoses a file that is not a valid snapshot, and suggests a fix.
 //!
-//! People find out when they need a backup, and most of these files are not lost: they were compressed, or copied only
-//! in part.
+//! The problem usually surfaces during a restore, and most such files are recoverable: they are compressed or only partly
+//! copied.
 
 use std::path::Path;
 
@@ -33,11 +33,11 @@ pub(super) fn check(path: &Path, needs_checksum: bool) -> Result<(), String> {
     let found = found.map_err(|error| path_error("stat", path, &error))?;
     let wrong = |what: &str| Err(format!("{} {what}", path.display()));
     if found.is_dir() {
-        return wrong("is a directory: name the snapshot in it");
+        return wrong("is a directory: specify the snapshot file in it");
     }
     if !found.is_file() {
         return wrong(
-            "is no ordinary file, but a snapshot is read several times: save it to a file first",
+            "is not a regular file, and a snapshot must be read several times: save it to a file first",
         );
     }
     if found.len() == 0 {
@@ -45,8 +45,8 @@ pub(super) fn check(path: &Path, needs_checksum: bool) -> Result<(), String> {
     }
     match File::open(&RealDisk, path) {
         Ok(_) if needs_checksum && !has_sha256(found.len()) => wrong(
-            "has no checksum at its end. If it is a copied database, --skip-hash-check accepts it; if it is a snapshot, \
-             it was cut short: copy it again",
+            "has no trailing checksum. If it is a copied database, --skip-hash-check accepts it; if it is a snapshot, \
+             it is truncated: copy it again",
         ),
         Ok(_) => Ok(()),
         Err(BboltError::NotADatabase { reason, .. }) => {
@@ -74,12 +74,12 @@ fn cause(head: &[u8], reason: &str) -> String {
     }
     if head.starts_with(NATIVE) {
         return "is the database of a member, not a snapshot. `etcdutl snapshot restore --skip-hash-check` accepts it; \
-                `etcdutl snapshot save --data-dir` also includes the member's log"
+                `etcdutl snapshot save --data-dir` also includes the member's WAL"
             .to_owned();
     }
     if has(BBOLT) {
         return format!(
-            "was cut short or is damaged ({reason}): copy it again, or use another snapshot"
+            "is truncated or damaged ({reason}): copy it again, or use another snapshot"
         );
     }
     if head.iter().all(|byte| *byte == 0) {
@@ -89,6 +89,6 @@ fn cause(head: &[u8], reason: &str) -> String {
     let is_text = |byte: &u8| byte.is_ascii_graphic() || byte.is_ascii_whitespace();
     match head.iter().all(is_text) {
         true => "is text, perhaps an error message that was saved instead of a snapshot".to_owned(),
-        false => "is not a snapshot of etcd".to_owned(),
+        false => "is not an etcd snapshot".to_owned(),
     }
 }

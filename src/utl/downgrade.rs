@@ -1,4 +1,4 @@
-//! `migrate --to`: writes the data of this server for etcd in Go.
+//! `migrate --to`: converts this server's data for upstream etcd.
 
 use etcd_cli::Invocation;
 use etcd_cli::exit::Failure;
@@ -25,11 +25,11 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Failure> {
         )
         .display("cluster-version", version));
     }
-    log(
-        Line::info("wrote the data for etcd in Go, which can now be started on this directory")
-            .with("version", text)
-            .with("data-dir", invocation.flags.text("data-dir"))
-            .display("former-file", written.former_file.display()),
-    );
+    log(Line::info(
+        "converted the data for upstream etcd, which can now be started on this directory",
+    )
+    .with("version", text)
+    .with("data-dir", invocation.flags.text("data-dir"))
+    .display("former-file", written.former_file.display()));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Writes the database of a restored member for etcd.
+//! Writes the database of a restored member in upstream etcd's format.
 
 use std::path::Path;
 

@@ -1,8 +1,8 @@
 //! `log`: prints who changed a key, and when, from the log in an archive or in a member's data directory.
 //!
-//! Entries say what was asked for. What came of it, and with which revision, only the state machine knows, so the log is replayed.
-//! That needs the state before it, which a member has only if its log goes back to the beginning of the cluster. Otherwise the
-//! requests themselves have to do.
+//! Entries contain requests. Only the state machine determines their results and revisions, so the log is replayed. That
+//! requires the preceding state, which a member has only if its WAL reaches back to the cluster's bootstrap. Otherwise only the
+//! requests are shown.
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -33,20 +33,20 @@ use etcd_storage::store::RevisionRow;
 
 pub(super) static COMMAND: Command = Command {
     name: "log",
-    short: "Prints who changed a key, and when, from an archive or a member's own log",
+    short: "Prints who changed a key, and when, from an archive or a member's WAL",
     flags: &[
         archived::FROM,
         archived::CHAIN,
         Flag::text(
             "data-dir",
-            "instead of --from: data directory of a member, which may be running",
+            "data directory of a running or stopped member (instead of --from)",
         ),
         Flag::text(
             "wal-dir",
-            "the member's log, if it is not in the data directory",
+            "WAL directory (default: inside the data directory)",
         ),
-        Flag::text("key", "required: the key"),
-        Flag::bool("prefix", "all keys that begin with --key"),
+        Flag::text("key", "required: key whose changes to show"),
+        Flag::bool("prefix", "match all keys with the prefix --key"),
     ],
     beyond: true,
     run: Some(|invocation| Box::pin(run(invocation))),
@@ -90,9 +90,8 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
         (_, wal_dir) => Some(PathBuf::from(wal_dir)),
     };
     if wal_dir.is_some() == flags.is_given("from") {
-        return Err(
-            invocation.misused("name either an archive with --from, or a member with --data-dir")
-        );
+        return Err(invocation
+            .misused("specify either an archive with --from, or a member with --data-dir"));
     }
     let display = invocation.display(false)?;
     let key = flags.bytes("key");
@@ -245,14 +244,14 @@ impl History {
         }
         if !member.is_whole {
             log(Line::warn(
-                "the log does not go back to the beginning of the cluster, so it only shows what was asked for: perhaps in vain",
+                "the WAL does not reach back to the cluster's bootstrap, so it shows only requests, which may have failed",
             ));
         }
         if let Some(certain) = certain
             && certain < self.found.len()
         {
             log(Line::warn(
-                "the latest changes may not last: this member does not know yet whether the others have them",
+                "the latest changes may be uncommitted: this member has not confirmed that they were replicated",
             )
             .with("changes", (self.found.len() - certain) as u64));
         }

@@ -1,4 +1,4 @@
-//! The log files of a member, which may be running: nothing is locked or changed.
+//! Reads the WAL files of a member, which may be running: nothing is locked or changed.
 
 use std::path::Path;
 

@@ -1,8 +1,7 @@
 //! `migrate`: converts the database of a stopped etcd for another version of etcd.
 //!
-//! This only concerns one row of the meta bucket, which 3.5 does not have. A database of this server has a format of
-//! its own that no version of etcd can read: `--to` writes one for etcd beside it, and `--dry-run` looks in the other
-//! direction.
+//! This only concerns one row of the meta bucket, which 3.5 does not have. Upstream etcd cannot read this server's native
+//! format: `--to` writes a bbolt database next to the native one, and `--dry-run` checks the migration from upstream etcd.
 
 use std::path::Path;
 
@@ -36,18 +35,18 @@ pub(super) static COMMAND: Command = Command {
         Flag::bool("force", "set the version even if the migration is rejected"),
         Flag::bool(
             "dry-run",
-            "tell whether this etcd would take over the data of etcd in Go, without changing anything",
+            "check whether this server can migrate an upstream etcd data directory, without changing it",
         )
         .beyond(),
-        Flag::bool("drop-v2-keys", "with --dry-run: as if the server had this flag").beyond(),
+        Flag::bool("drop-v2-keys", "with --dry-run: assume that the server runs with this flag").beyond(),
         Flag::text(
             "to",
-            "write the data of this etcd for etcd in Go: 3.5, 3.6 or 3.7",
+            "convert this server's data for a rollback to upstream etcd: 3.5, 3.6 or 3.7",
         )
         .beyond(),
         Flag::text(
             "wal-dir",
-            "with --dry-run or --to: directory of the log (default: inside the data directory)",
+            "with --dry-run or --to: WAL directory (default: inside the data directory)",
         )
         .beyond(),
     ],
@@ -120,8 +119,8 @@ fn refuse_native(target: &Version, data_dir: &str) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::error(format!(
-        "{data_dir} is a data directory of this etcd, in a format that no version of etcd in Go can read: there is nothing to migrate. \
-         To go to etcd {target_text}: etcdutl migrate --data-dir {data_dir} --to={target_text}"
+        "{data_dir} is in the native format, which upstream etcd cannot read: there is nothing to migrate. To convert it \
+         for etcd {target_text}: etcdutl migrate --data-dir {data_dir} --to={target_text}"
     )))
 }
 

@@ -1,13 +1,16 @@
-//! `etcdutl`: works on data directories and snapshots without a server.
+//! `etcdutl`: offline administration of data directories, snapshots and archives.
 //!
-//! There are two kinds of files: databases of etcd, which are bbolt files like all snapshots, and those of this
-//! server. [`database`] opens both; each command documents what it does with which. Output, errors and exit codes are
-//! etcd's, and so are the log lines on stderr and their order.
+//! There are two database formats: bbolt, used by upstream etcd and by all snapshots, and this server's native format.
+//! [`database`] opens both; each command documents how it handles each. For the commands that upstream etcd has, output, errors
+//! and exit codes are etcd's, and so are the log lines on stderr and their order. `backup`, `log`, `snapshot save`, `snapshot
+//! restore --from` and `migrate --to` or `--dry-run` are extensions. `etcdctl` also offers some of these commands; see
+//! [`etcdctl`].
 //!
-//! A modified file is written next to the old one, synced and renamed, while the old one is locked: an interruption at
-//! any time leaves one complete file.
+//! bbolt files are replaced atomically: the new file is written next to the old one, synced and renamed, while the old one is
+//! locked. An interruption at any time leaves one complete file.
 //!
-//! Deliberately absent: `ETCDUTL_*` variables, and connections to members.
+//! Deliberately absent: `ETCDUTL_*` variables, and connections to members. An archive in an object store is read over the
+//! network.
 
 mod backup;
 mod bootstrap;
@@ -65,7 +68,7 @@ static ROOT: Command = Command {
     persistent: &[
         Flag::duration(
             "timeout",
-            "timeout for locking a database in use, 0 for none",
+            "time to wait for the lock on a database in use, 0 for no limit",
         )
         .or("10s"),
         WRITE_OUT,

@@ -49,7 +49,7 @@ pub(super) static COMMAND: Command = Command {
         Flag::text("data-dir", "directory to create (default <name>.etcd)"),
         Flag::text(
             "wal-dir",
-            "directory for the log, new or empty (default: inside the data directory)",
+            "WAL directory, new or empty (default: inside the data directory)",
         ),
         Flag::text(
             "initial-cluster",
@@ -76,11 +76,11 @@ pub(super) static COMMAND: Command = Command {
         bump::FLAG,
         Flag::bool(
             "mark-compacted",
-            "mark all revisions up to the raised one as compacted; requires --bump-revision",
+            "mark all revisions up to the bumped revision as compacted; requires --bump-revision",
         ),
         Flag::text(
             "format",
-            "format of the data directory: native for this etcd, go for etcd in Go",
+            "format of the data directory: native for this server, go for upstream etcd",
         )
         .or("native")
         .offering(&["native", "go"])
@@ -105,10 +105,7 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
     let bump = Bump::of(invocation)?;
     let is_archived = invocation.flags.is_given("from");
     match is_archived {
-        true => invocation.takes(
-            0..=0,
-            "--from names the archive, so no snapshot is to be named",
-        )?,
+        true => invocation.takes(0..=0, "--from cannot be combined with a snapshot file")?,
         false => invocation.takes(1..=1, "snapshot restore requires exactly one argument")?,
     }
     let flags = &invocation.flags;
@@ -262,7 +259,7 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
 fn open_copy(path: &Path) -> Result<Store, BoxError> {
     let (copy, loaded) = Store::open_copy(&RealDisk, path)?;
     log(Line::warn(
-        "restoring a database without its log: unless its member was stopped cleanly, the last seconds of changes are \
+        "restoring a database without its WAL: unless its member was stopped cleanly, the last seconds of changes are \
          missing. etcdutl snapshot save --data-dir includes them",
     )
     .with("revision", loaded.current_revision()));

@@ -1,7 +1,7 @@
-//! The identity of a restore, by which members recognise that they go on from the same data.
+//! The restore ID, with which members verify that they were restored from the same data.
 //!
 //! It is computed from what is restored, so that all members that restore the same snapshot with the same options have the
-//! same one without asking each other. What describes a member or its progress instead of the data is left out: copies of one
+//! same one without coordination. What describes a member or its progress instead of the data is left out: copies of one
 //! state saved by two members are equal.
 
 use std::sync::mpsc::{SyncSender, sync_channel};

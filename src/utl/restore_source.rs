@@ -38,7 +38,7 @@ impl RestoreSource {
             return match of_archive.iter().find(|name| flags.is_given(name)) {
                 None => Ok(Self::File(invocation.text(0).into())),
                 Some(name) => Err(Failure::args(format!(
-                    "--{name} needs an archive: name it with --from"
+                    "--{name} requires an archive: specify it with --from"
                 ))),
             };
         }

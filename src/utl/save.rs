@@ -23,7 +23,7 @@ use etcd_storage::wal;
 pub(super) static COMMAND: Command = Command {
     name: "save",
     usage: "<filename> --data-dir {dir}",
-    short: "Saves a snapshot of a stopped member, with all changes in its log",
+    short: "Saves a snapshot of a stopped member, including all changes in its WAL",
     flags: &[
         Flag::text(
             "data-dir",
@@ -31,7 +31,7 @@ pub(super) static COMMAND: Command = Command {
         ),
         Flag::text(
             "wal-dir",
-            "directory of the log (default: inside the data directory)",
+            "WAL directory (default: inside the data directory)",
         ),
     ],
     beyond: true,
@@ -60,14 +60,14 @@ pub(super) fn save(member_dir: &Path, wal_dir: &Path, to: &Path) -> Result<i64, 
         super::database::require_file(&database)?;
         let database = database.display();
         return Err(format!(
-            "{database} is not a database of this etcd, or cannot be read. If it is one of etcd in Go, restore it with \
+            "{database} is not a native database, or cannot be read. If it is an upstream etcd database, restore it with \
              etcdutl snapshot restore --skip-hash-check"
         )
         .into());
     }
     if store::is_native(&RealDisk, to) {
         return Err(format!(
-            "{} is the database of a member: name another file",
+            "{} is the database of a member: specify another file",
             to.display()
         )
         .into());
@@ -108,7 +108,7 @@ pub(super) fn save(member_dir: &Path, wal_dir: &Path, to: &Path) -> Result<i64, 
     }
     if is_torn {
         log(Line::warn(
-            "the log ends with an incomplete write. After a crash, that was never acknowledged; if the directory is a \
+            "the WAL ends with an incomplete write. After a crash, that write was never acknowledged; if the directory is a \
              copy, the copy may have been interrupted and the snapshot lacks the later changes",
         ));
     }

@@ -1,6 +1,6 @@
-//! `migrate --dry-run`: tells whether this server would take over the data of etcd in Go, and what it would find.
+//! `migrate --dry-run`: checks whether this server can migrate an upstream etcd data directory, and reports its contents.
 //!
-//! Nothing is changed or locked, so it can also be asked while that etcd is still running.
+//! Nothing is changed or locked, so it can run while upstream etcd is still running.
 
 use std::path::{Path, PathBuf};
 
@@ -16,19 +16,17 @@ pub(super) fn tell(invocation: &Invocation) -> Result<(), Failure> {
     let (member_dir, wal_dir) = directories(invocation);
     if Store::exists(&RealDisk, &member_dir) {
         let data_dir = data_dir.display();
-        println!(
-            "{data_dir} is already a data directory of this etcd: there is nothing to take over."
-        );
+        println!("{data_dir} is already in the native format: there is nothing to migrate.");
         return Ok(());
     }
     let found = takeover::read(&RealDisk, &member_dir, &wal_dir).map_err(Failure::error)?;
     match found {
         Found::Nothing => {
-            let reason = format!("there is no data of etcd in {}", data_dir.display());
+            let reason = format!("no etcd data found in {}", data_dir.display());
             return Err(Failure::error(reason));
         }
         Found::Unused => println!(
-            "The database in {} has no content yet: this etcd would start from the log alone.",
+            "The database in {} has no content yet: this server would start from the WAL alone.",
             data_dir.display()
         ),
         Found::Member(member) => {
@@ -57,7 +55,7 @@ pub(super) fn directories(invocation: &Invocation) -> (PathBuf, PathBuf) {
 fn text(member: &GoMember, data_dir: &Path) -> String {
     let mut text = format!(
         "{}: member {} of cluster {}, written by etcd {}\n\
-         {} has the state up to entry {}, the log goes on to entry {}\n",
+         {} has the state up to entry {}, the WAL continues to entry {}\n",
         data_dir.display(),
         member.metadata.node_id,
         member.metadata.cluster_id,
@@ -78,5 +76,5 @@ fn text(member: &GoMember, data_dir: &Path) -> String {
     for note in &member.notes {
         text += &format!("note: {note}\n");
     }
-    text + "This etcd would take it over at its next start.\n"
+    text + "This server would migrate it at its next start.\n"
 }

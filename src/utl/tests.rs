@@ -312,10 +312,10 @@ fn a_file_that_is_no_snapshot_is_named_with_the_remedy() {
         ("empty", "is empty"),
         ("zeros", "begins with zeros"),
         ("text", "is text, perhaps an error message"),
-        ("other", "is not a snapshot of etcd"),
-        ("cut", "was cut short or is damaged"),
-        ("cut-early", "was cut short or is damaged"),
-        ("dir", "is a directory: name the snapshot in it"),
+        ("other", "is not an etcd snapshot"),
+        ("cut", "is truncated or damaged"),
+        ("cut-early", "is truncated or damaged"),
+        ("dir", "is a directory: specify the snapshot file in it"),
     ] {
         let head = format!("invalid database: $/{name} {what}");
         for (command, expected) in [("snapshot status", 1), ("hashkv", 2)] {
@@ -327,7 +327,7 @@ fn a_file_that_is_no_snapshot_is_named_with_the_remedy() {
         let path = directory.path().join(name);
         assert_eq!(diagnosis::check(&path, false), Ok(()));
         let missing = diagnosis::check(&path, true).unwrap_err();
-        assert!(missing.contains("has no checksum at its end"), "{missing}");
+        assert!(missing.contains("has no trailing checksum"), "{missing}");
     }
     assert_eq!(
         diagnosis::check(&directory.path().join("whole"), true),

@@ -1,7 +1,7 @@
-//! Whether files that were written independently have the same history.
+//! Checks whether independently written files share the same history.
 //!
-//! One archiver's files form a chain of digests. Where a chain ends, another archiver's file may span that entry; if it has the
-//! same digest there, everything before is the same, too. So one fetch for each end decides, however long the overlap is.
+//! One archiver's files form a chain of digests. Where a chain ends, another archiver's file may span that entry. If it has the
+//! same digest there, all earlier entries match too, so one download per chain end is enough, however long the overlap is.
 
 use std::collections::{BTreeMap, BTreeSet};
 

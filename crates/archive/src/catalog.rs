@@ -1,4 +1,4 @@
-//! What an archive has, judged by the names and sizes of its files.
+//! The contents of an archive, derived from file names and sizes.
 
 use jiff::Timestamp;
 

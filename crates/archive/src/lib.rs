@@ -10,7 +10,7 @@
 //! are in the log, so [`machine::Machine`](etcd_core::machine::Machine) itself restores what lies between two snapshots. Several
 //! archivers may write to one timeline: their files overlap, and any that provably continues the history will do.
 //!
-//! Deliberately absent: an index of files, which could be out of date, and encryption, which stores have.
+//! Deliberately absent: an index of files, which could be out of date, and encryption, which the storage provides.
 
 mod agreement;
 mod archiver;

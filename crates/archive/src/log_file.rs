@@ -87,7 +87,7 @@ pub enum FileError {
 impl FileError {
     pub(super) fn of(name: &impl std::fmt::Display, error: StorageError) -> Self {
         match error {
-            StorageError::Missing(_) => Self::Lost(format!("{name} does not exist any more")),
+            StorageError::Missing(_) => Self::Lost(format!("{name} no longer exists")),
             StorageError::Unavailable(cause) => {
                 Self::Unavailable(format!("could not fetch {name}: {cause}"))
             }
@@ -153,7 +153,7 @@ impl DecodedLog {
         let digest = name.proof.map(|proof| proof.digest);
         match digest.is_none() || digest == log.digest_at(name.last_index, None) {
             true => Ok(log),
-            false => Err("has other entries than its name says".to_owned()),
+            false => Err("contains entries that do not match its name".to_owned()),
         }
     }
 
@@ -204,7 +204,7 @@ fn unpack(name: &LogName, content: &[u8]) -> Result<LogFile, String> {
         .take(CONTENT_BYTES_MAX)
         .read_to_end(&mut unpacked);
     read.map_err(|error| format!("is truncated or damaged ({error})"))?;
-    let foreign = "is no log file of this archive";
+    let foreign = "is not a log file of this archive";
     let file = LogFile::decode(Bytes::from(unpacked)).map_err(|_| foreign)?;
     let entries: usize = file.batches.iter().map(|batch| batch.entries.len()).sum();
     let timeline = name.timeline;
@@ -215,7 +215,7 @@ fn unpack(name: &LogName, content: &[u8]) -> Result<LogFile, String> {
         && name.first_index + entries as u64 == name.last_index + 1;
     match is_named {
         true => Ok(file),
-        false => Err("has other entries than its name says".to_owned()),
+        false => Err("contains entries that do not match its name".to_owned()),
     }
 }
 
@@ -311,7 +311,7 @@ mod tests {
         };
         for other in [longer, of_another_history] {
             let refused = read(other, &packed).unwrap_err().to_string();
-            assert!(refused.contains("than its name says"), "{refused}");
+            assert!(refused.contains("do not match its name"), "{refused}");
         }
     }
 }

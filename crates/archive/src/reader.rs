@@ -1,4 +1,4 @@
-//! Reads a timeline's log in order, on a thread of its own and ahead of its user, and proves that each file continues the one before.
+//! Reads a timeline's log in order, prefetching on a separate thread, and verifies that each file continues the previous one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -115,7 +115,7 @@ impl Reading {
         if differs || goes_back {
             let (name, index) = (log.name, self.index);
             return Err(FileError::Lost(format!(
-                "{name} is of another history: it does not continue entry {index}"
+                "{name} belongs to a different history: it does not continue entry {index}"
             )));
         }
         let (known, skipped) = (self.digest.filter(|_| before.is_empty()), before.len());

@@ -129,7 +129,7 @@ impl Archive {
         let timelines = self.catalog.selected(wanted.chain.as_deref())?;
         Ok(format!(
             "{why}. The nearest earlier recovery point is revision {revision} at {time}: add --accept-earlier to restore it. \
-             By the names of its files, {}",
+             According to the archive's file names, {}",
             nearest(&timelines, wanted.target)
         ))
     }
@@ -154,7 +154,7 @@ impl Archive {
         }
         match S::load(&path, &scratch.join("state")).map_err(|why| damaged(&why))? {
             Ok(state) if state.position() != (name.index, name.revision) => {
-                Err(damaged(&"it has another state than its name says"))
+                Err(damaged(&"its content does not match its name"))
             }
             loaded => Ok(loaded.map_err(failed)),
         }
@@ -205,7 +205,7 @@ impl Archive {
             return replaying.run(last_index).await;
         }
         Err(RecoveryError::NotCovered(format!(
-            "every snapshot of {} from before that is damaged; `etcdutl backup list` shows the others",
+            "every snapshot of {} before the recovery target is damaged; `etcdutl backup list` shows the others",
             timeline.id
         )))
     }
@@ -214,8 +214,8 @@ impl Archive {
 fn uncertain(time: Timestamp, from: Timestamp, to: Timestamp) -> String {
     let [time, from, to] = [time, from, to].map(local);
     format!(
-        "it is not known which changes had been made by {time}: from {from} to {to}, they came through a Go member, or clocks \
-         disagreed or were stepped. `etcdutl log` shows the changes, and --revision selects one"
+        "cannot determine which changes were committed by {time}: from {from} to {to}, they went through an upstream etcd \
+         member, or clocks were skewed or stepped. List the changes with `etcdutl log`, and select one with --revision"
     )
 }
 
@@ -364,7 +364,7 @@ impl<S: Replayed> Replaying<'_, S> {
             }
             Target::Time(time) if time.as_millisecond() <= self.covered => None,
             Target::Time(time) => {
-                let lack = lack.unwrap_or_else(|| "its timeline ends before that".to_owned());
+                let lack = lack.unwrap_or_else(|| "its timeline ends earlier".to_owned());
                 Some(format!("{} is not in the archive: {lack}", local(time)))
             }
             Target::Revision(wanted) => {

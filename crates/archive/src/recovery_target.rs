@@ -1,4 +1,4 @@
-//! Reads times as people type them, and as `date`, journalctl and systemctl print them.
+//! Parses recovery target times as people type them, and as `date`, journalctl and systemctl print them.
 //!
 //! Nothing is guessed: zone abbreviations are ambiguous, so only those of UTC and of the local zone are accepted.
 
@@ -8,7 +8,7 @@ use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{SignedDuration, Span, Timestamp, Zoned};
 
 /// Examples for errors.
-const FORMS: &str = "write it like \"2026-12-23 10:15:30\", 2026-12-23T10:15:30Z, @1798020930 or \"10 minutes ago\"";
+const FORMS: &str = "use a format such as \"2026-12-23 10:15:30\", 2026-12-23T10:15:30Z, @1798020930 or \"10 minutes ago\"";
 const ADD_OFFSET: &str = "add the offset from UTC, such as +01:00";
 
 const WEEKDAYS: &str = "Monday Tuesday Wednesday Thursday Friday Saturday Sunday";
@@ -27,7 +27,7 @@ pub fn parse(text: &str, now: &Zoned) -> Result<Timestamp, String> {
         None => absolute(text, now).map_err(|why| format!("{text:?} {why}"))?,
     };
     match time > now.timestamp() {
-        true => Err(format!("{text:?} has not come yet")),
+        true => Err(format!("{text:?} is in the future")),
         false => Ok(time),
     }
 }
@@ -60,7 +60,7 @@ fn relative(text: &str, now: &Zoned) -> Option<Timestamp> {
 
 /// An error continues a sentence that begins with the text.
 fn absolute(text: &str, now: &Zoned) -> Result<Timestamp, String> {
-    let malformed = || format!("is no time: {FORMS}");
+    let malformed = || format!("is not a valid time: {FORMS}");
     // systemctl appends the age, rounded.
     let text = match text.split_once(';') {
         Some((time, age)) if age.ends_with(" ago") => time,
@@ -109,7 +109,7 @@ fn absolute(text: &str, now: &Zoned) -> Result<Timestamp, String> {
     match times[..] {
         [time] => Ok(time),
         _ => Err(format!(
-            "does not exist, or exists twice, because the clocks were changed: {ADD_OFFSET}"
+            "does not exist or is ambiguous because of a daylight saving time change: {ADD_OFFSET}"
         )),
     }
 }
@@ -264,7 +264,7 @@ mod tests {
             assert_eq!(utc(text), expected, "{text}");
         }
         for text in ["2026-12-23 10:15:31", "2027-01-01", "11:00"] {
-            assert_eq!(utc(text), format!("{text:?} has not come yet"));
+            assert_eq!(utc(text), format!("{text:?} is in the future"));
         }
         for text in [
             "",
@@ -274,7 +274,10 @@ mod tests {
             "2026-02-30 10:00",
             "25:00",
         ] {
-            assert!(utc(text).contains("is no time: write it like"), "{text}");
+            assert!(
+                utc(text).contains("is not a valid time: use a format"),
+                "{text}"
+            );
         }
         for text in ["2026-03-29 02:30", "2026-10-25 02:30"] {
             assert!(utc(text).contains("add the offset from UTC"), "{text}");
@@ -341,8 +344,8 @@ mod tests {
             ("2026-07-01 12:00 IST", "add the offset"),
             ("Oct 25 02:30:00", "add the offset"),
             ("Thu Dec 25 18:17:04 UTC 2026", "2026-12-25 is a Friday"),
-            ("Dec 25 23:00:00", "has not come yet"),
-            ("@99999999999", "has not come yet"),
+            ("Dec 25 23:00:00", "is in the future"),
+            ("@99999999999", "is in the future"),
         ] {
             assert!(in_berlin(text).contains(expected), "{}", in_berlin(text));
         }
@@ -363,7 +366,7 @@ mod tests {
             "2026-12-25 10:00 Mars/Olympus",
             "; 5min ago",
         ] {
-            assert!(in_berlin(text).contains("is no time"), "{text}");
+            assert!(in_berlin(text).contains("is not a valid time"), "{text}");
         }
     }
 }

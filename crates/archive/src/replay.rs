@@ -54,9 +54,9 @@ impl ReplayDatabase {
             Self::Idle(store) => Ok(store),
             Self::Writing(writing) => match writing.join() {
                 Ok(written) => Ok(written?),
-                Err(_) => Err("writing the database has failed".into()),
+                Err(_) => Err("failed to write the database".into()),
             },
-            Self::Lost => Err("writing the database has failed before".into()),
+            Self::Lost => Err("an earlier write to the database failed".into()),
         }
     }
 }
@@ -189,7 +189,7 @@ impl Replayed for Replay {
         let open = || bbolt::File::open(&RealDisk, snapshot);
         let (file, verified) = (open()?, open()?);
         if !bbolt::has_sha256(file.file_bytes()) {
-            return Err("it has no checksum at its end".into());
+            return Err("it has no trailing checksum".into());
         }
         if directory.exists()
             && let Err(error) = std::fs::remove_dir_all(directory)

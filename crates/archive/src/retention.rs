@@ -1,8 +1,8 @@
-//! Which files of an archive are no longer needed.
+//! The retention policy: selects the files of an archive that can be deleted.
 //!
-//! An archiver prunes its own timeline and those of its cluster that ended before it. Each keeps its latest snapshot, its latest
-//! one in each retained hour, day and week, and whatever restores a point within the retained hours. Periods without a snapshot do
-//! not count, so nothing is deleted merely because time has passed.
+//! An archiver prunes its own timeline and those of its cluster that ended before it. Each keeps its latest snapshot, its
+//! latest one in each retained hour, day and week, and the files needed to restore any point within the retained hours. Periods
+//! without a snapshot do not count, so nothing is deleted merely because time has passed.
 
 use std::collections::BTreeSet;
 

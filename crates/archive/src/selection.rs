@@ -1,4 +1,4 @@
-//! Which timeline a recovery target is in. Where several may be meant, the operator is asked.
+//! Selects the timeline that contains a recovery target. If that is ambiguous, the operator must choose with `--chain`.
 
 use jiff::SignedDuration;
 
@@ -186,14 +186,14 @@ fn no_snapshot(timelines: &[&Timeline], target: Target) -> RecoveryError {
     let nearest = nearest(timelines, target);
     RecoveryError::NotCovered(match (target, timelines.last()) {
         (Target::Latest, Some(newest)) if has_base(timelines, target) => format!(
-            "the newest timeline, {}, has no usable snapshot; {nearest}. A restore with --accept-earlier takes an earlier timeline",
+            "the newest timeline, {}, has no usable snapshot; {nearest}. Add --accept-earlier to restore an earlier timeline",
             newest.id
         ),
         (_, None) => {
-            "this location has no archive: check it, and name the directory above the timelines"
+            "no archive at this location: specify the directory that contains the timelines"
                 .to_owned()
         }
-        _ => format!("there is no snapshot from before that; {nearest}"),
+        _ => format!("there is no snapshot before the recovery target; {nearest}"),
     })
 }
 
@@ -243,7 +243,7 @@ mod tests {
             ),
             (
                 Target::Time(at(-1)),
-                "there is no snapshot from before that; it has 20",
+                "there is no snapshot before the recovery target; it has 20",
             ),
         ] {
             let selected = select(&restored, target, None).await;

@@ -1,4 +1,4 @@
-//! What is needed to know of a snapshot file before it is used.
+//! Snapshot file metadata, read before the snapshot is used.
 
 use etcd_base::disk::RealDisk;
 use etcd_base::types::{BoxError, Revision};

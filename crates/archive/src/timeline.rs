@@ -1,4 +1,4 @@
-//! The files of one timeline, and the recovery points that their names promise.
+//! The files of one timeline, and the recovery points derived from their names.
 
 use jiff::Timestamp;
 

@@ -1,4 +1,4 @@
-//! Restores the latest state of an archive, and compares it with the hashes that the cluster had on the way.
+//! Restores the latest state of an archive, and compares it with the cluster hashes recorded with the snapshots.
 
 use std::path::Path;
 
@@ -85,7 +85,7 @@ pub async fn verify(
                 .find(|it| it.index == index && it.revision != revision)
             {
                 return Err(format!(
-                    "the log leads to revision {revision} instead of that of {other}"
+                    "replaying the log yields revision {revision}, which does not match {other}"
                 )
                 .into());
             }
@@ -97,7 +97,7 @@ pub async fn verify(
     }
     if hashes == 0 {
         return Err(format!(
-            "revision {revision} was restored, but there was no hash of the cluster to compare it with. The archiver records one \
+            "revision {revision} was restored, but the archive has no cluster hash to compare it with. The archiver records one \
              with each snapshot: reload it, and verify again"
         )
         .into());
@@ -144,7 +144,9 @@ fn compare(replay: &Replay, unknown: &mut Vec<KnownHash>) -> Result<usize, BoxEr
             Some(true) => equal += 1,
             Some(false) => {
                 let revision = known.revision;
-                return Err(format!("revision {revision} has another hash in the cluster").into());
+                return Err(
+                    format!("the hash of revision {revision} differs from the cluster's").into(),
+                );
             }
         }
     }

@@ -72,14 +72,17 @@ fn the_page_of_differences_has_the_option_table() {
     });
     let tables = [
         (
-            "| only here | meaning |",
+            "| Option | Description |",
             rows(&|option| option.beyond.then(|| option.meaning.to_owned())),
         ),
         (
-            "| without effect | because |",
+            "| Option | Why it has no effect |",
             rows(&|option| inert(option.support)) + &gates.collect::<String>(),
         ),
-        ("| of 3.4 to 3.6 | here |", earlier + &values.concat()),
+        (
+            "| Option of etcd 3.4 to 3.6 | Replacement |",
+            earlier + &values.concat(),
+        ),
     ];
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/compatibility.md");
     let page = std::fs::read_to_string(path).unwrap();

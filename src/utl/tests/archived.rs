@@ -149,11 +149,11 @@ fn a_moment_is_restored_from_a_snapshot_of_etcd_and_the_log_behind_it() {
 
     let early = archive.restore("--at=2020-02-02T09:59:59Z").unwrap_err();
     assert!(
-        early.starts_with("there is no snapshot from before that; it has 2020-02-0"),
+        early.starts_with("there is no snapshot before the recovery target; it has 2020-02-0"),
         "{early}"
     );
     let late = archive.restore("--at=2020-02-02T10:05:00Z").unwrap_err();
-    assert!(late.contains("its timeline ends before that"), "{late}");
+    assert!(late.contains("its timeline ends earlier"), "{late}");
     for empty in ["--at=", "--revision=0"] {
         let refused = archive.restore(empty).unwrap_err();
         assert!(refused.contains("leave it out"), "{refused}");
@@ -238,7 +238,7 @@ fn a_truncated_last_file_fails_the_restore_and_the_verification() {
     archive.log(0, 1, vec![put("a1", 0)]);
     let verify = || call(&archive.directory, "backup verify --from=$/archive");
     let refused = verify().unwrap_err().message.unwrap();
-    assert!(refused.contains("no hash of the cluster"), "{refused}");
+    assert!(refused.contains("no cluster hash"), "{refused}");
 
     let (first, last) = (archive.index + 2, archive.index + 3);
     let name = format!("a-0/etcd-20200202T100300Z-entries{first}-{last}.log.gz");

@@ -1,4 +1,4 @@
-//! What the tasks of an archiver share. They run on one thread.
+//! State shared by an archiver's tasks, which run on one thread.
 
 use std::cell::Cell;
 use std::path::PathBuf;

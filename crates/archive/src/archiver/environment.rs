@@ -1,4 +1,4 @@
-//! What an archiver needs from outside: members, a clock, and somebody to tell. The simulation replaces all of it.
+//! An archiver's external dependencies: members, a clock and logging. The simulation replaces all of them.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -39,7 +39,7 @@ pub type Entries = LocalBoxStream<'static, Result<FollowResponse, FollowError>>;
 /// Why a member sends no more entries.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FollowError {
-    #[error("the member's log does not have the next entry any more")]
+    #[error("the member's log no longer contains the next entry")]
     NotInLog,
     #[error("{0}")]
     Failed(String),

@@ -1,4 +1,4 @@
-//! How an archiver is doing, for its operator and for the members, which export it.
+//! Archiver health, reported to the operator and to the members, which export it as metrics.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -115,9 +115,10 @@ impl<'a> Maintenance<'a> {
         let context = self.context;
         let is_slow = async {
             sleep(AUDIT_MAX).await;
-            context
-                .health
-                .fails(Activity::Auditing, "the store is slow or does not answer");
+            context.health.fails(
+                Activity::Auditing,
+                "the archive storage is slow or unreachable",
+            );
             context.stop.cancelled().await;
         };
         let checking = async {
@@ -135,7 +136,7 @@ impl<'a> Maintenance<'a> {
         match &checked {
             Ok(()) => context
                 .health
-                .works(Activity::Auditing, "the store answers again"),
+                .works(Activity::Auditing, "the archive storage is reachable again"),
             Err(cause) => {
                 context.health.fails(Activity::Auditing, cause);
                 context.environment.tell(News::AttemptFailed(cause));
@@ -180,8 +181,8 @@ impl<'a> Maintenance<'a> {
         let timeline = catalog.timeline(id);
         if let Some(index) = timeline.and_then(|timeline| timeline.conflict) {
             context.environment.tell(News::Lost(&format!(
-                "another cluster has written to timeline {id}, so its entries after {index} cannot be restored. Give each \
-                 cluster a location of its own"
+                "another cluster has written to timeline {id}, so its entries after {index} cannot be restored. Use a \
+                 separate location for each cluster"
             )));
             health.is_restorable.set(Some(false));
             context
@@ -253,7 +254,7 @@ impl<'a> Maintenance<'a> {
         let error = error.map(|error| error.to_string());
         if let (Some(error), None) = (&error, &self.cleanup_error) {
             self.context.notice(&format!(
-                "expired files stay in the archive, because they could not be deleted: {error}"
+                "cannot delete expired files from the archive: {error}"
             ));
         }
         self.cleanup_error = error;
@@ -318,7 +319,7 @@ impl<'a> Maintenance<'a> {
         let sent = timeout(LOG_WAIT_MAX, context.outbox.sent_up_to(id, name.index));
         if !matches!(context.stop.run_until_cancelled(sent).await, Some(Ok(()))) {
             return Err(
-                "no snapshot is saved before the store has taken the log that leads to it"
+                "the snapshot cannot be saved until the preceding log entries are uploaded"
                     .to_owned(),
             );
         }

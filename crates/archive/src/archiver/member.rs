@@ -1,4 +1,4 @@
-//! Questions about the log of a connected member.
+//! Queries on the log of a connected member.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -119,6 +119,6 @@ async fn next(entries: &mut Entries) -> Result<FollowResponse, FollowError> {
     let failed = |text: &str| Err(FollowError::Failed(text.to_owned()));
     match timeout(SILENCE_MAX, entries.next()).await {
         Ok(response) => response.unwrap_or_else(|| failed("the member ended the stream")),
-        Err(_) => failed("the member sends no entries"),
+        Err(_) => failed("no entries received from the member"),
     }
 }

@@ -1,14 +1,14 @@
 //! The archiver: keeps hourly snapshots of a cluster, and every change between them, until it is stopped.
 //!
 //! ```text
-//!   member ──► follower (resume, session, collector) ──► outbox ──► store
+//!   member ──► tailer (resume, session, collector) ────► outbox ──► store
 //!                  │ snapshot                                         ▲
 //!                  └────────────► maintenance: audit, upload, retention
 //!   member ◄── health
 //! ```
 //!
-//! Whatever fails is tried again. While the store is unreachable, files wait on this machine; while the members are, their own log
-//! has what is missing. Whenever a member's log cannot be proved to continue the archive, a new timeline starts.
+//! Every failure is retried. While the store is unreachable, files are queued locally; while the members are unreachable, their
+//! logs retain the entries. Whenever a member's log cannot be proved to continue the archive, a new timeline starts.
 
 mod backoff;
 mod collector;

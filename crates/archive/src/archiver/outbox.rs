@@ -1,7 +1,8 @@
-//! Files on their way to the store, in order. While it is unreachable they wait on this machine's disk: members keep a few hundred
-//! megabytes of log, which may be less than a minute.
+//! The ordered upload queue. While the store is unreachable, files are spooled to local disk, because members keep only a few
+//! hundred megabytes of log, which may cover less than a minute.
 //!
-//! The queue is laid out like an archive and has the name of the last file sent, so a restarted archiver resumes without the store.
+//! The queue has the layout of an archive and records the last uploaded file, so a restarted archiver resumes without the
+//! store.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -136,7 +137,7 @@ impl Outbox {
             let _ = timeout(PAUSE_MAX, self.removed.notified()).await;
         }
         self.health
-            .works(Activity::Queueing, "the queue has room again");
+            .works(Activity::Queueing, "the upload queue has free space again");
     }
 
     /// Returns once the store has everything.
@@ -170,8 +171,7 @@ impl Outbox {
             };
             if queued + content.len() as u64 > QUEUED_BYTES_MAX.min((self.spool.free_bytes)()?) {
                 return Err(format!(
-                    "the queue has no room for more than {} that wait for the store, so only the members have what follows, and \
-                     not for long",
+                    "the upload queue is full at {}: later changes exist only in the members' logs, which are soon truncated",
                     HumanBytes(queued)
                 ));
             }
@@ -194,17 +194,17 @@ impl Outbox {
         loop {
             let first = self.waiting.borrow().front().cloned();
             let Some(first) = first else {
-                self.health.works(
-                    Activity::Sending,
-                    "the store has everything that waited for it",
-                );
+                self.health
+                    .works(Activity::Sending, "all queued files are uploaded");
                 self.added.notified().await;
                 continue;
             };
             let is_slow = async {
                 sleep(ANSWER_MAX).await;
-                self.health
-                    .fails(Activity::Sending, "the store is slow or does not answer");
+                self.health.fails(
+                    Activity::Sending,
+                    "the archive storage is slow or unreachable",
+                );
                 std::future::pending().await
             };
             let sent = tokio::select! {
@@ -236,7 +236,7 @@ impl Outbox {
             }
             Err(error @ StorageError::Missing(_)) => {
                 let lost = FileError::of(&name, error);
-                let lost = format!("queued file {lost}: its changes are missing in the archive");
+                let lost = format!("queued file {lost}: its changes are missing from the archive");
                 self.environment.tell(News::Lost(&lost));
                 self.health.is_restorable.set(Some(false));
             }
@@ -276,7 +276,7 @@ impl Outbox {
                 .err()
                 .map_or(String::new(), |cause| format!(" ({cause})"));
             self.environment.tell(News::Lost(&format!(
-                "{} and later files were not sent{cause}: unless an archiver starts again soon, they are missing in the archive",
+                "{} and later files were not uploaded{cause}: restart the archiver soon, or they will be missing from the archive",
                 first.name
             )));
         }

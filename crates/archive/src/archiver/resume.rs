@@ -1,4 +1,4 @@
-//! Where an archiver goes on after it has connected: in a timeline that the member's log provably continues, or else in a new one.
+//! Selects where an archiver resumes after connecting: in a timeline that the member's log provably continues, or in a new one.
 
 use std::time::Duration;
 
@@ -176,10 +176,10 @@ impl<'a> Resumption<'a> {
         }
 
         let why = match reason {
-            Discontinuity::NoTimeline => "the archive has none that this cluster continues",
+            Discontinuity::NoTimeline => "the archive has no timeline for this cluster to continue",
             Discontinuity::Diverged => "the cluster was restored, rolled back or replaced",
             Discontinuity::Gap => {
-                "no member's log goes back to where the archive ends, so the time in between cannot be restored"
+                "no member's log reaches back to the end of the archive, so the time in between cannot be restored"
             }
         };
         let text = format!("timeline {id} starts after entry {}: {why}", barrier.index);

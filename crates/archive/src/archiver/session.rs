@@ -157,12 +157,12 @@ impl<'a> LogSession<'a> {
             self.progressed = Instant::now();
         }
         if self.progressed.elapsed() > SILENCE_MAX {
-            return Err("the member sends no entries".to_owned());
+            return Err("no entries received from the member".to_owned());
         }
         self.collector.add_barrier(barrier);
         self.context
             .health
-            .works(Activity::Following, "following a member again");
+            .works(Activity::Following, "streaming from a member again");
         self.judge_clocks();
         Ok(())
     }
@@ -179,7 +179,7 @@ impl<'a> LogSession<'a> {
                 "the clocks of the members and of this machine differ by more than a second, so changes can be restored by \
                  revision only: synchronise them",
             ),
-            false => health.works(Activity::Clocks, "the clocks agree again"),
+            false => health.works(Activity::Clocks, "the clocks are synchronised again"),
         }
     }
 
@@ -253,7 +253,10 @@ impl<'a> LogSession<'a> {
         Box::pin(async move {
             let directory = scratch_in(&scratch);
             let directory = directory.map_err(|error| {
-                format!("no room for a snapshot in {}: {error}", scratch.display())
+                format!(
+                    "not enough space for a snapshot in {}: {error}",
+                    scratch.display()
+                )
             })?;
             let path = directory.path().join("snapshot.db");
             Ok(Fetched {
@@ -320,7 +323,7 @@ impl<'a> LogSession<'a> {
         match fetched.hash {
             Ok(hash) => self.collector.add_hash(hash),
             Err(cause) => self.context.notice(&format!(
-                "no hash was recorded with this snapshot, so `etcdutl backup verify` has less to compare: {cause}"
+                "no hash was recorded with this snapshot, so `etcdutl backup verify` has fewer hashes to compare: {cause}"
             )),
         }
         self.closes_at = Instant::now();

@@ -1,4 +1,4 @@
-//! Goes from member to member, and archives the log of whichever has a leader.
+//! Fails over between members, and archives the log of one that has a leader.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -133,9 +133,10 @@ impl<'a> Tailer<'a> {
         let _ = timeout(DRAIN_MAX, context.outbox.drained()).await;
         let is_slow = async {
             sleep(LISTING_MAX).await;
-            context
-                .health
-                .fails(Activity::Following, "the store is slow or does not answer");
+            context.health.fails(
+                Activity::Following,
+                "the archive storage is slow or unreachable",
+            );
             std::future::pending().await
         };
         let catalog = tokio::select! {

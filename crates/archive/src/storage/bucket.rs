@@ -1,4 +1,4 @@
-//! An archive in an object store: that of Amazon, Google or Azure, or any with the same interface.
+//! An archive in an object store: Amazon S3, Google Cloud Storage, Azure Blob Storage or a compatible service.
 //!
 //! Each page, part and batch is a request with retries of its own, and a download resumes where it broke off, so nothing limits the
 //! duration of a whole operation. Operations run on a runtime of the bucket: pooled connections and the lock on cached credentials
@@ -470,7 +470,8 @@ impl Requests {
                 (UploadError::Request(error), _) if self.switches_to_checksums(client, &error) => {}
                 (error, Ok(())) => return Err(failed(error, "")),
                 (error, Err(why)) => {
-                    let remark = format!("; its parts stay, since it could not be aborted: {why}");
+                    let remark =
+                        format!("; its parts remain because it could not be aborted: {why}");
                     return Err(failed(error, &remark));
                 }
             }
@@ -562,7 +563,7 @@ impl Requests {
         for batch in names.chunks(self.delete_batch_max) {
             let action = match batch {
                 [name] => format!("delete {name}"),
-                _ => format!("delete all of {} files from {} on", batch.len(), batch[0]),
+                _ => format!("delete {} files starting at {}", batch.len(), batch[0]),
             };
             let paths = batch.iter().map(|name| self.path(name));
             let paths = paths.collect::<Result<Vec<_>, _>>()?;

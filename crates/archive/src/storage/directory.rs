@@ -1,6 +1,6 @@
 //! An archive in a directory.
 //!
-//! A file appears under its name once it is complete and durable. Until then it has a name that nobody reads.
+//! A file appears under its name once it is complete and durable. Until then it has a temporary name that readers ignore.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};

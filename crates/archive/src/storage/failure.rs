@@ -1,4 +1,4 @@
-//! Why a request to an object store failed: whether a retry can help, and what the user is told.
+//! Classifies object store errors: whether to retry, and which message to report.
 
 use std::ffi::OsStr;
 use std::io;
@@ -234,7 +234,7 @@ impl Explainer {
                 "there are no credentials: set {credentials}, or {metadata_variable}={metadata_address} to use those of this machine's role"
             ),
             Some(RequestFailure::Unencrypted(host)) => format!(
-                "{host} would get the whole database unencrypted: use https://, or allow it with {allows_http}"
+                "the database would be sent to {host} unencrypted: use https://, or allow it with {allows_http}"
             ),
             Some(RequestFailure::Response(response)) => self.advice(response),
             Some(failure) => {
@@ -265,8 +265,8 @@ impl Explainer {
             ("AccessDenied", _) | (_, 401 | 403) => &format!(
                 "access denied: check {credentials}, their permissions and the bucket's policy"
             ),
-            _ if response.is_transient() => "the store is overloaded, full or out of order",
-            _ => "the store refused the request",
+            _ if response.is_transient() => "the object store is overloaded, full or unavailable",
+            _ => "the object store refused the request",
         };
         let mut said = Vec::new();
         // Some errors are in the body of a 200.

@@ -1,4 +1,4 @@
-//! What the archive needs from a directory or an object store.
+//! The storage interface, implemented by directories and object stores.
 
 use std::io;
 use std::path::{Path, PathBuf};

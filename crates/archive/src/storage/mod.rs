@@ -40,7 +40,7 @@ pub fn open(location: &str, notice: RetryNotice) -> Result<Arc<dyn Storage>, Str
     if path.contains("://") || scheme.is_some_and(|scheme| !scheme.contains('/')) {
         let location = interface::escaped(&without_secrets(location));
         return Err(format!(
-            "{location}: name a directory, or a URL that begins with s3://, gs:// or az://"
+            "{location}: specify a directory, or a URL that begins with s3://, gs:// or az://"
         ));
     }
     Ok(Arc::new(directory::Directory::named(path)?))

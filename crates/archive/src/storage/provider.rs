@@ -194,7 +194,7 @@ fn google(url: &str, variables: &Variables, stall: Duration) -> Result<StoreClie
     // The crate would show the value, which may be the key itself.
     let unreadable = |name: &str| {
         let error = File::open(variables.get(OsStr::new(name))?).err()?;
-        Some(format!("{name} must name the file with the key: {error}").into())
+        Some(format!("{name} must be the path of the key file: {error}").into())
     };
     let store = builder.build().map_err(|error| {
         let found = GOOGLE_KEY_FILES.into_iter().find_map(unreadable);

@@ -1,4 +1,4 @@
-//! When a failed request is sent again: exponential backoff with jitter, for a limited time after the last progress.
+//! The retry policy: exponential backoff with jitter, for a limited time after the last progress.
 
 use std::time::{Duration, Instant};
 

@@ -398,15 +398,20 @@ async fn errors_have_the_stores_message_and_only_transient_ones_are_retried() {
     let store = MockStore::start().await;
     let bucket = store.bucket();
     for (status, code, retries, said) in [
-        (503, "SlowDown", 3, "the store is overloaded"),
-        (400, "RequestTimeout", 3, "the store is overloaded"),
+        (503, "SlowDown", 3, "the object store is overloaded"),
+        (400, "RequestTimeout", 3, "the object store is overloaded"),
         (404, "NoSuchBucket", 0, "there is no such bucket"),
         (404, "", 0, "404 Not Found"),
         (403, "SignatureDoesNotMatch", 0, "ACCESS_KEY are wrong"),
         (403, "AccessDenied", 0, "access denied"),
         (403, "RequestTimeTooSkewed", 0, "clock is wrong"),
         (301, "PermanentRedirect", 0, "set AWS_REGION"),
-        (501, "NotImplemented", 0, "the store refused the request"),
+        (
+            501,
+            "NotImplemented",
+            0,
+            "the object store refused the request",
+        ),
     ] {
         let message = format!(
             "it&apos;s \x1b[2J\n{SECRET} https://h/?sig=1 {}",
@@ -576,7 +581,7 @@ async fn an_upload_that_fails_is_stopped_or_is_dropped_leaves_no_parts() {
         _ => refuse(403, "AccessDenied"),
     });
     let text = unavailable(bucket.upload("a-0/x", &file, &never).await);
-    assert!(text.contains("its parts stay"), "{text}");
+    assert!(text.contains("its parts remain"), "{text}");
 }
 
 #[tokio::test]
@@ -789,7 +794,7 @@ async fn a_ca_bundle_is_trusted_and_an_unknown_ca_fails_at_once() {
 fn other_locations_are_refused_without_their_secrets() {
     let open = |location| super::open(location, Arc::new(|_| {})).map(drop);
     let refused = open("ftp://u:secret@h/x").unwrap_err();
-    assert!(refused.contains("name a directory") && !refused.contains("secret"));
+    assert!(refused.contains("specify a directory") && !refused.contains("secret"));
     assert!(open(" ").is_err() && open("s3:/bucket/x").is_err());
     assert_eq!(open("file:///srv/backup"), Ok(()));
 }

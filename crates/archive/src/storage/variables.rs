@@ -65,14 +65,14 @@ pub(super) fn parse(value: &str, syntax: Syntax) -> Result<String, &'static str>
         _ if value.contains(char::is_control) => "contains a control character: remove it",
         _ if value.trim() != value => "begins or ends with a space: remove it",
         Syntax::Line => return Ok(value.to_owned()),
-        _ if value.contains(' ') => "contains a space: a comment needs a line of its own",
+        _ if value.contains(' ') => "contains a space: put comments on a separate line",
         _ if !value.is_ascii() => "contains a character that is not ASCII: type it again",
         Syntax::Endpoint | Syntax::EndpointWithQuery | Syntax::Url if !is_url(value) => {
             "is not a URL such as https://store.example:9000"
         }
         Syntax::Endpoint if value.contains('?') => "must not have a query",
         Syntax::Label if !value.chars().all(is_label) || !is_url(&format!("http://{value}.a")) => {
-            "is not a name of letters, digits and hyphens"
+            "must contain only letters, digits and hyphens"
         }
         Syntax::Base64 if BASE64_STANDARD.decode(value).is_err() => {
             "is not valid base64: copy the whole key again"

@@ -1,4 +1,4 @@
-//! What must hold of an archive, whatever has happened to it.
+//! Invariants that an archive must satisfy after any sequence of faults.
 
 use std::collections::BTreeSet;
 use std::path::Path;

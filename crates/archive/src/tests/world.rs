@@ -1,4 +1,4 @@
-//! Draws what happens to clusters, archivers, clocks and the store, in virtual time.
+//! Generates random events for clusters, archivers, clocks and the store, in virtual time.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
