@@ -366,11 +366,11 @@ fn every_moment_is_restored_as_it_was_acknowledged() {
 
     let early = restored(&[], &archive, &["--at=2020-01-01"]).expect_err("too early");
     assert!(
-        early.contains("there is no snapshot from before that; it has 20"),
+        early.contains("there is no snapshot before the recovery target; it has 20"),
         "{early}"
     );
     let late = restored(&[], &archive, &["--at=2999-01-01"]).expect_err("too late");
-    assert!(late.contains("has not come yet"), "{late}");
+    assert!(late.contains("is in the future"), "{late}");
     let never = restored(&[], &archive, &["--revision=999999"]).expect_err("no such revision");
     assert!(
         never.contains("revision 999999 is not in the archive"),

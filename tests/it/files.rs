@@ -43,7 +43,7 @@ const KINDS: &[Kind] = &[
         &[
             // systemd does not read it either.
             ("marked", "ETCD_MAX_WALS is not set"),
-            ("UTF-16", "perhaps in UTF-16"),
+            ("UTF-16", "it may be UTF-16"),
         ],
     ),
     ("yaml", "$ETCD config show --changed --config-file $F", &[]),
