@@ -1,8 +1,8 @@
-//! Places where a test can end or delay the process. They have the names of etcd's, so that etcd's own tests can
+//! Failpoints, at which a test can kill or delay the process. They have etcd's names, so that etcd's own tests can
 //! drive this server: see `make robustness`.
 //!
 //! Only builds with the feature `failpoints` have them; in others [`hit`] does nothing. The replicated state and the
-//! engines have no failpoints: they know no time and leave nothing half done.
+//! engines have no failpoints: they have no clock and leave no partial state.
 
 #[cfg(any(test, feature = "failpoints"))]
 mod gofail;

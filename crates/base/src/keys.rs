@@ -1,4 +1,4 @@
-//! The ends of key ranges.
+//! Upper bounds of key ranges.
 
 /// As a range end: all keys from the start key on.
 pub const ALL_KEYS: &[u8] = b"\0";

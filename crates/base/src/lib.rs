@@ -1,6 +1,6 @@
-//! What every other crate builds on: wire types, identifiers, Go's text formats and file access.
+//! The foundation of all other crates: wire types, identifiers, Go's text formats and file access.
 //!
-//! Nothing here knows what it is used for.
+//! It has no knowledge of the layers above it.
 
 pub mod disk;
 pub mod failpoint;

@@ -1,13 +1,14 @@
-//! Locks and elections, as etcd's clients make them out of keys and leases.
+//! Distributed locks and leader elections, built from keys and leases as in etcd's clients.
 //!
-//! Whoever wants a lock creates the key `<name>/<lease in hex>`, attached to its lease. The keys below the name form a
-//! queue: the oldest one holds the lock or leads the election. Everyone else watches the key created just before its
+//! A contender creates the key `<name>/<lease in hex>`, attached to its lease. The keys below the name form a queue:
+//! the oldest one holds the lock or leads the election. Every other contender watches the key created just before its
 //! own, so each hand-over wakes one process.
 //!
 //! There are no requests besides reads, transactions and watches, so all clients that do the same exclude each other.
 //! [`Store`] makes these requests: over the network for `etcdctl`, within the member for its Lock and Election services.
 //!
-//! Deliberately absent: leases, which are granted and renewed by the callers, and giving up, which is their decision.
+//! Deliberately absent: leases, which are granted and renewed by the callers, and cancellation, which is also up to
+//! them.
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};

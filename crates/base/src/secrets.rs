@@ -1,7 +1,7 @@
-//! Removes secrets from texts that leave the process as messages: log lines, errors, reports, the status of the unit.
+//! Redacts secrets from messages that leave the process: log lines, errors, reports, the unit's status.
 //!
-//! Settings end up in messages in many ways, also where they do not belong: a key instead of the name of its file, a login
-//! in a URL. Secrets of these forms are therefore recognised where messages are written, and nobody has to think of them.
+//! Settings reach messages in many ways, including misplaced secrets: a key instead of its file name, credentials in a
+//! URL. These forms are therefore redacted where messages are written, so that callers need not handle them.
 
 use std::borrow::Cow;
 

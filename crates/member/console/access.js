@@ -6,52 +6,52 @@ import { Bar, Choice, Copy, Icon, KeyLink, count, plural, show, shown, span, toB
 export function Users({ session }) {
     const answer = useAnswer(api.access, []);
     if (session?.authentication === false) {
-        return html`<section class="open"><h1><${Icon} of="warning" />Authentication is off</h1>
-            <p>Whoever reaches this port can read and change every key. To turn it on:</p>
+        return html`<section class="open"><h1><${Icon} of="warning" />Authentication is disabled</h1>
+            <p>Anyone who can reach this port can read and write every key. To enable authentication:</p>
             ${['user add root', 'user grant-role root root', 'auth enable'].map(command => html`<p><${Copy} text="etcdctl ${command}" /></p>`)}</section>`;
     }
     return show(answer, ({ users, roles }) => html`<${Explain} users=${users} />
-        <section><h2>Users</h2><table class="cards"><thead><tr><th>User</th><th>Roles</th><th>May</th></tr></thead>
+        <section><h2>Users</h2><table class="cards"><thead><tr><th>User</th><th>Roles</th><th>Permissions</th></tr></thead>
             <tbody>${users.map(user => html`<tr><th scope="row">${user.name}</th>
                 <td data-label="Roles">${user.roles.join(', ') || '–'}</td>
-                <td data-label="May"><${Grants} of=${roles.flatMap(role => user.roles.includes(role.name) ? role.grants : [])} /></td></tr>`)}</tbody></table></section>
-        <section><h2>Roles</h2><table class="cards"><thead><tr><th>Role</th><th>Users</th><th>Allows to</th></tr></thead>
+                <td data-label="Permissions"><${Grants} of=${roles.flatMap(role => user.roles.includes(role.name) ? role.grants : [])} /></td></tr>`)}</tbody></table></section>
+        <section><h2>Roles</h2><table class="cards"><thead><tr><th>Role</th><th>Users</th><th>Permissions</th></tr></thead>
             <tbody>${roles.map(role => html`<tr><th scope="row">${role.name}</th>
                 <td data-label="Users">${users.filter(user => user.roles.includes(role.name)).map(user => user.name).join(', ') || '–'}</td>
-                <td data-label="Allows to"><${Grants} of=${role.grants} /></td></tr>`)}</tbody></table></section>`);
+                <td data-label="Permissions"><${Grants} of=${role.grants} /></td></tr>`)}</tbody></table></section>`);
 }
 
 const Grants = ({ of }) => of.length ? of.map(grant => {
     const rights = ['read', 'write'].filter(right => grant[right]).join(' and ');
     return html`<p>${rights} <${Range} grant=${grant} /></p>`;
-}) : html`<span class="quiet">nothing</span>`;
+}) : html`<span class="quiet">none</span>`;
 
 /** A range of keys in words. One that ends just behind a prefix is that prefix. */
 function Range({ grant: { key: from, end } }) {
     const name = key => html`<span class="name">${shown(key)}</span>`;
     const next = from.slice(0, -1) + String.fromCharCode(from.charCodeAt(from.length - 1) + 1);
     if (end === null) return name(from);
-    if (end === '\0') return from === '\0' || !from ? 'all keys' : html`${name(from)} and all that follow`;
-    return end === next ? html`${name(from)}…` : html`${name(from)} to before ${name(end)}`;
+    if (end === '\0') return from === '\0' || !from ? 'all keys' : html`${name(from)} and all subsequent keys`;
+    return end === next ? html`${name(from)}…` : html`${name(from)} up to but excluding ${name(end)}`;
 }
 
 /** The question behind most visits, answered while one types. */
 function Explain({ users }) {
     const [name, who] = useState(users[0].name), [key, what] = useState('');
     const answer = useAnswer(async () => key && api.explain(name, toBytes(key)), [name, key]);
-    const line = (right, role) => html`<p><${Icon} of=${role ? 'ok' : 'no'} /><b>${role ? 'may' : 'may not'} ${right}</b> it${role && `, by the role ${role}`}</p>`;
-    return html`<section class="explain"><h1>Who may do what</h1><p class="ask">
+    const line = (right, role) => html`<p><${Icon} of=${role ? 'ok' : 'no'} /><b>${role ? 'can' : 'cannot'} ${right}</b> this key${role && ` (role ${role})`}</p>`;
+    return html`<section class="explain"><h1>Check permissions</h1><p class="ask">
             <label>User <select onChange=${event => who(event.target.value)}>${users.map(user => html`
                 <option value=${user.name} selected=${user.name === name}>${user.name}</option>`)}</select></label>
             <label>Key <input value=${key} spellcheck="false" onInput=${event => what(event.target.value)} /></label></p>
-        <div role="status">${show(answer, answer => answer ? html`${line('read', answer.read)}${line('change', answer.write)}`
-            : html`<p class="quiet">Type a key to see who may read and change it, and why.</p>`)}</div></section>`;
+        <div role="status">${show(answer, answer => answer ? html`${line('read', answer.read)}${line('write', answer.write)}`
+            : html`<p class="quiet">Enter a key to see whether the user can read and write it, and through which role.</p>`)}</div></section>`;
 }
 
 export function Leases() {
     const [sort, by] = useState('left'), [parts, more] = useState([0]), choose = value => { by(value); more([0]); };
-    return html`<section class="leases"><h1>Leases</h1><p class="quiet">A lease deletes its keys when nobody renews it in time.</p>
-        <p class="tools"><${Choice} label="Sort by" options=${{ left: 'Ends first', keys: 'Most keys' }} value=${sort} choose=${choose} /></p>
+    return html`<section class="leases"><h1>Leases</h1><p class="quiet">When a lease expires without being renewed, its keys are deleted.</p>
+        <p class="tools"><${Choice} label="Sort by" options=${{ left: 'Expires first', keys: 'Most keys' }} value=${sort} choose=${choose} /></p>
         ${parts.map(next => html`<${Part} key=${sort + next} sort=${sort} next=${next}
             more=${next === parts.at(-1) && (next => more([...parts, next]))} />`)}</section>`;
 }
@@ -66,9 +66,9 @@ function Part({ sort, next, more }) {
     const answer = useAnswer(() => api.leases(sort, next), []);
     return show(answer, ({ rows, total, next }) => total ? html`${rows.map(({ id, keys, first, left, ttl }) => html`<details>
             <summary><span class="name">${first.length ? shown(common(first)) : 'no keys'}</span><span>${plural(keys, 'key')}</span>
-                <span><${Bar} parts=${[['live', left / ttl]]} label="time left" /> ${span(left)} left of ${span(ttl)}</span></summary>
+                <span><${Bar} parts=${[['live', left / ttl]]} label="remaining TTL" /> ${span(left)} left of ${span(ttl)}</span></summary>
             <ul>${first.map(key => html`<li><${KeyLink} name=${key} /></li>`)}</ul>
             <p class="quiet">${keys > first.length && `and ${count(keys - first.length)} more. `}Lease <${Copy} text=${id} /></p></details>`)}
         ${more && next && html`<p><button onClick=${() => more(next)}>Show more of ${count(total)}</button></p>`}`
-        : html`<p class="quiet">There are no leases.</p>`);
+        : html`<p class="quiet">No leases.</p>`);
 }

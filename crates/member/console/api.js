@@ -23,15 +23,15 @@ async function ask(path, question = {}) {
         content = await answer.json();
     } catch {
         const name = here.member || 'This member';
-        throw new Problem('unreachable', `${name} does not answer.`,
-            `On ${here.member || 'its machine'}, run \`systemctl status etcd\`. The other members have this console, too.`);
+        throw new Problem('unreachable', `${name} is unreachable.`,
+            `On ${here.member || 'its host'}, run \`systemctl status etcd\`. The other members also serve this console.`);
     }
     if (answer.ok) return content;
     const text = (content.message || answer.statusText).replace('etcdserver: ', '');
     if (/user name is empty|invalid auth token|auth store is old/.test(text)) throw new Problem('login', 'Log in first.');
-    if (/authentication failed/.test(text)) throw new Problem('denied', 'Name or password is wrong.');
-    if (content.code === 7) throw new Problem('denied', `The user ${here.user} may not see this.`, 'Log in as a user with the role root.');
-    throw new Problem('failed', `The server answers: ${text}`, /no leader|timed out/.test(text) ? 'See “What to do” on the page Cluster.' : '');
+    if (/authentication failed/.test(text)) throw new Problem('denied', 'Invalid user name or password.');
+    if (content.code === 7) throw new Problem('denied', `Permission denied for user ${here.user}.`, 'Log in as a user with the root role.');
+    throw new Problem('failed', `Server error: ${text}`, /no leader|timed out/.test(text) ? 'See “Recommended actions” on the Cluster page.' : '');
 }
 
 const number = value => Number(value || 0), time = value => number(value) || null, bytes = value => atob(value || '');
@@ -145,7 +145,7 @@ export const deleteKey = (key, revision) => change(key, revision, { request_dele
 async function change(key, revision, what) {
     const compare = [{ key: btoa(key), target: 'MOD', result: 'EQUAL', mod_revision: revision }];
     const { succeeded } = await ask('kv/txn', { compare, success: [what] }), now = await getKey(key);
-    if (!succeeded) throw new Problem('conflict', 'Somebody else changed this key.', '', now);
+    if (!succeeded) throw new Problem('conflict', 'Another client changed this key.', '', now);
     return now;
 }
 

@@ -12,15 +12,15 @@ export function verdict({ leader, noLeaderSince, members, mayFail, findings }) {
     const todo = alike(findings).filter(([finding]) => finding.severity !== 'notice').length;
     const more = outlook(members, mayFail);
     if (!leader) {
-        return { level: 'critical', short: 'No writes', text: 'Writes are not possible',
+        return { level: 'critical', short: 'No leader', text: 'No leader: writes are unavailable',
             more: html`The cluster has lost its leader${down && ` and ${down}`}, <${Ago} time=${noLeaderSince} />. No data is lost.` };
     }
     if (members.some(member => member.alarm === 'nospace')) {
-        return { level: 'critical', short: 'Full', text: 'The database is full: writes are refused', more: 'Reading and deleting still work.' };
+        return { level: 'critical', short: 'Quota exceeded', text: 'Database quota exceeded: writes are rejected', more: 'Reads and deletes still work.' };
     }
-    if (down) return { level: 'warning', short: `${down} is down`, text: `Reads and writes work, but ${down} is down`, more };
-    if (todo) return { level: 'warning', short: `${todo} to do`, text: `Reads and writes work, ${todo} thing${todo > 1 ? 's' : ''} to do`, more };
-    return { level: 'ok', short: 'All right', text: 'Everything is all right', more };
+    if (down) return { level: 'warning', short: `${down} is down`, text: `The cluster is available, but ${down} is down`, more };
+    if (todo) return { level: 'warning', short: `${todo} to fix`, text: `The cluster is available, with ${todo} issue${todo > 1 ? 's' : ''} to fix`, more };
+    return { level: 'ok', short: 'Healthy', text: 'The cluster is healthy', more };
 }
 
 /** Findings with the same remedy are one thing to do, on however many members. */
@@ -28,13 +28,13 @@ const alike = findings => Object.values(Object.groupBy(findings, ({ code, fix })
 
 /** What the next failure would mean. */
 function outlook(members, mayFail) {
-    if (members.length === 1) return 'There is only one member. If it fails, everything stops.';
-    if (!mayFail) return 'If one more member fails, writes stop.';
+    if (members.length === 1) return 'The cluster has a single member and no fault tolerance.';
+    if (!mayFail) return 'If one more member fails, the cluster loses quorum.';
     const late = members.filter(member => member.behind > LATE).map(member => member.name);
     const ready = members.filter(member => member.behind <= LATE).map(member => member.name);
     return late.length && ready.length - 1 < members.length / 2
-        ? `If ${ready.join(' or ')} fails now, writes wait until ${late.join(' and ')} has caught up.`
-        : `${mayFail} of ${members.length} members may fail without an outage.`;
+        ? `If ${ready.join(' or ')} fails now, writes stall until ${late.join(' and ')} has caught up.`
+        : `${mayFail} of ${members.length} members can fail without an outage.`;
 }
 
 export function Cluster({ overview }) {
@@ -44,23 +44,23 @@ export function Cluster({ overview }) {
         return html`
             <section class="verdict ${level}" role="status"><${Icon} of=${level} /><div><h1>${text}</h1><p>${more}</p></div></section>
             <section class="findings">
-                <h2>What to do</h2>
+                <h2>Recommended actions</h2>
                 ${data.findings.length ? html`<ol>${alike(data.findings).map(findings => html`<${Finding} findings=${findings} members=${data.members} />`)}</ol>`
-                    : html`<p class="quiet">Nothing. Members, disks, clocks, certificates and space were checked <${Ago} time=${data.time} />.</p>`}
+                    : html`<p class="quiet">None. Members, disks, clocks, certificates and database usage were checked <${Ago} time=${data.time} />.</p>`}
                 <h2>Backup</h2>
                 ${data.backups.length ? data.backups.map(backup => html`<${Backup} ...${backup} />`)
-                    : html`<p class="quiet">No backup reports to this cluster.</p>`}
+                    : html`<p class="quiet">No backup has been reported to this cluster.</p>`}
             </section>
             <${Curves} />
             <section class="members">
                 <h2>Members</h2>
                 <table class="cards">
-                    <thead><tr><th>Name</th><th>Role</th><th>Data</th><th>Database${quota > 0 && `, of ${bytes(quota)}`}</th>
-                        <th>Slowest fsync</th><th>Version</th></tr></thead>
+                    <thead><tr><th>Name</th><th>Role</th><th>Replication</th><th>Database${quota > 0 && ` (quota ${bytes(quota)})`}</th>
+                        <th>p99 fsync</th><th>Version</th></tr></thead>
                     <tbody>${data.members.map(member => html`<${Member} ...${member} />`)}</tbody>
                 </table>
                 <p class="tools"><button onClick=${save}>Download a snapshot</button>
-                    <span class="quiet">Everything as of revision ${count(data.revision)}, for etcdutl snapshot restore</span></p>
+                    <span class="quiet">All data as of revision ${count(data.revision)}, for etcdutl snapshot restore</span></p>
                 ${problem && html`<${Failure} problem=${problem} />`}
             </section>`;
     });
@@ -83,19 +83,19 @@ const named = (subject, members) => {
 
 const Finding = ({ findings, members, findings: [{ severity, fix, prefix }] }) => html`<li class=${severity}><${Icon} of=${severity} /><div>
     ${findings.map(({ subject, problem }) => html`<p class="sentence"><b>${named(subject, members)}</b>: ${problem}</p>`)}
-    ${prefix && html`<p>The largest part is below <a class="name" href=${toSpace(prefix)}>${shown(prefix)}</a></p>`}
+    ${prefix && html`<p>The largest share is under <a class="name" href=${toSpace(prefix)}>${shown(prefix)}</a></p>`}
     <p class="sentence fix"><${Fix} text=${fix} /></p></div><span class="word">${severity}</span></li>`;
 
 function Member({ name, url, role, downSince, version, behind, caughtUpIn, size, quota, fsync, alarm }) {
     const head = html`<th scope="row">${name}<small>${url.replace(/^.*:\/\//, '')}</small></th>`, share = quota ? size / quota : 0;
-    if (role === 'down') return html`<tr>${head}<td colspan="5"><${Icon} of="critical" />does not answer, last seen <${Ago} time=${downSince} /></td></tr>`;
-    if (!version) return html`<tr>${head}<td data-label="Role">${role}</td><td colspan="4" class="quiet">runs another etcd, which does not say more</td></tr>`;
+    if (role === 'down') return html`<tr>${head}<td colspan="5"><${Icon} of="critical" />unreachable, last seen <${Ago} time=${downSince} /></td></tr>`;
+    if (!version) return html`<tr>${head}<td data-label="Role">${role}</td><td colspan="4" class="quiet">details are not available from this member’s etcd version</td></tr>`;
     return html`<tr>${head}
         <td data-label="Role">${role}</td>
-        <td data-label="Data">${behind <= LATE ? 'up to date' : html`<${Icon} of="warning" />${count(behind)} entries behind
-            <small>${caughtUpIn ? `caught up in about ${span(caughtUpIn)}` : 'and falling further behind'}</small>`}</td>
+        <td data-label="Replication">${behind <= LATE ? 'up to date' : html`<${Icon} of="warning" />${count(behind)} entries behind
+            <small>${caughtUpIn ? `catches up in about ${span(caughtUpIn)}` : 'and falling further behind'}</small>`}</td>
         <td data-label="Database"><${Bar} parts=${[[alarm ? 'critical' : 'live', share]]} label="of the quota" /> ${bytes(size)}${quota > 0 && `, ${Math.round(share * 100)} %`}
             ${alarm && html` <${Icon} of="critical" />full`}</td>
-        <td data-label="Slowest fsync">${fsync > 10 && html`<${Icon} of="warning" />`}${fsync.toFixed(fsync < 10 ? 1 : 0)} ms</td>
+        <td data-label="p99 fsync">${fsync > 10 && html`<${Icon} of="warning" />`}${fsync.toFixed(fsync < 10 ? 1 : 0)} ms</td>
         <td data-label="Version">${version}</td></tr>`;
 }

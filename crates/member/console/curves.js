@@ -4,7 +4,7 @@ import * as api from './api.js';
 import { count, useAnswer } from './ui.js';
 
 const CURVES = [['Requests', '/s', count], ['Changes', '/s', count], ['Open watches', '', count],
-    ['Slowest fsync', 'ms', n => n.toFixed(n < 10 ? 1 : 0)]];
+    ['p99 fsync', 'ms', n => n.toFixed(n < 10 ? 1 : 0)]];
 let rows = [];          // Stays while one looks at other pages.
 
 export function Curves() {

@@ -15,13 +15,13 @@ export function Keys({ argument: key }) {
         document.querySelector('.results a, .tree [tabindex="0"]')?.focus();
     };
     return html`<div class="finder ${key && 'aside'}">
-            <input id="search" type="search" placeholder="Search all names" aria-label="Search the names of all keys" spellcheck="false"
+            <input id="search" type="search" placeholder="Search keys" aria-label="Search all key names" spellcheck="false"
                 value=${words} onInput=${event => search(event.target.value)} onKeyDown=${press} />
             ${words.length > 1 ? html`<${Results} key=${words} words=${words} selected=${key} />` : html`<${Tree} selected=${key} />`}
         </div>
-        ${key ? html`<${Key} key=${key} name=${key} />` : html`<div class="none keyboard"><p>Choose a key to see its value and history.</p>
+        ${key ? html`<${Key} key=${key} name=${key} />` : html`<div class="none keyboard"><p>Select a key to see its value and history.</p>
             <dl><dt><kbd>/</kbd></dt><dd>search</dd><dt><kbd>↑</kbd> <kbd>↓</kbd></dt><dd>move</dd>
-                <dt><kbd>→</kbd> <kbd>←</kbd></dt><dd>open and close</dd><dt><kbd>Enter</kbd></dt><dd>show</dd></dl></div>`}`;
+                <dt><kbd>→</kbd> <kbd>←</kbd></dt><dd>expand and collapse</dd><dt><kbd>Enter</kbd></dt><dd>open</dd></dl></div>`}`;
 }
 
 /** Names that begin with the words come at once; then the server goes through all others, and says how far it is. */
@@ -47,13 +47,13 @@ function Results({ words, selected }) {
         (event.target.closest('li')[step]?.firstElementChild || document.querySelector('#search')).focus();
     };
     const marked = name => name.split(words).flatMap((part, i) => i ? [html`<mark>${words}</mark>`, part] : part);
-    return html`<p class="progress" role="status">${count(keys.length)} found, ${end ? `${short(searched)} names searched`
-            : html`${short(searched)} of ${short(total)} names searched <button class="plain" onClick=${stop}>Stop</button>`}</p>
+    return html`<p class="progress" role="status">${count(keys.length)} found, ${end ? `${short(searched)} keys searched`
+            : html`${short(searched)} of ${short(total)} keys searched <button class="plain" onClick=${stop}>Stop</button>`}</p>
         ${problem && html`<${Failure} problem=${problem} />`}
         <ul class="results" onKeyDown=${move}>${keys.map(key => html`
             <li class=${key === selected && 'selected'}><a class="name" href=${toKey(key)}>${marked(shown(key))}</a></li>`)}</ul>
-        ${keys.length >= 200 && html`<p class="progress">There may be more. Type more letters to find fewer.</p>`}
-        ${end && !keys.length && html`<p class="progress"><a href=${toKey(toBytes(words))}>Create a key of this name</a></p>`}`;
+        ${keys.length >= 200 && html`<p class="progress">There may be more matches. Refine the search to narrow the results.</p>`}
+        ${end && !keys.length && html`<p class="progress"><a href=${toKey(toBytes(words))}>Create a key with this name</a></p>`}`;
 }
 
 function Key({ name }) {
@@ -71,8 +71,8 @@ function Key({ name }) {
     return html`<article class="key"><a class="back" href="#keys">‹ All keys</a><h1><${Copy} text=${shown(name)} /></h1>${show(now, key => {
         if (draft) return html`<${Editor} draft=${draft} now=${key || { key: name, revision: 0, value: '' }} close=${close} />`;
         if (!key) {
-            return html`<p class="facts">${said || 'There is no such key.'}</p>
-                <button onClick=${() => edit({ text: removed || '' })}>${removed === null ? 'Create it' : 'Write it again'}</button>`;
+            return html`<p class="facts">${said || 'Key not found.'}</p>
+                <button onClick=${() => edit({ text: removed || '' })}>${removed === null ? 'Create key' : 'Restore key'}</button>`;
         }
         const versions = past.data?.versions || [], at = Math.max(0, versions.findIndex(version => version.revision === chosen));
         const pick = n => { choose(n ? versions[n].revision : null); view(n ? 'changes' : null); };
@@ -84,18 +84,18 @@ function Key({ name }) {
             <div class="value">
                 <${Value} value=${at ? versions[at].value : key.value} before=${versions[at + 1]} mode=${mode} view=${view}
                     fresh=${!at && Date.now() - key.changed < 2000}>
-                    ${plain => !key.writable ? html`<span class="quiet">You may read this key, not change it.</span>`
-                        : key.value.startsWith('k8s\0') ? html`<span class="quiet">Change it with kubectl.</span>`
-                        : plain === null ? html`<span class="quiet">Not text: change it with etcdctl.</span>`
-                        : at ? html`<button onClick=${() => edit({ text: plain, from: chosen })}>Write this one again</button>`
+                    ${plain => !key.writable ? html`<span class="quiet">You have read-only access to this key.</span>`
+                        : key.value.startsWith('k8s\0') ? html`<span class="quiet">Use kubectl to edit this object.</span>`
+                        : plain === null ? html`<span class="quiet">Binary value: use etcdctl to edit it.</span>`
+                        : at ? html`<button onClick=${() => edit({ text: plain, from: chosen })}>Restore this value</button>`
                         : html`<button onClick=${() => edit({ text: plain })}>Edit</button>
                             <${Sure} label="Delete" question="Delete this key?" act=${() => remove(key)} />`}
                 <//>
                 <nav class="versions" aria-label="History"><h2>History</h2>${show(past, ({ compacted, more }) => html`
                     <ol>${versions.map((version, n) => html`<li><button aria-pressed=${n === at} onClick=${() => pick(n)}>
-                        ${n ? html`<${Ago} time=${version.time} />` : 'Now'}<small>${count(version.revision)}</small></button></li>`)}</ol>
-                    <p class="quiet">${more ? 'There are older values, which etcdctl get --rev shows.'
-                        : compacted ? `Older values were removed by the compaction at revision ${count(compacted)}.` : 'This is all that it ever was.'}</p>`)}</nav>
+                        ${n ? html`<${Ago} time=${version.time} />` : 'Current'}<small>${count(version.revision)}</small></button></li>`)}</ol>
+                    <p class="quiet">${more ? 'Use etcdctl get --rev to see older values.'
+                        : compacted ? `Older values were removed by the compaction at revision ${count(compacted)}.` : 'This is the complete history.'}</p>`)}</nav>
             </div>`;
     })}</article>`;
 }
@@ -104,7 +104,7 @@ const VIEWS = { object: 'Kubernetes', json: 'JSON', text: 'Text', hex: 'Hex', ch
 
 /** A value in the best of the ways that fit it. children: the buttons beside the choice, given the value as text or null. */
 function Value({ value, before, mode, view, fresh, children }) {
-    if (value === null) return html`<p class="quiet">The key was deleted here.</p>`;
+    if (value === null) return html`<p class="quiet">The key was deleted at this revision.</p>`;
     const plain = text(value), object = asObject(value), json = asJson(plain);
     const can = { object, json, text: plain !== null && !object, hex: true, changes: before }, kinds = Object.keys(VIEWS).filter(kind => can[kind]);
     const kind = can[mode] ? mode : kinds[0];
@@ -119,13 +119,13 @@ function Value({ value, before, mode, view, fresh, children }) {
 
 const Kubernetes = ({ kind, version, name, namespace }) => html`<dl><dt>Kind</dt><dd>${kind} <small>${version}</small></dd><dt>Name</dt><dd>${name}</dd>
         ${namespace && html`<dt>Namespace</dt><dd>${namespace}</dd>`}</dl>
-    <p class="quiet">The rest is in Kubernetes’ own format. To read it:</p>
+    <p class="quiet">The remaining fields use the Kubernetes storage format. To view them:</p>
     <p><${Copy} text=${`kubectl get ${kind.toLowerCase()} ${name}${namespace ? ` -n ${namespace}` : ''} -o yaml`} /></p>`;
 
 /** A button that asks once more, in its own place. */
 function Sure({ label, question, act }) {
     const [asked, ask] = useState(false);
     return asked ? html`<span role="alert">${question} <button class="danger" ref=${button => button?.focus()} onClick=${act}>${label}</button>${' '}
-            <button onClick=${() => ask(false)}>Keep</button></span>`
+            <button onClick=${() => ask(false)}>Cancel</button></span>`
         : html`<button onClick=${() => ask(true)}>${label}</button>`;
 }

@@ -45,7 +45,7 @@ function Console() {
     const skip = event => { event.preventDefault(); document.querySelector('main').focus(); };
     return html`
         <header inert=${login}>
-            <a class="skip" href="#content" onClick=${skip}>To the content</a>
+            <a class="skip" href="#content" onClick=${skip}>Skip to content</a>
             <nav aria-label="Pages">${Object.entries(PAGES).map(([id, [name]]) => html`
                 <a href="#${id}" aria-current=${id === page ? 'page' : null}>${name}</a>`)}</nav>
             ${state && !lost && html`<a class="state" href="#cluster" title=${state.text}><${Icon} of=${state.level} />${state.short}</a>`}
@@ -59,8 +59,8 @@ function Console() {
 }
 
 const Lost = ({ since, member, overview: { time, members } }) => html`<div class="banner" role="alert"><${Icon} of="critical" />
-    <p><b>${member} has not answered for ${Math.round((Date.now() - since) / 1000)} s.</b> What you see is from <${Ago} time=${time} />.
-        Trying again every 2 s. Or ask another member: ${members.filter(({ name, role }) => name !== member && role !== 'down').map(({ name, url }) => html`
+    <p><b>${member} has been unreachable for ${Math.round((Date.now() - since) / 1000)} s.</b> The data shown is from <${Ago} time=${time} />.
+        Retrying every 2 s. Or switch to another member: ${members.filter(({ name, role }) => name !== member && role !== 'down').map(({ name, url }) => html`
             <a href="${url}/console/${location.hash}">${name}</a> `)}</p></div>`;
 
 /** Also lies over the page when a login has run out, so that nothing typed is lost. */
@@ -74,13 +74,13 @@ function Login({ again, member, enter }) {
         api.login(name.value, password.value).then(enter, error => { set(error); setBusy(false); password.select(); });
     };
     return html`<form class="login" onSubmit=${submit} role=${again && 'dialog'} aria-modal=${again} aria-labelledby="login">
-        <h1 id="login">${again ? 'Your login has run out' : `Log in to etcd on ${member || 'this member'}`}</h1>
-        <p>${again ? 'Log in again to go on where you were. Nothing you typed is lost.' : 'Use the name and password that you give to etcdctl.'}</p>
-        <label>Name<input name="name" autocomplete="username" required /></label>
+        <h1 id="login">${again ? 'Your session has expired' : `Log in to etcd on ${member || 'this member'}`}</h1>
+        <p>${again ? 'Log in again to continue. Unsaved input is preserved.' : 'Use the same user name and password as with etcdctl.'}</p>
+        <label>User name<input name="name" autocomplete="username" required /></label>
         <label>Password<input name="password" type="password" autocomplete="current-password" required /></label>
         ${problem && html`<${Failure} problem=${problem} />`}
         <button class="main" disabled=${busy}>${busy ? 'Logging in …' : 'Log in'}</button>
-        <p class="quiet">With a client certificate in the browser you need no password.</p>
+        <p class="quiet">No password is required if the browser has a client certificate.</p>
     </form>`;
 }
 

@@ -9,20 +9,20 @@ export function Space({ argument: prefix }) {
     const answer = useAnswer(api.space, [], 30000);
     return show(answer, ({ largest, size, quota, live, history, keys, compacted }) => {
         const parts = [
-            ['live', live, 'Keys', `${short(keys)} keys as they are now`],
-            ['history', history, 'History', compacted.revision ? html`what was replaced since revision ${count(compacted.revision)}
-                (<${Ago} time=${compacted.time} />); the next compaction frees it` : 'what was replaced; a compaction frees it'],
-            ['free', Math.max(0, quota - size), 'Free', quota ? 'until the quota is reached and writes are refused' : 'There is no quota']];
+            ['live', live, 'Keys', `${short(keys)} keys, current values only`],
+            ['history', history, 'History', compacted.revision ? html`values superseded since revision ${count(compacted.revision)}
+                (<${Ago} time=${compacted.time} />); the next compaction reclaims this space` : 'superseded values; a compaction reclaims this space'],
+            ['free', Math.max(0, quota - size), 'Free', quota ? 'until the quota is reached and writes are rejected' : 'no quota is set']];
         return html`<section class="whole">
-                <h1>${quota > 0 && size > .8 * quota && html`<${Icon} of="warning" />`}${bytes(size)} ${quota > 0 && `of ${bytes(quota)} `}are used</h1>
-                ${largest.prefix && html`<p>The largest part, ${bytes(largest.size)}, is below <${Prefix} name=${largest.prefix} /></p>`}
-                <${Bar} parts=${parts.map(([kind, part]) => [kind, part / (quota || size || 1)])} label="Parts of the database" />
+                <h1>${quota > 0 && size > .8 * quota && html`<${Icon} of="warning" />`}${bytes(size)} ${quota > 0 && `of ${bytes(quota)} `}used</h1>
+                ${largest.prefix && html`<p>The largest share, ${bytes(largest.size)}, is under <${Prefix} name=${largest.prefix} /></p>`}
+                <${Bar} parts=${parts.map(([kind, part]) => [kind, part / (quota || size || 1)])} label="Database usage" />
                 <dl>${parts.map(([kind, size, name, more]) => html`<div>
                     <dt><i class="patch ${kind}"></i>${name} <b>${bytes(size)}</b></dt><dd>${more}</dd></div>`)}</dl>
             </section>
             ${keys ? html`<${Prefixes} key=${prefix} prefix=${prefix} />
                 <${Top} key=${`top ${prefix}`} prefix=${prefix} />`
-                : html`<p class="quiet">There are no keys yet.</p>`}`;
+                : html`<p class="quiet">No keys yet.</p>`}`;
     });
 }
 
@@ -48,7 +48,7 @@ function Prefixes({ prefix }) {
     return html`<section class="prefixes"><h2>By prefix</h2>
         <p class="tools"><span><a href="#space">All keys</a>${' '}${steps.map(([name, step]) => html`<${Prefix} name=${name} text=${step} />`)}</span>
             <${Choice} label="Sort by" options=${SORTS} value=${sort} choose=${by} /></p>
-        ${show(answer, ({ rows, left, sort, total }) => html`${prefix && html`<p>${short(total.keys)} keys of ${bytes(total.size)} in all,
+        ${show(answer, ({ rows, left, sort, total }) => html`${prefix && html`<p>${short(total.keys)} keys, ${bytes(total.size)} in total,
                 with ${bytes(total.history)} of history from ${short(total.changes)} changes</p>`}<table>
             <thead><tr><th>Name</th><th class="graph">Share of ${sort === 'size' ? 'size and history' : SORTS[sort].toLowerCase()}</th>
                 <th>Size</th><th>History</th><th>Keys</th><th title="since the last compaction">Changes</th></tr></thead>
@@ -57,13 +57,13 @@ function Prefixes({ prefix }) {
                 <td class="graph"><${Bar} parts=${bar(row, sort)} label="${Math.round(row.share * 100)} %" /></td>
                 <td>${bytes(row.size)}</td><td>${bytes(row.history)}</td>
                 <td title=${count(row.keys)}>${short(row.keys)}</td><td title=${count(row.changes)}>${short(row.changes)}</td></tr>`)}</tbody></table>
-            ${left > 0 && html`<p class="quiet">and ${plural(left, 'key')} more; nothing among them stands out</p>`}`)}</section>`;
+            ${left > 0 && html`<p class="quiet">and ${plural(left, 'key')} more, not shown</p>`}`)}</section>`;
 }
 
 function Top({ prefix }) {
     const answer = useAnswer(() => api.top(prefix), [prefix]);
-    return [['size', 'Largest keys', bytes], ['changes', 'Most changed keys', n => plural(n, 'time')]].map(([by, title, write]) => html`
+    return [['size', 'Largest keys', bytes], ['changes', 'Most modified keys', n => plural(n, 'time')]].map(([by, title, write]) => html`
         <section class="top"><h2>${title}</h2>${show(answer, ({ [by]: rows }) => rows.length
             ? html`<ol>${rows.map(({ key, value }) => html`<li><${KeyLink} name=${key} /><span>${write(value)}</span></li>`)}</ol>`
-            : html`<p class="quiet">None here stands out.</p>`)}</section>`);
+            : html`<p class="quiet">No notable keys.</p>`)}</section>`);
 }

@@ -25,14 +25,14 @@ export function Tree({ selected }) {
 
     const fold = ({ key }, open) => { unfolded[open ? 'add' : 'delete'](key); if (open) load(key); draw(n => n + 1); };
     const rows = [], walk = (prefix, depth, level = levels[prefix]) => {
-        if (!level) return rows.push({ id: `wait ${prefix}`, depth, note: 'Asking the server …' });
+        if (!level) return rows.push({ id: `wait ${prefix}`, depth, note: 'Loading …' });
         for (const row of level.rows) {
             rows.push({ ...row, id: name(row), prefix, depth });
             if (row.folder && unfolded.has(row.key)) walk(row.key, depth + 1);
         }
         if (level.problem) rows.push({ id: `problem ${prefix}`, depth, note: level.problem.message });
         if (level.next) {
-            rows.push({ id: `more ${prefix}`, prefix, depth, note: `Show more; ${plural(level.left, 'key')} follow, search finds them`,
+            rows.push({ id: `more ${prefix}`, prefix, depth, note: `Show more (${plural(level.left, 'key')} remaining), or use search`,
                 more: () => load(prefix, level.next) });
         }
     };
@@ -50,7 +50,7 @@ export function Tree({ selected }) {
     const press = event => { if (keys[event.key] && !event.ctrlKey && !event.altKey) { event.preventDefault(); keys[event.key](); } };
 
     if (levels['']?.rows.length === 0 && !levels[''].problem) {
-        return html`<div class="none"><p>There are no keys yet. The first one:</p><p><${Copy} text="etcdctl put greeting hello" /></p></div>`;
+        return html`<div class="none"><p>No keys yet. To create one:</p><p><${Copy} text="etcdctl put greeting hello" /></p></div>`;
     }
     return html`<p class="heads" aria-hidden="true"><span>Name</span><span>Keys</span><span>Size</span></p>
         <div class="tree" role="tree" aria-label="Keys" ref=${tree} onKeyDown=${press}>${rows.map(row => html`
@@ -58,7 +58,7 @@ export function Tree({ selected }) {
                 aria-expanded=${row.folder ? unfolded.has(row.key) : null} tabindex=${row === current ? 0 : -1}
                 style=${{ '--depth': row.depth }} onClick=${() => { move(row.id); act(row); }}>
                 ${row.note ? html`<span class="note">${row.note}</span>` : html`
-                    <span class="name" title=${shown(row.key)}>${shown(row.key.slice(row.prefix.length)) || '(this name itself)'}</span>
+                    <span class="name" title=${shown(row.key)}>${shown(row.key.slice(row.prefix.length)) || '(the prefix itself)'}</span>
                     <span title=${row.folder && `${count(row.keys)} keys`}>${row.folder && short(row.keys)}</span><span>${bytes(row.size)}</span>`}
             </div>`)}</div>`;
 }

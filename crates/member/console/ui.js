@@ -28,7 +28,7 @@ export function useAnswer(ask, deps, every) {
 /** What to show for an answer: its data, why there is none, or that it is on its way. */
 export const show = (answer, content) => answer.data !== undefined ? content(answer.data)
     : answer.error ? html`<${Failure} problem=${answer.error} again=${answer.again} />`
-    : html`<p class="loading" role="status">Asking the server …</p>`;
+    : html`<p class="loading" role="status">Loading …</p>`;
 
 export const Failure = ({ problem, again }) => html`<div class="failure" role="alert">
     <p><${Icon} of="warning" /><b>${problem.message}</b></p>
@@ -55,7 +55,7 @@ export const span = seconds => {
 };
 /** How long ago, with the exact time on pointing at it. */
 export function Ago({ time }) {
-    if (!time) return html`<span title="etcd stores no times; the server remembers those of the last day.">earlier</span>`;
+    if (!time) return html`<span title="Revisions have no timestamps; the server records approximate times for the last day.">earlier</span>`;
     const date = new Date(time), exact = date.toLocaleString('en-GB', { dateStyle: 'long', timeStyle: 'long' }), seconds = (Date.now() - time) / 1000;
     return html`<time dateTime=${date.toISOString()} title=${exact}>${seconds < 2 ? 'just now' : `${span(seconds)} ago`}</time>`;
 }

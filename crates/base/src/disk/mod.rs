@@ -41,8 +41,7 @@ pub const PARTS_MAX: usize = 1024;
 
 /// What to do about a member whose files are damaged or incomplete. A snapshot restored on one of several members would
 /// found a second cluster beside that of the others.
-pub const REBUILD: &str =
-    "replace this member with etcdctl member replace, or restore a snapshot if it has no others";
+pub const REBUILD: &str = "replace this member with etcdctl member replace, or restore a snapshot if it is the only member";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {

@@ -5,7 +5,7 @@
 //! - a new file or directory gets the owner and group of the directory it is created in, as if that user had done it;
 //! - a file that replaces another one gets the owner, group and mode of that one.
 //!
-//! Only root can give files away. Where even root cannot, as in some containers, files are left as they are.
+//! Only root can change a file's owner. Where even root cannot, as in some containers, files are left as they are.
 
 use std::fs::{File, Metadata, OpenOptions};
 use std::io;

@@ -1,6 +1,6 @@
-//! Files that are worthless if the machine fails before they are complete. Nothing waits for the disk.
+//! Scratch files, which need not survive a crash and are never synced.
 //!
-//! Whoever keeps one in the end makes it durable with [`RealDisk`].
+//! A caller that keeps one makes it durable with [`RealDisk`].
 
 use std::io;
 use std::path::Path;

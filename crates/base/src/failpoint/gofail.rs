@@ -1,4 +1,4 @@
-//! Sets failpoints in the way of gofail, the library in etcd's builds for tests: at the start by the environment variable
+//! Sets failpoints like gofail, the library in etcd's test builds: at startup by the environment variable
 //! `GOFAIL_FAILPOINTS` (`NAME=TERMS;…`), later by HTTP requests to the address in `GOFAIL_HTTP`.
 //!
 //! | request | effect |

@@ -1,8 +1,8 @@
 //! Users, roles and permissions.
 //!
-//! [`Auth`] is part of the replicated state: it is changed by log entries, all members reach the same decisions, and stored
-//! rows are identical to etcd's. Readers get it in the same view as the keys, so permissions and data always belong to the
-//! same moment.
+//! [`Auth`] is part of the replicated state: it is changed by log entries, all members reach the same decisions, and
+//! stored rows are identical to etcd's. Readers get it in the same view as the keys, so permissions and data always
+//! come from the same state.
 //!
 //! Every request has a [`Caller`], and every rpc requires a [`Right`] besides permissions for keys. Both are only checked
 //! here.

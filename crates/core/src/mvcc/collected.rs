@@ -1,4 +1,4 @@
-//! The rows that a start collects: encoded in a few large blocks, since there may be many millions, and sorted by key.
+//! The rows collected at startup: sorted by key, and encoded in a few large blocks because there may be many millions.
 
 use prost::encoding::{decode_varint, encode_varint};
 

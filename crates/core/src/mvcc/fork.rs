@@ -1,4 +1,4 @@
-//! Calculations that may take several cores.
+//! Computations that can run on several cores.
 
 /// Runs two parts of a calculation, at once or one after the other: the result is the same.
 pub trait Fork: Sync {

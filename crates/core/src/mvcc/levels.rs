@@ -1,7 +1,7 @@
-//! The keys as a tree of paths: one level at a time, with what is below each row.
+//! The key hierarchy, one level at a time, with totals for each row.
 //!
-//! The index has sums for every subtree, so the time depends on the number of rows and not on the number of keys. A level
-//! with millions of rows is never gone through either: by size, everything that is too small to be shown is passed over at once.
+//! The index has sums for every subtree, so the time depends on the number of rows and not on the number of keys. Even
+//! a level with millions of rows is not scanned: sorting by size skips whole subtrees that are too small to be shown.
 
 use std::ops::ControlFlow;
 

@@ -7,8 +7,8 @@
 //!
 //! Reading order: `range.rs` (key ranges of requests), `keys.rs`, `history.rs`, `leaf.rs`, `tree.rs` (the index),
 //! `read.rs` (ranges), `answer.rs` (encoded responses), `engine.rs` and `write.rs` (writes), `txn.rs`, `prune.rs`
-//! (compaction), `view.rs` and its uses: `stream.rs`, `changes.rs`, `hash.rs`, `work.rs` (cost estimates),
-//! `usage.rs` (what keys take), `levels.rs` (keys as a tree of paths), `search.rs`, `versions.rs` (the past of a key).
+//! (compaction), `view.rs` and its uses: `stream.rs`, `changes.rs`, `hash.rs`, `work.rs` (cost estimates), `usage.rs`
+//! (space usage), `levels.rs` (keys as a tree of paths), `search.rs`, `versions.rs` (history of a key).
 //!
 //! Invariants: revisions have no gaps; the record of a revision never changes; compacted revisions are removed from the
 //! index first, so that only older views can miss a record, which they report as [`MvccError::Stale`].
@@ -91,13 +91,13 @@ pub enum MvccError {
     #[error("the view is too old: take a new one")]
     Stale,
     /// Nobody is waiting for the response any more.
-    #[error("the client is gone: there is nothing left to do")]
+    #[error("the client has disconnected")]
     Unwanted,
     /// A transaction with writes was passed to a view.
     #[error("the transaction contains writes: apply it through the log")]
     NotReadOnly,
     /// A stored row contradicts the others.
-    #[error("stored revision {}.{} is broken: {reason}; {}", revision.main, revision.sub, etcd_base::disk::REBUILD)]
+    #[error("stored revision {}.{} is corrupt: {reason}; {}", revision.main, revision.sub, etcd_base::disk::REBUILD)]
     Broken {
         revision: Revision,
         reason: &'static str,

@@ -1,4 +1,4 @@
-//! Which compaction frees how much.
+//! Estimates the space that a compaction would reclaim.
 
 use std::ops::ControlFlow;
 

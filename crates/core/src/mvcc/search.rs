@@ -1,4 +1,4 @@
-//! Finds keys by a part of their names: first those that begin with it, which takes no time, then all others.
+//! Substring search of key names: first prefix matches, which are cheap, then all others.
 
 use std::ops::ControlFlow;
 

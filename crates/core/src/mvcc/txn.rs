@@ -1,5 +1,5 @@
-//! What is decided about a transaction before it runs: first all conditions are evaluated, including nested ones, then
-//! all operations in the chosen branches are checked.
+//! Plans a transaction before it runs: first all conditions are evaluated, including nested ones, then all operations
+//! in the chosen branches are checked.
 
 use super::MvccError;
 use super::compare;

@@ -1,8 +1,8 @@
-//! What keys take: under each prefix, and which of them take most.
+//! Space usage by prefix, and the keys that use the most.
 //!
-//! Everything comes from the index, no value is read. The keys are visited in order and in steps, so that a survey of
-//! millions of them holds nobody up. What it remembers does not grow with their number: only the largest entries of each
-//! list are kept, the others are added up.
+//! Only the index is read, never a value. Keys are visited in order and in steps, so that scanning millions of them
+//! blocks nothing else. Memory use is bounded: only the largest entries of each list are kept, and the others are
+//! summed.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

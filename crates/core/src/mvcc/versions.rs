@@ -1,4 +1,4 @@
-//! The past of a key: its values back to the last compaction.
+//! The history of a key: its values back to the last compaction.
 
 use std::ops::ControlFlow;
 

@@ -22,7 +22,7 @@ pub enum ConfChangeRefused {
     #[error("not a configuration change: {0}")]
     Malformed(String),
     /// The change would leave no voter, or contradicts the current configuration.
-    #[error("configuration change does not fit the members: {0}")]
+    #[error("configuration change conflicts with the current membership: {0}")]
     Contradiction(String),
 }
 

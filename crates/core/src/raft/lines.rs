@@ -1,4 +1,4 @@
-//! `raft`'s log lines in etcd's words.
+//! `raft`'s log lines with etcd's wording.
 //!
 //! The crate logs through `slog`. A drain collects its lines here, and the core returns them with its output, so that
 //! no module below the shell needs a logging framework. The texts are those of etcd's raft: the member's ID first, IDs

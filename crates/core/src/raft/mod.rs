@@ -8,7 +8,7 @@
 //! [`Driver`] combines a core with the callers waiting for its entries and reads. It is used by both the server and the
 //! simulation. Inputs that concern callers go to the driver instead of the core, and have the same names.
 //!
-//! # The owner's duties
+//! # The owner's responsibilities
 //!
 //! 1. Call [`Core::tick`] every heartbeat interval, however slow the disk is.
 //! 2. After feeding inputs, call [`Driver::take_actions`] until there are none.
@@ -21,7 +21,7 @@
 //! 5. For each member in [`Actions::snapshots_wanted`] call [`Core::offer_snapshot`] once; when the body has been sent
 //!    or lost, [`Core::report_snapshot`].
 //! 6. Pass a snapshot to [`Core::step`] only when its body is on disk. If [`Core::takes_snapshot`], it has to stay
-//!    there: once the log begins behind it, [`Actions::install`] tells to put it in the state machine's place (after
+//!    there: once the log begins after it, [`Actions::install`] requests that it replace the state machine (after
 //!    everything committed that was handed out before), then report `applied`. A restart does the same. A checkpoint's
 //!    configuration is the one of its applied index: what `apply_conf_change` returned last, or the installed
 //!    snapshot's. [`Core::conf_state`] may be ahead of it.

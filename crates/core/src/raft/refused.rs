@@ -1,4 +1,4 @@
-//! Why a proposal is not taken, or a waiter gets no result.
+//! Reasons why a proposal is rejected or a waiter gets no result.
 
 /// Why a proposal was rejected. Nothing of it is in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -36,15 +36,15 @@ pub enum CoreError {
     #[error("raft configuration: {0}")]
     Config(String),
     /// The log has a gap.
-    #[error("raft log: entry {expected} is missing, found entry {found} in its place")]
+    #[error("raft log: entry {expected} is missing, found entry {found} instead")]
     Gap { expected: u64, found: u64 },
     /// Terms in the log decrease.
     #[error("raft log: entry {index} has term {term}, less than the entry before it")]
     TermOrder { index: u64, term: u64 },
     /// The checkpoint is newer than the log.
     #[error(
-        "the state is applied up to entry {applied} but the raft log ends at {last_index}: \
-         log files are missing; put them back, or {}",
+        "the state is applied up to entry {applied} but the raft log ends at {last_index}: log files are missing; \
+         restore them, or {}",
         REBUILD
     )]
     AppliedBeyondLog { applied: u64, last_index: u64 },

@@ -23,7 +23,7 @@ const READ_CONTEXT_BYTES_MAX: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejected {
     /// Unknown, or a type that is never sent.
-    #[error("message type {0} does not belong on the wire")]
+    #[error("message type {0} is not valid between members")]
     Kind(i32),
     #[error("message to {to:x} arrived at {id:x}")]
     Recipient { to: u64, id: u64 },

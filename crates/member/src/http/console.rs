@@ -1,7 +1,7 @@
-//! The console: the files of `src/console`, which a browser shows as pages about this cluster.
+//! The web console: serves the files in `crates/member/console`.
 //!
-//! They are compressed when the program is built. They contain no data and therefore need no rights: what the pages show
-//! they ask for through the JSON API, as the user who looks at them.
+//! They are compressed at build time. They contain no data and therefore need no authorization: the pages fetch their
+//! data through the JSON API as the logged-in user.
 
 use std::io::Read;
 

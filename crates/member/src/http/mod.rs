@@ -14,8 +14,8 @@
 //! read or a profile; a plaintext port never responds to a TLS hello, nor a TLS port to plaintext.
 //!
 //! Deliberately absent: the gRPC services (module `rpc`), the JSON API (`json_api`), raft streams between peers, and
-//! enforcement of `grpc-keepalive-min-time` with `GOAWAY too_many_pings`: hyper answers
-//! pings below any layer that could count them, and so cheaply that counting would be pointless.
+//! enforcement of `grpc-keepalive-min-time` with `GOAWAY too_many_pings`: hyper acknowledges pings below any layer that
+//! could count them, and so cheaply that counting would be pointless.
 
 mod accept;
 mod access;

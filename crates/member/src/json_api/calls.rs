@@ -1,4 +1,4 @@
-//! Makes the gRPC call that a JSON request asks for, within this process.
+//! Makes the in-process gRPC call for a JSON request.
 
 use std::net::SocketAddr;
 use std::pin::Pin;

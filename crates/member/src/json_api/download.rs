@@ -1,6 +1,6 @@
-//! A snapshot as a file, for browsers.
+//! Snapshot downloads for browsers.
 //!
-//! Only a form can start a download of any size, and its token belongs into the body: a link would have it in its address,
+//! Only a form can start a download of any size, and it sends the token in the body: a link would put it in the URL,
 //! which ends up in histories and logs.
 
 use std::io;

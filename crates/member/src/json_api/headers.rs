@@ -1,4 +1,4 @@
-//! What the headers of a request say about a call.
+//! Call options from request headers.
 
 use std::time::Duration;
 

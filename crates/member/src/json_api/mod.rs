@@ -6,8 +6,8 @@
 //! and from encoded messages by the tables in `pb::schema`; no message is ever built in memory, and long responses are
 //! translated while they are sent.
 //!
-//! A caller is who its token says. Browsers add client certificates to requests that any web page can make, so these only
-//! count for requests that a browser marks as made by a page of this server: the console.
+//! The token identifies the caller. Browsers add client certificates to requests that any web page can make, so these
+//! only count for requests that a browser marks as made by a page of this server: the console.
 //!
 //! Deliberately absent: descriptions of the API (Swagger), compressed responses, and headers that replace the method.
 

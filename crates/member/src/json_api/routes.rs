@@ -1,4 +1,4 @@
-//! Which path stands for which rpc.
+//! Maps paths to RPCs.
 
 use hashbrown::HashMap;
 

@@ -1,4 +1,4 @@
-//! Passes answers from the apply thread to the runtime, in which their callers wait.
+//! Passes responses from the apply thread to the runtime, in which their callers wait.
 //!
 //! Waking a task from a thread outside wakes one of tokio's workers, which then wakes another one to look for more work.
 //! Here the task waits for an eventfd as if it were a connection, so only the worker that waits for connections wakes.

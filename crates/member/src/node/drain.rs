@@ -1,5 +1,5 @@
-//! The clients of a member that is to be removed go on at others first. Afterwards it hears of no result any more, and
-//! calls that are under way there fail.
+//! Drains a member before it is removed: its clients fail over to other members first. A removed member receives no
+//! more results, so its in-flight requests would fail.
 
 use std::time::{Duration, Instant};
 
@@ -14,22 +14,22 @@ use crate::node::threads::raft::status::Role;
 use etcd_base::types::MemberId;
 use etcd_core::membership::Member;
 
-/// Where a member is asked to send its clients away. Followed by the ID of another member, it asks the leader to let that
-/// member's calls finish.
+/// The path that asks a member to drain its clients. Followed by the ID of another member, it asks the leader to let
+/// that member's in-flight requests finish.
 pub const DRAIN_PATH: &str = "/members/farewell";
-/// A member that takes longer for that is removed all the same.
+/// A member that takes longer to drain is removed anyway.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time in which the calls at a member finish that cannot send its clients away.
+/// Grace period for in-flight requests on a member that cannot drain its clients.
 const LAST_CALLS: Duration = Duration::from_millis(100);
-/// Maximum time for which writes wait because another member leaves.
+/// Maximum time for which writes are paused while another member leaves.
 const HOLD_MAX: Duration = Duration::from_millis(400);
-/// Delay before a member that leaves is looked for again.
+/// Interval at which a leaving member is polled.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
-/// Time in which the connections of a member end that has begun to refuse new ones.
+/// Grace period for the open connections of a member that has begun to refuse new ones.
 const LAST_CONNECTIONS: Duration = Duration::from_millis(50);
 
 impl NodeHandle {
-    /// Has the clients of a member go on at others. Returns when their calls have ended.
+    /// Drains the clients of a member. Returns when their requests have finished.
     pub(crate) async fn relieve_clients(&self, id: MemberId) {
         let membership = self.view().membership.clone();
         let Some(member) = membership.member(id) else {
@@ -46,7 +46,7 @@ impl NodeHandle {
         };
         let asking = self.shared.ask(member, &request);
         match timeout(DRAIN_TIMEOUT, asking).await {
-            // etcd in Go does not know the request.
+            // Upstream etcd does not support this request.
             Ok(Ok(reply)) if reply.status() == StatusCode::NOT_FOUND => {}
             _ => return,
         }
@@ -65,7 +65,7 @@ impl NodeHandle {
         request.ok()
     }
 
-    /// Sends the clients of this member to others. Returns when their calls have ended.
+    /// Drains the clients of this member. Returns when their requests have finished.
     pub async fn send_clients_away(&self) {
         let (done, ended) = oneshot::channel();
         if self.shared.drains.send(done).await.is_ok() {
@@ -73,9 +73,9 @@ impl NodeHandle {
         }
     }
 
-    /// Lets the calls at a member finish that is about to be removed, and cannot send its clients away: etcd in Go serves
-    /// them until its process ends, and cuts them off. So this leader holds back the writes that other members bring. A
-    /// client then waits at a member that stays, and not at the one that leaves, until that one is gone.
+    /// Lets in-flight requests finish on a member that is about to be removed and cannot drain: upstream etcd serves
+    /// clients until its process exits, and then drops their connections. This leader therefore pauses writes proposed
+    /// by other members. Clients then wait on a remaining member, not on the leaving one, until that one has exited.
     pub async fn let_calls_finish(&self, leaving: MemberId) {
         let membership = self.view().membership.clone();
         let Some(member) = membership.member(leaving).cloned() else {
@@ -87,18 +87,18 @@ impl NodeHandle {
         }
         tracing::info!(
             "leaving-member-id" = %leaving,
-            "holding back writes until the calls at a member that is being removed have ended"
+            "pausing writes to drain a member that is being removed"
         );
         sleep(LAST_CALLS).await;
         let handle = self.clone();
         tokio::spawn(async move {
             let _ = timeout(HOLD_MAX, handle.until_gone(&member)).await;
             let _ = handle.send(RaftInput::ReleaseWrites);
-            tracing::info!("leaving-member-id" = %leaving, "writes go on");
+            tracing::info!("leaving-member-id" = %leaving, "resumed writes");
         });
     }
 
-    /// Returns once a member that is being removed is gone, and its clients know it.
+    /// Returns once a member that is being removed has exited and its clients have noticed.
     async fn until_gone(&self, member: &Member) {
         let request = Request::get("/version").body(Bytes::new());
         let Ok(request) = request else {

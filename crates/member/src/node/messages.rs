@@ -1,4 +1,4 @@
-//! What the threads of a member send each other.
+//! Messages between the threads of a member.
 
 use std::time::Instant;
 

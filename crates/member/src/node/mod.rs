@@ -7,15 +7,15 @@
 //! | `apply` | `machine::Machine` | committed entries from `raft`, or its timer |
 //! | `watch` | `watch::Hub` | changes from `apply`, requests from streams |
 //! | `checkpoint` | `store::Store` | checkpoints from `apply` |
-//! | `fetch` | `wal::LogReader` | reads of old entries for members that lag behind |
+//! | `fetch` | `wal::LogReader` | reads of old entries for lagging members |
 //! | `read`, one per core | nothing | steps of long reads |
 //!
-//! Work flows down through bounded channels; results come back as oneshot answers or atomic marks, so threads cannot
+//! Work flows down through bounded channels; results come back as oneshot replies or atomic marks, so threads cannot
 //! wait for each other in a cycle. `raft` never waits for another thread: it keeps what the next thread has no room
 //! for, and rejects new proposals in the meantime.
 //!
-//! What threads send each other and how a member is configured is in `messages` and `settings`, below everything else. Above
-//! them are `threads`, `reads` (long reads, and the views that they read), `tasks` (what a member does unasked) and `startup`.
+//! `messages` (between threads) and `settings` are the lowest layer. Above them are `threads`, `reads` (long reads and
+//! their views), `tasks` (background tasks) and `startup`.
 //!
 //! A thread that cannot continue (after an I/O error, or if state contradicts the log) reports a [`Failure`], and the
 //! process stops: nothing is retried after an unknown outcome.

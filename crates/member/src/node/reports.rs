@@ -1,4 +1,4 @@
-//! What a member says about itself, to clients and to the members that judge the cluster for a visitor.
+//! A member's status report, for clients and for other members that run cluster diagnostics.
 
 use std::time::Duration;
 

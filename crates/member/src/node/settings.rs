@@ -1,4 +1,4 @@
-//! Who a member is, and how it is configured.
+//! A member's identity and configuration.
 
 use std::path::PathBuf;
 use std::time::Duration;

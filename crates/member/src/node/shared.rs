@@ -1,4 +1,5 @@
-//! What all parts of a member use: who it is, the ways to its threads and to other members, and what threads publish.
+//! State shared by all parts of a member: its identity, channels to its threads and peers, and the status that threads
+//! publish.
 
 use std::sync::Arc;
 use std::time::Duration;

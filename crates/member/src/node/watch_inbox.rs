@@ -1,8 +1,9 @@
-//! What watch streams and the thread of the hub send each other.
+//! Messages between watch streams and the hub's thread.
 //!
-//! The hub has one inbox for changes and requests, so a request made after the response to a write is processed after that
-//! write. Neither side blocks: without watchers changes are not queued at all, and if too many are queued, the latest are
-//! left out. In both cases the inbox records the store's revision, and the hub reads the missing changes from history.
+//! The hub has one inbox for changes and requests, so a request made after the response to a write is processed after
+//! that write. Neither side blocks: without watchers changes are not queued at all, and if too many are queued, the
+//! latest are dropped. In both cases the inbox records the store's revision, and the hub reads the missing changes from
+//! history.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

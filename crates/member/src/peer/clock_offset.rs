@@ -1,4 +1,4 @@
-//! The difference between this member's wall clock and another's, as far as a probe proves it.
+//! The wall-clock offset to another member, as far as a probe can prove it.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Headers of requests between members, and the meaning of error responses.
+//! The handshake between members: request headers, and the interpretation of error responses.
 
 use std::io;
 
@@ -14,7 +14,7 @@ pub(super) const SERVER_VERSION: HeaderName = HeaderName::from_static("x-server-
 pub(super) const CLUSTER_VERSION_MIN: HeaderName = HeaderName::from_static("x-min-cluster-version");
 pub(super) const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 pub(super) const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
-/// Sent by a member that has never taken part, as far as it knows.
+/// Sent by a member that has no record of having participated in the cluster.
 pub(super) const IS_NEW: HeaderName = HeaderName::from_static("x-etcd-new-member");
 pub(super) const RAFT_TO: HeaderName = HeaderName::from_static("x-raft-to");
 
@@ -23,7 +23,7 @@ pub(super) const OLDEST_CLUSTER_VERSION: &str = "3.0.0";
 
 pub(super) const INCOMPATIBLE_VERSION: &str = "incompatible version";
 pub(super) const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
-/// Two members do not go on from the same data.
+/// The data of two members has diverged.
 pub(super) const OTHER_DATA: &str = "restore ID mismatch";
 /// The same, from a member that has a leader: the other one is wrong.
 pub(super) const OTHER_DATA_THAN_CLUSTER: &str = "restore ID mismatch with the running cluster";
@@ -65,7 +65,7 @@ impl PeerError {
 
     /// The meaning of an error response.
     ///
-    /// etcd answers 403 to removed members, but also if a request reached the wrong member. The latter must not stop
+    /// etcd returns 403 to removed members, but also if a request reached the wrong member. The latter must not stop
     /// this member, so the body decides.
     pub(super) fn of(answer: &Response<impl AsRef<[u8]>>) -> Self {
         let text = String::from_utf8_lossy(answer.body().as_ref());

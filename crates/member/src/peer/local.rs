@@ -1,4 +1,4 @@
-//! What all connections of this member have in common.
+//! State shared by all peer connections of this member.
 
 use std::sync::Arc;
 use std::time::Duration;

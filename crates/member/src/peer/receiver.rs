@@ -1,4 +1,4 @@
-//! What a member does with what it receives from the others.
+//! The interface through which a member handles input from its peers.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! Why requests of other members are refused.
+//! Reasons for rejecting peer requests.
 
 use std::borrow::Cow;
 
@@ -32,7 +32,7 @@ rejections! {
     OF_OTHER_DATA = PRECONDITION_FAILED OTHER_DATA,
         "rejected a member that was not restored from the same snapshot as this one";
     OF_OTHER_DATA_THAN_CLUSTER = PRECONDITION_FAILED OTHER_DATA_THAN_CLUSTER,
-        "rejected a member whose data is not that of the cluster";
+        "rejected a member whose data has diverged from the cluster";
     WITHOUT_DATA = PRECONDITION_FAILED OTHER_DATA, "rejected a member that has lost its data";
     WITHOUT_DATA_OF_CLUSTER = PRECONDITION_FAILED OTHER_DATA_THAN_CLUSTER,
         "rejected a member that has lost its data";

@@ -1,11 +1,12 @@
-//! Decides whether another member goes on from the same data as this one.
+//! Decides whether another member has the same history as this one.
 //!
-//! Logs that go on from different snapshots have entries with the same indexes and terms, which raft takes for the same
-//! entries. Members therefore tell each other from which snapshot their cluster was restored, in a header that etcd ignores.
+//! Logs that continue from different snapshots have entries with the same indexes and terms, which raft treats as
+//! identical. Members therefore tell each other from which snapshot their cluster was restored, in a header that etcd
+//! ignores.
 //!
-//! A log that is etcd's, or of an older release, does not say. Its member belongs to the cluster if it has published itself
-//! there, because a restore forgets who was published before. Only members that know their own restore ID can judge that, so
-//! the others listen to them once they have been accepted.
+//! Logs written by upstream etcd or an older release have no restore ID. Such a member belongs to the cluster if it has
+//! published itself there, because a restore clears what was published. Only members that know their own restore ID can
+//! check that, so the others trust them once they have been accepted.
 
 use bytes::Bytes;
 use http::header::{HeaderMap, HeaderName, HeaderValue};

@@ -1,7 +1,8 @@
-//! The Archive service, which etcd does not have: sends the log to those who keep a copy of it, and takes their reports.
+//! The Archive service, which etcd does not have: streams the log to archivers and accepts their reports.
 //!
-//! Entries are read from the log files, on the threads for long reads, and only as fast as the client receives them. Nothing
-//! waits for it: who is too slow finds out that the log no longer has the next entry.
+//! Entries are read from the log files, on the threads for long reads, and only as fast as the client receives them.
+//! The member never waits for an archiver: one that is too slow gets an error once the log no longer has its next
+//! entry.
 
 use std::time::Duration;
 
@@ -205,6 +206,6 @@ impl Following {
 
 fn not_in_log(index: u64) -> Status {
     Status::out_of_range(format!(
-        "etcdserver: entry {index} is not in the log any more: a snapshot has it"
+        "etcdserver: entry {index} is no longer in the log: it is only available in a snapshot"
     ))
 }

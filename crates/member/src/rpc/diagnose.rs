@@ -1,9 +1,10 @@
-//! Who judges the cluster: the rules are those of `etcdctl doctor`, above this module.
+//! The callback for cluster diagnostics. Its rules are those of `etcdctl doctor`, which are implemented above this
+//! crate.
 
 use std::pin::Pin;
 
 use etcd_base::pb::inspectpb::OverviewResponse;
 
-/// The argument says whether the response may name keys.
+/// Runs the diagnostics. The argument is whether the response may contain key names.
 pub type Diagnose =
     Box<dyn Fn(bool) -> Pin<Box<dyn Future<Output = OverviewResponse> + Send>> + Send + Sync>;

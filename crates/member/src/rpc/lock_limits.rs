@@ -1,4 +1,4 @@
-//! How much of the work on locks is done at the same time, for all calls together.
+//! Concurrency limits for lock operations, shared by all calls.
 
 use tokio::sync::Semaphore;
 

@@ -1,8 +1,8 @@
 //! The Lock and Election services, for clients without a library for locks.
 //!
 //! They make the same requests as such a library (module `locks`), so all clients exclude each other. A caller is
-//! identified once, when its call begins; its permissions are checked for every request. If it goes away or its call
-//! fails while it waits, this member deletes the key that it created, with rights of its own: the caller's may have
+//! identified once, when its call begins; its permissions are checked for every request. If it disconnects or its call
+//! fails while it waits, this member deletes the key that it created, with its own privileges: the caller's may have
 //! changed since.
 
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! Rounds in which logins reach the log together.
+//! Batches logins, so that they reach the log together.
 //!
 //! A login is a log entry because all members create its token. One by one, thousands of logins per second would keep the
 //! disk syncing without a pause, and every put would have to wait for another sync.

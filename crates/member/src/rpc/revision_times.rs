@@ -1,8 +1,8 @@
-//! Which revision was there at which time, because etcd stores no times: about a pair for each minute of a day.
+//! Maps revisions to timestamps, which etcd does not store: about one (revision, time) pair per minute for the last
+//! day.
 //!
-//! The pairs are also in a small file, so that they outlast a restart. Each has a place there until a later one needs it.
-//! Nobody waits for the disk: after a power cut, the last pairs may be missing, and the changes of these minutes have no
-//! time.
+//! The pairs are persisted in a small file, used as a ring buffer, so that they survive a restart. The file is not
+//! synced: after a power failure the last pairs may be missing, and the changes of those minutes have no timestamp.
 //!
 //! A second area of the file has each pair's position in the log. Earlier releases neither read nor write it, so its records
 //! repeat the revision, which shows whether they still belong to the pair.
@@ -12,7 +12,8 @@ use std::io;
 
 use etcd_base::disk::DiskFile;
 
-/// One a minute for a day. Minutes begin with a change and end before the next note, so there may be a few more.
+/// One per minute for a day. An interval begins with a change and ends before the next sample, so there may be a few
+/// more.
 const MARKS_MAX: usize = 1600;
 const MINUTE_MILLISECONDS: u64 = 60_000;
 /// Size of a pair in the file: two numbers, big-endian.
@@ -22,19 +23,19 @@ const POSITIONS_OFFSET: usize = MARKS_MAX * PAIR_BYTES;
 /// Size of a record there: revision, index and time of observation, big-endian.
 const POSITION_BYTES: usize = 24;
 
-/// A revision, and when it was there.
+/// A revision and its timestamp.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct RevisionTime {
     pub(super) revision: i64,
-    /// When it was proposed, in milliseconds since 1970; 0 if nobody knows.
+    /// When it was proposed, in milliseconds since 1970; 0 if unknown.
     pub(super) time: i64,
-    /// The applied index; 0 if an earlier release noted it.
+    /// The applied index; 0 if an earlier release recorded it.
     pub(super) index: u64,
-    /// When this member saw it, in milliseconds since 1970; 0 if an earlier release noted it.
+    /// When this member observed it, in milliseconds since 1970; 0 if an earlier release recorded it.
     pub(super) observed: i64,
 }
 
-/// A moment that is to be written to the file.
+/// A timestamp that has yet to be written to the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Unwritten {
     mark: RevisionTime,
@@ -51,16 +52,16 @@ impl Unwritten {
     }
 }
 
-/// The moments in order.
+/// The recorded timestamps, in order.
 #[derive(Default)]
 pub(super) struct Times {
     marks: VecDeque<RevisionTime>,
-    /// Where the last one is in the file.
+    /// The file slot of the last one.
     place: usize,
 }
 
 impl Times {
-    /// Goes on with the pairs of a file. `now` is the present state.
+    /// Loads the pairs from a file. `now` is the current state.
     pub(super) fn read(file: &dyn DiskFile, now: RevisionTime) -> io::Result<Self> {
         let mut bytes = vec![0; POSITIONS_OFFSET + MARKS_MAX * POSITION_BYTES];
         let length = file.read_at(&mut bytes, 0)?;
@@ -79,7 +80,7 @@ impl Times {
         Ok(Self { marks, place })
     }
 
-    /// Notes the present state. Returns what is to be written to the file.
+    /// Records the current state. Returns what must be written to the file.
     pub(super) fn note(&mut self, now: RevisionTime) -> Option<Unwritten> {
         if let Some(last) = self.marks.back_mut()
             && last.revision == now.revision

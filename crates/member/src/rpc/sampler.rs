@@ -1,5 +1,5 @@
-//! What a member notes about itself every few seconds: numbers for curves that begin before the visit, and which revision
-//! belongs to which time. All of it takes less than 75 kB.
+//! Samples the member every few seconds: recent metrics for the console's charts, and revision timestamps. Together
+//! they use less than 75 kB.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,7 +20,7 @@ use etcd_platform::metrics;
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Ten minutes.
 const SAMPLES_MAX: usize = 120;
-/// In the member's directory: which revision belongs to which time.
+/// The file of revision timestamps, in the member's directory.
 const FILE: &str = "times";
 
 #[derive(Default)]
@@ -33,7 +33,7 @@ struct Samples {
 }
 
 impl Sampler {
-    /// Takes notes until `end`. `member_dir` has what a restart must not forget.
+    /// Samples until `end`. Revision timestamps are persisted in `member_dir`.
     pub(super) async fn keep(&self, node: &NodeHandle, member_dir: &Path, end: &CancellationToken) {
         let counted = || {
             let all = metrics::global();
@@ -43,7 +43,7 @@ impl Sampler {
         let path = member_dir.join(FILE);
         let forgets = |error: io::Error| {
             let path = path.display();
-            tracing::warn!(%path, %error, "the next start will not know when keys were changed");
+            tracing::warn!(%path, %error, "cannot persist revision timestamps; they will be lost at the next restart");
         };
         let mut before = counted();
         // What was changed since the last note may be much older than what this member has done since it started.
@@ -109,7 +109,7 @@ impl Sampler {
         self.0.lock().time_of(revision, now)
     }
 
-    /// All moments that are noted, in order.
+    /// All recorded timestamps, in order.
     pub(super) fn marks(&self) -> Vec<RevisionTime> {
         let noted = self.0.lock();
         let samples = noted.samples.iter().map(|(_, mark)| *mark);
@@ -119,7 +119,7 @@ impl Sampler {
     }
 }
 
-/// The moment of a view that was just taken.
+/// The revision and timestamp of a view that was just taken.
 pub(super) fn present(view: &Published) -> RevisionTime {
     RevisionTime {
         revision: view.mvcc.revision(),
@@ -148,7 +148,7 @@ impl Samples {
         self.times.note(mark)
     }
 
-    /// The first time noted at which the revision was there.
+    /// The earliest recorded time at which the revision existed.
     fn time_of(&self, revision: i64, now: RevisionTime) -> i64 {
         let samples = self.samples.iter().map(|(_, mark)| *mark);
         let first = samples.clone().next().map_or(i64::MAX, |it| it.revision);

@@ -1,4 +1,4 @@
-//! Whether the server says that it serves, for gRPC's health service.
+//! The serving status for gRPC's health service.
 
 use tokio::sync::watch;
 

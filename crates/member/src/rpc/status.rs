@@ -54,7 +54,7 @@ pub(super) fn unknown_alarm_action(action: i32) -> Status {
 
 /// The state machine returned a response of the wrong type.
 pub(super) fn unexpected_answer() -> Status {
-    Status::internal("etcdserver: unexpected answer to a request")
+    Status::internal("etcdserver: unexpected response to a request")
 }
 
 /// A value that is damaged on this member's disk; all others are still served.
@@ -70,8 +70,8 @@ pub(super) fn failed(error: &dyn std::fmt::Display) -> Status {
 /// A snapshot cancelled because its client reads too slowly.
 pub(super) fn snapshot_too_slow() -> Status {
     Status::resource_exhausted(
-        "etcdserver: snapshot cancelled: because of writes in the meantime the database would outgrow its disk; \
-         save it over a faster connection, or when there are fewer writes",
+        "etcdserver: snapshot cancelled: concurrent writes would grow the database beyond the free disk space; save it \
+         over a faster connection, or when there are fewer writes",
     )
 }
 

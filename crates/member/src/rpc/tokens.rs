@@ -116,7 +116,7 @@ impl Signer {
         }
         let found = tls::private_key(file).map_err(|flaw| format!("priv-key {}", flaw.at(path)))?;
         // The library's errors have no room for a key either.
-        let rejected = |error: KeyRejected| format!("priv-key does not fit: {error}");
+        let rejected = |error: KeyRejected| format!("invalid priv-key: {error}");
         match (scheme, &found.item) {
             (Scheme::Rsa(encoding, _), PrivateKeyDer::Pkcs8(der)) => {
                 let pair = signature::RsaKeyPair::from_pkcs8(der.secret_pkcs8_der());
@@ -140,7 +140,7 @@ impl Signer {
                     signature::Ed25519KeyPair::from_pkcs8_maybe_unchecked(der.secret_pkcs8_der());
                 pair.map(Self::Ed25519).map_err(rejected)
             }
-            _ => Err("priv-key does not fit: it is for another sign-method".to_owned()),
+            _ => Err("invalid priv-key: the key type does not match sign-method".to_owned()),
         }
     }
 
@@ -533,7 +533,7 @@ mod tests {
         assert!(
             TokenKind::from_option(&wrong)
                 .unwrap_err()
-                .contains("does not fit")
+                .contains("invalid priv-key")
         );
         assert!(matches!(
             TokenKind::from_option("simple,x=1"),

@@ -1,6 +1,6 @@
-//! Who belongs to the cluster.
+//! Determines the cluster membership.
 //!
-//! etcd has two lists of members: the one of its v2 store, in `.snap` files and in the log behind them, and the
+//! etcd has two lists of members: the one of its v2 store, in `.snap` files and in the log after them, and the
 //! `members` bucket of its database. Up to 3.5 the first is what etcd uses, and some releases of 3.5 never updated the
 //! second. From 3.6 on it is the other way round. In both, `--force-new-cluster` could leave removed members in the
 //! database. Raft's configuration is right in all versions, so it decides who votes; the lists only supply names and
@@ -143,7 +143,7 @@ impl Lists<'_> {
         let is_member = |other: &&Member| members.iter().any(|member| member.id == other.id);
         for gone in self.database.members().filter(|other| !is_member(other)) {
             differences.push(format!(
-                "the database still lists member {}, which was removed from the cluster: it is left out",
+                "the database still lists member {}, which was removed from the cluster: ignoring it",
                 named(gone)
             ));
         }
@@ -159,7 +159,7 @@ impl Lists<'_> {
                 Some(None) => outdated.push("does not list it".to_owned()),
                 Some(Some(other)) => {
                     if other.is_learner != member.is_learner {
-                        outdated.push(format!("has it as a {}", kind(other)));
+                        outdated.push(format!("lists it as a {}", kind(other)));
                     }
                     if other.peer_urls != member.peer_urls {
                         outdated.push(format!("has peer URLs {}", other.peer_urls.join(",")));
@@ -169,7 +169,7 @@ impl Lists<'_> {
             if !outdated.is_empty() {
                 let list = match self.is_log_right {
                     true => "the database",
-                    false => "etcd's list for 3.5",
+                    false => "the v2 store",
                 };
                 differences.push(format!(
                     "member {} is a {} at {}, although {list} {}",

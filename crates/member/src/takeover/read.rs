@@ -1,4 +1,4 @@
-//! Finds out what a data directory of etcd holds, without changing anything.
+//! Inspects a data directory of upstream etcd without modifying it.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -182,7 +182,7 @@ fn member(log: &Log<'_>, database: Database, snap_dir: &Path) -> Result<GoMember
     };
     if !conf_state.voters_outgoing.is_empty() || !conf_state.learners_next.is_empty() {
         return Err(Refusal::Members(
-            "a change of several members at once was under way".to_owned(),
+            "a joint configuration change was in progress".to_owned(),
         ));
     }
     let listed = database.members()?;
@@ -193,7 +193,7 @@ fn member(log: &Log<'_>, database: Database, snap_dir: &Path) -> Result<GoMember
     };
     let members = lists
         .members(&conf_state)
-        .map_err(|id| Refusal::Members(format!("nothing says at which address member {id} is")))?;
+        .map_err(|id| Refusal::Members(format!("no peer URL is recorded for member {id}")))?;
     if !is_noted && history.is_none() && members.len() > 1 {
         let reason = "the newest .snap file is missing or damaged, and the database of this version can be outdated";
         return Err(Refusal::Members(reason.to_owned()));
@@ -213,13 +213,13 @@ fn member(log: &Log<'_>, database: Database, snap_dir: &Path) -> Result<GoMember
     let mut notes = lists.differences(&members);
     if is_log_behind {
         notes.push(format!(
-            "the log ends at entry {last_index}, before the database: it goes on behind entry {applied}"
+            "the log ends at entry {last_index}, behind the database: it continues after entry {applied}"
         ));
     }
     let v2_keys = v2_keys.shown();
     if let Some(keys) = &v2_keys {
         notes.push(format!(
-            "the keys of the v2 API are left out: it is not served ({keys})"
+            "dropping the keys of the v2 API, which is not supported ({keys})"
         ));
     }
     Ok(GoMember {

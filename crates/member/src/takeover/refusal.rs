@@ -1,4 +1,4 @@
-//! Why data of Go etcd cannot be taken over. Every text says what to do.
+//! Reasons why the data of upstream etcd cannot be migrated. Every message says what to do.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,13 +14,13 @@ use etcd_storage::wal::WalError;
 pub enum Refusal {
     #[error(
         "{} has the state of a member, but there is no log in {}: if that etcd ran with --wal-dir, set the same \
-         --wal-dir (ETCD_WAL_DIR) here; otherwise put the log files back, or {REBUILD}",
+         --wal-dir (ETCD_WAL_DIR) here; otherwise restore the log files, or {REBUILD}",
         .database.display(), .wal_dir.display()
     )]
     LogMissing { database: PathBuf, wal_dir: PathBuf },
     #[error("another etcd is running on {}: stop it first", .0.display())]
     InUse(PathBuf),
-    #[error("{}: permission denied: chown -R etcd:etcd {} (or whatever user this etcd runs as)", .path.display(), .directory.display())]
+    #[error("{}: permission denied: chown -R etcd:etcd {} (or the user that this etcd runs as)", .path.display(), .directory.display())]
     Forbidden { path: PathBuf, directory: PathBuf },
     #[error("{operation} {}: {error}", .path.display())]
     Io {
@@ -37,8 +37,8 @@ pub enum Refusal {
     )]
     Row { database: PathBuf, row: String },
     #[error(
-        "the log continues from a snapshot at entry {index}, but {} ends at entry {applied} and {} is missing: put \
-         that file back, or {REBUILD}",
+        "the log continues from a snapshot at entry {index}, but {} ends at entry {applied} and {} is missing: restore \
+         that file, or {REBUILD}",
         .database.display(), .missing.display()
     )]
     SnapshotMissing {
@@ -48,18 +48,18 @@ pub enum Refusal {
         missing: PathBuf,
     },
     #[error(
-        "{} has keys, but does not say up to which entry of the log: it was not written by etcd, or is damaged. \
-         To use its keys in a new cluster: etcdutl snapshot restore --skip-hash-check", .0.display()
+        "{} has keys, but no consistent index: it was not written by etcd, or is damaged. To use its keys in a new \
+         cluster: etcdutl snapshot restore --skip-hash-check", .0.display()
     )]
     IndexMissing(PathBuf),
     #[error(
-        "the log ends at entry {last}, but this member had already got to entry {reached}: log files are missing. \
-         Put them back, or {REBUILD}"
+        "the log ends at entry {last}, but this member had already reached entry {reached}: log files are missing. \
+         Restore them, or {REBUILD}"
     )]
     LogTooShort { last: u64, reached: u64 },
     #[error(
-        "who the members of the cluster are cannot be told: {0}. Start the former etcd once more and stop it after a \
-         snapshot (--snapshot-count=10, then a few writes), or {REBUILD}"
+        "cannot determine the cluster membership: {0}. Start the previous etcd again and stop it after a snapshot \
+         (--snapshot-count=10, then a few writes), or {REBUILD}"
     )]
     Members(String),
     #[error(
@@ -68,13 +68,13 @@ pub enum Refusal {
     )]
     Removed(MemberId),
     #[error(
-        "the data is of etcd {0}, and this etcd reads versions up to 3.7: use a newer release, or downgrade the \
+        "the data was written by etcd {0}, and this etcd reads versions up to 3.7: use a newer release, or downgrade the \
          cluster first (etcdctl downgrade)"
     )]
     TooNew(String),
     #[error(
-        "taking over needs {needed_bytes} bytes in {}, where {free_bytes} are free: free some space, or mount a larger \
-         file system there", .directory.display()
+        "the migration needs {needed_bytes} bytes in {}, but only {free_bytes} are free: free some space, or mount a \
+         larger file system there", .directory.display()
     )]
     Space {
         directory: PathBuf,
@@ -82,8 +82,8 @@ pub enum Refusal {
         free_bytes: u64,
     },
     #[error(
-        "the data has keys of the v2 API ({0}), which this etcd does not serve and a rollback does not bring back. With the \
-         former etcd, move their clients to v3 (Patroni: etcd3 instead of etcd) and delete them (curl -X DELETE \
+        "the data has keys of the v2 API ({0}), which this etcd does not serve and a rollback does not restore. With the \
+         previous etcd, move their clients to v3 (Patroni: etcd3 instead of etcd) and delete them (curl -X DELETE \
          'URL/v2/keys/NAME?recursive=true'). To drop them instead: ETCD_DROP_V2_KEYS=true (--drop-v2-keys)"
     )]
     V2Keys(String),

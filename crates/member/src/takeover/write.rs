@@ -1,8 +1,9 @@
-//! Writes the files from which etcd in Go goes on as the same member.
+//! Rollback: writes the files from which upstream etcd continues as the same member.
 //!
-//! The log stays: its format is etcd's. It gets a record of a snapshot at the last entry of the database, the same state
-//! is written in etcd's format, and a `.snap` file names the members for etcd 3.5 and 3.6. The two databases change
-//! places last. Until then this server can start from the directory as before, and an interrupted attempt can be repeated.
+//! The log stays: its format is etcd's. It gets a record of a snapshot at the last entry of the database, the same
+//! state is written in etcd's format, and a `.snap` file names the members for etcd 3.5 and 3.6. The two databases are
+//! swapped last. Until then this server can start from the directory as before, and an interrupted attempt can be
+//! repeated.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -37,7 +38,7 @@ pub const NEWEST: Version = Version::new(3, 7, 0);
 /// Why the data could not be written for etcd. The member can still be started as before.
 #[derive(Debug, thiserror::Error)]
 pub enum Obstacle {
-    #[error("the directory is in the format of etcd in Go already")]
+    #[error("the directory is already in the format of upstream etcd")]
     MigratedAlready,
     #[error("this member has not applied anything yet: start it once, then stop it")]
     NothingApplied,
@@ -45,14 +46,14 @@ pub enum Obstacle {
     LogMissing,
     #[error(
         "the log has changes that are not in the database yet and that this version of etcd cannot apply: start this \
-         etcd once, stop it with systemctl stop etcd, and repeat"
+         etcd once, stop it with systemctl stop etcd, and retry"
     )]
     NewerEntries,
     #[error("the list of members cannot be read")]
     Members,
     #[error(
         "the value of key {key:?} at revision {revision} is damaged on disk: start this etcd, delete the key or put it \
-         again, compact the history up to that revision, and repeat"
+         again, compact the history up to that revision, and retry"
     )]
     Damaged { key: String, revision: i64 },
     #[error(transparent)]

@@ -3,7 +3,7 @@
 //! Code logs with `tracing`, using etcd's messages, field names and field order:
 //!
 //! ```ignore
-//! use etcd::logging::{GoDuration, HumanBytes, List};
+//! use etcd_platform::logging::{GoDuration, HumanBytes, List};
 //!
 //! tracing::info!(
 //!     "local-member-id" = %id,                          // Display: a text, hexadecimal for ids

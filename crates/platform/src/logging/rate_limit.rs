@@ -1,4 +1,4 @@
-//! Limits lines that others can cause as often as they like.
+//! Rate-limits log lines that clients or peers can trigger at will.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -102,12 +102,12 @@ families! {
     defrag_inflight: Gauge = Gauge::new(), "etcd_disk_defrag_inflight", "1 while the database is being defragmented.";
     wal_fsync: Histogram = Histogram::new(MILLISECONDS), "etcd_disk_wal_fsync_duration_seconds", "Duration of fsyncs of the write-ahead log.";
     wal_write_bytes: Gauge = Gauge::new(), "etcd_disk_wal_write_bytes_total", "Bytes written to the write-ahead log.";
-    wal_write: Histogram = Histogram::new(MILLISECONDS), "etcd_disk_wal_write_duration_seconds", "Duration of writes to the write-ahead log. Small ones are a single step with their fsync, and only count as that.";
+    wal_write: Histogram = Histogram::new(MILLISECONDS), "etcd_disk_wal_write_duration_seconds", "Duration of writes to the write-ahead log. Small writes are combined with their fsync and count only as an fsync.";
     proxy_cache_hits: Gauge = Gauge::new(), "etcd_grpc_proxy_cache_hits_total", "gRPC proxy: number of cache hits.";
     proxy_cache_keys: Gauge = Gauge::new(), "etcd_grpc_proxy_cache_keys_total", "gRPC proxy: number of cached responses.";
     proxy_cache_misses: Gauge = Gauge::new(), "etcd_grpc_proxy_cache_misses_total", "gRPC proxy: number of cache misses.";
-    proxy_events_coalescing: Counter = Counter::new(), "etcd_grpc_proxy_events_coalescing_total", "gRPC proxy: number of events of shared watchers.";
-    proxy_watchers_coalescing: Gauge = Gauge::new(), "etcd_grpc_proxy_watchers_coalescing_total", "gRPC proxy: number of watchers that share another one's stream.";
+    proxy_events_coalescing: Counter = Counter::new(), "etcd_grpc_proxy_events_coalescing_total", "gRPC proxy: number of events of coalesced watchers.";
+    proxy_watchers_coalescing: Gauge = Gauge::new(), "etcd_grpc_proxy_watchers_coalescing_total", "gRPC proxy: number of watchers that are coalesced onto a shared stream.";
     open_read_transactions: Gauge = Gauge::new(), "etcd_mvcc_db_open_read_transactions", "Number of open read transactions.";
     db_size: Gauge = Gauge::new(), "etcd_mvcc_db_total_size_in_bytes", "Size of the database as counted for the quota.";
     db_size_in_use: Gauge = Gauge::new(), "etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the database without the space that a defragmentation would free.";
@@ -171,21 +171,21 @@ families! {
     // Metrics that etcd does not have.
     backup_archivers: Labelled<Gauge> = Labelled::new(&["kind"], Gauge::new), "etcd_backup_archivers", "Number of archivers that have reported to the cluster and have not been forgotten.";
     backup_failing: Labelled<Gauge> = Labelled::new(&["kind"], Gauge::new), "etcd_backup_failing_archivers", "Number of archivers whose last report has an error; etcdctl doctor shows it.";
-    backup_recovery_point_age: Labelled<FloatGauge> = Labelled::new(&["kind"], FloatGauge::new), "etcd_backup_recovery_point_age_seconds", "Age of the newest point that can be restored from a backup; +Inf if there is none.";
+    backup_recovery_point_age: Labelled<FloatGauge> = Labelled::new(&["kind"], FloatGauge::new), "etcd_backup_recovery_point_age_seconds", "Age of the latest recovery point in a backup; +Inf if there is none.";
     backup_snapshot_age: Labelled<FloatGauge> = Labelled::new(&["kind"], FloatGauge::new), "etcd_backup_snapshot_age_seconds", "Age of the newest snapshot in a backup; +Inf if there is none.";
     build_info: Labelled<Gauge> = Labelled::new(&["release"], Gauge::new), "etcd_server_build_info", "1 for this implementation's release, which is in the label.";
     db_physical_size: Gauge = Gauge::new(), "etcd_disk_db_physical_size_bytes", "Size of the database file.";
-    contradicted_settings: Labelled<Gauge> = Labelled::new(&["option"], Gauge::new), "etcd_server_contradicted_settings", "1 if the setting contradicts the member's data; the log says what to do.";
+    contradicted_settings: Labelled<Gauge> = Labelled::new(&["option"], Gauge::new), "etcd_server_contradicted_settings", "1 if the setting conflicts with the member's stored data; see the log for the fix.";
     damaged_values: Gauge = Gauge::new(), "etcd_disk_damaged_values", "Number of values found damaged on disk; the log names each key.";
-    checkpoint_lag_entries: Gauge = Gauge::new(), "etcd_disk_wal_lag_entries", "Number of applied entries not yet durable in the database, which a restart replays.";
+    checkpoint_lag_entries: Gauge = Gauge::new(), "etcd_disk_wal_lag_entries", "Number of applied entries not yet checkpointed to the database; a restart replays them.";
     checkpoint_lag_bytes: Gauge = Gauge::new(), "etcd_disk_wal_lag_bytes", "Size of the part of the write-ahead log that a restart replays.";
     connections_closed: Counter = Counter::new(), "etcd_http_connections_closed_total", "Number of connections closed because their client exceeded an HTTP/2 limit.";
-    connections_waited: Labelled<Counter> = Labelled::new(&["listener"], Counter::new), "etcd_http_connections_waited_total", "Number of connections that had to wait because the connection limit of their kind of listener was reached.";
-    handshakes_failed: Labelled<Counter> = Labelled::new(&["listener"], Counter::new), "etcd_tls_handshakes_failed_total", "Number of failed TLS handshakes; the log has one in ten seconds of each kind.";
+    connections_waited: Labelled<Counter> = Labelled::new(&["listener"], Counter::new), "etcd_http_connections_waited_total", "Number of connections delayed by the connection limit of their listener type.";
+    handshakes_failed: Labelled<Counter> = Labelled::new(&["listener"], Counter::new), "etcd_tls_handshakes_failed_total", "Number of failed TLS handshakes; each kind of failure is logged at most once in ten seconds.";
     log_dropped: Counter = Counter::new(), "etcd_log_dropped_lines_total", "Number of log lines dropped because an output was too slow.";
     certificate_expiry: Labelled<Gauge> = Labelled::new(&["file", "subject", "usage"], Gauge::new), "etcd_tls_certificate_expiry_timestamp_seconds", "Unix time at which a certificate expires.";
-    tls_reloads: Labelled<Counter> = Labelled::new(&["result", "usage"], Counter::new), "etcd_tls_reloads_total", "Number of reloads of changed TLS files by result; after a failure the old ones remain in use.";
-    watcher_lag: Gauge = Gauge::new(), "etcd_watch_lag_revisions", "Number of revisions by which the slowest watcher lags behind.";
+    tls_reloads: Labelled<Counter> = Labelled::new(&["result", "usage"], Counter::new), "etcd_tls_reloads_total", "Number of TLS file reloads by result; after a failure the previous files remain in use.";
+    watcher_lag: Gauge = Gauge::new(), "etcd_watch_lag_revisions", "Lag of the slowest watcher in revisions.";
 }
 
 static GLOBAL: Metrics = Metrics::new();

@@ -1,8 +1,8 @@
-//! A connection that gathers small writes.
+//! A connection wrapper that coalesces small writes.
 //!
-//! The HTTP/2 library writes every message of 256 bytes or more on its own, and every call wakes the task of its connection,
-//! which would run next: of calls that are made or answered at the same time, each would leave in a write of its own. That
-//! costs more than all else that is done for them. So what is written waits here until all other ready tasks have run.
+//! The HTTP/2 library writes every message of 256 bytes or more separately, and every RPC wakes its connection's task,
+//! which would run next. Concurrent requests or responses would thus each cost a system call, which is more than all
+//! their other processing. Writes are therefore buffered until all other ready tasks have run.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// More than this is written at once.
+/// Data beyond this size is written immediately.
 const BUFFERED_BYTES_MAX: usize = 16 << 10;
 
 /// Only for users that read and flush whenever their task runs.
@@ -19,7 +19,7 @@ const BUFFERED_BYTES_MAX: usize = 16 << 10;
 pub struct CoalescingWriter<S> {
     io: S,
     written: BytesMut,
-    /// Whether other tasks have run since there is something in `written`.
+    /// Whether other tasks have run since `written` became non-empty.
     has_waited: bool,
 }
 

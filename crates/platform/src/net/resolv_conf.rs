@@ -1,7 +1,7 @@
 //! The system's configuration for DNS, `/etc/resolv.conf`.
 //!
-//! It is read by the rules of Go's library: whatever is unknown or malformed is ignored, and a host without name servers
-//! asks its own.
+//! It is read by the rules of Go's library: whatever is unknown or malformed is ignored, and a host without name
+//! servers queries localhost.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::time::Duration;

@@ -87,7 +87,7 @@ impl Client {
             }
             Err(error) => tracing::error!(
                 %error,
-                "failed to reload TLS files of outgoing connections; the previous ones stay in use"
+                "failed to reload TLS files for outgoing connections; the previous ones remain in use"
             ),
         });
         self.current.load().config.clone()
@@ -110,7 +110,7 @@ impl Client {
             // The authority may be the one that could not be read.
             let loaded = self.current.load();
             if let (true, Some(broken)) = (text.contains(UNKNOWN), loaded.broken.first()) {
-                text = format!("{text}; left out {}", broken.flaw.at(&broken.path));
+                text = format!("{text}; skipped {}", broken.flaw.at(&broken.path));
             }
             io::Error::new(error.kind(), text)
         })
@@ -130,7 +130,7 @@ impl Client {
     fn server_name(&self, host: &str) -> Result<ServerName<'static>, String> {
         let name = self.options.server_name.as_deref().unwrap_or(host);
         ServerName::try_from(name.to_owned())
-            .map_err(|_| format!("tls: {name:?} is not a name a certificate can have"))
+            .map_err(|_| format!("tls: {name:?} is not a valid server name"))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Splits DER into its elements, for what the parser of certificates does not tell.
+//! Splits DER into its elements, for details that the certificate parser does not expose.
 
 use x509_parser::asn1_rs::{Any, FromDer as _};
 

@@ -40,7 +40,7 @@ pub enum TlsError {
     },
     /// Client certificates are required, but there is no CA.
     #[error(
-        "client certificates cannot be verified without a CA: set --trusted-ca-file (or its peer form)"
+        "client certificates cannot be verified without a CA: set --trusted-ca-file (or --peer-trusted-ca-file)"
     )]
     NoClientCa,
     #[error("unexpected TLS cipher suite {0:?}")]

@@ -148,7 +148,7 @@ pub(super) fn newly_broken(now: &[FileError], before: &[FileError]) -> Result<()
 pub(super) fn warn(broken: &[FileError]) {
     for error in broken {
         let reason = error.flaw.at(&error.path);
-        tracing::warn!(reason, "left out a certificate that cannot be read");
+        tracing::warn!(reason, "skipped a certificate that cannot be read");
     }
 }
 

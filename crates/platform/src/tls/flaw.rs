@@ -1,7 +1,7 @@
-//! What can be wrong with certificates and keys in files.
+//! Errors in certificate and key files.
 //!
-//! Invariant: none of these types has room for contents of a file. It may be a private key, while errors end up in the
-//! journal and in the unit's status, which every user may read.
+//! Invariant: none of these types can hold file contents. It may be a private key, while errors end up in the journal
+//! and in the unit's status, which every user may read.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -100,11 +100,11 @@ impl Flaw {
             },
             Cause::Certificate(malformed) => format!("x509: {malformed}"),
             Cause::UnsupportedKey => {
-                "the key is damaged, or of another kind than ECDSA (P-256, P-384, P-521), RSA (1024 to \
-                 8192 bits) and Ed25519"
+                "the key is damaged, or its type is not one of ECDSA (P-256, P-384, P-521), RSA (1024 to 8192 bits) and \
+                 Ed25519"
                     .to_owned()
             }
-            Cause::Distrusted => "the file says itself not to trust it for this purpose".to_owned(),
+            Cause::Distrusted => "the certificate's trust settings reject it for this purpose".to_owned(),
         };
         format!("{name}{line}: {cause}")
     }
@@ -116,7 +116,7 @@ impl fmt::Display for PemContent {
             Self::Certificate => "a certificate",
             Self::Key | Self::EncryptedKey | Self::OpenSshKey => "a private key",
             Self::PublicKey => "a public key",
-            Self::Request => "a request for a certificate, not the certificate made from it",
+            Self::Request => "a certificate signing request (CSR), not a certificate",
             Self::RevocationList => "a certificate revocation list",
             Self::Pkcs7 => "a PKCS #7 file",
             Self::Pkcs12 => "a PKCS #12 file",
@@ -182,7 +182,7 @@ pub(super) fn file_name(path: &Path) -> String {
     let text = path.to_string_lossy();
     let is_name = |part: &str| part.len() <= NAME_BYTES_MAX;
     match text.contains("-----BEGIN") || !text.split('/').all(is_name) {
-        true => "(a text instead of the name of a file)".to_owned(),
+        true => "(file contents instead of a file name)".to_owned(),
         false => text.into_owned(),
     }
 }

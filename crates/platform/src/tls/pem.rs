@@ -1,4 +1,4 @@
-//! Reads certificates and keys from files as people save them.
+//! Reads certificates and keys, tolerating common formatting errors.
 //!
 //! They come out of editors, mail, environment variables and other programs: with other line ends or none, `\n` as two
 //! letters, indented, joined, in UTF-16, under a wrong label, or in DER. Whatever is unambiguous is read, which includes

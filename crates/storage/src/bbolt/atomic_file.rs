@@ -1,4 +1,4 @@
-//! Replaces a file as a whole: the new one is written next to it, synced and renamed.
+//! Replaces a file atomically: the new one is written to the same directory, synced and renamed.
 
 use std::fs::{self, File as OsFile};
 use std::io::{self, BufWriter, Write};

@@ -1,4 +1,4 @@
-//! Reads pages that follow each other with few calls: a walk through a tree mostly goes on with the next page of the file.
+//! Read-ahead for consecutive pages: a tree traversal usually continues with the next page of the file.
 
 /// The least and the most that is read at once after a page that was followed by the next one.
 const AHEAD_BYTES_MIN: usize = 16 << 10;

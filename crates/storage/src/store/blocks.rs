@@ -20,8 +20,8 @@
 //!
 //! Damaged pages in the table of records are repaired as far as possible (`salvage`); damage anywhere else is an error.
 //!
-//! While a database is built that is worthless after a crash, its syncs only begin, so that the next rows are prepared while the
-//! disk writes.
+//! While building a database that need not survive a crash, syncs only start writeback, so that the next rows are
+//! prepared while the disk writes.
 //!
 //! Blocks that were never written cannot be read, so zeroed parts of the file are detected as well. The head contains
 //! the minimum length of the file: it is updated before the file shrinks and after it has grown, with a sync in
@@ -175,7 +175,7 @@ impl BlockFile {
         let head = match file_bytes {
             0 => Head::empty(),
             bytes if bytes < BLOCK_BYTES as u64 => {
-                return Err(damaged(0, "truncated within the head"));
+                return Err(damaged(0, "truncated within the header"));
             }
             _ => {
                 let mut block = [0; BLOCK_BYTES];
@@ -429,7 +429,7 @@ impl Head {
         newest.ok_or_else(|| {
             damaged(
                 0,
-                "this is not a state file, or both copies of its head are lost",
+                "this is not a state file, or both copies of its header are lost",
             )
         })
     }

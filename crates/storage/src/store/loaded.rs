@@ -1,4 +1,4 @@
-//! What a start reads from the database: everything except the revisions.
+//! The state read from the database at startup: everything except the revisions.
 
 use bytes::Bytes;
 use redb::ReadableTable;

@@ -1,8 +1,9 @@
-//! Where a member's database is (ADR 33).
+//! The location of a member's database (ADR 33).
 //!
-//! It is at `snap/db`, where etcd has its own, and `state.redb` is a link to it. The first database of a directory is built as
-//! the file `state.redb`, while `snap/db` may still be etcd's database or the mark of a restore, and then moved. Directories of
-//! earlier releases are in that state, too. As long as `state.redb` is anything but that link, it is the database.
+//! It is at `snap/db`, where etcd has its own, and `state.redb` is a link to it. The first database of a directory is
+//! built as the file `state.redb`, while `snap/db` may still be etcd's database or the marker of a restore in progress,
+//! and then moved. Directories of earlier releases are in that state, too. As long as `state.redb` is anything but that
+//! link, it is the database.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -96,7 +97,7 @@ pub fn move_into_place(disk: &dyn Disk, member_dir: &Path) -> io::Result<Option<
         if is_native(disk, &position) {
             disk.rename(&position, superseded.insert(member_dir.join(SUPERSEDED)))?;
         } else if first_block(disk, &position).is_ok_and(|block| bbolt::has_magic(&block)) {
-            return Err(io::Error::other("snap/db is a database of etcd in Go"));
+            return Err(io::Error::other("snap/db is an upstream etcd database"));
         }
         // A file that somebody has put on another file system stays there.
         let stays = [ErrorKind::CrossesDevices, ErrorKind::ResourceBusy];

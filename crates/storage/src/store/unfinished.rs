@@ -1,9 +1,10 @@
 //! Marks a member directory that is being created by a restore.
 //!
 //! A restore takes a while, and what an interrupted one leaves behind does not look like a complete member: a server
-//! started on it would found a new, empty cluster. Before anything else, a note is therefore written to `snap/db`,
-//! where etcd has its database. This server recognises the note. etcd finds no valid database in it and refuses to
-//! start, whereas without the file it would start a new cluster. The database replaces the note at the very end.
+//! started on it would bootstrap a new, empty cluster. Before anything else, a marker is therefore written to
+//! `snap/db`, where etcd has its database. This server recognises the marker. etcd finds no valid database in it and
+//! refuses to start, whereas without the file it would start a new cluster. The database replaces the marker at the
+//! very end.
 
 use std::io;
 use std::path::Path;

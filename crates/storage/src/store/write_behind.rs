@@ -1,4 +1,4 @@
-//! A file underneath the database engine that another thread writes, for those who can prepare the next rows meanwhile.
+//! A write-behind file underneath the database engine: another thread writes while the caller prepares the next rows.
 //!
 //! Checksums are computed there as well. Everything else waits until all writes are done. An error of a write is therefore returned
 //! by a later call, at the latest by the next durable sync, and then by all others.

@@ -1,7 +1,7 @@
-//! Buffers blocks on their way to the file, so that adjacent ones are written in a single call.
+//! Buffers blocks so that adjacent ones are written in a single system call.
 //!
-//! redb writes the pages of a commit individually, and neighbours far apart: its buffer is divided by offset. The overhead of a
-//! system call for each would exceed the cost of writing the data.
+//! redb writes the pages of a commit individually, and not in file order, because its buffer is sharded by offset. The
+//! overhead of a system call for each would exceed the cost of writing the data.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -10,7 +10,8 @@ use etcd_base::disk::PARTS_MAX;
 
 /// Size of a block, and of redb's pages.
 pub(super) const BLOCK_BYTES: usize = 4096;
-/// Maximum number of buffered blocks: 8 MiB, more than most commits write, because neighbours only meet at the end.
+/// Maximum number of buffered blocks: 8 MiB, more than most commits write, because adjacent blocks may arrive far
+/// apart.
 const BUFFERED_BLOCKS_MAX: usize = 2048;
 /// Maximum number of blocks in a single write: 1 MiB.
 const CALL_BLOCKS_MAX: usize = 256;

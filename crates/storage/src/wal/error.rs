@@ -30,7 +30,7 @@ pub enum WalError {
     NotFound { dir: PathBuf },
     /// Segments are missing at the start or in between.
     #[error(
-        "{dir}: the segment {missing} is missing: put the file back, or {}",
+        "{dir}: the segment {missing} is missing: restore the file, or {}",
         REBUILD
     )]
     MissingSegment {

@@ -1,10 +1,10 @@
-//! Reads committed entries in order while the log is being written, for an archive.
+//! Tails the log for continuous archiving: reads committed entries in order while the log is being written.
 //!
-//! The files also have entries that were never committed, and other ones that replaced them. An entry is known to be
-//! committed once the log says so, in a hard state or snapshot record after it, or once it is followed by an entry of which
-//! the caller knows that it has been applied.
+//! The files also contain entries that were never committed, and the entries that replaced them. An entry is known to
+//! be committed once a later hard state or snapshot record covers it, or once it is followed by an entry that the
+//! caller knows to be applied.
 //!
-//! Like [`LogReader`](super::LogReader), it takes no locks, changes nothing and remembers where it was.
+//! Like [`LogReader`](super::LogReader), it takes no locks, changes nothing and keeps its position between reads.
 
 use std::collections::VecDeque;
 use std::io;
@@ -31,17 +31,17 @@ pub struct LogTailer {
     position: Option<Position>,
 }
 
-/// Where to read on.
+/// The position at which reading resumes.
 #[derive(Clone, Copy, Debug)]
 struct Position {
     segment: Name,
     offset: u64,
-    /// Value of the checksum chain there.
+    /// Value of the checksum chain at this position.
     crc: u32,
 }
 
 impl LogTailer {
-    /// Follows the log in a directory from an entry on.
+    /// Tails the log in `dir`, starting at entry `next_index`.
     pub fn new(disk: Arc<dyn Disk>, dir: &Path, next_index: u64) -> Self {
         Self {
             disk,
@@ -57,8 +57,8 @@ impl LogTailer {
         self.next_index
     }
 
-    /// Returns the next committed entries, up to about `bytes_max`, and not beyond `applied`: index and term of an entry that
-    /// has been applied. Returns `None` if the log does not have the next entry any more.
+    /// Returns the next committed entries, up to about `bytes_max`, and not beyond `applied`: index and term of an
+    /// entry that has been applied. Returns `None` if the log no longer has the next entry.
     pub fn read(
         &mut self,
         applied: (u64, u64),
@@ -80,7 +80,7 @@ impl LogTailer {
         read.map(|is_there| is_there.then_some(batch))
     }
 
-    /// Returns whether the log has what comes next.
+    /// Returns whether the log has the next entry.
     fn read_files(
         &mut self,
         applied: (u64, u64),
@@ -169,7 +169,7 @@ impl LogTailer {
         Ok(true)
     }
 
-    /// Adds an entry behind those it follows; returns whether there is no gap.
+    /// Appends an entry after its predecessor; returns whether there is no gap.
     fn take(&mut self, entry: Entry) -> bool {
         let Some(at) = entry.index.checked_sub(self.next_index) else {
             // It replaced all later ones.

@@ -1,4 +1,4 @@
-//! What a leader may do because it is the only member.
+//! Optimisations for a leader that is the only member.
 
 use raft_proto::eraftpb::Entry;
 

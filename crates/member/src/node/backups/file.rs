@@ -1,4 +1,4 @@
-//! The file in which the state of backups outlasts a restart: a CRC-32C of the rest, the wall-clock time to which the ages
+//! The file that persists backup status across restarts: a CRC-32C of the rest, the wall-clock time to which the ages
 //! refer, and a `BackupsResponse`.
 
 use std::io;

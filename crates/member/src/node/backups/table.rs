@@ -28,7 +28,7 @@ pub enum RejectedReport {
     )]
     InvalidName,
     #[error(
-        "etcdserver: no archiver of this name has reported: etcdctl doctor names those that are stale"
+        "etcdserver: no archiver with this name has reported: etcdctl doctor lists stale archivers"
     )]
     UnknownArchiver,
 }

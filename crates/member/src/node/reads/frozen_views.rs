@@ -78,7 +78,8 @@ impl FrozenViews {
                 "remote-addr" = address_text(view.client),
                 "written-bytes" = written_bytes,
                 "written" = %HumanBytes(written_bytes),
-                "cancelled a snapshot because its client reads it too slowly: the database would keep growing until it is done"
+                "cancelled a snapshot because its client reads it too slowly: the database would grow until the transfer \
+                 ends"
             );
             false
         });

@@ -131,7 +131,8 @@ impl ReadPool {
                 tracing::warn!(
                     "remote-addr" = address_text(client),
                     "reads-max" = reads.all,
-                    "rejected a long read because its client has too many; it must receive the responses it requested"
+                    "rejected a long read because its client has too many in progress; the client must read its pending \
+                     responses"
                 );
                 return Err(NodeError::TooManyRequests);
             }

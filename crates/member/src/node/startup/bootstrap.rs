@@ -1,5 +1,5 @@
-//! How a member without data starts: it founds a cluster or joins one. Also restarts a member alone after all others
-//! were lost.
+//! Bootstraps a member without data: it creates a new cluster or joins an existing one. Also recovers from quorum loss
+//! by restarting a member as a single-member cluster (`--force-new-cluster`).
 
 use crate::node::error::{StartError, failed};
 use etcd_base::pb::raftpb::{Entry, EntryType, HardState};
@@ -7,12 +7,12 @@ use etcd_base::types::{ClusterId, MemberId, RestoreId};
 use etcd_core::membership::{ConfigurationChange, Member, Membership, cluster_id};
 use etcd_storage::wal::{Metadata, Recovered, Wal};
 
-/// The term of the entries that found a cluster.
+/// The term of the entries that bootstrap a cluster.
 pub(crate) const BOOTSTRAP_TERM: u64 = 1;
 /// The peer URL etcd uses for members of which only the ID is known.
 const UNKNOWN_PEER_URL: &str = "http://localhost:2380";
 
-/// The cluster that a member without data founds or joins.
+/// The cluster that a member without data bootstraps or joins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bootstrap {
     pub cluster_id: ClusterId,
@@ -22,8 +22,8 @@ pub struct Bootstrap {
     pub restore_id: Option<RestoreId>,
     /// All members, including this one.
     pub members: Vec<Member>,
-    /// Whether the members are founding the cluster. If not, it is already running, and this member gets its state from
-    /// the others.
+    /// Whether the members are bootstrapping the cluster. If not, it is already running, and this member gets its state
+    /// from the others.
     pub is_new_cluster: bool,
 }
 
@@ -50,8 +50,8 @@ impl Bootstrap {
         }
     }
 
-    /// Writes the start of the log: for a founder one committed entry per member, sorted by ID; for a joining member
-    /// nothing.
+    /// Writes the start of the log: for an initial member one committed entry per member, sorted by ID; for a joining
+    /// member nothing.
     pub(crate) fn write(&self, wal: &mut Wal) -> Result<(HardState, Vec<Entry>), StartError> {
         if !self.is_new_cluster {
             return Ok(Default::default());
@@ -86,7 +86,7 @@ fn append_committed(
     Ok((hard_state, entries))
 }
 
-/// The founding members, according to the first entries of the log.
+/// The initial members, according to the first entries of the log.
 pub(crate) fn founders(entries: &[Entry]) -> Membership {
     let is_new_cluster = |entry: &&Entry| {
         entry.entry_type() == EntryType::EntryConfChange && entry.term == BOOTSTRAP_TERM
@@ -347,7 +347,7 @@ mod tests {
         }
     }
 
-    /// A snapshot restored on one of several members would found a second cluster.
+    /// A snapshot restored on one of several members would bootstrap a second cluster.
     #[test]
     fn a_member_that_lacks_files_is_replaced() {
         for lost in ["/data/member/wal", "/data/member/snap/db"] {

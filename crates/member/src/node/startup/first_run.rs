@@ -1,8 +1,8 @@
-//! Checks, before a restored member runs for the first time, that its cluster does not go on with other data.
+//! Checks, before the first start of a restored member, that its cluster is not still running with diverged data.
 //!
-//! Members that know their restore IDs refuse each other anyway (module `peer`), but etcd does not. It would send its entries,
-//! which belong to other data. A cluster that goes on has this member among those that have run, whereas one that was restored
-//! together with it has not.
+//! Members that know their restore IDs reject each other anyway (module `peer`), but upstream etcd does not: it would
+//! replicate entries from a different history. A cluster that is still running lists this member as started, whereas
+//! one that was restored together with it does not.
 
 use std::time::Duration;
 
@@ -55,11 +55,12 @@ pub(crate) fn check(
         };
         scope.spawn(ask).join()
     });
-    let answers = asking.map_err(|_| failed("asking the other members has failed"))?;
+    let answers = asking.map_err(|_| failed("failed to query the other members"))?;
     match answers.map_err(failed)?.into_iter().flatten().next() {
         None => Ok(()),
         Some(url) => Err(StartError::Refused(format!(
-            "the cluster of member {} goes on at {url} with other data than the restored snapshot: {downgrade}",
+            "the cluster of member {} is still running at {url}, and its data has diverged from the restored snapshot: \
+             {downgrade}",
             own.member_id
         ))),
     }

@@ -1,4 +1,4 @@
-//! Data of another etcd where a new member would start.
+//! Detects data of another etcd installation before a new member is bootstrapped.
 
 use std::path::Path;
 
@@ -35,8 +35,8 @@ pub fn refuse_others_data(disk: &dyn Disk, member_dir: &Path) -> Result<(), Star
                 directory = other.parent().unwrap_or(other).display(),
             ),
             Mark::Database => format!(
-                "{other} belongs to the etcd of another package: stop that etcd, then mv {other} {own}, and it is taken \
-                 over at the next start (or start with --data-dir={directory}); remove it to start with an empty cluster",
+                "{other} belongs to another etcd package: stop that etcd, then run mv {other} {own} to migrate the data \
+                 at the next start (or start with --data-dir={directory}); remove it to start with an empty cluster",
                 other = other.display(),
                 own = member_dir.display(),
                 directory = other.parent().unwrap_or(other).display(),

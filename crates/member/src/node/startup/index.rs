@@ -1,4 +1,4 @@
-//! Loads the index of keys on all cores: with millions of keys it is what a start waits for.
+//! Loads the key index on all cores: with millions of keys, this dominates startup time.
 
 use std::sync::Arc;
 

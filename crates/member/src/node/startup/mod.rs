@@ -1,4 +1,4 @@
-//! From a data directory to a running member.
+//! Startup: turns a data directory into a running member.
 
 pub(crate) mod bootstrap;
 pub(crate) mod first_run;

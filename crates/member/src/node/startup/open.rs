@@ -1,6 +1,6 @@
 //! Opens a member's data, or creates it for a new member.
 //!
-//! For a new member the log is created first, with the entries that found the cluster, and the database last. A
+//! For a new member the log is created first, with the entries that bootstrap the cluster, and the database last. A
 //! database without a log therefore never belongs to a new member: files are missing, and recreating them would serve
 //! an empty cluster. A log without a database is only valid until the first snapshot record; up to then it has all
 //! entries, which are replayed.
@@ -186,7 +186,7 @@ fn open_store(
         let marks = wal::valid_snapshots(&**disk, &settings.wal_dir).map_err(failed)?;
         if marks.iter().any(|mark| mark.index > 0) {
             return Err(failed(format!(
-                "{} is missing, but the log in {} continues from a snapshot: put the file back, or {REBUILD}",
+                "{} is missing, but the log in {} continues from a snapshot: restore the file, or {REBUILD}",
                 database_path(member_dir).display(),
                 settings.wal_dir.display()
             )));
@@ -261,7 +261,7 @@ fn open_log(
     if !wal::exists(&**disk, dir).map_err(failed)? {
         if database.is_some() {
             return Err(failed(format!(
-                "the log directory {} is missing or empty, but {} exists: put the log files back, or {REBUILD}",
+                "the log directory {} is missing or empty, but {} exists: restore the log files, or {REBUILD}",
                 dir.display(),
                 database_path(&settings.member_dir).display(),
             )));

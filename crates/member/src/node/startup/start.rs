@@ -241,9 +241,9 @@ fn chosen_tasks(node: &NodeHandle) -> Vec<BoxFuture<'static, ()>> {
 /// What to do about a member whose data does not belong to its cluster.
 fn downgrade(settings: &Settings) -> String {
     format!(
-        "to bring it back, move {} away, run etcdctl member replace {name} {name} --peer-urls={}, and start it with the \
-         settings which that prints; to restore the whole cluster instead, stop all members first, then restore the same \
-         snapshot on each",
+        "to rejoin the cluster, move {} away, run etcdctl member replace {name} {name} --peer-urls={}, and start it with \
+         the settings that the command prints; to restore the whole cluster instead, stop all members first, then \
+         restore the same snapshot on each",
         settings.member_dir.display(),
         settings.peer_urls.join(","),
         name = settings.name

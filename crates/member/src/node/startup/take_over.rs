@@ -1,7 +1,8 @@
-//! Starts from the data of etcd in Go: this server's database is built from etcd's, and the log goes on.
+//! Migrates the data of upstream etcd at startup: this server's database is built from etcd's, and the log is reused.
 //!
 //! The new database appears under its name when it is complete, so an interruption leaves the data as it was, and the
-//! next start begins again. etcd's own files are then moved aside, which makes room at `snap/db`. A refusal changes nothing.
+//! next start begins again. etcd's own files are then moved aside, which frees the path `snap/db`. A refusal changes
+//! nothing.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -94,7 +95,7 @@ fn convert(
         version = member.version,
         "local-member-id" = %member.metadata.node_id,
         "cluster-id" = %member.metadata.cluster_id,
-        "taking over the data of etcd in Go"
+        "migrating the data of upstream etcd"
     );
     let refused = |error: StoreError| StartError::from(Refusal::from(error));
     let cache_bytes = settings.page_cache_bytes_max;
@@ -131,7 +132,7 @@ fn move_aside(disk: &dyn Disk, member_dir: &Path) -> Result<(), StartError> {
     tracing::warn!(
         "former-files" = %kept.display(),
         undo = format!("stop this etcd, then: etcdutl migrate --data-dir {data_dir} --to=3.5 (or 3.6, 3.7)"),
-        "took over the data of etcd in Go; its own files are kept, remove them when you are satisfied"
+        "migrated the data of upstream etcd; the original files are kept, remove them after verifying the migration"
     );
     Ok(())
 }

@@ -100,7 +100,7 @@ async fn check_all_data(node: &NodeHandle) -> Result<(), NodeError> {
     let after = node.hash_kv(None, 0).await?;
     let own = node.identity().member_id;
     if let Some((member, reason)) = suspect(own, (before, after), revision, &answers) {
-        tracing::warn!("member-id" = %member, reason, "members hold different data");
+        tracing::warn!("member-id" = %member, reason, "found data inconsistency between members");
         node.raise(AlarmType::Corrupt, member).await;
     }
     let checked = answers

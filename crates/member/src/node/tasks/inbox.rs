@@ -96,7 +96,7 @@ impl Receiver for Inbox {
         // With a leader of its own, it is not this member that has to go.
         if !self.has_leader() {
             let _ = self.failures.send(Failure::refused(format!(
-                "member {than} and its cluster go on from other data than this member: {}",
+                "the data of this member has diverged from that of member {than} and its cluster: {}",
                 self.downgrade
             )));
         }

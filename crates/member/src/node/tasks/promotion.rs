@@ -65,7 +65,7 @@ async fn ask_leader(node: &NodeHandle, learner: &Member, is_first: bool) -> bool
         tracing::warn!(
             "member-id" = %id,
             %error,
-            fix = format!("if the leader runs etcd in Go: etcdctl member promote {id}"),
+            fix = format!("if the leader runs upstream etcd: etcdctl member promote {id}"),
             "the leader has not promoted the learner"
         );
     }

@@ -1,6 +1,6 @@
 //! Receives snapshots from the leader.
 //!
-//! The sender and the index are checked before anything is written to disk. The sender gets its answer once raft has
+//! The sender and the index are checked before anything is written to disk. The sender gets its response once raft has
 //! accepted the snapshot, so that the entries it sends next fit. `state` describes how the snapshot is installed.
 
 use std::io;

@@ -83,7 +83,7 @@ pub(crate) async fn run(node: NodeHandle, mut wanted: mpsc::UnboundedReceiver<u6
             tracing::warn!(
                 to = %MemberId(to),
                 "next-attempt-in" = %GoDuration::from(begin.saturating_duration_since(now)),
-                "a member cannot take the snapshots that it needs; its log says why"
+                "a member cannot accept the snapshots that it needs; see its log for the cause"
             );
         }
         let node = node.clone();

@@ -1,4 +1,5 @@
-//! Keeps a database from filling up if it may, and ends the alarm about a full one once there is room again.
+//! Compacts early, if permitted, when the database approaches its quota, and disarms the NOSPACE alarm once space is
+//! available.
 
 use std::time::Duration;
 
@@ -100,7 +101,7 @@ async fn compact_early(node: &NodeHandle, fill: Fill) -> bool {
         "history-bytes" = fill.history_bytes,
         "quota-size-bytes" = fill.quota_bytes,
         fix = "raise --quota-backend-bytes or lower --auto-compaction-retention; --auto-compaction-early=false turns this off",
-        "compacting history earlier than configured, because the database fills up"
+        "compacting history earlier than configured because the database is approaching its quota"
     );
     compact(node, revision, true).await
 }
@@ -114,7 +115,7 @@ async fn end_alarms(node: &NodeHandle, quota_bytes: i64) {
                 "member-id" = %member,
                 "current-db-size-bytes" = view.size_bytes,
                 "quota-size-bytes" = quota_bytes,
-                "the database has room again; disarming alarm"
+                "the database is below its quota again; disarming alarm"
             );
             node.set_alarm(AlarmAction::Deactivate, AlarmType::Nospace, member)
                 .await;

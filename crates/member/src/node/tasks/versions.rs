@@ -1,8 +1,8 @@
 //! The cluster version: the leader keeps it at the lowest version of all members, or at the target of a downgrade in
 //! progress.
 //!
-//! A member can be told to report an older version than its own, so that etcd of that version can return. Only then can
-//! this program lead at the end of a downgrade.
+//! A member can be told to report an older version than its own, to allow a rollback to that version of upstream etcd.
+//! Only then can this program lead at the end of a downgrade.
 
 use std::io;
 use std::time::Duration;
@@ -188,7 +188,7 @@ pub(crate) fn announce(shared: &Shared, former: Option<&str>) {
         tracing::info!(
             "target-version" = version,
             "server-version" = shared.settings.server_version,
-            fix = "stop this etcd, and start that version on its data",
+            fix = "stop this etcd, and start the target version on its data directory",
             "The server is ready to downgrade"
         );
     }

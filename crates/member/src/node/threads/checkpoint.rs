@@ -149,7 +149,7 @@ impl CheckpointLoop {
             && let Err(error) = self.begin_defragmentation()
         {
             self.shrink.failed(Instant::now());
-            tracing::warn!(path = %self.store.path().display(), %error, "the database file is not shrunk; its free space is reused");
+            tracing::warn!(path = %self.store.path().display(), %error, "failed to shrink the database file; its free space will be reused");
         }
     }
 

@@ -12,7 +12,7 @@ pub(crate) fn run(mut log: LogReader, fetches: &Receiver<Fetch>, raft: &Sender<R
         let entries = log.read(first, last, term, FETCH_BYTES_MAX);
         // Without these entries the member gets a snapshot.
         let entries = entries.unwrap_or_else(|error| {
-            tracing::warn!(%error, first, last, "failed to read entries for a member that lags behind");
+            tracing::warn!(%error, first, last, "failed to read entries for a lagging member");
             Vec::new()
         });
         if raft.send(RaftInput::Fetched(fetch, entries)).is_err() {

@@ -1,4 +1,4 @@
-//! Notices that a leader is too busy to send its heartbeats in time, for which its followers may replace it.
+//! Detects that a leader sends its heartbeats late, which may cause its followers to start an election.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

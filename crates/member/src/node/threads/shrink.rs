@@ -1,4 +1,4 @@
-//! When the database is copied to a smaller file, and how much free disk space that takes.
+//! Decides when to copy the database to a smaller file, and how much free disk space that requires.
 //!
 //! All members compact at the same time, so a copy that fills the disk would stop all of them.
 

@@ -1,4 +1,4 @@
-//! Leases by page, which etcd only has one at a time.
+//! Paginated lease details, which etcd only returns one lease at a time.
 
 use futures_util::future::join_all;
 use tonic::Status;

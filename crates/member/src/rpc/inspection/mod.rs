@@ -1,7 +1,7 @@
 //! The Inspection service, which etcd does not have: what `etcdctl usage` and the console show.
 //!
-//! It answers from this member's state and tells callers nothing that they could not read otherwise. Whatever takes more than
-//! a moment is done in steps on the threads for long reads.
+//! It serves this member's local state and reveals nothing that callers could not read otherwise. Expensive requests
+//! run in steps on the threads for long reads.
 
 mod leases;
 mod revision_at;
@@ -179,7 +179,7 @@ impl Server {
         let caller = self.visitor(context).await?;
         let Some(diagnose) = self.diagnose.get() else {
             return Err(Status::unimplemented(
-                "etcdserver: nobody judges the cluster here",
+                "etcdserver: cluster diagnostics are not available on this server",
             ));
         };
         let auth = self.node.view().auth.clone();

@@ -32,7 +32,7 @@ impl Server {
         let caller = self.caller(context).await?;
         if !(1..=SPANS_MAX).contains(&request.spans.len()) {
             return Err(Status::invalid_argument(format!(
-                "etcdserver: name between 1 and {SPANS_MAX} keys or ranges"
+                "etcdserver: specify between 1 and {SPANS_MAX} keys or ranges"
             )));
         }
         // A member that lags would take its own past for the present.

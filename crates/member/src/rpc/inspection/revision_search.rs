@@ -1,10 +1,11 @@
-//! Finds the revision at which some keys were as they were at a given time.
+//! Finds the revision that corresponds to a given time for a set of keys.
 //!
 //! History has revisions but no times; log entries have times but no revisions, and not every entry results in one. The
-//! member's noted moments give a window around the time, a few seconds or minutes long. Within it, the changes of the keys
-//! are matched with the entries that could have caused them, once as early and once as late as their order permits. The true
-//! entry lies between the two, which bounds the time of each change; usually they are the same entry. Where the log no longer
-//! has the window, or its entries have no times, the moments are the only bounds.
+//! member's recorded revision timestamps give a window around the time, a few seconds or minutes long. Within it, the
+//! changes of the keys are matched with the entries that could have caused them, once as early and once as late as
+//! their order permits. The true entry lies between the two, which bounds the time of each change; usually they are the
+//! same entry. Where the log no longer has the window, or its entries have no times, those timestamps are the only
+//! bounds.
 //!
 //! Deliberately absent: bookkeeping on the write path, and any guess. A change whose bounds include the time is undecided.
 

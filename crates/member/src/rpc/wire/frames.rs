@@ -1,4 +1,4 @@
-//! Cuts what arrives on a stream into messages.
+//! Splits the bytes of a stream into messages.
 
 use bytes::{Buf, Bytes, BytesMut};
 use tonic::Status;

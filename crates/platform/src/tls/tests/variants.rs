@@ -202,8 +202,7 @@ fn what_cannot_be_read_is_named_with_a_remedy() {
             &request,
             key,
             format!(
-                "{no_certificate}, line 1: this is a request for a certificate, not the certificate \
-                 made from it"
+                "{no_certificate}, line 1: this is a certificate signing request (CSR), not a certificate"
             ),
         ),
         // The authority's certificate is left, which the key does not match.
@@ -268,7 +267,7 @@ async fn a_client_names_the_authority_that_it_could_not_read() {
         acceptor.accept(far)
     );
     let error = connected.unwrap_err().to_string();
-    assert!(error.contains("unknown authority; left out /"), "{error}");
+    assert!(error.contains("unknown authority; skipped /"), "{error}");
     assert!(error.contains("ca.crt, line 2: "), "{error}");
 }
 
@@ -314,7 +313,7 @@ fn the_text_of_a_key_in_place_of_its_name_is_not_repeated() {
         };
         let error = Server::load(options).err().unwrap().to_string();
         assert_without(&error, &clean.key);
-        assert!(error.contains("instead of the name of a file"), "{error}");
+        assert!(error.contains("instead of a file name"), "{error}");
     }
 }
 

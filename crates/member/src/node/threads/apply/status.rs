@@ -1,4 +1,4 @@
-//! What the `apply` thread lets everybody see. Only it can write here.
+//! The status that the `apply` thread publishes. It is the only writer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

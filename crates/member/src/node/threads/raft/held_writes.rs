@@ -1,4 +1,4 @@
-//! Writes that wait while the calls at a member finish that is about to be removed.
+//! Writes that are paused while a member is drained before its removal.
 
 use std::time::Instant;
 
@@ -8,7 +8,7 @@ use etcd_base::types::MemberId;
 use etcd_core::raft::Proposal;
 
 pub(crate) struct HeldWrites {
-    /// Writes that this member brings pass.
+    /// Writes proposed by this member are not paused.
     leaving: MemberId,
     until: Instant,
     pub(crate) proposals: Vec<Proposal<Box<Waiter>>>,

@@ -1,4 +1,4 @@
-//! What the `raft` thread lets everybody see. Only it can write here.
+//! The status that the `raft` thread publishes. It is the only writer.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 

@@ -1,4 +1,4 @@
-//! Entries that are committed by a write of this member, because there is no other.
+//! Entries of a single-member cluster, which are committed by the local log write.
 //!
 //! The raft thread puts them here with the write. Once that is on disk, the log thread passes them straight to the apply
 //! thread. Until then their callers can be told that the disk takes too long.

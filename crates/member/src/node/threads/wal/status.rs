@@ -1,4 +1,4 @@
-//! What the `wal` thread lets everybody see. Only it can write here.
+//! The status that the `wal` thread publishes. It is the only writer.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
