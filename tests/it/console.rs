@@ -66,7 +66,7 @@ fn a_visitor_finds_reads_and_changes_keys() {
     };
     // Whoever types the address is led to the console.
     browser.open(&format!("http://{}/", member.endpoint));
-    browser.shows("There is only one member. If it fails, everything stops.");
+    browser.shows("The cluster has a single member and no fault tolerance.");
     browser.until("document.title.endsWith('Cluster – etcd default')");
     browser.pictures("cluster");
 
@@ -82,7 +82,7 @@ fn a_visitor_finds_reads_and_changes_keys() {
     browser.click("/registry/");
     browser.click("events/");
     browser.click("ci/");
-    browser.click("Show more; 20 keys follow");
+    browser.click("Show more (20 keys remaining)");
     browser.shows("0119");
 
     browser.fill("#search", "imits");
@@ -100,9 +100,9 @@ fn a_visitor_finds_reads_and_changes_keys() {
     browser.shows("+   \"order_total\": 6000");
     let theirs = "{\n  \"cart_items\": 80,\n  \"order_total\": 5000\n}";
     etcdctl(&member, &["put", "/config/shop/limits.json", theirs]);
-    browser.shows("Somebody else changed this key");
+    browser.shows("Another client changed this key");
     browser.picture("conflict");
-    browser.click("Take both changes");
+    browser.click("Merge changes");
     browser.click("Save");
     browser.shows("Written at revision");
     let written = etcdctl(
@@ -119,7 +119,7 @@ fn a_visitor_finds_reads_and_changes_keys() {
     browser.evaluate("document.querySelectorAll('.versions button')[2].click()");
     browser.shows("Older value");
     browser.shows("+   \"cart_items\": 40");
-    browser.click("Write this one again");
+    browser.click("Restore this value");
     browser.click("Save");
     browser.until("document.querySelectorAll('.versions li').length === 5");
 
@@ -135,11 +135,11 @@ fn a_visitor_finds_reads_and_changes_keys() {
     assert_eq!(etcdctl(&member, &["get", "/service/orders/status"]), "");
 
     browser.click("Space");
-    browser.shows("is below /registry/events/ci/");
+    browser.shows("is under /registry/events/ci/");
     browser.shows("Largest keys");
     browser.pictures("space");
     browser.click("Leases");
-    browser.shows("There are no leases.");
+    browser.shows("No leases.");
     let lease = etcdctl(&member, &["lease", "grant", "600"]);
     let lease = lease.split(' ').nth(1).expect("id");
     etcdctl(
@@ -147,7 +147,7 @@ fn a_visitor_finds_reads_and_changes_keys() {
         &["put", "--lease", lease, "/service/orders/leader", "a"],
     );
     browser.click("Users");
-    browser.shows("Authentication is off");
+    browser.shows("Authentication is disabled");
     browser.click("Leases");
     browser.click("/service/orders/leader");
     browser.shows(lease);
@@ -186,16 +186,16 @@ fn a_visitor_sees_what_the_user_may_see() {
     browser.shows("Log in to etcd on default");
     browser.picture("login");
     log_in(&mut browser, "billing", "wrong");
-    browser.shows("Name or password is wrong.");
+    browser.shows("Invalid user name or password.");
     log_in(&mut browser, "billing", "cash");
     browser.click("/config/");
     browser.click("billing/");
     browser.click("currency");
-    browser.shows("You may read this key, not change it.");
+    browser.shows("You have read-only access to this key.");
     browser.until("!document.body.innerText.includes('shop/')");
     for page in ["Space", "Users"] {
         browser.click(page);
-        browser.shows("The user billing may not see this.");
+        browser.shows("Permission denied for user billing.");
     }
     // Reloading forgets the token.
     browser.click("Log out");
@@ -208,12 +208,12 @@ fn a_visitor_sees_what_the_user_may_see() {
         "const user = document.querySelector('.ask select'); user.value = 'billing'; \
          user.dispatchEvent(new Event('change', { bubbles: true }))",
     );
-    browser.shows("may read it, by the role billing");
-    browser.shows("may not change it");
+    browser.shows("can read this key (role billing)");
+    browser.shows("cannot write this key");
     browser.evaluate(
         "user.value = 'root'; user.dispatchEvent(new Event('change', { bubbles: true }))",
     );
-    browser.shows("may change it, by the role root");
+    browser.shows("can write this key (role root)");
     browser.pictures("users");
     browser.finish();
 }
@@ -226,20 +226,20 @@ fn a_member_that_is_lost_is_missed() {
         return;
     };
     browser.open(&format!("http://{}/console/", members[0].endpoint));
-    browser.shows("1 of 3 members may fail without an outage.");
+    browser.shows("1 of 3 members can fail without an outage.");
     browser.until("document.querySelectorAll('.members tbody tr').length === 3");
     members[2].kill();
-    browser.shows("Reads and writes work, but m2 is down");
-    browser.shows("If one more member fails, writes stop.");
+    browser.shows("The cluster is available, but m2 is down");
+    browser.shows("If one more member fails, the cluster loses quorum.");
     browser.shows("systemctl status etcd");
     browser.pictures("down");
     members[0].kill();
-    browser.shows("m0 has not answered for");
+    browser.shows("m0 has been unreachable for");
     let link = format!("a[href=\"http://{}/console/\"]", members[1].endpoint);
     browser.until(&format!("document.querySelector({})", json!(link)));
     browser.picture("lost");
     browser.evaluate(&format!("document.querySelector({}).click()", json!(link)));
-    browser.shows("Writes are not possible");
+    browser.shows("No leader: writes are unavailable");
     browser.picture("leaderless");
     browser.finish();
 }

@@ -71,7 +71,7 @@ fn only_members_with_the_restored_data_belong_to_a_restored_cluster() {
     fs::rename(members[2].data_dir(), &old_data).expect("rename");
     restore(&members, 2, snapshot);
     let log = is_refused(&mut members[2]);
-    assert!(log.contains("goes on at"), "{log}");
+    assert!(log.contains("is still running at"), "{log}");
     assert!(log.contains("etcdctl member replace m2 m2"), "{log}");
     assert!(etcdctl(&members[0], &["get", "k"]).contains("later"));
 
@@ -88,7 +88,7 @@ fn only_members_with_the_restored_data_belong_to_a_restored_cluster() {
     fs::rename(members[2].data_dir(), &restored_data).expect("rename");
     fs::rename(&old_data, members[2].data_dir()).expect("rename");
     let log = is_refused(&mut members[2]);
-    assert!(log.contains("go on from other data"), "{log}");
+    assert!(log.contains("has diverged from that of"), "{log}");
 
     // Or it has none.
     fs::remove_dir_all(members[2].data_dir()).expect("remove");

@@ -139,7 +139,7 @@ fn a_server_started_on_the_data_of_etcd_serves_it_and_gives_it_back() {
     serves_all(&server);
     let log = server.log();
     assert_eq!(
-        log.matches("took over the data of etcd").count(),
+        log.matches("migrated the data of upstream etcd").count(),
         1,
         "{log}"
     );

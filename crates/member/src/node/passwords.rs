@@ -1,7 +1,7 @@
 //! Hashing and verifying passwords.
 //!
 //! bcrypt is slow by design: it uses a core for tens of milliseconds. It runs on separate low-priority threads, one
-//! verification at a time per address, so that guessing passwords only delays the one who guesses.
+//! verification at a time per address, so that guessing passwords only delays the attacker.
 //!
 //! A verified password is remembered as a hash with a random key and the stored bcrypt hash in it. It remains valid while that
 //! bcrypt hash is stored, so thousands of clients can log in at once and only the first has to wait.

@@ -2,9 +2,9 @@
 //!
 //! [`Server`] holds the configuration of one kind of listener, [`Client`] that of outgoing connections. Certificate,
 //! key, CA and CRL are re-read when any of the files changes, without a restart and without touching open
-//! connections: whoever begins a handshake asks for the configuration, which looks at the files' stamps first. A set
+//! connections: each handshake requests the configuration, which first checks the files' metadata. A set
 //! of files that cannot be used (half written, key of another certificate) is logged once, and the
-//! former set stays in force. Sessions are never resumed, so a client revoked by a new CRL cannot come back on an old
+//! previous set remains in use. Sessions are never resumed, so a client revoked by a new CRL cannot come back on an old
 //! ticket.
 //!
 //! Certificates are verified by Go's rules, not webpki's, for servers and clients alike; see `chain`.
