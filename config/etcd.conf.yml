@@ -189,7 +189,7 @@
 # Let automatic compaction remove history before its retention ends when the quota is about to be exceeded.
 #auto-compaction-early: true
 
-# Take over the data of etcd in Go even if it has keys of the v2 API, which are then lost.
+# Take over the data of upstream etcd even if it has keys of the v2 API, which are then lost.
 #drop-v2-keys: false
 
 # Deprecation stage of the v2 store, which this server lacks. Stages after write-only imply drop-v2-keys. Default: write-only.

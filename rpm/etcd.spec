@@ -78,7 +78,7 @@ SYSUSERS
 
 %preun
 %systemd_preun etcd.service etcd.socket etcd-backup.timer etcd-backup-boot.service etcd-backup-now.service etcd-backup.service etcd-gateway.service etcd-grpc-proxy.service
-# If an etcd in Go takes this one's place, it finds the data in its own format.
+# If upstream etcd takes this one's place, it finds the data in its own format.
 case $1:$(%{_bindir}/etcd --version 2>/dev/null) in
     *Rust*) ;;
     1:"etcd Version: 3."*)

@@ -115,7 +115,7 @@ pub struct Storage {
     pub compaction_pause: Duration,
     /// Whether automatic compaction may remove history early to avert the NOSPACE alarm.
     pub compacts_early: bool,
-    /// Whether data of etcd in Go is taken over although it has keys of the v2 API.
+    /// Whether data of upstream etcd is taken over although it has keys of the v2 API.
     pub drops_v2_keys: bool,
 }
 

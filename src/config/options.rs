@@ -26,7 +26,7 @@ pub struct Opt {
     pub deprecation: Option<&'static str>,
     /// Whether there is a flag and a variable, or only a file key.
     pub on_command_line: bool,
-    /// Whether etcd in Go does not have it.
+    /// Whether upstream etcd does not have it.
     pub beyond: bool,
 }
 

@@ -84,7 +84,7 @@ impl Unit {
             None if name == "etcd.service" => PACKAGED.as_bytes().to_vec(),
             None => {
                 return Err(format!(
-                    "there is no unit {name}: systemctl list-unit-files shows all"
+                    "there is no unit {name}: see systemctl list-unit-files"
                 ));
             }
         };
@@ -191,7 +191,7 @@ impl Unit {
         self.secret_file.as_ref().map_or(Ok(()), |path| {
             let path = path.display();
             Err(format!(
-                "read {path}: permission denied: run this as root, as systemd reads it"
+                "read {path}: permission denied: run this command as root"
             ))
         })
     }

@@ -161,7 +161,7 @@ fn become_user(unit: &Unit) -> Result<(), Problem> {
         Problem::error(
             &text,
             None,
-            "create it with systemd-sysusers, or name another in a drop-in",
+            "create it with systemd-sysusers, or set a different one in a drop-in",
         )
     };
     let known = known.ok().flatten().ok_or_else(|| missing("user", user))?;
@@ -184,7 +184,7 @@ fn become_user(unit: &Unit) -> Result<(), Problem> {
     change(gid).map_err(|_| Problem {
         fix: Some("run it as root".to_owned()),
         ..Problem::warning(format!(
-            "files, ports and data are not checked: only root can do it as {}",
+            "files, ports and data are not checked: only root can check them as {}",
             known.name
         ))
     })

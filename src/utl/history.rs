@@ -60,7 +60,7 @@ struct Changed {
     key: Bytes,
     /// `None`: from a member's own log.
     timeline: Option<TimelineId>,
-    /// `None`: etcd in Go does not say.
+    /// `None`: upstream etcd does not say.
     time: Option<Timestamp>,
     /// Empty without authentication.
     user: String,

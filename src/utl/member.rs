@@ -14,6 +14,13 @@ use etcd_core::membership::{ConfigurationChange, Membership, MembershipError};
 use etcd_storage::store::{Bucket, BucketWrite};
 use etcd_storage::wal::{Metadata, Options, Wal, WalError};
 
+/// Small in tests, whose simulated disks hold and copy every reserved byte.
+const SEGMENT_BYTES: u64 = if cfg!(test) {
+    256 * 1024
+} else {
+    etcd_storage::wal::SEGMENT_BYTES
+};
+
 /// The term of the entries that found a cluster.
 pub(super) const TERM: u64 = 1;
 
@@ -56,7 +63,11 @@ impl Founding {
             restore_id: Some(restore_id),
             origin,
         };
-        let mut wal = Wal::create(disk.clone(), dir, metadata, Options::default())?;
+        let options = Options {
+            segment_bytes: SEGMENT_BYTES,
+            ..Options::default()
+        };
+        let mut wal = Wal::create(disk.clone(), dir, metadata, options)?;
         let entries: Vec<_> = (1..)
             .zip(&self.members)
             .map(|(index, member)| Entry {

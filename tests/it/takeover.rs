@@ -1,4 +1,4 @@
-//! Starts on directories of etcd in Go, and writes them back. `tests/takeover` has the directories.
+//! Starts on directories of upstream etcd, and writes them back. `tests/takeover` has the directories.
 
 use std::fs::File;
 use std::os::unix::process::ExitStatusExt;
@@ -91,7 +91,7 @@ impl Server {
         let pid = nix::unistd::Pid::from_raw(self.child.id() as i32);
         nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).expect("signal");
         let status = self.child.wait().expect("wait");
-        // etcd in Go ends with the signal itself.
+        // Upstream etcd ends with the signal itself.
         let is_orderly = status.success() || status.signal() == Some(libc::SIGTERM);
         assert!(is_orderly, "{status}: {}", self.log());
     }

@@ -195,11 +195,11 @@ func (l *exchangeLoad) finish(ctx context.Context, t *testing.T) {
 	l.faults.report(t)
 }
 
-// former is the etcd in Go whose members are exchanged, and its minor version.
+// former is the upstream etcd whose members are exchanged, and its minor version.
 func former(t *testing.T) (path, version string) {
 	path = os.Getenv("FORMER_ETCD")
 	if path == "" {
-		t.Skip("FORMER_ETCD=path names the etcd in Go to come from and go back to")
+		t.Skip("FORMER_ETCD=path names the upstream etcd to come from and go back to")
 	}
 	text, err := exec.Command(path, "--version").Output()
 	must(t, err)
@@ -221,7 +221,7 @@ func (m *member) runWith(path string, options ...string) {
 	m.run()
 }
 
-// A cluster of etcd in Go is taken over in place, one member after the other, and given back the same way.
+// A cluster of upstream etcd is taken over in place, one member after the other, and given back the same way.
 func TestExchangeInPlace(t *testing.T) {
 	ctx := within(t, 10*time.Minute)
 	path, version := former(t)

@@ -15,13 +15,13 @@ enum Directive {
 }
 
 /// Output for stdout and stderr; the latter is for debugging.
-pub struct Answer {
+pub struct Completions {
     pub stdout: String,
     pub stderr: String,
 }
 
 /// Completes a command line.
-pub fn complete(root: &'static Command, words: &[Arg], describe: bool) -> Answer {
+pub fn complete(root: &'static Command, words: &[Arg], describe: bool) -> Completions {
     let (candidates, directive, note) = match candidates(root, words) {
         Ok((candidates, directive)) => (candidates, directive, String::new()),
         Err(note) => (Vec::new(), Directive::Default, note),
@@ -37,7 +37,7 @@ pub fn complete(root: &'static Command, words: &[Arg], describe: bool) -> Answer
         Directive::Default => "ShellCompDirectiveDefault",
         Directive::NoFiles => "ShellCompDirectiveNoFileComp",
     };
-    Answer {
+    Completions {
         stdout,
         stderr: format!("{note}Completion ended with directive: {name}\n"),
     }
@@ -150,20 +150,20 @@ mod tests {
         ..Command::NEW
     };
 
-    fn answer(words: &[&str]) -> String {
+    fn completions(words: &[&str]) -> String {
         let words: Vec<Arg> = words.iter().map(|word| word.as_bytes().to_vec()).collect();
         complete(&ROOT, &words, true).stdout
     }
 
     #[test]
     fn commands_flags_and_values() {
-        assert_eq!(answer(&["g"]), "get\treads\n:4\n");
-        assert_eq!(answer(&["get", "--o"]), "--order\twhich first\n:4\n");
-        assert_eq!(answer(&["get", "--order", "U"]), "UP\nDOWN\n:0\n");
-        assert_eq!(answer(&["get", "--order="]), "UP\nDOWN\n:0\n");
-        assert_eq!(answer(&["get", "--limit", ""]), ":0\n");
-        assert_eq!(answer(&["get", ""]), ":0\n");
-        assert_eq!(answer(&["completion", "b"]), "bash\n:4\n");
-        assert_eq!(answer(&["bogus", ""]), ":0\n");
+        assert_eq!(completions(&["g"]), "get\treads\n:4\n");
+        assert_eq!(completions(&["get", "--o"]), "--order\twhich first\n:4\n");
+        assert_eq!(completions(&["get", "--order", "U"]), "UP\nDOWN\n:0\n");
+        assert_eq!(completions(&["get", "--order="]), "UP\nDOWN\n:0\n");
+        assert_eq!(completions(&["get", "--limit", ""]), ":0\n");
+        assert_eq!(completions(&["get", ""]), ":0\n");
+        assert_eq!(completions(&["completion", "b"]), "bash\n:4\n");
+        assert_eq!(completions(&["bogus", ""]), ":0\n");
     }
 }

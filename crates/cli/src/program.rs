@@ -35,9 +35,9 @@ impl Program {
         if let [first, words @ ..] = args
             && let b"__complete" | b"__completeNoDesc" = first.as_slice()
         {
-            let answer = complete::complete(self.root, words, first == b"__complete");
-            complain(answer.stderr.trim_end());
-            return say(answer.stdout.trim_end());
+            let completions = complete::complete(self.root, words, first == b"__complete");
+            complain(completions.stderr.trim_end());
+            return say(completions.stdout.trim_end());
         }
         let (path, rest) = find::find(self.root, args).map_err(|unknown| {
             let usage = format!("Run '{} --help' for usage.", self.root.name);

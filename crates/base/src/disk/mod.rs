@@ -113,8 +113,8 @@ pub trait DiskFile: Debug + Send + Sync {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// The same for bytes from several places, at most [`PARTS_MAX`].
     fn write_parts_at(&self, parts: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
-        let bytes: Vec<u8> = parts.iter().flat_map(|part| part.iter().copied()).collect();
-        self.write_at(&bytes, offset)
+        let parts: Vec<&[u8]> = parts.iter().map(|part| &**part).collect();
+        self.write_at(&parts.concat(), offset)
     }
     /// Truncates the file, or extends it with a hole.
     fn set_size(&self, size: u64) -> io::Result<()>;

@@ -91,7 +91,7 @@ pub struct Settings {
     pub page_cache_bytes_max: usize,
     /// Defragment the database at startup if that frees at least this much; 0: never.
     pub bootstrap_defrag_threshold_bytes: u64,
-    /// Whether data of etcd in Go is taken over although it has keys of the v2 API.
+    /// Whether data of upstream etcd is taken over although it has keys of the v2 API.
     pub drops_v2_keys: bool,
     /// Do not fsync the log.
     pub unsafe_no_fsync: bool,

@@ -126,7 +126,7 @@ fn a_downgrade_lowers_the_cluster_version_until_it_is_given_up() {
     });
 }
 
-/// Raft hears of its fsync with the next one, and the thread that has written it applies it.
+/// Raft learns of a write's fsync with its next input.
 #[test]
 fn a_lone_put_wakes_few_threads() {
     const PUTS: u64 = 200;
@@ -147,7 +147,7 @@ fn a_lone_put_wakes_few_threads() {
         let (raft, apply) = (after.raft - before.raft, after.apply - before.apply);
         // Allow some more for ticks and the member's own tasks.
         assert!(raft < PUTS * 3 / 2, "{raft} rounds for {PUTS} puts");
-        assert!(apply < PUTS / 2, "{apply} rounds for {PUTS} puts");
+        assert!(apply < PUTS * 3 / 2, "{apply} rounds for {PUTS} puts");
         tokio::task::spawn_blocking(move || running.stop())
             .await
             .unwrap();

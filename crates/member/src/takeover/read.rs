@@ -39,7 +39,7 @@ pub enum Found {
     Member(Box<GoMember>),
 }
 
-/// A member of etcd in Go.
+/// A member of upstream etcd.
 #[derive(Debug)]
 pub struct GoMember {
     pub metadata: Metadata,

@@ -32,7 +32,7 @@ const FORMER_FILE: &str = "state.redb.before-migrate";
 pub const OLDEST: Version = Version::new(3, 5, 0);
 /// The first version that stores its version in the database.
 pub const FIRST_NOTED: Version = Version::new(3, 6, 0);
-/// The newest etcd in Go.
+/// The newest upstream etcd.
 pub const NEWEST: Version = Version::new(3, 7, 0);
 
 /// Why the data could not be written for etcd. The member can still be started as before.
@@ -74,7 +74,7 @@ pub struct Written {
     pub cluster_version: Option<Version>,
 }
 
-/// Writes the data of a stopped member for a version of etcd in Go.
+/// Writes the data of a stopped member for a version of upstream etcd.
 pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Written, Obstacle> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let member_dir = &std::path::absolute(member_dir)?;

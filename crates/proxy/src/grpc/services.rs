@@ -99,7 +99,7 @@ impl Services {
             return Box::pin(std::future::ready(refuse(Status::unimplemented(text))));
         };
         if route == Route::Unscoped && !self.0.kv.namespace.is_everything() {
-            // With this code, clients use what they would with etcd in Go.
+            // With this code, clients use what they would with upstream etcd.
             let text = format!(
                 "grpc-proxy: {path} is not available with --namespace; connect to a member"
             );

@@ -140,7 +140,7 @@ impl Content {
         let size = sizes[survival.surviving(sizes.len() - 1, random)];
         let largest = sizes.iter().copied().max().unwrap_or_default();
         let mut content = std::mem::take(&mut self.durable);
-        content.resize(largest as usize, 0);
+        resize(&mut content, largest);
 
         let mut sectors = BTreeMap::<u64, Vec<&Change>>::new();
         for change in &changes {
@@ -166,10 +166,16 @@ impl Content {
     }
 }
 
+/// `Vec::resize` writes byte by byte in unoptimised builds, which would dominate the crash tests.
+fn resize(content: &mut Vec<u8>, size: u64) {
+    content.truncate(size as usize);
+    content.extend_from_slice(&vec![0; size as usize - content.len()]);
+}
+
 /// Applies the part of a change within `start..end`.
 fn apply(content: &mut Vec<u8>, change: &Change, start: u64, end: u64) {
     match change {
-        Change::Size(size) => content.resize(*size as usize, 0),
+        Change::Size(size) => resize(content, *size),
         Change::Zeros { from, to } => {
             let (from, to) = ((*from).max(start) as usize, (*to).min(end) as usize);
             let to = to.min(content.len());

@@ -27,7 +27,7 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 pub(crate) fn check(
     opened: &Opened,
     settings: &Settings,
-    downgrade: &str,
+    rejoin_advice: &str,
 ) -> Result<(), StartError> {
     let own = &opened.identity;
     let is_restored = own.restore_id.is_some_and(RestoreId::is_of_snapshot);
@@ -60,7 +60,7 @@ pub(crate) fn check(
         None => Ok(()),
         Some(url) => Err(StartError::Refused(format!(
             "the cluster of member {} is still running at {url}, and its data has diverged from the restored snapshot: \
-             {downgrade}",
+             {rejoin_advice}",
             own.member_id
         ))),
     }

@@ -73,8 +73,8 @@ pub struct Running {
 pub fn start(settings: Settings) -> Result<Running, StartError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let opened = open::open(&disk, &settings)?;
-    let downgrade = downgrade(&settings);
-    first_run::check(&opened, &settings, &downgrade)?;
+    let rejoin_advice = rejoin_advice(&settings);
+    first_run::check(&opened, &settings, &rejoin_advice)?;
     let (raft_sender, raft_inbox) = queue(RAFT_INBOX);
     let (effect_sender, effects) = mpsc::unbounded_channel();
     let (answer_sender, answers) = answers().map_err(failed)?;
@@ -105,7 +105,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         raft_status: raft_status.clone(),
         published: published.clone(),
         failures: failure_sender.clone(),
-        downgrade,
+        rejoin_advice,
         snapshots: snapshots_incoming_sender,
     };
     let peers = Peers::new(peer_settings(&settings, &identity), Arc::new(inbox));
@@ -239,7 +239,7 @@ fn chosen_tasks(node: &NodeHandle) -> Vec<BoxFuture<'static, ()>> {
 }
 
 /// What to do about a member whose data does not belong to its cluster.
-fn downgrade(settings: &Settings) -> String {
+fn rejoin_advice(settings: &Settings) -> String {
     format!(
         "to rejoin the cluster, move {} away, run etcdctl member replace {name} {name} --peer-urls={}, and start it with \
          the settings that the command prints; to restore the whole cluster instead, stop all members first, then \

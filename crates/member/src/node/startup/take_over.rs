@@ -41,7 +41,7 @@ pub(crate) fn find(disk: &dyn Disk, member_dir: &Path) -> Result<Mark, StartErro
     })
 }
 
-/// Takes over the data of etcd in Go, if there is any and it has not been taken over yet.
+/// Takes over the data of upstream etcd, if there is any and it has not been taken over yet.
 pub(crate) fn take_over(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<(), StartError> {
     let member_dir = &settings.member_dir;
     if Store::exists(&**disk, member_dir) {

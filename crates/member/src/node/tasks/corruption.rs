@@ -23,14 +23,14 @@ use etcd_platform::logging::GoDuration;
 
 /// Another member's response.
 #[derive(Clone, Copy, Debug)]
-struct Answer {
+struct PeerHash {
     hash: KvHash,
     /// Its current revision.
     revision: i64,
 }
 
 /// The other members, each with its response if there was one.
-type Answers = Vec<(MemberId, Option<Answer>)>;
+type Answers = Vec<(MemberId, Option<PeerHash>)>;
 
 /// Compares this member's data with the other members'. If it differs, this member must not serve.
 pub(crate) async fn check_before_serving(node: &NodeHandle) -> Result<(), Failure> {
@@ -48,7 +48,7 @@ pub(crate) async fn check_before_serving(node: &NodeHandle) -> Result<(), Failur
         Failure::new("start", reason)
     })?;
     let answers = ask_all(shared, ours.revision).await;
-    let differs = |answer: &Answer| {
+    let differs = |answer: &PeerHash| {
         answer.hash.compact_revision == ours.compact_revision && answer.hash.hash != ours.hash
     };
     let mut is_corrupt = false;
@@ -128,7 +128,7 @@ fn suspect(
         return Some((own, "found hash mismatch"));
     }
     answers.iter().find_map(|(member, answer)| {
-        let Answer {
+        let PeerHash {
             hash,
             revision: theirs,
         } = answer.as_ref()?;
@@ -272,7 +272,7 @@ struct Reply {
     compact_revision: i64,
 }
 
-async fn ask(shared: &Shared, member: &Member, revision: i64) -> Result<Answer, String> {
+async fn ask(shared: &Shared, member: &Member, revision: i64) -> Result<PeerHash, String> {
     let question = serde_json::json!({ "revision": revision }).to_string();
     let request = Request::get("/members/hashkv")
         .header("content-type", "application/json")
@@ -285,7 +285,7 @@ async fn ask(shared: &Shared, member: &Member, revision: i64) -> Result<Answer, 
         return Err(String::from_utf8_lossy(reply.body()).trim().to_owned());
     }
     let reply: Reply = serde_json::from_slice(reply.body()).map_err(|error| error.to_string())?;
-    Ok(Answer {
+    Ok(PeerHash {
         hash: KvHash {
             hash: reply.hash,
             compact_revision: reply.compact_revision,
@@ -308,7 +308,7 @@ mod tests {
     }
 
     fn answers(all: &[Option<(u32, i64, i64)>]) -> Answers {
-        let answer = |(value, compact_revision, revision)| Answer {
+        let answer = |(value, compact_revision, revision)| PeerHash {
             hash: hash(value, compact_revision),
             revision,
         };

@@ -32,7 +32,7 @@ pub(crate) struct Inbox {
     pub(crate) published: Arc<ApplyStatus>,
     pub(crate) failures: mpsc::UnboundedSender<Failure>,
     /// What to do if this member does not belong to the cluster.
-    pub(crate) downgrade: String,
+    pub(crate) rejoin_advice: String,
     pub(crate) snapshots: mpsc::Sender<Incoming>,
 }
 
@@ -97,7 +97,7 @@ impl Receiver for Inbox {
         if !self.has_leader() {
             let _ = self.failures.send(Failure::refused(format!(
                 "the data of this member has diverged from that of member {than} and its cluster: {}",
-                self.downgrade
+                self.rejoin_advice
             )));
         }
     }

@@ -54,7 +54,7 @@ fn is_running(node: &NodeHandle, learner: &Member) -> bool {
     is_connected && !learner.client_urls.is_empty() && node.status().leader != 0
 }
 
-/// A leader that runs etcd in Go promotes nobody by itself. With authentication, it only does so for a client with the role root.
+/// A leader that runs upstream etcd promotes nobody by itself. With authentication, it only does so for a client with the role root.
 async fn ask_leader(node: &NodeHandle, learner: &Member, is_first: bool) -> bool {
     let id = MemberId(learner.id);
     let asked = node.promote_learner(id, None).await;

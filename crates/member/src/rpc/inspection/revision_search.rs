@@ -56,7 +56,7 @@ enum Intent {
 
 /// An entry that may have changed the keys.
 struct Proposed {
-    /// 0: by a member of etcd in Go.
+    /// 0: by a member of upstream etcd.
     time: i64,
     intents: Vec<Intent>,
 }

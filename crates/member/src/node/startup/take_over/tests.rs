@@ -28,6 +28,20 @@ use etcd_base::pb::etcdserverpb::RangeRequest;
 use etcd_base::pb::raftpb::ConfState;
 use etcd_core::machine::Request;
 
+/// The length without trailing zeros. Compares whole pages first, because files have megabytes of them.
+fn used_bytes(content: &[u8]) -> usize {
+    let is_used = |page: &[u8]| *page != [0; 4096][..page.len()];
+    let pages = content
+        .chunks(4096)
+        .rposition(is_used)
+        .map_or(0, |at| at + 1);
+    let content = &content[..content.len().min(pages * 4096)];
+    content
+        .iter()
+        .rposition(|byte| *byte != 0)
+        .map_or(0, |at| at + 1)
+}
+
 /// Copies a directory, leaving out what is only reserved.
 fn copy(from: &Path, to: &Path) {
     let copied = Command::new("cp")
@@ -373,7 +387,7 @@ fn a_member_that_is_alone_goes_on_without_the_end_of_its_log() {
         };
         // Cuts off whole records, until some entries are missing.
         let complete = last_entry().unwrap();
-        let mut used = whole.iter().rposition(|byte| *byte != 0).unwrap() / 8 * 8;
+        let mut used = (used_bytes(&whole) - 1) / 8 * 8;
         while last_entry().is_none_or(|last| last > complete - 5) {
             used -= 8;
             let mut cut = whole[..used].to_vec();
@@ -419,7 +433,7 @@ fn damage(directory: &Path, random: &mut SmallRng) -> String {
     let path = Path::new(files[random.random_range(0..files.len())]);
     let name = path.display();
     let content = fs::read(path).unwrap();
-    let used = content.iter().rposition(|byte| *byte != 0).unwrap_or(0) + 1;
+    let used = used_bytes(&content).max(1);
     // Pages of etcd's database have no checksums, except for the first two.
     let is_database = path.to_str().unwrap().ends_with("db");
     let checked = if is_database { used.min(8192) } else { used };
@@ -504,7 +518,7 @@ fn simulated(directory: &Path) -> SimulatedDisk {
     for path in ["snap/db", "wal/0000000000000000-0000000000000000.wal"] {
         let mut content = fs::read(directory.join("m1/member").join(path)).unwrap();
         if path.starts_with("wal") {
-            let used = content.iter().rposition(|byte| *byte != 0).unwrap() + 1;
+            let used = used_bytes(&content);
             content.truncate(used.next_multiple_of(512));
         }
         disk.put(&Path::new("/data/member").join(path), &content)
