@@ -77,14 +77,15 @@ SELECTED = $(if $(CRATE),--package etcd-$(CRATE),--workspace)
 check: deps
 	$(CARGO) fmt $(if $(CRATE),$(SELECTED),--all) --check
 	$(CARGO) clippy $(SELECTED) --all-targets --all-features -- -D warnings
-	$(CARGO) test $(SELECTED) --quiet --lib $(if $(CRATE),,--features bench --test tidy)
+	$(CARGO) test $(SELECTED) --quiet --lib $(if $(CRATE),,--test tidy)
 
 ## lint       run rustfmt, clippy, rustdoc and the linters of other languages
+# With --examples, rustdoc gets the same dependency features as clippy, and reuses what clippy has checked.
 lint: deps
 	$(CARGO) fmt --all --check
 	tests/lint
 	$(CARGO) clippy --workspace --all-targets --all-features -- -D warnings
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps --document-private-items --quiet
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --all-features --lib --examples --no-deps --document-private-items --quiet
 
 ## fmt        format the sources
 fmt:

@@ -139,7 +139,7 @@ fn the_console_shows_the_backup_also_if_it_cannot_be_saved() {
         return;
     };
     browser.open(&format!("http://{}/", member.endpoint));
-    browser.shows("No backup reports to this cluster.");
+    browser.shows("No backup has been reported to this cluster.");
     let failing = json!({
         "archiver": "vault",
         "recovery_point_age_milliseconds": 3 * 3_600_000,

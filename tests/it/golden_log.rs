@@ -24,6 +24,8 @@ const NOT_HERE: [&str; 11] = [
     "stopped insecure grpc server due to error",
     // Snapshot files, and the task that deletes them and old log files.
     "started to purge file",
+    // Only on a machine without a default route.
+    "failed to detect default host",
 ];
 
 /// Tasks that end here as soon as their work is done.

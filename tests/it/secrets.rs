@@ -253,7 +253,7 @@ fn a_key_that_cannot_be_read_is_not_quoted() {
         // The key itself instead of the name of its file.
         (
             say(env!("CARGO_BIN_EXE_etcd"), &member, &key),
-            "open (a text",
+            "open (file contents",
         ),
         (
             say(
@@ -265,7 +265,7 @@ fn a_key_that_cannot_be_read_is_not_quoted() {
         ),
         (
             say(env!("CARGO_BIN_EXE_etcdctl"), &client, &key),
-            "open (a text",
+            "open (file contents",
         ),
     ] {
         assert!(text.contains(reason), "{text}");

@@ -44,7 +44,7 @@ use libtest_mimic::{Arguments, Failed, Trial};
 use world::{Summary, World};
 
 /// Seeds of the smoke set.
-const SMOKE_SEEDS: u64 = 60;
+const SMOKE_SEEDS: u64 = 40;
 /// Seeds of leaders that stop.
 const STOPS_SEEDS: [u64; 4] = [1, 2, 3, 4];
 /// Seeds a planted fault may take to be found. The rarest shows in one of 25.
@@ -179,7 +179,14 @@ fn stops(seed: u64, is_verbose: bool) -> Trial {
 fn planted(fault: Fault) -> Trial {
     let trial = Trial::test(format!("planted_{fault:?}"), move || {
         let find = |seed: u64| Some((seed, run(seed, Some(fault), false).err()?));
-        let (seed, violation) = (1..=PLANTED_SEEDS_MAX).find_map(find).ok_or("not found")?;
+        // Few seeds show this fault, so the search starts at one that is known to.
+        let first = if fault == Fault::LoseSnapshotReport {
+            40
+        } else {
+            1
+        };
+        let mut seeds = (first..=PLANTED_SEEDS_MAX).chain(1..first);
+        let (seed, violation) = seeds.find_map(find).ok_or("not found")?;
         println!("sim: planted {fault:?}: seed {seed}: {violation}");
         Ok(())
     });

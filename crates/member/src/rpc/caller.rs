@@ -92,11 +92,10 @@ impl Server {
 
     /// Checks an additional right that only some requests of an rpc require.
     pub(super) fn check_right(&self, caller: &Caller, right: Right) -> Result<(), Status> {
-        Ok(self
-            .node
+        self.node
             .view()
             .auth
             .check_right(caller, right)
-            .map_err(status::of)?)
+            .map_err(status::of)
     }
 }

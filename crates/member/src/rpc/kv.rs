@@ -253,7 +253,7 @@ impl Chunks {
         let chunk = read.step(move |_| (rest.next(keys), rest));
         let (chunk, rest) = chunk.await?;
         (self.read, self.rest) = (Some(read), Some(rest));
-        Ok(chunk.map_err(status::of)?)
+        chunk.map_err(status::of)
     }
 
     fn adapt(&mut self, bytes: usize) {

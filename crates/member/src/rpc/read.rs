@@ -226,7 +226,7 @@ impl Server {
             request.check(&view.auth, caller).map_err(status::of)?;
             match read(&view.mvcc) {
                 Err(MvccError::Stale) => {}
-                result => return Ok(result.map_err(status::of)?),
+                result => return result.map_err(status::of),
             }
         }
     }
