@@ -57,6 +57,7 @@ mod unit;
 mod validate;
 mod value;
 mod yaml;
+mod yaml_events;
 
 pub use done::{Done, EXIT_CONFIG, EXIT_FAILURE, EXIT_USAGE, exit_code_of};
 pub use failure::log_refused;

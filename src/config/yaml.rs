@@ -1,14 +1,13 @@
 //! YAML as etcd reads it: YAML 1.1 scalars, and the last of duplicate keys wins.
 //!
 //! serde_norway implements YAML 1.2, in which `yes` is a string and `1_000` is not a number, and reports neither lines
-//! nor quotes. [`KeyIndex`] gets both from the events of libyaml-safer. Like etcd's parser, both derive from libyaml;
-//! `saphyr-parser` is stricter, and rejects for example a quoted value that continues without indentation.
+//! nor quotes. [`KeyIndex`] gets both from the parser's events.
 
-use libyaml_safer::{EventData, MappingStyle, Parser, ScalarStyle};
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use std::collections::HashMap;
 use std::fmt;
 
+use super::yaml_events::{YamlEvent, events};
 use etcd_base::go::{parse_int, parse_uint};
 
 /// A YAML value. Mappings keep the order of the file.
@@ -84,33 +83,26 @@ impl KeyIndex {
             /// `None`: the keys at this level have no dotted path.
             prefix: Option<String>,
             /// The key, and its line, whose value comes next.
-            key: Option<(String, u64)>,
+            key: Option<(String, usize)>,
         }
-        let mut parser = Parser::new();
-        parser.set_input(text.as_bytes());
         let (mut keys, mut levels) = (Vec::new(), Vec::<Level>::new());
         let mut plain_anchors = HashMap::new();
-        for event in parser.map_while(Result::ok) {
-            let line = event.start_mark.line;
-            let (name, is_plain) = match &event.data {
-                EventData::Scalar {
-                    anchor,
-                    tag,
+        for (line, event) in events(text) {
+            let (name, is_plain) = match &event {
+                YamlEvent::Scalar {
                     value,
-                    style,
-                    ..
+                    anchor,
+                    is_plain,
                 } => {
-                    let is_plain = *style == ScalarStyle::Plain && tag.is_none();
-                    plain_anchors.extend(anchor.clone().map(|anchor| (anchor, is_plain)));
-                    (value.as_str(), is_plain)
+                    plain_anchors.insert(anchor.clone(), *is_plain);
+                    (value.as_str(), *is_plain)
                 }
-                EventData::Alias { anchor } => ("", plain_anchors.get(anchor) == Some(&true)),
-                EventData::MappingStart { .. } | EventData::SequenceStart { .. } => ("", false),
-                EventData::MappingEnd | EventData::SequenceEnd => {
+                YamlEvent::Alias(anchor) => ("", plain_anchors.get(anchor) == Some(&true)),
+                YamlEvent::MappingStart { .. } | YamlEvent::SequenceStart => ("", false),
+                YamlEvent::End => {
                     levels.pop();
                     continue;
                 }
-                _ => continue,
             };
             let mut prefix = levels.is_empty().then(String::new);
             if let Some(Level {
@@ -125,16 +117,16 @@ impl KeyIndex {
                         prefix = Some(format!("{path}."));
                         keys.push(KeyPosition {
                             path,
-                            line: key_line as usize + 1,
+                            line: key_line,
                             is_plain,
                             is_inline: *is_block_mapping && key_line == line,
                         });
                     }
                 }
             }
-            let (is_block_mapping, prefix) = match event.data {
-                EventData::MappingStart { style, .. } => (style == MappingStyle::Block, prefix),
-                EventData::SequenceStart { .. } => (false, None),
+            let (is_block_mapping, prefix) = match event {
+                YamlEvent::MappingStart { is_block } => (is_block, prefix),
+                YamlEvent::SequenceStart => (false, None),
                 _ => continue,
             };
             levels.push(Level {
@@ -237,6 +229,11 @@ impl<'de> Visitor<'de> for NodeVisitor {
     }
 
     fn visit_unit<E>(self) -> Result<YamlNode, E> {
+        Ok(YamlNode::Null)
+    }
+
+    /// A file with nothing but comments.
+    fn visit_none<E>(self) -> Result<YamlNode, E> {
         Ok(YamlNode::Null)
     }
 
@@ -345,6 +342,19 @@ mod tests {
         let is_true =
             |path| index.resolve(path, YamlNode::Text("on".into())) == YamlNode::Bool(true);
         assert_eq!(["s.e", "s.f", "g"].map(is_true), [true, false, true]);
+    }
+
+    #[test]
+    fn unusual_endings_are_indexed() {
+        for text in ["a: 1\nb: >-\n  text", "{a: !!str,\n b: 3}"] {
+            assert!(parse(text).is_ok(), "{text}");
+            assert_eq!(KeyIndex::new(text).find("b").map(|key| key.line), Some(2));
+        }
+    }
+
+    #[test]
+    fn a_file_of_comments_is_empty() {
+        assert_eq!(parse("# name: a\n").unwrap(), YamlNode::Null);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::member::Member;
 
 /// Prefixes of lines about parts of etcd that this server does not have.
-const NOT_HERE: [&str; 11] = [
+const NOT_HERE: [&str; 12] = [
     // Its database.
     "Opening db file",
     "Opening bbolt db",

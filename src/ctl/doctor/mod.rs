@@ -90,7 +90,7 @@ impl Printable for Report {
         };
         let count = counted(self.findings.len(), "finding");
         let endpoints = self.endpoints.join(", ");
-        Ok(writeln!(out, "{count}, {verdict} (checked {endpoints})")?)
+        Ok(writeln!(out, "{count}, {verdict} (looked at {endpoints})")?)
     }
 
     fn json(&self, out: &mut String, _: bool) -> Printed {
