@@ -6,7 +6,7 @@
 use std::ffi::CStr;
 use std::mem::MaybeUninit;
 
-use unsafe_libyaml_norway as libyaml;
+use unsafe_libyaml_norway as unsafe_yaml;
 
 pub(super) enum YamlEvent {
     Scalar {
@@ -27,25 +27,25 @@ pub(super) enum YamlEvent {
 /// The events up to the first error, each with its line, counted from 1.
 pub(super) fn events(text: &str) -> Vec<(usize, YamlEvent)> {
     let mut events = Vec::new();
-    let mut parser = MaybeUninit::<libyaml::yaml_parser_t>::uninit();
-    let mut event = MaybeUninit::<libyaml::yaml_event_t>::uninit();
+    let mut parser = MaybeUninit::<unsafe_yaml::yaml_parser_t>::uninit();
+    let mut event = MaybeUninit::<unsafe_yaml::yaml_event_t>::uninit();
     let (parser, event) = (parser.as_mut_ptr(), event.as_mut_ptr());
     // SAFETY: the parser is initialized first and deleted last, does not move, and `text` outlives it. An event is read
     // only between a successful parse and its deletion.
     unsafe {
-        if libyaml::yaml_parser_initialize(parser).fail {
+        if unsafe_yaml::yaml_parser_initialize(parser).fail {
             return events;
         }
-        libyaml::yaml_parser_set_encoding(parser, libyaml::YAML_UTF8_ENCODING);
-        libyaml::yaml_parser_set_input_string(parser, text.as_ptr(), text.len() as u64);
+        unsafe_yaml::yaml_parser_set_encoding(parser, unsafe_yaml::YAML_UTF8_ENCODING);
+        unsafe_yaml::yaml_parser_set_input_string(parser, text.as_ptr(), text.len() as u64);
         let mut has_more = true;
-        while has_more && libyaml::yaml_parser_parse(parser, event).ok {
-            has_more = (*event).type_ != libyaml::YAML_STREAM_END_EVENT;
+        while has_more && unsafe_yaml::yaml_parser_parse(parser, event).ok {
+            has_more = (*event).type_ != unsafe_yaml::YAML_STREAM_END_EVENT;
             let line = (*event).start_mark.line as usize + 1;
             events.extend(convert(&*event).map(|event| (line, event)));
-            libyaml::yaml_event_delete(event);
+            unsafe_yaml::yaml_event_delete(event);
         }
-        libyaml::yaml_parser_delete(parser);
+        unsafe_yaml::yaml_parser_delete(parser);
     }
     events
 }
@@ -53,7 +53,7 @@ pub(super) fn events(text: &str) -> Vec<(usize, YamlEvent)> {
 /// # Safety
 ///
 /// The event must come from `yaml_parser_parse` and not be deleted.
-unsafe fn convert(event: &libyaml::yaml_event_t) -> Option<YamlEvent> {
+unsafe fn convert(event: &unsafe_yaml::yaml_event_t) -> Option<YamlEvent> {
     // SAFETY: the type selects the member of the union, whose strings are null or terminated by a zero byte.
     unsafe {
         let text = |pointer: *mut u8| {
@@ -61,21 +61,23 @@ unsafe fn convert(event: &libyaml::yaml_event_t) -> Option<YamlEvent> {
             text.map(|text| text.to_string_lossy().into_owned())
         };
         Some(match event.type_ {
-            libyaml::YAML_SCALAR_EVENT => {
+            unsafe_yaml::YAML_SCALAR_EVENT => {
                 let scalar = event.data.scalar;
                 YamlEvent::Scalar {
                     value: text(scalar.value).unwrap_or_default(),
                     anchor: text(scalar.anchor),
-                    is_plain: scalar.style == libyaml::YAML_PLAIN_SCALAR_STYLE
+                    is_plain: scalar.style == unsafe_yaml::YAML_PLAIN_SCALAR_STYLE
                         && scalar.tag.is_null(),
                 }
             }
-            libyaml::YAML_ALIAS_EVENT => YamlEvent::Alias(text(event.data.alias.anchor)),
-            libyaml::YAML_MAPPING_START_EVENT => YamlEvent::MappingStart {
-                is_block: event.data.mapping_start.style == libyaml::YAML_BLOCK_MAPPING_STYLE,
+            unsafe_yaml::YAML_ALIAS_EVENT => YamlEvent::Alias(text(event.data.alias.anchor)),
+            unsafe_yaml::YAML_MAPPING_START_EVENT => YamlEvent::MappingStart {
+                is_block: event.data.mapping_start.style == unsafe_yaml::YAML_BLOCK_MAPPING_STYLE,
             },
-            libyaml::YAML_SEQUENCE_START_EVENT => YamlEvent::SequenceStart,
-            libyaml::YAML_MAPPING_END_EVENT | libyaml::YAML_SEQUENCE_END_EVENT => YamlEvent::End,
+            unsafe_yaml::YAML_SEQUENCE_START_EVENT => YamlEvent::SequenceStart,
+            unsafe_yaml::YAML_MAPPING_END_EVENT | unsafe_yaml::YAML_SEQUENCE_END_EVENT => {
+                YamlEvent::End
+            }
             _ => return None,
         })
     }

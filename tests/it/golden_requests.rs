@@ -62,19 +62,6 @@ struct Runner {
 
 /// Replays `tests/golden/<name>.jsonl` and compares every step.
 fn replay(name: &str) {
-    // Unlike etcd, a member that has space disarms a NOSPACE alarm, once a second. That can happen between a scenario's
-    // raising one and disarming it, so it is repeated in another phase of that second.
-    for delay_milliseconds in [0, 200, 400, 600, 800] {
-        let (wrong, log) = attempt(name, Duration::from_millis(delay_milliseconds));
-        if wrong.is_empty() || !log.contains("disarming alarm") {
-            return assert!(wrong.is_empty(), "{name}:\n{}", wrong.join("\n"));
-        }
-    }
-    panic!("{name}: the member disarmed an alarm in every attempt");
-}
-
-/// Returns the differences and the member's log.
-fn attempt(name: &str, delay: Duration) -> (Vec<String>, String) {
     let path = format!("{}/tests/golden/{name}.jsonl", env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(&path).expect("recording");
     let steps: Vec<Map<String, Value>> = text
@@ -86,9 +73,12 @@ fn attempt(name: &str, delay: Duration) -> (Vec<String>, String) {
         .iter()
         .find_map(|step| step.get("flags")?.as_str())
         .unwrap_or_default();
-    let flags: Vec<&str> = flags.split_whitespace().collect();
+    let mut flags: Vec<&str> = flags.split_whitespace().collect();
+    // Unlike etcd, a member below its quota disarms NOSPACE alarms, once a second. One without a quota does not.
+    if text.contains(r#""ACTIVATE""#) && text.contains("NOSPACE") {
+        flags.push("--quota-backend-bytes=-1");
+    }
     let member = Member::start_as_recorded(&flags);
-    std::thread::sleep(delay);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -134,7 +124,7 @@ fn attempt(name: &str, delay: Duration) -> (Vec<String>, String) {
         assert!(compared > 0, "{name} has no steps");
         wrong
     });
-    (wrong, member.log())
+    assert!(wrong.is_empty(), "{name}:\n{}", wrong.join("\n"));
 }
 
 /// Whether an unexpected outcome may only mean that the member is not that far yet. Such steps change nothing.
