@@ -75,7 +75,10 @@ fn replay(name: &str) {
         .unwrap_or_default();
     let mut flags: Vec<&str> = flags.split_whitespace().collect();
     // Unlike etcd, a member below its quota disarms NOSPACE alarms, once a second. One without a quota does not.
-    if text.contains(r#""ACTIVATE""#) && text.contains("NOSPACE") {
+    if text
+        .lines()
+        .any(|line| line.contains(r#""ACTIVATE""#) && line.contains("NOSPACE"))
+    {
         flags.push("--quota-backend-bytes=-1");
     }
     let member = Member::start_as_recorded(&flags);

@@ -12,9 +12,9 @@ use etcd_core::raft::eraftpb::Message;
 /// Handles what is received from other members. Only `snapshot` may take time.
 pub trait Receiver: Send + Sync + 'static {
     fn message(&self, message: Message);
-    /// A message to this member was lost. [`Peers::send`] may call this, too.
+    /// A message to this member was lost. [`Peers::send`](super::Peers::send) may call this, too.
     fn unreachable(&self, member: MemberId);
-    /// The outcome of [`Peers::send_snapshot`], reported exactly once.
+    /// The outcome of [`Peers::send_snapshot`](super::Peers::send_snapshot), reported exactly once.
     fn snapshot_sent(&self, member: MemberId, is_delivered: bool);
     /// This member was removed from the cluster, according to another one. May be called repeatedly.
     fn removed(&self);

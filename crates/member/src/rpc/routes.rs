@@ -44,7 +44,7 @@ macro_rules! unary {
     };
 }
 
-/// [`unary`] for handlers that admit calls themselves, because learners take some or all of them.
+/// [`unary!`] for handlers that admit calls themselves, because learners take some or all of them.
 macro_rules! admitting {
     ($server:ident $slow:ident $call:ident, $handler:ident, $sizes:path $(, $admit:ident)?) => {
         Box::pin(unary(

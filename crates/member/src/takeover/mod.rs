@@ -4,11 +4,11 @@
 //! log's entries up to some point. So only the database has to be converted: this server then continues with the same
 //! log as the same member, and other members notice nothing.
 //!
-//! - [`read`] finds out what a directory holds, without changing anything: a [`GoMember`], or a [`Refusal`] that says
+//! - [`read()`] finds out what a directory holds, without changing anything: a [`GoMember`], or a [`Refusal`] that says
 //!   what to do. It copes with whatever state etcd was left in.
 //! - `members` decides who belongs to the cluster. Neither of etcd's two lists is right in all versions.
 //! - [`GoMember::import`] builds this server's database from it.
-//! - [`write`] converts in the opposite direction.
+//! - [`write()`] converts in the opposite direction.
 //! - [`snap_file`] reads and writes etcd's `.snap` files.
 //!
 //! Deliberately absent: keys of the v2 API. Data that has any is refused, unless the operator agrees to lose them.
