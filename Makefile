@@ -85,7 +85,8 @@ lint: deps
 	$(CARGO) fmt --all --check
 	tests/lint
 	$(CARGO) clippy --workspace --all-targets --all-features -- -D warnings
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --all-features --lib --examples --keep-going --no-deps --document-private-items --quiet
+	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" $(CARGO) doc --workspace --all-features --lib --examples \
+		--no-deps --document-private-items --keep-going --quiet
 
 ## fmt        format the sources
 fmt:

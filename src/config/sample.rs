@@ -111,7 +111,7 @@ fn yaml_default(option: &Opt) -> String {
     }
 }
 
-/// The clap version of the command, which parses no command line; see [`super::command_line`].
+/// The clap version of the command, which parses no command line; see [`super::command_line()`].
 fn command(others: Vec<clap::Command>) -> clap::Command {
     let mut command = clap::Command::new("etcd")
         .about("Distributed reliable key-value store")

@@ -228,7 +228,7 @@ impl Visible {
         sum
     }
 
-    /// See [`Tree::reach`].
+    /// See `Tree::reach`.
     fn reach(&self, from: &[u8], end: &[u8], measure: Measure, size: u64) -> Option<Vec<u8>> {
         let mut parts = self.parts(from, end);
         parts.find_map(|part| Some(self.view.tree.reach(&part, measure, size)?.to_vec()))

@@ -9,7 +9,7 @@ pub enum ProposalRefused {
     /// Leadership is being transferred; wait for the new leader.
     #[error("leadership is being transferred")]
     Transferring,
-    /// The limit [`Config::uncommitted_bytes_max`] has been reached.
+    /// The limit [`Config::uncommitted_bytes_max`](super::Config::uncommitted_bytes_max) has been reached.
     #[error("too many uncommitted bytes")]
     TooLarge,
     /// An earlier configuration change, or the first entry of this term, has not been applied yet.
