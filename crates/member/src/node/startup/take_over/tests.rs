@@ -1,6 +1,6 @@
 //! Directories of real etcds, in the states that they were left in, together with their last answers.
 //!
-//! `tests/takeover` has a few of each kind. `ETCD_DIRECTORIES=path cargo test --lib take_over` also runs all below
+//! `tests/takeover` has a few of each kind. `ETCD_DIRECTORIES=path cargo test -p etcd-member take_over` also runs all below
 //! `path`: directories with an `expected.json` and the data of members `m1`, `m2`, ….
 
 mod downgrade;
