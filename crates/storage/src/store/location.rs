@@ -53,11 +53,18 @@ fn is_staged(disk: &dyn Disk, member_dir: &Path) -> bool {
 }
 
 /// Whether `snap/db` is this server's. With the link, so is a file that is damaged beyond recognition, or unreadable.
-pub(super) fn is_in_place(disk: &dyn Disk, member_dir: &Path) -> bool {
+/// Without it, a read error must not pass for "no": the file would be moved aside as a database of etcd.
+pub(super) fn try_is_in_place(disk: &dyn Disk, member_dir: &Path) -> io::Result<bool> {
     match first_block(disk, &database_path(member_dir)) {
-        Ok(block) => has_head(&block) || has_link(member_dir) && !bbolt::has_magic(&block),
-        Err(error) => error.kind() != ErrorKind::NotFound && has_link(member_dir),
+        Ok(block) => Ok(has_head(&block) || has_link(member_dir) && !bbolt::has_magic(&block)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+        Err(_) if has_link(member_dir) => Ok(true),
+        Err(error) => Err(error),
     }
+}
+
+fn is_in_place(disk: &dyn Disk, member_dir: &Path) -> bool {
+    try_is_in_place(disk, member_dir).unwrap_or(false)
 }
 
 pub(super) fn exists(disk: &dyn Disk, member_dir: &Path) -> bool {
@@ -94,10 +101,16 @@ pub fn move_into_place(disk: &dyn Disk, member_dir: &Path) -> io::Result<Option<
             return Ok(None);
         }
         create_dir_all(disk, &snap_dir)?;
-        if is_native(disk, &position) {
-            disk.rename(&position, superseded.insert(member_dir.join(SUPERSEDED)))?;
-        } else if first_block(disk, &position).is_ok_and(|block| bbolt::has_magic(&block)) {
-            return Err(io::Error::other("snap/db is an upstream etcd database"));
+        match first_block(disk, &position) {
+            Ok(block) if has_head(&block) => {
+                disk.rename(&position, superseded.insert(member_dir.join(SUPERSEDED)))?;
+            }
+            Ok(block) if bbolt::has_magic(&block) => {
+                return Err(io::Error::other("snap/db is an upstream etcd database"));
+            }
+            // The rename below would destroy what could not be identified.
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            _ => {}
         }
         // A file that somebody has put on another file system stays there.
         let stays = [ErrorKind::CrossesDevices, ErrorKind::ResourceBusy];
@@ -135,8 +148,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::store::{Checkpoint, PAGE_CACHE_BYTES, Store};
-    use etcd_base::disk::RealDisk;
+    use crate::store::{Checkpoint, Mark, PAGE_CACHE_BYTES, Store, Unfinished};
+    use etcd_base::disk::{Fault, RealDisk, SimulatedDisk};
 
     /// A directory as earlier releases left it.
     fn staged(member_dir: &Path, applied_index: u64) {
@@ -158,6 +171,23 @@ mod tests {
         assert_eq!(database_path(member_dir).canonicalize().unwrap(), file);
         assert_eq!(staged_path(member_dir).canonicalize().unwrap(), file);
         (store.applied_index(), superseded.is_some())
+    }
+
+    #[test]
+    fn a_read_error_does_not_make_the_database_one_of_etcd() {
+        let (disk, member_dir) = (SimulatedDisk::new(), Path::new("/member"));
+        create_dir_all(&disk, member_dir).unwrap();
+        let store = Store::create(Arc::new(disk.clone()), member_dir, PAGE_CACHE_BYTES);
+        store.unwrap().move_into_place().unwrap();
+        for calls in 0..8 {
+            let disk = disk.fork();
+            disk.fail_after(calls, Fault::InputOutput);
+            let found = Unfinished::find(&disk, member_dir);
+            assert!(
+                matches!(found, Ok(Mark::Native) | Err(_)),
+                "call {calls}: {found:?}"
+            );
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::StoreError;
-use super::location::{database_path, is_in_place};
+use super::location::{database_path, try_is_in_place};
 use etcd_base::disk::{Access, Disk, DiskFile, create_dir_all};
 
 /// Contents of the file.
@@ -69,7 +69,7 @@ impl Unfinished {
                 Err(error) if NOT_THERE.contains(&error.kind()) => return Ok(Mark::None),
                 file => file?,
             };
-            if is_in_place(disk, member_dir) {
+            if try_is_in_place(disk, member_dir)? {
                 return Ok(Mark::Native);
             }
             // Whatever a power failure has left of the note, no database is that small.
