@@ -177,7 +177,7 @@ fn a_cpu_profile_names_the_functions_that_ran() {
     }
     assert!(samples > 0 && strings[0].is_empty());
     assert!(
-        strings.iter().any(|name| name.starts_with("etcd::")),
+        strings.iter().any(|name| name.starts_with("etcd_")),
         "{strings:?}"
     );
     assert!(etcdctl(&member, &["endpoint", "health"]).contains("is healthy"));
