@@ -44,7 +44,7 @@ use libtest_mimic::{Arguments, Failed, Trial};
 use world::{Summary, World};
 
 /// Seeds of the smoke set.
-const SMOKE_SEEDS: u64 = 40;
+const SMOKE_SEEDS: u64 = 60;
 /// Seeds of leaders that stop.
 const STOPS_SEEDS: [u64; 4] = [1, 2, 3, 4];
 /// Seeds a planted fault may take to be found. The rarest shows in one of 25.
