@@ -11,7 +11,7 @@ use serde_json::Value;
 use tonic::Request;
 
 use crate::http;
-use crate::member::{Member, free_port};
+use crate::member::{Member, flag_for_alarms, free_port};
 use crate::rpc::{self, DynamicCodec};
 use crate::websocket::Session;
 
@@ -89,7 +89,9 @@ fn every_recorded_answer_in_json() {
 fn replay(recording: &str) {
     let metrics = free_port();
     let flag = format!("--listen-metrics-urls=http://127.0.0.1:{metrics}");
-    let member = Member::start_as_recorded(&[&flag]);
+    let mut flags = vec![flag.as_str()];
+    flags.extend(flag_for_alarms(recording));
+    let member = Member::start_as_recorded(&flags);
     let mut names = Names(vec![
         ("<client>".to_owned(), member.endpoint.clone()),
         ("<peer>".to_owned(), member.peer_endpoint.clone()),

@@ -19,7 +19,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
-use crate::member::Member;
+use crate::member::{Member, flag_for_alarms};
 use crate::rpc::{self, DynamicCodec};
 
 const NOT_COMPARED: [&str; 3] = ["cluster_id", "member_id", "raft_term"];
@@ -74,13 +74,7 @@ fn replay(name: &str) {
         .find_map(|step| step.get("flags")?.as_str())
         .unwrap_or_default();
     let mut flags: Vec<&str> = flags.split_whitespace().collect();
-    // Unlike etcd, a member below its quota disarms NOSPACE alarms, once a second. One without a quota does not.
-    if text
-        .lines()
-        .any(|line| line.contains(r#""ACTIVATE""#) && line.contains("NOSPACE"))
-    {
-        flags.push("--quota-backend-bytes=-1");
-    }
+    flags.extend(flag_for_alarms(&text));
     let member = Member::start_as_recorded(&flags);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

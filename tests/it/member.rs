@@ -218,3 +218,12 @@ pub fn free_port() -> u16 {
     }
     panic!("every port of {PORTS:?} is taken");
 }
+
+/// Unlike etcd, a member below its quota disarms NOSPACE alarms, once a second. One without a quota does not.
+pub const KEEP_NOSPACE: &str = "--quota-backend-bytes=-1";
+
+/// [`KEEP_NOSPACE`], if a recording raises that alarm by hand.
+pub fn flag_for_alarms(recording: &str) -> Option<&'static str> {
+    let raises = |line: &str| line.contains("\"ACTIVATE") && line.contains("NOSPACE");
+    recording.lines().any(raises).then_some(KEEP_NOSPACE)
+}

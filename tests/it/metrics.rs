@@ -15,7 +15,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Code, Request, Status};
 
 use crate::http;
-use crate::member::Member;
+use crate::member::{KEEP_NOSPACE, Member};
 use crate::rpc::{self, DynamicCodec};
 
 const FAMILIES: &str = include_str!("../../crates/platform/src/metrics/testdata/families.txt");
@@ -410,7 +410,7 @@ fn one_of_everything_is_counted_as_etcd_counts_it() {
 
 #[test]
 fn health_and_alarms_show_once_there_are_any() {
-    let (member, _) = start(&[]);
+    let (member, _) = start(&[KEEP_NOSPACE]);
     http::get(&member.endpoint, "/health");
     http::get(&member.endpoint, "/livez");
     let alarm = |action: &str| json!({"action": action, "memberID": 26, "alarm": "NOSPACE"});

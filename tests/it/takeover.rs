@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
-use crate::member::free_port;
+use crate::member::{KEEP_NOSPACE, free_port};
 
 /// Maximum time for a start on a busy machine.
 const START_MAX: Duration = Duration::from_secs(60);
@@ -60,7 +60,7 @@ impl Server {
     }
 
     fn start(binary: &Path, directory: &Path) -> Self {
-        let mut server = Self::spawn(binary, directory, &[]);
+        let mut server = Self::spawn(binary, directory, &[KEEP_NOSPACE]);
         let deadline = Instant::now() + START_MAX;
         while !server.log().contains("serving client traffic") {
             let ended = server.child.try_wait().expect("wait");
