@@ -1,7 +1,7 @@
 //! The cluster overview for the console: the status of all members, and the findings of `etcdctl doctor`.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Mutex;
@@ -18,30 +18,42 @@ use etcd_member::rpc::Diagnose;
 const FRESH: Duration = Duration::from_millis(1500);
 /// How long a member may take to report.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// The resolution of the times at which members and the leader were last seen.
+const OBSERVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Judges the cluster when somebody asks.
 pub(super) fn judge(node: NodeHandle) -> Diagnose {
     let state = Arc::new(Mutex::new(Overview {
         node,
         latest: None,
-        down_since: HashMap::new(),
-        leaderless_since: 0,
+        last_seen: HashMap::new(),
+        leader_last_seen: None,
         behind: HashMap::new(),
     }));
+    tokio::spawn(keep_observing(Arc::downgrade(&state)));
     Box::new(move |may_name_keys| {
         let state = state.clone();
         Box::pin(async move { state.lock().await.get(may_name_keys).await })
     })
 }
 
+/// Outages usually begin while nobody has the console open, so requests alone cannot date them.
+async fn keep_observing(state: Weak<Mutex<Overview>>) {
+    while let Some(overview) = state.upgrade() {
+        overview.lock().await.observe();
+        // Must not keep the node alive while sleeping.
+        drop(overview);
+        tokio::time::sleep(OBSERVE_INTERVAL).await;
+    }
+}
+
 struct Overview {
     node: NodeHandle,
     /// With names of keys, and without.
     latest: Option<(Instant, [OverviewResponse; 2])>,
-    /// Since when members do not answer, in milliseconds since 1970.
-    down_since: HashMap<u64, i64>,
-    /// 0: there is a leader.
-    leaderless_since: i64,
+    /// When each member was last connected, if it has been since this one started.
+    last_seen: HashMap<u64, Instant>,
+    leader_last_seen: Option<Instant>,
     /// By how many entries a member was behind, and when.
     behind: HashMap<u64, (Instant, u64)>,
 }
@@ -49,6 +61,20 @@ struct Overview {
 type Reports = Vec<(Member, Result<MemberReport, String>)>;
 
 impl Overview {
+    /// Reads local state only; sends no requests.
+    fn observe(&mut self) {
+        let now = Instant::now();
+        if self.node.status().leader != 0 {
+            self.leader_last_seen = Some(now);
+        }
+        let (view, peers) = (self.node.view(), self.node.peers());
+        for member in view.membership.members() {
+            if peers.connected_since(MemberId(member.id)).is_some() {
+                self.last_seen.insert(member.id, now);
+            }
+        }
+    }
+
     async fn get(&mut self, may_name_keys: bool) -> OverviewResponse {
         let is_fresh = |(taken, _): &(Instant, _)| taken.elapsed() < FRESH;
         if !self.latest.as_ref().is_some_and(is_fresh) {
@@ -67,9 +93,9 @@ impl Overview {
         let reports = self.node.reports(PATIENCE).await;
         let time = jiff::Timestamp::now().as_millisecond();
         let leader = self.node.status().leader;
-        self.leaderless_since = match (leader, self.leaderless_since) {
-            (0, 0) => time,
-            (0, since) => since,
+        self.observe();
+        let leaderless_since = match leader {
+            0 => unix_milliseconds(self.leader_last_seen, time),
             _ => 0,
         };
         let alarms = self.node.view().alarms.list(AlarmType::None as i32);
@@ -80,7 +106,7 @@ impl Overview {
             header: None,
             time,
             leader: reports.iter().find_map(name).unwrap_or_default(),
-            leaderless_since: self.leaderless_since,
+            leaderless_since,
             may_fail: may_fail(&reports, leader),
             members,
             findings: doctor::judge(&without_errors(&reports), alarms.clone(), None),
@@ -118,10 +144,10 @@ impl Overview {
             };
             let Ok(report) = report else {
                 state.role = "down".to_owned();
-                state.down_since = *self.down_since.entry(id).or_insert(time);
+                state.down_since = unix_milliseconds(self.last_seen.get(&id).copied(), time);
                 return state;
             };
-            self.down_since.remove(&id);
+            self.last_seen.insert(id, Instant::now());
             state.role = match (id == leader, member.is_learner) {
                 (true, _) => "leader",
                 (_, true) => "learner",
@@ -160,6 +186,11 @@ impl Overview {
         }
         self.node.largest_prefix().await.ok()?
     }
+}
+
+/// The wall-clock time of `moment`, given the current one; 0: unknown.
+fn unix_milliseconds(moment: Option<Instant>, now: i64) -> i64 {
+    moment.map_or(0, |moment| now - moment.elapsed().as_millis() as i64)
 }
 
 /// Of each kind, the backup with the newest recovery point.

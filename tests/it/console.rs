@@ -1,6 +1,7 @@
 //! The console in a real browser.
 
 use std::process::Command;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -234,13 +235,65 @@ fn a_member_that_is_lost_is_missed() {
     browser.shows("systemctl status etcd");
     browser.pictures("down");
     members[0].kill();
-    browser.shows("m0 has been unreachable for");
+    browser.shows("m0 is unreachable. The data shown is from its last response");
     let link = format!("a[href=\"http://{}/console/\"]", members[1].endpoint);
     browser.until(&format!("document.querySelector({})", json!(link)));
     browser.picture("lost");
     browser.evaluate(&format!("document.querySelector({}).click()", json!(link)));
     browser.shows("No leader: writes are unavailable");
     browser.picture("leaderless");
+    browser.finish();
+}
+
+/// A script for the age, in seconds, that the first `<time>` within `selector` shows.
+fn age_in(selector: &str) -> String {
+    format!(
+        "(text => parseInt(text) * (/min/.test(text) ? 60 : 1))\
+         (document.querySelector('{selector} time')?.innerText)"
+    )
+}
+
+#[test]
+fn an_outage_is_dated_from_its_start_not_from_the_first_visit() {
+    let binary = std::path::Path::new(env!("CARGO_BIN_EXE_etcd"));
+    let mut members = Member::start_cluster(&[binary; 3], &[]);
+    let Some(mut browser) = Browser::start() else {
+        return;
+    };
+    // Members check their connections once a second.
+    std::thread::sleep(Duration::from_secs(3));
+    members[1].kill();
+    members[2].kill();
+    std::thread::sleep(Duration::from_secs(12));
+    browser.open(&format!("http://{}/console/", members[0].endpoint));
+    browser.shows("No leader: writes are unavailable");
+    for selector in [".members", ".verdict"] {
+        let age = browser.evaluate(&age_in(selector));
+        assert!(
+            age.as_f64().is_some_and(|age| age >= 6.0),
+            "{selector}: {age}"
+        );
+    }
+
+    // A restarted member cannot know when the outage began.
+    members[0].kill();
+    members[0].start_again();
+    browser.shows("not seen since the member serving this page started");
+    browser.until("!document.querySelector('.verdict time')");
+    browser.finish();
+}
+
+#[test]
+fn ages_advance_and_do_not_depend_on_the_clock_of_the_browser() {
+    let member = Member::start(&[]);
+    let Some(mut browser) = Browser::start() else {
+        return;
+    };
+    put(&member, b"k", b"1");
+    browser.open(&format!("http://{}/console/#keys/k", member.endpoint));
+    browser.shows("at revision 2");
+    browser.evaluate("const realNow = Date.now; Date.now = () => realNow() - 3600000");
+    browser.until(&format!("{} >= 5", age_in(".facts")));
     browser.finish();
 }
 
@@ -306,7 +359,7 @@ fn a_restart_does_not_forget_when_keys_were_changed() {
     };
     assert!(times(&member).iter().all(Option::is_some));
     assert!(member.terminate().success());
-    std::thread::sleep(std::time::Duration::from_secs(1));
+    std::thread::sleep(Duration::from_secs(1));
     let stopped = std::time::SystemTime::now();
     member.restart();
     let stopped = stopped

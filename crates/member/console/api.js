@@ -12,6 +12,11 @@ export class Problem extends Error {
 
 const PATIENCE = 15000, PAUSE = 2000;       // How long to wait for an answer, and before the next attempt, in ms.
 let token = null, here = {};                // The token stays in this module: never in a URL, a cookie or the browser's storage.
+let clockOffset = 0;                        // How far the server's clock is ahead of the browser's, in ms.
+const OFFSET_NOISE = 3000;                  // The server caches overviews, so smaller differences mean nothing.
+
+/** The current time on the server's clock, which all times in its answers refer to. */
+export const serverTime = () => Date.now() + clockOffset;
 
 const send = (path, question, signal) => fetch(`/v3/${path}`, {
     method: 'POST', body: JSON.stringify(question), headers: token ? { authorization: token } : {}, signal });
@@ -57,9 +62,11 @@ export const logout = async () => { token = null; };
  *          caughtUpIn: seconds, null if it falls behind further, size, quota, fsync: ms that 99 % stay below,
  *          alarm: nospace | corrupt | null }],
  *      findings: [{ severity: critical | warning | notice, code, subject, problem, fix, prefix }] }
+ *  noLeaderSince and downSince are null if the outage began before the serving member started.
  *  Findings are those of `etcdctl doctor`, worst first; prefix: what fills the database, where that is the problem. */
 export async function overview() {
     const now = await ask('inspection/overview');
+    if (Math.abs(number(now.time) - serverTime()) > OFFSET_NOISE) clockOffset = number(now.time) - Date.now();
     return {
         time: time(now.time), leader: now.leader || null, noLeaderSince: time(now.leaderless_since),
         revision: number(now.header.revision), mayFail: now.may_fail || 0,

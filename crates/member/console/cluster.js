@@ -13,7 +13,8 @@ export function verdict({ leader, noLeaderSince, members, mayFail, findings }) {
     const more = outlook(members, mayFail);
     if (!leader) {
         return { level: 'critical', short: 'No leader', text: 'No leader: writes are unavailable',
-            more: html`The cluster has lost its leader${down && ` and ${down}`}, <${Ago} time=${noLeaderSince} />. No data is lost.` };
+            more: html`The cluster has lost its leader${down && ` and ${down}`}${
+                noLeaderSince && html`, <${Ago} time=${noLeaderSince} />`}. No data is lost.` };
     }
     if (members.some(member => member.alarm === 'nospace')) {
         return { level: 'critical', short: 'Quota exceeded', text: 'Database quota exceeded: writes are rejected', more: 'Reads and deletes still work.' };
@@ -88,7 +89,10 @@ const Finding = ({ findings, members, findings: [{ severity, fix, prefix }] }) =
 
 function Member({ name, url, role, downSince, version, behind, caughtUpIn, size, quota, fsync, alarm }) {
     const head = html`<th scope="row">${name}<small>${url.replace(/^.*:\/\//, '')}</small></th>`, share = quota ? size / quota : 0;
-    if (role === 'down') return html`<tr>${head}<td colspan="5"><${Icon} of="critical" />unreachable, last seen <${Ago} time=${downSince} /></td></tr>`;
+    if (role === 'down') {
+        const seen = downSince ? html`last seen <${Ago} time=${downSince} />` : 'not seen since the member serving this page started';
+        return html`<tr>${head}<td colspan="5"><${Icon} of="critical" />unreachable, ${seen}</td></tr>`;
+    }
     if (!version) return html`<tr>${head}<td data-label="Role">${role}</td><td colspan="4" class="quiet">details are not available from this member’s etcd version</td></tr>`;
     return html`<tr>${head}
         <td data-label="Role">${role}</td>

@@ -83,7 +83,7 @@ function Key({ name }) {
             ${said && html`<p class="said" role="status"><${Icon} of="ok" />${said}</p>`}
             <div class="value">
                 <${Value} value=${at ? versions[at].value : key.value} before=${versions[at + 1]} mode=${mode} view=${view}
-                    fresh=${!at && Date.now() - key.changed < 2000}>
+                    fresh=${!at && api.serverTime() - key.changed < 2000}>
                     ${plain => !key.writable ? html`<span class="quiet">You have read-only access to this key.</span>`
                         : key.value.startsWith('k8s\0') ? html`<span class="quiet">Use kubectl to edit this object.</span>`
                         : plain === null ? html`<span class="quiet">Binary value: use etcdctl to edit it.</span>`

@@ -17,15 +17,15 @@ const place = () => {
 
 function Console() {
     const [{ page, argument }, go] = useState(place), [session, setSession] = useState({});
-    const [login, needLogin] = useState(false), [lost, setLost] = useState(null);        // since when the server does not answer
+    const [login, needLogin] = useState(false), [lost, setLost] = useState(false);       // lost: the server does not answer
     const overview = useAnswer(api.overview, [], 2000), state = overview.data && verdict(overview.data);
     useEffect(() => {
         api.session().then(setSession);
         addEventListener('hashchange', () => go(place()));
-        addEventListener('answered', () => setLost(null));
+        addEventListener('answered', () => setLost(false));
         addEventListener('problem', ({ detail }) => {
             if (detail.code === 'login') needLogin(true);
-            if (detail.code === 'unreachable') setLost(since => since || Date.now());
+            if (detail.code === 'unreachable') setLost(true);
         });
         addEventListener('keydown', event => {
             if (event.key !== '/' || event.ctrlKey || event.metaKey || /INPUT|TEXTAREA|SELECT/.test(event.target.tagName)) return;
@@ -52,15 +52,15 @@ function Console() {
             <span class="who">${session.user && `${session.user} on `}${session.member}
                 ${session.user && html` <button class="plain" onClick=${() => api.logout().then(() => location.reload())}>Log out</button>`}</span>
         </header>
-        ${stale && html`<${Lost} since=${lost} member=${session.member} overview=${overview.data} />`}
+        ${stale && html`<${Lost} member=${session.member} overview=${overview.data} />`}
         <main inert=${login} tabindex="-1" class="${page} ${stale && 'stale'}">
             <${Page} key=${page} argument=${argument} overview=${overview} session=${session} /></main>
         ${login && html`<div class="veil"><${Login} again member=${session.member} enter=${enter} /></div>`}`;
 }
 
-const Lost = ({ since, member, overview: { time, members } }) => html`<div class="banner" role="alert"><${Icon} of="critical" />
-    <p><b>${member} has been unreachable for ${Math.round((Date.now() - since) / 1000)} s.</b> The data shown is from <${Ago} time=${time} />.
-        Retrying every 2 s. Or switch to another member: ${members.filter(({ name, role }) => name !== member && role !== 'down').map(({ name, url }) => html`
+const Lost = ({ member, overview: { time, members } }) => html`<div class="banner"><${Icon} of="critical" />
+    <p><b role="alert">${member} is unreachable.</b> The data shown is from its last response, <${Ago} time=${time} />.
+        ${' '}Retrying every 2 s. Or switch to another member: ${members.filter(({ name, role }) => name !== member && role !== 'down').map(({ name, url }) => html`
             <a href="${url}/console/${location.hash}">${name}</a> `)}</p></div>`;
 
 /** Also lies over the page when a login has run out, so that nothing typed is lost. */

@@ -1,5 +1,6 @@
 // What the pages share: asking the server, words for numbers and times, and small parts.
 import { html, useEffect, useReducer, useState } from './lib/htm-preact.js';
+import { serverTime } from './api.js';
 
 /** Asks the server, again every `every` ms if given, and after a login. Keeps the last data when it fails.
  *  → { data, error, again() } */
@@ -55,8 +56,11 @@ export const span = seconds => {
 };
 /** How long ago, with the exact time on pointing at it. */
 export function Ago({ time }) {
+    const [, tick] = useReducer(n => n + 1, 0);
+    useEffect(() => { const timer = setInterval(tick, 1000); return () => clearInterval(timer); }, []);
     if (!time) return html`<span title="Revisions have no timestamps; the server records approximate times for the last day.">earlier</span>`;
-    const date = new Date(time), exact = date.toLocaleString('en-GB', { dateStyle: 'long', timeStyle: 'long' }), seconds = (Date.now() - time) / 1000;
+    const date = new Date(time), exact = date.toLocaleString('en-GB', { dateStyle: 'long', timeStyle: 'long' });
+    const seconds = (serverTime() - time) / 1000;
     return html`<time dateTime=${date.toISOString()} title=${exact}>${seconds < 2 ? 'just now' : `${span(seconds)} ago`}</time>`;
 }
 
