@@ -139,6 +139,18 @@ mod tests {
     }
 
     #[test]
+    fn lost_quorum_is_the_first_finding() {
+        let mut leaderless = report(1, 1);
+        leaderless.status.as_mut().unwrap().leader = 0;
+        let down = |id| (member(id), Err("connection refused".to_owned()));
+        let reports = [(member(1), Ok(leaderless)), down(2), down(3)];
+        assert_eq!(
+            codes(&judge(&reports, Vec::new(), None)),
+            ["quorum-lost", "no-leader", "member-down", "member-down"]
+        );
+    }
+
+    #[test]
     fn members_are_judged_as_doctor_judges_them() {
         let mut reports: Vec<_> = (1..=3).map(|id| (member(id), Ok(report(id, 1)))).collect();
         assert_eq!(judge(&reports, Vec::new(), None), []);

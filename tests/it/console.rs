@@ -274,6 +274,9 @@ fn an_outage_is_dated_from_its_start_not_from_the_first_visit() {
             "{selector}: {age}"
         );
     }
+    browser.until(
+        "document.querySelector('.findings li').innerText.includes('only 1 of 3 voting members')",
+    );
 
     // A restarted member cannot know when the outage began.
     members[0].kill();
