@@ -68,7 +68,15 @@ fn a_visitor_finds_reads_and_changes_keys() {
     // Whoever types the address is led to the console.
     browser.open(&format!("http://{}/", member.endpoint));
     browser.shows("The cluster has a single member and no fault tolerance.");
-    browser.until("document.title.endsWith('Cluster – etcd default')");
+    let listed = etcdctl(&member, &["member", "list", "-w", "json"]);
+    let listed: serde_json::Value = serde_json::from_str(&listed).expect("JSON");
+    let cluster = listed["header"]["cluster_id"].as_u64().expect("cluster ID");
+    browser.until(&format!(
+        "document.title.endsWith('Cluster – default – etcd cluster {cluster:x}')"
+    ));
+    browser.until(&format!(
+        "document.querySelector('header').innerText.includes('cluster {cluster:x}, member default')"
+    ));
     browser.pictures("cluster");
 
     browser.click("Keys");

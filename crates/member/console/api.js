@@ -57,7 +57,8 @@ export const logout = async () => { token = null; };
 
 // Cluster
 
-/** → { time, leader: name or null, noLeaderSince, revision, mayFail: how many more members may fail without an outage,
+/** → { clusterId: hexadecimal, as etcdctl prints it, time,
+ *      leader: name or null, noLeaderSince, revision, mayFail: how many more members may fail without an outage,
  *      members: [{ name, url, role: leader | follower | learner | down, downSince, version, behind: entries,
  *          caughtUpIn: seconds, null if it falls behind further, size, quota, fsync: ms that 99 % stay below,
  *          alarm: nospace | corrupt | null }],
@@ -68,6 +69,7 @@ export async function overview() {
     const now = await ask('inspection/overview');
     if (Math.abs(number(now.time) - serverTime()) > OFFSET_NOISE) clockOffset = number(now.time) - Date.now();
     return {
+        clusterId: BigInt(now.header.cluster_id || 0).toString(16),
         time: time(now.time), leader: now.leader || null, noLeaderSince: time(now.leaderless_since),
         revision: number(now.header.revision), mayFail: now.may_fail || 0,
         members: (now.members || []).map(({ name, url = '', role, version, alarm, ...member }) => ({

@@ -19,6 +19,7 @@ function Console() {
     const [{ page, argument }, go] = useState(place), [session, setSession] = useState({});
     const [login, needLogin] = useState(false), [lost, setLost] = useState(false);       // lost: the server does not answer
     const overview = useAnswer(api.overview, [], 2000), state = overview.data && verdict(overview.data);
+    const clusterId = overview.data?.clusterId;
     useEffect(() => {
         api.session().then(setSession);
         addEventListener('hashchange', () => go(place()));
@@ -36,7 +37,8 @@ function Console() {
     }, []);
     useEffect(() => {
         const mark = lost ? '✕ ' : state && state.level !== 'ok' ? '▲ ' : '';
-        document.title = `${mark}${PAGES[page][0]} – etcd ${session.member || ''}`;
+        const parts = [PAGES[page][0], session.member, clusterId ? `etcd cluster ${clusterId}` : 'etcd'];
+        document.title = mark + parts.filter(Boolean).join(' – ');
     });
     const enter = now => { setSession(now); needLogin(false); dispatchEvent(new Event('again')); };
     if (login && !overview.data) return html`<${Login} member=${session.member} enter=${enter} />`;
@@ -46,10 +48,12 @@ function Console() {
     return html`
         <header inert=${login}>
             <a class="skip" href="#content" onClick=${skip}>Skip to content</a>
+            <span class="where"><b>etcd</b>${clusterId && html` cluster <span class="name">${clusterId}</span>`}${
+                session.member && html`, member <b>${session.member}</b>`}</span>
             <nav aria-label="Pages">${Object.entries(PAGES).map(([id, [name]]) => html`
                 <a href="#${id}" aria-current=${id === page ? 'page' : null}>${name}</a>`)}</nav>
             ${state && !lost && html`<a class="state" href="#cluster" title=${state.text}><${Icon} of=${state.level} />${state.short}</a>`}
-            <span class="who">${session.user && `${session.user} on `}${session.member}
+            <span class="who">${session.user}
                 ${session.user && html` <button class="plain" onClick=${() => api.logout().then(() => location.reload())}>Log out</button>`}</span>
         </header>
         ${stale && html`<${Lost} member=${session.member} overview=${overview.data} />`}
