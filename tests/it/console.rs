@@ -26,6 +26,20 @@ fn etcdctl(member: &Member, arguments: &[&str]) -> String {
 
 const MARKUP: &str = "/config/shop/<img src=x onerror=document.title='bad'>";
 
+/// A function from the text of a button to its computed style.
+const STYLE_OF_BUTTON: &str = "(text => getComputedStyle(
+    [...document.querySelectorAll('button')].find(it => it.innerText.trim() === text)))";
+
+/// A function from a computed style to its WCAG contrast ratio.
+const CONTRAST: &str = "(({ color, backgroundColor }) => {
+    const linear = c => c <= .04045 ? c / 12.92 : ((c + .055) / 1.055) ** 2.4;
+    const [one, other] = [color, backgroundColor].map(rgb => {
+        const [r, g, b] = rgb.match(/[0-9]+/g).map(c => linear(c / 255));
+        return .2126 * r + .7152 * g + .0722 * b + .05;
+    });
+    return Math.max(one / other, other / one);
+})";
+
 /// Puts a key. There are too many for a process each.
 fn put(member: &Member, key: &[u8], value: &[u8]) {
     let (key, value) = (STANDARD.encode(key), STANDARD.encode(value));
@@ -137,8 +151,21 @@ fn a_visitor_finds_reads_and_changes_keys() {
     browser.until("document.querySelector('pre')?.innerText === '1'");
     etcdctl(&member, &["put", "/service/orders/status", "2"]);
     browser.until("document.querySelector('pre')?.innerText === '2'");
+    for scheme in ["dark", "light"] {
+        browser.looks(1280, 900, scheme);
+        browser.until(&format!(
+            "{STYLE_OF_BUTTON}('Delete').color !== {STYLE_OF_BUTTON}('Edit').color"
+        ));
+        browser.until(&format!("{CONTRAST}({STYLE_OF_BUTTON}('Delete')) >= 4.5"));
+    }
     browser.click("Delete");
     browser.shows("Delete this key?");
+    browser.until("document.activeElement.innerText === 'Cancel'");
+    for scheme in ["dark", "light"] {
+        browser.looks(1280, 900, scheme);
+        browser.until(&format!("{STYLE_OF_BUTTON}('Delete').backgroundColor !== {STYLE_OF_BUTTON}('Cancel').backgroundColor"));
+        browser.until(&format!("{CONTRAST}({STYLE_OF_BUTTON}('Delete')) >= 4.5"));
+    }
     browser.evaluate("document.querySelector('button.danger').click()");
     browser.shows("You deleted this key.");
     assert_eq!(etcdctl(&member, &["get", "/service/orders/status"]), "");

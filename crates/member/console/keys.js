@@ -122,10 +122,12 @@ const Kubernetes = ({ kind, version, name, namespace }) => html`<dl><dt>Kind</dt
     <p class="quiet">The remaining fields use the Kubernetes storage format. To view them:</p>
     <p><${Copy} text=${`kubectl get ${kind.toLowerCase()} ${name}${namespace ? ` -n ${namespace}` : ''} -o yaml`} /></p>`;
 
-/** A button that asks once more, in its own place. */
+/** A destructive action, which asks for confirmation in place. Cancel gets the focus, so that pressing Enter twice is harmless. */
 function Sure({ label, question, act }) {
-    const [asked, ask] = useState(false);
-    return asked ? html`<span role="alert">${question} <button class="danger" ref=${button => button?.focus()} onClick=${act}>${label}</button>${' '}
-            <button onClick=${() => ask(false)}>Cancel</button></span>`
-        : html`<button onClick=${() => ask(true)}>${label}</button>`;
+    const [asked, ask] = useState(null), focused = useRef();
+    useEffect(() => { if (asked !== null) focused.current.focus(); }, [asked]);
+    const content = html`<${Icon} of="trash" />${label}`;
+    return asked ? html`<span class="sure" role="alert">${question} <button class="danger main" onClick=${act}>${content}</button>${' '}
+            <button ref=${focused} onClick=${() => ask(false)}>Cancel</button></span>`
+        : html`<button class="sure danger" ref=${focused} onClick=${() => ask(true)}>${content}</button>`;
 }

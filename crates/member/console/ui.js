@@ -38,7 +38,8 @@ export const Failure = ({ problem, again }) => html`<div class="failure" role="a
 
 const SHAPES = { ok: 'M2.5 8.5l3.5 3.5 7.5-8', no: 'M4 4l8 8M12 4l-8 8', warning: 'M8 1.8L15 14H1zM8 6v4M8 11.6v1',
     critical: 'M5 1.5h6L14.5 5v6L11 14.5H5L1.5 11V5zM5.5 5.5l5 5M10.5 5.5l-5 5',
-    notice: 'M8 1.5a6.5 6.5 0 100 13 6.5 6.5 0 000-13zM8 7v4.5M8 4.2v1' };
+    notice: 'M8 1.5a6.5 6.5 0 100 13 6.5 6.5 0 000-13zM8 7v4.5M8 4.2v1',
+    trash: 'M2.5 4h11M6 4V2h4v2M4 4l.6 10h6.8L12 4M6.7 7v4M9.3 7v4' };
 /** A different shape for each severity, so that colour only underlines it. */
 export const Icon = ({ of }) => html`<svg class="icon ${of}" viewBox="0 0 16 16" aria-hidden="true"><path d=${SHAPES[of]} /></svg>`;
 
