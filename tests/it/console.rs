@@ -170,6 +170,26 @@ fn a_visitor_finds_reads_and_changes_keys() {
     browser.shows("You deleted this key.");
     assert_eq!(etcdctl(&member, &["get", "/service/orders/status"]), "");
 
+    // A new key starts with the prefix of the open one, and never overwrites another.
+    browser.click("New key");
+    browser.until("document.querySelector('[name=key]')?.value === '/service/orders/'");
+    browser.fill("[name=key]", "/config/billing/currency");
+    browser.fill("textarea", "CHF");
+    browser.click("Create key");
+    browser.shows("already exists and was not changed");
+    browser.picture("new-key");
+    browser.fill("[name=key]", "/new/currency");
+    browser.click("Create key");
+    browser.until("document.querySelector('pre')?.innerText === 'CHF'");
+    browser
+        .until("document.querySelector('[aria-selected=true] .name')?.title === '/new/currency'");
+    for (key, value) in [
+        ("/config/billing/currency", "EUR\n"),
+        ("/new/currency", "CHF\n"),
+    ] {
+        assert_eq!(etcdctl(&member, &["get", "--print-value-only", key]), value);
+    }
+
     browser.click("Space");
     browser.shows("is under /registry/events/ci/");
     browser.shows("Largest keys");

@@ -2,24 +2,36 @@
 import { html, useEffect, useRef, useState } from './lib/htm-preact.js';
 import * as api from './api.js';
 import { Ago, Choice, Copy, Failure, Icon, bytes, count, short, show, shown, span, text, toBytes, toKey, useAnswer } from './ui.js';
-import { Editor } from './editor.js';
-import { Tree } from './tree.js';
+import { Editor, NewKey } from './editor.js';
+import { Tree, reveal } from './tree.js';
 import { Difference, asHex, asJson, asObject } from './values.js';
 
 export function Keys({ argument: key }) {
-    const [words, search] = useState('');
+    const [words, search] = useState(''), [creating, create] = useState(false);
+    useEffect(() => create(false), [key]);
+    const created = name => {
+        create(false);
+        search('');
+        reveal(name);
+        location.hash = toKey(name);
+        dispatchEvent(new Event('again'));
+    };
+    const cancel = () => { create(false); setTimeout(() => document.querySelector('.find button')?.focus()); };
+    const prefix = text(key.slice(0, key.lastIndexOf('/') + 1)) ?? '';
     const press = event => {
         if (event.key === 'Escape') search('');
         if (event.key !== 'ArrowDown') return;
         event.preventDefault();
         document.querySelector('.results a, .tree [tabindex="0"]')?.focus();
     };
-    return html`<div class="finder ${key && 'aside'}">
-            <input id="search" type="search" placeholder="Search keys" aria-label="Search all key names" spellcheck="false"
+    return html`<div class="finder ${key || creating ? 'aside' : ''}">
+            <div class="find"><input id="search" type="search" placeholder="Search keys" aria-label="Search all key names" spellcheck="false"
                 value=${words} onInput=${event => search(event.target.value)} onKeyDown=${press} />
+                <button onClick=${() => create(true)}>New key</button></div>
             ${words.length > 1 ? html`<${Results} key=${words} words=${words} selected=${key} />` : html`<${Tree} selected=${key} />`}
         </div>
-        ${key ? html`<${Key} key=${key} name=${key} />` : html`<div class="none keyboard"><p>Select a key to see its value and history.</p>
+        ${creating ? html`<${NewKey} start=${prefix || words} created=${created} cancel=${cancel} />`
+            : key ? html`<${Key} key=${key} name=${key} />` : html`<div class="none keyboard"><p>Select a key to see its value and history.</p>
             <dl><dt><kbd>/</kbd></dt><dd>search</dd><dt><kbd>↑</kbd> <kbd>↓</kbd></dt><dd>move</dd>
                 <dt><kbd>→</kbd> <kbd>←</kbd></dt><dd>expand and collapse</dd><dt><kbd>Enter</kbd></dt><dd>open</dd></dl></div>`}`;
 }

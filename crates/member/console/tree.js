@@ -7,6 +7,11 @@ const levels = {}, unfolded = new Set();    // What was loaded and open stays so
 /** A key may end with a slash, and so be named like the level around it. */
 const name = ({ key, folder }) => `${folder ? 'level' : 'key'} ${key}`;
 
+/** Unfolds the levels above a key; the next refresh loads them. */
+export function reveal(key) {
+    for (let i = 1; (i = key.indexOf('/', i) + 1);) unfolded.add(key.slice(0, i));
+}
+
 export function Tree({ selected }) {
     const [, draw] = useState(0), [at, move] = useState(null), tree = useRef();
     const load = async (prefix, next) => {
@@ -17,7 +22,7 @@ export function Tree({ selected }) {
         draw(n => n + 1);
     };
     const refresh = async () => {           // Also opens the way to the key in the address.
-        for (let i = 1; selected && (i = selected.indexOf('/', i) + 1);) unfolded.add(selected.slice(0, i));
+        reveal(selected);
         await Promise.all(['', ...unfolded].map(prefix => load(prefix)));
         setTimeout(() => tree.current?.querySelector('[aria-selected=true]')?.scrollIntoView({ block: 'nearest' }));
     };
@@ -50,7 +55,7 @@ export function Tree({ selected }) {
     const press = event => { if (keys[event.key] && !event.ctrlKey && !event.altKey) { event.preventDefault(); keys[event.key](); } };
 
     if (levels['']?.rows.length === 0 && !levels[''].problem) {
-        return html`<div class="none"><p>No keys yet. To create one:</p><p><${Copy} text="etcdctl put greeting hello" /></p></div>`;
+        return html`<div class="none"><p>No keys yet. Choose “New key”, or run:</p><p><${Copy} text="etcdctl put greeting hello" /></p></div>`;
     }
     return html`<p class="heads" aria-hidden="true"><span>Name</span><span>Keys</span><span>Size</span></p>
         <div class="tree" role="tree" aria-label="Keys" ref=${tree} onKeyDown=${press}>${rows.map(row => html`
