@@ -1,15 +1,19 @@
 //! The console in a real browser.
 
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use etcd_platform::tls::{Client, ClientOptions};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use serde_json::json;
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::browser::Browser;
 use crate::http;
-use crate::member::Member;
+use crate::member::{Member, free_port};
 
 /// Runs etcdctl; returns its output.
 fn etcdctl(member: &Member, arguments: &[&str]) -> String {
@@ -253,6 +257,7 @@ fn a_visitor_sees_what_the_user_may_see() {
         browser.click(page);
         browser.shows("Permission denied for user billing.");
     }
+    browser.shows("billing (password)");
     // Reloading forgets the token.
     browser.click("Log out");
     browser.shows("Log in to etcd on default");
@@ -274,9 +279,100 @@ fn a_visitor_sees_what_the_user_may_see() {
     browser.finish();
 }
 
+/// Writes the certificates of an authority, a server and the user `alice`.
+fn write_certificates(directory: &Path) {
+    let write =
+        |name: &str, text: String| std::fs::write(directory.join(name), text).expect("file");
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let key = KeyPair::generate().expect("key");
+    write(
+        "ca.crt",
+        params.self_signed(&key).expect("certificate").pem(),
+    );
+    let authority = Issuer::new(params, key);
+    for name in ["server", "alice"] {
+        let mut params = CertificateParams::new(vec!["localhost".to_owned()]).expect("name");
+        params.distinguished_name.push(DnType::CommonName, name);
+        let key = KeyPair::generate().expect("key");
+        let certificate = params.signed_by(&key, &authority).expect("certificate");
+        write(&format!("{name}.crt"), certificate.pem());
+        write(&format!("{name}.key"), key.serialize_pem());
+    }
+}
+
+/// Forwards connections to `port` over TLS. Headless Chromium selects a client certificate only by a system-wide policy.
+async fn tunnel(listener: TcpListener, client: std::sync::Arc<Client>, port: u16) {
+    while let Ok((mut browser, _)) = listener.accept().await {
+        let stream = TcpStream::connect(("127.0.0.1", port))
+            .await
+            .expect("connect");
+        let Ok(mut server) = client.connect("localhost", stream, "http/1.1").await else {
+            panic!("the TLS handshake failed");
+        };
+        tokio::spawn(async move { tokio::io::copy_bidirectional(&mut browser, &mut server).await });
+    }
+}
+
+#[test]
+fn a_user_with_a_certificate_can_switch_users_but_not_log_out() {
+    let directory = tempfile::tempdir().expect("directory");
+    write_certificates(directory.path());
+    let file = |name: &str| directory.path().join(name);
+    let (plain, secure) = (free_port(), free_port());
+    let flags = [
+        format!("--listen-client-urls=http://127.0.0.1:{plain},https://127.0.0.1:{secure}"),
+        format!("--cert-file={}", file("server.crt").display()),
+        format!("--key-file={}", file("server.key").display()),
+        format!("--trusted-ca-file={}", file("ca.crt").display()),
+        "--client-cert-auth=true".to_owned(),
+    ];
+    let mut member = Member::start(&flags.each_ref().map(String::as_str));
+    member.endpoint = format!("127.0.0.1:{plain}");
+    for command in [
+        "user add root:secret",
+        "user grant-role root root",
+        "user add alice --no-password",
+        "auth enable",
+    ] {
+        etcdctl(&member, &command.split(' ').collect::<Vec<_>>());
+    }
+    let Some(mut browser) = Browser::start() else {
+        return;
+    };
+    let client = Client::load(ClientOptions {
+        trusted_ca_file: Some(file("ca.crt")),
+        certificate: Some((file("alice.crt"), file("alice.key"))),
+        ..ClientOptions::default()
+    });
+    let runtime = tokio::runtime::Runtime::new().expect("runtime");
+    let listener = runtime
+        .block_on(TcpListener::bind("127.0.0.1:0"))
+        .expect("port");
+    let address = listener.local_addr().expect("address");
+    runtime.spawn(tunnel(listener, client.expect("client"), secure));
+
+    browser.open(&format!("http://{address}/console/#users"));
+    browser.shows("alice (client certificate)");
+    browser.until("!document.body.innerText.includes('Log out')");
+    browser.pictures("certificate");
+    browser.click("Switch user");
+    browser.click("Cancel");
+    browser.until("!document.querySelector('.login')");
+    browser.click("Switch user");
+    browser.fill("[name=name]", "root");
+    browser.fill("[name=password]", "secret");
+    browser.click("Log in");
+    browser.shows("root (password)");
+    browser.shows("Check permissions");
+    browser.click("Log out");
+    browser.shows("alice (client certificate)");
+    browser.finish();
+}
+
 #[test]
 fn a_member_that_is_lost_is_missed() {
-    let binary = std::path::Path::new(env!("CARGO_BIN_EXE_etcd"));
+    let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
     let mut members = Member::start_cluster(&[binary; 3], &[]);
     let Some(mut browser) = Browser::start() else {
         return;
@@ -310,7 +406,7 @@ fn age_in(selector: &str) -> String {
 
 #[test]
 fn an_outage_is_dated_from_its_start_not_from_the_first_visit() {
-    let binary = std::path::Path::new(env!("CARGO_BIN_EXE_etcd"));
+    let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
     let mut members = Member::start_cluster(&[binary; 3], &[]);
     let Some(mut browser) = Browser::start() else {
         return;

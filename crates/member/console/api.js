@@ -42,10 +42,11 @@ async function ask(path, question = {}) {
 const number = value => Number(value || 0), time = value => number(value) || null, bytes = value => atob(value || '');
 const usage = (of = {}) => ({ keys: number(of.keys), size: number(of.live_bytes), history: number(of.history_bytes), changes: number(of.changes) });
 
-/** → { authentication: is it on, user: name or null, member: name of the one that serves this page }. Needs no login. */
+/** → { authentication: is it on, user: name or null, byCertificate: is the user that of the client certificate,
+ *      member: name of the one that serves this page }. Needs no login. */
 export async function session() {
     const { is_authentication_enabled, user, member } = await ask('inspection/session');
-    return here = { authentication: !!is_authentication_enabled, user: user || null, member };
+    return here = { authentication: !!is_authentication_enabled, user: user || null, byCertificate: !!user && !token, member };
 }
 /** → as session() */
 export async function login(name, password) {

@@ -18,6 +18,7 @@ const place = () => {
 function Console() {
     const [{ page, argument }, go] = useState(place), [session, setSession] = useState({});
     const [login, needLogin] = useState(false), [lost, setLost] = useState(false);       // lost: the server does not answer
+    const [switching, setSwitching] = useState(false), [switches, setSwitches] = useState(0);
     const overview = useAnswer(api.overview, [], 2000), state = overview.data && verdict(overview.data);
     const clusterId = overview.data?.clusterId;
     useEffect(() => {
@@ -41,34 +42,42 @@ function Console() {
         document.title = mark + parts.filter(Boolean).join(' – ');
     });
     const enter = now => { setSession(now); needLogin(false); dispatchEvent(new Event('again')); };
+    // Remounts the page, which would otherwise keep data that only the previous user may read.
+    const switchTo = now => { setSwitching(false); setSwitches(switches + 1); enter(now); };
     if (login && !overview.data) return html`<${Login} member=${session.member} enter=${enter} />`;
 
-    const [, Page] = PAGES[page], stale = lost && overview.data;
+    const [, Page] = PAGES[page], stale = lost && overview.data, covered = login || switching;
     const skip = event => { event.preventDefault(); document.querySelector('main').focus(); };
     return html`
-        <header inert=${login}>
+        <header inert=${covered}>
             <a class="skip" href="#content" onClick=${skip}>Skip to content</a>
             <span class="where"><b>etcd</b>${clusterId && html` cluster <span class="name">${clusterId}</span>`}${
                 session.member && html`, member <b>${session.member}</b>`}</span>
             <nav aria-label="Pages">${Object.entries(PAGES).map(([id, [name]]) => html`
                 <a href="#${id}" aria-current=${id === page ? 'page' : null}>${name}</a>`)}</nav>
             ${state && !lost && html`<a class="state" href="#cluster" title=${state.text}><${Icon} of=${state.level} />${state.short}</a>`}
-            <span class="who">${session.user}
-                ${session.user && html` <button class="plain" onClick=${() => api.logout().then(() => location.reload())}>Log out</button>`}</span>
+            ${session.user && html`<${Who} ...${session} switchUser=${() => setSwitching(true)} />`}
         </header>
         ${stale && html`<${Lost} member=${session.member} overview=${overview.data} />`}
-        <main inert=${login} tabindex="-1" class="${page} ${stale && 'stale'}">
-            <${Page} key=${page} argument=${argument} overview=${overview} session=${session} /></main>
-        ${login && html`<div class="veil"><${Login} again member=${session.member} enter=${enter} /></div>`}`;
+        <main inert=${covered} tabindex="-1" class="${page} ${stale && 'stale'}">
+            <${Page} key="${page} ${switches}" argument=${argument} overview=${overview} session=${session} /></main>
+        ${login && html`<div class="veil"><${Login} again member=${session.member} enter=${enter} /></div>`}
+        ${switching && !login && html`<div class="veil">
+            <${Login} member=${session.member} enter=${switchTo} cancel=${() => setSwitching(false)} /></div>`}`;
 }
+
+/** A page cannot stop the browser from sending its certificate, so there is no logout then; but a token takes precedence over it. */
+const Who = ({ user, byCertificate, switchUser }) => html`<span class="who"><b>${user}</b> ${byCertificate
+    ? html`(client certificate) <button class="plain" onClick=${switchUser}>Switch user</button>`
+    : html`(password) <button class="plain" onClick=${() => api.logout().then(() => location.reload())}>Log out</button>`}</span>`;
 
 const Lost = ({ member, overview: { time, members } }) => html`<div class="banner"><${Icon} of="critical" />
     <p><b role="alert">${member} is unreachable.</b> The data shown is from its last response, <${Ago} time=${time} />.
         ${' '}Retrying every 2 s. Or switch to another member: ${members.filter(({ name, role }) => name !== member && role !== 'down').map(({ name, url }) => html`
             <a href="${url}/console/${location.hash}">${name}</a> `)}</p></div>`;
 
-/** Also lies over the page when a login has run out, so that nothing typed is lost. */
-function Login({ again, member, enter }) {
+/** Also lies over the page when a login has run out, so that nothing typed is lost. cancel: given if logging in is optional. */
+function Login({ again, member, enter, cancel }) {
     const [problem, set] = useState(null), [busy, setBusy] = useState(false);
     useEffect(() => document.querySelector('.login input').focus(), []);
     const submit = event => {
@@ -77,14 +86,17 @@ function Login({ again, member, enter }) {
         setBusy(true);
         api.login(name.value, password.value).then(enter, error => { set(error); setBusy(false); password.select(); });
     };
-    return html`<form class="login" onSubmit=${submit} role=${again && 'dialog'} aria-modal=${again} aria-labelledby="login">
+    const dialog = (again || cancel) && { role: 'dialog', 'aria-modal': true };
+    return html`<form class="login" onSubmit=${submit} onKeyDown=${event => event.key === 'Escape' && cancel?.()}
+        ...${dialog} aria-labelledby="login">
         <h1 id="login">${again ? 'Your session has expired' : `Log in to etcd on ${member || 'this member'}`}</h1>
         <p>${again ? 'Log in again to continue. Unsaved input is preserved.' : 'Use the same user name and password as with etcdctl.'}</p>
         <label>User name<input name="name" autocomplete="username" required /></label>
         <label>Password<input name="password" type="password" autocomplete="current-password" required /></label>
         ${problem && html`<${Failure} problem=${problem} />`}
         <button class="main" disabled=${busy}>${busy ? 'Logging in …' : 'Log in'}</button>
-        <p class="quiet">No password is required if the browser has a client certificate.</p>
+        ${cancel ? html`<button type="button" onClick=${cancel}>Cancel</button>`
+            : html`<p class="quiet">No password is required if the browser has a client certificate.</p>`}
     </form>`;
 }
 
