@@ -44,6 +44,10 @@ const CONTRAST: &str = "(({ color, backgroundColor }) => {
     return Math.max(one / other, other / one);
 })";
 
+/// The elements whose accessible name or description contains a JavaScript value by accident.
+const STRAY_VALUES: &str = "[...document.querySelectorAll('[title], [aria-label]')]
+    .filter(it => /false|undefined|null|NaN/.test(it.title + (it.ariaLabel ?? ''))).map(it => it.outerHTML)";
+
 /// Puts a key. There are too many for a process each.
 fn put(member: &Member, key: &[u8], value: &[u8]) {
     let (key, value) = (STANDARD.encode(key), STANDARD.encode(value));
@@ -95,6 +99,9 @@ fn a_visitor_finds_reads_and_changes_keys() {
     browser.until(&format!(
         "document.querySelector('header').innerText.includes('cluster {cluster:x}, member default')"
     ));
+    browser.until(
+        "document.querySelector('.plot')?.ariaLabel === 'Requests over the last 10 minutes'",
+    );
     browser.pictures("cluster");
 
     browser.click("Keys");
@@ -104,6 +111,16 @@ fn a_visitor_finds_reads_and_changes_keys() {
     browser.shows(r"\xff\x00raw");
     browser.click(r"\xff\x00raw");
     browser.shows("00 01 02 fe");
+    browser.until(
+        "document.querySelector('[role=treeitem]').ariaLabel.startsWith('/config/, 5 keys, ')",
+    );
+    browser.until(
+        "document.querySelector('[role=treeitem][aria-label^=\"banner.txt, \"][aria-label$=B]')",
+    );
+    browser.until(
+        "document.querySelector('.versions button')?.textContent.startsWith('Current, revision ')",
+    );
+    assert_eq!(browser.evaluate(STRAY_VALUES), json!([]));
     browser.click("<img");
     browser.shows("a name made of markup");
     browser.click("/registry/");

@@ -98,7 +98,7 @@ function Member({ name, url, role, downSince, version, behind, caughtUpIn, size,
         <td data-label="Role">${role}</td>
         <td data-label="Replication">${behind <= LATE ? 'up to date' : html`<${Icon} of="warning" />${count(behind)} entries behind
             <small>${caughtUpIn ? `catches up in about ${span(caughtUpIn)}` : 'and falling further behind'}</small>`}</td>
-        <td data-label="Database"><${Bar} parts=${[[alarm ? 'critical' : 'live', share]]} label="of the quota" /> ${bytes(size)}${quota > 0 && `, ${Math.round(share * 100)} %`}
+        <td data-label="Database"><${Bar} parts=${[[alarm ? 'critical' : 'live', share]]} label="Quota usage" /> ${bytes(size)}${quota > 0 && `, ${Math.round(share * 100)} %`}
             ${alarm && html` <${Icon} of="critical" />full`}</td>
         <td data-label="p99 fsync">${fsync > 10 && html`<${Icon} of="warning" />`}${fsync.toFixed(fsync < 10 ? 1 : 0)} ms</td>
         <td data-label="Version">${version}</td></tr>`;

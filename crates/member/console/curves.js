@@ -13,10 +13,11 @@ export function Curves() {
     const row = rows[at ?? rows.length - 1];
     return html`<section class="curves"><h2>${at !== null && row ? `At ${new Date(row[0]).toLocaleTimeString('en-GB')}` : 'Last 10 minutes'}</h2>
         ${CURVES.map(([name, unit, write], i) => html`<figure><figcaption>${name} <b>${row ? write(row[i + 1]) : '–'}</b> ${unit}</figcaption>
-            <${Curve} times=${rows.map(row => row[0] / 1000)} values=${rows.map(row => row[i + 1])} point=${point} /></figure>`)}</section>`;
+            <${Curve} name=${name} times=${rows.map(row => row[0] / 1000)}
+                values=${rows.map(row => row[i + 1])} point=${point} /></figure>`)}</section>`;
 }
 
-function Curve({ times, values, point }) {
+function Curve({ name, times, values, point }) {
     const place = useRef(), plot = useRef(), data = useRef();
     data.current = [times, values];
     useEffect(() => {
@@ -42,5 +43,5 @@ function Curve({ times, values, point }) {
         return () => { size.disconnect(); dark.removeEventListener('change', draw); plot.current?.destroy(); };
     }, []);
     useEffect(() => plot.current?.setData(data.current), [times.at(-1)]);
-    return html`<div class="plot" ref=${place}></div>`;
+    return html`<div class="plot" role="img" aria-label="${name} over the last 10 minutes" ref=${place}></div>`;
 }

@@ -105,7 +105,8 @@ function Key({ name }) {
                 <//>
                 <nav class="versions" aria-label="History"><h2>History</h2>${show(past, ({ compacted, more }) => html`
                     <ol>${versions.map((version, n) => html`<li><button aria-pressed=${n === at} onClick=${() => pick(n)}>
-                        ${n ? html`<${Ago} time=${version.time} />` : 'Current'}<small>${count(version.revision)}</small></button></li>`)}</ol>
+                        ${n ? html`<${Ago} time=${version.time} />` : 'Current'}<small>
+                            <span class="unseen">, revision </span>${count(version.revision)}</small></button></li>`)}</ol>
                     <p class="quiet">${more ? 'Use etcdctl get --rev to see older values.'
                         : compacted ? `Older values were removed by the compaction at revision ${count(compacted)}.` : 'This is the complete history.'}</p>`)}</nav>
             </div>`;

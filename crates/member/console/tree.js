@@ -1,11 +1,14 @@
 // The keys as a tree. It asks for one level when that is opened, 100 rows at a time, however many keys there are.
 import { html, useEffect, useRef, useState } from './lib/htm-preact.js';
 import * as api from './api.js';
-import { Copy, bytes, count, plural, short, shown, toKey } from './ui.js';
+import { Copy, bytes, plural, short, shown, toKey } from './ui.js';
 
 const levels = {}, unfolded = new Set();    // What was loaded and open stays so while one looks at other pages.
 /** A key may end with a slash, and so be named like the level around it. */
 const name = ({ key, folder }) => `${folder ? 'level' : 'key'} ${key}`;
+const label = ({ key, prefix }) => shown(key.slice(prefix.length)) || '(the prefix itself)';
+/** The accessible name. Screen readers do not get the column heads, so the numbers need their units. */
+const spoken = row => `${label(row)}, ${row.folder ? `${plural(row.keys, 'key')}, ` : ''}${bytes(row.size)}`;
 
 /** Unfolds the levels above a key; the next refresh loads them. */
 export function reveal(key) {
@@ -61,9 +64,9 @@ export function Tree({ selected }) {
         <div class="tree" role="tree" aria-label="Keys" ref=${tree} onKeyDown=${press}>${rows.map(row => html`
             <div role="treeitem" key=${row.id} aria-level=${row.depth + 1} aria-selected=${row.id === `key ${selected}`}
                 aria-expanded=${row.folder ? unfolded.has(row.key) : null} tabindex=${row === current ? 0 : -1}
-                style=${{ '--depth': row.depth }} onClick=${() => { move(row.id); act(row); }}>
+                aria-label=${row.note || spoken(row)} style=${{ '--depth': row.depth }} onClick=${() => { move(row.id); act(row); }}>
                 ${row.note ? html`<span class="note">${row.note}</span>` : html`
-                    <span class="name" title=${shown(row.key)}>${shown(row.key.slice(row.prefix.length)) || '(the prefix itself)'}</span>
-                    <span title=${row.folder && `${count(row.keys)} keys`}>${row.folder && short(row.keys)}</span><span>${bytes(row.size)}</span>`}
+                    <span class="name" title=${shown(row.key)}>${label(row)}</span>
+                    <span title=${row.folder ? plural(row.keys, 'key') : ''}>${row.folder && short(row.keys)}</span><span>${bytes(row.size)}</span>`}
             </div>`)}</div>`;
 }
