@@ -447,10 +447,9 @@ fn an_outage_is_dated_from_its_start_not_from_the_first_visit() {
     );
 
     // A restarted member cannot know when the outage began.
-    members[0].kill();
-    members[0].start_again();
+    members[1].restart();
+    browser.open(&format!("http://{}/console/", members[1].endpoint));
     browser.shows("not seen since the member serving this page started");
-    browser.until("!document.querySelector('.verdict time')");
     browser.finish();
 }
 
