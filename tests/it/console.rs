@@ -372,6 +372,7 @@ fn a_user_with_a_certificate_can_switch_users_but_not_log_out() {
     browser.open(&format!("http://{address}/console/#users"));
     browser.shows("alice (client certificate)");
     browser.until("!document.body.innerText.includes('Log out')");
+    browser.shows("Permission denied for user alice.");
     browser.pictures("certificate");
     browser.click("Switch user");
     browser.click("Cancel");

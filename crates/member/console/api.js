@@ -35,7 +35,12 @@ async function ask(path, question = {}) {
     const text = (content.message || answer.statusText).replace('etcdserver: ', '');
     if (/user name is empty|invalid auth token|auth store is old/.test(text)) throw new Problem('login', 'Log in first.');
     if (/authentication failed/.test(text)) throw new Problem('denied', 'Invalid user name or password.');
-    if (content.code === 7) throw new Problem('denied', `Permission denied for user ${here.user}.`, 'Log in as a user with the root role.');
+    if (content.code === 7) {
+        // Without a login, a page can be denied before the session is known.
+        if (!here.user && path !== 'inspection/session') await session().catch(() => {});
+        const whom = here.user ? ` for user ${here.user}` : '';
+        throw new Problem('denied', `Permission denied${whom}.`, 'Log in as a user with the root role.');
+    }
     throw new Problem('failed', `Server error: ${text}`, /no leader|timed out/.test(text) ? 'See “Recommended actions” on the Cluster page.' : '');
 }
 
