@@ -215,7 +215,7 @@ install:
 	sed -i 's|/usr/bin/|$(PREFIX)/bin/|' $(DESTDIR)$(LIBEXEC_DIR)/etcd-backup $(DESTDIR)$(LIBEXEC_DIR)/etcd-backup-setup
 	install -d $(DESTDIR)$(UNIT_DIR) $(DESTDIR)$(DOC_DIR)
 	for unit in etcd.service etcd@.service etcd.socket etcd-backup.service etcd-backup.timer \
-		etcd-backup-boot.service etcd-backup-now.service etcd-gateway.service etcd-grpc-proxy.service; do \
+		etcd-backup-boot.service etcd-backup-now.service etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service; do \
 		sed -e 's|/usr/bin/etcd |$(PREFIX)/bin/etcd |' -e 's|/usr/libexec/etcd/|$(LIBEXEC_DIR)/|' \
 			systemd/$$unit > $(DESTDIR)$(UNIT_DIR)/$$unit && \
 		chmod 0644 $(DESTDIR)$(UNIT_DIR)/$$unit || exit 1; \

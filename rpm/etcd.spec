@@ -74,10 +74,10 @@ SYSUSERS
 %tmpfiles_create etcd.conf
 %journal_catalog_update
 %{_libexecdir}/etcd/etcd-backup-setup protect || :
-%systemd_post etcd.service etcd.socket etcd-backup.timer etcd-gateway.service etcd-grpc-proxy.service
+%systemd_post etcd.service etcd.socket etcd-backup.timer etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
 
 %preun
-%systemd_preun etcd.service etcd.socket etcd-backup.timer etcd-backup-boot.service etcd-backup-now.service etcd-backup.service etcd-gateway.service etcd-grpc-proxy.service
+%systemd_preun etcd.service etcd.socket etcd-backup.timer etcd-backup-boot.service etcd-backup-now.service etcd-backup.service etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
 # If upstream etcd takes this one's place, it finds the data in its own format.
 case $1:$(%{_bindir}/etcd --version 2>/dev/null) in
     *Rust*) ;;
@@ -96,7 +96,7 @@ case $1:$(%{_bindir}/etcd --version 2>/dev/null) in
 esac
 
 %postun
-%systemd_postun_with_restart etcd.service etcd-gateway.service etcd-grpc-proxy.service
+%systemd_postun_with_restart etcd.service etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
 
 # Not in %%postun, which is that of the package being replaced, and whose macro would wait for the store.
 %posttrans

@@ -12,10 +12,13 @@ mod listeners;
 mod memory;
 mod overview;
 mod peer_client;
+mod pitfalls;
 mod quota_warning;
+mod recovery;
 mod running_cluster;
 mod settings;
 mod status;
+mod tls_metrics;
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -26,6 +29,7 @@ use semver::Version;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
+use crate::cluster;
 use crate::config::{self, Config, Done, Start};
 use crate::discovery;
 use etcd_base::secrets::without_secrets;
@@ -77,11 +81,16 @@ pub fn main() -> ExitCode {
     if first.to_str().is_some_and(proxy::is_command) {
         return proxy::main().into();
     }
+    if first.to_str().is_some_and(cluster::is_command) {
+        return cluster::main();
+    }
     let run = match config::of_this_process() {
         Start::Run(run) => *run,
         Start::Check(check) => return end(check::run(*check)),
         Start::CheckDiscovery(config) => return end(discovery::check(&config)),
-        Start::Describe(description) => return end(description.write(proxy::commands())),
+        Start::Describe(description) => {
+            return end(description.write([cluster::commands(), proxy::commands()].concat()));
+        }
         Start::Done(done) => return end(done),
     };
     if let Err(error) = logging::init(&run.config.log) {
@@ -152,6 +161,7 @@ async fn member(config: &Config) -> Result<Option<Version>, Stop> {
     settings::check_data_dir(config)?;
     let has_begun = settings::has_begun(config)?;
     let mut settings = settings::node(config)?;
+    settings.force_new_cluster |= recovery::is_requested(&settings.member_dir);
     let token_kind = TokenKind::from_option(&config.auth_token).map_err(Stop::Configuration)?;
     let places = listeners::places().map_err(Stop::Configuration)?;
     let listeners = Listeners::bind(config, places)?;
@@ -186,7 +196,7 @@ async fn member(config: &Config) -> Result<Option<Version>, Stop> {
     status::register_metrics(&running.handle, config);
     let node = running.handle.clone();
     let serving = listeners.serve_before_ready(config, &node);
-    notifier.status("waiting for a leader");
+    tls_metrics::register(config, serving.tls.clone());
     let applied = || node.status().applied_index;
     let ready = running.ready();
     let is_stopped = tokio::select! {
@@ -194,6 +204,7 @@ async fn member(config: &Config) -> Result<Option<Version>, Stop> {
             ready?;
             false
         }
+        () = status::keep_waiting(&node, &notifier) => false,
         failure = running.failures.recv() => return Err(Stop::ended(failure)),
         Ok(_) = running.removed.wait_for(|removed| *removed) => {
             announce::removed();
@@ -204,6 +215,7 @@ async fn member(config: &Config) -> Result<Option<Version>, Stop> {
     if is_stopped {
         return stop(running, &serving, &notifier, config).await;
     }
+    recovery::finish(&config.member.member_dir())?;
     serving.serve_clients(config, &node, token_kind);
     let line = status::Line::new(node.clone(), config, serving.tls.clone());
     notifier.status(&line.text().await.to_string());
@@ -211,6 +223,7 @@ async fn member(config: &Config) -> Result<Option<Version>, Stop> {
     tracing::info!("notifying init daemon");
     notifier.ready();
     tracing::info!("successfully notified init daemon");
+    tokio::spawn(pitfalls::keep(config.clone(), node.clone()));
     tokio::spawn(line.keep(notifier.clone()));
     tokio::spawn(watchdog(notifier.clone(), node.clone()));
     let is_removed = loop {
@@ -232,7 +245,7 @@ async fn member(config: &Config) -> Result<Option<Version>, Stop> {
                 Asked::Stop => break false,
                 Asked::Reload => {
                     let _notice = notifier.reloading();
-                    serving.reload_certificates();
+                    report_reload(&serving.reload_certificates());
                 }
             }
         }
@@ -369,6 +382,23 @@ async fn transfer_leadership(node: &NodeHandle) -> bool {
         }
     }
     outcome.is_ok()
+}
+
+/// Tells the unit's `ExecReload=` the result of a reload, which a signal cannot return: a file with one line per error.
+fn report_reload(errors: &str) {
+    let Some(directories) = std::env::var_os("RUNTIME_DIRECTORY") else {
+        return;
+    };
+    let directory = std::env::split_paths(&directories)
+        .next()
+        .unwrap_or_default();
+    let staged = directory.join("reload-errors.new");
+    let written = std::fs::write(&staged, errors);
+    if let Err(error) =
+        written.and_then(|()| std::fs::rename(staged, directory.join("reload-errors")))
+    {
+        tracing::warn!(%error, "failed to report the result of the reload");
+    }
 }
 
 async fn watchdog(notifier: Arc<Notifier>, node: NodeHandle) {

@@ -29,6 +29,12 @@ pub(super) const USAGE: &str = "Usage:
     Run with the settings of a YAML or JSON file; other flags and ETCD_* variables are ignored.
     Durations in the file are whole nanoseconds.
 
+  etcd cluster init | join | invite | leave | recover | restore | secure
+    Set up this host as a member of a cluster with TLS, and change or recover that cluster.
+
+  etcd cert issue | list | revoke | rotate-ca
+    Manage the certificates of such a cluster and of its applications.
+
   etcd config check [flags]
     Validate a configuration and suggest fixes.
 

@@ -3,6 +3,8 @@
 //! Exit status of `check`: 0 a member would start, 78 it would not, 2 invalid command line, 1 an input file cannot be
 //! read.
 
+use std::path::PathBuf;
+
 use clap::Parser;
 
 use super::commands::{
@@ -98,6 +100,8 @@ pub struct Check {
     pub config: Option<Config>,
     /// The unit that would run the member, if one is checked.
     pub unit: Option<Unit>,
+    /// Files with settings that the unit does not read.
+    pub unread_files: Vec<PathBuf>,
     report: Report,
     form: Form,
 }
@@ -109,6 +113,7 @@ impl Check {
         Self {
             config,
             unit: given.unit,
+            unread_files: given.unread_files,
             report,
             form,
         }
@@ -147,6 +152,7 @@ fn examined(sources: &Sources<'_>, input: &Input, print: impl Fn(&Report) -> Str
 struct Given<'a> {
     sources: Sources<'a>,
     unit: Option<Unit>,
+    unread_files: Vec<PathBuf>,
 }
 
 impl<'a> Given<'a> {
@@ -159,6 +165,7 @@ impl<'a> Given<'a> {
                 ..*sources
             },
             unit: None,
+            unread_files: Vec::new(),
         };
         let of = &mut given.sources;
         if let Some(name) = &input.unit {
@@ -168,6 +175,7 @@ impl<'a> Given<'a> {
             of.environment_files = unit.environment_files(sources);
             of.words
                 .extend(unit.flags(&of.variables).unwrap_or_default());
+            given.unread_files = unit.unread_files(sources);
             given.unit = Some(unit);
         }
         for path in &input.env_file {
@@ -192,7 +200,7 @@ impl<'a> Given<'a> {
     }
 }
 
-fn examine(sources: &Sources<'_>) -> (Report, Option<Config>) {
+pub(super) fn examine(sources: &Sources<'_>) -> (Report, Option<Config>) {
     let mut settings = Settings::defaults();
     let words = sources.words.get(1..).unwrap_or_default();
     let positional = match command_line::read(words, &mut settings) {

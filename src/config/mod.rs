@@ -28,6 +28,7 @@ mod announce;
 mod command_line;
 mod commands;
 mod done;
+mod edit;
 mod environment;
 mod environment_file;
 mod failure;
@@ -46,6 +47,7 @@ mod report;
 mod resolve;
 mod sample;
 mod secrets;
+mod service;
 mod settings;
 mod sources;
 mod support;
@@ -60,18 +62,31 @@ mod yaml;
 mod yaml_events;
 
 pub use done::{Done, EXIT_CONFIG, EXIT_FAILURE, EXIT_USAGE, exit_code_of};
+pub use edit::edit;
 pub use failure::log_refused;
 pub use help::{COMPATIBLE_VERSION, version_text};
 pub use initial_cluster::{InitialCluster, Mismatch, same_places};
 pub use inspect::Check;
 use inspect::Inspected;
 pub use model::{Config, DiscoveryService, Tls};
+pub use process::{host_root, unread_files_of_this_process};
 pub use report::Problem;
 pub use sample::Description;
 pub use secrets::{command_line, secret, without_password};
+pub use service::{SETTINGS_FILE, ServiceConfig};
 pub use settings::Settings;
 pub use sources::Sources;
 pub use unit::Unit;
+
+/// The assignments in an `EnvironmentFile`, in order.
+pub fn variables(file: &[u8]) -> Result<Vec<(String, String)>, String> {
+    let parsed = environment_file::parse(file).map_err(|reason| reason.to_string())?;
+    Ok(parsed
+        .assignments
+        .into_iter()
+        .map(|it| (it.name, it.value))
+        .collect())
+}
 
 /// What the process is to do.
 #[derive(Debug)]

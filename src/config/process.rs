@@ -2,9 +2,24 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::path::PathBuf;
 
 use super::sources::Sources;
 use super::unit;
+
+/// Where `/etc`, `/run` and `/var` of this host are. Tests set `ETCDROOT` to run several hosts side by side.
+pub fn host_root() -> PathBuf {
+    let given = std::env::var_os("ETCDROOT").filter(|it| !it.is_empty());
+    given.unwrap_or_else(|| "/".into()).into()
+}
+
+/// The files with settings that the unit of this process does not read.
+pub fn unread_files_of_this_process() -> Vec<PathBuf> {
+    let sources = sources();
+    let unit = unit::of_this_process(&sources);
+    unit.map(|unit| unit.unread_files(&sources))
+        .unwrap_or_default()
+}
 
 pub(super) fn sources() -> Sources<'static> {
     let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();

@@ -206,6 +206,28 @@ impl Unit {
             .collect()
     }
 
+    /// The files of the packaged unit that contain settings, but that this replacement of it does not read.
+    pub(super) fn unread_files(&self, sources: &Sources<'_>) -> Vec<PathBuf> {
+        let mut packaged = Self::default();
+        packaged.read(PACKAGED, &Names::of("etcd.service", ""));
+        let contents = |path: &PathBuf| (sources.read_file)(path).ok();
+        // By contents, because one file may be a link to another.
+        let read: Vec<_> = self
+            .environment_files(sources)
+            .iter()
+            .filter_map(contents)
+            .collect();
+        let is_unread = |path: &PathBuf| {
+            let bytes = contents(path).filter(|bytes| !read.contains(bytes));
+            let parsed = bytes.and_then(|bytes| environment_file::parse(&bytes).ok());
+            parsed.is_some_and(|it| it.assignments.iter().any(|it| it.name.starts_with("ETCD_")))
+        };
+        let usual = packaged.files.into_iter().map(|(path, _)| path);
+        usual
+            .filter(|path| self.stem == "etcd" && is_unread(path))
+            .collect()
+    }
+
     /// The environment of the service; later files win.
     pub(super) fn environment(
         &self,

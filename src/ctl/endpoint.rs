@@ -166,12 +166,11 @@ pub(super) async fn endpoints(invocation: &Invocation) -> Result<Vec<String>, Fa
     // Results name their endpoint.
     let shown = |endpoint: String| without_secrets(&endpoint).into_owned();
     if !invocation.flags.bool("cluster") {
-        let given = invocation.flags.list("endpoints").into_iter();
-        return Ok(given.map(shown).collect());
+        let (given, _) = invocation.target(invocation.flags.list("endpoints"))?;
+        return Ok(given.into_iter().map(shown).collect());
     }
-    let (tls, credentials) = (invocation.tls_options()?, invocation.credentials()?);
-    let endpoints = invocation.endpoints().await?;
-    let mut spec = invocation.spec_for(endpoints, tls, credentials);
+    let (endpoints, tls) = invocation.target(invocation.endpoints().await?)?;
+    let mut spec = invocation.spec_for(endpoints, tls, invocation.credentials()?);
     spec.client.request_bytes_max = ClientConfig::REQUEST_BYTES_MAX;
     spec.client.response_bytes_max = ClientConfig::RESPONSE_BYTES_MAX;
     let connected = spec.connect().await;
@@ -189,5 +188,15 @@ pub(super) async fn endpoints(invocation: &Invocation) -> Result<Vec<String>, Fa
     })?;
     let members = listed.members.into_iter();
     let urls = members.flat_map(|member| member.client_ur_ls);
-    Ok(urls.map(shown).collect())
+    let urls: Vec<_> = urls.map(shown).collect();
+    if let Some((_, shared)) = urls
+        .iter()
+        .enumerate()
+        .find(|(at, url)| urls[..*at].contains(url))
+    {
+        complain(format_args!(
+            "Warning: several members advertise {shared}, so one of them answers for all; see etcdctl doctor"
+        ));
+    }
+    Ok(urls)
 }

@@ -5,7 +5,7 @@
 //! behaviour, and scripts rely on it.
 
 use super::print::{Display, Format, complain};
-use super::prompt;
+use super::{local_member, prompt};
 use crate::config::{secret, without_password};
 use clap::ValueEnum;
 use etcd_base::go::GoDuration;
@@ -165,7 +165,8 @@ pub(crate) trait GlobalFlags {
     /// The endpoints: discovered through DNS, or from `--endpoints`.
     async fn endpoints(&self) -> Result<Vec<String>, Failure>;
 
-    fn tls_options(&self) -> Result<TlsOptions, Failure>;
+    /// These endpoints with the TLS flags, or the host's own member if it is the default.
+    fn target(&self, endpoints: Vec<String>) -> Result<(Vec<String>, TlsOptions), Failure>;
 
     /// The credentials; prompts for a missing password.
     fn credentials(&self) -> Result<Credentials, Failure>;
@@ -189,7 +190,8 @@ impl GlobalFlags for Invocation {
             print_settings(self);
         }
         let endpoints = self.endpoints().await?;
-        let spec = self.spec_for(endpoints, self.tls_options()?, self.credentials()?);
+        let (endpoints, tls) = self.target(endpoints)?;
+        let spec = self.spec_for(endpoints, tls, self.credentials()?);
         Ok((spec, self.display(self.flags.bool("hex"))?))
     }
 
@@ -234,7 +236,10 @@ impl GlobalFlags for Invocation {
         Ok(given.collect())
     }
 
-    fn tls_options(&self) -> Result<TlsOptions, Failure> {
+    fn target(&self, endpoints: Vec<String>) -> Result<(Vec<String>, TlsOptions), Failure> {
+        if let Some(local) = local_member::connection(self, &endpoints) {
+            return Ok(local);
+        }
         for name in ["cert", "key", "cacert"] {
             if self.flags.is_given(name) && self.flags.bytes(name).is_empty() {
                 return Err(Failure::args(format!(
@@ -246,14 +251,15 @@ impl GlobalFlags for Invocation {
             true => String::new(),
             false => self.flags.text("discovery-srv"),
         };
-        Ok(TlsOptions {
+        let tls = TlsOptions {
             cert: self.flags.text("cert"),
             key: self.flags.text("key"),
             cacert: self.flags.text("cacert"),
             server_name,
             insecure_transport: self.flags.bool("insecure-transport"),
             insecure_skip_verify: self.flags.bool("insecure-skip-tls-verify"),
-        })
+        };
+        Ok((endpoints, tls))
     }
 
     fn credentials(&self) -> Result<Credentials, Failure> {

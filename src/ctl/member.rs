@@ -3,13 +3,15 @@
 use super::get::is_serializable;
 use super::member_address;
 use super::member_change::{check_urls, peer_urls, say_how_to_start};
+use super::member_name::resolve;
 use super::print::{MemberChange, complain};
 use crate::ctl::GlobalFlags;
-use etcd_base::go::parse_uint;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_client::{Client, Deadline};
+
+const NO_MEMBER: &str = "member ID is not provided";
 
 pub(super) static COMMAND: Command = Command {
     name: "member",
@@ -55,7 +57,7 @@ static ADD: Command = Command {
 
 static REMOVE: Command = Command {
     name: "remove",
-    usage: "<memberID>",
+    usage: "<memberID|memberName>",
     short: "Removes a member",
     run: Some(|invocation| Box::pin(remove(invocation))),
     ..Command::NEW
@@ -63,7 +65,7 @@ static REMOVE: Command = Command {
 
 static UPDATE: Command = Command {
     name: "update",
-    usage: "<memberID> [options]",
+    usage: "<memberID|memberName> [options]",
     short: "Changes the peer URLs of a member",
     flags: &[Flag::text(
         "peer-urls",
@@ -85,7 +87,7 @@ ID, status, name, peer URLs, client URLs, whether it is a learner.",
 
 static PROMOTE: Command = Command {
     name: "promote",
-    usage: "<memberID>",
+    usage: "<memberID|memberName>",
     short: "Promotes a learner to a voting member",
     run: Some(|invocation| Box::pin(promote(invocation))),
     ..Command::NEW
@@ -158,28 +160,37 @@ async fn warn_of_wrong_urls(
 }
 
 async fn remove(mut invocation: Invocation) -> Result<(), Failure> {
-    let id = member_id(&invocation)?;
+    invocation.takes(1..=1, NO_MEMBER)?;
     let (client, display) = invocation.connect().await?;
+    let id = resolve(
+        &client,
+        &invocation.text(0),
+        invocation.deadline(),
+        not_an_id,
+    )
+    .await?;
     let request = pb::MemberRemoveRequest { id };
     let response = client.member_remove(request, invocation.deadline()).await?;
     display.show(&MemberChange(id, "removed from", response))
 }
 
 async fn update(mut invocation: Invocation) -> Result<(), Failure> {
-    let id = member_id(&invocation)?;
+    invocation.takes(1..=1, NO_MEMBER)?;
     let peer_ur_ls = peer_urls(&invocation.flags.text("peer-urls"))?;
     let deadline = invocation.deadline();
     let (client, display) = invocation.connect().await?;
     check_urls(&peer_ur_ls)?;
+    let id = resolve(&client, &invocation.text(0), deadline, not_an_id).await?;
     let request = pb::MemberUpdateRequest { id, peer_ur_ls };
     let response = client.member_update(request, deadline).await?;
     display.show(&MemberChange(id, "updated in", response))
 }
 
 async fn promote(mut invocation: Invocation) -> Result<(), Failure> {
-    let id = member_id(&invocation)?;
+    invocation.takes(1..=1, NO_MEMBER)?;
     let deadline = invocation.deadline();
     let (client, display) = invocation.connect().await?;
+    let id = resolve(&client, &invocation.text(0), deadline, not_an_id).await?;
     let request = pb::MemberPromoteRequest { id };
     let response = client.member_promote(request, deadline).await?;
     display.show(&MemberChange(id, "promoted in", response))
@@ -232,8 +243,6 @@ async fn awaited(client: &Client, learner: &pb::Member, deadline: Deadline) -> S
     }
 }
 
-fn member_id(invocation: &Invocation) -> Result<u64, Failure> {
-    invocation.takes(1..=1, "member ID is not provided")?;
-    parse_uint(&invocation.text(0), 16)
-        .map_err(|why| Failure::args(format!("bad member ID arg ({why}), expecting ID in Hex")))
+fn not_an_id(why: &str) -> String {
+    format!("bad member ID arg ({why}), expecting ID in Hex")
 }

@@ -1,15 +1,15 @@
 //! `move-leader`.
 
+use super::member_name::resolve;
 use super::print::Format;
 use crate::ctl::GlobalFlags;
-use etcd_base::go::parse_uint;
 use etcd_base::pb::etcdserverpb::{MoveLeaderRequest, StatusRequest};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Invocation};
 
 pub(super) static COMMAND: Command = Command {
     name: "move-leader",
-    usage: "<transferee-member-id>",
+    usage: "<transferee-member-id|name>",
     group: etcd_cli::groups::MAINTENANCE,
     short: "Transfers leadership to another member",
     run: Some(|invocation| Box::pin(run(invocation))),
@@ -18,10 +18,16 @@ pub(super) static COMMAND: Command = Command {
 
 async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     invocation.takes(1..=1, "move-leader command needs 1 argument")?;
-    let target_id = parse_uint(&invocation.text(0), 16).map_err(Failure::args)?;
     let (spec, display) = invocation.spec().await?;
-    let endpoints = spec.connect().await?.endpoints().to_vec();
-    let deadline = invocation.deadline();
+    let client = spec.connect().await?;
+    let target_id = resolve(
+        &client,
+        &invocation.text(0),
+        invocation.deadline(),
+        str::to_owned,
+    )
+    .await?;
+    let (endpoints, deadline) = (client.endpoints().to_vec(), invocation.deadline());
     for endpoint in &endpoints {
         let client = spec.at(endpoint).connect().await?;
         let status = client.status(StatusRequest {}, deadline).await?;

@@ -10,6 +10,7 @@ mod finding;
 pub(crate) mod prometheus;
 mod reported;
 mod rules;
+mod setup;
 
 pub(crate) use certificate::Certificate;
 pub(crate) use facts::{EndpointFacts, Facts, is_nearly_full, named_with_size, seconds_now};

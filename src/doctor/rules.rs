@@ -4,6 +4,7 @@ use super::backups;
 use super::certificate::Certificate;
 use super::facts::{EndpointFacts, Facts, seconds_now};
 use super::finding::{Finding, Severity};
+use super::setup::{self, CERTIFICATE_DAYS_MIN};
 use etcd_base::go::HumanBytes;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::counted;
@@ -11,9 +12,6 @@ use etcd_client::Endpoint;
 use etcd_platform::tls::Distrust;
 
 const DAY_SECONDS: i64 = 24 * 3600;
-
-/// Certificates should be renewed before fewer days are left.
-const CERTIFICATE_DAYS_MIN: i64 = 30;
 
 /// Larger differences affect leases and certificates. Clocks are read to the second.
 const CLOCK_SKEW_SECONDS_MAX: f64 = 2.0;
@@ -72,6 +70,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Vec<Finding> {
         let fix = "get a new client certificate and pass it with --cert and --key";
         validity(certificate, "the client certificate", fix, &mut about);
     }
+    about.findings.extend(setup::diagnose(facts));
     alarms(facts, &mut about);
     only_learners(facts, &mut about);
     quorum(facts, &mut about);

@@ -144,7 +144,7 @@ fn a_cluster_seen_through_one_endpoint() {
         through_one(facts);
         facts.endpoints[0].metrics = peers(1, 0);
     });
-    let lost = ["no-leader", "member-down", "member-down", "quorum-lost"];
+    let lost = ["quorum-lost", "no-leader", "member-down", "member-down"];
     seeded(&lost, |facts| {
         through_one(facts);
         status(facts, 0).leader = 0;
@@ -258,7 +258,7 @@ fn faults_of_certificates() {
 
 #[test]
 fn faults_of_members() {
-    seeded(&["no-leader", "no-leader", "quorum-lost"], |facts| {
+    seeded(&["quorum-lost", "no-leader", "no-leader"], |facts| {
         down(facts, 2, "connection refused");
         facts.endpoints.pop();
         facts.members.extend([member_of(4), member_of(5)]);

@@ -15,10 +15,12 @@ use std::process::Command;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::{Gid, Group, Uid, User, geteuid, initgroups, setgid, setuid};
 
-use super::{Stop, bootstrap, listeners, memory, peer_client, settings};
+use super::contradictions::Expected;
+use super::{Stop, bootstrap, listeners, memory, peer_client, pitfalls, settings};
 use crate::config::{self, Check, Config, Done, Problem, Unit, exit_code_of};
 use etcd_base::disk::{Access, Disk, RealDisk};
 use etcd_member::rpc::TokenKind;
+use etcd_member::takeover::summarize;
 use etcd_platform::logging::{self, Level, Line, LogError, Output};
 use etcd_platform::net::{HttpClient, Url};
 
@@ -51,6 +53,7 @@ fn found(check: &Check, config: Config) -> Vec<Problem> {
             let _ = std::env::set_current_dir(directory);
         }
     }
+    let after_start = after_start(check, &config);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -63,7 +66,35 @@ fn found(check: &Check, config: Config) -> Vec<Problem> {
     let found = found.into_iter().map(problem);
     found
         .chain(warnings.map(Warnings::finish).unwrap_or_default())
+        .chain(after_start)
         .collect()
+}
+
+/// What would go wrong once the member has started.
+fn after_start(check: &Check, config: &Config) -> Vec<Problem> {
+    let mut found = Vec::new();
+    let summary = summarize(
+        &RealDisk,
+        &config.member.member_dir(),
+        &config.member.wal_dir(),
+    );
+    let summary = summary.unwrap_or_else(|error| {
+        let text = format!("the settings are not compared with the stored membership: {error}");
+        found.push(Problem::warning(text));
+        None
+    });
+    let stored = summary.as_ref().map(|it| (it.member_id, &it.membership));
+    let own = stored.and_then(|(id, membership)| membership.member(id));
+    found.extend(
+        own.and_then(|own| Expected::of(config).peer_urls(own))
+            .map(|it| Problem {
+                fix: Some(it.fix),
+                ..Problem::warning(it.problem)
+            }),
+    );
+    let pitfalls = pitfalls::find(config, stored, &check.unread_files);
+    found.extend(pitfalls.into_iter().map(Problem::from));
+    found
 }
 
 fn problem(stop: Stop) -> Problem {

@@ -211,7 +211,7 @@ impl Expected {
         })
     }
 
-    fn peer_urls(&self, own: &Member) -> Option<Contradiction> {
+    pub(super) fn peer_urls(&self, own: &Member) -> Option<Contradiction> {
         let sorted = |urls: &[String]| {
             let mut urls = urls.to_vec();
             urls.sort_unstable();

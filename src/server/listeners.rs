@@ -1,6 +1,7 @@
 //! The member's sockets: all are bound first, then served as soon as the member allows.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,7 +90,8 @@ impl Listeners {
     /// Serves peers and metrics, which do not need a ready member.
     pub(super) fn serve_before_ready(self, config: &Config, node: &NodeHandle) -> Serving {
         let serving = http::Serving::new(self.places);
-        let peers = serving.apart();
+        let agent = config::host_root().join(etcd_pki::AGENT_SOCKET);
+        let peers = serving.apart().with_pki_agent(&agent);
         let endpoints = Arc::new(PeerEndpoints {
             member: node.clone(),
             peers: node.peers().clone(),
@@ -212,12 +214,12 @@ impl Serving {
         }
     }
 
-    /// Reloads certificates, keys, CAs and CRLs; unreadable files leave the old ones in use.
-    pub(super) fn reload_certificates(&self) {
-        for tls in &self.tls {
-            // The result has already been logged.
-            let _ = tls.reload();
-        }
+    /// Reloads certificates, keys, CAs and CRLs; unreadable files leave the old ones in use. Returns a line for each error.
+    pub(super) fn reload_certificates(&self) -> String {
+        let errors = self.tls.iter().filter_map(|tls| tls.reload().err());
+        errors
+            .map(|error| format!("the previous TLS files remain in use: {error}\n"))
+            .collect()
     }
 
     /// Accepts no more clients and asks the others to leave. Calls that they send before they know are still served.
@@ -385,7 +387,18 @@ fn load_tls(
             return Err(Stop::Configuration(text));
         }
     };
-    let server = tls::Server::load(tls::ServerOptions {
+    let server = tls::Server::load(server_options(usage, options, (cert_file, key_file)));
+    Ok(Some(
+        server.map_err(|error| Stop::Failure(error.to_string()))?,
+    ))
+}
+
+pub(super) fn server_options(
+    usage: &'static str,
+    options: &Tls,
+    (cert_file, key_file): (PathBuf, PathBuf),
+) -> tls::ServerOptions {
+    tls::ServerOptions {
         usage,
         cert_file,
         key_file,
@@ -396,9 +409,7 @@ fn load_tls(
         allowed_host_names: options.allowed_hostnames.clone(),
         verify_client_address: options.verify_client_address,
         protocol: protocol(options),
-    })
-    .map_err(|error| Stop::Failure(error.to_string()))?;
-    Ok(Some(server))
+    }
 }
 
 /// What is missing to serve a URL with TLS, in etcd's words.

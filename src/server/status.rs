@@ -117,7 +117,14 @@ impl Line {
         let contradictions = contradictions.into_iter().map(Finding::from);
         let unprotected = self.unprotected.clone().into_iter();
         let quota_warning = self.quota_warning.finding();
-        let findings = unprotected.chain(refused).chain(contradictions);
+        let handshakes = tls_failure(&self.node).map(|text| Finding {
+            urgency: Urgency::Astray,
+            text,
+        });
+        let findings = unprotected
+            .chain(handshakes)
+            .chain(refused)
+            .chain(contradictions);
         findings.chain(quota_warning)
     }
 
@@ -168,6 +175,43 @@ impl Line {
             }
         }
     }
+}
+
+/// Keeps the status line up to date until the member is ready. Never ends.
+pub(super) async fn keep_waiting(node: &NodeHandle, notifier: &Notifier) {
+    loop {
+        let cause = tls_failure(node).map(|text| format!("; {text}"));
+        notifier.status(&format!(
+            "waiting for a leader{}",
+            cause.unwrap_or_default()
+        ));
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// The first member to which this one cannot connect because of TLS, and the cause.
+fn tls_failure(node: &NodeHandle) -> Option<String> {
+    let view = node.view();
+    view.membership.members().find_map(|member| {
+        let error = node.peers().dial_error(MemberId(member.id))?;
+        let cause = match ["x509", "tls:", "alert"]
+            .iter()
+            .any(|it| error.contains(it))
+        {
+            true => error,
+            // A port closes connections with the other scheme without a response.
+            false if error.ends_with("EOF") => format!(
+                "{error}; check that it serves {}",
+                member.peer_urls.join(",")
+            ),
+            false => return None,
+        };
+        let name = match member.name.as_str() {
+            "" => format!("{:x}", member.id),
+            name => name.to_owned(),
+        };
+        Some(format!("handshake with {name} FAILED: {cause}"))
+    })
 }
 
 /// Registers metrics that are read from the member when they are gathered.

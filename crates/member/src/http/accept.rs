@@ -1,9 +1,11 @@
 //! Accepts connections up to a limit until the server stops.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::OptionFuture;
 use http::Request;
 use hyper::body::Incoming;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -13,6 +15,7 @@ use tokio_util::either::Either;
 
 use super::bind::Bound;
 use super::connection::{Http2Settings, RemoteEnd, run_http1, run_http2};
+use super::relay::relay;
 use super::san::verify_client_address;
 use super::shutdown::Shutdown;
 use super::sniff::{Protocol, sniff};
@@ -42,6 +45,8 @@ pub struct Serving {
     slots: [Arc<Semaphore>; 3],
     /// Limits log lines about failed handshakes.
     rejections: Arc<RateLimit<String>>,
+    /// The socket to which listeners relay PKI connections.
+    pki_agent: Option<Arc<Path>>,
 }
 
 impl Serving {
@@ -52,6 +57,15 @@ impl Serving {
             shutdown: Shutdown::default(),
             slots: [slots.clients, slots.metrics, slots.peers].map(semaphore),
             rejections: Arc::default(),
+            pki_agent: None,
+        }
+    }
+
+    /// Has its listeners relay PKI connections to a Unix socket.
+    pub fn with_pki_agent(self, socket: &Path) -> Self {
+        Self {
+            pki_agent: Some(socket.into()),
+            ..self
         }
     }
 
@@ -146,6 +160,7 @@ pub(super) fn serve<R, F>(
                 audience,
                 limit: serving.rejections.clone(),
             };
+            let pki_agent = serving.pki_agent.clone();
             serving.shutdown.tasks.spawn(async move {
                 let _place = slot;
                 let opened = tokio::select! {
@@ -153,11 +168,16 @@ pub(super) fn serve<R, F>(
                     biased;
                     // Before the first request there is nothing to finish.
                     () = shutdown.stopping() => None,
-                    opened = open(stream, plain, tls.as_deref(), &rejections) => opened,
+                    opened = open(stream, plain, tls.as_deref(), pki_agent.as_deref(), &rejections) => opened,
                 };
                 let Some((opened, remote)) = opened else { return };
+                let revoked = match (&opened.io, &tls) {
+                    (Either::Right(stream), Some(tls)) => tls.revocation(stream.get_ref().1.peer_certificates()),
+                    _ => None,
+                };
                 tokio::select! {
                     () = run(opened, Arc::new(remote)) => {}
+                    Some(()) = OptionFuture::from(revoked) => {}
                     () = shutdown.close.cancelled() => {}
                 }
             });
@@ -276,6 +296,7 @@ async fn open(
     mut stream: Stream,
     plain: bool,
     tls: Option<&tls::Server>,
+    pki_agent: Option<&Path>,
     rejections: &Rejections,
 ) -> Option<(Opened, RemoteEnd)> {
     let remote = RemoteEnd::of(&stream);
@@ -283,6 +304,10 @@ async fn open(
     let (protocol, unread) = sniffing.ok()?.ok()?;
     let end_of_stream = unread.is_empty();
     let socket = Socket { stream, unread };
+    if let (Protocol::Pki, Some(agent)) = (protocol, pki_agent) {
+        Box::pin(relay(socket, agent)).await;
+        return None;
+    }
     match (protocol, tls) {
         (Protocol::Tls, Some(tls)) => {
             let (stream, remote) = handshake(socket, remote, tls, rejections).await?;

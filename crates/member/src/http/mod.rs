@@ -2,7 +2,8 @@
 //!
 //! A port carries several protocols, distinguished by the first bytes of a connection (`sniff`): an HTTP/2 preface
 //! means gRPC and goes to the service passed in by the caller, an HTTP/1 request line goes to the endpoints here, a TLS
-//! record starts a handshake if the port supports TLS, and anything else is closed silently, as in etcd. After a
+//! record starts a handshake if the port supports TLS, the PKI preamble on a peer port is relayed (`relay`), and
+//! anything else is closed silently, as in etcd. After a
 //! handshake, the negotiated protocol and the content type decide.
 //!
 //! Flow: `bind` creates a [`Bound`] (from a URL, or a socket inherited from the service manager) → `accept` limits and
@@ -31,6 +32,7 @@ mod member;
 pub mod peer_endpoints;
 mod profile;
 mod rejections;
+mod relay;
 mod requests;
 mod san;
 mod scrape;

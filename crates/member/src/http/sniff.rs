@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::frames::PREFACE as HTTP2_PREFACE;
+use etcd_platform::net::PKI_PREAMBLE;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protocol {
@@ -15,6 +16,8 @@ pub(super) enum Protocol {
     Http2,
     /// A TLS handshake record.
     Tls,
+    /// A connection for the PKI agent.
+    Pki,
     /// Not supported.
     Unknown,
 }
@@ -51,6 +54,7 @@ fn decide(seen: &[u8]) -> Option<Protocol> {
         return (compared == HTTP2_PREFACE.len()).then_some(Protocol::Http2);
     }
     match seen.iter().position(|byte| *byte == b'\n') {
+        Some(end) if seen[..=end] == *PKI_PREAMBLE => Some(Protocol::Pki),
         Some(end) if is_http1_request_line(&seen[..end]) => Some(Protocol::Http1),
         Some(_) => Some(Protocol::Unknown),
         None => (seen.len() >= REQUEST_LINE_BYTES_MAX).then_some(Protocol::Unknown),

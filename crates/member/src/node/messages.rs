@@ -2,7 +2,6 @@
 
 use std::time::Instant;
 
-use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::node::error::NodeError;
@@ -155,8 +154,9 @@ pub(crate) struct CheckpointTask {
     pub(crate) revision: i64,
     /// Size of the log entries since the previous checkpoint.
     pub(crate) log_bytes: usize,
-    /// If a snapshot of raft is due: the index of the previous one, and the members in the format of `.snap` files.
-    pub(crate) snapshot: Option<(u64, Bytes)>,
+    /// If a snapshot of raft is due: the index of the previous one.
+    pub(crate) snapshot: Option<u64>,
+    pub(crate) membership: std::sync::Arc<etcd_core::membership::Membership>,
     pub(crate) then: Vec<Then>,
 }
 

@@ -139,6 +139,11 @@ impl Peers {
         self.member(member)?.status.active_since()
     }
 
+    /// Why this member cannot open a stream to another one.
+    pub fn dial_error(&self, member: MemberId) -> Option<String> {
+        self.member(member)?.status.dial_error()
+    }
+
     /// How far the clocks of the other members are from this one's. An unreachable member counts with its last offset.
     pub fn clock_offset(&self) -> ClockOffset {
         let remotes = self.0.remotes.read();

@@ -41,7 +41,11 @@ pub(super) async fn run(remote: Arc<Remote>, kind: StreamKind) {
     loop {
         attempts.tick().await;
         let url = remote.url();
-        let stream = match dial(&remote, kind, &url).await {
+        let dialed = dial(&remote, kind, &url).await;
+        remote
+            .status
+            .dialed(dialed.as_ref().err().map(ToString::to_string));
+        let stream = match dialed {
             Ok(stream) => stream,
             Err(failure) => {
                 remote.status.deactivate("dial", &kind, &failure);

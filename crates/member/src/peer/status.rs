@@ -13,6 +13,8 @@ use etcd_platform::metrics::{self, Counter, Gauge};
 pub(super) struct PeerStatus {
     id: MemberId,
     since: Mutex<Option<Instant>>,
+    /// Why the last attempt to open a stream failed, if it did.
+    dial_error: Mutex<Option<String>>,
     activated: Notify,
     active: Arc<Gauge>,
     disconnected: Arc<Counter>,
@@ -25,6 +27,7 @@ impl PeerStatus {
         Self {
             id,
             since: Mutex::new(None),
+            dial_error: Mutex::new(None),
             activated: Notify::new(),
             active: metrics::global().active_peers.with(&labels),
             disconnected: metrics::global().disconnected_peers.with(&labels),
@@ -62,6 +65,14 @@ impl PeerStatus {
     /// Resolves once for each time it became active, for a single waiter.
     pub(super) async fn activation(&self) {
         self.activated.notified().await;
+    }
+
+    pub(super) fn dialed(&self, error: Option<String>) {
+        *self.dial_error.lock() = error;
+    }
+
+    pub(super) fn dial_error(&self) -> Option<String> {
+        self.dial_error.lock().clone()
     }
 
     pub(super) fn active_since(&self) -> Option<Instant> {

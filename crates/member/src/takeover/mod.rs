@@ -10,6 +10,7 @@
 //! - [`GoMember::import`] builds this server's database from it.
 //! - [`write()`] converts in the opposite direction.
 //! - [`snap_file`] reads and writes etcd's `.snap` files.
+//! - [`summarize`] reads the membership from those files and the log, also of a member of this server.
 //!
 //! Deliberately absent: keys of the v2 API. Data that has any is refused, unless the operator agrees to lose them.
 
@@ -17,9 +18,11 @@ mod members;
 mod read;
 mod refusal;
 pub mod snap_file;
+mod summary;
 mod v2_keys;
 mod write;
 
 pub use read::{Found, GoMember, lock, read};
 pub use refusal::Refusal;
+pub use summary::{Summary, summarize};
 pub use write::{FIRST_NOTED, NEWEST, OLDEST, write};

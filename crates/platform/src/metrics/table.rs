@@ -185,6 +185,9 @@ families! {
     log_dropped: Counter = Counter::new(), "etcd_log_dropped_lines_total", "Number of log lines dropped because an output was too slow.";
     certificate_expiry: Labelled<Gauge> = Labelled::new(&["file", "subject", "usage"], Gauge::new), "etcd_tls_certificate_expiry_timestamp_seconds", "Unix time at which a certificate expires.";
     tls_reloads: Labelled<Counter> = Labelled::new(&["result", "usage"], Counter::new), "etcd_tls_reloads_total", "Number of TLS file reloads by result; after a failure the previous files remain in use.";
+    tls_files_rejected: Labelled<Gauge> = Labelled::new(&["usage"], Gauge::new), "etcd_tls_files_rejected", "1 while the TLS files on disk cannot be loaded and the previous ones remain in use.";
+    application_certificate_expiry: Labelled<Gauge> = Labelled::new(&["kind", "name"], Gauge::new), "etcd_tls_application_certificate_expiry_timestamp_seconds", "Unix time at which the newest certificate of an application expires.";
+    configuration_problems: Labelled<Gauge> = Labelled::new(&["code"], Gauge::new), "etcd_server_configuration_problems", "1 for each kind of problem that etcd config check would report.";
     watcher_lag: Gauge = Gauge::new(), "etcd_watch_lag_revisions", "Lag of the slowest watcher in revisions.";
 }
 

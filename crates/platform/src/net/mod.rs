@@ -26,3 +26,6 @@ pub use forward_proxy::ForwardProxies;
 pub use http_client::{HttpClient, HttpOptions, ResponseBody};
 pub use stream::{Stream, address_text};
 pub use url::Url;
+
+/// The first bytes of a connection that a member's peer port relays to its host's PKI agent (ADR 34).
+pub const PKI_PREAMBLE: &[u8] = b"etcd-pki/1\n";

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
@@ -111,6 +112,21 @@ pub(super) fn certified_key(
     broken.extend(flaws.into_iter().map(in_cert));
     let chain = chain.into_iter().map(|found| found.item).collect();
     Ok(CertifiedKey::new(chain, private))
+}
+
+/// Reads a certificate chain, all of which must be readable, and a key.
+pub fn read_pair(
+    cert: &Path,
+    key: &Path,
+) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
+    let in_cert = |flaw| FileError::new(cert, Input::Certificate, flaw);
+    let (chain, flaws) = pem::certificates(&read(cert)?, None).map_err(in_cert)?;
+    if let Some(flaw) = flaws.first() {
+        return Err(in_cert(*flaw).into());
+    }
+    let found = pem::private_key(&read(key)?);
+    let found = found.map_err(|flaw| FileError::new(key, Input::Key, flaw))?;
+    Ok((chain.into_iter().map(|it| it.item).collect(), found.item))
 }
 
 /// Trusts the certificates in a file for a purpose. Adds to `broken` which of them cannot be read.

@@ -1,8 +1,8 @@
 //! TLS with rustls: builds configurations for listeners and clients, and reloads certificate files.
 //!
 //! [`Server`] holds the configuration of one kind of listener, [`Client`] that of outgoing connections. Certificate,
-//! key, CA and CRL are re-read when any of the files changes, without a restart and without touching open
-//! connections: each handshake requests the configuration, which first checks the files' metadata. A set
+//! key, CA and CRL are re-read when any of the files changes, without a restart. Open connections only end if a
+//! new CRL lists their certificate. Each handshake requests the configuration, which first checks the files' metadata. A set
 //! of files that cannot be used (half written, key of another certificate) is logged once, and the
 //! previous set remains in use. Sessions are never resumed, so a client revoked by a new CRL cannot come back on an old
 //! ticket.
@@ -15,6 +15,7 @@
 //! Deliberately absent: sockets (module `http`), OCSP, and using the system's CAs for client certificates:
 //! `--client-cert-auth` requires an explicit CA.
 
+mod audit;
 mod certificate;
 mod chain;
 mod cipher;
@@ -36,12 +37,14 @@ mod verify;
 #[cfg(test)]
 mod tests;
 
+pub use audit::{Roots, client_rejections, server_rejections, shared_authority};
 pub use certificate::Certificate;
 pub use cipher::{Protocol, Version, check_cipher_suite};
 pub use client::{Client, ClientOptions};
 pub use error::{
     Distrust, TlsError, handshake_error_text, is_end_of_stream, not_a_handshake, rejected_names,
 };
+pub use files::read_pair;
 pub use flaw::Malformed;
 #[cfg(feature = "fuzz")]
 pub use fuzz::verify_chain;

@@ -1,5 +1,6 @@
 //! TLS configuration of listeners, which is replaced when its files change.
 
+use std::collections::HashSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,13 +8,12 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;
+use tokio::sync::watch;
 
 use super::certificate::{Certificate, Purpose};
-use super::chain::Trust;
 use super::files::{self, Watched};
 use super::flaw::FileError;
 use super::verify::{Allowed, ClientVerifier};
@@ -59,11 +59,14 @@ pub struct Server {
     current: ArcSwap<Loaded>,
     /// Why the files as they are now are not in use.
     refused: Mutex<Option<String>>,
+    /// The serial numbers of the CRL in use, for open connections.
+    revoked: watch::Sender<HashSet<Vec<u8>>>,
 }
 
 struct Loaded {
     config: Arc<ServerConfig>,
     certificates: Vec<CertificateFact>,
+    revoked: HashSet<Vec<u8>>,
     /// Certificates that cannot be read.
     broken: Vec<FileError>,
 }
@@ -86,6 +89,7 @@ impl Server {
         let server = Self {
             options,
             files,
+            revoked: watch::Sender::new(loaded.revoked.clone()),
             current: ArcSwap::from_pointee(loaded),
             refused: Mutex::default(),
         };
@@ -122,6 +126,7 @@ impl Server {
         match read() {
             Ok(loaded) => {
                 files::warn(&loaded.broken);
+                self.revoked.send_replace(loaded.revoked.clone());
                 let former = self.current.swap(Arc::new(loaded));
                 self.publish_expiry(&former.certificates);
                 self.warn_of_expiry(jiff::Timestamp::now().as_second());
@@ -144,6 +149,31 @@ impl Server {
                 Err(error)
             }
         }
+    }
+
+    /// Resolves when a new CRL lists one of a client's certificates. `None`: there is no CRL, or no certificate.
+    pub fn revocation(
+        &self,
+        chain: Option<&[CertificateDer<'_>]>,
+    ) -> Option<impl Future<Output = ()> + use<>> {
+        self.options.crl_file.as_ref()?;
+        let chain = chain?.iter().flat_map(|der| Certificate::parse(der));
+        let serials: Vec<_> = chain.map(|it| it.serial.to_vec()).collect();
+        let (mut revoked, usage) = (self.revoked.subscribe(), self.options.usage);
+        Some(async move {
+            let is_listed = |revoked: &HashSet<_>| serials.iter().any(|it| revoked.contains(it));
+            if revoked.wait_for(is_listed).await.is_ok() {
+                tracing::warn!(
+                    usage,
+                    "closing a connection whose certificate has been revoked"
+                );
+            }
+        })
+    }
+
+    /// `client` or `peer`.
+    pub fn usage(&self) -> &'static str {
+        self.options.usage
     }
 
     /// Whether a client certificate must be valid for the address the client connects from.
@@ -231,11 +261,18 @@ impl Loaded {
         let builder = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&versions)
             .map_err(TlsError::Protocol)?;
+        let mut revoked = HashSet::new();
         let builder = match trusted_ca_file {
             Some(ca_file) => {
                 let trust = files::trust(ca_file, Purpose::Client, &provider, &mut broken)?;
                 certificates.extend(trust.certificates().filter_map(|der| fact(ca_file, der)));
-                let verifier = verifier(options, trust, &provider)?;
+                let allowed =
+                    Allowed::new(&options.allowed_common_names, &options.allowed_host_names)?;
+                if let Some(path) = &options.crl_file {
+                    revoked = files::revoked_serials(path)?;
+                }
+                let algorithms = provider.signature_verification_algorithms;
+                let verifier = ClientVerifier::new(trust, revoked.clone(), allowed, algorithms);
                 builder.with_client_cert_verifier(Arc::new(verifier))
             }
             None if options.client_cert_auth => return Err(TlsError::NoClientCa),
@@ -249,23 +286,10 @@ impl Loaded {
         Ok(Self {
             config: Arc::new(config),
             certificates,
+            revoked,
             broken,
         })
     }
-}
-
-fn verifier(
-    options: &ServerOptions,
-    trust: Trust,
-    provider: &CryptoProvider,
-) -> Result<ClientVerifier, TlsError> {
-    let allowed = Allowed::new(&options.allowed_common_names, &options.allowed_host_names)?;
-    let revoked = match &options.crl_file {
-        Some(path) => files::revoked_serials(path)?,
-        None => Default::default(),
-    };
-    let algorithms = provider.signature_verification_algorithms;
-    Ok(ClientVerifier::new(trust, revoked, allowed, algorithms))
 }
 
 fn fact(file: &std::path::Path, der: &CertificateDer<'_>) -> Option<CertificateFact> {

@@ -55,7 +55,7 @@ impl Allowed {
         ))
     }
 
-    fn allows(&self, certificate: &Certificate<'_>) -> bool {
+    pub(super) fn allows(&self, certificate: &Certificate<'_>) -> bool {
         match self {
             Self::Any => true,
             Self::CommonNames(names) => {

@@ -430,9 +430,7 @@ impl Applier {
     fn send_checkpoint(&mut self) {
         let published = self.shared.published.load();
         let former_index = self.checkpoint.snapshot_index;
-        let snapshot = self
-            .is_snapshot_due()
-            .then(|| (former_index, published.membership.to_tree()));
+        let snapshot = self.is_snapshot_due().then_some(former_index);
         let checkpoint = self.machine.take_checkpoint();
         let snapshot_index = match &snapshot {
             Some(_) => checkpoint.applied_index,
@@ -445,6 +443,7 @@ impl Applier {
             revision: published.mvcc.revision(),
             log_bytes: due.bytes,
             snapshot,
+            membership: published.membership.clone(),
             then: due.then,
         };
         let _ = self.checkpoints.send(CheckpointInput::Write(task));

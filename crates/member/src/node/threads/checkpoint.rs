@@ -21,6 +21,7 @@ use etcd_base::disk::Disk;
 use etcd_base::failpoint;
 use etcd_base::pb::raftpb::ConfState;
 use etcd_base::types::BoxError;
+use etcd_core::membership::Membership;
 use etcd_platform::metrics;
 use etcd_storage::store::{Checkpoint, Defragmented, Store, StoreError};
 
@@ -109,7 +110,7 @@ impl CheckpointLoop {
         let index = checkpoint.applied_index;
         status.index.store(index, Ordering::Release);
         self.unmarked_log_bytes += log_bytes;
-        self.mark_in_log(checkpoint, task.snapshot);
+        self.mark_in_log(checkpoint, task.snapshot, &task.membership);
         self.follow_up(task.then);
         Ok(())
     }
@@ -209,13 +210,13 @@ impl CheckpointLoop {
 
     /// Writes a snapshot record to the log if a snapshot is due or after a number of bytes, and deletes log segments no
     /// longer needed.
-    fn mark_in_log(&mut self, checkpoint: Checkpoint, snapshot: Option<(u64, Bytes)>) {
+    fn mark_in_log(&mut self, checkpoint: Checkpoint, snapshot: Option<u64>, members: &Membership) {
         let (index, term) = (checkpoint.applied_index, checkpoint.applied_term);
         let is_due = snapshot.is_some();
         if !is_due && self.unmarked_log_bytes < UNMARKED_LOG_BYTES_MAX {
             return;
         }
-        if let Some((former_index, members)) = snapshot {
+        if let Some(former_index) = snapshot {
             tracing::info!(
                 "local-member-id" = %self.shared.identity.member_id,
                 "local-member-applied-index" = index,
@@ -224,8 +225,12 @@ impl CheckpointLoop {
                 "snapshot-forced" = false,
                 "triggering snapshot"
             );
-            self.write_snap_file((index, term), checkpoint.conf_state.clone(), members);
         }
+        self.write_snap_file(
+            (index, term),
+            checkpoint.conf_state.clone(),
+            members.to_tree(),
+        );
         let mark = RaftInput::Checkpointed {
             index,
             term,
@@ -240,7 +245,7 @@ impl CheckpointLoop {
         }
     }
 
-    /// etcd's tools need these files to read the log. This server does not, so a failure is no reason to stop.
+    /// etcd's tools and `takeover::summarize` need these files to read the log. A member does not, so a failure is no reason to stop.
     fn write_snap_file(&self, at: (u64, u64), conf_state: ConfState, members: Bytes) {
         let settings = &self.shared.settings;
         let snap_dir = settings.member_dir.join("snap");

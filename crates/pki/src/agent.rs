@@ -1,0 +1,173 @@
+//! The agent: renews this host's certificates, replicates the registry, and answers other hosts.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::net::UnixListener;
+use tokio::sync::Semaphore;
+
+use crate::channel::{CONNECT_TIMEOUT, Channel, MESSAGE_BYTES_MAX};
+use crate::protocol::{Checked, Overview, Request, Response};
+use crate::registry::HostDetails;
+use crate::replication::synchronize;
+use crate::state::State;
+use crate::store::Store;
+use crate::{Error, now};
+use etcd_platform::net::{Address, Stream, dial};
+
+/// Interval between renewal checks, and between synchronizations with the other hosts.
+const INTERVAL: Duration = Duration::from_secs(15);
+/// The largest request, which is read before its sender is authorized.
+const REQUEST_BYTES_MAX: u32 = 64 << 10;
+/// Further connections wait.
+const CONNECTIONS_MAX: usize = 256;
+
+/// What the agent needs to know about this host's member.
+pub trait LocalMember: Send + Sync + 'static {
+    /// Updates the details from the member's configuration.
+    fn describe(&self, details: &mut HostDetails);
+
+    /// The cluster, as confirmed by a quorum.
+    fn overview(&self) -> impl Future<Output = Result<Overview, String>> + Send;
+}
+
+pub struct Agent<M> {
+    store: Store,
+    member: M,
+}
+
+impl<M: LocalMember> Agent<M> {
+    pub fn new(store: Store, member: M) -> Arc<Self> {
+        Arc::new(Self { store, member })
+    }
+
+    /// Renews the certificates that are due. Needs no other host.
+    pub fn renew(&self) -> Result<(), Error> {
+        for file in self.store.refresh(now())? {
+            tracing::info!(file, "renewed a PKI file");
+        }
+        self.store.update(now(), |state| {
+            state.describe(|details| self.member.describe(details));
+            Ok(())
+        })
+    }
+
+    /// Renews and synchronizes forever. `report` receives the current problems after each round.
+    pub async fn maintain(&self, report: impl Fn(&[String])) {
+        let mut known = BTreeMap::new();
+        loop {
+            let mut problems = self.synchronize_all(None).await;
+            if let Err(error) = self.renew() {
+                problems.insert("this host".to_owned(), error.to_string());
+            }
+            for (host, error) in &problems {
+                if known.get(host) != Some(error) {
+                    tracing::warn!(host, error, "PKI maintenance failed and is being retried");
+                }
+            }
+            known = problems;
+            let lines = known.iter().map(|(host, error)| format!("{host}: {error}"));
+            report(&lines.collect::<Vec<_>>());
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    /// Returns the errors by member name.
+    async fn synchronize_all(&self, except: Option<&str>) -> BTreeMap<String, String> {
+        let Ok(state) = self.store.state() else {
+            return BTreeMap::new();
+        };
+        let hosts = state.registry.current_hosts();
+        let others =
+            hosts.filter(|(id, _)| *id != state.host_key.id() && Some(id.as_str()) != except);
+        let attempts = others.map(async |(_, host)| {
+            let error = synchronize(&self.store, &host.peer_address).await.err()?;
+            Some((host.name.clone(), error.to_string()))
+        });
+        let attempts: Vec<_> = attempts.collect();
+        join_all(attempts).await.into_iter().flatten().collect()
+    }
+
+    /// Answers the connections that the member relays, forever.
+    pub async fn serve(self: Arc<Self>, listener: UnixListener) {
+        let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        while let Ok(slot) = slots.clone().acquire_owned().await {
+            match listener.accept().await {
+                Ok((stream, _)) => {
+                    let agent = self.clone();
+                    tokio::spawn(async move {
+                        if let Err(error) = agent.connection(Stream::Unix(stream)).await {
+                            tracing::debug!(%error, "a PKI connection failed");
+                        }
+                        drop(slot);
+                    });
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "failed to accept a connection");
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                }
+            }
+        }
+    }
+
+    pub(crate) async fn connection(&self, stream: Stream) -> Result<(), Error> {
+        let mut channel = Channel::accept(stream, &self.store.state()?, now()).await?;
+        let request = channel.receive(REQUEST_BYTES_MAX).await?;
+        let response = match self.answer(&mut channel, request).await {
+            Ok(response) => response,
+            Err(Error::Removed) => Response::Removed,
+            Err(error) => Response::Refused(error.to_string()),
+        };
+        channel.send(&response).await
+    }
+
+    async fn answer(&self, channel: &mut Channel, request: Request) -> Result<Response, Error> {
+        let caller = channel.host().to_owned();
+        match request {
+            Request::Check { ticket, callback } => {
+                let clock_milliseconds = jiff::Timestamp::now().as_millisecond();
+                self.store
+                    .state()?
+                    .registry
+                    .admit(&ticket, &caller, now())?;
+                let target = Address::from_authority(&callback).map_err(Error::Invalid)?;
+                let connected = dial(&target, None, CONNECT_TIMEOUT).await;
+                Ok(Response::Checked(Checked {
+                    clock_milliseconds,
+                    callback_error: connected.err().map(|error| error.to_string()),
+                    overview: self.member.overview().await,
+                }))
+            }
+            Request::Enroll { ticket, details } => {
+                let (name, address) = (details.name.clone(), details.peer_address.clone());
+                let bundle = self.store.update(now(), |state| {
+                    state.redeem(&ticket, (&caller, details), now())?;
+                    Ok(state.bundle())
+                })?;
+                tracing::info!(name, address, "host-key" = caller, "enrolled a host");
+                // The others accept the new host once they know its key. Those that are down learn it later.
+                let _ = tokio::time::timeout(CONNECT_TIMEOUT, self.synchronize_all(Some(&caller)))
+                    .await;
+                Ok(Response::Bundle(bundle))
+            }
+            Request::Synchronize => {
+                let authorize = |state: &State| match state.registry.hosts.get(&caller) {
+                    Some(host) if host.removed => Err(Error::Removed),
+                    Some(_) => Ok(()),
+                    None => Err(Error::invalid("it does not know this host's key yet")),
+                };
+                authorize(&self.store.state()?)?;
+                channel.send(&Response::Ready).await?;
+                let theirs = channel.receive(MESSAGE_BYTES_MAX).await?;
+                self.store.update(now(), |state| {
+                    // Again under the lock: the caller may have been removed, and new keys created, since.
+                    authorize(state)?;
+                    state.merge(theirs)?;
+                    Ok(Response::Bundle(state.bundle()))
+                })
+            }
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Derives the files that the member and `etcdctl` read from the state. Only files that are wrong or due are replaced, so
+//! this is renewal, the last step of every change, and the repair after a crash.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::Path;
+
+use x509_parser::prelude::{CertificateRevocationList, FromDer};
+
+use crate::authority::{Authority, Pair, Role, first_of, pem};
+use crate::files::{self, Access};
+use crate::registry::{Generation, Stage};
+use crate::state::State;
+use crate::{DAY, Error};
+
+/// The files in a store's directory.
+pub mod names {
+    /// Verifies the members' client ports.
+    pub const SERVER_CA: &str = "ca.crt";
+    /// Verifies clients.
+    pub const CLIENT_CA: &str = "client-ca.crt";
+    pub const PEER_CA: &str = "peer-ca.crt";
+    pub const SERVER_CERT: &str = "server.crt";
+    pub const SERVER_KEY: &str = "server.key";
+    pub const PEER_CERT: &str = "peer.crt";
+    pub const PEER_KEY: &str = "peer.key";
+    /// Authenticates as the user `root`.
+    pub const ADMIN_CERT: &str = "admin.crt";
+    pub const ADMIN_KEY: &str = "admin.key";
+    pub const REVOKED: &str = "revoked.crl";
+    /// The `ETCDCTL_*` variables for the local member.
+    pub const ENVIRONMENT: &str = "etcdctl.env";
+    /// A copy of the registry, without keys.
+    pub const REGISTRY: &str = "registry.json";
+}
+
+/// The validity of the certificates that renew themselves.
+const VALIDITY: i64 = 365 * DAY;
+
+/// Returns the names of the files that changed.
+pub(crate) fn derive(
+    directory: &Path,
+    state: &State,
+    now: i64,
+) -> Result<Vec<&'static str>, Error> {
+    let mut output = Output {
+        directory,
+        access: Access::of(directory)?.with_mode(0o640),
+        now,
+        changed: Vec::new(),
+    };
+    let registry = &state.registry;
+    // Never the certificates above a CA, which may also have signed the other one.
+    let anchors = |stage, chain: fn(&Generation) -> &str| -> Result<String, Error> {
+        let trusted = registry.before(stage);
+        trusted
+            .map(|(_, it)| Ok(pem(&first_of(chain(it))?)))
+            .collect()
+    };
+    output.file(names::PEER_CA, anchors(Stage::ClientsOnly, |it| &it.peer)?)?;
+    output.file(names::CLIENT_CA, anchors(Stage::Retired, |it| &it.client)?)?;
+    output.file(names::SERVER_CA, registry.server_trust())?;
+
+    let (peer, client) = (state.peer_authority()?, state.client_authority()?);
+    let revoked = registry
+        .certificates
+        .iter()
+        .filter(|(_, it)| !registry.accepts(it));
+    let revoked = revoked.filter_map(|(serial, _)| hex::decode(serial).ok());
+    output.revocation_list(&client, &revoked.collect())?;
+
+    let own = &state.own()?.details;
+    let hosts = own.names.iter().map(|name| match name.parse::<IpAddr>() {
+        Ok(address) => address.to_string(),
+        Err(_) => name.clone(),
+    });
+    let hosts = hosts.collect();
+    let (_, active) = registry.active()?;
+    let older = registry.before(Stage::Retired);
+    let cross_signed = older.filter_map(|(id, _)| active.cross_signed.get(id).cloned());
+    let cross_signed: String = cross_signed.collect();
+    let (peer_role, server_role) = (
+        Role::Peer(&own.name, &hosts),
+        Role::Server(&own.name, &hosts),
+    );
+    output.pair((names::PEER_CERT, names::PEER_KEY), &peer, peer_role, "")?;
+    output.pair(
+        (names::SERVER_CERT, names::SERVER_KEY),
+        &client,
+        server_role,
+        &cross_signed,
+    )?;
+    output.pair(
+        (names::ADMIN_CERT, names::ADMIN_KEY),
+        &client,
+        Role::User("root"),
+        "",
+    )?;
+
+    let path = |name| directory.join(name).display().to_string();
+    let environment = format!(
+        "ETCDCTL_ENDPOINTS={}\nETCDCTL_CACERT={}\nETCDCTL_CERT={}\nETCDCTL_KEY={}\n",
+        own.client_url,
+        path(names::SERVER_CA),
+        path(names::ADMIN_CERT),
+        path(names::ADMIN_KEY)
+    );
+    output.file(names::ENVIRONMENT, environment)?;
+    let public = serde_json::to_vec_pretty(registry).map_err(Error::invalid)?;
+    output.file(names::REGISTRY, public)?;
+    Ok(output.changed)
+}
+
+struct Output<'a> {
+    directory: &'a Path,
+    access: Access,
+    now: i64,
+    changed: Vec<&'static str>,
+}
+
+impl Output<'_> {
+    fn file(&mut self, name: &'static str, contents: impl AsRef<[u8]>) -> Result<(), Error> {
+        if files::write(&self.directory.join(name), contents, self.access)? {
+            self.changed.push(name);
+        }
+        Ok(())
+    }
+
+    fn revocation_list(
+        &mut self,
+        signer: &Authority,
+        serials: &BTreeSet<Vec<u8>>,
+    ) -> Result<(), Error> {
+        let stored = files::read(&self.directory.join(names::REVOKED))?.unwrap_or_default();
+        let listed = CertificateRevocationList::from_der(&stored)
+            .ok()
+            .map(|(_, list)| {
+                let revoked = list.iter_revoked_certificates();
+                revoked.map(|it| it.raw_serial().to_vec()).collect()
+            });
+        match listed.as_ref() == Some(serials) {
+            true => Ok(()),
+            false => self.file(names::REVOKED, signer.revocation_list(serials, self.now)?),
+        }
+    }
+
+    /// `extra`: certificates that are sent after the signer's own intermediates.
+    fn pair(
+        &mut self,
+        (cert_name, key_name): (&'static str, &str),
+        signer: &Authority,
+        role: Role<'_>,
+        extra: &str,
+    ) -> Result<(), Error> {
+        let (cert, key) = (
+            self.directory.join(cert_name),
+            self.directory.join(key_name),
+        );
+        let stored = Pair {
+            chain: files::read_text(&cert)?.unwrap_or_default(),
+            key: files::read_text(&key)?.unwrap_or_default(),
+        };
+        if let Some(leaf) = signer.recognize(&stored) {
+            let has_names = match role {
+                Role::Server(_, hosts) | Role::Peer(_, hosts) => leaf.names == *hosts,
+                _ => true,
+            };
+            let chain = pem(&first_of(&stored.chain)?) + &signer.intermediates() + extra;
+            // A certificate that ends with its CA cannot be extended.
+            let is_last = leaf.not_after >= signer.not_after()? && self.now >= leaf.not_before;
+            if has_names && stored.chain == chain && (is_last || !leaf.is_due(self.now)) {
+                return Ok(());
+            }
+        }
+        let issued = signer.issue(role, self.now, VALIDITY)?;
+        let chain = issued.chain + extra;
+        let pair = [(&*key, issued.key.as_bytes()), (&*cert, chain.as_bytes())];
+        files::write_together(&pair, self.access)?;
+        self.changed.push(cert_name);
+        Ok(())
+    }
+}

@@ -1,0 +1,134 @@
+//! Atomic, durable file operations that never expose a file with the wrong permissions.
+
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+use crate::Error;
+
+/// The owner and mode of a file.
+#[derive(Clone, Copy, Debug)]
+pub struct Access {
+    uid: u32,
+    gid: u32,
+    mode: u32,
+}
+
+impl Access {
+    /// That of an existing file.
+    pub fn of(path: &Path) -> Result<Self, Error> {
+        let found = fs::metadata(path).map_err(Error::file("stat", path))?;
+        Ok(Self {
+            uid: found.uid(),
+            gid: found.gid(),
+            mode: found.mode() & 0o7777,
+        })
+    }
+
+    pub fn with_mode(self, mode: u32) -> Self {
+        Self { mode, ..self }
+    }
+
+    fn apply(self, file: &File) -> io::Result<()> {
+        let found = file.metadata()?;
+        // The agent's sandbox forbids chown, and its files already have this owner.
+        if (found.uid(), found.gid()) != (self.uid, self.gid) {
+            fchown(file, Some(self.uid), Some(self.gid))?;
+        }
+        file.set_permissions(Permissions::from_mode(self.mode))
+    }
+}
+
+/// The contents of a file, or `None` if it does not exist.
+pub fn read(path: &Path) -> Result<Option<Vec<u8>>, Error> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Error::file("read", path)(error)),
+    }
+}
+
+/// The same as text.
+pub fn read_text(path: &Path) -> Result<Option<String>, Error> {
+    Ok(read(path)?.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
+}
+
+/// Replaces a file unless it has these contents. Returns whether it did.
+pub fn write(path: &Path, contents: impl AsRef<[u8]>, access: Access) -> Result<bool, Error> {
+    let differs = read(path)?.as_deref() != Some(contents.as_ref());
+    if differs {
+        write_together(&[(path, contents.as_ref())], access)?;
+    }
+    Ok(differs)
+}
+
+/// Replaces files of one directory in immediate succession, after all of them are on disk.
+pub fn write_together(files: &[(&Path, &[u8])], access: Access) -> Result<(), Error> {
+    for (path, contents) in files {
+        let staged = with_suffix(path, ".new");
+        let write = || {
+            // Exclusive creation does not follow a link that the directory's owner has planted.
+            let _ = fs::remove_file(&staged);
+            let mut options = OpenOptions::new();
+            let mut file = options
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(&staged)?;
+            file.write_all(contents)?;
+            access.apply(&file)?;
+            file.sync_all()
+        };
+        if let Err(error) = write() {
+            let _ = fs::remove_file(&staged);
+            return Err(Error::file("write", path)(error));
+        }
+    }
+    for (path, _) in files {
+        fs::rename(with_suffix(path, ".new"), path).map_err(Error::file("replace", path))?;
+    }
+    files.first().map_or(Ok(()), |(path, _)| sync_parent(path))
+}
+
+/// Creates a directory, or corrects the access of an existing one.
+pub fn create_directory(path: &Path, access: Access) -> Result<(), Error> {
+    let created = match fs::DirBuilder::new().mode(0o700).create(path) {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
+        _ => File::open(path).and_then(|directory| access.apply(&directory)),
+    };
+    created.map_err(Error::file("create", path))?;
+    sync_parent(path)
+}
+
+pub fn rename(from: &Path, to: &Path) -> Result<(), Error> {
+    fs::rename(from, to).map_err(Error::file("rename", from))?;
+    sync_parent(to)
+}
+
+/// Removes a file or a directory tree, if it exists.
+pub fn remove(path: &Path) -> Result<(), Error> {
+    let removed = match path.is_dir() {
+        true => fs::remove_dir_all(path),
+        false => fs::remove_file(path),
+    };
+    match removed {
+        Ok(()) => sync_parent(path),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(Error::file("remove", path)(error)),
+    }
+}
+
+/// A path with a suffix after its last component.
+pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut text = path.components().as_path().as_os_str().to_owned();
+    text.push(suffix);
+    text.into()
+}
+
+fn sync_parent(path: &Path) -> Result<(), Error> {
+    let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
+    let parent = parent.unwrap_or(Path::new("."));
+    let synced = File::open(parent).and_then(|directory| directory.sync_all());
+    synced.map_err(Error::file("sync", parent))
+}

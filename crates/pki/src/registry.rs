@@ -1,0 +1,205 @@
+//! The public state that all hosts of a cluster share: hosts, CA certificates, application certificates and invitations.
+//!
+//! It is a state-based CRDT. Records are never deleted and their fields only grow, so hosts that merge each other's
+//! registries converge in any order and without a quorum, and a revocation is never undone.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::Error;
+
+/// The version of the file and of the messages that carry it.
+const FORMAT: u32 = 1;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Registry {
+    format: u32,
+    /// By the fingerprint of their host key.
+    pub hosts: BTreeMap<String, Host>,
+    /// By an ID that sorts in the order of creation.
+    pub generations: BTreeMap<String, Generation>,
+    /// By serial number, in hexadecimal.
+    pub certificates: BTreeMap<String, Issued>,
+    pub invitations: BTreeMap<String, Invitation>,
+}
+
+/// A machine that holds or has held the CA keys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Host {
+    /// Raised by the host itself whenever it changes its details.
+    pub version: u64,
+    pub details: HostDetails,
+    pub removed: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct HostDetails {
+    /// The name of its member.
+    pub name: String,
+    /// `host:port` of the member's peer port, which relays to the agent.
+    pub peer_address: String,
+    /// Where the member serves clients with TLS.
+    pub client_url: String,
+    /// Host names and IP addresses for the member's certificates.
+    pub names: BTreeSet<String>,
+    /// Whether its member can connect to peers with TLS, which `etcd cluster secure` waits for.
+    pub prepared: bool,
+}
+
+/// A peer CA and a client CA, which are rotated together.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Generation {
+    /// The CA's certificate and those above it, in PEM.
+    pub peer: String,
+    pub client: String,
+    /// The client CA as certified by those of earlier generations, for applications that only trust one of them.
+    pub cross_signed: BTreeMap<String, String>,
+    pub created: i64,
+    /// How many hosts had been removed by then; they never had its keys.
+    pub removed_hosts: usize,
+    pub stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Stage {
+    /// Accepted, but not used for signing yet.
+    Trusted,
+    /// The newest active generation signs.
+    Active,
+    /// Only its client CA is still accepted, for applications.
+    ClientsOnly,
+    Retired,
+}
+
+/// The certificate of an application.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Issued {
+    /// The user that it was issued for.
+    pub name: String,
+    /// The kind of client, as given to `etcd cert issue --for`.
+    pub kind: String,
+    pub generation: String,
+    pub not_after: i64,
+    pub revoked: bool,
+}
+
+/// What hosts know about a join token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Invitation {
+    /// The only host that redeems it, so that uses are counted exactly.
+    pub issuer: String,
+    pub secret_sha256: String,
+    pub expires: i64,
+    pub uses: usize,
+    /// The hosts that have enrolled with it.
+    pub used_by: BTreeSet<String>,
+    pub revoked: bool,
+}
+
+impl Default for Registry {
+    fn default() -> Self {
+        Self {
+            format: FORMAT,
+            hosts: BTreeMap::new(),
+            generations: BTreeMap::new(),
+            certificates: BTreeMap::new(),
+            invitations: BTreeMap::new(),
+        }
+    }
+}
+
+impl Registry {
+    pub(crate) fn check_format(&self) -> Result<(), Error> {
+        match self.format {
+            FORMAT => Ok(()),
+            other => Err(Error::Invalid(format!(
+                "the PKI registry has format {other}, and this release supports {FORMAT}: upgrade etcd on this host"
+            ))),
+        }
+    }
+
+    /// Adds everything that another registry knows.
+    pub(crate) fn merge(&mut self, other: Self) {
+        merge_records(&mut self.hosts, other.hosts, |own, other| {
+            own.removed |= other.removed;
+            if (other.version, &other.details) > (own.version, &own.details) {
+                (own.version, own.details) = (other.version, other.details);
+            }
+        });
+        merge_records(&mut self.generations, other.generations, |own, other| {
+            own.stage = own.stage.max(other.stage);
+        });
+        merge_records(&mut self.certificates, other.certificates, |own, other| {
+            own.revoked |= other.revoked;
+        });
+        merge_records(&mut self.invitations, other.invitations, |own, other| {
+            own.revoked |= other.revoked;
+            own.used_by.extend(other.used_by);
+        });
+    }
+
+    /// The generation that signs.
+    pub fn active(&self) -> Result<(&String, &Generation), Error> {
+        let mut generations = self.generations.iter();
+        let active = generations.rfind(|(_, it)| it.stage == Stage::Active);
+        active.ok_or_else(|| Error::invalid("the PKI registry has no active CA"))
+    }
+
+    /// The generations that have not reached a stage, oldest first.
+    pub fn before(&self, stage: Stage) -> impl Iterator<Item = (&String, &Generation)> {
+        let generations = self.generations.iter();
+        generations.filter(move |(_, it)| it.stage < stage)
+    }
+
+    /// The hosts that have not been removed.
+    pub fn current_hosts(&self) -> impl Iterator<Item = (&String, &HostDetails)> {
+        let current = self.hosts.iter().filter(|(_, host)| !host.removed);
+        current.map(|(id, host)| (id, &host.details))
+    }
+
+    pub fn remove_hosts(&mut self, mut which: impl FnMut(&str, &HostDetails) -> bool) {
+        for (id, host) in &mut self.hosts {
+            host.removed |= which(id, &host.details);
+        }
+    }
+
+    /// Whether members accept an application's certificate, if it has not expired.
+    pub fn accepts(&self, issued: &Issued) -> bool {
+        let generation = self.generations.get(&issued.generation);
+        !issued.revoked && generation.is_some_and(|it| it.stage < Stage::Retired)
+    }
+
+    /// The newest accepted certificate of each application and kind of client: the one that needs renewal in time.
+    pub fn newest_certificates(&self) -> impl Iterator<Item = &Issued> {
+        let mut newest = BTreeMap::new();
+        for issued in self.certificates.values().filter(|it| self.accepts(it)) {
+            let known: &mut &Issued = newest.entry((&issued.name, &issued.kind)).or_insert(issued);
+            if (&issued.generation, issued.not_after) > (&known.generation, known.not_after) {
+                *known = issued;
+            }
+        }
+        newest.into_values()
+    }
+
+    /// The CA certificates with which clients verify members, in PEM.
+    pub fn server_trust(&self) -> String {
+        let signing = self.before(Stage::ClientsOnly);
+        signing.map(|(_, it)| it.client.as_str()).collect()
+    }
+}
+
+fn merge_records<T>(
+    own: &mut BTreeMap<String, T>,
+    other: BTreeMap<String, T>,
+    merge: impl Fn(&mut T, T),
+) {
+    for (id, record) in other {
+        match own.entry(id) {
+            Entry::Vacant(vacant) => drop(vacant.insert(record)),
+            Entry::Occupied(mut known) => merge(known.get_mut(), record),
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! A host's view of the PKI: the registry, the CA keys and its own host key.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Error;
+use crate::authority::Authority;
+use crate::host_key::HostKey;
+use crate::registry::{Host, HostDetails, Registry, Stage};
+
+/// The private keys of a generation, in PEM. Deliberately not `Debug`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Keys {
+    pub(crate) peer: String,
+    pub(crate) client: String,
+}
+
+/// Everything that hosts replicate.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Bundle {
+    pub(crate) registry: Registry,
+    /// By generation.
+    pub(crate) keys: BTreeMap<String, Keys>,
+}
+
+/// The contents of a store.
+#[derive(Clone)]
+pub struct State {
+    pub registry: Registry,
+    pub host_key: HostKey,
+    pub(crate) keys: BTreeMap<String, Keys>,
+}
+
+impl State {
+    /// This host's record.
+    pub fn own(&self) -> Result<&Host, Error> {
+        let own = self.registry.hosts.get(self.host_key.id());
+        own.ok_or_else(|| Error::invalid("the PKI registry does not list this host's key"))
+    }
+
+    /// Changes this host's details.
+    pub fn describe(&mut self, change: impl FnOnce(&mut HostDetails)) {
+        if let Some(own) = self.registry.hosts.get_mut(self.host_key.id()) {
+            let before = own.details.clone();
+            change(&mut own.details);
+            own.version += u64::from(own.details != before);
+        }
+    }
+
+    /// The peer CA that signs.
+    pub fn peer_authority(&self) -> Result<Authority, Error> {
+        let (id, generation) = self.registry.active()?;
+        Authority::from_pem(&generation.peer, &self.keys_of(id)?.peer)
+    }
+
+    /// The client CA that signs.
+    pub fn client_authority(&self) -> Result<Authority, Error> {
+        let (id, generation) = self.registry.active()?;
+        Authority::from_pem(&generation.client, &self.keys_of(id)?.client)
+    }
+
+    pub(crate) fn keys_of(&self, generation: &str) -> Result<&Keys, Error> {
+        let missing = || {
+            Error::Invalid(format!(
+                "the keys of CA generation {generation} are missing"
+            ))
+        };
+        self.keys.get(generation).ok_or_else(missing)
+    }
+
+    pub(crate) fn bundle(&self) -> Bundle {
+        let needed = self.registry.before(Stage::Retired);
+        let keys = needed.filter_map(|(id, _)| Some((id.clone(), self.keys.get(id)?.clone())));
+        Bundle {
+            registry: self.registry.clone(),
+            keys: keys.collect(),
+        }
+    }
+
+    pub(crate) fn merge(&mut self, other: Bundle) -> Result<(), Error> {
+        other.registry.check_format()?;
+        self.registry.merge(other.registry);
+        for (id, keys) in other.keys {
+            self.keys.entry(id).or_insert(keys);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,145 @@
+//! Predicts from local files whether the other side of a connection will reject a certificate. Unreadable files pass,
+//! because loading them reports that.
+
+use std::fs;
+use std::path::Path;
+
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+
+use super::certificate::{Certificate, Purpose};
+use super::chain::Trust;
+use super::server::ServerOptions;
+use super::verify::Allowed;
+use super::{files, pem};
+
+/// The CAs with which the other side verifies a server.
+#[derive(Clone, Copy, Debug)]
+pub enum Roots<'a> {
+    File(&'a Path),
+    System,
+    Unknown,
+}
+
+fn chain_in(path: &Path) -> Vec<CertificateDer<'static>> {
+    let file = fs::read(path).unwrap_or_default();
+    let (found, _) = pem::certificates(&file, None).unwrap_or_default();
+    found.into_iter().map(|it| it.item).collect()
+}
+
+fn parsed<'a>(chain: &'a [CertificateDer<'_>]) -> Vec<Certificate<'a>> {
+    chain
+        .iter()
+        .flat_map(|der| Certificate::parse(der))
+        .collect()
+}
+
+fn trust(roots: Roots<'_>, purpose: Purpose, provider: &CryptoProvider) -> Option<Trust> {
+    match roots {
+        Roots::File(path) => files::trust(path, purpose, provider, &mut Vec::new()).ok(),
+        Roots::System => Some(files::system_trust(provider)),
+        Roots::Unknown => None,
+    }
+}
+
+/// The reasons to reject a chain that apply to clients and servers alike.
+fn flaws(
+    chain: &[Certificate<'_>],
+    purpose: Purpose,
+    roots: Roots<'_>,
+    options: &ServerOptions,
+) -> Vec<String> {
+    let (Some(own), Ok(provider)) = (chain.first(), options.protocol.provider()) else {
+        return Vec::new();
+    };
+    let now = UnixTime::now();
+    let mut found = Vec::new();
+    if let Err(reason) = own.check(i64::try_from(now.as_secs()).unwrap_or(i64::MAX)) {
+        found.push(reason.to_string());
+    }
+    if !own.is_for(purpose) {
+        let usage = match purpose {
+            Purpose::Client => "clientAuth",
+            Purpose::Server => "serverAuth",
+        };
+        found.push(format!("its extendedKeyUsage lacks {usage}"));
+    }
+    if found.is_empty()
+        && let Some(trust) = trust(roots, purpose, &provider)
+        && let Err(reason) = trust.check(chain, purpose, now)
+    {
+        found.push(reason.to_string());
+    }
+    found
+}
+
+fn is_allowed(own: &Certificate<'_>, options: &ServerOptions) -> bool {
+    let allowed = Allowed::new(&options.allowed_common_names, &options.allowed_host_names);
+    allowed.map_or(true, |allowed| allowed.allows(own))
+}
+
+/// Why clients that connect to these hosts would reject a listener's certificate.
+pub fn server_rejections(options: &ServerOptions, hosts: &[&str], roots: Roots<'_>) -> Vec<String> {
+    let chain = chain_in(&options.cert_file);
+    let chain = parsed(&chain);
+    let mut found = flaws(&chain, Purpose::Server, roots, options);
+    let names = hosts.iter().flat_map(|host| ServerName::try_from(*host));
+    let mismatches = names.filter_map(|name| chain.first()?.check_host(&name).err());
+    found.extend(mismatches.map(|reason| reason.to_string()));
+    found
+}
+
+/// Why a listener with these options would reject a client certificate that connects from one of these hosts.
+pub fn client_rejections(cert_file: &Path, options: &ServerOptions, hosts: &[&str]) -> Vec<String> {
+    let chain = chain_in(cert_file);
+    let chain = parsed(&chain);
+    // Without a CA, no certificate is requested.
+    let (Some(own), Some(ca_file)) = (chain.first(), &options.trusted_ca_file) else {
+        return Vec::new();
+    };
+    let mut found = flaws(&chain, Purpose::Client, Roots::File(ca_file), options);
+    let revoked = options.crl_file.as_deref().map(files::revoked_serials);
+    let revoked = revoked.and_then(Result::ok).unwrap_or_default();
+    if chain.iter().any(|it| revoked.contains(it.serial)) {
+        found.push("it is on the revocation list".to_owned());
+    }
+    if !is_allowed(own, options) {
+        found.push("it matches none of the allowed common names or host names".to_owned());
+    }
+    // Host names depend on the other side's DNS.
+    let is_address = |host: &str| host.parse::<std::net::IpAddr>().is_ok();
+    let listed = own.hosts();
+    let is_checkable = !listed.is_empty() && listed.iter().all(|it| is_address(it));
+    let sources: Vec<_> = hosts.iter().copied().filter(|it| is_address(it)).collect();
+    let covers =
+        |host: &&str| ServerName::try_from(*host).is_ok_and(|it| own.check_host(&it).is_ok());
+    if options.verify_client_address
+        && is_checkable
+        && !sources.is_empty()
+        && !sources.iter().any(covers)
+    {
+        let (listed, sources) = (listed.join(", "), sources.join(", "));
+        found.push(format!(
+            "it is valid for {listed}, but the member connects from {sources}"
+        ));
+    }
+    found
+}
+
+/// The subject of a CA in `other` whose client certificates a listener with these options accepts as well.
+pub fn shared_authority(options: &ServerOptions, other: &Path) -> Option<String> {
+    let algorithms = options
+        .protocol
+        .provider()
+        .ok()?
+        .signature_verification_algorithms;
+    let (trusted, others) = (chain_in(options.trusted_ca_file.as_ref()?), chain_in(other));
+    let (trusted, others) = (parsed(&trusted), parsed(&others));
+    let is_accepted = |other: &&Certificate<'_>| {
+        trusted.iter().any(|own| {
+            own.public_key == other.public_key
+                || (other.issuer == own.subject && other.check_signature(own, &algorithms).is_ok())
+        })
+    };
+    others.iter().find(is_accepted).map(Certificate::subject)
+}

@@ -1,0 +1,249 @@
+//! Requests to the cluster as the user `root`, with this host's administrator certificate.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::host::{Host, Outcome};
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_client::log::Logger;
+use etcd_client::{Client, ClientConfig, Credentials, Deadline, Error, TlsOptions, text};
+use etcd_pki::{ClusterMember, State, Store, names};
+
+/// Time limit for connecting to one member.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time limit for one attempt. A removal first drains the member's clients.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
+/// Shorter waits are not shown.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+pub(super) async fn connect(store: &Store, endpoint: &str) -> Result<Client, Error> {
+    let path = |name| store.path(name).display().to_string();
+    let tls = TlsOptions {
+        cacert: path(names::SERVER_CA),
+        cert: path(names::ADMIN_CERT),
+        key: path(names::ADMIN_KEY),
+        ..TlsOptions::default()
+    };
+    Client::connect_once(ClientConfig {
+        endpoints: vec![endpoint.to_owned()],
+        dial_timeout: DIAL_TIMEOUT,
+        keepalive_time: ATTEMPT_TIMEOUT,
+        keepalive_timeout: ATTEMPT_TIMEOUT,
+        request_bytes_max: ClientConfig::REQUEST_BYTES_MAX,
+        response_bytes_max: ClientConfig::RESPONSE_BYTES_MAX,
+        tls: tls.load()?,
+        proxies: None,
+        credentials: Credentials::None,
+        logger: Logger::silent(),
+    })
+    .await
+}
+
+pub(super) fn deadline() -> Deadline {
+    Some(Instant::now() + ATTEMPT_TIMEOUT)
+}
+
+/// The members, as confirmed by a quorum.
+pub(super) async fn members(client: &Client) -> Result<Vec<ClusterMember>, Error> {
+    let listed = client
+        .member_list(pb::MemberListRequest { linearizable: true }, deadline())
+        .await?;
+    Ok(listed.members.into_iter().map(member).collect())
+}
+
+pub(super) fn member(wire: pb::Member) -> ClusterMember {
+    ClusterMember {
+        id: wire.id,
+        name: wire.name,
+        peer_urls: wire.peer_ur_ls,
+        client_urls: wire.client_ur_ls,
+        is_learner: wire.is_learner,
+    }
+}
+
+/// A member's name, or its ID if it has not started.
+pub(super) fn label(member: &ClusterMember) -> String {
+    match member.name.is_empty() {
+        true => format!("{:x}", member.id),
+        false => member.name.clone(),
+    }
+}
+
+/// `None` for one expected error.
+pub(super) fn unless<T>(expected: &str, result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if error.is(expected) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+pub(super) const USER_NOT_FOUND: &str = "etcdserver: user name not found";
+pub(super) const ROLE_NOT_FOUND: &str = "etcdserver: role name not found";
+
+pub(super) struct Api<'a> {
+    host: &'a Host,
+    endpoints: Vec<String>,
+    timeout: Duration,
+}
+
+impl<'a> Api<'a> {
+    /// With this host's member first, then the others.
+    pub(super) fn new(host: &'a Host, state: &State) -> Self {
+        let mut api = Self::of_others(host, state);
+        api.endpoints
+            .splice(0..0, state.own().map(|own| own.details.client_url.clone()));
+        api
+    }
+
+    /// Without this host's member.
+    pub(super) fn of_others(host: &'a Host, state: &State) -> Self {
+        let hosts = state.registry.current_hosts();
+        let others = hosts.filter(|(id, it)| *id != state.host_key.id() && it.prepared);
+        Self {
+            host,
+            endpoints: others.map(|(_, it)| it.client_url.clone()).collect(),
+            timeout: host.timeout(),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.endpoints.is_empty()
+    }
+
+    /// For requests that wait for other members to start.
+    pub(super) fn patient(self) -> Self {
+        let timeout = self.host.long_timeout();
+        Self { timeout, ..self }
+    }
+
+    /// Tries the members in turn until `request` succeeds or the time is up. It must be safe to repeat.
+    pub(super) async fn call<T>(
+        &self,
+        what: &str,
+        request: impl AsyncFn(&Client) -> Result<T, Error>,
+    ) -> Outcome<T> {
+        let began = Instant::now();
+        loop {
+            // A member's answer says more than a failed connection to another one.
+            let (mut answer, mut unreachable) = (None, Error::NoEndpoints);
+            for endpoint in &self.endpoints {
+                match Box::pin(connect(&self.host.store, endpoint)).await {
+                    Ok(client) => match Box::pin(request(&client)).await {
+                        Ok(result) => return Ok(result),
+                        Err(error) if error.is(text::PERMISSION_DENIED) => {
+                            return Err(
+                                format!("{error}: the user root needs the role root").into()
+                            );
+                        }
+                        Err(error) if error.is(text::NOT_SUPPORTED_FOR_LEARNER) => {}
+                        Err(error) => answer = Some(error),
+                    },
+                    Err(error) => unreachable = error,
+                }
+            }
+            let error = answer.unwrap_or(unreachable);
+            if began.elapsed() >= self.timeout || self.is_empty() {
+                return Err(format!(
+                    "gave up waiting {what}: {error}. See etcdctl doctor on a member"
+                )
+                .into());
+            }
+            if began.elapsed() >= PATIENCE {
+                self.host.report.waiting(format!("{what}: {error}"));
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    pub(super) async fn members(&self) -> Outcome<Vec<ClusterMember>> {
+        self.call("for a quorum", async |client| members(client).await)
+            .await
+    }
+
+    pub(super) async fn remove_member(&self, id: u64) -> Outcome {
+        self.call("for the cluster to allow the removal", async |client| {
+            if members(client).await?.iter().any(|it| it.id == id) {
+                client
+                    .member_remove(pb::MemberRemoveRequest { id }, deadline())
+                    .await?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    pub(super) async fn update_member(&self, id: u64, urls: &[String]) -> Outcome {
+        self.call("for a quorum", async |client| {
+            let peer_ur_ls = urls.to_vec();
+            client
+                .member_update(pb::MemberUpdateRequest { id, peer_ur_ls }, deadline())
+                .await
+                .map(drop)
+        })
+        .await
+    }
+
+    pub(super) async fn is_auth_enabled(&self) -> Outcome<bool> {
+        let status = async |client: &Client| {
+            client
+                .auth_status(pb::AuthStatusRequest {}, deadline())
+                .await
+        };
+        Ok(self.call("for a quorum", status).await?.enabled)
+    }
+
+    /// A user's roles; `None`: there is no such user.
+    pub(super) async fn roles_of(&self, user: &str) -> Outcome<Option<Vec<String>>> {
+        self.call("for a quorum", async |client| {
+            let request = pb::AuthUserGetRequest {
+                name: user.to_owned(),
+            };
+            Ok(
+                unless(USER_NOT_FOUND, client.user_get(request, deadline()).await)?
+                    .map(|it| it.roles),
+            )
+        })
+        .await
+    }
+
+    /// Without a password, the user can only authenticate with a certificate.
+    pub(super) async fn add_user(&self, name: &str, password: Option<&str>) -> Outcome {
+        self.call("for a quorum", async |client| {
+            let request = pb::AuthUserAddRequest {
+                name: name.to_owned(),
+                password: password.unwrap_or_default().to_owned(),
+                options: Some(etcd_base::pb::authpb::UserAddOptions {
+                    no_password: password.is_none(),
+                }),
+                ..Default::default()
+            };
+            unless(
+                "etcdserver: user name already exists",
+                client.user_add(request, deadline()).await,
+            )
+            .map(drop)
+        })
+        .await
+    }
+
+    /// Creates the role if necessary.
+    pub(super) async fn grant_role(&self, user: &str, role: &str) -> Outcome {
+        self.call("for a quorum", async |client| {
+            let request = pb::AuthRoleAddRequest {
+                name: role.to_owned(),
+            };
+            unless(
+                "etcdserver: role name already exists",
+                client.role_add(request, deadline()).await,
+            )?;
+            let (user, role) = (user.to_owned(), role.to_owned());
+            client
+                .user_grant_role(pb::AuthUserGrantRoleRequest { user, role }, deadline())
+                .await
+                .map(drop)
+        })
+        .await
+    }
+}

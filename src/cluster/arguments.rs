@@ -1,0 +1,378 @@
+//! The command lines of `etcd cluster` and `etcd cert`.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Parser, Subcommand, ValueEnum};
+
+use etcd_platform::net::Url;
+
+#[derive(Parser)]
+#[command(name = "etcd")]
+pub(super) enum Command {
+    /// Set up, change and recover a cluster with TLS
+    Cluster {
+        #[command(flatten)]
+        common: Common,
+        #[command(subcommand)]
+        command: ClusterCommand,
+    },
+    /// Manage the certificates of a cluster and of its applications
+    Cert {
+        #[command(flatten)]
+        common: Common,
+        #[command(subcommand)]
+        command: CertCommand,
+    },
+}
+
+#[derive(Args, Clone, Copy)]
+#[command(next_display_order = 100)]
+pub(super) struct Common {
+    /// Run the checks and list the steps, but change nothing
+    #[arg(long, global = true)]
+    pub(super) dry_run: bool,
+    /// Output format
+    #[arg(short, long, global = true, value_enum, default_value = "simple")]
+    pub(super) write_out: Format,
+    /// Time limit for each wait [default: 10m for a member or the archiver to start, otherwise 1m]
+    #[arg(long, global = true, value_name = "DURATION", value_parser = duration)]
+    pub(super) timeout: Option<Duration>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum Format {
+    Simple,
+    Json,
+}
+
+#[derive(Subcommand)]
+pub(super) enum ClusterCommand {
+    /// Make this host the first member of a cluster with mutual TLS and authentication, and print a join token
+    Init(Init),
+    /// Add this host to the cluster that created a token
+    Join(Join),
+    /// Create, list or revoke join tokens
+    Invite(Invite),
+    /// Remove this host's member from its cluster, and set its data aside
+    Leave {
+        /// Do not contact the cluster: for a member that was removed, or whose cluster is gone
+        #[arg(long)]
+        force: bool,
+    },
+    /// After the permanent loss of quorum, continue with this member alone, and print a join token
+    Recover,
+    /// Replace this member's data with a recovery point of an archive, or with a snapshot
+    Restore(Restore),
+    /// Move a running plaintext cluster to TLS without losing quorum
+    Secure(Secure),
+}
+
+#[derive(Subcommand)]
+pub(super) enum CertCommand {
+    /// Create an application's user, role and credentials
+    Issue(Issue),
+    /// List the CAs and the certificates
+    List,
+    /// Revoke certificates on all members, and close their connections
+    Revoke {
+        /// The name of an application, for all of its certificates, or a serial number
+        #[arg(value_name = "NAME|SERIAL")]
+        certificate: String,
+    },
+    /// Replace the peer CA and the client CA on all members, without downtime
+    RotateCa(Rotate),
+    /// Renew this host's certificates and answer other hosts; run by etcd-pki.service
+    Agent,
+}
+
+/// How a new member is known to others.
+#[derive(Args)]
+pub(super) struct Identity {
+    /// IP address or host name at which members and clients reach this host [default: detected]
+    #[arg(long, value_parser = host)]
+    pub(super) address: Option<String>,
+    /// Name of the member [default: ETCD_NAME, or the host name]
+    #[arg(long, value_parser = name)]
+    pub(super) name: Option<String>,
+    /// Further host name or IP address for the member's certificates; can be repeated
+    #[arg(long, value_name = "HOST", value_parser = host)]
+    pub(super) san: Vec<String>,
+}
+
+/// The operator's own CAs. Each certificate file may continue with the certificates above it.
+#[derive(Args)]
+pub(super) struct Authorities {
+    /// Certificate of your CA for connections between members, instead of a generated one
+    #[arg(long, value_name = "FILE", requires_all = ["peer_ca_key", "client_ca_cert"])]
+    pub(super) peer_ca_cert: Option<PathBuf>,
+    /// Its private key, which is copied to every member
+    #[arg(long, value_name = "FILE", requires = "peer_ca_cert")]
+    pub(super) peer_ca_key: Option<PathBuf>,
+    /// Certificate of your CA for the client port and for applications
+    #[arg(long, value_name = "FILE", requires_all = ["client_ca_key", "peer_ca_cert"])]
+    pub(super) client_ca_cert: Option<PathBuf>,
+    /// Its private key, which is copied to every member
+    #[arg(long, value_name = "FILE", requires = "client_ca_cert")]
+    pub(super) client_ca_key: Option<PathBuf>,
+}
+
+#[derive(Args)]
+pub(super) struct TokenSource {
+    /// The join token, or - to read it from standard input
+    pub(super) token: Option<String>,
+    /// Read the token from a file, which keeps it out of the process list
+    #[arg(long, value_name = "FILE", conflicts_with = "token")]
+    pub(super) token_file: Option<PathBuf>,
+}
+
+#[derive(Args)]
+pub(super) struct Init {
+    #[command(flatten)]
+    pub(super) identity: Identity,
+    /// Archive continuously to a directory or an s3://, gs:// or az:// URL; credentials are taken from the environment
+    #[arg(long, value_name = "LOCATION")]
+    pub(super) backup_to: Option<String>,
+    /// Serve /metrics and health checks on all members: a port, ADDRESS:PORT or a URL; plaintext unless https://
+    #[arg(long, value_name = "ADDRESS", value_parser = metrics_url)]
+    pub(super) metrics: Option<String>,
+    /// Compact history older than this on all members, such as 8h or 7d
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(super) history_retention: Option<Duration>,
+    #[command(flatten)]
+    pub(super) authorities: Authorities,
+}
+
+#[derive(Args)]
+pub(super) struct Join {
+    #[command(flatten)]
+    pub(super) token: TokenSource,
+    #[command(flatten)]
+    pub(super) identity: Identity,
+    /// Remove this dead member first
+    #[arg(long, value_name = "NAME")]
+    pub(super) replace: Option<String>,
+    /// Also run an archiver on this host; see etcd cluster init
+    #[arg(long, value_name = "LOCATION")]
+    pub(super) backup_to: Option<String>,
+}
+
+#[derive(Args)]
+pub(super) struct Invite {
+    /// Number of hosts that can join with the token
+    #[arg(long, default_value = "1", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(super) uses: u16,
+    /// Time until the token expires
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration)]
+    pub(super) valid_for: Duration,
+    /// List the tokens instead
+    #[arg(long, conflicts_with_all = ["uses", "valid_for", "revoke"])]
+    pub(super) list: bool,
+    /// Revoke a token instead, by its ID or its text
+    #[arg(long, value_name = "ID", conflicts_with_all = ["uses", "valid_for"])]
+    pub(super) revoke: Option<String>,
+}
+
+#[derive(Args)]
+pub(super) struct Restore {
+    /// A snapshot file to restore instead of an archive
+    #[arg(conflicts_with_all = ["from", "at", "revision", "index", "chain"])]
+    pub(super) snapshot: Option<String>,
+    /// The archive [default: ETCD_BACKUP_TO in /etc/etcd/backup.conf]
+    #[arg(long, value_name = "LOCATION")]
+    pub(super) from: Option<String>,
+    /// Recovery target as a time, such as '2026-12-23 10:15:30' or '10 minutes ago' [default: the latest state]
+    #[arg(long, value_name = "TIME", group = "target")]
+    pub(super) at: Option<String>,
+    /// Recovery target as a revision
+    #[arg(long, group = "target")]
+    pub(super) revision: Option<u64>,
+    /// Recovery target as a raft index
+    #[arg(long, group = "target")]
+    pub(super) index: Option<u64>,
+    /// The timeline, as in etcdutl backup list
+    #[arg(long, value_name = "TIMELINE")]
+    pub(super) chain: Option<String>,
+    /// Restore a single-member cluster, because the other hosts are gone
+    #[arg(long, conflicts_with = "initial_cluster")]
+    pub(super) alone: bool,
+    /// Restore although the same recovery target has been restored here before
+    #[arg(long)]
+    pub(super) again: bool,
+    /// The members, as printed by the restore on the first of them
+    #[arg(long, value_name = "NAME=URL,…")]
+    pub(super) initial_cluster: Option<String>,
+    /// The cluster's token, as printed there [default: ETCD_INITIAL_CLUSTER_TOKEN]
+    #[arg(long, value_name = "TOKEN")]
+    pub(super) initial_cluster_token: Option<String>,
+    /// Amount by which to raise the revision, as printed there [default: past all archived revisions]
+    #[arg(long, value_name = "AMOUNT")]
+    pub(super) bump_revision: Option<u64>,
+}
+
+#[derive(Args)]
+pub(super) struct Secure {
+    #[command(flatten)]
+    pub(super) token: TokenSource,
+    /// Stop serving plaintext clients on this member
+    #[arg(long)]
+    pub(super) close_plaintext: bool,
+    #[command(flatten)]
+    pub(super) authorities: Authorities,
+}
+
+#[derive(Args)]
+pub(super) struct Issue {
+    /// Name of the application's user and role
+    #[arg(value_parser = name)]
+    pub(super) name: String,
+    /// Grant access to the keys with this prefix; can be repeated
+    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(super) prefix: Vec<String>,
+    /// Grant only read access to the prefixes
+    #[arg(long, requires = "prefix")]
+    pub(super) read_only: bool,
+    /// Grant the root role
+    #[arg(long, conflicts_with = "prefix")]
+    pub(super) admin: bool,
+    /// The kind of client
+    #[arg(long = "for", value_enum, default_value = "pem")]
+    pub(super) kind: ClientKind,
+    /// Directory for the credentials [default: /etc/etcd/clients/NAME]
+    #[arg(long, value_name = "DIRECTORY")]
+    pub(super) out: Option<PathBuf>,
+    /// Validity of the certificate
+    #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = duration)]
+    pub(super) valid_for: Duration,
+    /// Issue a new certificate although the current one is not due; that one stays valid
+    #[arg(long)]
+    pub(super) renew: bool,
+    /// With --for json: replace the user's password, which locks out applications that have the old one
+    #[arg(long)]
+    pub(super) reset_password: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum ClientKind {
+    /// PEM files and an environment file, for gRPC clients
+    Pem,
+    /// Also PKCS#12, for the console
+    Browser,
+    /// A certificate without a common name, and a password: for the JSON API and Patroni
+    #[value(alias = "patroni")]
+    Json,
+    /// The root role and a kubeadm configuration, for kube-apiserver
+    Kubernetes,
+}
+
+#[derive(Args)]
+pub(super) struct Rotate {
+    /// Stop accepting the old client CA, after applications have new credentials
+    #[arg(long, conflicts_with_all = ["again", "peer_ca_cert"])]
+    pub(super) finish: bool,
+    /// Proceed although applications lose access
+    #[arg(long)]
+    pub(super) force: bool,
+    /// Rotate although the CAs were rotated within the last hour
+    #[arg(long)]
+    pub(super) again: bool,
+    #[command(flatten)]
+    pub(super) authorities: Authorities,
+}
+
+/// Go's syntax, or whole days.
+fn duration(text: &str) -> Result<Duration, String> {
+    let parsed = match text.strip_suffix('d').map(str::parse::<u16>) {
+        Some(Ok(days)) => Some(Duration::from_secs(u64::from(days) * 86_400)),
+        _ => etcd_base::go::parse_duration(text)
+            .ok()
+            .and_then(|it| it.try_into().ok())
+            .map(Duration::from_nanos),
+    };
+    let valid = parsed.filter(|it| it.as_secs() > 0);
+    valid.ok_or_else(|| "expected at least one second, such as 90s, 30m, 24h or 7d".to_owned())
+}
+
+/// Safe in certificates, file names, member lists and printed commands.
+pub(super) fn name(text: &str) -> Result<String, String> {
+    let is_valid = text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.len() <= 64
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c));
+    let rule = "a name has up to 64 ASCII letters, digits and the characters ._-@, and starts with a letter or a digit";
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or_else(|| rule.to_owned())
+}
+
+pub(super) fn host(text: &str) -> Result<String, String> {
+    let is_label = |label: &str| {
+        !label.is_empty()
+            && label
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
+    };
+    match text.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(address) if !address.is_unspecified() => Ok(address.to_string()),
+        Err(_)
+            if text.split('.').all(is_label)
+                && !text.chars().all(|c| c.is_ascii_digit() || c == '.') =>
+        {
+            Ok(text.to_ascii_lowercase())
+        }
+        _ => Err("expected an IP address or a host name, without a scheme or a port".to_owned()),
+    }
+}
+
+fn metrics_url(text: &str) -> Result<String, String> {
+    let url = match text.trim_start_matches(':').parse::<u16>() {
+        Ok(port) => format!("http://0.0.0.0:{port}"),
+        Err(_) if text.contains("://") => text.to_owned(),
+        Err(_) => format!("http://{text}"),
+    };
+    let url = Url::parse(&url)?;
+    url.address().map(|_| url.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+
+    #[test]
+    fn values_are_normalized_or_rejected() {
+        Command::command().debug_assert();
+        assert_eq!(duration("7d"), Ok(Duration::from_secs(604_800)));
+        assert_eq!(duration("1h30m"), Ok(Duration::from_secs(5400)));
+        assert_eq!(host("[2001:DB8:0::1]").as_deref(), Ok("2001:db8::1"));
+        assert_eq!(host("N1.example").as_deref(), Ok("n1.example"));
+        assert_eq!(metrics_url("2381").as_deref(), Ok("http://0.0.0.0:2381"));
+        assert_eq!(
+            metrics_url("[::1]:2381").as_deref(),
+            Ok("http://[::1]:2381")
+        );
+        assert!(
+            ["0", "-1h", "0d", "d", "5"]
+                .iter()
+                .all(|it| duration(it).is_err())
+        );
+        assert!(
+            ["", "0.0.0.0", "10.0.0.256", "a:1", "https://a", "a..b"]
+                .iter()
+                .all(|it| host(it).is_err())
+        );
+        assert!(
+            ["", "../a", "a b", "a,b", "-a", "é"]
+                .iter()
+                .all(|it| name(it).is_err())
+        );
+        assert!(
+            ["", "99999", "a:b", "ftp://a:1"]
+                .iter()
+                .all(|it| metrics_url(it).is_err())
+        );
+    }
+}

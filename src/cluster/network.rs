@@ -1,0 +1,121 @@
+//! This host's addresses, and whether other members' ports are reachable.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
+use std::time::Duration;
+
+use nix::ifaddrs::getifaddrs;
+use nix::net::if_::InterfaceFlags;
+
+use etcd_platform::net::{Url, dial};
+
+const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Interfaces of container and VM networks, which other hosts cannot reach.
+const HOST_ONLY: [&str; 7] = [
+    "docker", "br-", "virbr", "podman", "cni", "flannel", "lxdbr",
+];
+
+/// `host:port`, with brackets around an IPv6 address.
+pub(super) fn authority(host: &str, port: &str) -> String {
+    match host.contains(':') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
+    }
+}
+
+/// `host:port` of a URL.
+pub(super) fn authority_of(url: &str) -> &str {
+    url.split_once("://").map_or(url, |(_, rest)| rest)
+}
+
+pub(super) fn is_local(address: IpAddr) -> bool {
+    UdpSocket::bind((address, 0)).is_ok()
+}
+
+pub(super) fn is_loopback(host: &str) -> bool {
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|it| it.is_loopback())
+}
+
+/// The only address at which other hosts can reach this one. IPv6 only counts if there is no IPv4.
+pub(super) fn only_address() -> Result<String, String> {
+    let interfaces = getifaddrs()
+        .map_err(|error| format!("cannot list this host's addresses ({error}): pass --address"))?;
+    let usable = interfaces.filter_map(|it| {
+        let is_host_only = HOST_ONLY
+            .iter()
+            .any(|prefix| it.interface_name.starts_with(prefix));
+        let address = it
+            .address
+            .filter(|_| it.flags.contains(InterfaceFlags::IFF_UP) && !is_host_only)?;
+        let v4 = address
+            .as_sockaddr_in()
+            .map(|it| it.ip())
+            .filter(|it| !it.is_link_local());
+        let v6 = address
+            .as_sockaddr_in6()
+            .map(|it| it.ip())
+            .filter(|it| !it.is_unicast_link_local());
+        let address = v4
+            .map(IpAddr::V4)
+            .or(v6.map(IpAddr::V6))
+            .filter(|it| !it.is_loopback())?;
+        Some((address, it.interface_name))
+    });
+    let mut candidates: Vec<_> = usable.collect();
+    if candidates.iter().any(|(address, _)| address.is_ipv4()) {
+        candidates.retain(|(address, _)| address.is_ipv4());
+    }
+    let choice = |(address, interface): &(IpAddr, String)| {
+        format!("\n  --address {address}    ({interface})")
+    };
+    match &candidates[..] {
+        [] => Err("this host has no network address: pass --address".to_owned()),
+        [(address, _)] => Ok(address.to_string()),
+        several => Err(format!(
+            "this host has several addresses; pass the one that the other members should use:{}",
+            several.iter().map(choice).collect::<String>()
+        )),
+    }
+}
+
+/// The address from which this host connects to `host:port`. Connecting a UDP socket sends nothing.
+pub(super) fn source_address(remote: &str) -> Option<IpAddr> {
+    remote.to_socket_addrs().ok()?.find_map(|remote| {
+        let socket = UdpSocket::bind(if remote.is_ipv4() {
+            "0.0.0.0:0"
+        } else {
+            "[::]:0"
+        })
+        .ok()?;
+        socket.connect(remote).ok()?;
+        Some(socket.local_addr().ok()?.ip())
+    })
+}
+
+/// Connects to the first of a member's URLs that accepts, or returns the last error.
+pub(super) async fn reach(urls: &[String]) -> Result<(), String> {
+    let mut last = "it has no URL".to_owned();
+    for url in urls {
+        match dial(&Url::parse(url)?.address()?, None, DIAL_TIMEOUT).await {
+            Ok(_) => return Ok(()),
+            Err(error) => last = error.to_string(),
+        }
+    }
+    Err(last)
+}
+
+/// The addresses that are connected to one of these ports.
+pub(super) fn connected_clients(listening: &[Url]) -> BTreeSet<String> {
+    let ports = listening
+        .iter()
+        .filter_map(|url| url.host_port()?.1.parse().ok());
+    let ports: Vec<u16> = ports.collect();
+    let sockets = [procfs::net::tcp(), procfs::net::tcp6()]
+        .into_iter()
+        .flat_map(Result::unwrap_or_default);
+    let open = sockets.filter(|it| {
+        it.state != procfs::net::TcpState::Listen && ports.contains(&it.local_address.port())
+    });
+    open.map(|it| it.remote_address.ip().to_canonical().to_string())
+        .collect()
+}

@@ -1,0 +1,457 @@
+//! `etcd cluster restore`: runs `etcdutl snapshot restore` next to the data, then swaps the directories.
+
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Instant;
+
+use serde::{Deserialize, Serialize};
+use tokio::process::Command;
+
+use super::api::{self, label};
+use super::arguments::Restore;
+use super::backup::{ARCHIVER, TIMER};
+use super::data;
+use super::host::{Host, Outcome};
+use super::network::reach;
+use super::recover::running;
+use super::service::{self, MEMBER};
+use super::settings::{initial_cluster, peer_url};
+use crate::config::{Config, InitialCluster};
+use etcd_pki::{ClusterMember, files, now, time_text};
+
+const JOURNAL: &str = "restore";
+/// The flags in `etcdutl`'s commands for the other members that this command does not take from their configuration.
+const SHARED_FLAGS: [&str; 7] = [
+    "--from",
+    "--chain",
+    "--at",
+    "--index",
+    "--bump-revision",
+    "--initial-cluster",
+    "--initial-cluster-token",
+];
+
+#[derive(Clone, Copy, PartialEq, PartialOrd, Serialize, Deserialize)]
+enum Phase {
+    Begun,
+    /// The restored data is complete, next to the old.
+    Staged,
+    /// The old data has been set aside.
+    Vacated,
+    Done,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Progress {
+    /// The arguments that say what is restored.
+    source: Vec<String>,
+    alone: bool,
+    /// `name=url,…` of the restored cluster.
+    cluster: String,
+    /// The units to start again.
+    units: Vec<String>,
+    phase: Phase,
+    /// What the other members have to run.
+    command: Option<String>,
+    time: i64,
+}
+
+pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
+    host.begin()?;
+    service::require(&[MEMBER]).await?;
+    let config = host.service_config()?.config;
+    let source = source(host, &options)?;
+    let earlier = host.recall::<Progress>(JOURNAL)?;
+    let is_same = |it: &Progress| it.source == source && it.alone == options.alone;
+    let mut progress = match earlier {
+        Some(earlier) if is_same(&earlier) && earlier.phase != Phase::Done => earlier,
+        Some(earlier)
+            if is_same(&earlier)
+                && is_fixed(&options)
+                && !options.again
+                && matches!(data::stored(&config), Ok(Some(_))) =>
+        {
+            host.report.note(format!(
+                "this was restored at {}; to restore it once more, pass --again",
+                time_text(earlier.time)
+            ));
+            return conclude(host, &config, &earlier).await;
+        }
+        earlier => {
+            begin(
+                host,
+                &config,
+                &options,
+                source,
+                earlier.filter(|it| it.phase != Phase::Done),
+            )
+            .await?
+        }
+    };
+    let members = members_of(&progress.cluster)?;
+    let own = members.iter().find(|it| it.name == config.member.name);
+    let own = own.ok_or_else(|| {
+        format!(
+            "this member, {}, is not in {}",
+            config.member.name, progress.cluster
+        )
+    })?;
+    let advance = |progress: &mut Progress, phase| {
+        progress.phase = phase;
+        host.remember(JOURNAL, progress)
+    };
+
+    if progress.phase < Phase::Staged {
+        advance(&mut progress, Phase::Begun)?;
+    }
+    if progress.phase < Phase::Vacated {
+        // The archiver stops last, so that it uploads the member's last changes.
+        host.stop_member().await?;
+        host.stop(TIMER).await?;
+        host.stop(ARCHIVER).await?;
+    }
+    if progress.phase < Phase::Staged {
+        let what = format!("restore the data for {}", progress.cluster);
+        let staged = host.step(what, async {
+            progress.command = stage(host, &config, &options, &progress, own).await?;
+            advance(&mut progress, Phase::Staged)
+        });
+        if let Err(error) = staged.await {
+            staging(&config)
+                .iter()
+                .try_for_each(|(directory, _)| files::remove(directory))?;
+            if matches!(data::stored(&config), Ok(Some(_))) {
+                for unit in &progress.units {
+                    host.start(unit).await?;
+                }
+                host.forget(JOURNAL)?;
+            }
+            return Err(format!("{error}\nThe data is unchanged").into());
+        }
+    }
+    if progress.phase < Phase::Vacated {
+        host.set_aside(&config, "restore").await?;
+        advance(&mut progress, Phase::Vacated)?;
+    }
+    install(host, &config).await?;
+    host.record_membership(&own.peer_urls, progress.cluster.clone())
+        .await?;
+    if members.len() == 1 && host.store.load()?.is_some() {
+        host.continue_alone().await?;
+    }
+    host.start_member(false).await?;
+    // A larger cluster is ready once a quorum has been restored.
+    let (began, mut shown) = (Instant::now(), Instant::now());
+    while members.len() > 1 && !host.is_dry_run() && reach(&own.peer_urls).await.is_err() {
+        host.check_start(MEMBER, began, &mut shown).await?;
+    }
+    if members.len() == 1 {
+        host.wait_for(MEMBER).await?;
+    }
+    for unit in progress.units.iter().filter(|unit| *unit != MEMBER) {
+        host.start(unit).await?;
+    }
+    if options.initial_cluster.is_some() {
+        progress.command = None;
+    }
+    advance(&mut progress, Phase::Done)?;
+    conclude(host, &config, &progress).await
+}
+
+fn source(host: &Host, options: &Restore) -> Outcome<Vec<String>> {
+    if let Some(file) = &options.snapshot {
+        let path = std::fs::canonicalize(file).map_err(|error| format!("open {file}: {error}"))?;
+        return Ok(vec![
+            path.to_str()
+                .ok_or("the snapshot's path is not UTF-8")?
+                .to_owned(),
+        ]);
+    }
+    let from = options.from.clone().or(host.backup_location()?);
+    let from = from.ok_or(
+        "pass --from or a snapshot file: ETCD_BACKUP_TO is not set in /etc/etcd/backup.conf",
+    )?;
+    let number = |it: Option<u64>| it.map(|it| it.to_string());
+    let flags = [
+        ("from", Some(from)),
+        ("at", options.at.clone()),
+        ("revision", number(options.revision)),
+        ("index", number(options.index)),
+        ("chain", options.chain.clone()),
+    ];
+    Ok(flags
+        .into_iter()
+        .filter_map(|(name, value)| Some(format!("--{name}={}", value?)))
+        .collect())
+}
+
+/// Whether the arguments name the same state whenever they are used. A file may have been replaced.
+fn is_fixed(options: &Restore) -> bool {
+    let has_date = |at: &String| {
+        at.trim()
+            .get(..10)
+            .is_some_and(|it| it.parse::<jiff::civil::Date>().is_ok())
+    };
+    options.revision.is_some()
+        || options.index.is_some()
+        || options.at.as_ref().is_some_and(has_date)
+}
+
+fn members_of(cluster: &str) -> Outcome<Vec<ClusterMember>> {
+    let parsed = InitialCluster::parse(cluster)?;
+    let members = parsed.members().iter().map(|(name, urls)| ClusterMember {
+        name: name.clone(),
+        peer_urls: urls.iter().map(ToString::to_string).collect(),
+        ..ClusterMember::default()
+    });
+    Ok(members.collect())
+}
+
+/// The current members: from the data if it is readable, otherwise from the PKI, otherwise from the settings.
+fn current_members(host: &Host, config: &Config) -> Outcome<Vec<ClusterMember>> {
+    let stored = data::stored(config).unwrap_or_else(|error| {
+        host.report.note(format!(
+            "the members are taken from the configuration: {error}"
+        ));
+        None
+    });
+    if let Some(stored) =
+        stored.filter(|it| it.membership.member(it.member_id).is_some() && !it.is_unused)
+    {
+        let members = stored
+            .membership
+            .members()
+            .filter(|it| !it.is_learner || it.id == stored.member_id.0);
+        let members = members.map(|it| {
+            let member = api::member(it.to_wire());
+            let name = if it.id == stored.member_id.0 {
+                config.member.name.clone()
+            } else {
+                label(&member)
+            };
+            ClusterMember { name, ..member }
+        });
+        return Ok(members.collect());
+    }
+    if let Some(state) = host.store.load()? {
+        let hosts = state
+            .registry
+            .current_hosts()
+            .map(|(_, it)| format!("{}={}", it.name, peer_url(it)));
+        return members_of(&hosts.collect::<Vec<_>>().join(","));
+    }
+    members_of(&config.cluster.initial_cluster)
+}
+
+/// Runs the checks. `abandoned`: an unfinished restore with other arguments, which may have set the data aside.
+async fn begin(
+    host: &Host,
+    config: &Config,
+    options: &Restore,
+    source: Vec<String>,
+    abandoned: Option<Progress>,
+) -> Outcome<Progress> {
+    data::check_movable(config)?;
+    let vacated = abandoned
+        .as_ref()
+        .filter(|it| it.phase == Phase::Vacated)
+        .map(|it| &it.cluster);
+    let mut members = match options.initial_cluster.as_ref().or(vacated) {
+        Some(cluster) => members_of(cluster)?,
+        None => current_members(host, config)?,
+    };
+    members.sort_by(|one, other| one.name.cmp(&other.name));
+    let (own, others): (Vec<_>, Vec<_>) = members
+        .iter()
+        .cloned()
+        .partition(|it| it.name == config.member.name);
+    // With the list from the first member, that one already runs on restored data.
+    if options.initial_cluster.is_none() {
+        let names: Vec<_> = running(&others).await.into_iter().map(label).collect();
+        if !names.is_empty() {
+            return Err(format!(
+                "stop all other members first: run systemctl stop etcd on {}. If one of them has been restored already, run the \
+                 command that it printed",
+                names.join(", ")
+            )
+            .into());
+        }
+    }
+    if let Some(from) = source.iter().find(|it| it.starts_with("--from=")) {
+        etcdutl(
+            host,
+            &["backup".to_owned(), "list".to_owned(), from.clone()],
+        )
+        .await?;
+    }
+    let mut units = abandoned.map(|it| it.units).unwrap_or_default();
+    for unit in [MEMBER, TIMER, ARCHIVER] {
+        if service::is_started(unit).await? && !units.iter().any(|it| it == unit) {
+            units.push(unit.to_owned());
+        }
+    }
+    let members = if options.alone { own } else { members };
+    Ok(Progress {
+        source,
+        alone: options.alone,
+        cluster: initial_cluster(members.iter().map(|it| (&*it.name, &it.peer_urls[..]))),
+        units,
+        phase: Phase::Begun,
+        command: None,
+        time: now(),
+    })
+}
+
+/// Runs the `etcdutl` next to this program with the archiver's credentials, and returns its output.
+async fn etcdutl(host: &Host, arguments: &[String]) -> Outcome<String> {
+    let program = std::env::current_exe()?.with_file_name("etcdutl");
+    let variables = host
+        .backup_variables()?
+        .into_iter()
+        .filter(|(name, _)| std::env::var_os(name).is_none());
+    let mut command = Command::new(&program);
+    command.args(arguments).envs(variables).stdin(Stdio::null());
+    // SAFETY: prctl is async-signal-safe. An orphan would still write to the directory that a repeated command clears.
+    unsafe {
+        command.pre_exec(|| {
+            Ok(nix::sys::prctl::set_pdeathsig(
+                nix::sys::signal::Signal::SIGKILL,
+            )?)
+        })
+    };
+    let output = command
+        .output()
+        .await
+        .map_err(|error| format!("{}: {error}", program.display()))?;
+    if !output.status.success() {
+        let errors = String::from_utf8_lossy(&output.stderr);
+        return Err(errors
+            .rsplit_once("Error: ")
+            .map_or(&*errors, |(_, last)| last)
+            .trim()
+            .into());
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// The directories that `etcdutl` creates, each with the path of the data in it; in the order of [`data::directories`].
+fn staging(config: &Config) -> Vec<(PathBuf, PathBuf)> {
+    let staged = data::directories(config).into_iter().map(|target| {
+        let directory = files::with_suffix(&target, ".restoring");
+        let is_member_dir = target == config.member.member_dir();
+        (
+            directory.clone(),
+            if is_member_dir {
+                directory.join("member")
+            } else {
+                directory
+            },
+        )
+    });
+    staged.collect()
+}
+
+/// Returns the command for the other members, if there are any.
+async fn stage(
+    host: &Host,
+    config: &Config,
+    options: &Restore,
+    progress: &Progress,
+    own: &ClusterMember,
+) -> Outcome<Option<String>> {
+    let mut arguments = vec!["snapshot".to_owned(), "restore".to_owned()];
+    arguments.extend(progress.source.clone());
+    arguments.extend([
+        format!("--name={}", own.name),
+        format!("--initial-advertise-peer-urls={}", own.peer_urls.join(",")),
+        format!("--initial-cluster={}", progress.cluster),
+        format!(
+            "--initial-cluster-token={}",
+            options
+                .initial_cluster_token
+                .as_ref()
+                .unwrap_or(&config.cluster.token)
+        ),
+    ]);
+    match options.bump_revision {
+        None => arguments.push("--bump-revision=auto".to_owned()),
+        Some(0) => {}
+        Some(amount) => arguments.extend([
+            format!("--bump-revision={amount}"),
+            "--mark-compacted".to_owned(),
+        ]),
+    }
+    for ((directory, data), target) in staging(config).into_iter().zip(data::directories(config)) {
+        files::remove(&directory)?;
+        let flag = if directory == data {
+            "wal-dir"
+        } else {
+            "data-dir"
+        };
+        if directory == data && target.exists() {
+            files::create_directory(&directory, files::Access::of(&target)?)?;
+        }
+        arguments.push(format!("--{flag}={}", directory.display()));
+    }
+    let printed = etcdutl(host, &arguments).await?;
+    let Some(line) = printed
+        .lines()
+        .find_map(|line| line.strip_prefix("etcdutl snapshot restore "))
+    else {
+        return Ok(None);
+    };
+    let mut words = shlex::split(line).ok_or("etcdutl printed an invalid command")?;
+    words.retain(|word| {
+        !word.starts_with("--")
+            || word
+                .split_once('=')
+                .is_some_and(|(flag, _)| SHARED_FLAGS.contains(&flag))
+    });
+    if !words
+        .iter()
+        .any(|word| word.starts_with("--bump-revision="))
+    {
+        words.push("--bump-revision=0".to_owned());
+    }
+    Ok(Some(format!(
+        "etcd cluster restore {}",
+        shlex::try_join(words.iter().map(String::as_str))?
+    )))
+}
+
+async fn install(host: &Host, config: &Config) -> Outcome {
+    for ((directory, data), target) in staging(config).into_iter().zip(data::directories(config)) {
+        if data.exists() || host.is_dry_run() {
+            let what = format!("move the restored data to {}", target.display());
+            host.step(what, async { Ok(files::rename(&data, &target)?) })
+                .await?;
+        }
+        if !host.is_dry_run() {
+            files::remove(&directory)?;
+        }
+    }
+    Ok(())
+}
+
+async fn conclude(host: &Host, config: &Config, progress: &Progress) -> Outcome {
+    let members = members_of(&progress.cluster)?;
+    let others = members.iter().filter(|it| it.name != config.member.name);
+    let others: Vec<_> = others.map(label).collect();
+    host.report.field("initial_cluster", &*progress.cluster);
+    if let Some(command) = &progress.command {
+        host.report.line(format_args!(
+            "The cluster serves once a quorum is restored. Run on {}:\n\n    {command}",
+            others.join(", ")
+        ));
+        host.report.field("command", &**command);
+    } else if !host.is_dry_run() {
+        host.report.line(format_args!(
+            "Member {} runs on the restored data.",
+            config.member.name
+        ));
+    }
+    match progress.alone && host.store.load()?.is_some() {
+        true => host.offer_token("join", 2).await,
+        false => Ok(()),
+    }
+}

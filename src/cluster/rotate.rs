@@ -1,0 +1,167 @@
+//! `etcd cert rotate-ca`. The stages are those of `etcd_pki`'s rotation.
+
+use super::api::Api;
+use super::arguments::Rotate;
+use super::enrollment::{are_active, generate_authorities};
+use super::host::{Host, Outcome};
+use super::network::{authority_of, reach};
+use etcd_pki::{Authority, ClusterMember, Registry, Stage, State, now, time_text};
+
+/// A rotation within this time of the last one is taken for a repetition of that command.
+const REPETITION_SECONDS: i64 = 3600;
+
+pub(super) async fn run(host: &Host, options: Rotate) -> Outcome {
+    host.begin()?;
+    let supplied = options.authorities.import()?;
+    let state = host.enrolled()?;
+    let members = Api::new(host, &state).members().await?;
+    let own = &state.own()?.details.peer_address;
+    if !members
+        .iter()
+        .flat_map(|it| &it.peer_urls)
+        .any(|url| authority_of(url) == own)
+    {
+        return Err("this host is not a member: rotate on one that is".into());
+    }
+    let replicate = async || -> Outcome<Vec<String>> {
+        let replicated = host.replicate(&members).await;
+        Ok(replicated
+            .map_err(|error| format!("{error}\nStart or replace them, then repeat this command"))?)
+    };
+    if host.is_dry_run() {
+        for member in &members {
+            reach(&member.peer_urls)
+                .await
+                .map_err(|error| format!("{} is not reachable: {error}", member.name))?;
+        }
+    } else {
+        // Only the hosts that answer for the members get the new keys, however the others have left.
+        let mut hosts = replicate().await?;
+        hosts.push(state.host_key.id().to_owned());
+        let prune = |state: &mut State| {
+            state
+                .registry
+                .remove_hosts(|id, _| !hosts.iter().any(|it| it == id))
+        };
+        host.change_pki("stop trusting hosts that are no longer members", prune)
+            .await?;
+    }
+
+    let state = host.store.state()?;
+    let mut preview = state.clone();
+    if !options.finish && needs_generation(host, &state, supplied.as_ref(), options.again)? {
+        let authorities = supplied.map_or_else(generate_authorities, Ok)?;
+        preview.add_generation(&authorities, options.force, now())?;
+        host.step("add the new CAs", async {
+            Ok(host.store.update(now(), |state| {
+                state
+                    .add_generation(&authorities, options.force, now())
+                    .map(drop)
+            })?)
+        })
+        .await?;
+    }
+    loop {
+        let registry = if host.is_dry_run() {
+            preview.registry.clone()
+        } else {
+            host.store.state()?.registry
+        };
+        let step = next_step(&registry, &options)?;
+        if !host.is_dry_run() {
+            replicate().await?;
+        }
+        let Some(step) = step else {
+            return conclude(host, &registry, &members);
+        };
+        let what = match step.1 {
+            Stage::Trusted | Stage::Active => "issue the members' certificates from the new CAs",
+            Stage::ClientsOnly => "stop trusting the old peer CA",
+            Stage::Retired => "stop trusting the old client CA",
+        };
+        preview.rotate(&step);
+        host.step(what, async {
+            Ok(host.store.update(now(), |state| Ok(state.rotate(&step)))?)
+        })
+        .await?;
+    }
+}
+
+fn needs_generation(
+    host: &Host,
+    state: &State,
+    supplied: Option<&(Authority, Authority)>,
+    again: bool,
+) -> Outcome<bool> {
+    let registry = &state.registry;
+    let (_, newest) = registry
+        .generations
+        .last_key_value()
+        .ok_or("the PKI has no CA")?;
+    if let Some(supplied) = supplied {
+        return Ok(!are_active(state, supplied)? && !supplied.0.is_first_in(&newest.peer));
+    }
+    let is_recent = (0..REPETITION_SECONDS).contains(&(now() - newest.created))
+        && registry.generations.len() > 1;
+    let is_unfinished = registry.next_rotation_step().is_some();
+    // A host that was removed after the last rotation began may have those keys.
+    let is_repetition =
+        !again && newest.removed_hosts == registry.removed_hosts() && (is_recent || is_unfinished);
+    if is_repetition && !is_unfinished {
+        host.report.note(format!(
+            "the CAs were rotated at {}; to rotate them once more, pass --again",
+            time_text(newest.created)
+        ));
+    }
+    Ok(!is_repetition)
+}
+
+fn next_step(registry: &Registry, options: &Rotate) -> Outcome<Option<(String, Stage)>> {
+    if let Some(step) = registry.next_rotation_step() {
+        return Ok(Some(step));
+    }
+    let (active, _) = registry.active()?;
+    if registry.before(Stage::Retired).count() == 1 {
+        return Ok(None);
+    }
+    let awaiting = awaiting(registry);
+    if options.finish && !options.force && !awaiting.is_empty() {
+        let commands = awaiting.join("\n    ");
+        return Err(format!("applications would lose access. Reissue and deploy their credentials, or pass --force:\n    {commands}").into());
+    }
+    // Only the operator knows whether reissued credentials have been deployed.
+    let mut certificates = registry.certificates.values();
+    let is_in_use = certificates
+        .any(|it| it.generation != *active && registry.accepts(it) && it.not_after > now());
+    Ok((options.finish || !is_in_use).then(|| (active.clone(), Stage::Retired)))
+}
+
+/// The commands that reissue the certificates of old CAs.
+fn awaiting(registry: &Registry) -> Vec<String> {
+    let awaiting = registry.awaiting_reissue(now()).into_iter();
+    awaiting
+        .map(|it| format!("etcd cert issue {} --for {}", it.name, it.kind))
+        .collect()
+}
+
+fn conclude(host: &Host, registry: &Registry, members: &[ClusterMember]) -> Outcome {
+    let is_finished = registry.before(Stage::Retired).count() == 1;
+    let report = &host.report;
+    report.field("finished", is_finished);
+    report.field("reissue", awaiting(registry));
+    if !host.is_dry_run() {
+        report.line(format_args!(
+            "{} use the CAs {}.",
+            etcd_cli::counted(members.len(), "member"),
+            registry.active()?.0
+        ));
+    }
+    if !is_finished {
+        report.line("The old client CA is still accepted, for applications. Deploy new credentials to them, then finish:\n");
+        awaiting(registry)
+            .iter()
+            .for_each(|command| report.line(format_args!("    {command}")));
+        report.line("    etcd cert rotate-ca --finish");
+    }
+    Ok(())
+}

@@ -1,0 +1,178 @@
+//! Drives systemd through `systemctl`.
+
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use tokio::process::Command;
+
+use super::host::{Host, Outcome};
+
+pub(super) const MEMBER: &str = "etcd.service";
+pub(super) const AGENT: &str = "etcd-pki.service";
+/// Starts the member on the next connection, so it is stopped with the member.
+const SOCKET: &str = "etcd.socket";
+/// The journal entry that says that the member runs with outdated settings.
+const RESTART: &str = "restart";
+const POLL: Duration = Duration::from_millis(200);
+/// Interval between lines of progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+
+async fn systemctl(arguments: &[&str]) -> Outcome<String> {
+    let output = Command::new("systemctl")
+        .args(arguments)
+        .stdin(Stdio::null())
+        .output()
+        .await;
+    let output = output.map_err(|error| {
+        format!("systemctl: {error}: this command needs a host that runs systemd")
+    })?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+    match output.status.success() {
+        true => Ok(text(&output.stdout)),
+        false => Err(format!(
+            "systemctl {}: {}",
+            arguments.join(" "),
+            text(&output.stderr)
+        )
+        .into()),
+    }
+}
+
+async fn property(unit: &str, name: &str) -> Outcome<String> {
+    systemctl(&["show", "--value", "--property", name, unit]).await
+}
+
+/// Whether a unit is active or on its way there.
+pub(super) async fn is_started(unit: &str) -> Outcome<bool> {
+    let state = property(unit, "ActiveState").await?;
+    Ok(matches!(&*state, "active" | "activating" | "reloading"))
+}
+
+pub(super) async fn is_ready(unit: &str) -> Outcome<bool> {
+    Ok(property(unit, "ActiveState").await? == "active")
+}
+
+async fn is_enabled(unit: &str) -> Outcome<bool> {
+    Ok(property(unit, "UnitFileState").await? == "enabled")
+}
+
+/// Fails unless systemd runs and knows the units.
+pub(super) async fn require(units: &[&str]) -> Outcome {
+    for unit in units {
+        let state = property(unit, "LoadState").await?;
+        if state != "loaded" {
+            return Err(format!(
+                "{unit} is {state}: install or unmask it, and run systemctl daemon-reload"
+            )
+            .into());
+        }
+    }
+    Ok(())
+}
+
+impl Host {
+    pub(super) async fn set_enabled(&self, unit: &str, enabled: bool) -> Outcome {
+        if is_enabled(unit).await? == enabled {
+            return Ok(());
+        }
+        let verb = if enabled { "enable" } else { "disable" };
+        self.step(format!("{verb} {unit}"), async {
+            systemctl(&[verb, unit]).await.map(drop)
+        })
+        .await
+    }
+
+    /// Starts a unit without waiting for it.
+    pub(super) async fn start(&self, unit: &str) -> Outcome {
+        let is_stopped_in_dry_run = unit == MEMBER && self.would_restart.take();
+        if is_started(unit).await? && !is_stopped_in_dry_run {
+            return Ok(());
+        }
+        self.step(format!("start {unit}"), async {
+            // An earlier failure must not look like one of this start. Fails for a unit that is not loaded.
+            let _ = systemctl(&["reset-failed", unit]).await;
+            systemctl(&["start", "--no-block", unit]).await.map(drop)
+        })
+        .await
+    }
+
+    pub(super) async fn stop(&self, unit: &str) -> Outcome {
+        if !is_started(unit).await? && property(unit, "ActiveState").await? != "deactivating" {
+            return Ok(());
+        }
+        self.step(format!("stop {unit}"), async {
+            systemctl(&["stop", unit]).await.map(drop)
+        })
+        .await
+    }
+
+    /// Waits until a unit is ready, and shows its status line meanwhile.
+    pub(super) async fn wait_for(&self, unit: &str) -> Outcome {
+        let (began, mut shown) = (Instant::now(), Instant::now());
+        while !self.is_dry_run() && !is_ready(unit).await? {
+            self.check_start(unit, began, &mut shown).await?;
+        }
+        Ok(())
+    }
+
+    /// One round of a wait for a starting unit: fails if it has, or if the time is up.
+    pub(super) async fn check_start(
+        &self,
+        unit: &str,
+        began: Instant,
+        shown: &mut Instant,
+    ) -> Outcome {
+        let (state, status) = (
+            property(unit, "ActiveState").await?,
+            property(unit, "StatusText").await?,
+        );
+        if state == "failed" || began.elapsed() > self.long_timeout() {
+            return Err(format!(
+                "{unit} is {state} ({status}): see journalctl -u {unit}, then repeat this command"
+            )
+            .into());
+        }
+        if shown.elapsed() >= PROGRESS_INTERVAL {
+            self.report.waiting(format!("{unit} is {state}: {status}"));
+            *shown = Instant::now();
+        }
+        tokio::time::sleep(POLL).await;
+        Ok(())
+    }
+
+    pub(super) async fn run_agent(&self) -> Outcome {
+        self.set_enabled(AGENT, true).await?;
+        self.start(AGENT).await?;
+        self.wait_for(AGENT).await
+    }
+
+    /// Recorded before the settings change, so that an interruption cannot lose the restart.
+    pub(super) fn request_restart(&self) -> Outcome {
+        self.remember(RESTART, &())
+    }
+
+    pub(super) fn needs_restart(&self) -> Outcome<bool> {
+        Ok(self.recall::<()>(RESTART)?.is_some())
+    }
+
+    pub(super) async fn stop_member(&self) -> Outcome {
+        if !self.would_restart.get() {
+            self.stop(SOCKET).await?;
+            self.stop(MEMBER).await?;
+        }
+        self.would_restart.set(self.is_dry_run());
+        self.forget(RESTART)
+    }
+
+    /// Starts the member, or restarts it if `settings_changed` or an interrupted command changed them.
+    pub(super) async fn start_member(&self, settings_changed: bool) -> Outcome {
+        if settings_changed || self.needs_restart()? {
+            self.stop_member().await?;
+        }
+        self.set_enabled(MEMBER, true).await?;
+        if is_enabled(SOCKET).await? && !is_started(MEMBER).await? {
+            self.start(SOCKET).await?;
+        }
+        self.start(MEMBER).await
+    }
+}

@@ -1,0 +1,92 @@
+//! The configuration of `etcd.service` as its next start would read it, for the commands that manage the service.
+
+use std::path::{Path, PathBuf};
+
+use super::inspect::examine;
+use super::model::Config;
+use super::process;
+use super::sources::Sources;
+use super::unit::Unit;
+
+/// The file that the manual tells operators to edit.
+pub const SETTINGS_FILE: &str = "/etc/etcd/config/etcd.conf";
+
+pub struct ServiceConfig {
+    pub config: Config,
+    /// The environment of the service.
+    variables: Vec<(String, String)>,
+}
+
+impl ServiceConfig {
+    /// Reads the unit and its files below `root`. `settings`: the contents to assume for [`SETTINGS_FILE`].
+    pub fn read(root: &Path, settings: Option<&[u8]>) -> Result<Self, String> {
+        with_unit(root, settings, Self::resolve)
+    }
+
+    /// The environment of the service, even if it is not a valid configuration.
+    pub fn variables(root: &Path, settings: &[u8]) -> Result<Vec<(String, String)>, String> {
+        with_unit(root, Some(settings), |_, sources| Ok(sources.variables))
+    }
+
+    fn resolve(unit: Unit, mut sources: Sources<'_>) -> Result<Self, String> {
+        let flags = unit.flags(&sources.variables);
+        let wrapped = "etcd.service starts etcd through a wrapper program, so its configuration is unknown: see systemctl cat etcd";
+        sources.words.extend(flags.ok_or(wrapped)?);
+        let (report, config) = examine(&sources);
+        let Some(mut config) = config else {
+            let errors = report.problems.iter().filter(|it| it.is_error);
+            let errors: Vec<_> = errors.map(ToString::to_string).collect();
+            return Err(format!(
+                "the configuration of etcd.service is not valid: {}",
+                errors.join("\n")
+            ));
+        };
+        let base = unit.working_directory.unwrap_or_else(|| PathBuf::from("/"));
+        let member = &mut config.member;
+        member.data_dir = base.join(&member.data_dir);
+        member.dedicated_wal_dir = member.dedicated_wal_dir.take().map(|it| base.join(it));
+        Ok(Self {
+            config,
+            variables: sources.variables,
+        })
+    }
+
+    /// The value of a variable, unless it is empty.
+    pub fn variable(&self, name: &str) -> Option<&str> {
+        let found = self.variables.iter().find(|(known, _)| known == name);
+        found
+            .map(|(_, value)| value.as_str())
+            .filter(|it| !it.is_empty())
+    }
+
+    /// Whether the member reads a YAML file, and therefore ignores variables.
+    pub fn uses_config_file(&self) -> bool {
+        self.config.settings.is_set("config-file") || self.variable("ETCD_CONFIG_FILE").is_some()
+    }
+}
+
+fn with_unit<T>(
+    root: &Path,
+    settings: Option<&[u8]>,
+    then: impl FnOnce(Unit, Sources<'_>) -> Result<T, String>,
+) -> Result<T, String> {
+    let host = process::sources();
+    let below = |path: &Path| root.join(path.strip_prefix("/").unwrap_or(path));
+    let read_file = |path: &Path| match settings {
+        Some(settings) if path == Path::new(SETTINGS_FILE) => Ok(settings.to_vec()),
+        _ => (host.read_file)(&below(path)),
+    };
+    let mut sources = Sources {
+        words: vec!["etcd".to_owned()],
+        variables: Vec::new(),
+        environment_files: Vec::new(),
+        read_file: &read_file,
+        list_directory: &|path| (host.list_directory)(&below(path)),
+        ..host
+    };
+    let unit = Unit::load("etcd.service", &sources)?;
+    unit.require_whole()?;
+    sources.variables = unit.environment(&sources)?;
+    sources.environment_files = unit.environment_files(&sources);
+    then(unit, sources)
+}

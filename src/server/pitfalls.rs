@@ -1,0 +1,281 @@
+//! Settings with which a member starts, but which fail or endanger the cluster afterwards. `etcd config check` prints them,
+//! and a running member logs them and exports them as a metric, from which `etcdctl doctor` reads them.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::listeners;
+use crate::config::{self, Config, Problem, Tls};
+use etcd_base::types::MemberId;
+use etcd_core::membership::{Member, Membership};
+use etcd_member::node::NodeHandle;
+use etcd_platform::metrics;
+use etcd_platform::net::Url;
+use etcd_platform::tls::{self, Roots, ServerOptions};
+
+/// Interval at which a running member checks again, because certificates expire and files are replaced.
+const INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Pitfall {
+    /// The label in the metric, and the code of `doctor`'s finding.
+    code: &'static str,
+    problem: String,
+    fix: String,
+}
+
+impl From<Pitfall> for Problem {
+    fn from(pitfall: Pitfall) -> Self {
+        Self {
+            fix: Some(pitfall.fix),
+            ..Self::warning(pitfall.problem)
+        }
+    }
+}
+
+/// `stored`: this member's ID and the membership, if it has data. `unread`: files with settings that its unit does not read.
+pub(super) fn find(
+    config: &Config,
+    stored: Option<(MemberId, &Membership)>,
+    unread: &[PathBuf],
+) -> Vec<Pitfall> {
+    let own = stored.and_then(|(id, membership)| membership.member(id));
+    let members = stored
+        .into_iter()
+        .flat_map(|(_, membership)| membership.members());
+    let others: Vec<_> = members
+        .filter(|it| Some(it.id) != own.map(|own| own.id))
+        .collect();
+    let registered = own.map(|own| urls(&own.peer_urls));
+    let peer_urls = registered
+        .as_ref()
+        .unwrap_or(&config.cluster.advertise_peer_urls);
+    let mut found = client_certificate(config);
+    found.extend(peer_certificates(config, peer_urls));
+    found.extend(open_peer_port(config));
+    found.extend(client_url_on_peer_port(config));
+    found.extend(own.and_then(|own| peer_scheme(config, own)));
+    found.extend(tls_peers(config, &others));
+    found.extend(shared_client_urls(config, &others));
+    found.extend(unread.iter().map(|path| unread_file(path)));
+    found
+}
+
+/// Logs new pitfalls and keeps the metric up to date, forever.
+pub(super) async fn keep(config: Config, node: NodeHandle) {
+    let (config, mut known) = (std::sync::Arc::new(config), Vec::new());
+    loop {
+        let (config, id) = (config.clone(), node.identity().member_id);
+        let membership = node.view().membership.clone();
+        let check = move || {
+            find(
+                &config,
+                Some((id, &membership)),
+                &config::unread_files_of_this_process(),
+            )
+        };
+        let found = tokio::task::spawn_blocking(check).await.unwrap_or_default();
+        // A problem's text may contain the time.
+        let key = |pitfall: &Pitfall| (pitfall.code, pitfall.fix.clone());
+        for Pitfall { problem, fix, .. } in found.iter().filter(|it| !known.contains(&key(it))) {
+            tracing::warn!(problem, fix, "found a configuration problem");
+        }
+        let codes = found.iter().map(|it| vec![it.code.to_owned()]);
+        metrics::global().configuration_problems.set_ones(codes);
+        known = found.iter().map(key).collect();
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+fn urls(texts: &[String]) -> Vec<Url> {
+    texts.iter().flat_map(|text| Url::parse(text)).collect()
+}
+
+fn tls_hosts(urls: &[Url]) -> Vec<&str> {
+    let secure = urls.iter().filter(|url| url.is_tls() && !url.is_unix());
+    secure.map(Url::host).collect()
+}
+
+/// The options of a listener, if it uses TLS with the operator's certificate.
+fn listener(usage: &'static str, tls: &Tls, urls: &[Url]) -> Option<ServerOptions> {
+    let files = tls.cert_file.clone().zip(tls.key_file.clone());
+    let files = files.filter(|_| urls.iter().any(Url::is_tls))?;
+    Some(listeners::server_options(usage, tls, files))
+}
+
+fn rejected(by: &str, option: &str, file: &Path, reasons: &[String]) -> Option<Pitfall> {
+    (!reasons.is_empty()).then(|| Pitfall {
+        code: "certificate-rejected",
+        problem: format!(
+            "{by} will reject {}: {}",
+            file.display(),
+            reasons.join("; ")
+        ),
+        fix: format!(
+            "replace the certificate of --{option}, or correct the advertised URLs and the CA file"
+        ),
+    })
+}
+
+fn client_certificate(config: &Config) -> Vec<Pitfall> {
+    let Some(options) = listener("client", &config.client_tls, &config.listen.client_urls) else {
+        return Vec::new();
+    };
+    let hosts = tls_hosts(&config.cluster.advertise_client_urls);
+    let reasons = tls::server_rejections(&options, &hosts, Roots::Unknown);
+    Vec::from_iter(rejected(
+        "clients",
+        "cert-file",
+        &options.cert_file,
+        &reasons,
+    ))
+}
+
+/// Assumes that the other members have the same CA file and restrictions.
+fn peer_certificates(config: &Config, peer_urls: &[Url]) -> Vec<Pitfall> {
+    let Some(options) = listener("peer", &config.peer_tls, &config.listen.peer_urls) else {
+        return Vec::new();
+    };
+    let roots = options
+        .trusted_ca_file
+        .as_deref()
+        .map_or(Roots::System, Roots::File);
+    let hosts = tls_hosts(peer_urls);
+    let mut as_server = tls::server_rejections(&options, &hosts, roots);
+    let separate = config.peer_tls.client_cert_file.as_ref();
+    let as_client =
+        tls::client_rejections(separate.unwrap_or(&options.cert_file), &options, &hosts);
+    let by = "the other members";
+    let of_client = match separate {
+        Some(file) => rejected(by, "peer-client-cert-file", file, &as_client),
+        None => {
+            let more: Vec<_> = as_client
+                .into_iter()
+                .filter(|it| !as_server.contains(it))
+                .collect();
+            as_server.extend(more);
+            None
+        }
+    };
+    let of_server = rejected(by, "peer-cert-file", &options.cert_file, &as_server);
+    of_server.into_iter().chain(of_client).collect()
+}
+
+fn open_peer_port(config: &Config) -> Option<Pitfall> {
+    let options = listener("peer", &config.peer_tls, &config.listen.peer_urls)?;
+    let client_ca = config.client_tls.trusted_ca_file.as_ref()?;
+    let problem = match options.trusted_ca_file {
+        None => {
+            "the client port requires a certificate, but the peer port accepts anyone".to_owned()
+        }
+        Some(_)
+            if !options.allowed_common_names.is_empty()
+                || !options.allowed_host_names.is_empty() =>
+        {
+            return None;
+        }
+        Some(_) => format!(
+            "the peer port accepts the certificates of applications, because it trusts their CA ({})",
+            tls::shared_authority(&options, client_ca)?
+        ),
+    };
+    Some(Pitfall {
+        code: "peer-port-open",
+        problem: format!("{problem}; the peer port bypasses all permissions"),
+        fix: "use a separate CA for --peer-trusted-ca-file, or list the members in --peer-cert-allowed-cn".to_owned(),
+    })
+}
+
+fn client_url_on_peer_port(config: &Config) -> Option<Pitfall> {
+    let port = |url: &Url| Some(url.host_port().filter(|_| !url.is_unix())?.1.to_owned());
+    let has_port = |urls: &[Url], url: &Url| {
+        port(url).is_some() && urls.iter().any(|it| port(it) == port(url))
+    };
+    let (listen, cluster) = (&config.listen, &config.cluster);
+    let url = cluster.advertise_client_urls.iter().find(|url| {
+        let is_advertised_for_peers = cluster
+            .advertise_peer_urls
+            .iter()
+            .any(|it| it.authority() == url.authority());
+        !has_port(&listen.client_urls, url)
+            && (is_advertised_for_peers || has_port(&listen.peer_urls, url))
+    })?;
+    Some(Pitfall {
+        code: "client-url-on-peer-port",
+        problem: format!(
+            "--advertise-client-urls contains {url}, which is the peer port and serves no clients"
+        ),
+        fix: "advertise the port of --listen-client-urls".to_owned(),
+    })
+}
+
+fn peer_scheme(config: &Config, own: &Member) -> Option<Pitfall> {
+    let listening = &config.listen.peer_urls;
+    let is_served = |url: &Url| listening.iter().any(|it| it.is_tls() == url.is_tls());
+    if urls(&own.peer_urls).iter().any(is_served) {
+        return None;
+    }
+    let join = etcd_platform::net::url::join;
+    Some(Pitfall {
+        code: "peer-scheme",
+        problem: format!(
+            "the other members connect to {}, but this member listens on {}",
+            own.peer_urls.join(","),
+            join(listening)
+        ),
+        fix: format!(
+            "before the restart, run etcdctl member update {:x} --peer-urls={}; to enable TLS without losing quorum, use etcd \
+             cluster secure",
+            own.id,
+            join(&config.cluster.advertise_peer_urls)
+        ),
+    })
+}
+
+fn tls_peers(config: &Config, others: &[&Member]) -> Option<Pitfall> {
+    let tls = &config.peer_tls;
+    let is_prepared = tls.auto_tls || tls.cert_file.is_some() || tls.trusted_ca_file.is_some();
+    let needs_tls = |member: &&&Member| urls(&member.peer_urls).iter().all(Url::is_tls);
+    let member = others.iter().find(needs_tls).filter(|_| !is_prepared)?;
+    Some(Pitfall {
+        code: "peer-scheme",
+        problem: format!(
+            "{} requires TLS, but this member has no peer certificate or CA",
+            member.peer_urls.join(",")
+        ),
+        fix: "set --peer-cert-file, --peer-key-file and --peer-trusted-ca-file".to_owned(),
+    })
+}
+
+fn shared_client_urls(config: &Config, others: &[&Member]) -> Option<Pitfall> {
+    let mut own = config
+        .cluster
+        .advertise_client_urls
+        .iter()
+        .map(Url::to_string);
+    let (url, other) = own.find_map(|url| {
+        let other = others.iter().find(|it| it.client_urls.contains(&url))?;
+        Some((url, other))
+    })?;
+    Some(Pitfall {
+        code: "shared-client-url",
+        problem: format!(
+            "member {} also advertises {url}, so clients and health checks cannot tell the two apart",
+            other.name
+        ),
+        fix: "set --advertise-client-urls to each member's own address".to_owned(),
+    })
+}
+
+fn unread_file(path: &Path) -> Pitfall {
+    let path = path.display();
+    Pitfall {
+        code: "settings-not-read",
+        problem: format!(
+            "{path} sets ETCD_* variables, but it is not an EnvironmentFile of the unit"
+        ),
+        fix: format!(
+            "add EnvironmentFile={path} with systemctl edit, or move the settings; see systemctl cat etcd"
+        ),
+    }
+}

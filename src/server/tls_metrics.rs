@@ -1,0 +1,42 @@
+//! Metrics of certificates that the listeners do not report themselves.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::config::Config;
+use etcd_pki::{Store, names};
+use etcd_platform::{metrics, tls};
+
+/// Exports rejected certificate files, and the expiry of the certificates that `etcd cert issue` has created.
+pub(super) fn register(config: &Config, listeners: Vec<Arc<tls::Server>>) {
+    let ca_file = config.client_tls.trusted_ca_file.as_deref();
+    let directory = ca_file
+        .filter(|it| it.ends_with(names::CLIENT_CA))
+        .and_then(Path::parent);
+    let store = directory.map(|it| Store::new(it.to_owned()));
+    let exported = Mutex::new(Vec::<[String; 2]>::new());
+    metrics::global().on_gather(move |metrics| {
+        let refused = listeners.iter().filter(|it| it.refused().is_some());
+        metrics
+            .tls_files_rejected
+            .set_ones(refused.map(|it| vec![it.usage().to_owned()]));
+        let Some(Ok(Some(registry))) = store.as_ref().map(Store::registry) else {
+            return;
+        };
+        let mut exported = exported.lock();
+        for [name, kind] in exported.drain(..) {
+            metrics
+                .application_certificate_expiry
+                .remove(&[&kind, &name]);
+        }
+        for issued in registry.newest_certificates() {
+            let series = metrics
+                .application_certificate_expiry
+                .with(&[&issued.kind, &issued.name]);
+            series.set(issued.not_after);
+            exported.push([issued.name.clone(), issued.kind.clone()]);
+        }
+    });
+}
