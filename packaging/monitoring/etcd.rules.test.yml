@@ -15,6 +15,7 @@ tests:
       - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="etcd", instance="n1", le="+Inf"}', values: '0+1000x60'}
       - {series: 'etcd_server_leader_changes_seen_total{job="etcd", instance="n1"}', values: '1x30 2x30'}
       - {series: 'etcd_tls_certificate_expiry_timestamp_seconds{job="etcd", instance="n1"}', values: '1300000x60'}
+      - {series: 'etcd_tls_application_certificate_expiry_timestamp_seconds{job="etcd", instance="n1", name="web"}', values: '1300000x60'}
       - {series: 'etcd_tls_reloads_total{job="etcd", instance="n1", result="success"}', values: '0+1x60'}
     alert_rule_test:
       - {eval_time: 50m, alertname: EtcdDown}
@@ -25,6 +26,7 @@ tests:
       - {eval_time: 50m, alertname: EtcdSlowDisk}
       - {eval_time: 50m, alertname: EtcdLeaderChanges}
       - {eval_time: 50m, alertname: EtcdCertificateExpires}
+      - {eval_time: 50m, alertname: EtcdApplicationCertificateExpires}
       - {eval_time: 50m, alertname: EtcdCertificatesRejected}
   # One member with every fault.
   - interval: 1m
@@ -41,6 +43,7 @@ tests:
       - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="etcd", instance="n1", le="+Inf"}', values: '0+1000x60'}
       - {series: 'etcd_server_leader_changes_seen_total{job="etcd", instance="n1"}', values: '0+1x60'}
       - {series: 'etcd_tls_certificate_expiry_timestamp_seconds{job="etcd", instance="n1", file="server.crt"}', values: '1000000x60'}
+      - {series: 'etcd_tls_application_certificate_expiry_timestamp_seconds{job="etcd", instance="n1", name="web"}', values: '1000000x60'}
       - {series: 'etcd_tls_reloads_total{job="etcd", instance="n1", result="failure"}', values: '_x30 1x30'}
     promql_expr_test:
       - expr: ALERTS{alertname="EtcdDown", alertstate="firing"}
@@ -75,6 +78,10 @@ tests:
         eval_time: 50m
         exp_samples:
           - {labels: 'ALERTS{alertname="EtcdCertificateExpires", alertstate="firing", job="etcd", severity="warning", instance="n1", file="server.crt"}', value: 1}
+      - expr: ALERTS{alertname="EtcdApplicationCertificateExpires", alertstate="firing"}
+        eval_time: 50m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="EtcdApplicationCertificateExpires", alertstate="firing", job="etcd", severity="warning", name="web"}', value: 1}
       - expr: ALERTS{alertname="EtcdCertificatesRejected", alertstate="firing"}
         eval_time: 50m
         exp_samples:

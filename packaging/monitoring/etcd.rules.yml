@@ -54,6 +54,12 @@ groups:
         annotations:
           summary: "{{ $labels.file }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           action: "Replace the file; a restart is not necessary"
+      - alert: EtcdApplicationCertificateExpires
+        expr: max by (job, name, kind) (etcd_tls_application_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.name }} expires in {{ $value | humanizeDuration }}"
+          action: "On a member: etcd cert issue {{ $labels.name }} --for {{ $labels.kind }} --renew"
       - alert: EtcdCertificatesRejected
         # The first failure creates the series, which increase() does not count.
         expr: >

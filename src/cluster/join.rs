@@ -55,7 +55,9 @@ pub(super) async fn run(host: &Host, options: Join) -> Outcome {
             (details, Api::new(host, &state).members().await?)
         }
         Some(_) => {
-            return Err("this host belongs to another cluster: run etcd cluster leave first".into());
+            return Err(
+                "this host belongs to another cluster: run etcd cluster leave first".into(),
+            );
         }
         None => {
             require_unused(&service.config, stored.as_ref())?;

@@ -56,12 +56,17 @@ pub(super) async fn run(host: &Host) -> Outcome {
             Ok(())
         };
     }
+    let observation = if unfinished.is_some() {
+        Duration::ZERO
+    } else {
+        OBSERVATION
+    };
     let progress = unfinished.unwrap_or_else(|| Progress {
         lost: others.iter().map(|it| it.id).collect(),
         suffix: data::suffix("recover"),
     });
     if !others.is_empty() {
-        prove_loss(host, &others, !own.is_learner).await?;
+        prove_loss(host, &others, !own.is_learner, observation).await?;
         host.remember(JOURNAL, &progress)?;
         let marker = config.member.member_dir().join(RECOVERY_MARKER);
         if !marker.exists() {
@@ -114,7 +119,12 @@ pub(super) async fn running(members: &[ClusterMember]) -> Vec<&ClusterMember> {
     join_all(probes).await.into_iter().flatten().collect()
 }
 
-async fn prove_loss(host: &Host, others: &[ClusterMember], is_voter: bool) -> Outcome {
+async fn prove_loss(
+    host: &Host,
+    others: &[ClusterMember],
+    is_voter: bool,
+    observation: Duration,
+) -> Outcome {
     let votes = |members: &[&ClusterMember]| {
         usize::from(is_voter) + members.iter().filter(|it| !it.is_learner).count()
     };
@@ -142,12 +152,12 @@ async fn prove_loss(host: &Host, others: &[ClusterMember], is_voter: bool) -> Ou
             )
             .into());
         }
-        if began.elapsed() >= OBSERVATION {
+        if began.elapsed() >= observation {
             return Ok(());
         }
         host.report.waiting(format!(
             "{} s to confirm that no other member is reachable",
-            OBSERVATION.as_secs()
+            observation.as_secs()
         ));
         tokio::time::sleep(Duration::from_millis(500)).await;
     }

@@ -311,12 +311,13 @@ async fn restart_in_turn(
     else {
         return Box::pin(restart).await;
     };
-    let request = pb::LeaseGrantRequest {
-        id: RESTART_LEASE,
-        ttl: RESTART_LEASE_SECONDS,
-    };
+    let (own, others) = membership(config)?;
+    // A shorter TTL would be raised to the minimum, which depends on the election timeout.
+    let seconds =
+        RESTART_LEASE_SECONDS.max(2 * i64::try_from(config.raft.election_timeout.as_secs() + 1)?);
+    let ttl = seconds + i64::try_from(others.iter().filter(|it| it.id < own.id).count())?;
     lock.call("for another host to finish its restart", async |client| {
-        client.lease_grant(request, deadline()).await
+        acquire(client, ttl).await
     })
     .await?;
     let keep_alive = async {
@@ -341,6 +342,24 @@ async fn restart_in_turn(
     };
     let _ = tokio::time::timeout(PROBE_TIMEOUT, lock.call("for a quorum", revoke)).await;
     outcome
+}
+
+/// Each host uses another TTL, by which it recognizes the lease of its own interrupted run.
+async fn acquire(client: &Client, ttl: i64) -> Result<(), etcd_client::Error> {
+    let id = RESTART_LEASE;
+    let Err(refused) = client
+        .lease_grant(pb::LeaseGrantRequest { id, ttl }, deadline())
+        .await
+    else {
+        return Ok(());
+    };
+    let held = client
+        .lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys: false }, deadline())
+        .await?;
+    match held.granted_ttl == ttl {
+        true => client.keep_alive_once(id, deadline()).await.map(drop),
+        false => Err(refused),
+    }
 }
 
 async fn resign_leadership(host: &Host, state: &State, config: &Config) -> Outcome {

@@ -279,3 +279,135 @@ fn unread_file(path: &Path) -> Pitfall {
         ),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+    use rcgen::{
+        BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd,
+    };
+
+    use super::super::bootstrap::tests::config;
+    use super::*;
+
+    /// `ca` and `peer-ca`, and certificates for 10.0.0.1 that are named after their flaw.
+    fn certificates() -> tempfile::TempDir {
+        let directory = tempfile::tempdir().unwrap();
+        let write =
+            |name: &str, pem: String| std::fs::write(directory.path().join(name), pem).unwrap();
+        let [ca, peer_ca] = ["ca", "peer-ca"].map(|name| {
+            let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::CommonName, name);
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            let authority =
+                CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+            write(name, authority.pem());
+            authority
+        });
+        type Flaw = fn(&mut CertificateParams);
+        let flaws: [(&str, Flaw); 7] = [
+            ("good", |_| {}),
+            ("of-ca", |_| {}),
+            ("expired", |it| it.not_after = date_time_ymd(2001, 1, 1)),
+            ("early", |it| it.not_before = date_time_ymd(3001, 1, 1)),
+            ("server-only", |it| {
+                it.extended_key_usages = vec![ServerAuth]
+            }),
+            ("client-only", |it| {
+                it.extended_key_usages = vec![ClientAuth]
+            }),
+            ("elsewhere", |it| {
+                *it = CertificateParams::new(["10.0.0.9".to_owned()]).unwrap()
+            }),
+        ];
+        for (name, flaw) in flaws {
+            let mut params = CertificateParams::new(["10.0.0.1".to_owned()]).unwrap();
+            flaw(&mut params);
+            let issuer = if name == "of-ca" { &ca } else { &peer_ca };
+            write(
+                name,
+                params
+                    .signed_by(&KeyPair::generate().unwrap(), issuer)
+                    .unwrap()
+                    .pem(),
+            );
+        }
+        directory
+    }
+
+    #[test]
+    fn each_mistake_is_named_and_a_correct_setup_is_not() {
+        let directory = certificates();
+        let correct = "--name=a --listen-client-urls=https://10.0.0.1:1 --advertise-client-urls=https://10.0.0.1:1 \
+            --listen-peer-urls=https://10.0.0.1:2 --initial-advertise-peer-urls=https://10.0.0.1:2 --cert-file=@of-ca --key-file=@key \
+            --trusted-ca-file=@ca --peer-cert-file=@good --peer-key-file=@key --peer-trusted-ca-file=@peer-ca";
+        let member = |id, peer_url: &str, client_url: &str| Member {
+            id,
+            peer_urls: vec![peer_url.to_owned()],
+            client_urls: vec![client_url.to_owned()],
+            ..Member::default()
+        };
+        let membership: Membership = [
+            member(1, "https://10.0.0.1:2", ""),
+            member(2, "https://10.0.0.2:2", "http://x:1"),
+        ]
+        .into_iter()
+        .collect();
+        let found = |flags: &str| {
+            let flags = format!("{correct} {flags}")
+                .replace('@', &format!("{}/", directory.path().display()));
+            let config = config(
+                &flags
+                    .split_whitespace()
+                    .map(str::to_owned)
+                    .collect::<Vec<_>>(),
+            );
+            let found = find(&config, Some((MemberId(1), &membership)), &[]);
+            found
+                .iter()
+                .map(|it| format!("{}: {}", it.code, it.problem))
+                .collect::<Vec<_>>()
+        };
+        let one_ca = "--peer-cert-file=@of-ca --peer-trusted-ca-file=@ca";
+        assert_eq!(found(""), [""; 0]);
+        assert_eq!(
+            found(
+                "--peer-cert-file=@server-only --peer-client-cert-file=@client-only --peer-client-key-file=@key"
+            ),
+            [""; 0]
+        );
+        assert_eq!(
+            found(&format!("{one_ca} --peer-cert-allowed-hostname=10.0.0.1")),
+            [""; 0]
+        );
+        for (flags, expected) in [
+            ("--cert-file=@expired", "is after 2001"),
+            ("--cert-file=@client-only", "lacks serverAuth"),
+            ("--cert-file=@elsewhere", "valid for 10.0.0.9, not 10.0.0.1"),
+            ("--peer-cert-file=@early", "is before 3001"),
+            ("--peer-cert-file=@server-only", "lacks clientAuth"),
+            ("--peer-cert-file=@of-ca", "unknown authority"),
+            ("--peer-cert-allowed-cn=other", "none of the allowed"),
+            (
+                "--peer-client-cert-file=@elsewhere --peer-client-key-file=@key",
+                "connects from 10.0.0.1",
+            ),
+            (one_ca, "peer-port-open"),
+            (
+                "--advertise-client-urls=https://10.0.0.1:2",
+                "client-url-on-peer-port",
+            ),
+            ("--advertise-client-urls=http://x:1", "shared-client-url"),
+            (
+                "--listen-peer-urls=http://10.0.0.1:2",
+                "peer-scheme: the other members connect to https",
+            ),
+        ] {
+            let found = found(flags);
+            assert!(
+                matches!(&found[..], [only] if only.contains(expected)),
+                "{flags}: {found:?}"
+            );
+        }
+    }
+}

@@ -27,6 +27,7 @@ mod restore;
 mod restore_prefix;
 mod rpc;
 mod secrets;
+mod setup;
 mod skip;
 mod takeover;
 mod websocket;

@@ -1,0 +1,352 @@
+//! Tests with real stores and agents, which listen on loopback in place of the member's relay.
+
+mod model;
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, KeyUsagePurpose,
+};
+use tokio::net::TcpListener;
+
+use super::*;
+use etcd_platform::net::Stream;
+use etcd_platform::tls::{self, Roots, ServerOptions};
+
+struct NoMember;
+
+impl LocalMember for NoMember {
+    fn describe(&self, _: &mut HostDetails) {}
+
+    async fn overview(&self) -> Result<Overview, String> {
+        Ok(Overview::default())
+    }
+}
+
+struct TestHost {
+    directory: tempfile::TempDir,
+    store: Store,
+    details: HostDetails,
+    key: HostKey,
+}
+
+impl TestHost {
+    async fn new(name: &str) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::new(directory.path().join("cluster"));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let details = HostDetails {
+            name: name.to_owned(),
+            peer_address: listener.local_addr().unwrap().to_string(),
+            names: ["127.0.0.1".to_owned(), "::1".to_owned(), name.to_owned()].into(),
+            ..HostDetails::default()
+        };
+        let agent = Agent::new(store.clone(), NoMember);
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                stream.set_nodelay(true).unwrap();
+                let agent = Arc::clone(&agent);
+                tokio::spawn(async move { agent.connection(Stream::Tcp(stream)).await });
+            }
+        });
+        let key = HostKey::generate().unwrap();
+        Self {
+            directory,
+            store,
+            details,
+            key,
+        }
+    }
+
+    async fn founder(authorities: &(Authority, Authority), now: i64) -> Self {
+        let host = Self::new("first").await;
+        host.store
+            .create(host.details.clone(), authorities, now)
+            .unwrap();
+        host
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        self.store.update(now(), |state| Ok(change(state))).unwrap()
+    }
+
+    fn invite(&self, uses: usize, seconds: i64) -> Token {
+        self.change(|state| {
+            let id = state.invite(uses, now() + seconds);
+            state.token(&id, &[]).unwrap()
+        })
+    }
+
+    async fn join(&self, token: &Token) -> Result<(), Error> {
+        let address = &token.addresses[0];
+        let checked = check(address, token, &self.key, &self.details.peer_address).await?;
+        assert_eq!(checked.callback_error, None);
+        enroll(
+            address,
+            token,
+            (&self.store, &self.key),
+            self.details.clone(),
+        )
+        .await
+    }
+
+    /// The options of one of its member's listeners.
+    fn listener(&self, cert: &str, ca: &str) -> ServerOptions {
+        ServerOptions {
+            cert_file: self.store.path(cert),
+            trusted_ca_file: Some(self.store.path(ca)),
+            crl_file: Some(self.store.path(names::REVOKED)),
+            ..ServerOptions::default()
+        }
+    }
+
+    fn accepts_client(&self, cert: &Path) -> bool {
+        tls::client_rejections(
+            cert,
+            &self.listener(names::SERVER_CERT, names::CLIENT_CA),
+            &[],
+        )
+        .is_empty()
+    }
+
+    fn accepts_peer(&self, cert: &Path) -> bool {
+        tls::client_rejections(cert, &self.listener(names::PEER_CERT, names::PEER_CA), &[])
+            .is_empty()
+    }
+
+    fn is_verified_by(&self, ca: &Path) -> bool {
+        let listener = self.listener(names::SERVER_CERT, names::CLIENT_CA);
+        tls::server_rejections(&listener, &["127.0.0.1"], Roots::File(ca)).is_empty()
+    }
+}
+
+fn generated(now: i64) -> (Authority, Authority) {
+    (
+        Authority::generate("peer", now).unwrap(),
+        Authority::generate("client", now).unwrap(),
+    )
+}
+
+#[tokio::test]
+async fn certificates_renew_alone_after_any_time_and_any_damage() {
+    let past = now() - 730 * DAY;
+    let host = TestHost::founder(&generated(past), past).await;
+    let (store, peer) = (&host.store, host.store.path(names::PEER_CERT));
+    let all = [names::PEER_CERT, names::SERVER_CERT, names::ADMIN_CERT];
+    assert_eq!(store.refresh(past + 182 * DAY).unwrap(), [""; 0]);
+    assert!(!host.accepts_peer(&peer));
+
+    let old_key = fs::read(store.path(names::PEER_KEY)).unwrap();
+    assert_eq!(store.refresh(now()).unwrap(), all);
+    assert!(host.accepts_peer(&peer) && host.is_verified_by(&store.path(names::SERVER_CA)));
+    assert_ne!(fs::read(store.path(names::PEER_KEY)).unwrap(), old_key);
+    // A clock that was ahead, and one that is far behind.
+    assert_eq!(store.refresh(now() + 183 * DAY).unwrap(), all);
+    assert_eq!(store.refresh(now()).unwrap(), all);
+    assert!(
+        store
+            .refresh(0)
+            .unwrap_err()
+            .to_string()
+            .contains("correct the clock")
+    );
+    assert_eq!(store.refresh(now()).unwrap(), [""; 0]);
+
+    // A crash between the replacement of a key and of its certificate.
+    fs::write(store.path(names::PEER_KEY), old_key).unwrap();
+    fs::remove_file(store.path(names::CLIENT_CA)).unwrap();
+    fs::write(store.path(names::REVOKED), "junk").unwrap();
+    assert_eq!(
+        store.refresh(now()).unwrap(),
+        [names::CLIENT_CA, names::REVOKED, names::PEER_CERT]
+    );
+}
+
+#[tokio::test]
+async fn only_the_private_directory_has_the_ca_keys() {
+    let authorities = generated(now());
+    let host = TestHost::founder(&authorities, now()).await;
+    let mode = |name| {
+        fs::metadata(host.store.path(name))
+            .unwrap()
+            .permissions()
+            .mode()
+            & 0o777
+    };
+    assert_eq!(
+        [
+            mode("private"),
+            mode("private/state.json"),
+            mode("private/host.key")
+        ],
+        [0o700, 0o600, 0o600]
+    );
+    for authority in [authorities.0, authorities.1] {
+        let key = authority.to_pair().key;
+        let secret = key.lines().nth(2).unwrap();
+        assert!(
+            fs::read_to_string(host.store.path("private/state.json"))
+                .unwrap()
+                .contains(secret)
+        );
+        for entry in fs::read_dir(host.store.directory()).unwrap() {
+            let contents = fs::read(entry.unwrap().path()).unwrap_or_default();
+            assert!(!String::from_utf8_lossy(&contents).contains(secret));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_token_survives_any_way_of_saving_it_and_no_typo() {
+    let token = TestHost::founder(&generated(now()), now())
+        .await
+        .invite(1, 60);
+    let text = token.to_string();
+    let (head, tail) = text.split_at(40);
+    let wide: String = text.chars().flat_map(|c| [c, '\0']).collect();
+    let saved = [
+        format!("\u{feff}{text}\r\n"),
+        format!("  etcd cluster join '{text}'\n"),
+        format!("{head}\n  {tail}"),
+        wide,
+    ];
+    for saved in saved {
+        assert!(Token::parse(&saved).unwrap() == token, "{saved:?}");
+    }
+    for at in 0..text.len() {
+        let mut typo = text.clone();
+        typo.replace_range(at..=at, if &text[at..=at] == "A" { "B" } else { "A" });
+        assert!(
+            Token::parse(&typo).is_err() && Token::parse(&text[..at]).is_err(),
+            "{at}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_refused_token_says_why_and_changes_nothing() {
+    let first = TestHost::founder(&generated(now()), now()).await;
+    let stranger = TestHost::founder(&generated(now()), now()).await;
+    let (used, expired, revoked) = (first.invite(1, 60), first.invite(1, 0), first.invite(1, 60));
+    first.change(|state| {
+        state
+            .registry
+            .invitations
+            .get_mut(revoked.id())
+            .unwrap()
+            .revoked = true
+    });
+    let second = TestHost::new("second").await;
+    second.join(&used).await.unwrap();
+    second
+        .join(&used)
+        .await
+        .expect("a repetition is not a second use");
+    let (mut foreign, mut guessed) = (stranger.invite(1, 60), stranger.invite(1, 60));
+    foreign.addresses.clone_from(&used.addresses);
+    (guessed.addresses, guessed.fingerprint) = (used.addresses.clone(), used.fingerprint.clone());
+
+    let before = first.store.state().unwrap().registry;
+    let third = TestHost::new("third").await;
+    let cases = [
+        (used, "used up"),
+        (expired, "expired at"),
+        (revoked, "revoked"),
+        (foreign, "was not sent"),
+        (guessed, "unknown"),
+    ];
+    for (token, reason) in cases {
+        let error = third.join(&token).await.unwrap_err().to_string();
+        assert!(error.contains(reason), "{error}");
+        assert!(!third.store.directory().exists());
+        // Also without the check.
+        let scratch = TestHost::new("scratch").await;
+        let error = enroll(
+            &token.addresses[0],
+            &token,
+            (&scratch.store, &scratch.key),
+            scratch.details.clone(),
+        )
+        .await;
+        assert!(error.unwrap_err().to_string().contains(reason));
+    }
+    assert_eq!(first.store.state().unwrap().registry, before);
+    let error = synchronize(&stranger.store, &first.details.peer_address)
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains("not enrolled"), "{error}");
+}
+
+#[tokio::test]
+async fn an_operators_cas_must_be_fit_and_separate() {
+    let directory = tempfile::tempdir().unwrap();
+    let params = |name: &str| {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params
+    };
+    let root = CertifiedIssuer::self_signed(params("root"), KeyPair::generate().unwrap()).unwrap();
+    let import = |chain: String, key: &KeyPair| {
+        let (cert_file, key_file) = (
+            directory.path().join("ca.crt"),
+            directory.path().join("ca.key"),
+        );
+        fs::write(
+            &cert_file,
+            format!("\u{feff}{}", chain.replace('\n', "\r\n")),
+        )
+        .unwrap();
+        fs::write(&key_file, key.serialize_pem()).unwrap();
+        Authority::import(&cert_file, &key_file, now())
+    };
+    let intermediate = |params: CertificateParams| {
+        let key = KeyPair::generate().unwrap();
+        import(
+            params.signed_by(&key, &root).unwrap().pem() + &root.pem(),
+            &key,
+        )
+    };
+    let unfit = |change: fn(&mut CertificateParams)| {
+        let mut params = params("unfit");
+        change(&mut params);
+        intermediate(params).err().unwrap().to_string()
+    };
+    assert!(unfit(|it| it.is_ca = IsCa::ExplicitNoCa).contains("CA:TRUE"));
+    assert!(unfit(|it| it.key_usages = vec![KeyUsagePurpose::KeyCertSign]).contains("cRLSign"));
+    assert!(unfit(|it| it.not_after = rcgen::date_time_ymd(2001, 1, 1)).contains("until 2001"));
+    assert!(
+        import(root.pem(), &KeyPair::generate().unwrap())
+            .err()
+            .unwrap()
+            .to_string()
+            .contains("does not match")
+    );
+
+    let authorities = (
+        intermediate(params("peer")).unwrap(),
+        intermediate(params("client")).unwrap(),
+    );
+    let above = import(root.pem(), root.key()).unwrap();
+    assert!(
+        State::check_separate(&above, &authorities.1).is_err()
+            && State::check_separate(&authorities.0, &above).is_err()
+    );
+    assert!(State::check_separate(&authorities.0, &authorities.0).is_err());
+    let host = TestHost::founder(&authorities, now()).await;
+    let (admin, peer) = (
+        host.store.path(names::ADMIN_CERT),
+        host.store.path(names::PEER_CERT),
+    );
+    assert!(host.accepts_client(&admin) && host.accepts_peer(&peer));
+    assert!(
+        !host.accepts_peer(&admin) && !host.accepts_client(&peer),
+        "the common root is not trusted"
+    );
+    let root_file = host.directory.path().join("root.crt");
+    fs::write(&root_file, root.pem()).unwrap();
+    assert!(host.is_verified_by(&root_file));
+}

@@ -1,0 +1,324 @@
+//! Random enrollments, removals, revocations and concurrent CA rotations, checked against a model after every event.
+//!
+//! `PKI_SEEDS=100` runs more seeds, and `PKI_SEED=17` one.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::PathBuf;
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use super::{TestHost, generated};
+use crate::{DAY, Issued, Leaf, Role, Stage, Token, names, now, synchronize};
+
+const SEEDS: u64 = 3;
+const EVENTS: usize = 60;
+const HOSTS_MAX: usize = 5;
+
+struct Application {
+    cert: PathBuf,
+    /// What it verifies members with.
+    ca: PathBuf,
+    serial: String,
+    /// The hosts that must reject it.
+    revoked_at: BTreeSet<usize>,
+    is_revoked: bool,
+}
+
+/// A running `etcd cert rotate-ca`.
+struct Rotation {
+    host: usize,
+    step: Option<(String, Stage)>,
+    acknowledged: BTreeSet<usize>,
+}
+
+struct World {
+    random: StdRng,
+    hosts: Vec<TestHost>,
+    members: Vec<usize>,
+    /// Each with the uses that it has left.
+    tokens: Vec<(Token, usize)>,
+    applications: Vec<Application>,
+    rotations: Vec<Rotation>,
+    /// Removed hosts, and generations whose keys they must never get.
+    secrets: Vec<(usize, String)>,
+}
+
+impl World {
+    fn member(&mut self) -> usize {
+        *self.members.choose(&mut self.random).unwrap()
+    }
+
+    async fn synchronize(&mut self, from: usize, to: usize) -> bool {
+        let is_done = synchronize(
+            &self.hosts[from].store,
+            &self.hosts[to].details.peer_address,
+        )
+        .await
+        .is_ok();
+        for application in self.applications.iter_mut().filter(|_| is_done) {
+            if application.revoked_at.contains(&from) || application.revoked_at.contains(&to) {
+                application.revoked_at.extend([from, to]);
+            }
+        }
+        is_done
+    }
+
+    async fn join(&mut self) {
+        if self.tokens.is_empty() || self.random.random_bool(0.4) {
+            let (issuer, uses) = (self.member(), self.random.random_range(1..=2));
+            self.tokens
+                .push((self.hosts[issuer].invite(uses, DAY), uses));
+        }
+        let at = self.random.random_range(0..self.tokens.len());
+        let (token, left) = &mut self.tokens[at];
+        let issuer = self
+            .members
+            .iter()
+            .find(|it| self.hosts[**it].details.peer_address == token.addresses[0]);
+        // The command needs a member with a quorum at the token's address.
+        let Some(&issuer) = issuer else { return };
+        let host = TestHost::new(&format!("h{}", self.hosts.len())).await;
+        let is_revoked = self.hosts[issuer]
+            .store
+            .state()
+            .unwrap()
+            .registry
+            .invitations[token.id()]
+        .revoked;
+        let joined = host.join(token).await;
+        assert_eq!(joined.is_ok(), *left > 0 && !is_revoked, "{joined:?}");
+        if joined.is_ok() {
+            *left -= 1;
+            self.members.push(self.hosts.len());
+            self.hosts.push(host);
+        }
+    }
+
+    fn issue(&mut self) {
+        let member = self.member();
+        let (host, name) = (
+            &self.hosts[member],
+            format!("app{}", self.applications.len()),
+        );
+        let (cert, ca) = (
+            host.directory.path().join(&name),
+            host.directory.path().join(format!("{name}.ca")),
+        );
+        let serial = host.change(|state| {
+            let pair = state
+                .client_authority()
+                .unwrap()
+                .issue(Role::User(&name), now(), DAY)
+                .unwrap();
+            fs::write(&cert, &pair.chain).unwrap();
+            fs::write(&ca, state.registry.server_trust()).unwrap();
+            let leaf = Leaf::of(&pair.chain).unwrap();
+            let issued = Issued {
+                name,
+                kind: "pem".to_owned(),
+                generation: state.registry.active().unwrap().0.clone(),
+                not_after: leaf.not_after,
+                revoked: false,
+            };
+            state
+                .registry
+                .certificates
+                .insert(leaf.serial.clone(), issued);
+            leaf.serial
+        });
+        let (revoked_at, is_revoked) = (BTreeSet::new(), false);
+        self.applications.push(Application {
+            cert,
+            ca,
+            serial,
+            revoked_at,
+            is_revoked,
+        });
+    }
+
+    fn revoke(&mut self) {
+        let (member, at) = (
+            self.member(),
+            self.random.random_range(0..=self.applications.len()),
+        );
+        let Some(application) = self.applications.get_mut(at) else {
+            return;
+        };
+        self.hosts[member].change(|state| {
+            if let Some(issued) = state.registry.certificates.get_mut(&application.serial) {
+                issued.revoked = true;
+                application.revoked_at.insert(member);
+                application.is_revoked = true;
+            }
+        });
+    }
+
+    /// The host keeps running, and nobody tells the PKI.
+    fn remove_member(&mut self) {
+        let member = self.member();
+        if self.members.len() > 1 {
+            self.members.retain(|it| *it != member);
+            self.rotations.retain(|it| it.host != member);
+        }
+    }
+
+    async fn begin_rotation(&mut self) {
+        let host = self.member();
+        for other in self.members.clone() {
+            if other != host && !self.synchronize(host, other).await {
+                return;
+            }
+        }
+        let addresses: Vec<_> = self
+            .members
+            .iter()
+            .map(|it| self.hosts[*it].details.peer_address.clone())
+            .collect();
+        let generation = self.hosts[host].change(|state| {
+            state
+                .registry
+                .remove_hosts(|_, it| !addresses.contains(&it.peer_address));
+            state
+                .add_generation(&generated(now()), false, now())
+                .unwrap()
+        });
+        let removed = (0..self.hosts.len()).filter(|it| !self.members.contains(it));
+        self.secrets
+            .extend(removed.map(|it| (it, generation.clone())));
+        let step = self.hosts[host]
+            .store
+            .state()
+            .unwrap()
+            .registry
+            .next_rotation_step();
+        self.rotations.push(Rotation {
+            host,
+            step,
+            acknowledged: [host].into(),
+        });
+    }
+
+    /// Sends the registry to one more member, or takes the next step.
+    async fn continue_rotation(&mut self) {
+        let mut rotation = self
+            .rotations
+            .swap_remove(self.random.random_range(0..self.rotations.len()));
+        if let Some(&next) = self
+            .members
+            .iter()
+            .find(|it| !rotation.acknowledged.contains(it))
+        {
+            if !self.synchronize(rotation.host, next).await {
+                return;
+            }
+            rotation.acknowledged.insert(next);
+        } else if let Some(step) = rotation.step {
+            rotation.step = self.hosts[rotation.host].change(|state| {
+                state.rotate(&step);
+                state.registry.next_rotation_step()
+            });
+            rotation.acknowledged = [rotation.host].into();
+        } else {
+            return;
+        }
+        self.rotations.push(rotation);
+    }
+
+    fn check(&self) {
+        for &at in &self.members {
+            let host = &self.hosts[at];
+            for other in self.members.iter().map(|it| &self.hosts[*it]) {
+                assert!(
+                    host.accepts_peer(&other.store.path(names::PEER_CERT)),
+                    "members can always connect"
+                );
+                assert!(host.accepts_client(&other.store.path(names::ADMIN_CERT)));
+                assert!(host.is_verified_by(&other.store.path(names::SERVER_CA)));
+            }
+            for application in &self.applications {
+                let is_accepted = host.accepts_client(&application.cert);
+                assert!(
+                    is_accepted || application.is_revoked,
+                    "a rotation does not lock out an application"
+                );
+                assert!(
+                    !is_accepted || !application.revoked_at.contains(&at),
+                    "a revocation holds"
+                );
+                assert!(
+                    host.is_verified_by(&application.ca) && !host.accepts_peer(&application.cert)
+                );
+            }
+        }
+        for (host, generation) in &self.secrets {
+            assert!(
+                !self.hosts[*host]
+                    .store
+                    .state()
+                    .unwrap()
+                    .keys
+                    .contains_key(generation),
+                "a removed host has new keys"
+            );
+        }
+    }
+}
+
+async fn run(seed: u64) {
+    println!("seed {seed}");
+    let mut world = World {
+        random: StdRng::seed_from_u64(seed),
+        hosts: vec![TestHost::founder(&generated(now()), now()).await],
+        members: vec![0],
+        tokens: Vec::new(),
+        applications: Vec::new(),
+        rotations: Vec::new(),
+        secrets: Vec::new(),
+    };
+    for _ in 0..EVENTS {
+        match world.random.random_range(0..20) {
+            0..=3 if world.hosts.len() < HOSTS_MAX => world.join().await,
+            4 if world.applications.len() < 2 => world.issue(),
+            5 => world.revoke(),
+            6 => world.remove_member(),
+            7 | 8 if world.rotations.len() < 2 => world.begin_rotation().await,
+            9..=16 if !world.rotations.is_empty() => world.continue_rotation().await,
+            _ => {
+                let [from, to] = [(); 2].map(|()| world.random.random_range(0..world.hosts.len()));
+                world.synchronize(from, to).await;
+            }
+        }
+        world.check();
+    }
+    let members = world.members.clone();
+    for (&from, &to) in members
+        .iter()
+        .flat_map(|from| members.iter().map(move |to| (from, to)))
+    {
+        world.synchronize(from, to).await;
+    }
+    let registry = |at: &usize| world.hosts[*at].store.state().unwrap().registry;
+    assert!(
+        members
+            .iter()
+            .all(|at| registry(at) == registry(&members[0])),
+        "the members converge"
+    );
+}
+
+#[tokio::test]
+async fn members_stay_connected_and_removed_hosts_stay_out() {
+    let number = |name| {
+        std::env::var(name)
+            .ok()
+            .map(|it| it.parse::<u64>().unwrap())
+    };
+    for seed in number("PKI_SEED").map_or(0..number("PKI_SEEDS").unwrap_or(SEEDS), |seed| {
+        seed..seed + 1
+    }) {
+        Box::pin(run(seed)).await;
+    }
+}

@@ -1,0 +1,385 @@
+//! `etcd cluster` and `etcd cert` on simulated hosts. Commands are killed after each of their steps; `packaging/lab` runs them
+//! under systemd.
+
+mod host;
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::os::unix::net::UnixDatagram;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use host::{Host, text};
+
+const INIT: &str = "cluster init --address 127.0.0.1";
+
+fn token(output: &Value) -> &str {
+    output["token"].as_str().expect("a token")
+}
+
+fn voters(host: &Host) -> String {
+    let listed: Value = serde_json::from_str(&host.etcdctl("member list -w json")).unwrap();
+    let members = listed["members"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|it| it["isLearner"] != true);
+    let mut names: Vec<_> = members.map(|it| it["name"].as_str().unwrap()).collect();
+    names.sort_unstable();
+    names.join(" ")
+}
+
+fn put_as(host: &Host, application: &str, key: &str) -> String {
+    text(
+        &host
+            .as_application(application, &format!("--command-timeout=20s put {key} 1"))
+            .output()
+            .unwrap(),
+    )
+}
+
+fn assert_no_warnings(host: &Host) {
+    let settings = host.path("etc/etcd/config/etcd.conf");
+    let mut check = Command::new(env!("CARGO_BIN_EXE_etcd"));
+    let output = check
+        .args(["config", "check", "--env-file"])
+        .arg(settings)
+        .env_clear()
+        .output()
+        .unwrap();
+    assert!(
+        text(&output).contains("errors: 0, warnings: 0"),
+        "{}",
+        text(&output)
+    );
+}
+
+#[test]
+fn a_cluster_grows_replaces_a_member_and_recovers() {
+    let [a, b, c, d] = ["a", "b", "c", "d"].map(Host::installed);
+    let first = a.converges(&format!("{INIT} --history-retention 7d"));
+    assert_eq!(a.etcdctl("put kept 1"), "OK\n");
+    assert!(a.data_directories()[1].starts_with("member.before-init-"));
+    let join = format!("cluster join {}", token(&first));
+    b.refuses(&join.replace("etcd1-", "etcd1-A"), "mistyped");
+    b.refuses(&format!("{join} --name a"), "already named a");
+    b.refuses(&format!("{join} --replace a"), "member a is running");
+    b.refuses(&format!("{join} --replace x"), "no member x");
+    std::thread::scope(|scope| {
+        scope.spawn(|| b.converges(&join));
+        scope.spawn(|| c.etcd(&join));
+    });
+    assert_eq!(voters(&c), "a b c");
+    assert!(
+        b.settings()
+            .contains("ETCD_AUTO_COMPACTION_RETENTION=\"168h0m0s\"")
+    );
+    d.refuses(&join, "used up");
+    b.refuses("cluster recover", "quorum is not lost");
+
+    b.power_off();
+    let revoked = c.etcd("cluster invite");
+    a.converges(&format!(
+        "cluster invite --revoke {}",
+        token(&c.etcd("cluster invite"))
+    ));
+    c.etcd(&format!("cluster invite --revoke {}", revoked["token_id"]));
+    d.refuses(&format!("cluster join {}", token(&revoked)), "revoked");
+    let join = format!("cluster join {}", token(&c.etcd("cluster invite")));
+    d.refuses(&join, "--replace b if it is dead");
+    d.converges(&format!("{join} --replace b"));
+    assert_eq!(voters(&d), "a c d");
+
+    c.converges("cluster leave");
+    assert_eq!(voters(&d), "a d");
+    assert!(
+        !c.path("etc/etcd/pki/cluster").exists()
+            && c.data_directories()[1].starts_with("member.before-leave-")
+    );
+
+    a.power_off();
+    let recovered = d.converges("cluster recover");
+    assert!(
+        !d.settings().contains("FORCE_NEW")
+            && !d.path("var/lib/etcd/member/force-new-cluster").exists()
+    );
+    let join = format!("cluster join {}", token(&recovered));
+    a.refuses(&format!("{join} --timeout 1s --dry-run"), "leave --force");
+    a.converges("cluster leave --force");
+    a.etcd(&join);
+    d.systemctl("stop etcd.service");
+    d.systemctl("start --no-block etcd.service");
+    d.wait_ready();
+    assert_eq!(
+        (voters(&d), a.etcdctl("get kept --print-value-only")),
+        ("a d".to_owned(), "1\n".to_owned())
+    );
+    [&a, &d].into_iter().for_each(assert_no_warnings);
+}
+
+#[test]
+fn credentials_are_issued_rotated_and_revoked_on_all_members() {
+    let (a, b) = (Host::installed("a"), Host::installed("b"));
+    let plaintext = |host: &Host, key| {
+        host.etcdctl(&format!(
+            "--endpoints=http://127.0.0.1:{} put {key} 1",
+            host.client_port
+        ))
+    };
+    assert_eq!([plaintext(&a, "old"), plaintext(&b, "other")], ["OK\n"; 2]);
+    assert_eq!(
+        a.etcd(&format!("{INIT} --dry-run"))["clients"],
+        json!(["127.0.0.1"])
+    );
+    let join = format!("cluster join {}", token(&a.converges(INIT)));
+    assert_eq!(
+        (
+            a.etcdctl("get old --print-value-only"),
+            a.data_directories().len()
+        ),
+        ("1\n".to_owned(), 1)
+    );
+    b.refuses(&join, "has data");
+    b.etcd("cluster leave --force");
+    b.etcd(&join);
+
+    a.refuses("cert issue web", "--prefix or --admin");
+    a.converges("cert issue web --prefix /web/");
+    b.converges("cert issue db --for patroni --prefix /db/");
+    b.converges("cert issue alice --for browser --admin --valid-for 2d");
+    a.refuses("cert issue db --for json", "--reset-password");
+    assert_eq!(
+        [
+            put_as(&a, "web", "/web/1"),
+            put_as(&b, "db", "/db/1"),
+            put_as(&b, "alice", "/1")
+        ],
+        ["OK\n"; 3]
+    );
+    assert!(put_as(&a, "web", "/db/1").contains("permission denied"));
+    let doctor = a.etcdctl("doctor");
+    assert!(
+        doctor.contains("etcd cert issue alice --for browser --renew")
+            && !doctor.contains("issue web"),
+        "{doctor}"
+    );
+
+    let peer_ca = || fs::read_to_string(a.path("etc/etcd/pki/cluster/peer-ca.crt")).unwrap();
+    let old = peer_ca();
+    assert_eq!(b.converges("cert rotate-ca")["finished"], false);
+    assert!(!peer_ca().contains(&old));
+    assert_eq!(put_as(&a, "web", "/web/2"), "OK\n");
+    a.refuses("cert rotate-ca --finish", "etcd cert issue web --for pem");
+    a.converges("cert issue web");
+    b.etcd("cert issue db --for json");
+
+    // A revocation ends a watch that is already open, at the other member too.
+    let mut watch = b
+        .as_application("db", "watch /db/ --prefix --rev 1")
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+    let first_line = BufReader::new(watch.stdout.as_mut().unwrap())
+        .lines()
+        .next();
+    assert_eq!(first_line.unwrap().unwrap(), "PUT");
+    a.converges("cert revoke db");
+    let logs = || {
+        [&a, &b]
+            .map(|it| fs::read_to_string(it.path("run/etcd.service.log")).unwrap())
+            .concat()
+    };
+    assert!((0..600).any(|_| {
+        std::thread::sleep(Duration::from_millis(100));
+        logs().contains("closing a connection whose certificate has been revoked")
+    }));
+    let _ = watch.kill();
+    watch.wait().unwrap();
+    a.converges("cert rotate-ca --finish --force");
+    assert_eq!(put_as(&a, "web", "/web/3"), "OK\n");
+    for name in ["db", "alice"] {
+        let output = b
+            .as_application(name, "--command-timeout=1s --dial-timeout=1s get /db/1")
+            .output()
+            .unwrap();
+        assert!(!output.status.success(), "{name}: {}", text(&output));
+    }
+    let listed = b.etcd("cert list");
+    let of_applications = listed["certificates"].as_array().unwrap().iter().skip(5);
+    let statuses: Vec<_> = of_applications
+        .map(|it| {
+            format!(
+                "{} {}",
+                it["name"].as_str().unwrap(),
+                it["status"].as_str().unwrap()
+            )
+        })
+        .collect();
+    assert_eq!(
+        statuses
+            .iter()
+            .filter(|it| !it.ends_with("revoked"))
+            .collect::<Vec<_>>(),
+        ["web valid"]
+    );
+    assert_eq!(
+        statuses.len(),
+        5,
+        "an interruption leaves no extra certificate: {statuses:?}"
+    );
+}
+
+#[test]
+fn a_cluster_is_restored_from_its_configuration() {
+    let (a, b) = (Host::new("a"), Host::new("b"));
+    b.set(&format!(
+        "ETCD_WAL_DIR={}",
+        b.path("var/lib/etcd/wal").display()
+    ));
+    b.etcd(&format!("cluster join {}", token(&a.etcd(INIT))));
+    let snapshot = a.path("snapshot.db").display().to_string();
+    a.etcdctl("put key before");
+    a.etcdctl(&format!("snapshot save {snapshot}"));
+    a.etcdctl("put key after");
+    a.refuses(
+        &format!("cluster restore {snapshot}"),
+        "systemctl stop etcd on b",
+    );
+    b.systemctl("stop etcd.service");
+    a.refuses("cluster restore", "ETCD_BACKUP_TO is not set");
+    let first = a.interrupted(&format!("cluster restore {snapshot}"));
+    b.interrupted(
+        first["command"]
+            .as_str()
+            .unwrap()
+            .strip_prefix("etcd ")
+            .unwrap(),
+    );
+    for host in [&a, &b] {
+        host.wait_ready();
+        assert_eq!(
+            (host.etcdctl("get key --print-value-only"), voters(host)),
+            ("before\n".to_owned(), "a b".to_owned())
+        );
+        assert!(host.data_directories()[1].starts_with("member.before-restore-"));
+        assert_no_warnings(host);
+    }
+
+    // A lost disk never leads to an empty cluster.
+    [&a, &b].into_iter().for_each(Host::power_off);
+    fs::remove_dir_all(a.path("var/lib/etcd/member")).unwrap();
+    a.refuses(INIT, "lost its data");
+    assert!(a.etcd(&format!("cluster restore {snapshot} --alone"))["token"].is_string());
+    assert_eq!(
+        (a.etcdctl("get key --print-value-only"), voters(&a)),
+        ("before\n".to_owned(), "a".to_owned())
+    );
+}
+
+/// Starts a plaintext cluster that was configured by hand.
+fn plaintext_cluster<const N: usize>(names: [&str; N]) -> [Host; N] {
+    let hosts = names.map(Host::new);
+    let url = |host: &Host| format!("http://127.0.0.1:{}", host.peer_port);
+    let listed: Vec<_> = names
+        .iter()
+        .zip(&hosts)
+        .map(|(name, host)| format!("{name}={}", url(host)))
+        .collect();
+    for host in &hosts {
+        host.set(&format!(
+            "ETCD_INITIAL_ADVERTISE_PEER_URLS={}\nETCD_INITIAL_CLUSTER={}",
+            url(host),
+            listed.join(",")
+        ));
+        host.systemctl("start --no-block etcd.service");
+    }
+    hosts.iter().for_each(Host::wait_ready);
+    hosts
+}
+
+#[test]
+fn a_plaintext_cluster_is_secured() {
+    let [a, b, c] = plaintext_cluster(["a", "b", "c"]);
+    let plaintext = format!("--endpoints=http://127.0.0.1:{} put key 1", a.client_port);
+    a.refuses(INIT, "etcd cluster secure");
+    let secure = format!("cluster secure {}", token(&a.converges("cluster secure")));
+    b.refuses("cluster secure", "a has already created the CAs");
+    assert_eq!(b.etcd(&secure)["unprepared"], json!(["c"]));
+    c.converges(&secure);
+    a.etcd("cluster secure");
+    assert_eq!(b.etcd(&secure)["plaintext_peers"], json!([]));
+    assert_eq!(a.etcdctl(&plaintext), "OK\n");
+    for host in [&a, &b, &c] {
+        host.etcd("cluster secure --close-plaintext");
+        assert_no_warnings(host);
+    }
+    assert!(
+        a.etcdctl(&format!("--command-timeout=1s {plaintext}"))
+            .contains("Error")
+    );
+    b.etcd("cluster init");
+    assert!(c.etcdctl("auth status").contains("Status: true"));
+    assert_eq!(
+        (c.etcdctl("get key --print-value-only"), voters(&c)),
+        ("1\n".to_owned(), "a b c".to_owned())
+    );
+}
+
+#[test]
+fn tls_that_is_enabled_by_hand_without_member_update_is_reported() {
+    let [a, b] = plaintext_cluster(["a", "b"]);
+    let endpoints = format!(
+        "--endpoints=http://127.0.0.1:{},http://127.0.0.1:{}",
+        a.client_port, b.client_port
+    );
+    assert!(
+        a.etcdctl(&format!("{endpoints} move-leader b"))
+            .contains("Leadership transferred")
+    );
+    assert!(
+        a.etcdctl(&format!("{endpoints} member remove z"))
+            .contains("no member has this name")
+    );
+    let secure = |host: &Host| format!("https://127.0.0.1:{}", host.peer_port);
+    b.set(&format!(
+        "ETCD_LISTEN_PEER_URLS={0}\nETCD_INITIAL_ADVERTISE_PEER_URLS={0}\nETCD_PEER_AUTO_TLS=true",
+        secure(&b)
+    ));
+    let checked = b.etcd(&format!(
+        "config check --env-file {}",
+        b.path("etc/etcd/config/etcd.conf").display()
+    ));
+    assert!(
+        checked.to_string().contains("etcdctl member update"),
+        "{checked}"
+    );
+
+    // Only the other member is told, so it cannot connect.
+    assert!(
+        a.etcdctl(&format!(
+            "{endpoints} member update b --peer-urls={}",
+            secure(&b)
+        ))
+        .contains("updated")
+    );
+    a.systemctl("stop etcd.service");
+    let notifications = UnixDatagram::bind(a.path("notify")).unwrap();
+    notifications
+        .set_read_timeout(Some(Duration::from_secs(60)))
+        .unwrap();
+    a.set(&format!("NOTIFY_SOCKET={}", a.path("notify").display()));
+    b.systemctl("stop etcd.service");
+    [&a, &b]
+        .into_iter()
+        .for_each(|host| drop(host.systemctl("start --no-block etcd.service")));
+    let mut message = [0; 1024];
+    let is_reported = (0..30).any(|_| {
+        let length = notifications.recv(&mut message).unwrap();
+        let status = String::from_utf8_lossy(&message[..length]);
+        status.contains("handshake with b FAILED") && status.contains("unknown authority")
+    });
+    assert!(is_reported);
+}
