@@ -12,7 +12,7 @@ use super::host::{Host, Outcome};
 use super::settings::INHERITED;
 use crate::config::ServiceConfig;
 use etcd_pki::{
-    AGENT_SOCKET, Agent, Error, HostDetails, LocalMember, Overview, Store, files, names,
+    AGENT_SOCKET, Agent, Error, HostDetails, LocalMember, Overview, PkiStore, files, names,
 };
 use etcd_platform::logging;
 use etcd_platform::net::Url;
@@ -20,7 +20,7 @@ use etcd_platform::systemd::Notifier;
 
 struct ConfiguredMember {
     root: PathBuf,
-    store: Store,
+    store: PkiStore,
 }
 
 impl LocalMember for ConfiguredMember {

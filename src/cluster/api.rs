@@ -8,7 +8,7 @@ use super::host::{Host, Outcome};
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Credentials, Deadline, Error, TlsOptions, text};
-use etcd_pki::{ClusterMember, State, Store, names};
+use etcd_pki::{ClusterMember, PkiState, PkiStore, names};
 
 /// Time limit for connecting to one member.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -18,7 +18,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// Shorter waits are not shown.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-pub(super) async fn connect(store: &Store, endpoint: &str) -> Result<Client, Error> {
+pub(super) async fn connect(store: &PkiStore, endpoint: &str) -> Result<Client, Error> {
     let path = |name| store.path(name).display().to_string();
     let tls = TlsOptions {
         cacert: path(names::SERVER_CA),
@@ -90,7 +90,7 @@ pub(super) struct Api<'a> {
 
 impl<'a> Api<'a> {
     /// With this host's member first, then the others.
-    pub(super) fn new(host: &'a Host, state: &State) -> Self {
+    pub(super) fn new(host: &'a Host, state: &PkiState) -> Self {
         let mut api = Self::of_others(host, state);
         api.endpoints
             .splice(0..0, state.own().map(|own| own.details.client_url.clone()));
@@ -98,7 +98,7 @@ impl<'a> Api<'a> {
     }
 
     /// Without this host's member.
-    pub(super) fn of_others(host: &'a Host, state: &State) -> Self {
+    pub(super) fn of_others(host: &'a Host, state: &PkiState) -> Self {
         let hosts = state.registry.current_hosts();
         let others = hosts.filter(|(id, it)| *id != state.host_key.id() && it.prepared);
         Self {

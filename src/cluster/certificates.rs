@@ -3,7 +3,7 @@
 use super::data;
 use super::host::{Host, Outcome};
 use super::recover::others;
-use etcd_pki::{Issued, Leaf, Stage, State, files, names, now, time_text};
+use etcd_pki::{Issued, Leaf, PkiState, Stage, files, names, now, time_text};
 
 pub(super) fn list(host: &Host) -> Outcome {
     host.begin()?;
@@ -83,7 +83,7 @@ pub(super) async fn revoke(host: &Host, which: String) -> Outcome {
     }
     host.change_pki(
         format!("revoke the certificates of {which}"),
-        |state: &mut State| {
+        |state: &mut PkiState| {
             for (number, issued) in &mut state.registry.certificates {
                 issued.revoked |= is_meant((number, issued));
             }

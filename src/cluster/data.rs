@@ -8,7 +8,7 @@ use super::service::{self, MEMBER};
 use crate::config::Config;
 use etcd_base::disk::RealDisk;
 use etcd_member::takeover::{Summary, summarize};
-use etcd_pki::files::{self, Access};
+use etcd_pki::files::{self, FileAccess};
 
 /// Who the member is according to its data; `None`: it has none.
 pub(super) fn stored(config: &Config) -> Outcome<Option<Summary>> {
@@ -83,7 +83,7 @@ impl Host {
             self.step(
                 format!("move {} to {}", directory.display(), aside.display()),
                 async {
-                    let access = Access::of(&directory)?;
+                    let access = FileAccess::of(&directory)?;
                     files::rename(&directory, &aside)?;
                     // The service may not be allowed to create a dedicated WAL directory.
                     if directory != config.member.member_dir() {

@@ -11,7 +11,8 @@ use super::host::{Host, Outcome};
 use super::network::{authority, authority_of, is_loopback};
 use crate::config::Config;
 use etcd_pki::{
-    Authority, Checked, ClusterMember, Error, HostDetails, HostKey, State, Token, now, synchronize,
+    Authority, Checked, ClusterMember, Error, HostDetails, HostKey, PkiState, Token, now,
+    synchronize,
 };
 use etcd_platform::net::Url;
 
@@ -55,7 +56,7 @@ impl Authorities {
             Authority::import(peer.0, peer.1, now())?,
             Authority::import(client.0, client.1, now())?,
         );
-        State::check_separate(&peer, &client)?;
+        PkiState::check_separate(&peer, &client)?;
         Ok(Some((peer, client)))
     }
 }
@@ -68,7 +69,10 @@ pub(super) fn generate_authorities() -> Outcome<(Authority, Authority)> {
 }
 
 /// Whether these are the CAs that sign.
-pub(super) fn are_active(state: &State, (peer, client): &(Authority, Authority)) -> Outcome<bool> {
+pub(super) fn are_active(
+    state: &PkiState,
+    (peer, client): &(Authority, Authority),
+) -> Outcome<bool> {
     Ok(state.peer_authority()?.fingerprint() == peer.fingerprint()
         && state.client_authority()?.fingerprint() == client.fingerprint())
 }

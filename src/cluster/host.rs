@@ -12,8 +12,8 @@ use serde::de::DeserializeOwned;
 use super::report::Report;
 use crate::config::{SETTINGS_FILE, host_root};
 use etcd_base::types::BoxError;
-use etcd_pki::files::{self, Access};
-use etcd_pki::{Error, State, Store, now};
+use etcd_pki::files::{self, FileAccess};
+use etcd_pki::{Error, PkiState, PkiStore, now};
 
 /// What cannot be told from the state of the host, such as a restart that is still due. Only root can change it.
 const JOURNAL: &str = "/var/lib/etcd-cluster";
@@ -22,7 +22,7 @@ pub(super) type Outcome<T = ()> = Result<T, BoxError>;
 
 pub(super) struct Host {
     pub(super) root: PathBuf,
-    pub(super) store: Store,
+    pub(super) store: PkiStore,
     pub(super) report: Report,
     timeout: Option<Duration>,
     lock: OnceCell<File>,
@@ -34,7 +34,7 @@ impl Host {
     pub(super) fn new(report: Report, timeout: Option<Duration>) -> Self {
         let root = host_root();
         Self {
-            store: Store::below(&root),
+            store: PkiStore::below(&root),
             root,
             report,
             timeout,
@@ -122,7 +122,7 @@ impl Host {
     pub(super) async fn change_pki(
         &self,
         what: impl Into<String>,
-        change: impl Fn(&mut State),
+        change: impl Fn(&mut PkiState),
     ) -> Outcome {
         let Some(mut state) = self.store.load()? else {
             // A dry run has not created it.
@@ -142,7 +142,7 @@ impl Host {
     }
 
     /// The state of an enrolled host that has not been removed, with its files up to date.
-    pub(super) fn enrolled(&self) -> Outcome<State> {
+    pub(super) fn enrolled(&self) -> Outcome<PkiState> {
         let state = self.store.state()?;
         if state.own()?.removed {
             return Err(Error::Removed.into());
@@ -163,7 +163,7 @@ impl Host {
 
     pub(super) fn remember(&self, name: &str, entry: &impl Serialize) -> Outcome {
         if !self.is_dry_run() {
-            let (directory, access) = (self.path(JOURNAL), Access::of(&self.path("/var/lib"))?);
+            let (directory, access) = (self.path(JOURNAL), FileAccess::of(&self.path("/var/lib"))?);
             files::create_directory(&directory, access.with_mode(0o700))?;
             files::write(
                 &directory.join(name),

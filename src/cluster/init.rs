@@ -17,7 +17,7 @@ use crate::config::Config;
 use etcd_base::go::GoDuration;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_member::takeover::Summary;
-use etcd_pki::{HostDetails, State, random_hex};
+use etcd_pki::{HostDetails, PkiState, random_hex};
 
 /// The token is for a cluster of three.
 const TOKEN_USES: usize = 2;
@@ -65,7 +65,7 @@ pub(super) async fn run(host: &Host, options: Init) -> Outcome {
     match state {
         None => host.create_pki(&details, supplied).await?,
         Some(_) => {
-            let add = |state: &mut State| {
+            let add = |state: &mut PkiState| {
                 state.describe(|it| it.names.extend(options.identity.san.clone()))
             };
             host.change_pki("add the names to this host's certificates", add)
@@ -110,7 +110,7 @@ pub(super) async fn run(host: &Host, options: Init) -> Outcome {
 
 fn check_start_state(
     config: &Config,
-    state: Option<&State>,
+    state: Option<&PkiState>,
     stored: Option<&Summary>,
     is_configured: bool,
 ) -> Outcome {
@@ -174,10 +174,7 @@ fn name_affected_clients(host: &Host, config: &Config) {
     let clients = Vec::from_iter(network::connected_clients(&config.listen.client_urls));
     let which = match clients.is_empty() {
         true => "none is connected now".to_owned(),
-        false => format!(
-            "current and recent connections come from {}",
-            clients.join(", ")
-        ),
+        false => format!("those connected now are at {}", clients.join(", ")),
     };
     host.report.note(format!(
         "the data is kept. Every client needs https:// and credentials from etcd cert issue NAME --prefix PREFIX; {which}"

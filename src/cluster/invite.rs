@@ -6,7 +6,7 @@ use super::api::Api;
 use super::arguments::Invite;
 use super::host::{Host, Outcome};
 use super::network::authority_of;
-use etcd_pki::{HostDetails, State, Token, now, synchronize, time_text};
+use etcd_pki::{HostDetails, PkiState, Token, now, synchronize, time_text};
 
 /// The validity of the tokens that `init`, `recover`, `restore` and `secure` print.
 const VALIDITY: Duration = Duration::from_secs(24 * 3600);
@@ -49,7 +49,7 @@ pub(super) async fn run(host: &Host, options: Invite) -> Outcome {
     .await
 }
 
-fn list(host: &Host, state: &State) -> Outcome {
+fn list(host: &Host, state: &PkiState) -> Outcome {
     let registry = &state.registry;
     let mut invitations: Vec<_> = registry.invitations.iter().collect();
     invitations.sort_by_key(|(_, it)| it.expires);
@@ -81,7 +81,7 @@ async fn revoke(host: &Host, which: &str) -> Outcome {
     let state = host.store.state()?;
     let invitation = state.registry.invitations.get(&id);
     let invitation = invitation.ok_or("there is no such token: see etcd cluster invite --list")?;
-    let revoke = |state: &mut State| {
+    let revoke = |state: &mut PkiState| {
         state
             .registry
             .invitations

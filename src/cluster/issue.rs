@@ -13,8 +13,8 @@ use crate::config;
 use etcd_base::pb::authpb::{Permission, permission};
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_client::{prefix_end, text};
-use etcd_pki::files::{self, Access};
-use etcd_pki::{Issued, Leaf, Pair, Role, State, now, random_hex, time_text};
+use etcd_pki::files::{self, FileAccess};
+use etcd_pki::{Issued, Leaf, Pair, PkiState, Role, now, random_hex, time_text};
 
 const CA: &str = "ca.crt";
 const CERT: &str = "client.crt";
@@ -27,9 +27,9 @@ const ENVIRONMENT: &str = "etcd.env";
 const PENDING: &str = "pending.pem";
 
 /// The directory with an application's credentials. Its owner owns the files.
-struct Output(PathBuf);
+struct CredentialDirectory(PathBuf);
 
-impl Output {
+impl CredentialDirectory {
     fn text(&self, name: &str) -> Outcome<Option<String>> {
         Ok(files::read_text(&self.0.join(name))?)
     }
@@ -49,8 +49,8 @@ impl Output {
         }
         let path = self.0.join(name);
         // An operator may have given the application's group access.
-        let access =
-            Access::of(&path).or_else(|_| Access::of(&self.0).map(|it| it.with_mode(0o600)))?;
+        let access = FileAccess::of(&path)
+            .or_else(|_| FileAccess::of(&self.0).map(|it| it.with_mode(0o600)))?;
         Ok(files::write(&path, contents, access).map(drop)?)
     }
 
@@ -85,7 +85,7 @@ pub(super) async fn run(host: &Host, options: Issue) -> Outcome {
         .out
         .clone()
         .unwrap_or_else(|| host.path("/etc/etcd/clients").join(name));
-    let output = Output(std::path::absolute(directory)?);
+    let output = CredentialDirectory(std::path::absolute(directory)?);
     let current = current(&state, &output, &options)?;
 
     grant(host, &api, &output, &options).await?;
@@ -150,7 +150,11 @@ fn kind_name(kind: ClientKind) -> String {
 
 /// The certificate in the directory, if the active CA has signed it and members accept it. Fails rather than overwrite the
 /// credentials of another application.
-fn current(state: &State, output: &Output, options: &Issue) -> Outcome<Option<(Pair, Leaf)>> {
+fn current(
+    state: &PkiState,
+    output: &CredentialDirectory,
+    options: &Issue,
+) -> Outcome<Option<(Pair, Leaf)>> {
     let Some(pair) = output.pair()? else {
         return Ok(None);
     };
@@ -181,7 +185,7 @@ fn current(state: &State, output: &Output, options: &Issue) -> Outcome<Option<(P
 }
 
 /// The password in the directory, which is created if it is missing or `is_new`.
-fn password(output: &Output, is_new: bool) -> Outcome<String> {
+fn password(output: &CredentialDirectory, is_new: bool) -> Outcome<String> {
     if let Some(text) = output
         .text(PASSWORD)?
         .filter(|it| !is_new && !it.trim().is_empty())
@@ -194,7 +198,12 @@ fn password(output: &Output, is_new: bool) -> Outcome<String> {
 }
 
 /// Creates the user and adds the permissions. None is ever removed.
-async fn grant(host: &Host, api: &Api<'_>, output: &Output, options: &Issue) -> Outcome {
+async fn grant(
+    host: &Host,
+    api: &Api<'_>,
+    output: &CredentialDirectory,
+    options: &Issue,
+) -> Outcome {
     let name = &options.name;
     let is_admin = options.admin || options.kind == ClientKind::Kubernetes;
     let has_password = options.kind == ClientKind::Json;
@@ -263,7 +272,12 @@ async fn grant(host: &Host, api: &Api<'_>, output: &Output, options: &Issue) -> 
 }
 
 /// Makes sure that the password in the directory is the one of an existing user.
-async fn check_password(host: &Host, api: &Api<'_>, output: &Output, options: &Issue) -> Outcome {
+async fn check_password(
+    host: &Host,
+    api: &Api<'_>,
+    output: &CredentialDirectory,
+    options: &Issue,
+) -> Outcome {
     let name = &options.name;
     let is_accepted = async || -> Outcome<bool> {
         if output.text(PASSWORD)?.is_none() {
@@ -312,8 +326,8 @@ async fn check_password(host: &Host, api: &Api<'_>, output: &Output, options: &I
 /// Registers a new certificate, and only then hands it out. `None` in a dry run.
 async fn issue(
     host: &Host,
-    state: &State,
-    output: &Output,
+    state: &PkiState,
+    output: &CredentialDirectory,
     options: &Issue,
 ) -> Outcome<Option<(Pair, Leaf)>> {
     let (name, mut issued) = (&options.name, None);
@@ -372,8 +386,8 @@ async fn issue(
 
 /// The files next to the certificate, with their contents.
 fn companions(
-    state: &State,
-    output: &Output,
+    state: &PkiState,
+    output: &CredentialDirectory,
     options: &Issue,
     endpoints: &[String],
 ) -> Outcome<Vec<(&'static str, String)>> {
@@ -398,6 +412,8 @@ fn companions(
             let hosts: Vec<_> = endpoints.iter().map(|url| authority_of(url)).collect();
             let section = json!({"etcd3": {
                 "hosts": hosts, "protocol": "https", "cacert": ca, "cert": cert, "key": key, "username": options.name, "password": password,
+                // Older releases of Patroni list the members before they log in, which etcd 3.7 refuses.
+                "use_proxies": true,
             }});
             companions.push(("patroni.yml", serde_norway::to_string(&section)?));
         }
@@ -421,7 +437,13 @@ fn companions(
     Ok(companions)
 }
 
-fn describe(host: &Host, output: &Output, options: &Issue, leaf: &Leaf, endpoints: Vec<String>) {
+fn describe(
+    host: &Host,
+    output: &CredentialDirectory,
+    options: &Issue,
+    leaf: &Leaf,
+    endpoints: Vec<String>,
+) {
     let (report, expires) = (&host.report, time_text(leaf.not_after));
     report.line(format_args!(
         "The credentials of {} are in {}, valid until {expires}.",

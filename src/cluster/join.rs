@@ -17,7 +17,7 @@ use crate::config::{Config, ServiceConfig};
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_client::Client;
 use etcd_member::takeover::Summary;
-use etcd_pki::{ClusterMember, Error, HostDetails, HostKey, State, Token};
+use etcd_pki::{ClusterMember, Error, HostDetails, HostKey, PkiState, Token};
 use etcd_platform::net::Url;
 
 /// The journal entry with the inherited settings.
@@ -41,7 +41,7 @@ pub(super) async fn run(host: &Host, options: Join) -> Outcome {
             let state = host.enrolled()?;
             let details = state.own()?.details.clone();
             options.identity.check_unchanged(&details)?;
-            let add = |state: &mut State| {
+            let add = |state: &mut PkiState| {
                 state.describe(|it| it.names.extend(options.identity.san.clone()))
             };
             host.change_pki("add the names to this host's certificates", add)
@@ -85,6 +85,8 @@ pub(super) async fn run(host: &Host, options: Join) -> Outcome {
     };
     host.run_agent().await?;
 
+    // After the member list, because an interrupted join may have left the member starting.
+    let stored = data::stored(&service.config)?;
     let own = members
         .iter()
         .find(|it| it.peer_urls.contains(&peer_url(&details)));
@@ -338,7 +340,7 @@ async fn become_learner(
         .await?;
         host.report.note("the replaced host had the CA keys. If others can get at its disk, run etcd cert rotate-ca");
     }
-    if !host.is_configured(config) || data::stored(config)?.is_some() {
+    if !host.is_configured(config) || data::stored(config)?.is_some_and(|it| it.is_unused) {
         host.set_aside_unused(config, "join").await?;
     }
     if !members

@@ -7,7 +7,7 @@ use super::host::{Host, Outcome};
 use super::network::authority_of;
 use super::service::{self, AGENT, MEMBER};
 use super::settings::{membership_settings, unset};
-use etcd_pki::{Error, State, files, synchronize};
+use etcd_pki::{Error, PkiState, files, synchronize};
 
 pub(super) async fn run(host: &Host, force: bool) -> Outcome {
     host.begin()?;
@@ -113,7 +113,7 @@ pub(super) async fn run(host: &Host, force: bool) -> Outcome {
 }
 
 /// Removes the member, and then the host.
-async fn resign(host: &Host, state: &State) -> Outcome {
+async fn resign(host: &Host, state: &PkiState) -> Outcome {
     let own = state.own()?;
     let api = Api::of_others(host, state);
     if api.is_empty() {

@@ -14,8 +14,8 @@ use super::service::{self, MEMBER};
 use super::settings::{initial_cluster, membership_settings};
 use crate::config::Config;
 use etcd_member::takeover::Summary;
-use etcd_pki::files::{self, Access};
-use etcd_pki::{ClusterMember, State};
+use etcd_pki::files::{self, FileAccess};
+use etcd_pki::{ClusterMember, PkiState};
 
 /// In the member's directory: makes its next start remove all other members. See `server::recovery`.
 pub(crate) const RECOVERY_MARKER: &str = "force-new-cluster";
@@ -76,7 +76,7 @@ pub(super) async fn run(host: &Host) -> Outcome {
             host.step(
                 format!("have the next start remove {}", names.join(", ")),
                 async {
-                    let access = Access::of(&config.member.member_dir())?.with_mode(0o600);
+                    let access = FileAccess::of(&config.member.member_dir())?.with_mode(0o600);
                     Ok(files::write(&marker, "", access).map(drop)?)
                 },
             )
@@ -212,7 +212,7 @@ impl Host {
     pub(super) async fn continue_alone(&self) -> Outcome {
         self.change_pki(
             "stop trusting the other hosts, and revoke open tokens",
-            |state: &mut State| {
+            |state: &mut PkiState| {
                 let key = state.host_key.id().to_owned();
                 if state.registry.current_hosts().count() > 1 {
                     state.registry.remove_hosts(|id, _| id != key);

@@ -389,7 +389,7 @@ async fn stage(
             "data-dir"
         };
         if directory == data && target.exists() {
-            files::create_directory(&directory, files::Access::of(&target)?)?;
+            files::create_directory(&directory, files::FileAccess::of(&target)?)?;
         }
         arguments.push(format!("--{flag}={}", directory.display()));
     }

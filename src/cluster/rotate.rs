@@ -5,7 +5,7 @@ use super::arguments::Rotate;
 use super::enrollment::{are_active, generate_authorities};
 use super::host::{Host, Outcome};
 use super::network::{authority_of, reach};
-use etcd_pki::{Authority, ClusterMember, Registry, Stage, State, now, time_text};
+use etcd_pki::{Authority, ClusterMember, PkiState, Registry, Stage, now, time_text};
 
 /// A rotation within this time of the last one is taken for a repetition of that command.
 const REPETITION_SECONDS: i64 = 3600;
@@ -38,7 +38,7 @@ pub(super) async fn run(host: &Host, options: Rotate) -> Outcome {
         // Only the hosts that answer for the members get the new keys, however the others have left.
         let mut hosts = replicate().await?;
         hosts.push(state.host_key.id().to_owned());
-        let prune = |state: &mut State| {
+        let prune = |state: &mut PkiState| {
             state
                 .registry
                 .remove_hosts(|id, _| !hosts.iter().any(|it| it == id))
@@ -89,7 +89,7 @@ pub(super) async fn run(host: &Host, options: Rotate) -> Outcome {
 
 fn needs_generation(
     host: &Host,
-    state: &State,
+    state: &PkiState,
     supplied: Option<&(Authority, Authority)>,
     again: bool,
 ) -> Outcome<bool> {

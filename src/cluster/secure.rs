@@ -20,7 +20,7 @@ use crate::config::Config;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_client::Client;
 use etcd_member::takeover::Summary;
-use etcd_pki::{Channel, ClusterMember, HostDetails, State, names};
+use etcd_pki::{Channel, ClusterMember, HostDetails, PkiState, names};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
 use etcd_platform::tls;
 
@@ -362,7 +362,7 @@ async fn acquire(client: &Client, ttl: i64) -> Result<(), etcd_client::Error> {
     }
 }
 
-async fn resign_leadership(host: &Host, state: &State, config: &Config) -> Outcome {
+async fn resign_leadership(host: &Host, state: &PkiState, config: &Config) -> Outcome {
     let (own, others) = membership(config)?;
     let client = api::connect(&host.store, &state.own()?.details.client_url).await?;
     let status = client.status(pb::StatusRequest {}, deadline()).await?;

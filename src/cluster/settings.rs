@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use super::host::{Host, Outcome};
 use super::network::{authority, is_local};
 use crate::config::{self, Config, SETTINGS_FILE, ServiceConfig};
-use etcd_pki::files::{self, Access};
+use etcd_pki::files::{self, FileAccess};
 use etcd_pki::{HostDetails, names};
 use etcd_platform::net::Url;
 
@@ -128,10 +128,10 @@ impl Host {
     pub(super) fn replace_file(&self, path: &str, contents: &[u8], mode: u32) -> Outcome {
         let path = self.path(path);
         let (path, access): (PathBuf, _) = match path.canonicalize() {
-            Ok(target) => (target.clone(), Access::of(&target)?),
+            Ok(target) => (target.clone(), FileAccess::of(&target)?),
             Err(_) => (
                 path,
-                Access::of(&self.path("/etc/etcd/pki"))?.with_mode(mode),
+                FileAccess::of(&self.path("/etc/etcd/pki"))?.with_mode(mode),
             ),
         };
         Ok(files::write(&path, contents, access).map(drop)?)

@@ -5,7 +5,7 @@ use std::fs::File;
 use crate::config::host_root;
 use etcd_cli::Invocation;
 use etcd_client::{Endpoint, TlsOptions};
-use etcd_pki::{Store, names};
+use etcd_pki::{PkiStore, names};
 
 /// Any of these means that the caller has chosen how to connect.
 const CHOSEN: [&str; 6] = [
@@ -25,7 +25,7 @@ pub(super) fn connection(
     if CHOSEN.iter().any(|flag| invocation.flags.is_given(flag)) {
         return None;
     }
-    let store = Store::below(&host_root());
+    let store = PkiStore::below(&host_root());
     File::open(store.path(names::ADMIN_KEY)).ok()?;
     let endpoints = if invocation.flags.is_given("endpoints") {
         let registry = store.registry().ok()??;

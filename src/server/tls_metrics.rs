@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::config::Config;
-use etcd_pki::{Store, names};
+use etcd_pki::{PkiStore, names};
 use etcd_platform::{metrics, tls};
 
 /// Exports rejected certificate files, and the expiry of the certificates that `etcd cert issue` has created.
@@ -15,14 +15,14 @@ pub(super) fn register(config: &Config, listeners: Vec<Arc<tls::Server>>) {
     let directory = ca_file
         .filter(|it| it.ends_with(names::CLIENT_CA))
         .and_then(Path::parent);
-    let store = directory.map(|it| Store::new(it.to_owned()));
+    let store = directory.map(|it| PkiStore::new(it.to_owned()));
     let exported = Mutex::new(Vec::<[String; 2]>::new());
     metrics::global().on_gather(move |metrics| {
         let refused = listeners.iter().filter(|it| it.refused().is_some());
         metrics
             .tls_files_rejected
             .set_ones(refused.map(|it| vec![it.usage().to_owned()]));
-        let Some(Ok(Some(registry))) = store.as_ref().map(Store::registry) else {
+        let Some(Ok(Some(registry))) = store.as_ref().map(PkiStore::registry) else {
             return;
         };
         let mut exported = exported.lock();

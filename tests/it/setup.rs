@@ -129,6 +129,7 @@ fn credentials_are_issued_rotated_and_revoked_on_all_members() {
         ))
     };
     assert_eq!([plaintext(&a, "old"), plaintext(&b, "other")], ["OK\n"; 2]);
+    let _client = std::net::TcpStream::connect(("127.0.0.1", a.client_port)).unwrap();
     assert_eq!(
         a.etcd(&format!("{INIT} --dry-run"))["clients"],
         json!(["127.0.0.1"])

@@ -12,8 +12,8 @@ use crate::channel::{CONNECT_TIMEOUT, Channel, MESSAGE_BYTES_MAX};
 use crate::protocol::{Checked, Overview, Request, Response};
 use crate::registry::HostDetails;
 use crate::replication::synchronize;
-use crate::state::State;
-use crate::store::Store;
+use crate::state::PkiState;
+use crate::store::PkiStore;
 use crate::{Error, now};
 use etcd_platform::net::{Address, Stream, dial};
 
@@ -34,12 +34,12 @@ pub trait LocalMember: Send + Sync + 'static {
 }
 
 pub struct Agent<M> {
-    store: Store,
+    store: PkiStore,
     member: M,
 }
 
 impl<M: LocalMember> Agent<M> {
-    pub fn new(store: Store, member: M) -> Arc<Self> {
+    pub fn new(store: PkiStore, member: M) -> Arc<Self> {
         Arc::new(Self { store, member })
     }
 
@@ -153,7 +153,7 @@ impl<M: LocalMember> Agent<M> {
                 Ok(Response::Bundle(bundle))
             }
             Request::Synchronize => {
-                let authorize = |state: &State| match state.registry.hosts.get(&caller) {
+                let authorize = |state: &PkiState| match state.registry.hosts.get(&caller) {
                     Some(host) if host.removed => Err(Error::Removed),
                     Some(_) => Ok(()),
                     None => Err(Error::invalid("it does not know this host's key yet")),

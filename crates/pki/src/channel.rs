@@ -23,7 +23,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::authority::{AGENT_NAME, Role, is_signed_by, parse};
 use crate::host_key::HostKey;
-use crate::state::State;
+use crate::state::PkiState;
 use crate::{DAY, Error, sha256_hex};
 use etcd_platform::net::{Address, PKI_PREAMBLE, Stream, dial};
 use etcd_platform::tls;
@@ -75,7 +75,11 @@ impl Channel {
     }
 
     /// Accepts a connection that the member has relayed.
-    pub(crate) async fn accept(mut stream: Stream, state: &State, now: i64) -> Result<Self, Error> {
+    pub(crate) async fn accept(
+        mut stream: Stream,
+        state: &PkiState,
+        now: i64,
+    ) -> Result<Self, Error> {
         let authority = state.peer_authority()?;
         let own = authority.sign(Role::Agent, state.host_key.pair(), now, now + DAY)?;
         let verifier = Arc::new(ProofOfPossession::new());

@@ -8,9 +8,9 @@ use std::path::Path;
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use crate::authority::{Authority, Pair, Role, first_of, pem};
-use crate::files::{self, Access};
+use crate::files::{self, FileAccess};
 use crate::registry::{Generation, Stage};
-use crate::state::State;
+use crate::state::PkiState;
 use crate::{DAY, Error};
 
 /// The files in a store's directory.
@@ -40,12 +40,12 @@ const VALIDITY: i64 = 365 * DAY;
 /// Returns the names of the files that changed.
 pub(crate) fn derive(
     directory: &Path,
-    state: &State,
+    state: &PkiState,
     now: i64,
 ) -> Result<Vec<&'static str>, Error> {
-    let mut output = Output {
+    let mut output = DerivedFiles {
         directory,
-        access: Access::of(directory)?.with_mode(0o640),
+        access: FileAccess::of(directory)?.with_mode(0o640),
         now,
         changed: Vec::new(),
     };
@@ -111,14 +111,14 @@ pub(crate) fn derive(
     Ok(output.changed)
 }
 
-struct Output<'a> {
+struct DerivedFiles<'a> {
     directory: &'a Path,
-    access: Access,
+    access: FileAccess,
     now: i64,
     changed: Vec<&'static str>,
 }
 
-impl Output<'_> {
+impl DerivedFiles<'_> {
     fn file(&mut self, name: &'static str, contents: impl AsRef<[u8]>) -> Result<(), Error> {
         if files::write(&self.directory.join(name), contents, self.access)? {
             self.changed.push(name);

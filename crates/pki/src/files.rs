@@ -9,13 +9,13 @@ use crate::Error;
 
 /// The owner and mode of a file.
 #[derive(Clone, Copy, Debug)]
-pub struct Access {
+pub struct FileAccess {
     uid: u32,
     gid: u32,
     mode: u32,
 }
 
-impl Access {
+impl FileAccess {
     /// That of an existing file.
     pub fn of(path: &Path) -> Result<Self, Error> {
         let found = fs::metadata(path).map_err(Error::file("stat", path))?;
@@ -55,7 +55,7 @@ pub fn read_text(path: &Path) -> Result<Option<String>, Error> {
 }
 
 /// Replaces a file unless it has these contents. Returns whether it did.
-pub fn write(path: &Path, contents: impl AsRef<[u8]>, access: Access) -> Result<bool, Error> {
+pub fn write(path: &Path, contents: impl AsRef<[u8]>, access: FileAccess) -> Result<bool, Error> {
     let differs = read(path)?.as_deref() != Some(contents.as_ref());
     if differs {
         write_together(&[(path, contents.as_ref())], access)?;
@@ -64,7 +64,7 @@ pub fn write(path: &Path, contents: impl AsRef<[u8]>, access: Access) -> Result<
 }
 
 /// Replaces files of one directory in immediate succession, after all of them are on disk.
-pub fn write_together(files: &[(&Path, &[u8])], access: Access) -> Result<(), Error> {
+pub fn write_together(files: &[(&Path, &[u8])], access: FileAccess) -> Result<(), Error> {
     for (path, contents) in files {
         let staged = with_suffix(path, ".new");
         let write = || {
@@ -92,7 +92,7 @@ pub fn write_together(files: &[(&Path, &[u8])], access: Access) -> Result<(), Er
 }
 
 /// Creates a directory, or corrects the access of an existing one.
-pub fn create_directory(path: &Path, access: Access) -> Result<(), Error> {
+pub fn create_directory(path: &Path, access: FileAccess) -> Result<(), Error> {
     let created = match fs::DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
         _ => File::open(path).and_then(|directory| access.apply(&directory)),

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::authority::first_of;
 use crate::registry::{Host, HostDetails, Invitation, Registry};
-use crate::state::State;
+use crate::state::PkiState;
 use crate::{Error, random_hex, sha256_hex, time_text};
 
 const PREFIX: &str = "etcd1-";
@@ -155,7 +155,7 @@ impl Registry {
     }
 }
 
-impl State {
+impl PkiState {
     /// Creates an invitation and returns its ID.
     pub fn invite(&mut self, uses: usize, expires: i64) -> String {
         let id = random_hex()[..2 * ID_BYTES].to_owned();

@@ -1,6 +1,6 @@
 //! The public key infrastructure (PKI) behind `etcd cluster` and `etcd cert`. ADR 34 describes its trust model.
 //!
-//! Every member's host keeps the CA keys and a [`Registry`] in a [`Store`]. The store derives the member's certificates,
+//! Every member's host keeps the CA keys and a [`Registry`] in a [`PkiStore`]. The store derives the member's certificates,
 //! trust bundles and revocation list from them, so renewal needs no other host. An [`Agent`] on each host runs as root,
 //! repeats that derivation, replicates the registry and enrolls hosts that present a [`Token`].
 //!
@@ -34,8 +34,8 @@ pub use invitation::Token;
 pub use protocol::{Checked, ClusterMember, Overview, check, enroll};
 pub use registry::{Generation, Host, HostDetails, Invitation, Issued, Registry, Stage};
 pub use replication::synchronize;
-pub use state::State;
-pub use store::Store;
+pub use state::PkiState;
+pub use store::PkiStore;
 
 /// The agent's socket, relative to the root of the file system.
 pub const AGENT_SOCKET: &str = "run/etcd-pki/agent.sock";

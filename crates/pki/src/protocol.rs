@@ -9,7 +9,7 @@ use crate::host_key::HostKey;
 use crate::invitation::{Ticket, Token};
 use crate::registry::HostDetails;
 use crate::state::Bundle;
-use crate::store::Store;
+use crate::store::PkiStore;
 use crate::{Error, now};
 
 #[derive(Serialize, Deserialize)]
@@ -118,7 +118,7 @@ pub async fn check(
 pub async fn enroll(
     address: &str,
     token: &Token,
-    (store, key): (&Store, &HostKey),
+    (store, key): (&PkiStore, &HostKey),
     details: HostDetails,
 ) -> Result<(), Error> {
     let mut channel = connect(address, token, key).await?;

@@ -2,12 +2,12 @@
 
 use crate::channel::Channel;
 use crate::protocol::{Request, Response, call, unexpected};
-use crate::store::Store;
+use crate::store::PkiStore;
 use crate::{Error, now};
 
 /// Merges this host's state with that of the host behind a peer port, and returns that host's ID. On success, the other host
 /// has updated its member's files.
-pub async fn synchronize(store: &Store, address: &str) -> Result<String, Error> {
+pub async fn synchronize(store: &PkiStore, address: &str) -> Result<String, Error> {
     let mut channel = Channel::connect(address, &store.state()?.host_key).await?;
     // Read after connecting, so that keys never go to a host whose removal has arrived meanwhile.
     let state = store.state()?;

@@ -1,4 +1,4 @@
-//! The stages of a CA rotation. Every host must have the result of one call to [`State::rotate`] before the next:
+//! The stages of a CA rotation. Every host must have the result of one call to [`PkiState::rotate`] before the next:
 //!
 //! 1. The new generation is trusted. 2. It signs, so members get new certificates. 3. The old peer CA is no longer trusted.
 //!
@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use crate::Error;
 use crate::authority::Authority;
 use crate::registry::{Generation, Issued, Registry, Stage};
-use crate::state::{Keys, State};
+use crate::state::{AuthorityKeys, PkiState};
 
-impl State {
+impl PkiState {
     /// Adds a trusted generation of a peer CA and a client CA, and returns its ID. Unless `force` is set, it fails if
     /// applications could not verify the members afterwards.
     pub fn add_generation(
@@ -59,7 +59,7 @@ impl State {
             removed_hosts: self.registry.removed_hosts(),
             stage: Stage::Trusted,
         };
-        let keys = Keys {
+        let keys = AuthorityKeys {
             peer: peer.key,
             client: client.key,
         };

@@ -11,7 +11,7 @@ use crate::registry::{Host, HostDetails, Registry, Stage};
 
 /// The private keys of a generation, in PEM. Deliberately not `Debug`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Keys {
+pub(crate) struct AuthorityKeys {
     pub(crate) peer: String,
     pub(crate) client: String,
 }
@@ -21,18 +21,18 @@ pub(crate) struct Keys {
 pub(crate) struct Bundle {
     pub(crate) registry: Registry,
     /// By generation.
-    pub(crate) keys: BTreeMap<String, Keys>,
+    pub(crate) keys: BTreeMap<String, AuthorityKeys>,
 }
 
 /// The contents of a store.
 #[derive(Clone)]
-pub struct State {
+pub struct PkiState {
     pub registry: Registry,
     pub host_key: HostKey,
-    pub(crate) keys: BTreeMap<String, Keys>,
+    pub(crate) keys: BTreeMap<String, AuthorityKeys>,
 }
 
-impl State {
+impl PkiState {
     /// This host's record.
     pub fn own(&self) -> Result<&Host, Error> {
         let own = self.registry.hosts.get(self.host_key.id());
@@ -60,7 +60,7 @@ impl State {
         Authority::from_pem(&generation.client, &self.keys_of(id)?.client)
     }
 
-    pub(crate) fn keys_of(&self, generation: &str) -> Result<&Keys, Error> {
+    pub(crate) fn keys_of(&self, generation: &str) -> Result<&AuthorityKeys, Error> {
         let missing = || {
             Error::Invalid(format!(
                 "the keys of CA generation {generation} are missing"

@@ -9,10 +9,10 @@ use serde::Deserialize;
 use crate::Error;
 use crate::authority::Authority;
 use crate::credentials::{self, names};
-use crate::files::{self, Access};
+use crate::files::{self, FileAccess};
 use crate::host_key::HostKey;
 use crate::registry::{Host, HostDetails, Registry, Stage};
-use crate::state::{Bundle, State};
+use crate::state::{Bundle, PkiState};
 
 /// Only root can enter it.
 const PRIVATE: &str = "private";
@@ -21,11 +21,11 @@ const HOST_KEY: &str = "host.key";
 const STATE: &str = "state.json";
 
 #[derive(Clone, Debug)]
-pub struct Store {
+pub struct PkiStore {
     directory: PathBuf,
 }
 
-impl Store {
+impl PkiStore {
     pub fn new(directory: PathBuf) -> Self {
         Self { directory }
     }
@@ -54,14 +54,14 @@ impl Store {
     }
 
     /// The state; `None`: this host is not enrolled.
-    pub fn load(&self) -> Result<Option<State>, Error> {
+    pub fn load(&self) -> Result<Option<PkiState>, Error> {
         let Some(Bundle { registry, keys }) = self.read_json(&self.private(STATE))? else {
             return Ok(None);
         };
         registry.check_format()?;
         let missing = || damaged(&self.private(HOST_KEY), "it is missing");
         let host_key = self.host_key()?.ok_or_else(missing)?;
-        Ok(Some(State {
+        Ok(Some(PkiState {
             registry,
             host_key,
             keys,
@@ -69,7 +69,7 @@ impl Store {
     }
 
     /// The state of a host that must be enrolled.
-    pub fn state(&self) -> Result<State, Error> {
+    pub fn state(&self) -> Result<PkiState, Error> {
         self.load()?.ok_or_else(|| {
             Error::invalid(
                 "this host has no cluster CA: run this command on a member that was set up with etcd cluster init, join or secure",
@@ -95,7 +95,7 @@ impl Store {
 
     /// Creates the directory with the owner and group of its parent, and saves the host key.
     pub fn prepare(&self, host_key: &HostKey) -> Result<(), Error> {
-        let access = Access::of(self.directory.parent().unwrap_or(&self.directory))?;
+        let access = FileAccess::of(self.directory.parent().unwrap_or(&self.directory))?;
         files::create_directory(&self.directory, access.with_mode(0o750))?;
         files::create_directory(&self.path(PRIVATE), access.with_mode(0o700))?;
         files::write(
@@ -113,7 +113,7 @@ impl Store {
         authorities: &(Authority, Authority),
         now: i64,
     ) -> Result<(), Error> {
-        let mut state = State {
+        let mut state = PkiState {
             registry: Registry::default(),
             host_key: HostKey::generate()?,
             keys: BTreeMap::new(),
@@ -142,7 +142,7 @@ impl Store {
 
     fn save(&self, bundle: &Bundle) -> Result<(), Error> {
         let text = serde_json::to_vec_pretty(bundle).map_err(Error::invalid)?;
-        let access = Access::of(&self.directory)?.with_mode(0o600);
+        let access = FileAccess::of(&self.directory)?.with_mode(0o600);
         files::write(&self.private(STATE), text, access).map(drop)
     }
 
@@ -150,7 +150,7 @@ impl Store {
     pub fn update<T>(
         &self,
         now: i64,
-        change: impl FnOnce(&mut State) -> Result<T, Error>,
+        change: impl FnOnce(&mut PkiState) -> Result<T, Error>,
     ) -> Result<T, Error> {
         self.transact(now, change).map(|(result, _)| result)
     }
@@ -163,7 +163,7 @@ impl Store {
     fn transact<T>(
         &self,
         now: i64,
-        change: impl FnOnce(&mut State) -> Result<T, Error>,
+        change: impl FnOnce(&mut PkiState) -> Result<T, Error>,
     ) -> Result<(T, Vec<&'static str>), Error> {
         let private = self.path(PRIVATE);
         let lock = File::open(&private).and_then(|file| file.lock().map(|()| file));

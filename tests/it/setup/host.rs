@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -47,6 +48,7 @@ impl Host {
         }
         std::os::unix::fs::symlink(SYSTEMCTL, host.path("bin/systemctl")).unwrap();
         let data = host.path("var/lib/etcd");
+        fs::set_permissions(&data, fs::Permissions::from_mode(0o700)).unwrap();
         host.set(&format!(
             "ETCD_NAME={name}\nETCD_DATA_DIR={}\nETCD_BCRYPT_COST=4\n\
              ETCD_LISTEN_CLIENT_URLS=http://127.0.0.1:{client_port}\nETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:{client_port}\n\

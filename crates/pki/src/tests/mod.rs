@@ -28,7 +28,7 @@ impl LocalMember for NoMember {
 
 struct TestHost {
     directory: tempfile::TempDir,
-    store: Store,
+    store: PkiStore,
     details: HostDetails,
     key: HostKey,
 }
@@ -36,7 +36,7 @@ struct TestHost {
 impl TestHost {
     async fn new(name: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let store = Store::new(directory.path().join("cluster"));
+        let store = PkiStore::new(directory.path().join("cluster"));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let details = HostDetails {
             name: name.to_owned(),
@@ -69,7 +69,7 @@ impl TestHost {
         host
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    fn change<T>(&self, change: impl FnOnce(&mut PkiState) -> T) -> T {
         self.store.update(now(), |state| Ok(change(state))).unwrap()
     }
 
@@ -332,10 +332,10 @@ async fn an_operators_cas_must_be_fit_and_separate() {
     );
     let above = import(root.pem(), root.key()).unwrap();
     assert!(
-        State::check_separate(&above, &authorities.1).is_err()
-            && State::check_separate(&authorities.0, &above).is_err()
+        PkiState::check_separate(&above, &authorities.1).is_err()
+            && PkiState::check_separate(&authorities.0, &above).is_err()
     );
-    assert!(State::check_separate(&authorities.0, &authorities.0).is_err());
+    assert!(PkiState::check_separate(&authorities.0, &authorities.0).is_err());
     let host = TestHost::founder(&authorities, now()).await;
     let (admin, peer) = (
         host.store.path(names::ADMIN_CERT),
