@@ -200,12 +200,20 @@ pub(super) struct Restore {
     /// Restore although the same recovery target has been restored here before
     #[arg(long)]
     pub(super) again: bool,
-    /// The members, as printed by the restore on the first of them
+    /// The members of the restored cluster [default: the current ones]
     #[arg(long, value_name = "NAME=URL,…")]
     pub(super) initial_cluster: Option<String>,
-    /// The cluster's token, as printed there [default: ETCD_INITIAL_CLUSTER_TOKEN]
-    #[arg(long, value_name = "TOKEN")]
+    /// Identifies the restore; only pass it as printed by the restore on the first member
+    #[arg(
+        long,
+        value_name = "TOKEN",
+        requires = "initial_cluster",
+        conflicts_with = "again"
+    )]
     pub(super) initial_cluster_token: Option<String>,
+    /// The snapshot file's checksum, as printed there
+    #[arg(long, value_name = "HEX", requires = "snapshot")]
+    pub(super) sha256: Option<String>,
     /// Amount by which to raise the revision, as printed there [default: past all archived revisions]
     #[arg(long, value_name = "AMOUNT")]
     pub(super) bump_revision: Option<u64>,

@@ -147,7 +147,7 @@ impl Identity {
             || self.address.as_ref().is_some_and(|it| it != url.host())
         {
             let (name, address) = (&details.name, url.host());
-            return Err(format!("this host is already set up as {name} at {address}; to change that, run etcd cluster leave first").into());
+            return Err(format!("this host is already set up as {name} at {address}; to change that, see \"Routine operations\" in /usr/share/doc/etcd-server/clusters.md").into());
         }
         Ok(())
     }

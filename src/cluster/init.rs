@@ -18,6 +18,7 @@ use etcd_base::go::GoDuration;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_member::takeover::Summary;
 use etcd_pki::{HostDetails, PkiState, random_hex};
+use etcd_platform::net::Url;
 
 /// The token is for a cluster of three.
 const TOKEN_USES: usize = 2;
@@ -47,6 +48,12 @@ pub(super) async fn run(host: &Host, options: Init) -> Outcome {
         None => options.identity.details(&config, network::only_address)?,
     };
     check_start_state(&config, state.as_ref(), stored.as_ref(), is_configured)?;
+    if state.is_none() {
+        network::require_own(&details.peer_address).await?;
+    }
+    if network::is_loopback(Url::parse(&details.client_url)?.host()) {
+        host.report.note("the member's address is a loopback address, so other hosts can neither join nor connect");
+    }
     let keeps_data = stored.as_ref().is_some_and(|it| !it.is_unused);
     let mut changes = option_settings(options.metrics, options.history_retention);
     if !is_configured {
@@ -104,8 +111,20 @@ pub(super) async fn run(host: &Host, options: Init) -> Outcome {
         None => {}
     }
     host.describe_member(&details);
-    host.offer_token("join", if members == 1 { TOKEN_USES } else { 0 })
-        .await
+    // A repetition must not replace a token that has expired or was revoked.
+    let has_invited = host
+        .store
+        .load()?
+        .is_some_and(|it| !it.registry.invitations.is_empty());
+    host.offer_token(
+        "join",
+        if members == 1 && !has_invited {
+            TOKEN_USES
+        } else {
+            0
+        },
+    )
+    .await
 }
 
 fn check_start_state(

@@ -32,17 +32,12 @@ pub(super) async fn run(host: &Host, options: Invite) -> Outcome {
         return Err("this host is not a member: create the token on one that is".into());
     }
     host.run_agent().await?;
-    let verb = if state.registry.current_hosts().count() < members.len() {
-        "secure"
-    } else {
-        "join"
-    };
     let is_plaintext = members
         .iter()
         .flat_map(|it| &it.peer_urls)
         .any(|url| url.starts_with("http://"));
     host.invite(
-        if is_plaintext { verb } else { "join" },
+        if is_plaintext { "secure" } else { "join" },
         options.uses.into(),
         options.valid_for,
     )

@@ -197,7 +197,7 @@ fn password(output: &CredentialDirectory, is_new: bool) -> Outcome<String> {
     Ok(password)
 }
 
-/// Creates the user and adds the permissions. None is ever removed.
+/// Creates the user, and sets its access to the given prefixes. Its other permissions stay.
 async fn grant(
     host: &Host,
     api: &Api<'_>,
@@ -225,6 +225,11 @@ async fn grant(
         Some(_) if has_password => check_password(host, api, output, options).await?,
         Some(_) => {}
     }
+    if !options.prefix.is_empty() && roles.iter().flatten().any(|it| it == "root") {
+        host.report.note(format!(
+            "{name} keeps full access: remove that with etcdctl user revoke-role {name} root"
+        ));
+    }
     let role = if is_admin { "root" } else { name };
     if (is_admin || !options.prefix.is_empty())
         && !roles.unwrap_or_default().iter().any(|it| it == role)
@@ -241,7 +246,7 @@ async fn grant(
     });
     let granted = granted.await?.map(|it| it.perm).unwrap_or_default();
     let (access, kind) = match options.read_only {
-        true => ("read", permission::Type::Read),
+        true => ("only read", permission::Type::Read),
         false => ("read and write", permission::Type::Readwrite),
     };
     for prefix in &options.prefix {

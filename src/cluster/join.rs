@@ -1,6 +1,5 @@
 //! `etcd cluster join`.
 
-use std::net::{IpAddr, TcpListener, ToSocketAddrs};
 use std::time::Instant;
 
 use super::api::{self, Api, deadline, label};
@@ -8,7 +7,7 @@ use super::arguments::Join;
 use super::data;
 use super::enrollment::{Inviter, contact, judge};
 use super::host::{Host, Outcome};
-use super::network::{authority_of, reach, source_address};
+use super::network::{authority_of, listen, reach, source_address};
 use super::service::{self, AGENT, MEMBER};
 use super::settings::{
     Changes, INHERITED, METRICS, address_settings, initial_cluster, membership_settings, peer_url,
@@ -18,7 +17,6 @@ use etcd_base::pb::etcdserverpb as pb;
 use etcd_client::Client;
 use etcd_member::takeover::Summary;
 use etcd_pki::{ClusterMember, Error, HostDetails, HostKey, PkiState, Token};
-use etcd_platform::net::Url;
 
 /// The journal entry with the inherited settings.
 const JOURNAL: &str = "join";
@@ -46,7 +44,17 @@ pub(super) async fn run(host: &Host, options: Join) -> Outcome {
             };
             host.change_pki("add the names to this host's certificates", add)
                 .await?;
-            if stored.as_ref().is_some_and(|it| !it.is_unused)
+            // After a recovery or a replacement, only the others know that this host is out.
+            if let (Some(address), false) = (token.addresses.first(), host.is_dry_run())
+                && let Err(Error::Removed) =
+                    Box::pin(etcd_pki::synchronize(&host.store, address)).await
+            {
+                return Err(Error::Removed.into());
+            }
+            // A cluster of two has no quorum without the member that an interrupted join has left stopped.
+            let is_unfinished = host.recall::<Vec<(String, String)>>(JOURNAL)?.is_some();
+            if is_unfinished
+                && stored.as_ref().is_some_and(|it| !it.is_unused)
                 && host.is_configured(&service.config)
             {
                 host.run_agent().await?;
@@ -69,7 +77,7 @@ pub(super) async fn run(host: &Host, options: Join) -> Outcome {
             };
             let details = options.identity.details(&service.config, detect)?;
             let key = host.host_key()?;
-            let inviter = preflight(&token, &key, &details, replace).await?;
+            let inviter = preflight(host, &token, &key, &details, replace).await?;
             let inherited = inherit(&service, &inviter, &details);
             host.plan(&settings(
                 host,
@@ -119,7 +127,8 @@ fn require_unused(config: &Config, stored: Option<&Summary>) -> Outcome {
     if stored.is_some_and(|it| !it.is_unused) {
         let directory = config.member.member_dir();
         return Err(format!(
-            "this host's member has data in {}. If it is no longer needed, set it aside with etcd cluster leave --force",
+            "this host's member has data in {}. If it is no longer needed, set it aside with etcd cluster leave --force. To enable \
+             TLS on a member of the token's cluster, run etcd cluster secure TOKEN",
             directory.display()
         )
         .into());
@@ -173,35 +182,15 @@ async fn require_dead(member: &ClusterMember, own: &HostDetails) -> Outcome {
     Ok(())
 }
 
-/// Listens where the member will, so that others can test the connection. `None`: something listens there already.
-fn listen(token: &Token, own: &HostDetails) -> Option<TcpListener> {
-    let url = Url::parse(&peer_url(own)).ok()?;
-    let port = url.host_port()?.1.parse().ok()?;
-    let is_literal = url.host().parse::<IpAddr>().is_ok();
-    // Debian resolves the host's own name to a loopback address.
-    let resolved = own
-        .peer_address
-        .to_socket_addrs()
-        .into_iter()
-        .flatten()
-        .map(|it| it.ip());
-    let mut local =
-        resolved.filter(|it| (is_literal || !it.is_loopback()) && super::network::is_local(*it));
-    let address = local
-        .next()
-        .or_else(|| token.addresses.iter().find_map(|it| source_address(it)))?;
-    let listener = TcpListener::bind((address, port)).ok()?;
-    listener.set_nonblocking(true).ok().map(|()| listener)
-}
-
 /// Checks the token, the names, the clocks and the connections to and from all members. Changes nothing.
 async fn preflight(
+    host: &Host,
     token: &Token,
     key: &HostKey,
     own: &HostDetails,
     replace: Option<&str>,
 ) -> Outcome<Inviter> {
-    let listener = listen(token, own);
+    let listener = listen(&own.peer_address, &token.addresses);
     let inviter = contact(token, key, own).await?;
     let replaced = find_replaced(&inviter.members, own, replace)?;
     if listener.as_ref().is_some_and(|it| it.accept().is_err()) {
@@ -246,8 +235,10 @@ async fn preflight(
         if address != inviter.address {
             match Box::pin(etcd_pki::check(address, token, key, &own.peer_address)).await {
                 Ok(checked) => judge(&name, &checked, own)?,
-                // Without an agent, or without the invitation, a member cannot connect back. Raft's own status shows it later.
-                Err(Error::Unreachable(_) | Error::Invalid(_)) => {}
+                // It may have no agent, or not know the token yet.
+                Err(error @ (Error::Unreachable(_) | Error::Invalid(_))) => {
+                    host.report.note(format!("the clock of {name} and its connection to this host were not checked: {error}"));
+                }
                 Err(error) => return Err(error.into()),
             }
         }

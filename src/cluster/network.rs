@@ -1,7 +1,7 @@
 //! This host's addresses, and whether other members' ports are reachable.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, TcpListener, ToSocketAddrs, UdpSocket};
 use std::time::Duration;
 
 use nix::ifaddrs::getifaddrs;
@@ -90,6 +90,44 @@ pub(super) fn source_address(remote: &str) -> Option<IpAddr> {
         socket.connect(remote).ok()?;
         Some(socket.local_addr().ok()?.ip())
     })
+}
+
+/// Listens where a member with this `host:port` will, to test connections to it. Behind NAT, that is the address from which
+/// this host connects to `remotes`. `None`: something listens there already.
+pub(super) fn listen(address: &str, remotes: &[String]) -> Option<TcpListener> {
+    let (host, port) = address.rsplit_once(':')?;
+    let is_literal = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+    // Debian resolves the host's own name to a loopback address.
+    let resolved = address
+        .to_socket_addrs()
+        .into_iter()
+        .flatten()
+        .map(|it| it.ip());
+    let mut local = resolved.filter(|it| (is_literal || !it.is_loopback()) && is_local(*it));
+    let ip = local
+        .next()
+        .or_else(|| remotes.iter().find_map(|it| source_address(it)))?;
+    let listener = TcpListener::bind((ip, port.parse().ok()?)).ok()?;
+    listener.set_nonblocking(true).ok().map(|()| listener)
+}
+
+/// Fails unless `host:port` leads to this host.
+pub(super) async fn require_own(address: &str) -> Result<(), String> {
+    let refuse = |reason: &dyn std::fmt::Display| {
+        format!("{address} does not lead to this host ({reason}): correct --address")
+    };
+    let mut resolved = address.to_socket_addrs().map_err(|error| refuse(&error))?;
+    if resolved.any(|it| is_local(it.ip())) {
+        return Ok(());
+    }
+    let listener = listen(address, &[address.to_owned()]);
+    reach(&[format!("https://{address}")])
+        .await
+        .map_err(|error| refuse(&error))?;
+    match listener.is_some_and(|it| it.accept().is_err()) {
+        true => Err(refuse(&"another host accepts the connection")),
+        false => Ok(()),
+    }
 }
 
 /// Connects to the first of a member's URLs that accepts, or returns the last error.

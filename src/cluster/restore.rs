@@ -5,9 +5,10 @@ use std::process::Stdio;
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 use tokio::process::Command;
 
-use super::api::{self, label};
+use super::api::{self, Api, label};
 use super::arguments::Restore;
 use super::backup::{ARCHIVER, TIMER};
 use super::data;
@@ -17,9 +18,11 @@ use super::recover::running;
 use super::service::{self, MEMBER};
 use super::settings::{initial_cluster, peer_url};
 use crate::config::{Config, InitialCluster};
-use etcd_pki::{ClusterMember, files, now, time_text};
+use etcd_pki::{ClusterMember, files, now, random_hex, time_text};
 
 const JOURNAL: &str = "restore";
+/// The journal entry with the tokens of all restores on this host.
+const TOKENS: &str = "restored";
 /// The flags in `etcdutl`'s commands for the other members that this command does not take from their configuration.
 const SHARED_FLAGS: [&str; 7] = [
     "--from",
@@ -45,7 +48,13 @@ enum Phase {
 struct Progress {
     /// The arguments that say what is restored.
     source: Vec<String>,
+    /// Of the snapshot file, if that is restored.
+    sha256: Option<String>,
     alone: bool,
+    /// Unique to this restore. It determines the cluster ID, so members that missed the restore are rejected.
+    token: String,
+    /// Whether the restore began on this member.
+    is_first: bool,
     /// `name=url,…` of the restored cluster.
     cluster: String,
     /// The units to start again.
@@ -61,28 +70,49 @@ pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
     service::require(&[MEMBER]).await?;
     let config = host.service_config()?.config;
     let source = source(host, &options)?;
+    let sha256 = checksum(&options)?;
     let earlier = host.recall::<Progress>(JOURNAL)?;
-    let is_same = |it: &Progress| it.source == source && it.alone == options.alone;
+    let mut tokens: Vec<String> = host.recall(TOKENS)?.unwrap_or_default();
+    let given = options.initial_cluster_token.as_ref();
+    let is_same = |it: &Progress| match given {
+        Some(token) => it.token == *token,
+        None => {
+            it.is_first && (&it.source, &it.sha256, it.alone) == (&source, &sha256, options.alone)
+        }
+    };
+    let is_repetition = given.is_some() || (is_fixed(&options) && !options.again);
     let mut progress = match earlier {
         Some(earlier) if is_same(&earlier) && earlier.phase != Phase::Done => earlier,
         Some(earlier)
             if is_same(&earlier)
-                && is_fixed(&options)
-                && !options.again
+                && is_repetition
                 && matches!(data::stored(&config), Ok(Some(_))) =>
         {
-            host.report.note(format!(
-                "this was restored at {}; to restore it once more, pass --again",
-                time_text(earlier.time)
+            let (time, how) = (
+                time_text(earlier.time),
+                if given.is_some() {
+                    "begin a new restore"
+                } else {
+                    "pass --again"
+                },
+            );
+            host.report.line(format_args!(
+                "Nothing was changed: this was restored at {time}. To roll back once more, {how}."
             ));
-            return conclude(host, &config, &earlier).await;
+            return conclude(host, &config, &earlier, false).await;
+        }
+        // Raft's safety depends on a member never forgetting its votes and entries.
+        _ if given.is_some_and(|token| tokens.contains(token)) => {
+            return Err("this member has already taken part in that restore, and cannot go back to its start: replace it with etcd \
+                        cluster join TOKEN --replace NAME, or begin a new restore"
+                .into());
         }
         earlier => {
             begin(
                 host,
                 &config,
                 &options,
-                source,
+                (source, sha256),
                 earlier.filter(|it| it.phase != Phase::Done),
             )
             .await?
@@ -133,6 +163,10 @@ pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
         host.set_aside(&config, "restore").await?;
         advance(&mut progress, Phase::Vacated)?;
     }
+    if !tokens.contains(&progress.token) {
+        tokens.push(progress.token.clone());
+        host.remember(TOKENS, &tokens)?;
+    }
     install(host, &config).await?;
     host.record_membership(&own.peer_urls, progress.cluster.clone())
         .await?;
@@ -145,17 +179,47 @@ pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
     while members.len() > 1 && !host.is_dry_run() && reach(&own.peer_urls).await.is_err() {
         host.check_start(MEMBER, began, &mut shown).await?;
     }
-    if members.len() == 1 {
+    let has_quorum = members.len() == 1
+        || (!progress.is_first && running(&members).await.len() > members.len() / 2);
+    if has_quorum {
         host.wait_for(MEMBER).await?;
+        warn_if_open(host, &config).await?;
     }
     for unit in progress.units.iter().filter(|unit| *unit != MEMBER) {
         host.start(unit).await?;
     }
-    if options.initial_cluster.is_some() {
-        progress.command = None;
-    }
     advance(&mut progress, Phase::Done)?;
-    conclude(host, &config, &progress).await
+    conclude(host, &config, &progress, true).await
+}
+
+async fn warn_if_open(host: &Host, config: &Config) -> Outcome {
+    if let Some(state) = host
+        .store
+        .load()?
+        .filter(|it| host.is_configured(config) && it.own().is_ok() && !host.is_dry_run())
+        && !Api::new(host, &state).is_auth_enabled().await?
+    {
+        host.report.note("the restored data has authentication disabled, so every certificate has full access: enable it with etcd cluster init");
+    }
+    Ok(())
+}
+
+/// The SHA-256 of the snapshot file, which must be that of the first member's.
+fn checksum(options: &Restore) -> Outcome<Option<String>> {
+    let Some(path) = &options.snapshot else {
+        return Ok(None);
+    };
+    let mut hasher = Sha256::new();
+    let hashed =
+        std::fs::File::open(path).and_then(|mut file| std::io::copy(&mut file, &mut hasher));
+    hashed.map_err(|error| format!("read {path}: {error}"))?;
+    let found = hex::encode(hasher.finalize());
+    match &options.sha256 {
+        Some(expected) if !expected.eq_ignore_ascii_case(&found) => {
+            Err(format!("{path} is not the snapshot that the first member has restored (its SHA-256 is {found}): copy it again").into())
+        }
+        _ => Ok(Some(found)),
+    }
 }
 
 fn source(host: &Host, options: &Restore) -> Outcome<Vec<String>> {
@@ -185,14 +249,15 @@ fn source(host: &Host, options: &Restore) -> Outcome<Vec<String>> {
         .collect())
 }
 
-/// Whether the arguments name the same state whenever they are used. A file may have been replaced.
+/// Whether the arguments name the same state whenever they are used. A file is identified by its checksum.
 fn is_fixed(options: &Restore) -> bool {
     let has_date = |at: &String| {
         at.trim()
             .get(..10)
             .is_some_and(|it| it.parse::<jiff::civil::Date>().is_ok())
     };
-    options.revision.is_some()
+    options.snapshot.is_some()
+        || options.revision.is_some()
         || options.index.is_some()
         || options.at.as_ref().is_some_and(has_date)
 }
@@ -222,12 +287,17 @@ fn current_members(host: &Host, config: &Config) -> Outcome<Vec<ClusterMember>> 
             .membership
             .members()
             .filter(|it| !it.is_learner || it.id == stored.member_id.0);
+        // Members publish their names once they have a quorum, which an earlier restore may not have reached.
+        let configured = members_of(&config.cluster.initial_cluster).unwrap_or_default();
         let members = members.map(|it| {
             let member = api::member(it.to_wire());
-            let name = if it.id == stored.member_id.0 {
-                config.member.name.clone()
-            } else {
-                label(&member)
+            let name = match configured
+                .iter()
+                .find(|known| known.peer_urls == it.peer_urls)
+            {
+                _ if it.id == stored.member_id.0 => config.member.name.clone(),
+                Some(known) if it.name.is_empty() => known.name.clone(),
+                _ => label(&member),
             };
             ClusterMember { name, ..member }
         });
@@ -248,7 +318,7 @@ async fn begin(
     host: &Host,
     config: &Config,
     options: &Restore,
-    source: Vec<String>,
+    (source, sha256): (Vec<String>, Option<String>),
     abandoned: Option<Progress>,
 ) -> Outcome<Progress> {
     data::check_movable(config)?;
@@ -265,8 +335,9 @@ async fn begin(
         .iter()
         .cloned()
         .partition(|it| it.name == config.member.name);
-    // With the list from the first member, that one already runs on restored data.
-    if options.initial_cluster.is_none() {
+    // The first member already runs on the restored data when the others follow.
+    let is_first = options.initial_cluster_token.is_none();
+    if is_first {
         let names: Vec<_> = running(&others).await.into_iter().map(label).collect();
         if !names.is_empty() {
             return Err(format!(
@@ -293,7 +364,13 @@ async fn begin(
     let members = if options.alone { own } else { members };
     Ok(Progress {
         source,
+        sha256,
         alone: options.alone,
+        token: options
+            .initial_cluster_token
+            .clone()
+            .unwrap_or_else(|| format!("{}-{}", config.cluster.token, &random_hex()[..12])),
+        is_first,
         cluster: initial_cluster(members.iter().map(|it| (&*it.name, &it.peer_urls[..]))),
         units,
         phase: Phase::Begun,
@@ -365,13 +442,7 @@ async fn stage(
         format!("--name={}", own.name),
         format!("--initial-advertise-peer-urls={}", own.peer_urls.join(",")),
         format!("--initial-cluster={}", progress.cluster),
-        format!(
-            "--initial-cluster-token={}",
-            options
-                .initial_cluster_token
-                .as_ref()
-                .unwrap_or(&config.cluster.token)
-        ),
+        format!("--initial-cluster-token={}", progress.token),
     ]);
     match options.bump_revision {
         None => arguments.push("--bump-revision=auto".to_owned()),
@@ -397,6 +468,7 @@ async fn stage(
     let Some(line) = printed
         .lines()
         .find_map(|line| line.strip_prefix("etcdutl snapshot restore "))
+        .filter(|_| progress.is_first)
     else {
         return Ok(None);
     };
@@ -413,6 +485,7 @@ async fn stage(
     {
         words.push("--bump-revision=0".to_owned());
     }
+    words.extend(progress.sha256.iter().map(|it| format!("--sha256={it}")));
     Ok(Some(format!(
         "etcd cluster restore {}",
         shlex::try_join(words.iter().map(String::as_str))?
@@ -433,7 +506,8 @@ async fn install(host: &Host, config: &Config) -> Outcome {
     Ok(())
 }
 
-async fn conclude(host: &Host, config: &Config, progress: &Progress) -> Outcome {
+/// `is_new`: whether this run has restored anything.
+async fn conclude(host: &Host, config: &Config, progress: &Progress, is_new: bool) -> Outcome {
     let members = members_of(&progress.cluster)?;
     let others = members.iter().filter(|it| it.name != config.member.name);
     let others: Vec<_> = others.map(label).collect();
@@ -444,14 +518,14 @@ async fn conclude(host: &Host, config: &Config, progress: &Progress) -> Outcome 
             others.join(", ")
         ));
         host.report.field("command", &**command);
-    } else if !host.is_dry_run() {
+    } else if is_new && !host.is_dry_run() {
         host.report.line(format_args!(
             "Member {} runs on the restored data.",
             config.member.name
         ));
     }
     match progress.alone && host.store.load()?.is_some() {
-        true => host.offer_token("join", 2).await,
+        true => host.offer_token("join", if is_new { 2 } else { 0 }).await,
         false => Ok(()),
     }
 }

@@ -50,6 +50,9 @@ pub(super) async fn run(host: &Host, options: Rotate) -> Outcome {
     let state = host.store.state()?;
     let mut preview = state.clone();
     if !options.finish && needs_generation(host, &state, supplied.as_ref(), options.again)? {
+        if supplied.is_none() && state.client_authority()?.is_intermediate() {
+            host.report.note("your own CAs are replaced with generated ones; see --peer-ca-cert to keep your root");
+        }
         let authorities = supplied.map_or_else(generate_authorities, Ok)?;
         preview.add_generation(&authorities, options.force, now())?;
         host.step("add the new CAs", async {

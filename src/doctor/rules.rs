@@ -242,7 +242,8 @@ fn same_member(first: &EndpointFacts, second: &EndpointFacts, about: &mut About)
 fn certificate(facts: &EndpointFacts, host: &str, about: &mut About) {
     let before = about.findings.len();
     if let Some(certificate) = &facts.certificate {
-        let fix = "renew the server's certificate (--cert-file); etcd reloads it without a restart";
+        let fix = "renew the server's certificate (--cert-file); etcd reloads it without a restart. After etcd cluster init or \
+                   join, see systemctl status etcd-pki; if the CA expires, run etcd cert rotate-ca";
         validity(certificate, "the server's certificate", fix, about);
     }
     let is_valid = about.findings.len() == before;

@@ -106,7 +106,7 @@ fn a_cluster_grows_replaces_a_member_and_recovers() {
             && !d.path("var/lib/etcd/member/force-new-cluster").exists()
     );
     let join = format!("cluster join {}", token(&recovered));
-    a.refuses(&format!("{join} --timeout 1s --dry-run"), "leave --force");
+    a.refuses(&join, "has been removed");
     a.converges("cluster leave --force");
     a.etcd(&join);
     d.systemctl("stop etcd.service");
@@ -251,14 +251,25 @@ fn a_cluster_is_restored_from_its_configuration() {
     );
     b.systemctl("stop etcd.service");
     a.refuses("cluster restore", "ETCD_BACKUP_TO is not set");
-    let first = a.interrupted(&format!("cluster restore {snapshot}"));
-    b.interrupted(
-        first["command"]
-            .as_str()
-            .unwrap()
-            .strip_prefix("etcd ")
-            .unwrap(),
+    let abandoned = a.converges(&format!("cluster restore {snapshot}"));
+    // Once more, before the names have been published.
+    let first = a.etcd(&format!("cluster restore {snapshot} --again"));
+    assert_ne!(
+        first["command"], abandoned["command"],
+        "each restore has its own cluster ID"
     );
+    let follow = first["command"]
+        .as_str()
+        .unwrap()
+        .strip_prefix("etcd ")
+        .unwrap();
+    fs::write(b.path("other.db"), "other").unwrap();
+    b.refuses(
+        &follow.replace(&snapshot, b.path("other.db").to_str().unwrap()),
+        "is not the snapshot",
+    );
+    b.converges(follow);
+    assert_eq!(a.etcd(follow)["changed"], false);
     for host in [&a, &b] {
         host.wait_ready();
         assert_eq!(
@@ -273,6 +284,7 @@ fn a_cluster_is_restored_from_its_configuration() {
     [&a, &b].into_iter().for_each(Host::power_off);
     fs::remove_dir_all(a.path("var/lib/etcd/member")).unwrap();
     a.refuses(INIT, "lost its data");
+    a.refuses(follow, "already taken part");
     assert!(a.etcd(&format!("cluster restore {snapshot} --alone"))["token"].is_string());
     assert_eq!(
         (a.etcdctl("get key --print-value-only"), voters(&a)),
@@ -313,6 +325,11 @@ fn a_plaintext_cluster_is_secured() {
     a.etcd("cluster secure");
     assert_eq!(b.etcd(&secure)["plaintext_peers"], json!([]));
     assert_eq!(a.etcdctl(&plaintext), "OK\n");
+    let doctor = a.etcdctl("doctor");
+    assert!(
+        doctor.contains("looked at") && !doctor.contains("critical"),
+        "{doctor}"
+    );
     for host in [&a, &b, &c] {
         host.etcd("cluster secure --close-plaintext");
         assert_no_warnings(host);

@@ -283,6 +283,10 @@ impl Authority {
             .filter(|_| matches && is_signed_by(&der, self.der()))
     }
 
+    pub fn is_intermediate(&self) -> bool {
+        !is_signed_by(self.der(), self.der())
+    }
+
     /// Whether a chain in PEM starts with this CA's certificate.
     pub fn is_first_in(&self, chain: &str) -> bool {
         first_of(chain).is_ok_and(|der| der == *self.der())

@@ -11,7 +11,7 @@ use crate::doctor::{Certificate, EndpointFacts, Facts, named_with_size, seconds_
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::pb::inspectpb::{BackupsRequest, SpaceRequest};
 use etcd_cli::exit::Failure;
-use etcd_client::{Client, Credentials, Deadline, Endpoint, Error, probe};
+use etcd_client::{Client, ClientConfig, Credentials, Deadline, Endpoint, Error, probe};
 use etcd_platform::tls;
 
 /// Time limit for all queries to one endpoint.
@@ -111,6 +111,14 @@ async fn ask(spec: Spec, given: bool, timeout: Duration) -> EndpointFacts {
         probe,
         ..EndpointFacts::default()
     };
+    // A port can serve both, as it does during etcd cluster secure.
+    if !facts.uses_tls
+        && facts.probe.speaks_tls == Some(true)
+        && serves_plaintext(&spec, timeout).await
+    {
+        (facts.probe.speaks_tls, facts.probe.distrust) = (Some(false), None);
+        facts.certificate = None;
+    }
     if facts.probe.unreachable.is_some() || facts.probe.speaks_tls == Some(!facts.uses_tls) {
         return facts;
     }
@@ -123,6 +131,23 @@ async fn ask(spec: Spec, given: bool, timeout: Duration) -> EndpointFacts {
     // Servers with a separate address for metrics do not respond here.
     let _ = tokio::time::timeout(timeout, fetch).await;
     facts
+}
+
+async fn serves_plaintext(spec: &Spec, timeout: Duration) -> bool {
+    let config = ClientConfig {
+        credentials: Credentials::None,
+        ..spec.clone().quiet().client
+    };
+    let ask = async {
+        Client::connect_once(config)
+            .await?
+            .status(pb::StatusRequest {}, None)
+            .await
+    };
+    matches!(
+        tokio::time::timeout(timeout, ask).await,
+        Ok(Ok(_) | Err(Error::Etcd { .. }))
+    )
 }
 
 /// A client without log output, as its failures are reported as facts; and why the login failed, if it did.
