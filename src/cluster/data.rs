@@ -7,13 +7,13 @@ use super::host::{Host, Outcome};
 use super::service::{self, MEMBER};
 use crate::config::Config;
 use etcd_base::disk::RealDisk;
-use etcd_member::takeover::{Summary, summarize};
+use etcd_member::takeover::{StoredMember, summarize};
 use etcd_pki::files::{self, FileAccess};
 
 /// Who the member is according to its data; `None`: it has none.
-pub(super) fn stored(config: &Config) -> Outcome<Option<Summary>> {
+pub(super) fn stored(config: &Config) -> Outcome<Option<StoredMember>> {
     let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
-    let read = || summarize(&RealDisk, &member_dir, &wal_dir);
+    let read = || summarize(&RealDisk, &member_dir, &wal_dir, config.learners_max());
     // A running member may delete a file while it is being read.
     let summary = read().or_else(|_| read());
     Ok(summary.map_err(|error| {

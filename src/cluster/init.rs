@@ -16,7 +16,7 @@ use super::{data, network};
 use crate::config::Config;
 use etcd_base::go::GoDuration;
 use etcd_base::pb::etcdserverpb as pb;
-use etcd_member::takeover::Summary;
+use etcd_member::takeover::StoredMember;
 use etcd_pki::{HostDetails, PkiState, random_hex};
 use etcd_platform::net::Url;
 
@@ -130,7 +130,7 @@ pub(super) async fn run(host: &Host, options: Init) -> Outcome {
 fn check_start_state(
     config: &Config,
     state: Option<&PkiState>,
-    stored: Option<&Summary>,
+    stored: Option<&StoredMember>,
     is_configured: bool,
 ) -> Outcome {
     let members = stored.map_or(0, |it| it.membership.members().count());

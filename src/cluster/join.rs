@@ -15,7 +15,7 @@ use super::settings::{
 use crate::config::{Config, ServiceConfig};
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_client::Client;
-use etcd_member::takeover::Summary;
+use etcd_member::takeover::StoredMember;
 use etcd_pki::{ClusterMember, Error, HostDetails, HostKey, PkiState, Token};
 
 /// The journal entry with the inherited settings.
@@ -123,7 +123,7 @@ pub(super) async fn run(host: &Host, options: Join) -> Outcome {
     Ok(())
 }
 
-fn require_unused(config: &Config, stored: Option<&Summary>) -> Outcome {
+fn require_unused(config: &Config, stored: Option<&StoredMember>) -> Outcome {
     if stored.is_some_and(|it| !it.is_unused) {
         let directory = config.member.member_dir();
         return Err(format!(

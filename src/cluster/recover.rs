@@ -13,7 +13,7 @@ use super::network::reach;
 use super::service::{self, MEMBER};
 use super::settings::{initial_cluster, membership_settings};
 use crate::config::Config;
-use etcd_member::takeover::Summary;
+use etcd_member::takeover::StoredMember;
 use etcd_pki::files::{self, FileAccess};
 use etcd_pki::{ClusterMember, PkiState};
 
@@ -103,7 +103,7 @@ pub(super) async fn run(host: &Host) -> Outcome {
     host.forget(JOURNAL)
 }
 
-pub(super) fn others(stored: &Summary) -> Vec<ClusterMember> {
+pub(super) fn others(stored: &StoredMember) -> Vec<ClusterMember> {
     let others = stored
         .membership
         .members()

@@ -287,6 +287,16 @@ fn current_members(host: &Host, config: &Config) -> Outcome<Vec<ClusterMember>> 
             .membership
             .members()
             .filter(|it| !it.is_learner || it.id == stored.member_id.0);
+        for learner in stored
+            .membership
+            .members()
+            .filter(|it| it.is_learner && it.id != stored.member_id.0)
+        {
+            host.report.note(format!(
+                "the learner at {} is left out: let it join again",
+                learner.peer_urls.join(",")
+            ));
+        }
         // Members publish their names once they have a quorum, which an earlier restore may not have reached.
         let configured = members_of(&config.cluster.initial_cluster).unwrap_or_default();
         let members = members.map(|it| {

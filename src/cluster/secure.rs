@@ -19,7 +19,7 @@ use super::settings::{Changes, initial_cluster, membership_settings, url_list, w
 use crate::config::Config;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_client::Client;
-use etcd_member::takeover::Summary;
+use etcd_member::takeover::StoredMember;
 use etcd_pki::{Channel, ClusterMember, HostDetails, PkiState, names};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
 use etcd_platform::tls;
@@ -134,7 +134,7 @@ pub(super) async fn run(host: &Host, options: Secure) -> Outcome {
     say_what_remains(host, options.close_plaintext)
 }
 
-fn stored(config: &Config) -> Outcome<Summary> {
+fn stored(config: &Config) -> Outcome<StoredMember> {
     Ok(data::stored(config)?
         .ok_or("this host has no member with data: use etcd cluster init or join")?)
 }

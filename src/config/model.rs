@@ -57,6 +57,12 @@ pub struct Config {
     pub settings: Settings,
 }
 
+impl Config {
+    pub fn learners_max(&self) -> usize {
+        usize::try_from(self.cluster.learners_max).unwrap_or(1)
+    }
+}
+
 /// Name and directories.
 #[derive(Clone, Debug)]
 pub struct Member {

@@ -77,6 +77,7 @@ fn after_start(check: &Check, config: &Config) -> Vec<Problem> {
         &RealDisk,
         &config.member.member_dir(),
         &config.member.wal_dir(),
+        config.learners_max(),
     );
     let summary = summary.unwrap_or_else(|error| {
         let text = format!("the settings are not compared with the stored membership: {error}");

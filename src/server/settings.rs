@@ -56,7 +56,7 @@ pub(super) fn node(config: &Config) -> Result<node::Settings, Stop> {
         request_bytes_max: usize::try_from(config.rpc.request_bytes_max).unwrap_or(usize::MAX),
         warning_apply_duration: config.rpc.warning_apply_duration,
         quota_bytes: quota.map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX)),
-        learners_max: usize::try_from(config.cluster.learners_max).unwrap_or(1),
+        learners_max: config.learners_max(),
         corruption_checks: corruption_checks(config),
         auto_compaction,
         compacts_early: config.storage.compacts_early,

@@ -24,5 +24,5 @@ mod write;
 
 pub use read::{Found, GoMember, lock, read};
 pub use refusal::Refusal;
-pub use summary::{Summary, summarize};
+pub use summary::{StoredMember, summarize};
 pub use write::{FIRST_NOTED, NEWEST, OLDEST, write};

@@ -12,7 +12,7 @@ use etcd_core::membership::Membership;
 use etcd_storage::wal::{self, WalSnapshot};
 
 #[derive(Debug)]
-pub struct Summary {
+pub struct StoredMember {
     pub member_id: MemberId,
     /// As of the last entry in the WAL.
     pub membership: Membership,
@@ -20,12 +20,13 @@ pub struct Summary {
     pub is_unused: bool,
 }
 
-/// `None`: there is no WAL.
+/// `None`: there is no WAL. `learners_max` is the member's setting: the log also has the additions that it made fail.
 pub fn summarize(
     disk: &dyn Disk,
     member_dir: &Path,
     wal_dir: &Path,
-) -> Result<Option<Summary>, BoxError> {
+    learners_max: usize,
+) -> Result<Option<StoredMember>, BoxError> {
     if !wal::exists(disk, wal_dir)? {
         return Ok(None);
     }
@@ -38,7 +39,7 @@ pub fn summarize(
     });
     let (mark, file) = newest.unwrap_or((WalSnapshot::default(), None));
     let log = wal::read(disk, wal_dir, &mark)?;
-    let mut history = History::new(file, usize::MAX);
+    let mut history = History::new(file, learners_max);
     history.follow(log.entries.iter());
     let (member_id, membership) = (log.metadata.node_id, history.membership);
     let is_restored = log
@@ -47,7 +48,7 @@ pub fn summarize(
         .is_some_and(|id| id != RestoreId::default());
     let is_alone =
         membership.members().map(|it| it.id).eq([member_id.0]) && history.removed.is_empty();
-    Ok(Some(Summary {
+    Ok(Some(StoredMember {
         member_id,
         membership,
         is_unused: mark.index == 0
@@ -71,4 +72,46 @@ fn is_housekeeping(entry: &Entry) -> bool {
                 | Command::Compaction(_)
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::start;
+    use crate::test_support::{runtime, settings};
+    use etcd_base::disk::RealDisk;
+    use etcd_core::membership::{ConfigurationChange, Member};
+
+    #[test]
+    fn a_running_members_log_gives_its_membership_without_rejected_changes() {
+        let directory = tempfile::tempdir().unwrap();
+        let settings = settings(directory.path());
+        let (member_dir, wal_dir) = (settings.member_dir.clone(), settings.wal_dir.clone());
+        let read = || summarize(&RealDisk, &member_dir, &wal_dir, 1).unwrap();
+        assert!(read().is_none());
+        runtime().block_on(async {
+            let mut running = start(settings).unwrap();
+            running.spawn_tasks();
+            running.ready().await.unwrap();
+            assert!(read().unwrap().is_unused);
+            for (id, is_accepted) in [(101, true), (102, false)] {
+                let learner = Member {
+                    id,
+                    peer_urls: vec![format!("unix://absent:{id}")],
+                    is_learner: true,
+                    ..Member::default()
+                };
+                let added = running
+                    .handle
+                    .change_members(ConfigurationChange::Add(learner))
+                    .await;
+                assert_eq!(added.is_ok(), is_accepted);
+            }
+            let (summary, applied) = (read().unwrap(), running.handle.view().membership.clone());
+            assert!(summary.membership.members().eq(applied.members()) && !summary.is_unused);
+            tokio::task::spawn_blocking(move || running.stop())
+                .await
+                .unwrap();
+        });
+    }
 }
