@@ -5,7 +5,9 @@
 //! involving the log.
 
 mod expiry;
+mod spans;
 mod table;
 
 pub use expiry::{Deadline, Expiry};
+pub use spans::Spans;
 pub use table::{Lease, LeaseError, Table};

@@ -341,6 +341,10 @@ impl Machine {
         self.mvcc.operations()
     }
 
+    pub fn is_auth_enabled(&self) -> bool {
+        self.auth.is_enabled()
+    }
+
     /// Number of key changes not yet in a checkpoint.
     pub fn pending_changes(&self) -> usize {
         self.pending.changes.len() + self.pending.removed.len() + self.pending.buckets.len()

@@ -68,6 +68,7 @@ pub use range::{KeyRange, RangeEnd};
 pub use stream::RangeStream;
 pub use txn::{is_read_only, is_serializable};
 pub use view::View;
+pub use work::put_work;
 
 use etcd_base::types::Revision;
 use etcd_storage::store::StoreError;

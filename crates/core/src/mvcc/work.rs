@@ -1,6 +1,6 @@
-//! Estimates the cost of a read before it runs.
+//! Estimates the cost of a request before it runs.
 //!
-//! The index counts a range of any size quickly, so the estimate is nearly free. It does not include bytes: the exact
+//! The index counts a range of any size quickly, so the estimate is nearly free. That of a read does not include bytes: the exact
 //! size of an [`Answer`](super::Answer) is known once it is planned.
 
 use super::leaf::LEAF_KEYS_MAX;
@@ -9,7 +9,17 @@ use super::read::has_filters;
 use super::view::View;
 use etcd_base::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use etcd_base::pb::etcdserverpb::request_op::Request;
-use etcd_base::pb::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
+use etcd_base::pb::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
+
+/// Writing this many bytes takes about as long as visiting a key.
+const BYTES_PER_KEY: usize = 512;
+
+/// The cost of a put, in keys.
+pub fn put_work(request: &PutRequest) -> u64 {
+    (1 + (request.key.len() + request.value.len()) / BYTES_PER_KEY) as u64
+}
 
 impl View {
     /// Approximate number of keys that a range request has to visit.
@@ -38,23 +48,36 @@ impl View {
         counted + picked.min(limit)
     }
 
-    /// [`View::range_work`] of a read-only transaction.
+    pub fn delete_work(&self, request: &DeleteRangeRequest) -> u64 {
+        self.keys_in(&request.key, &request.range_end)
+    }
+
+    /// The cost of a transaction's conditions and of its more expensive branch, in keys.
     pub fn txn_work(&self, request: &TxnRequest) -> u64 {
         let branch = |ops: &[RequestOp]| -> u64 {
-            let ranges = ops.iter().filter_map(|op| match &op.request {
-                Some(Request::RequestRange(range)) => Some(self.range_work(range)),
-                _ => None,
+            let costs = ops.iter().filter_map(|op| {
+                Some(match op.request.as_ref()? {
+                    Request::RequestRange(range) => self.range_work(range),
+                    Request::RequestPut(put) => put_work(put),
+                    Request::RequestDeleteRange(delete) => self.delete_work(delete),
+                    Request::RequestTxn(nested) => self.txn_work(nested),
+                })
             });
-            ranges.sum()
+            costs.sum()
         };
-        let conditions = request.compare.iter().map(|compare| {
-            let range = KeyRange::new(&compare.key, &compare.range_end);
-            match range.is_point() {
-                true => 1,
-                false => self.tree.count(&range, self.revision),
-            }
-        });
+        let conditions = request
+            .compare
+            .iter()
+            .map(|it| self.keys_in(&it.key, &it.range_end));
         conditions.sum::<u64>() + branch(&request.success).max(branch(&request.failure))
+    }
+
+    fn keys_in(&self, key: &[u8], range_end: &[u8]) -> u64 {
+        let range = KeyRange::new(key, range_end);
+        match range.is_point() {
+            true => 1,
+            false => self.tree.count(&range, self.revision),
+        }
     }
 }
 
@@ -62,7 +85,7 @@ impl View {
 mod tests {
     use super::*;
     use crate::mvcc::Mvcc;
-    use etcd_base::pb::etcdserverpb::{Compare, PutRequest};
+    use etcd_base::pb::etcdserverpb::Compare;
     use etcd_storage::store::Values;
 
     #[test]

@@ -85,8 +85,15 @@ pub struct Actions<W, R> {
     pub lines: Vec<LogLine>,
 }
 
-/// Readers with their deadlines in ticks.
-type Readers<R> = Vec<(u64, R)>;
+struct Reader<R> {
+    /// In ticks.
+    deadline: u64,
+    /// Whether the read index must also be applied.
+    needs_state: bool,
+    waiter: R,
+}
+
+type Readers<R> = Vec<Reader<R>>;
 
 /// See the module documentation.
 pub struct Driver<W, R> {
@@ -254,8 +261,21 @@ impl<W, R> Driver<W, R> {
 
     /// Releases a reader once everything acknowledged before this call is applied here.
     pub fn read(&mut self, reader: R) {
+        self.add_reader(reader, true);
+    }
+
+    /// Releases a reader once a quorum has confirmed the leader after this call, however far the state machine lags.
+    pub fn confirm_leader(&mut self, reader: R) {
+        self.add_reader(reader, false);
+    }
+
+    fn add_reader(&mut self, waiter: R, needs_state: bool) {
         let deadline = self.now + self.patience_ticks;
-        self.new_readers.push((deadline, reader));
+        self.new_readers.push(Reader {
+            deadline,
+            needs_state,
+            waiter,
+        });
     }
 
     /// Confirms that the state machine has applied entries up to and including this index.
@@ -301,9 +321,14 @@ impl<W, R> Driver<W, R> {
         };
         for ready in output.reads {
             let is_asked = |(ticket, _): &mut (u64, _)| ready.tickets.contains(ticket);
-            let asked = self.asking.extract_if(.., is_asked);
-            self.confirmed
-                .extend(asked.map(|(_, readers)| (ready.index, readers)));
+            for (_, mut readers) in self.asking.extract_if(.., is_asked) {
+                let done = readers.extract_if(.., |reader| !reader.needs_state);
+                self.readers
+                    .extend(done.map(|reader| (reader.waiter, Ok(()))));
+                if !readers.is_empty() {
+                    self.confirmed.push((ready.index, readers));
+                }
+            }
         }
         self.release_readers();
         if !has_output && self.refused.is_empty() && self.readers.is_empty() {
@@ -453,7 +478,8 @@ impl<W, R> Driver<W, R> {
             |(index, _): &mut (u64, _)| *index <= applied || is_planted(Fault::ReadTooEarly);
         let due = self.confirmed.extract_if(.., is_due);
         let due = due.flat_map(|(_, readers)| readers);
-        self.readers.extend(due.map(|(_, reader)| (reader, Ok(()))));
+        self.readers
+            .extend(due.map(|reader| (reader.waiter, Ok(()))));
     }
 
     fn expire_readers(&mut self) {
@@ -461,9 +487,9 @@ impl<W, R> Driver<W, R> {
         let asked = self.asking.iter_mut().chain(&mut self.confirmed);
         let waiting = asked.map(|(_, readers)| readers);
         for readers in waiting.chain([&mut self.new_readers]) {
-            let late = readers.extract_if(.., |(deadline, _)| *deadline <= now);
+            let late = readers.extract_if(.., |reader| reader.deadline <= now);
             self.readers
-                .extend(late.map(|(_, reader)| (reader, Err(Refused::TimedOut))));
+                .extend(late.map(|reader| (reader.waiter, Err(Refused::TimedOut))));
         }
         self.asking.retain(|(_, readers)| !readers.is_empty());
         self.confirmed.retain(|(_, readers)| !readers.is_empty());

@@ -8,6 +8,7 @@ use arc_swap::Guard;
 use jiff::Timestamp;
 use tokio::sync::{oneshot, watch};
 
+use crate::node::admission::{CHEAP_COST_MAX, Permit, Tenant};
 use crate::node::error::{NodeError, StartError, failed};
 use crate::node::messages::{ApplyInput, RaftInput, Then, Waiter};
 use crate::node::passwords::Passwords;
@@ -28,8 +29,9 @@ use etcd_base::pb::inspectpb::{UsageEntry, UsageRequest, UsageResponse};
 use etcd_base::pb::raftpb::Message;
 use etcd_base::types::{LeaseId, MemberId};
 use etcd_core::auth::{Access, AuthError, Caller, Right, Tokens};
+use etcd_core::lease::Spans;
 use etcd_core::machine::{ApplyError, Command, Machine, Published, Request, Response};
-use etcd_core::mvcc::{KvHash, MvccError};
+use etcd_core::mvcc::{KvHash, MvccError, put_work};
 use etcd_core::raft::Proposal;
 use etcd_platform::metrics;
 use etcd_platform::systemd::Progress;
@@ -108,11 +110,62 @@ impl NodeHandle {
         caller: Caller,
         command: Command,
     ) -> impl Future<Output = Result<Response, NodeError>> + Send + use<> {
+        self.propose_with(term, None, caller, command)
+    }
+
+    /// The cost of a command that needs [`NodeHandle::admit`]; `None` for a cheap one.
+    pub fn admission_cost(&self, command: &Command) -> Option<u64> {
+        let view = || self.shared.published.load();
+        let cost = match command {
+            Command::Put(put) => put_work(put),
+            Command::DeleteRange(delete) => view().mvcc.delete_work(delete),
+            Command::Txn(txn) => view().mvcc.txn_work(txn),
+            _ => 0,
+        };
+        (cost > CHEAP_COST_MAX).then_some(cost)
+    }
+
+    /// Waits for a tenant's turn to propose an expensive command.
+    pub async fn admit(&self, tenant: Tenant, cost: u64) -> Result<Box<Permit>, NodeError> {
+        let (shared, patience) = (&self.shared, self.shared.settings.request_timeout());
+        let permit = shared
+            .admission
+            .acquire(tenant.clone(), cost, patience)
+            .await;
+        permit.map(Box::new).ok_or_else(|| {
+            // Then it is not the client's load that holds up the queue.
+            if shared.raft_status.leader() == 0 {
+                return shared.timeout();
+            }
+            if shared.admission_refusals.allow(tenant.clone(), Instant::now()).is_some() {
+                tracing::warn!(client = %tenant, "rejected an expensive write, because its client sends more than can be applied");
+            }
+            NodeError::TooManyRequests
+        })
+    }
+
+    /// Like [`NodeHandle::propose`], with the permit of an expensive command.
+    pub fn propose_admitted(
+        &self,
+        permit: Option<Box<Permit>>,
+        caller: Caller,
+        command: Command,
+    ) -> impl Future<Output = Result<Response, NodeError>> + Send + use<> {
+        self.propose_with(None, permit, caller, command)
+    }
+
+    fn propose_with(
+        &self,
+        term: Option<u64>,
+        permit: Option<Box<Permit>>,
+        caller: Caller,
+        command: Command,
+    ) -> impl Future<Output = Result<Response, NodeError>> + Send + use<> {
         let meter = ProposalMeter::begin((&command).into(), Instant::now());
         // Sent before waiting. Otherwise the command would be kept in memory as long as the caller waits.
         let trace = ProposalTrace::begin();
         let stages = trace.as_ref().map(|trace| trace.stages.clone());
-        let sent = self.send_proposal(term, caller, command, stages);
+        let sent = self.send_proposal(term, caller, command, stages, permit);
         async move {
             let result = match sent {
                 // The raft thread enforces the timeout, so no timer is needed here.
@@ -131,6 +184,7 @@ impl NodeHandle {
         caller: Caller,
         command: Command,
         stages: Option<Stages>,
+        permit: Option<Box<Permit>>,
     ) -> Result<oneshot::Receiver<Result<Response, NodeError>>, NodeError> {
         let id = self.next_request_id();
         let mut header = caller.into_header(id, &self.shared.published.load().auth);
@@ -148,6 +202,7 @@ impl NodeHandle {
             waiter: Box::new(Waiter {
                 request: Some(request),
                 stages,
+                permit,
                 reply,
             }),
             only_in_term,
@@ -243,9 +298,23 @@ impl NodeHandle {
         access: Access,
         lease: Option<LeaseId>,
     ) -> Result<(), NodeError> {
-        if self.view().auth.check_right(caller, Right::Root).is_ok() {
+        let view = self.view();
+        let is_covered = |spans: &Spans, lease| {
+            let span = spans.get(lease);
+            span.is_none_or(|(key, end)| view.auth.check(caller, access, key, end).is_ok())
+        };
+        if view.auth.check_right(caller, Right::Root).is_ok()
+            || self
+                .shared
+                .lease_spans
+                .read()
+                .as_ref()
+                .zip(lease)
+                .is_some_and(|(spans, lease)| is_covered(spans, lease))
+        {
             return Ok(());
         }
+        drop(view);
         let mut next = Some(lease.unwrap_or(LeaseId(i64::MIN)));
         while let Some(first) = next {
             let caller = caller.clone();

@@ -6,9 +6,11 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, StatusCode, Uri};
 use prost::Message;
+use tokio::sync::oneshot;
 
 use crate::node::error::NodeError;
 use crate::node::handle::NodeHandle;
+use crate::node::messages::RaftInput;
 use crate::node::threads::raft::status::Role;
 use etcd_base::pb::Renewals;
 use etcd_base::pb::etcdserverpb::{
@@ -44,13 +46,19 @@ impl NodeHandle {
             if self.shared.raft_status.role() != Role::Leader {
                 return Box::pin(self.ask_to_keep_alive(leases)).await;
             }
+            let (led_term, term) = (
+                self.shared.raft_status.led_term(),
+                self.shared.published.term(),
+            );
             let ttls = self.renew(leases);
             if !self.shared.raft_status.is_sole_leader() {
                 // Renewals only count if this member was still the leader: a later leader restarts the TTL of all leases.
-                let term = self.shared.published.term();
-                Box::pin(self.prove_leadership()).await?;
-                let is_same = self.shared.published.term() == term;
-                if !is_same || self.shared.raft_status.role() != Role::Leader {
+                // Its lease clock starts with the first entry of its term.
+                let needs_state = term != led_term || ttls.contains(&0);
+                Box::pin(self.prove_leadership(needs_state)).await?;
+                if self.shared.published.term() != term
+                    || self.shared.raft_status.led_term() != term
+                {
                     continue;
                 }
                 // An unknown lease may have been granted in the meantime.
@@ -69,10 +77,19 @@ impl NodeHandle {
 
     /// Fails soon enough for clients to renew their leases elsewhere, also if the raft thread hangs, which enforces the time
     /// limits of all other requests.
-    async fn prove_leadership(&self) -> Result<(), NodeError> {
+    async fn prove_leadership(&self, needs_state: bool) -> Result<(), NodeError> {
         let patience = LEADERSHIP_PROOF_ELECTIONS * self.shared.settings.election_timeout;
-        let proof = tokio::time::timeout(patience, self.read_index());
-        proof.await.unwrap_or(Err(NodeError::LeaderChanged))
+        let proof = async {
+            if needs_state {
+                return self.read_index().await;
+            }
+            let (reply, answer) = oneshot::channel();
+            self.send(RaftInput::ConfirmLeader(reply))?;
+            answer.await.unwrap_or(Err(NodeError::Stopped))
+        };
+        tokio::time::timeout(patience, proof)
+            .await
+            .unwrap_or(Err(NodeError::LeaderChanged))
     }
 
     fn renew(&self, leases: &[LeaseId]) -> Vec<i64> {

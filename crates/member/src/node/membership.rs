@@ -80,6 +80,7 @@ impl NodeHandle {
             waiter: Box::new(Waiter {
                 request: None,
                 stages: None,
+                permit: None,
                 reply,
             }),
             only_in_term: None,

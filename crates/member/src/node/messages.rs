@@ -1,15 +1,18 @@
 //! Messages between the threads of a member.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use tokio::sync::oneshot;
 
+use crate::node::admission::Permit;
 use crate::node::error::NodeError;
 use crate::node::proposal_trace::Stages;
 use crate::node::startup::state::{Received, State};
 use etcd_base::pb::raftpb::{ConfChange, ConfState, Entry, Message, Snapshot};
 use etcd_base::types::MemberId;
 use etcd_core::machine::{Machine, Request, Response};
+use etcd_core::membership::Membership;
 use etcd_core::mvcc::KvHash;
 use etcd_core::raft::{CoreStatus, Driver, Fetch, Proposal, Write};
 use etcd_storage::store::{Checkpoint, Frozen};
@@ -21,6 +24,8 @@ pub(crate) struct Waiter {
     pub(crate) reply: Reply,
     /// Only if the call is traced.
     pub(crate) stages: Option<Stages>,
+    /// Only for expensive writes; released once the entry is applied or refused.
+    pub(crate) permit: Option<Box<Permit>>,
 }
 
 /// Receives the response to a request.
@@ -45,6 +50,8 @@ pub(crate) enum RaftInput {
     ChangeMembers(Proposal<Box<Waiter>>),
     /// Notify when a read may be served.
     Read(ReadReply),
+    /// Notify when a quorum has confirmed the leader, without waiting for the apply thread.
+    ConfirmLeader(ReadReply),
     /// Report the state of raft; on the leader with the progress of all members.
     Status(oneshot::Sender<CoreStatus>),
     /// A configuration change was accepted, or rejected (the empty change).
@@ -156,7 +163,7 @@ pub(crate) struct CheckpointTask {
     pub(crate) log_bytes: usize,
     /// If a snapshot of raft is due: the index of the previous one.
     pub(crate) snapshot: Option<u64>,
-    pub(crate) membership: std::sync::Arc<etcd_core::membership::Membership>,
+    pub(crate) membership: Arc<Membership>,
     pub(crate) then: Vec<Then>,
 }
 

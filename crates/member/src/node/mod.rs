@@ -20,6 +20,7 @@
 //! A thread that cannot continue (after an I/O error, or if state contradicts the log) reports a [`Failure`], and the
 //! process stops: nothing is retried after an unknown outcome.
 
+mod admission;
 mod answers;
 mod backups;
 mod clock;
@@ -46,6 +47,7 @@ mod threads;
 mod watch_inbox;
 mod watches;
 
+pub use admission::{Permit, Tenant};
 pub use backups::{BackupTable, RejectedReport};
 pub use drain::DRAIN_PATH;
 pub use error::{Failure, NodeError, StartError};

@@ -1,11 +1,13 @@
 //! Hashing and verifying passwords.
 //!
 //! bcrypt is slow by design: it uses a core for tens of milliseconds. It runs on separate low-priority threads, one
-//! verification at a time per address, so that guessing passwords only delays the attacker.
+//! verification at a time per address, so that guessing passwords only delays the attacker. The users of an address take turns,
+//! because applications may share one.
 //!
 //! A verified password is remembered as a hash with a random key and the stored bcrypt hash in it. It remains valid while that
 //! bcrypt hash is stored, so thousands of clients can log in at once and only the first has to wait.
 
+use std::hash::Hash;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
@@ -14,12 +16,12 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use rand::Rng;
 use sha2::{Digest, Sha256};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::node::error::NodeError;
 use crate::node::reads::read_pool::ClientAddress;
 
-/// Pending verifications per address; further ones are rejected.
+/// Pending verifications per address and user; further ones are rejected.
 const WAITING_PER_ADDRESS_MAX: usize = 10_000;
 /// Users whose passwords are remembered. When the limit is reached, all are forgotten.
 const REMEMBERED_MAX: usize = 100_000;
@@ -30,6 +32,27 @@ const NICE: i32 = 5;
 const PASSWORD_BYTES_MAX: usize = 72;
 
 type Work = Box<dyn FnOnce() + Send>;
+type Turns<K> = Mutex<HashMap<K, Arc<Semaphore>>>;
+
+/// Waits until the earlier holders of a key have finished.
+async fn take_turn<K: Eq + Hash>(
+    turns: &Turns<K>,
+    key: K,
+) -> Result<OwnedSemaphorePermit, NodeError> {
+    let turn = {
+        let mut turns = turns.lock();
+        turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+        turns
+            .entry(key)
+            .or_insert_with(|| Arc::new(Semaphore::new(1)))
+            .clone()
+    };
+    // One reference belongs to the table.
+    if Arc::strong_count(&turn) > WAITING_PER_ADDRESS_MAX + 1 {
+        return Err(NodeError::TooManyRequests);
+    }
+    turn.acquire_owned().await.map_err(|_| NodeError::Stopped)
+}
 
 /// See the module documentation.
 pub struct Passwords {
@@ -40,7 +63,9 @@ pub struct Passwords {
     /// One permit per thread.
     free: Arc<Semaphore>,
     /// Allow one task at a time per address; Unix sockets share one.
-    turns: Mutex<HashMap<Option<IpAddr>, Arc<Semaphore>>>,
+    turns: Turns<Option<IpAddr>>,
+    /// Allow one verification per address and user to wait for the address's turn.
+    user_turns: Turns<(Option<IpAddr>, String)>,
     key: [u8; 32],
     /// By user.
     remembered: Mutex<HashMap<String, [u8; 32]>>,
@@ -62,6 +87,7 @@ impl Passwords {
             work: OnceLock::new(),
             free: Arc::new(Semaphore::new(threads)),
             turns: Mutex::default(),
+            user_turns: Mutex::default(),
             key: rand::rng().random(),
             remembered: Mutex::default(),
         }
@@ -109,6 +135,11 @@ impl Passwords {
         if is_remembered() {
             return Ok(true);
         }
+        let _turn = take_turn(
+            &self.user_turns,
+            (client.map(|it| it.ip()), user.to_owned()),
+        )
+        .await?;
         let stored = hash.clone();
         let check = self.run(client, is_remembered, move || {
             let stored = std::str::from_utf8(&stored).unwrap_or_default();
@@ -134,18 +165,7 @@ impl Passwords {
         is_settled: impl Fn() -> bool,
         work: impl FnOnce() -> R + Send + 'static,
     ) -> Result<Option<R>, NodeError> {
-        let turn = {
-            let mut turns = self.turns.lock();
-            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-            let turn = turns.entry(client.map(|client| client.ip()));
-            turn.or_insert_with(|| Arc::new(Semaphore::new(1))).clone()
-        };
-        // One reference belongs to the table.
-        if Arc::strong_count(&turn) > WAITING_PER_ADDRESS_MAX + 1 {
-            return Err(NodeError::TooManyRequests);
-        }
-        let turn = turn.acquire_owned().await;
-        let turn = turn.map_err(|_| NodeError::Stopped)?;
+        let turn = take_turn(&self.turns, client.map(|client| client.ip())).await?;
         if is_settled() {
             return Ok(None);
         }
@@ -295,6 +315,10 @@ mod tests {
         // The first guess completes; the others are never polled again.
         assert!(!guesses.swap_remove(0).await.unwrap());
         assert!(check(2, "bob", "secret").await.unwrap());
+        assert!(
+            check(1, "cid", "secret").await.unwrap(),
+            "another user at the same address"
+        );
         drop(guesses);
         assert!(check(1, "ann", "secret").await.unwrap());
         assert_eq!(passwords.turns.lock().len(), 1);

@@ -18,7 +18,7 @@ use super::serving::Serving;
 use super::status;
 use super::tokens::TokenKind;
 use super::wire::Context;
-use crate::node::{NodeError, NodeHandle, Role};
+use crate::node::{NodeError, NodeHandle, Role, Tenant};
 use etcd_base::pb::etcdserverpb::ResponseHeader;
 use etcd_core::auth::Caller;
 use etcd_core::machine::{Command, Response};
@@ -190,7 +190,20 @@ impl Server {
         command: Command,
     ) -> Result<R, Status> {
         let caller = self.caller(context).await?;
-        self.propose_as(caller, command).await
+        let permit = match self.node.admission_cost(&command) {
+            None => None,
+            Some(cost) => {
+                let name = Some(caller.name())
+                    .filter(|name| !name.is_empty())
+                    .map(Arc::from);
+                let named =
+                    name.or_else(|| context.common_name.clone().filter(|name| !name.is_empty()));
+                let tenant = named.map_or(Tenant::Connection(context.remote), Tenant::Named);
+                // Boxed, so that cheap writes need no memory for it.
+                Some(Box::pin(self.node.admit(tenant, cost)).await?)
+            }
+        };
+        self.complete(self.node.propose_admitted(permit, caller, command).await?)
     }
 
     /// The same for a caller identified before.
@@ -199,7 +212,10 @@ impl Server {
         caller: Caller,
         command: Command,
     ) -> Result<R, Status> {
-        let mut answer = self.node.propose(caller, command).await?;
+        self.complete(self.node.propose(caller, command).await?)
+    }
+
+    fn complete<R: TryFrom<Response>>(&self, mut answer: Response) -> Result<R, Status> {
         if let Some(header) = answer.header_mut() {
             *header = match header.map_or(0, |header| header.revision) {
                 0 => self.header(),

@@ -23,6 +23,7 @@ use etcd_base::pb::etcdserverpb::*;
 mod archive;
 mod changes;
 mod inspection;
+mod isolation;
 mod locks;
 mod members;
 mod permissions;

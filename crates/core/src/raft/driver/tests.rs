@@ -152,6 +152,20 @@ fn readers_wait_until_what_they_must_see_is_applied() {
 }
 
 #[test]
+fn a_confirmation_of_the_leader_does_not_wait_for_the_state_machine() {
+    let mut driver = alone();
+    propose(&mut driver, 1);
+    assert_eq!(run(&mut driver).1, [1]);
+    driver.read("reader");
+    driver.confirm_leader("keep-alive");
+    let readers = driver.take_actions().expect("an answer").readers;
+    assert_eq!(readers, [("keep-alive", Ok(()))]);
+    driver.applied(driver.core.last_index());
+    let readers = driver.take_actions().expect("an answer").readers;
+    assert_eq!(readers, [("reader", Ok(()))]);
+}
+
+#[test]
 fn without_a_leader_everybody_hears_of_it_in_the_end() {
     let conf_state = ConfState {
         voters: vec![1, 2, 3],

@@ -54,7 +54,10 @@ pub(crate) struct ReadPool {
 /// Steps waiting for a thread. Each read has at most one, and the number of reads per client is limited.
 #[derive(Default)]
 struct Line {
-    first: VecDeque<Step>,
+    /// The first steps of reads, by client.
+    first: HashMap<ClientAddress, VecDeque<Step>>,
+    /// Those clients in turn: a sort is a single long step, and one client may have queued many.
+    turns: VecDeque<ClientAddress>,
     later: VecDeque<Step>,
     turn: usize,
     ended: bool,
@@ -63,11 +66,29 @@ struct Line {
 impl Line {
     fn next(&mut self) -> Option<Step> {
         self.turn = (self.turn + 1) % LATER_TURN;
-        let (now, else_now) = match self.turn {
-            0 => (&mut self.later, &mut self.first),
-            _ => (&mut self.first, &mut self.later),
-        };
-        now.pop_front().or_else(|| else_now.pop_front())
+        match self.turn {
+            0 => self.later.pop_front().or_else(|| self.next_first()),
+            _ => self.next_first().or_else(|| self.later.pop_front()),
+        }
+    }
+
+    fn next_first(&mut self) -> Option<Step> {
+        let client = self.turns.pop_front()?;
+        let steps = self.first.get_mut(&client)?;
+        let step = steps.pop_front();
+        match steps.is_empty() {
+            true => drop(self.first.remove(&client)),
+            false => self.turns.push_back(client),
+        }
+        step
+    }
+
+    fn push_first(&mut self, client: ClientAddress, step: Step) {
+        let steps = self.first.entry(client).or_default();
+        if steps.is_empty() {
+            self.turns.push_back(client);
+        }
+        steps.push_back(step);
     }
 }
 
@@ -103,13 +124,13 @@ impl ReadPool {
         drop(left);
     }
 
-    fn push(&self, step: Step, is_first: bool) {
+    fn push(&self, client: ClientAddress, step: Step, is_first: bool) {
         let mut line = self.line.lock();
         if line.ended {
             return;
         }
         match is_first {
-            true => line.first.push_back(step),
+            true => line.push_first(client, step),
             false => line.later.push_back(step),
         }
         drop(line);
@@ -222,7 +243,7 @@ impl LongRead {
         };
         let steps = self.counted.steps.fetch_add(1, Ordering::Relaxed);
         let pool = &self.counted.pool;
-        pool.push(Box::new(step), steps < FIRST_STEPS);
+        pool.push(self.counted.client, Box::new(step), steps < FIRST_STEPS);
         async move { answer.await.map_err(|_| NodeError::Stopped) }
     }
 
@@ -380,5 +401,20 @@ mod tests {
         let order: Vec<_> = order.try_iter().collect();
         assert_eq!(order[..4], ["long", "long", "new", "long"]);
         drop((steps, first));
+    }
+
+    #[tokio::test]
+    async fn clients_take_turns_with_new_reads() {
+        let (pool, order) = (
+            Arc::new(ReadPool::default()),
+            Arc::new(Mutex::new(Vec::new())),
+        );
+        let mut reads = Vec::new();
+        for port in [1, 1, 1, 2, 3, 2] {
+            let (read, order) = (pool.begin(client(port)).await.unwrap(), order.clone());
+            reads.push(read.step(move |_| order.lock().push(port)));
+        }
+        std::iter::from_fn(|| pool.line.lock().next()).for_each(|step| step());
+        assert_eq!(*order.lock(), [1, 2, 3, 1, 2, 1]);
     }
 }

@@ -27,8 +27,8 @@ use crate::node::tasks::{
     background, backup_reports, corruption, lease_clock, promotion, snapshot_receiver,
     snapshot_sender, space, versions,
 };
-use crate::node::threads::apply::ApplyLoop;
 use crate::node::threads::apply::status::ApplyStatus;
+use crate::node::threads::apply::{ApplyLoop, lease_spans};
 use crate::node::threads::checkpoint::CheckpointLoop;
 use crate::node::threads::checkpoint::status::CheckpointStatus;
 use crate::node::threads::fetch;
@@ -129,6 +129,9 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         http: HttpClient::new(settings.http.clone()),
         passwords: Passwords::new(settings.logins.bcrypt_cost),
         leases: Timed::new(clock, Expiry::of(machine.leases())),
+        lease_spans: lease_spans(machine).into(),
+        admission: Arc::default(),
+        admission_refusals: Default::default(),
         tokens: Timed::new(clock, Tokens::new(token_ttl_milliseconds)),
         drains: drain_sender,
         raft_status,

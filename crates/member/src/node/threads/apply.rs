@@ -25,7 +25,7 @@ use crate::node::threads::apply::meter::ApplyMeter;
 use etcd_base::failpoint;
 use etcd_base::pb::raftpb::{ConfChange, Entry};
 use etcd_base::types::BoxError;
-use etcd_core::lease::Expiry;
+use etcd_core::lease::{Expiry, Spans};
 use etcd_core::machine::{
     Applied, ApplyError, Command, Effect, Fatal, KeySpaceError, Machine, Request, Response,
 };
@@ -67,6 +67,7 @@ struct Applier {
     compactions: Compactions,
     checkpoint: CheckpointDue,
     meter: ApplyMeter,
+    has_lease_spans: bool,
 }
 
 /// When the next checkpoint is due, and who is waiting for it.
@@ -101,6 +102,7 @@ impl ApplyLoop {
     ) -> (Self, Sender<ApplyInput>) {
         let (sender, input) = queue(INPUTS_MAX);
         let mut applier = Applier {
+            has_lease_spans: state.machine.is_auth_enabled(),
             checkpoint: CheckpointDue::new(state.machine.applied_index(), snapshot_index),
             machine: state.machine,
             checkpoints,
@@ -194,11 +196,18 @@ impl Applier {
     fn apply_batch(&mut self, entries: Vec<(Entry, Option<Box<Waiter>>)>) -> Result<(), Fatal> {
         let mut answers = Answers::with_capacity(entries.len());
         let mut changes = Vec::new();
+        // Released with the responses, so that cheap requests get ahead of the next expensive one.
+        let mut permits = Vec::new();
         let log_bytes_before = self.checkpoint.bytes;
         for (entry, waiter) in entries {
-            let (request, reply, stages) = match waiter {
-                Some(waiter) => (waiter.request, Some(waiter.reply), waiter.stages),
-                None => (Request::of_entry(&entry), None, None),
+            let (request, reply, stages, permit) = match waiter {
+                Some(waiter) => (
+                    waiter.request,
+                    Some(waiter.reply),
+                    waiter.stages,
+                    waiter.permit,
+                ),
+                None => (Request::of_entry(&entry), None, None, None),
             };
             if let Some(stages) = &stages {
                 stages.applying(entry.index, &self.shared.wal_status.syncs);
@@ -217,7 +226,11 @@ impl Applier {
             if let Some(measured) = &measured {
                 self.meter.end(measured, &entry, &applied.result);
             }
+            self.follow_leases(&applied);
             self.carry_out(&applied);
+            permits.extend(permit);
+            // A batch of expensive entries may take longer than the watchdog waits.
+            self.shared.published.rounds.fetch_add(1, Ordering::Relaxed);
             if let Some(stages) = stages {
                 stages.applied();
             }
@@ -252,6 +265,33 @@ impl Applier {
     fn after_compactions(&mut self, then: Then) {
         let then = self.compactions.hold(then);
         self.checkpoint.then.extend(then);
+    }
+
+    /// Keeps the key ranges of leases up to date, before the entry becomes visible.
+    fn follow_leases(&mut self, applied: &Applied) {
+        let shared = &self.shared.lease_spans;
+        if self.has_lease_spans != self.machine.is_auth_enabled() {
+            self.reset_lease_spans();
+        } else if self.has_lease_spans {
+            let changes = applied.changes.as_deref().unwrap_or_default();
+            if let Some(Effect::LeaseRevoked(id)) = applied.effect {
+                shared
+                    .write()
+                    .iter_mut()
+                    .for_each(|spans| spans.revoked(id));
+            } else if changes.iter().any(|change| change.row.lease != 0) {
+                shared
+                    .write()
+                    .iter_mut()
+                    .for_each(|spans| spans.follow(changes));
+            }
+        }
+    }
+
+    fn reset_lease_spans(&mut self) {
+        let spans = lease_spans(&self.machine);
+        self.has_lease_spans = spans.is_some();
+        *self.shared.lease_spans.write() = spans;
     }
 
     /// Performs the follow-up work of an entry.
@@ -333,6 +373,7 @@ impl Applier {
         self.meter = ApplyMeter::new(self.shared.settings.warning_apply_duration);
         let leases = Expiry::of(self.machine.leases());
         self.shared.leases.with(|known, _| *known = leases);
+        self.reset_lease_spans();
         // Tokens are not part of the state.
         self.shared.tokens.with(|tokens, _| tokens.end(None));
         self.publish();
@@ -448,6 +489,13 @@ impl Applier {
         };
         let _ = self.checkpoints.send(CheckpointInput::Write(task));
     }
+}
+
+/// Only permissions need them, so they cost nothing without authentication.
+pub(crate) fn lease_spans(machine: &Machine) -> Option<Spans> {
+    machine
+        .is_auth_enabled()
+        .then(|| Spans::of(machine.leases()))
 }
 
 /// Whether the caller waits until the history has been removed.

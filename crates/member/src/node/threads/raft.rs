@@ -175,6 +175,7 @@ impl RaftLoop {
                 RaftInput::Propose(proposal) => self.driver.propose(proposal),
                 RaftInput::ChangeMembers(change) => self.driver.propose_conf_change(change),
                 RaftInput::Read(reply) => self.driver.read(reply),
+                RaftInput::ConfirmLeader(reply) => self.driver.confirm_leader(reply),
                 RaftInput::Status(reply) => {
                     let _ = reply.send(self.driver.core.status());
                 }

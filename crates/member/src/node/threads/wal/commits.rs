@@ -91,6 +91,7 @@ mod tests {
             let waiter = Waiter {
                 request: None,
                 stages: None,
+                permit: None,
                 reply,
             };
             let deadline = now + Duration::from_secs(index);
