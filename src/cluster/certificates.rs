@@ -106,7 +106,7 @@ pub(super) async fn revoke(host: &Host, which: String) -> Outcome {
         let stored = data::stored(&host.service_config()?.config)?
             .ok_or("this host's member has no data")?;
         let replicated = host.replicate(&others(&stored)).await;
-        replicated.map_err(|error| format!("{error}\nThey accept the certificate until the revocation gets there, within 15 s of their return"))?;
+        replicated.map_err(|error| format!("{error}\nThey accept the certificate until the revocation gets there, within 15 s of their return. Repeat this command then"))?;
         host.report
             .line(format_args!("All members reject {which}."));
     }
