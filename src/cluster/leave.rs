@@ -6,8 +6,10 @@ use super::data;
 use super::host::{Host, Outcome};
 use super::network::authority_of;
 use super::service::{self, AGENT, MEMBER};
-use super::settings::{membership_settings, unset};
+use super::settings::{Changes, METRICS, membership_settings, unset};
+use crate::config::Config;
 use etcd_pki::{Error, PkiState, files, synchronize};
+use etcd_platform::net::Url;
 
 pub(super) async fn run(host: &Host, force: bool) -> Outcome {
     host.begin()?;
@@ -18,47 +20,10 @@ pub(super) async fn run(host: &Host, force: bool) -> Outcome {
         host.store.directory(),
         files::with_suffix(host.store.directory(), ".discarded"),
     );
-    let mut changes = Vec::new();
-    if host.is_configured(&config) {
-        let all =
-            host.tls_settings()
-                .into_iter()
-                .chain(membership_settings(&[], String::new(), ""));
-        changes.extend(all.map(|(name, _)| (name, String::new())));
-        changes.extend(unset(&[
-            "ETCD_ADVERTISE_CLIENT_URLS",
-            "ETCD_INITIAL_CLUSTER_TOKEN",
-        ]));
-        // Without certificates it may only listen on loopback, at the same ports.
-        let listen = &config.listen;
-        for (name, urls) in [
-            ("ETCD_LISTEN_PEER_URLS", &listen.peer_urls),
-            ("ETCD_LISTEN_CLIENT_URLS", &listen.client_urls),
-        ] {
-            let port = urls
-                .iter()
-                .find_map(|url| url.host_port())
-                .map(|(_, port)| port);
-            let custom = port.filter(|port| !matches!(*port, "2379" | "2380"));
-            changes.push((
-                name,
-                custom
-                    .map(|port| format!("http://localhost:{port}"))
-                    .unwrap_or_default(),
-            ));
-            if let (Some(port), "ETCD_LISTEN_CLIENT_URLS") = (custom, name) {
-                changes.retain(|(name, _)| *name != "ETCD_ADVERTISE_CLIENT_URLS");
-                changes.push((
-                    "ETCD_ADVERTISE_CLIENT_URLS",
-                    format!("http://localhost:{port}"),
-                ));
-            }
-        }
-        changes.extend(unset(&[
-            "ETCD_LISTEN_CLIENT_HTTP_URLS",
-            super::settings::METRICS,
-        ]));
-    }
+    let changes = match host.is_configured(&config) {
+        true => standalone_settings(host, &config),
+        false => Changes::new(),
+    };
     let plan = host.plan(&changes)?;
     if force {
         host.report.note("the cluster was not contacted. If it still lists this member, run etcdctl member remove there");
@@ -110,6 +75,35 @@ pub(super) async fn run(host: &Host, force: bool) -> Outcome {
         host.report.line("This host is not a member of a cluster.");
     }
     Ok(())
+}
+
+/// Undoes what `init`, `join` and `secure` have set. Without certificates, a member may only listen on loopback.
+fn standalone_settings(host: &Host, config: &Config) -> Changes {
+    // Ports that the operator has chosen are kept.
+    let loopback = |urls: &[Url], default| match urls.iter().find_map(Url::host_port) {
+        Some((_, port)) if port != default => format!("http://localhost:{port}"),
+        _ => String::new(),
+    };
+    let client_url = loopback(&config.listen.client_urls, "2379");
+    let managed =
+        host.tls_settings()
+            .into_iter()
+            .chain(membership_settings(&[], String::new(), ""));
+    let mut changes: Changes = managed.map(|(name, _)| (name, String::new())).collect();
+    changes.extend(unset(&[
+        "ETCD_INITIAL_CLUSTER_TOKEN",
+        "ETCD_LISTEN_CLIENT_HTTP_URLS",
+        METRICS,
+    ]));
+    changes.extend([
+        (
+            "ETCD_LISTEN_PEER_URLS",
+            loopback(&config.listen.peer_urls, "2380"),
+        ),
+        ("ETCD_LISTEN_CLIENT_URLS", client_url.clone()),
+        ("ETCD_ADVERTISE_CLIENT_URLS", client_url),
+    ]);
+    changes
 }
 
 /// Removes the member, and then the host.

@@ -1,8 +1,8 @@
 //! `etcd cluster …` and `etcd cert …`: set up, change and recover a cluster from the hosts of its members (ADR 34).
 //!
 //! The commands write `ETCD_*` lines and PEM files, and call `systemctl`. Each one first checks everything that it can, then
-//! takes the steps that the host still lacks, so that repeating a command resumes it. [`host::Host::step`] is the only place
-//! where anything changes, which makes `--dry-run` and the JSON output the same for all of them.
+//! takes the steps that the host still lacks, so that repeating a command resumes it. Every change that an operator can see is a
+//! [`host::Host::step`], which makes `--dry-run` and the JSON output the same for all of them.
 //!
 //! Exit status: 0 done, 1 failed, 2 invalid command line.
 
