@@ -48,6 +48,9 @@
 # Lock the process in RAM so that it is never swapped out; needs LimitMEMLOCK=infinity.
 #memory-mlock: false
 
+# Memory for clients' requests, responses and watch buffers (0: a quarter of the cgroup's limit, or of physical memory).
+#memory-budget-bytes: 0
+
 # Database size in bytes above which writes are refused and an alarm is raised (0: 2 GiB, negative: no quota).
 #quota-backend-bytes: 0
 
@@ -320,6 +323,15 @@
 
 # Log rotation: megabytes per file, days and number of files to keep (0: all), local time in names, gzip.
 #log-rotation-config-json: '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'
+
+# Destination of the audit log: journal, or the path of a JSON lines file (empty: off).
+#audit-log: ""
+
+# Requests to audit: admin, denied, logins, writes, reads.
+#audit-log-events: ["admin","denied"]
+
+# Audit writes and reads only under these key prefixes (empty: all keys).
+#audit-log-prefixes: []
 
 # Log unary requests that take longer than this.
 #warning-unary-request-duration: 300000000 # 300ms

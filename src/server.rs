@@ -10,9 +10,11 @@ mod downgrade;
 mod exit;
 mod listeners;
 mod memory;
+mod memory_budget;
 mod overview;
 mod peer_client;
 mod pitfalls;
+mod quota_metrics;
 mod quota_warning;
 mod recovery;
 mod running_cluster;
@@ -36,7 +38,7 @@ use etcd_base::secrets::without_secrets;
 use etcd_base::types::MemberId;
 use etcd_member::http::Shutdown;
 use etcd_member::node::{NodeHandle, Running};
-use etcd_member::rpc::TokenKind;
+use etcd_member::rpc::{Audit, TokenKind};
 use etcd_platform::logging;
 use etcd_platform::metrics;
 use etcd_platform::net::HttpClient;
@@ -127,10 +129,13 @@ fn serve(config: Config) -> ExitCode {
         .build();
     let result = match runtime {
         Ok(runtime) => {
-            let result = runtime.block_on(member(&config));
+            let mut audit = None;
+            let result = runtime.block_on(member(&config, &mut audit));
             runtime.block_on(traces::flush());
             // Its tasks use the database.
             runtime.shutdown_timeout(TASKS_MAX);
+            // After the calls that were still running have been recorded.
+            audit.iter().for_each(|audit| audit.close());
             result.map(|older_version| {
                 if let Some(target) = older_version {
                     downgrade::write(&config, &target);
@@ -145,7 +150,7 @@ fn serve(config: Config) -> ExitCode {
 }
 
 /// Runs a member. Returns the older version of etcd that its data has to be left for.
-async fn member(config: &Config) -> Result<Option<Version>, Stop> {
+async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Option<Version>, Stop> {
     // Installed before any slow operation, so that a stop during startup is orderly as well.
     let mut signals = Signals::install().map_err(|error| Stop::Failure(error.to_string()))?;
     let notifier = Arc::new(Notifier::default());
@@ -163,6 +168,7 @@ async fn member(config: &Config) -> Result<Option<Version>, Stop> {
     let mut settings = settings::node(config)?;
     settings.force_new_cluster |= recovery::is_requested(&settings.member_dir);
     let token_kind = TokenKind::from_option(&config.auth_token).map_err(Stop::Configuration)?;
+    *audit = settings::audit(config)?;
     let places = listeners::places().map_err(Stop::Configuration)?;
     let listeners = Listeners::bind(config, places)?;
     if !has_begun {
@@ -192,6 +198,7 @@ async fn member(config: &Config) -> Result<Option<Version>, Stop> {
         () = signals.stop() => return Ok(None),
     };
     announce::starting(config, &running.handle);
+    announce::memory_budget(settings::memory_budget(config));
     running.spawn_tasks();
     status::register_metrics(&running.handle, config);
     let node = running.handle.clone();
@@ -216,7 +223,7 @@ async fn member(config: &Config) -> Result<Option<Version>, Stop> {
         return stop(running, &serving, &notifier, config).await;
     }
     recovery::finish(&config.member.member_dir())?;
-    serving.serve_clients(config, &node, token_kind);
+    serving.serve_clients(config, &node, token_kind, audit.clone());
     let line = status::Line::new(node.clone(), config, serving.tls.clone());
     notifier.status(&line.text().await.to_string());
     announce::contradictions(config, &node);

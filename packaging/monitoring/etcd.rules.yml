@@ -35,6 +35,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its quota"
           action: "Run etcdctl usage; see the Maintenance page of the manual"
+      - alert: EtcdPrefixQuotaNearlyUsed
+        expr: max by (job, prefix, limit) (etcd_prefix_quota_usage_ratio) > 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The prefix {{ $labels.prefix }} has used {{ $value | humanizePercentage }} of its quota of {{ $labels.limit }}"
+          action: "Run etcdctl quota list; delete keys, compact the history or raise the quota"
+      - alert: EtcdAuditRecordsDropped
+        expr: increase(etcd_server_audit_records_dropped_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has dropped audit records"
+          action: "Check the free space and speed of the audit log's disk, or audit fewer events"
       - alert: EtcdSlowDisk
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.1
         for: 10m

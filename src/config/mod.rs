@@ -25,6 +25,7 @@ use failure::Misconfiguration;
 use gather::gather;
 
 mod announce;
+mod audit;
 mod command_line;
 mod commands;
 mod done;

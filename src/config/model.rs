@@ -10,6 +10,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::audit::Audit;
 use super::gates::FeatureGates;
 use super::settings::Settings;
 use etcd_client::TlsOptions;
@@ -47,6 +48,8 @@ pub struct Config {
     /// bcrypt cost of new password hashes, as given.
     pub bcrypt_cost: u64,
     pub log: logging::Options,
+    /// `None`: off.
+    pub audit: Option<Audit>,
     /// `None`: no spans are exported.
     pub tracing: Option<TraceOptions>,
     pub feature_gates: FeatureGates,
@@ -115,6 +118,8 @@ pub struct Storage {
     pub quota_is_default: bool,
     /// Lock the process in RAM.
     pub memory_mlock: bool,
+    /// Memory for clients' requests, responses and watch buffers; `None`: derived from the available memory.
+    pub memory_budget_bytes: Option<u64>,
     /// Defragment at startup if that frees at least this many MiB; 0: never.
     pub bootstrap_defrag_threshold_mib: u64,
     /// Pause before each step of a compaction.

@@ -223,6 +223,7 @@ fn build(settings: Settings, checked: validate::Checked, warnings: Vec<Line>) ->
         auth_token_ttl: Duration::from_secs(s.uint("auth-token-ttl")),
         bcrypt_cost: s.uint("bcrypt-cost"),
         log: checked.log,
+        audit: checked.audit,
         corrupt_check_interval: s.duration("corrupt-check-time"),
         compact_hash_check_interval: s.duration("compact-hash-check-time"),
         tracing: s.bool("enable-distributed-tracing").then(|| TraceOptions {
@@ -279,6 +280,7 @@ fn storage(s: &Settings) -> Storage {
     Storage {
         quota_bytes: quota_bytes(quota),
         quota_is_default: quota == 0,
+        memory_budget_bytes: Some(s.uint("memory-budget-bytes")).filter(|bytes| *bytes > 0),
         memory_mlock: s.bool("memory-mlock"),
         bootstrap_defrag_threshold_mib: s.uint("bootstrap-defrag-threshold-megabytes"),
         compaction_pause: s.duration("compaction-sleep-interval"),

@@ -60,6 +60,7 @@ pub const OPTIONS: &[Opt] = &[
         .deprecated("--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
     opt("max-wals", Uint, "5", Member, "Write-ahead log files to keep (0: all)."),
     opt("memory-mlock", Bool, "false", Member, "Lock the process in RAM so that it is never swapped out; needs LimitMEMLOCK=infinity."),
+    opt("memory-budget-bytes", Uint64, "0", Member, "Memory for clients' requests, responses and watch buffers (0: a quarter of the cgroup's limit, or of physical memory).").beyond(),
     opt("quota-backend-bytes", Int64, "0", Member, "Database size in bytes above which writes are refused and an alarm is raised (0: 2 GiB, negative: no quota)."),
     opt("backend-bbolt-freelist-type", Text, "", Member, "Freelist type of the bbolt backend.")
         .effectively("map")
@@ -211,6 +212,9 @@ pub const OPTIONS: &[Opt] = &[
     opt("log-format", Text, "json", Logging, "Log format: json or console."),
     opt("enable-log-rotation", Bool, "false", Logging, "Rotate the log file when it reaches its maximum size."),
     opt("log-rotation-config-json", Text, LOG_ROTATION, Logging, "Log rotation: megabytes per file, days and number of files to keep (0: all), local time in names, gzip."),
+    opt("audit-log", Text, "", Logging, "Destination of the audit log: journal, or the path of a JSON lines file (empty: off).").beyond(),
+    opt("audit-log-events", TextSet, "admin,denied", Logging, "Requests to audit: admin, denied, logins, writes, reads.").list().beyond(),
+    opt("audit-log-prefixes", TextSet, "", Logging, "Audit writes and reads only under these key prefixes (empty: all keys).").list().beyond(),
     opt("warning-unary-request-duration", Duration, "300ms", Logging, "Log unary requests that take longer than this."),
     //
     opt("enable-distributed-tracing", Bool, "false", Tracing, "Export OpenTelemetry traces with OTLP over gRPC."),

@@ -37,6 +37,8 @@ pub struct Unit {
     pub working_directory: Option<PathBuf>,
     /// Directories below `/var/lib` that systemd creates for the user.
     pub state_directories: Vec<PathBuf>,
+    /// The same below `/var/log`.
+    pub logs_directories: Vec<PathBuf>,
     /// Variables set by the unit itself.
     variables: Vec<(String, String)>,
     /// Environment files, and whether each may be missing.
@@ -144,6 +146,10 @@ impl Unit {
                 }
                 "ProtectSystem" => self.is_read_only = value == "strict",
                 "ReadWritePaths" | "LogsDirectory" | "RuntimeDirectory" | "CacheDirectory" => {
+                    if key == "LogsDirectory" {
+                        self.logs_directories
+                            .extend(words().map(|name| Path::new("/var/log").join(name)));
+                    }
                     let parent = match key {
                         "LogsDirectory" => "/var/log",
                         "RuntimeDirectory" => "/run",

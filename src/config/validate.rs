@@ -2,11 +2,13 @@
 
 use std::net::IpAddr;
 
+use super::audit;
 use super::gates::GATES;
 use super::settings::Settings;
 use super::support::Support;
 use super::table::OPTIONS;
 use etcd_base::go::quote;
+use etcd_member::node::MEMORY_BUDGET_BYTES_MIN;
 use etcd_platform::logging::{self, GoDuration, Line};
 use etcd_platform::net::{Address, url};
 
@@ -47,6 +49,7 @@ pub(super) struct TlsVersions {
 #[derive(Debug)]
 pub(super) struct Checked {
     pub log: logging::Options,
+    pub audit: Option<audit::Audit>,
     pub tls: TlsVersions,
 }
 
@@ -70,6 +73,7 @@ pub(super) fn check(s: &Settings, warnings: &mut Vec<Line>) -> Result<Checked, C
     }
     check_compaction_mode(s)?;
     check_features(s)?;
+    check_memory_budget(s)?;
     if s.text("name") == "default" {
         warnings.push(
             Line::warn(
@@ -81,8 +85,22 @@ pub(super) fn check(s: &Settings, warnings: &mut Vec<Line>) -> Result<Checked, C
     }
     Ok(Checked {
         log,
+        audit: audit::parse(s).map_err(|(option, fix, text)| invalid(option, fix, text))?,
         tls: tls_versions(s)?,
     })
+}
+
+fn check_memory_budget(s: &Settings) -> Result<(), ConfigError> {
+    match s.uint("memory-budget-bytes") {
+        bytes @ 1..MEMORY_BUDGET_BYTES_MIN => Err(invalid(
+            "memory-budget-bytes",
+            "give it in bytes, or 0 to derive it from the available memory",
+            format!(
+                "--memory-budget-bytes is {bytes}; the minimum is {MEMORY_BUDGET_BYTES_MIN} (16 MiB)"
+            ),
+        )),
+        _ => Ok(()),
+    }
 }
 
 fn log_options(s: &Settings) -> Result<logging::Options, ConfigError> {

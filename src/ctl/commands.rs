@@ -2,8 +2,8 @@
 
 use super::{
     alarm, auth, check, compaction, completion, defrag, del, doctor, downgrade, elect, endpoint,
-    get, global, lease, lock, man, member, mirror, move_leader, put, restore, role, snapshot, top,
-    txn, usage, user, version, watch,
+    get, global, lease, lock, man, member, mirror, move_leader, put, quota, restore, role,
+    snapshot, top, txn, usage, user, version, watch,
 };
 use etcd_cli::Command;
 use etcd_cli::groups::{AUTHENTICATION, CONCURRENCY, KEY_VALUE, MAINTENANCE, UTILITY};
@@ -42,6 +42,7 @@ pub(super) static ROOT: Command = Command {
         &doctor::COMMAND,
         &top::COMMAND,
         &usage::COMMAND,
+        &quota::COMMAND,
         &restore::COMMAND,
         &man::COMMAND,
     ],

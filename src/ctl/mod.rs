@@ -42,6 +42,7 @@ pub(crate) mod print;
 pub(crate) mod progress;
 mod prompt;
 mod put;
+mod quota;
 mod restore;
 mod role;
 mod signals;

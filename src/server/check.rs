@@ -21,7 +21,7 @@ use crate::config::{self, Check, Config, Done, Problem, Unit, exit_code_of};
 use etcd_base::disk::{Access, Disk, RealDisk};
 use etcd_member::rpc::TokenKind;
 use etcd_member::takeover::summarize;
-use etcd_platform::logging::{self, Level, Line, LogError, Output};
+use etcd_platform::logging::{self, AuditOutput, Level, Line, LogError, Output};
 use etcd_platform::net::{HttpClient, Url};
 
 /// Checks a configuration on this host and reports what it has found.
@@ -139,6 +139,7 @@ async fn obstacles(check: &Check, mut config: Config) -> Vec<Stop> {
     }
     let has_begun = settings::has_begun(&config);
     step(settings::node(&config).map(drop));
+    step(check_audit(check, &config));
     step(
         TokenKind::from_option(&config.auth_token)
             .map(drop)
@@ -255,6 +256,32 @@ fn in_sandbox(unit: &Unit, config: &Config) -> Vec<Result<(), Stop>> {
         ))
     });
     read_only.into_iter().chain(hidden).map(Err).collect()
+}
+
+fn check_audit(check: &Check, config: &Config) -> Result<(), Stop> {
+    if let (Some(unit), Some(AuditOutput::File(path))) = (
+        &check.unit,
+        config.audit.as_ref().map(|audit| &audit.output),
+    ) {
+        if !unit.can_write(path) || unit.hides(path) {
+            let text = format!(
+                "--audit-log: the unit cannot write {}: move it to /var/log/etcd, or add ReadWritePaths= to the unit",
+                path.display()
+            );
+            return Err(Stop::Configuration(text));
+        }
+        let is_missing = |made: &std::path::PathBuf| path.parent() == Some(made) && !made.exists();
+        // systemd creates it before the first start.
+        if unit
+            .logs_directories
+            .iter()
+            .chain(&unit.state_directories)
+            .any(is_missing)
+        {
+            return Ok(());
+        }
+    }
+    settings::audit(config).map(drop)
 }
 
 /// Whether systemd creates this directory, or makes it belong to the unit's user, before the member starts.

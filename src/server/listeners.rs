@@ -144,6 +144,7 @@ impl Serving {
         config: &Config,
         node: &NodeHandle,
         token_kind: rpc::TokenKind,
+        audit: Option<Arc<rpc::Audit>>,
     ) {
         let limits = rpc::Limits {
             request_bytes_max: usize::try_from(config.rpc.request_bytes_max).unwrap_or(usize::MAX),
@@ -160,6 +161,9 @@ impl Serving {
             token_kind,
         };
         let services = rpc::Services::new(node.clone(), limits, self.streams_end.clone());
+        if let Some(audit) = audit {
+            services.audit_with(audit);
+        }
         if config.http.console {
             services.judge_with(overview::judge(node.clone()));
             tokio::spawn(services.clone().take_notes(config.member.member_dir()));

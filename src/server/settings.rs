@@ -4,12 +4,15 @@ use std::fs::Metadata;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Stop, bootstrap};
+use super::{Stop, bootstrap, memory_budget};
 use crate::config::{Config, EXIT_CONFIG, exit_code_of};
 use etcd_base::disk::{RealDisk, create_dir_all};
 use etcd_member::node;
+use etcd_member::rpc::Audit;
+use etcd_platform::logging::AuditSink;
 
 /// Size of the record cache, not counting records that are not durable yet.
 const VALUE_CACHE_BYTES: usize = 4 << 20;
@@ -56,6 +59,7 @@ pub(super) fn node(config: &Config) -> Result<node::Settings, Stop> {
         request_bytes_max: usize::try_from(config.rpc.request_bytes_max).unwrap_or(usize::MAX),
         warning_apply_duration: config.rpc.warning_apply_duration,
         quota_bytes: quota.map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX)),
+        memory_budget_bytes: memory_budget(config).0,
         learners_max: config.learners_max(),
         corruption_checks: corruption_checks(config),
         auto_compaction,
@@ -75,6 +79,23 @@ pub(super) fn node(config: &Config) -> Result<node::Settings, Stop> {
         unsafe_no_fsync: config.raft.unsafe_no_fsync,
         logins: logins(config),
     })
+}
+
+/// The memory budget, and where it comes from.
+pub(super) fn memory_budget(config: &Config) -> (u64, &'static str) {
+    let set = config.storage.memory_budget_bytes;
+    set.map_or_else(memory_budget::derive, |bytes| {
+        (bytes, "--memory-budget-bytes")
+    })
+}
+
+/// Opens the audit log if there is one.
+pub(super) fn audit(config: &Config) -> Result<Option<Arc<Audit>>, Stop> {
+    let Some(audit) = &config.audit else {
+        return Ok(None);
+    };
+    let sink = AuditSink::open(&audit.output).map_err(Stop::Configuration)?;
+    Ok(Some(Audit::new(audit.filter.clone(), sink)))
 }
 
 fn corruption_checks(config: &Config) -> node::CorruptionChecks {

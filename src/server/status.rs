@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::backup_metrics;
 use super::contradictions::Expected;
+use super::quota_metrics;
 use super::quota_warning::QuotaWarning;
 use crate::config::Config;
 use etcd_base::pb::etcdserverpb::AlarmType;
@@ -254,6 +255,12 @@ fn gather(node: &NodeHandle, expected: &Expected, metrics: &Metrics) {
     let status = node.status();
     let view = node.view();
     backup_metrics::gather(&node.backups(), metrics);
+    quota_metrics::gather(&view, metrics);
+    let (budget, used) = node.clients().memory_bytes();
+    metrics
+        .memory_budget
+        .set(i64::try_from(budget).unwrap_or(i64::MAX));
+    metrics.memory_budget_used.set(used as i64);
     metrics.current_revision.set(view.mvcc.revision());
     metrics.compact_revision.set(view.mvcc.compact_revision());
     metrics.auth_revision.set(view.auth.revision() as i64);

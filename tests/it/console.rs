@@ -211,10 +211,19 @@ fn a_visitor_finds_reads_and_changes_keys() {
         assert_eq!(etcdctl(&member, &["get", "--print-value-only", key]), value);
     }
 
+    etcdctl(
+        &member,
+        &["quota", "set", "/registry/", "--keys=125", "--bytes=1MB"],
+    );
     browser.click("Space");
     browser.shows("is under /registry/events/ci/");
     browser.shows("Largest keys");
+    browser.shows("120 of 125");
     browser.pictures("space");
+    browser.click("Clients");
+    browser.shows("anonymous");
+    browser.shows("Most expensive requests");
+    browser.pictures("clients");
     browser.click("Leases");
     browser.shows("No leases.");
     let lease = etcdctl(&member, &["lease", "grant", "600"]);

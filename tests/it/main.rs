@@ -30,4 +30,5 @@ mod secrets;
 mod setup;
 mod skip;
 mod takeover;
+mod tenants;
 mod websocket;

@@ -9,8 +9,9 @@ use etcd_base::pb::archivepb::{
 };
 use etcd_base::pb::etcdserverpb::*;
 use etcd_base::pb::inspectpb::{
-    BackupsRequest, BackupsResponse, LevelRequest, LevelResponse, SamplesRequest, SamplesResponse,
-    SpaceRequest, SpaceResponse, UsageRequest, UsageResponse,
+    BackupsRequest, BackupsResponse, ClientsRequest, ClientsResponse, LevelRequest, LevelResponse,
+    QuotasRequest, QuotasResponse, SamplesRequest, SamplesResponse, SpaceRequest, SpaceResponse,
+    UsageRequest, UsageResponse,
 };
 use etcd_base::pb::inspectpb::{RevisionAtRequest, RevisionAtResponse};
 use tonic::{Status, Streaming};
@@ -99,6 +100,8 @@ calls! {
     level Safe "Inspection/Level" LevelRequest => LevelResponse;
     samples Safe "Inspection/Samples" SamplesRequest => SamplesResponse;
     backups Safe "Inspection/Backups" BackupsRequest => BackupsResponse;
+    clients Safe "Inspection/Clients" ClientsRequest => ClientsResponse;
+    quotas Safe "Inspection/Quotas" QuotasRequest => QuotasResponse;
 }
 
 calls! {

@@ -10,5 +10,6 @@ pub mod lease;
 pub mod machine;
 pub mod membership;
 pub mod mvcc;
+pub mod quota;
 pub mod raft;
 pub mod watch;

@@ -211,6 +211,32 @@ export async function top(prefix) {
     return { size: list(all.largest_keys, of => of.size + of.history), changes: list(all.busiest_keys, of => of.changes) };
 }
 
+/** @returns {Promise<{ prefix: string, usage: { keys: number, size: number, history: number },
+ *      limits: Record<'keys' | 'size' | 'stored', number | null> }[]>} Stored: size and history together. */
+export async function quotas() {
+    const limit = (value, more = 0) => value === undefined ? null : number(value) + number(more);
+    return ((await ask('inspection/quotas')).quotas || []).map(quota => ({ prefix: bytes(quota.prefix), usage: usage(quota.usage),
+        limits: { keys: limit(quota.keys), size: limit(quota.bytes), stored: limit(quota.bytes, quota.history_bytes) } }));
+}
+
+// Clients
+
+/** @returns {Promise<{ seconds: number, others: number, memory: { used: number, budget: number },
+ *      clients: ({ user: string, address: string } & Record<'connections' | 'watchers' | 'leases' | 'time' | 'requests' | 'received' | 'sent'
+ *          | 'delayed' | 'rejected', number>)[],
+ *      requests: { user: string, address: string, operation: string, key: string, end: string, milliseconds: number, time: number | null }[] }>}
+ *  Counters are per second, and time is the share of one CPU. */
+export async function clients() {
+    const load = await ask('inspection/clients'), seconds = number(load.window_milliseconds) / 1000, rate = value => number(value) / seconds;
+    return { seconds, others: number(load.clients_left_out),
+        memory: { used: number(load.memory_used_bytes), budget: number(load.memory_budget_bytes) },
+        clients: (load.clients || []).map(it => ({ user: it.user || '', address: it.address, connections: number(it.connections),
+            watchers: number(it.watchers), leases: number(it.leases), time: rate(it.used_microseconds) / 1e6, requests: rate(it.requests),
+            received: rate(it.received_bytes), sent: rate(it.sent_bytes), delayed: rate(it.delayed), rejected: rate(it.rejected) })),
+        requests: (load.requests || []).map(it => ({ user: it.user || '', address: it.address, operation: it.operation, key: bytes(it.key),
+            end: bytes(it.range_end), milliseconds: number(it.used_microseconds) / 1000, time: time(it.time) })) };
+}
+
 // Users and leases
 
 /** → { users: [{ name, roles: [name] }],

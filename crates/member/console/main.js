@@ -6,8 +6,10 @@ import { Cluster, verdict } from './cluster.js';
 import { Keys } from './keys.js';
 import { Space } from './space.js';
 import { Users, Leases } from './access.js';
+import { Clients } from './clients.js';
 
-const PAGES = { cluster: ['Cluster', Cluster], keys: ['Keys', Keys], space: ['Space', Space], users: ['Users', Users], leases: ['Leases', Leases] };
+const PAGES = { cluster: ['Cluster', Cluster], keys: ['Keys', Keys], space: ['Space', Space], users: ['Users', Users], leases: ['Leases', Leases],
+    clients: ['Clients', Clients] };
 
 /** The address is #page/argument, so that a page or a key can be sent to a colleague. */
 const place = () => {

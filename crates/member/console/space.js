@@ -1,6 +1,7 @@
 // What fills the database: what the file consists of and how each part is got rid of, then who wrote it.
 import { html, useState } from './lib/htm-preact.js';
 import * as api from './api.js';
+import { Quotas } from './clients.js';
 import { Ago, Bar, Choice, Icon, KeyLink, bytes, count, plural, short, show, shown, toKey, toSpace, useAnswer } from './ui.js';
 
 const Prefix = ({ name, text = name }) => html`<a class="name" href=${toSpace(name)}>${shown(text)}</a>`;
@@ -20,6 +21,7 @@ export function Space({ argument: prefix }) {
                 <dl>${parts.map(([kind, size, name, more]) => html`<div>
                     <dt><i class="patch ${kind}"></i>${name} <b>${bytes(size)}</b></dt><dd>${more}</dd></div>`)}</dl>
             </section>
+            <${Quotas} />
             ${keys ? html`<${Prefixes} key=${prefix} prefix=${prefix} />
                 <${Top} key=${`top ${prefix}`} prefix=${prefix} />`
                 : html`<p class="quiet">No keys yet.</p>`}`;

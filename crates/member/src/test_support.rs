@@ -50,6 +50,7 @@ pub fn settings(directory: &std::path::Path) -> Settings {
         request_bytes_max: 1 << 20,
         warning_apply_duration: Duration::from_secs(10),
         quota_bytes: None,
+        memory_budget_bytes: 256 << 20,
         learners_max: 1,
         corruption_checks: CorruptionChecks::default(),
         auto_compaction: None,
@@ -104,6 +105,7 @@ impl TestMember {
         let directory = tempfile::tempdir().unwrap();
         let mut running = start(Settings {
             request_bytes_max: 10_000,
+            memory_budget_bytes: crate::node::MEMORY_BUDGET_BYTES_MIN,
             quota_bytes: Some(1 << 20),
             unsafe_no_fsync: true,
             logins: Logins {

@@ -12,6 +12,7 @@ mod kv;
 mod lease;
 mod member;
 mod output;
+mod quota;
 mod table;
 mod txn;
 mod usage;

@@ -29,6 +29,10 @@ impl Printable for UsageResponse {
             }
             writeln!(out)?;
         }
+        if !self.quotas.is_empty() {
+            super::quota::list(out, &self.quotas)?;
+            writeln!(out)?;
+        }
         line(out, "in all", total)
     }
 

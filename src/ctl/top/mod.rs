@@ -4,6 +4,7 @@
 //! readings. On a terminal the table is redrawn continuously. Otherwise, and as JSON, it is printed once after one
 //! interval.
 
+mod clients;
 mod prefixes;
 mod reading;
 mod table;
@@ -35,6 +36,10 @@ simple and json.",
     flags: &[
         Flag::duration("interval", "refresh interval").or("2s"),
         Flag::bool(
+            "clients",
+            "also show which clients cause the load, and the most expensive requests; requires the root role",
+        ),
+        Flag::bool(
             "prefixes",
             "also show the key prefixes that are slowest to read",
         ),
@@ -58,12 +63,15 @@ struct Screen {
     members: Vec<table::Row>,
     #[serde(skip_serializing_if = "Option::is_none")]
     prefixes: Option<Vec<prefixes::Counted>>,
+    #[serde(flatten)]
+    load: Option<clients::Load>,
 }
 
 impl Screen {
     fn draw(&self) -> String {
         let prefixes = self.prefixes.as_deref().map(prefixes::draw);
-        table::draw(&self.members) + &prefixes.unwrap_or_default()
+        let load = self.load.as_ref().map(clients::Load::draw);
+        table::draw(&self.members) + &load.unwrap_or_default() + &prefixes.unwrap_or_default()
     }
 }
 
@@ -86,6 +94,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let interval = invocation.duration("interval");
     let interval = interval.max(Duration::from_millis(200));
     let with_prefixes = invocation.flags.bool("prefixes");
+    let with_clients = invocation.flags.bool("clients");
     let members = members(&spec, &client, invocation.deadline()).await?;
     let mut before = read_all(&members).await;
     let live = display.format == Format::Simple && std::io::stdout().is_terminal();
@@ -99,7 +108,15 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             () = tokio::time::sleep(interval) => {}
         }
         let now = read_all(&members).await;
+        let load = match with_clients {
+            true => clients::read(&members, ANSWER_TIMEOUT).await.map(Some),
+            false => Ok(None),
+        };
+        if live && load.is_err() {
+            emit(SCREEN_OFF)?;
+        }
         let screen = Screen {
+            load: load?,
             members: table::rows(&members, &before, &now),
             prefixes: match with_prefixes {
                 true => Some(prefixes::slowest(&client).await),

@@ -147,7 +147,7 @@ fn milliseconds(seconds: f64) -> String {
 }
 
 /// Makes columns as wide as their widest cell; only the first is left-aligned. The first line is the head.
-fn lay_out<const N: usize>(out: &mut String, lines: &[[String; N]]) {
+pub(super) fn lay_out<const N: usize>(out: &mut String, lines: &[[String; N]]) {
     let (bold, end) = bold();
     let width = |column: usize| {
         let widths = lines.iter().map(|cells| cells[column].chars().count());

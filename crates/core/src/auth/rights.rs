@@ -62,6 +62,20 @@ impl Auth {
         permissions.filter_map(move |permission| interval(permission, access))
     }
 
+    /// The keys at which some permission begins or ends, in order, starting with the empty key.
+    pub fn bounds(&self) -> Vec<Bytes> {
+        let permissions = self.roles.values().flat_map(|role| &role.key_permission);
+        let intervals = permissions
+            .filter_map(|it| interval(it, Access::Read).or_else(|| interval(it, Access::Write)));
+        let mut bounds: Vec<_> = intervals
+            .flat_map(<[Bytes; 2]>::from)
+            .chain([Bytes::new()])
+            .collect();
+        bounds.sort_unstable();
+        bounds.dedup();
+        bounds
+    }
+
     /// Checks the permission for a key or, with a range end, for all keys of a range. A range end of one zero byte stands
     /// for the end of the key space.
     pub fn check(

@@ -5,9 +5,9 @@
 //! involving the log.
 
 mod expiry;
-mod spans;
 mod table;
+mod zones;
 
 pub use expiry::{Deadline, Expiry};
-pub use spans::Spans;
 pub use table::{Lease, LeaseError, Table};
+pub use zones::Zones;

@@ -9,7 +9,7 @@ use super::{
     deterministic,
 };
 use crate::membership::{ConfigurationChange, Downgrade, FIRST_STORAGE_VERSION};
-use crate::mvcc::MvccError;
+use crate::mvcc::{Deferred, MvccError, Outline};
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::pb::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, CompactionRequest, CompactionResponse,
@@ -166,10 +166,19 @@ impl Machine {
         done: Result<(R, Changes), MvccError>,
         response: fn(R) -> Response,
     ) -> Executed {
+        let reads = self.mvcc.take_deferred();
+        let is_whole = reads.is_empty();
+        let deferred = |outline| Response::Deferred(Arc::new(Deferred::new(outline, reads)));
         Ok(deterministic(done)?.map(|(answer, changes)| {
             self.keep(&changes);
             Outcome {
-                response: response(answer),
+                response: match response(answer) {
+                    Response::Txn(txn) if !is_whole => deferred(Outline::Txn(txn)),
+                    Response::DeleteRange(delete) if !is_whole => {
+                        deferred(Outline::DeleteRange(delete))
+                    }
+                    whole => whole,
+                },
                 changes,
                 effect: None,
             }

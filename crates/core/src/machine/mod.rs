@@ -28,7 +28,8 @@ use crate::alarm::Alarms;
 use crate::auth::{Auth, AuthError};
 use crate::lease::{Deadline, Expiry, LeaseError, Table};
 use crate::membership::{Membership, MembershipError};
-use crate::mvcc::{Mvcc, MvccError, Operations, View};
+use crate::mvcc::{Deferred, EAGER_WORK_MAX, Mvcc, MvccError, Operations, View};
+use crate::quota::{Quota, Quotas};
 use etcd_base::fault::{Fault, is_planted};
 use etcd_base::pb::etcdserverpb::{
     AlarmResponse, AuthenticateResponse, CompactionResponse, DeleteRangeResponse,
@@ -118,6 +119,8 @@ macro_rules! responses {
         #[allow(missing_docs)]
         pub enum Response {
             $($name($message),)+
+            /// A transaction or deletion whose large ranges are still to be read.
+            Deferred(Arc<Deferred>),
             /// The members after a configuration change.
             Members(Vec<Member>),
             /// The request was applied; there is no other information.
@@ -129,7 +132,7 @@ macro_rules! responses {
             pub fn header_mut(&mut self) -> Option<&mut Option<ResponseHeader>> {
                 match self {
                     $(Self::$name(message) => Some(&mut message.header),)+
-                    Self::Members(_) | Self::Done => None,
+                    Self::Deferred(_) | Self::Members(_) | Self::Done => None,
                 }
             }
 
@@ -137,7 +140,7 @@ macro_rules! responses {
             pub fn encoded_len(&self) -> Option<usize> {
                 match self {
                     $(Self::$name(message) => Some(message.encoded_len()),)+
-                    Self::Members(_) | Self::Done => None,
+                    Self::Deferred(_) | Self::Members(_) | Self::Done => None,
                 }
             }
         }
@@ -250,6 +253,8 @@ pub struct Machine {
     alarms: Arc<Alarms>,
     membership: Arc<Membership>,
     auth: Arc<Auth>,
+    /// Derived from the roles.
+    quotas: Arc<[Quota]>,
     size_bytes: i64,
     /// When the last request was proposed.
     time_milliseconds: u64,
@@ -268,11 +273,25 @@ pub struct Published {
     pub membership: Arc<Membership>,
     /// Users and roles, which decide who may read the keys.
     pub auth: Arc<Auth>,
+    /// `None` if no prefix has a quota.
+    pub quotas: Option<Quotas>,
     /// Size of the data at the last refresh, history that is not compacted yet included.
     pub size_bytes: i64,
     /// When the last applied request was proposed, since 1970; 0 if a member of etcd did it, or if nothing was applied since
     /// startup.
     pub time_milliseconds: u64,
+}
+
+impl Published {
+    /// The estimated work of applying a command, in keys visited.
+    pub fn work(&self, command: &Command) -> u64 {
+        match command {
+            Command::Put(put) => self.mvcc.put_work(put),
+            Command::DeleteRange(delete) => self.mvcc.delete_work(delete),
+            Command::Txn(txn) => self.mvcc.write_txn_work(txn),
+            _ => 1,
+        }
+    }
 }
 
 impl Machine {
@@ -300,10 +319,13 @@ impl Machine {
             alarms: Arc::new(alarms),
             membership: Arc::new(membership),
             auth: Arc::new(auth),
+            quotas: Arc::default(),
             size_bytes: 0,
             time_milliseconds: 0,
             pending,
         };
+        machine.mvcc.defer_reads_beyond(EAGER_WORK_MAX);
+        machine.refresh_quotas();
         machine.refresh_size();
         machine
     }
@@ -327,6 +349,10 @@ impl Machine {
             alarms: self.alarms.clone(),
             membership: self.membership.clone(),
             auth: self.auth.clone(),
+            quotas: self
+                .mvcc
+                .tallies()
+                .map(|tallies| Quotas::new(self.quotas.clone(), tallies)),
             size_bytes: self.size_bytes,
             time_milliseconds: self.time_milliseconds,
         }
@@ -341,8 +367,8 @@ impl Machine {
         self.mvcc.operations()
     }
 
-    pub fn is_auth_enabled(&self) -> bool {
-        self.auth.is_enabled()
+    pub fn auth(&self) -> &Arc<Auth> {
+        &self.auth
     }
 
     /// Number of key changes not yet in a checkpoint.
@@ -392,6 +418,15 @@ impl Machine {
         let stored = self.mvcc.stored_bytes() as i64;
         let pages = stored * 100 / PAGE_FILL_PERCENT / PAGE_BYTES;
         self.size_bytes = (EMPTY_PAGES + pages) * PAGE_BYTES;
+    }
+
+    fn refresh_quotas(&mut self) {
+        let quotas = Quota::of_roles(self.auth.roles());
+        if *quotas != *self.quotas {
+            self.mvcc
+                .tally(quotas.iter().map(|quota| quota.prefix.clone()));
+            self.quotas = quotas.into();
+        }
     }
 
     fn write(&mut self, row: impl IntoIterator<Item = BucketWrite>) {

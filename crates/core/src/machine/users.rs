@@ -74,6 +74,12 @@ impl Machine {
             _ => Vec::new(),
         };
         self.write(rows);
+        if matches!(
+            command,
+            Command::AuthRoleAdd(_) | Command::AuthRoleDelete(_)
+        ) {
+            self.refresh_quotas();
+        }
         let effect = match command {
             Command::AuthDisable(_) => Some(Effect::TokensEnded(None)),
             Command::AuthUserDelete(AuthUserDeleteRequest { name })

@@ -17,10 +17,10 @@ use etcd_storage::store::{Lookup, Values};
 
 /// Field numbers of `RangeResponse.kvs`, `TxnResponse.succeeded`, `TxnResponse.responses` and
 /// `ResponseOp.response_range`.
-const KVS: u32 = 2;
+pub(super) const KVS: u32 = 2;
 const SUCCEEDED: u32 = 2;
-const RESPONSES: u32 = 3;
-const RESPONSE_RANGE: u32 = 1;
+pub(super) const RESPONSES: u32 = 3;
+pub(super) const RESPONSE_RANGE: u32 = 1;
 
 /// Number of records looked up together.
 const RECORDS_TOGETHER: usize = if cfg!(test) { 3 } else { 128 };
@@ -33,7 +33,8 @@ pub struct Answer {
     end: Vec<u8>,
     /// How far it has been written: the index of the part, and of the pair in it.
     next: (usize, usize),
-    lookup: Lookup,
+    /// Created when the first pair is written.
+    lookup: Option<Lookup>,
 }
 
 /// A summary of a response.
@@ -55,6 +56,8 @@ pub struct About {
 struct Part {
     fields: Vec<u8>,
     pairs: Vec<StoredPair>,
+    /// The field number of the pairs.
+    field: u32,
     /// The main revision at which the pairs are read.
     at: i64,
 }
@@ -84,7 +87,7 @@ impl StateReader<'_> {
             parts: vec![range.part],
             end: range.end,
             next: (0, 0),
-            lookup: self.values.lookup(),
+            lookup: None,
         })
     }
 
@@ -129,7 +132,7 @@ impl StateReader<'_> {
             parts,
             end: fields,
             next: (0, 0),
-            lookup: self.values.lookup(),
+            lookup: None,
         })
     }
 
@@ -139,6 +142,7 @@ impl StateReader<'_> {
         let mut part = Part {
             fields: Vec::new(),
             pairs: Vec::new(),
+            field: KVS,
             at,
         };
         let (pairs, pair_bytes) = match picked.pairs {
@@ -176,7 +180,79 @@ impl StateReader<'_> {
     }
 }
 
+/// An encoded message of any shape that contains pairs.
+#[derive(Default)]
+pub(super) struct Plan {
+    parts: Vec<Part>,
+    end: Vec<u8>,
+    bytes: usize,
+}
+
+impl Plan {
+    pub(super) fn of(fields: &impl Message) -> Self {
+        let end = fields.encode_to_vec();
+        Self {
+            parts: Vec::new(),
+            bytes: end.len(),
+            end,
+        }
+    }
+
+    /// Appends a field that is a message.
+    pub(super) fn nest(&mut self, field: u32, content: Self) {
+        encode_head(field, content.bytes, &mut self.end);
+        self.bytes += field_bytes(field, content.bytes);
+        content.parts.into_iter().for_each(|part| self.push(part));
+        self.end.extend(content.end);
+    }
+
+    /// Appends the response to a range without its header or, for another field than [`KVS`], only its records.
+    pub(super) fn add_range(
+        &mut self,
+        reader: &StateReader<'_>,
+        request: &RangeRequest,
+        field: u32,
+    ) -> Result<(), MvccError> {
+        let range = reader.answer_part(request)?;
+        self.push(Part {
+            field,
+            ..range.part
+        });
+        self.bytes += range.bytes;
+        match field {
+            KVS => self.end = range.end,
+            _ => self.bytes -= range.end.len(),
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, mut part: Part) {
+        part.fields.splice(..0, self.end.drain(..));
+        self.parts.push(part);
+    }
+
+    pub(super) fn finish(self, about: About) -> Answer {
+        Answer {
+            about: About {
+                bytes: self.bytes,
+                ..about
+            },
+            parts: self.parts,
+            end: self.end,
+            next: (0, 0),
+            lookup: None,
+        }
+    }
+}
+
 impl Answer {
+    /// The memory that it holds until it has been written.
+    pub fn memory(&self) -> u64 {
+        let part =
+            |part: &Part| part.fields.capacity() + part.pairs.capacity() * size_of::<StoredPair>();
+        (self.parts.iter().map(part).sum::<usize>() + self.end.capacity()) as u64
+    }
+
     /// Number of pairs not written yet.
     pub fn pairs_left(&self) -> usize {
         let parts = self.parts.iter().skip(self.next.0);
@@ -213,12 +289,13 @@ impl Answer {
                 };
                 let some = rest.iter().take(RECORDS_TOGETHER).take_while(fits);
                 let revisions: Vec<Revision> = some.map(|pair| pair.revision()).collect();
-                self.lookup.only_memory = in_memory && revisions.len() > 1;
+                let lookup = self.lookup.get_or_insert_with(|| values.lookup());
+                lookup.only_memory = in_memory && revisions.len() > 1;
                 let mut sizes = rest.iter().map(|pair| pair.record_bytes as usize);
                 let mut as_planned = true;
-                let shown = values.visit(&revisions, &mut self.lookup, |record| {
+                let shown = values.visit(&revisions, lookup, |record| {
                     as_planned &= sizes.next() == Some(record.len());
-                    encode_head(KVS, record.len(), out);
+                    encode_head(part.field, record.len(), out);
                     out.extend_from_slice(record);
                 })?;
                 self.next.1 += shown;
@@ -229,7 +306,7 @@ impl Answer {
                     });
                 }
                 if shown < revisions.len() {
-                    if self.lookup.only_memory {
+                    if lookup.only_memory {
                         return Ok(false);
                     }
                     // A compaction has removed the record since the response was planned.

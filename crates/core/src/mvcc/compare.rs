@@ -6,10 +6,14 @@ use std::ops::ControlFlow;
 use super::MvccError;
 use super::leaf::{Found, Head};
 use super::range::KeyRange;
-use super::read::StateReader;
+use super::read::{KEYS_TOGETHER, StateReader};
 use super::record::fields;
 use etcd_base::pb::etcdserverpb::Compare;
 use etcd_base::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use etcd_base::types::Revision;
+
+/// The size of the records that are read together.
+const BATCH_BYTES: u64 = 1 << 20;
 
 /// Whether all conditions are met.
 pub(super) fn hold(reader: &StateReader<'_>, compares: &[Compare]) -> Result<bool, MvccError> {
@@ -25,39 +29,69 @@ pub(super) fn hold(reader: &StateReader<'_>, compares: &[Compare]) -> Result<boo
 /// and no condition on its value is met.
 fn holds(reader: &StateReader<'_>, compare: &Compare) -> Result<bool, MvccError> {
     let range = KeyRange::new(&compare.key, &compare.range_end);
+    if target(compare) == Some(CompareTarget::Value) {
+        return values_hold(reader, compare, &range);
+    }
     let mut missing = true;
     let broken = reader.tree.walk(&range, reader.revision, 0, |found| {
         missing = false;
-        match key_holds(reader, compare, &found) {
-            Ok(true) => ControlFlow::Continue(()),
-            other => ControlFlow::Break(other),
+        match result(compare, number(compare, Some(&found))) {
+            true => ControlFlow::Continue(()),
+            false => ControlFlow::Break(()),
         }
     });
-    match broken {
-        ControlFlow::Break(result) => result,
-        ControlFlow::Continue(()) if !missing => Ok(true),
-        ControlFlow::Continue(()) if target(compare) == Some(CompareTarget::Value) => Ok(false),
-        ControlFlow::Continue(()) => Ok(result(compare, number(compare, None))),
-    }
+    Ok(broken.is_continue() && (!missing || result(compare, number(compare, None))))
 }
 
-fn key_holds(
+/// Reads records in batches, which share a transaction of the database.
+fn values_hold(
     reader: &StateReader<'_>,
     compare: &Compare,
-    found: &Found<'_>,
+    range: &KeyRange<'_>,
 ) -> Result<bool, MvccError> {
-    let value = match target(compare) {
-        Some(CompareTarget::Value) => {
-            let record = reader.record(found.revision, reader.revision)?;
-            let wanted = match &compare.target_union {
-                Some(TargetUnion::Value(value)) => value.as_ref(),
-                _ => &[],
-            };
-            fields(found.revision, &record)?.value.as_ref().cmp(wanted)
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let broken = reader.tree.walk(range, reader.revision, 0, |found| {
+        if batch.len() >= KEYS_TOGETHER || bytes >= BATCH_BYTES {
+            match batch_holds(reader, compare, &batch) {
+                Ok(true) => batch.clear(),
+                other => return ControlFlow::Break(other),
+            }
+            bytes = 0;
         }
-        _ => number(compare, Some(found)),
+        batch.push(found.revision);
+        bytes += u64::from(found.record_bytes);
+        ControlFlow::Continue(())
+    });
+    broken
+        .break_value()
+        .unwrap_or_else(|| Ok(!batch.is_empty() && batch_holds(reader, compare, &batch)?))
+}
+
+fn batch_holds(
+    reader: &StateReader<'_>,
+    compare: &Compare,
+    revisions: &[Revision],
+) -> Result<bool, MvccError> {
+    let wanted = match &compare.target_union {
+        Some(TargetUnion::Value(value)) => value.as_ref(),
+        _ => &[],
     };
-    Ok(result(compare, value))
+    // After an error they are read one by one: a damaged record behind one that fails the condition must not matter.
+    let records = (revisions.len() > 1).then(|| reader.values.records(revisions, false).ok());
+    let mut records = records.flatten().into_iter().flatten();
+    for &revision in revisions {
+        let record = records
+            .next()
+            .flatten()
+            .map_or_else(|| reader.record(revision, reader.revision), Ok)?;
+        if !result(
+            compare,
+            fields(revision, &record)?.value.as_ref().cmp(wanted),
+        ) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Compares metadata, which is 0 for a missing key. At the current revision the index has all of it.

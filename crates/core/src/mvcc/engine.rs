@@ -3,9 +3,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::MvccError;
+use super::deferred::DeferredRead;
 use super::operations::Operations;
 use super::record::stored_bytes;
+use super::tally::Tallies;
 use super::tree::Tree;
 use super::view::View;
 use etcd_base::types::Revision;
@@ -28,6 +32,11 @@ pub struct Mvcc {
     /// Why the response to the last write is incomplete: a record it needs is damaged.
     pub(super) unread: Option<StoreError>,
     pub(super) operations: Operations,
+    /// The cost of the ranges that one write reads for its response; further ones are deferred.
+    pub(super) eager_work_max: u64,
+    /// The reads that the last write deferred.
+    pub(super) deferred: Vec<DeferredRead>,
+    pub(super) tallies: Option<Arc<Tallies>>,
 }
 
 /// Progress of removing compacted revisions.
@@ -60,6 +69,9 @@ impl Mvcc {
             changes: Vec::new(),
             unread: None,
             operations: Operations::default(),
+            eager_work_max: u64::MAX,
+            deferred: Vec::new(),
+            tallies: None,
         }
     }
 
@@ -82,6 +94,26 @@ impl Mvcc {
     /// response needs is damaged. What a write changes must not depend on one member's disk.
     pub fn take_unread(&mut self) -> Option<StoreError> {
         self.unread.take()
+    }
+
+    /// From now on, responses to writes lack the pairs of ranges beyond this cost. Complete them with [`Mvcc::take_deferred`].
+    pub fn defer_reads_beyond(&mut self, work: u64) {
+        self.eager_work_max = work;
+    }
+
+    /// The reads that the last write deferred, for [`Deferred::new`](super::Deferred::new).
+    pub fn take_deferred(&mut self) -> Vec<DeferredRead> {
+        std::mem::take(&mut self.deferred)
+    }
+
+    /// Keeps totals for these prefixes, which are distinct and in order, instead of the previous ones.
+    pub fn tally(&mut self, prefixes: impl ExactSizeIterator<Item = Bytes>) {
+        self.tallies = (prefixes.len() > 0).then(|| Arc::new(Tallies::new(prefixes, &self.tree)));
+    }
+
+    /// The totals; history that is being pruned counts until its compaction has finished.
+    pub fn tallies(&self) -> Option<Arc<Tallies>> {
+        self.tallies.clone()
     }
 
     /// Counts of write operations since startup.
@@ -147,6 +179,9 @@ impl Mvcc {
         self.values.forget(&pruned.removed);
         if pruned.finished.is_some() {
             self.pruning.pop_front();
+            if let Some(tallies) = &mut self.tallies {
+                Arc::make_mut(tallies).recount(&self.tree);
+            }
             pruned.done = self.pruning.is_empty();
         }
         pruned

@@ -6,9 +6,9 @@
 //! reference counts, so readers and the writer never wait for each other.
 //!
 //! Reading order: `range.rs` (key ranges of requests), `keys.rs`, `history.rs`, `leaf.rs`, `tree.rs` (the index),
-//! `read.rs` (ranges), `answer.rs` (encoded responses), `engine.rs` and `write.rs` (writes), `txn.rs`, `prune.rs`
+//! `read.rs` (ranges), `answer.rs` (encoded responses), `engine.rs` and `write.rs` (writes), `txn.rs`, `deferred.rs`, `prune.rs`
 //! (compaction), `view.rs` and its uses: `stream.rs`, `changes.rs`, `hash.rs`, `work.rs` (cost estimates), `usage.rs`
-//! (space usage), `levels.rs` (keys as a tree of paths), `search.rs`, `versions.rs` (history of a key).
+//! (space usage), `levels.rs` (keys as a tree of paths), `search.rs`, `versions.rs` (history of a key), `tally.rs` and `growth.rs` (for quotas).
 //!
 //! Invariants: revisions have no gaps; the record of a revision never changes; compacted revisions are removed from the
 //! index first, so that only older views can miss a record, which they report as [`MvccError::Stale`].
@@ -22,8 +22,10 @@ mod changes;
 mod check;
 mod collected;
 mod compare;
+mod deferred;
 mod engine;
 mod fork;
+mod growth;
 mod hash;
 mod history;
 mod keys;
@@ -38,6 +40,7 @@ mod reclaim;
 mod record;
 mod search;
 mod stream;
+mod tally;
 mod tree;
 mod txn;
 mod usage;
@@ -58,17 +61,20 @@ pub use changes::PastChange;
 pub use check::{
     RequestError, check_delete, check_put, check_range, check_range_stream, check_txn,
 };
+pub use deferred::{Deferred, DeferredRead, Outline};
 pub use engine::Mvcc;
 pub use fork::Fork;
+pub use growth::Growth;
 pub use hash::{CompactionHashes, KvHash};
 pub use levels::Visible;
 pub use load::{CompactMarks, Loader};
 pub use operations::Operations;
 pub use range::{KeyRange, RangeEnd};
 pub use stream::RangeStream;
+pub use tally::Tallies;
 pub use txn::{is_read_only, is_serializable};
 pub use view::View;
-pub use work::put_work;
+pub use work::EAGER_WORK_MAX;
 
 use etcd_base::types::Revision;
 use etcd_storage::store::StoreError;

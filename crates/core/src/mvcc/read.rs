@@ -20,7 +20,7 @@ use etcd_storage::store::{Change, Values};
 /// Number of keys to skip before checking again whether the response is still wanted.
 const KEYS_UNASKED: usize = if cfg!(test) { 4 } else { 8192 };
 /// Number of keys processed together; records are read in batches if the index lacks information.
-const KEYS_TOGETHER: usize = if cfg!(test) { 3 } else { 1024 };
+pub(super) const KEYS_TOGETHER: usize = if cfg!(test) { 3 } else { 1024 };
 
 /// The state to read: that of a view, or of a write in progress.
 pub(super) struct StateReader<'a> {
@@ -52,6 +52,16 @@ pub(super) struct Picked {
     /// Number of keys in the range, including those omitted because of a limit.
     pub(super) count: u64,
     pub(super) more: bool,
+}
+
+impl Picked {
+    /// The size of the records that are still to be read.
+    pub(super) fn record_bytes(&self) -> u64 {
+        match &self.pairs {
+            Pairs::Stored(pairs) => pairs.iter().map(|pair| u64::from(pair.record_bytes)).sum(),
+            Pairs::Made(_) => 0,
+        }
+    }
 }
 
 /// Pairs in the requested order.
@@ -127,7 +137,11 @@ impl<'a> StateReader<'a> {
     /// Runs a range request.
     pub(super) fn range(&self, request: &RangeRequest) -> Result<RangeResponse, MvccError> {
         let at = self.at(request.revision)?;
-        let picked = self.pick(request, at)?;
+        self.response(self.pick(request, at)?, at)
+    }
+
+    /// Reads the records of pairs that were picked at main revision `at`.
+    pub(super) fn response(&self, picked: Picked, at: i64) -> Result<RangeResponse, MvccError> {
         let kvs = match picked.pairs {
             Pairs::Stored(pairs) => {
                 let revisions: Vec<_> = pairs.iter().map(|pair| pair.revision()).collect();
@@ -192,7 +206,7 @@ impl<'a> StateReader<'a> {
             }
             Pairs::Made(pairs)
         } else {
-            let mut pairs = Vec::new();
+            let mut pairs = Vec::with_capacity((count - left) as usize);
             self.walk(range, at, (skip, take), |found| {
                 pairs.push(StoredPair::new(&found));
                 Ok(())
@@ -392,7 +406,7 @@ impl<'a> StateReader<'a> {
     }
 }
 
-fn limit(request: &RangeRequest) -> usize {
+pub(super) fn limit(request: &RangeRequest) -> usize {
     match usize::try_from(request.limit) {
         Ok(limit) if limit > 0 => limit,
         _ => usize::MAX,

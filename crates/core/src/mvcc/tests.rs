@@ -21,6 +21,9 @@ use etcd_base::pb::etcdserverpb::*;
 use etcd_base::types::LeaseId;
 use etcd_storage::store::{Change, RevisionRow, RevisionSource, Values};
 
+/// Prefixes within each other, and one without an end.
+const TALLIED: [&[u8]; 5] = [b"a", b"aa", b"aab", b"ab", b"\xff"];
+
 /// An in-memory database.
 #[derive(Default)]
 struct Disk(Mutex<BTreeMap<Revision, (RevisionRow, Bytes)>>);
@@ -250,6 +253,11 @@ impl World {
 
     fn step(&mut self, step: &Step) {
         let lease_exists = |lease| lease == LEASE;
+        self.mvcc
+            .defer_reads_beyond([0, 3, u64::MAX][self.model.revision as usize % 3]);
+        if self.mvcc.tallies().is_none() {
+            self.mvcc.tally(TALLIED.into_iter().map(Bytes::from_static));
+        }
         match step {
             Step::Put(request) => {
                 let applied = self.mvcc.put(request, &lease_exists);
@@ -258,12 +266,14 @@ impl World {
             }
             Step::Delete(request) => {
                 let applied = self.mvcc.delete_range(request);
+                let applied = self.completed(applied, Outline::DeleteRange);
                 let expected = self.model.delete(request);
                 self.applied(applied, Ok(expected));
             }
             // Duplicate puts are rejected by the RPC layer; the store accepts them.
             Step::Txn(request) if check_txn(request, 128).is_ok() => {
                 let applied = self.mvcc.txn(request, &lease_exists);
+                let applied = self.completed(applied, Outline::Txn);
                 let expected = self.model.txn(request);
                 self.applied(applied, expected);
             }
@@ -313,7 +323,31 @@ impl World {
             }
             Step::Restart => self.restart(),
         }
+        if let Some(tallies) = self.mvcc.tallies().filter(|_| self.mvcc.pruning.is_empty()) {
+            let sums = TALLIED.map(|prefix| {
+                self.mvcc
+                    .tree
+                    .usage(&KeyRange::new(prefix, &etcd_base::keys::prefix_end(prefix)))
+            });
+            assert_eq!(tallies.usage(), sums);
+        }
         self.check();
+    }
+
+    /// Runs the reads that a write has deferred.
+    fn completed<R: prost::Message + Default>(
+        &mut self,
+        applied: Result<Applied<R>, MvccError>,
+        outline: fn(R) -> Outline,
+    ) -> Result<Applied<R>, MvccError> {
+        let (reads, (response, changes)) = (self.mvcc.take_deferred(), applied?);
+        if reads.is_empty() {
+            return Ok((response, changes));
+        }
+        let answer = Deferred::new(outline(response), reads)
+            .answer(&|| true)
+            .unwrap();
+        Ok((answer.finish(&self.values, 20).unwrap(), changes))
     }
 
     fn applied<R: std::fmt::Debug + PartialEq>(

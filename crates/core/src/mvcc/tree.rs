@@ -156,8 +156,24 @@ impl Tree {
     /// What the keys of a range take, with their history.
     pub(super) fn usage(&self, range: &KeyRange<'_>) -> Usage {
         let mut sum = Usage::default();
-        add_up(&self.root.node, range, &mut sum);
+        add_up(&self.root.node, range, Leaf::usage, &mut sum);
         sum
+    }
+
+    /// The same for existing keys and their current records only, which never walks a history.
+    pub(super) fn live_usage(&self, range: &KeyRange<'_>) -> Usage {
+        let mut sum = Usage::default();
+        add_up(
+            &self.root.node,
+            range,
+            |leaf, at| leaf.head(at).usage(),
+            &mut sum,
+        );
+        Usage {
+            history_bytes: 0,
+            changes: 0,
+            ..sum
+        }
     }
 
     /// The key of a range with which its keys, added up in order by some measure, reach `size`. Takes no longer if there are
@@ -352,16 +368,16 @@ fn is_inside(at: usize, some: &std::ops::RangeInclusive<usize>, range: &KeyRange
     at > *some.start() && (at < *some.end() || range.upper() == Bound::Unbounded)
 }
 
-fn add_up(node: &Node, range: &KeyRange<'_>, sum: &mut Usage) {
+fn add_up(node: &Node, range: &KeyRange<'_>, of_key: fn(&Leaf, usize) -> Usage, sum: &mut Usage) {
     match node {
-        Node::Leaf(leaf) => slots(leaf, range).for_each(|at| sum.add(leaf.usage(at))),
+        Node::Leaf(leaf) => slots(leaf, range).for_each(|at| sum.add(of_key(leaf, at))),
         Node::Inner(inner) => {
             let some = inner.children_of(range);
             for at in some.clone() {
                 let child = &inner.children[at];
                 match is_inside(at, &some, range) {
                     true => sum.add(child.summary.usage),
-                    false => add_up(&child.node, range, sum),
+                    false => add_up(&child.node, range, of_key, sum),
                 }
             }
         }

@@ -230,6 +230,7 @@ impl Survey {
             busiest_keys: self.busiest.finish(),
             idle: Some(self.idle),
             idle_keys: self.idlest.finish(),
+            quotas: Vec::new(),
         }
     }
 }

@@ -1,29 +1,31 @@
-//! Estimates the cost of a request before it runs.
+//! Estimates the cost of a request before it runs: its work, in keys visited, and the memory that its response holds.
 //!
-//! The index counts a range of any size quickly, so the estimate is nearly free. That of a read does not include bytes: the exact
-//! size of an [`Answer`](super::Answer) is known once it is planned.
+//! The index counts and sums a range of any size quickly, so the estimates are nearly free.
 
 use super::leaf::LEAF_KEYS_MAX;
 use super::range::KeyRange;
-use super::read::has_filters;
+use super::read::{KEYS_TOGETHER, StateReader, StoredPair, has_filters, limit};
 use super::view::View;
+use etcd_base::pb::etcdserverpb::compare::CompareTarget;
 use etcd_base::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-/// Writing this many bytes takes about as long as visiting a key.
-const BYTES_PER_KEY: usize = 512;
+/// Reading or writing this many bytes takes about as long as visiting a key.
+const BYTES_PER_KEY: u64 = 512;
+/// The memory of a pair that is being sorted, or of one without its value, assuming an ordinary key.
+const ITEM_BYTES: u64 = 192;
+/// The cost of the ranges that the apply thread reads for the response to one write.
+pub const EAGER_WORK_MAX: u64 = 1024;
 
-/// The cost of a put, in keys.
-pub fn put_work(request: &PutRequest) -> u64 {
-    (1 + (request.key.len() + request.value.len()) / BYTES_PER_KEY) as u64
+pub(super) fn bytes_work(bytes: u64) -> u64 {
+    bytes / BYTES_PER_KEY
 }
 
-impl View {
-    /// Approximate number of keys that a range request has to visit.
-    pub fn range_work(&self, request: &RangeRequest) -> u64 {
+impl StateReader<'_> {
+    pub(super) fn range_work(&self, request: &RangeRequest) -> u64 {
         let range = KeyRange::new(&request.key, &request.range_end);
         if range.is_point() {
             return 1;
@@ -31,45 +33,113 @@ impl View {
         // If nothing has changed since the requested revision, keys need not be counted individually.
         let behind = match request.revision {
             0 => 0,
-            at => (self.revision - at).max(0) as u64,
+            at => self.revision.saturating_sub(at).max(0) as u64,
         };
         if request.count_only && behind == 0 {
             return 0;
         }
         let live = self.tree.count(&range, self.revision);
         let counted = live.min(behind.saturating_mul(LEAF_KEYS_MAX as u64));
-        let in_order =
+        if request.count_only {
+            return counted;
+        }
+        let is_in_order =
             request.sort_target() == SortTarget::Key || request.sort_order() == SortOrder::None;
-        let limit = match request.limit {
-            limit if limit > 0 && in_order && !has_filters(request) => limit as u64,
-            _ => u64::MAX,
+        let picked = match is_in_order && !has_filters(request) {
+            true => live.min(limit(request) as u64),
+            false => live,
         };
-        let picked = if request.count_only { 0 } else { live };
-        counted + picked.min(limit)
+        let values = match request.sort_target() {
+            SortTarget::Value => bytes_work(self.tree.live_usage(&range).live_bytes),
+            _ => 0,
+        };
+        counted + picked + values
+    }
+}
+
+impl View {
+    /// The work of planning the response to a range request.
+    pub fn range_work(&self, request: &RangeRequest) -> u64 {
+        self.reader().range_work(request)
+    }
+
+    /// The memory needed to plan the response and, if it `is_buffered` as a whole, for its records. Assumes that the range was
+    /// as large at the requested revision as it is now.
+    pub fn range_memory(&self, request: &RangeRequest, is_buffered: bool) -> u64 {
+        if request.count_only {
+            return 0;
+        }
+        let usage = self
+            .tree
+            .live_usage(&KeyRange::new(&request.key, &request.range_end));
+        let (limit, record_bytes) = (limit(request) as u64, usage.live_bytes / usage.keys.max(1));
+        let sorted_bytes = match request.sort_target() {
+            SortTarget::Key if !has_filters(request) => 0,
+            SortTarget::Value => ITEM_BYTES + record_bytes,
+            _ => ITEM_BYTES,
+        };
+        let sorted = usage
+            .keys
+            .min(limit.max(KEYS_TOGETHER as u64).saturating_mul(3));
+        let pair_bytes = match request.keys_only {
+            true => ITEM_BYTES,
+            false => size_of::<StoredPair>() as u64 + if is_buffered { record_bytes } else { 0 },
+        };
+        sorted * sorted_bytes + usage.keys.min(limit) * pair_bytes
+    }
+
+    pub fn put_work(&self, request: &PutRequest) -> u64 {
+        let previous =
+            (request.prev_kv || request.ignore_value).then(|| self.tree.head(&request.key));
+        let previous_bytes = previous
+            .flatten()
+            .map_or(0, |head| u64::from(head.record_bytes));
+        1 + bytes_work((request.key.len() + request.value.len()) as u64 + previous_bytes)
     }
 
     pub fn delete_work(&self, request: &DeleteRangeRequest) -> u64 {
         self.keys_in(&request.key, &request.range_end)
     }
 
-    /// The cost of a transaction's conditions and of its more expensive branch, in keys.
+    /// The work of planning the response to a read-only transaction.
     pub fn txn_work(&self, request: &TxnRequest) -> u64 {
+        self.work_of(request, u64::MAX)
+    }
+
+    /// The work of applying a transaction, which defers its large ranges.
+    pub fn write_txn_work(&self, request: &TxnRequest) -> u64 {
+        self.work_of(request, EAGER_WORK_MAX)
+    }
+
+    /// Counts the conditions and the more expensive branch.
+    fn work_of(&self, request: &TxnRequest, ranges_max: u64) -> u64 {
         let branch = |ops: &[RequestOp]| -> u64 {
-            let costs = ops.iter().filter_map(|op| {
-                Some(match op.request.as_ref()? {
-                    Request::RequestRange(range) => self.range_work(range),
-                    Request::RequestPut(put) => put_work(put),
-                    Request::RequestDeleteRange(delete) => self.delete_work(delete),
-                    Request::RequestTxn(nested) => self.txn_work(nested),
-                })
-            });
-            costs.sum()
+            let (mut ranges, mut others) = (0, 0);
+            for op in ops.iter().filter_map(|op| op.request.as_ref()) {
+                match op {
+                    Request::RequestRange(range) => ranges += self.range_work(range),
+                    Request::RequestPut(put) => others += self.put_work(put),
+                    Request::RequestDeleteRange(delete) => others += self.delete_work(delete),
+                    Request::RequestTxn(nested) => others += self.work_of(nested, ranges_max),
+                }
+            }
+            ranges.min(ranges_max) + others
         };
         let conditions = request
             .compare
             .iter()
-            .map(|it| self.keys_in(&it.key, &it.range_end));
+            .map(|compare| self.compare_work(compare));
         conditions.sum::<u64>() + branch(&request.success).max(branch(&request.failure))
+    }
+
+    fn compare_work(&self, compare: &Compare) -> u64 {
+        if compare.target != CompareTarget::Value as i32 {
+            return self.keys_in(&compare.key, &compare.range_end);
+        }
+        let usage = self
+            .tree
+            .live_usage(&KeyRange::new(&compare.key, &compare.range_end));
+        usage.keys + bytes_work(usage.live_bytes)
     }
 
     fn keys_in(&self, key: &[u8], range_end: &[u8]) -> u64 {
@@ -85,7 +155,6 @@ impl View {
 mod tests {
     use super::*;
     use crate::mvcc::Mvcc;
-    use etcd_base::pb::etcdserverpb::Compare;
     use etcd_storage::store::Values;
 
     #[test]
@@ -144,5 +213,26 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(view.txn_work(&txn), 3000);
+        assert_eq!(view.write_txn_work(&txn), 1000 + EAGER_WORK_MAX);
+    }
+
+    #[test]
+    fn a_small_request_is_expensive_if_it_reads_a_large_value() {
+        let view = super::super::usage::tests::store(&[("k", 512 << 10)]).view();
+        let put = |ignore_value| PutRequest {
+            key: "k".into(),
+            ignore_value,
+            ..Default::default()
+        };
+        assert_eq!(
+            [view.put_work(&put(false)), view.put_work(&put(true))],
+            [1, 1025]
+        );
+        let compare = Compare {
+            key: "k".into(),
+            target: CompareTarget::Value as i32,
+            ..Default::default()
+        };
+        assert_eq!(view.compare_work(&compare), 1025);
     }
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::MvccError;
+use super::deferred::DeferredRead;
 use super::engine::Mvcc;
 use super::leaf::Head;
 use super::operations::{self, Operations};
@@ -14,6 +15,8 @@ use super::range::KeyRange;
 use super::read::{ALWAYS, StateReader, header};
 use super::record::{key_of, stored_bytes, tombstone};
 use super::txn::{Checks, branch, decide};
+use super::view::View;
+use super::work::bytes_work;
 use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::response_op::Response;
 use etcd_base::pb::etcdserverpb::{
@@ -33,6 +36,8 @@ impl Mvcc {
         let changes = std::mem::take(&mut self.changes);
         debug_assert!(changes.is_empty(), "a write was not finished");
         WriteTxn {
+            eager_work: self.eager_work_max,
+            reads: 0,
             mvcc: self,
             changes,
             done: Operations::default(),
@@ -80,6 +85,10 @@ pub struct WriteTxn<'a> {
     mvcc: &'a mut Mvcc,
     changes: Vec<Change>,
     done: Operations,
+    /// What reads for the response may still cost.
+    eager_work: u64,
+    /// The number of ranges and deletions so far.
+    reads: usize,
 }
 
 impl WriteTxn<'_> {
@@ -163,16 +172,26 @@ impl WriteTxn<'_> {
         self.done.ranges += u64::from(request.prev_kv);
         let range = KeyRange::new(&request.key, &request.range_end);
         let at = self.revision();
-        let (mut keys, mut revisions) = (Vec::new(), Vec::new());
+        let (mut keys, mut revisions, mut bytes) = (Vec::new(), Vec::new(), 0);
         let _ = self.mvcc.tree.walk(&range, at, 0, |found| {
             keys.push(found.key.to_vec());
-            revisions.push(found.revision);
+            if request.prev_kv {
+                revisions.push(found.revision);
+                bytes += u64::from(found.record_bytes);
+            }
             ControlFlow::<()>::Continue(())
         });
-        let prev_kvs = match request.prev_kv {
-            true => self.reader().records(&revisions, at),
-            false => Ok(Vec::new()),
-        };
+        let mut prev_kvs = Ok(Vec::new());
+        if request.prev_kv && self.affords(revisions.len() as u64 + bytes_work(bytes)) {
+            prev_kvs = self.reader().records(&revisions, at);
+        } else if request.prev_kv {
+            self.defer(RangeRequest {
+                key: request.key.clone(),
+                range_end: request.range_end.clone(),
+                ..RangeRequest::default()
+            });
+        }
+        self.reads += 1;
         let prev_kvs = self.for_answer(prev_kvs)?;
         for key in &keys {
             self.delete(key);
@@ -218,8 +237,47 @@ impl WriteTxn<'_> {
     /// Runs a range request on the state including this write's changes.
     pub fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, MvccError> {
         self.done.ranges += 1;
-        let response = self.reader().range(request);
+        let response = self.eager_range(request).transpose().unwrap_or_else(|| {
+            self.defer(request.clone());
+            Ok(RangeResponse {
+                header: header(self.revision()),
+                ..RangeResponse::default()
+            })
+        });
+        self.reads += 1;
         self.for_answer(response)
+    }
+
+    /// `None` if the range is too expensive.
+    fn eager_range(&mut self, request: &RangeRequest) -> Result<Option<RangeResponse>, MvccError> {
+        if !self.affords(self.reader().range_work(request)) {
+            return Ok(None);
+        }
+        let at = self.reader().at(request.revision)?;
+        let picked = self.reader().pick(request, at)?;
+        let is_affordable = self.affords(bytes_work(picked.record_bytes()));
+        is_affordable
+            .then(|| self.reader().response(picked, at))
+            .transpose()
+    }
+
+    fn affords(&mut self, work: u64) -> bool {
+        let left = self.eager_work.checked_sub(work);
+        self.eager_work = left.unwrap_or(self.eager_work);
+        left.is_some()
+    }
+
+    /// Freezes the state including this write's changes so far, whose records become readable when it finishes.
+    fn defer(&mut self, request: RangeRequest) {
+        let view = View {
+            revision: self.revision(),
+            ..self.mvcc.view()
+        };
+        self.mvcc.deferred.push(DeferredRead {
+            position: self.reads,
+            view,
+            request,
+        });
     }
 
     /// Handles a read that only the response needs. If a record is damaged, the result is empty and the error is
@@ -319,6 +377,19 @@ impl WriteTxn<'_> {
 
     fn changed(&mut self, row: RevisionRow, record: Bytes, previous: Option<Head>) {
         self.mvcc.stored_bytes += stored_bytes(row.record_bytes, row.tombstone);
+        if let Some(tallies) = &mut self.mvcc.tallies {
+            let head = match row.tombstone {
+                true => Head::tombstone(row.revision, row.record_bytes),
+                false => Head {
+                    revision: row.revision,
+                    create_revision: row.create_revision,
+                    version: row.version,
+                    lease: row.lease,
+                    record_bytes: row.record_bytes,
+                },
+            };
+            Arc::make_mut(tallies).follow(&row.key, &head, previous.as_ref());
+        }
         let previous = previous.filter(|previous| !previous.is_tombstone());
         self.changes.push(Change {
             row,

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::node::{LeaseLeft, NodeError, NodeHandle, Role};
+use crate::node::{LeaseLeft, Meter, NodeError, NodeHandle, Role};
 use etcd_base::pb::etcdserverpb::{AlarmMember, AlarmType};
 use etcd_base::pb::inspectpb::MemberReport;
 use etcd_base::types::{ClusterId, LeaseId, MemberId};
@@ -69,9 +69,7 @@ impl ServedMember for NodeHandle {
     }
 
     async fn linearizable_read(&self) -> Result<(), String> {
-        self.read_index_from_raft()
-            .await
-            .map_err(|error| error.to_string())
+        self.probe().await.map_err(|error| error.to_string())
     }
 
     fn cluster_version(&self) -> Option<String> {
@@ -134,7 +132,7 @@ impl ServedMember for NodeHandle {
 
     async fn hash_kv(&self, revision: i64) -> Result<(KvHash, i64), String> {
         let now = self.view().mvcc.revision();
-        match NodeHandle::hash_kv(self, None, revision).await {
+        match NodeHandle::hash_kv(self, &Meter::default(), revision).await {
             Ok(hash) => Ok((hash, now)),
             Err(NodeError::Read(MvccError::Compacted)) => {
                 Err("mvcc: required revision has been compacted".to_owned())

@@ -69,6 +69,8 @@ const ROUTES: &[(&str, &str)] = &[
     ("inspection/overview", "Inspection/Overview"),
     ("inspection/samples", "Inspection/Samples"),
     ("inspection/backups", "Inspection/Backups"),
+    ("inspection/clients", "Inspection/Clients"),
+    ("inspection/quotas", "Inspection/Quotas"),
     ("archive/barrier", "Archive/Barrier"),
     ("archive/report", "Archive/Report"),
 ];

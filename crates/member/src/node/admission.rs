@@ -1,75 +1,36 @@
-//! Admission control for expensive writes (ADR 35).
+//! Admission control for writes (ADR 35).
 //!
-//! Entries are applied in log order, so every request waits for all that were proposed before it. Expensive ones therefore wait
-//! here, where clients take turns, and only a bounded amount of them is in the log at a time. Cheap ones pass without a lock.
+//! Entries are applied in log order, so every request waits for all that were proposed before it. Writes therefore wait here, where
+//! clients take turns, and only a bounded amount of them is in the log at a time. Cheap ones pass without a lock until there are many.
 
-use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::node::reads::read_pool::ClientAddress;
+use crate::node::clients::{Limit, Meter, Tenant};
 use etcd_core::admission::{Scheduler, Ticket};
-use etcd_platform::net::address_text;
+use etcd_core::quota::{Charges, Ledger};
 
-/// The highest cost that needs no admission, 256 keys, or 128 KiB.
-pub(crate) const CHEAP_COST_MAX: u64 = 256;
-/// The cost in flight: 20,000 keys or 10 MiB, which take tens of milliseconds.
-const BUDGET: u64 = 20_000;
-/// As many as may be pending in raft.
-const WAITING_PER_CLIENT_MAX: usize = 5_000;
+/// The work of a cheap write: 256 keys, or 128 KiB.
+pub const CHEAP_WORK_MAX: u64 = 256;
+/// What any entry costs in addition to its work.
+const ENTRY_COST: u64 = 15;
+/// The cost in flight of cheap writes that did not queue, and of those that did: 1,024 and 512 small puts.
+const UNQUEUED_BUDGET: u64 = 1024 * (ENTRY_COST + 1);
+const CHEAP_BUDGET: u64 = 512 * (ENTRY_COST + 1);
+/// The same for expensive writes: 8,192 keys or 4 MiB, which take tens of milliseconds.
+const EXPENSIVE_BUDGET: u64 = 8192;
+/// The memory budget usually limits them first.
+const WAITING_PER_CLIENT_MAX: usize = 65_536;
 
-/// Whose requests share a turn.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Tenant {
-    /// A user, or the name in a certificate.
-    Named(Arc<str>),
-    Connection(ClientAddress),
-}
+struct Queue(Mutex<Scheduler<Tenant, oneshot::Sender<()>>>);
 
-impl fmt::Display for Tenant {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Named(name) => f.write_str(name),
-            Self::Connection(address) => f.write_str(&address_text(*address)),
-        }
-    }
-}
-
-pub(crate) struct Admission(Mutex<Scheduler<Tenant, oneshot::Sender<()>>>);
-
-/// A request's share of the budget, or its place in the queue. It travels with the proposal, so that a client cannot release it
-/// by cancelling a request that will still be applied.
-pub struct Permit {
-    admission: Arc<Admission>,
-    tenant: Tenant,
-    ticket: Ticket,
-}
-
-impl Default for Admission {
-    fn default() -> Self {
-        Self(Mutex::new(Scheduler::new(BUDGET, WAITING_PER_CLIENT_MAX)))
-    }
-}
-
-impl Admission {
-    /// Waits for the tenant's turn. `None`: it has too many requests waiting, or this one has waited for `patience`.
-    pub(crate) async fn acquire(
-        self: &Arc<Self>,
-        tenant: Tenant,
-        cost: u64,
-        patience: Duration,
-    ) -> Option<Permit> {
-        let (admit, admitted) = oneshot::channel();
-        let permit = Permit {
-            ticket: self.change(|scheduler| scheduler.submit(&tenant, cost, admit))?,
-            admission: self.clone(),
-            tenant,
-        };
-        tokio::time::timeout(patience, admitted).await.ok()?.ok()?;
-        Some(permit)
+impl Queue {
+    fn new(budget: u64) -> Self {
+        Self(Mutex::new(Scheduler::new(budget, WAITING_PER_CLIENT_MAX)))
     }
 
     fn change<T>(
@@ -86,9 +47,94 @@ impl Admission {
     }
 }
 
+pub(crate) struct Admission {
+    unqueued_cost: AtomicU64,
+    /// Cheap and expensive writes. They are separate so that a cheap one never waits for room for an expensive one.
+    queues: [Queue; 2],
+    pub(crate) ledger: Mutex<Ledger>,
+}
+
+/// A request's share of the budget, or its place in a queue. It travels with the proposal, so that a client cannot release it
+/// by cancelling a request that will still be applied.
+pub struct Permit {
+    admission: Arc<Admission>,
+    share: Share,
+    pub(crate) meter: Meter,
+    /// Its growth of prefixes that have a quota.
+    pub(crate) charges: Option<Box<Charges>>,
+}
+
+enum Share {
+    Unqueued(u64),
+    Queued(usize, Tenant, Ticket),
+}
+
+impl Default for Admission {
+    fn default() -> Self {
+        Self {
+            unqueued_cost: AtomicU64::new(0),
+            queues: [CHEAP_BUDGET, EXPENSIVE_BUDGET].map(Queue::new),
+            ledger: Mutex::default(),
+        }
+    }
+}
+
+impl Admission {
+    /// Admits a cheap write unless many are in flight.
+    pub(crate) fn try_acquire(self: &Arc<Self>, meter: &Meter, work: u64) -> Option<Box<Permit>> {
+        let add = |in_flight| {
+            Some(in_flight + ENTRY_COST + work)
+                .filter(|sum| work <= CHEAP_WORK_MAX && *sum <= UNQUEUED_BUDGET)
+        };
+        self.unqueued_cost
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+            .ok()?;
+        Some(self.permit(meter, Share::Unqueued(ENTRY_COST + work)))
+    }
+
+    /// Waits for the client's turn. `None`: it has too many requests waiting, or this one has waited for `patience`.
+    pub(crate) async fn acquire(
+        self: &Arc<Self>,
+        meter: &Meter,
+        work: u64,
+        patience: Duration,
+    ) -> Option<Box<Permit>> {
+        let (queue, tenant) = (usize::from(work > CHEAP_WORK_MAX), meter.tenant());
+        let (admit, mut admitted) = oneshot::channel();
+        let ticket = self.queues[queue]
+            .change(|scheduler| scheduler.submit(&tenant, ENTRY_COST + work, admit))?;
+        let permit = self.permit(meter, Share::Queued(queue, tenant, ticket));
+        if admitted.try_recv().is_err() {
+            meter.delayed(Limit::Writes);
+            tokio::time::timeout(patience, admitted).await.ok()?.ok()?;
+        }
+        Some(permit)
+    }
+
+    fn permit(self: &Arc<Self>, meter: &Meter, share: Share) -> Box<Permit> {
+        Box::new(Permit {
+            admission: self.clone(),
+            share,
+            meter: meter.clone(),
+            charges: None,
+        })
+    }
+}
+
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.admission
-            .change(|scheduler| scheduler.end(&self.tenant, self.ticket));
+        if let Some(charges) = &self.charges {
+            self.admission.ledger.lock().release(charges);
+        }
+        match &self.share {
+            Share::Unqueued(cost) => drop(
+                self.admission
+                    .unqueued_cost
+                    .fetch_sub(*cost, Ordering::Relaxed),
+            ),
+            Share::Queued(queue, tenant, ticket) => {
+                self.admission.queues[*queue].change(|scheduler| scheduler.end(tenant, *ticket))
+            }
+        }
     }
 }

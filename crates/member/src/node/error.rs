@@ -4,6 +4,7 @@ use crate::node::queue::Refused;
 use etcd_core::machine::ApplyError;
 use etcd_core::membership::ChangeRefused;
 use etcd_core::mvcc::MvccError;
+use etcd_core::quota::Exceeded;
 use etcd_storage::store::StoreError;
 
 /// Why a request failed. `rpc::status` maps each to its gRPC code and etcd's text.
@@ -35,6 +36,9 @@ pub enum NodeError {
     /// The member is overloaded: too many committed entries are not applied yet, or a queue is full.
     #[error("etcdserver: too many requests")]
     TooManyRequests,
+    /// The write would exceed the quota of a prefix.
+    #[error(transparent)]
+    PrefixQuota(Box<Exceeded>),
     /// The request exceeds the size limit.
     #[error("etcdserver: request is too large")]
     RequestTooLarge,

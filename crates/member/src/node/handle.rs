@@ -8,7 +8,8 @@ use arc_swap::Guard;
 use jiff::Timestamp;
 use tokio::sync::{oneshot, watch};
 
-use crate::node::admission::{CHEAP_COST_MAX, Permit, Tenant};
+use crate::node::admission::Permit;
+use crate::node::clients::{ClientAddress, Clients, Meter};
 use crate::node::error::{NodeError, StartError, failed};
 use crate::node::messages::{ApplyInput, RaftInput, Then, Waiter};
 use crate::node::passwords::Passwords;
@@ -16,7 +17,7 @@ use crate::node::proposal_meter::ProposalMeter;
 use crate::node::proposal_trace::{ProposalTrace, Stages};
 use crate::node::queue::Sender;
 use crate::node::reads::frozen_views::FrozenView;
-use crate::node::reads::read_pool::{ClientAddress, LongRead};
+use crate::node::reads::read_pool::LongRead;
 use crate::node::settings::Identity;
 use crate::node::shared::{Shared, Status};
 use crate::node::startup::state::Received;
@@ -29,9 +30,8 @@ use etcd_base::pb::inspectpb::{UsageEntry, UsageRequest, UsageResponse};
 use etcd_base::pb::raftpb::Message;
 use etcd_base::types::{LeaseId, MemberId};
 use etcd_core::auth::{Access, AuthError, Caller, Right, Tokens};
-use etcd_core::lease::Spans;
 use etcd_core::machine::{ApplyError, Command, Machine, Published, Request, Response};
-use etcd_core::mvcc::{KvHash, MvccError, put_work};
+use etcd_core::mvcc::{KvHash, MvccError};
 use etcd_core::raft::Proposal;
 use etcd_platform::metrics;
 use etcd_platform::systemd::Progress;
@@ -42,6 +42,9 @@ use etcd_storage::wal::LogTailer;
 
 /// Leases whose keys are checked in one step; writes wait meanwhile.
 const LEASES_PER_STEP_MAX: usize = 1_000;
+
+/// How often a waiting health check looks whether an expensive entry is the cause.
+const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The member's public interface: proposals, reads, leases, maintenance. Cheap to clone.
 #[derive(Clone)]
@@ -113,48 +116,7 @@ impl NodeHandle {
         self.propose_with(term, None, caller, command)
     }
 
-    /// The cost of a command that needs [`NodeHandle::admit`]; `None` for a cheap one.
-    pub fn admission_cost(&self, command: &Command) -> Option<u64> {
-        let view = || self.shared.published.load();
-        let cost = match command {
-            Command::Put(put) => put_work(put),
-            Command::DeleteRange(delete) => view().mvcc.delete_work(delete),
-            Command::Txn(txn) => view().mvcc.txn_work(txn),
-            _ => 0,
-        };
-        (cost > CHEAP_COST_MAX).then_some(cost)
-    }
-
-    /// Waits for a tenant's turn to propose an expensive command.
-    pub async fn admit(&self, tenant: Tenant, cost: u64) -> Result<Box<Permit>, NodeError> {
-        let (shared, patience) = (&self.shared, self.shared.settings.request_timeout());
-        let permit = shared
-            .admission
-            .acquire(tenant.clone(), cost, patience)
-            .await;
-        permit.map(Box::new).ok_or_else(|| {
-            // Then it is not the client's load that holds up the queue.
-            if shared.raft_status.leader() == 0 {
-                return shared.timeout();
-            }
-            if shared.admission_refusals.allow(tenant.clone(), Instant::now()).is_some() {
-                tracing::warn!(client = %tenant, "rejected an expensive write, because its client sends more than can be applied");
-            }
-            NodeError::TooManyRequests
-        })
-    }
-
-    /// Like [`NodeHandle::propose`], with the permit of an expensive command.
-    pub fn propose_admitted(
-        &self,
-        permit: Option<Box<Permit>>,
-        caller: Caller,
-        command: Command,
-    ) -> impl Future<Output = Result<Response, NodeError>> + Send + use<> {
-        self.propose_with(None, permit, caller, command)
-    }
-
-    fn propose_with(
+    pub(super) fn propose_with(
         &self,
         term: Option<u64>,
         permit: Option<Box<Permit>>,
@@ -233,6 +195,26 @@ impl NodeHandle {
         answer
     }
 
+    /// For health checks: a linearizable read, except that it does not wait for an expensive entry that is being applied.
+    pub async fn probe(&self) -> Result<(), NodeError> {
+        let mut read = std::pin::pin!(self.read_index_from_raft());
+        loop {
+            if let Ok(result) = tokio::time::timeout(PROBE_INTERVAL, &mut read).await {
+                return result;
+            }
+            if self.shared.published.is_at_expensive_entry() {
+                return self.confirm_leader().await;
+            }
+        }
+    }
+
+    /// Waits until a quorum has confirmed the leader, however far the apply thread lags.
+    pub(crate) async fn confirm_leader(&self) -> Result<(), NodeError> {
+        let (reply, answer) = oneshot::channel();
+        self.send(RaftInput::ConfirmLeader(reply))?;
+        answer.await.unwrap_or(Err(NodeError::Stopped))
+    }
+
     /// The transport, which also handles the other members' requests below `/raft`.
     pub fn peers(&self) -> &Peers {
         &self.shared.peers
@@ -298,33 +280,21 @@ impl NodeHandle {
         access: Access,
         lease: Option<LeaseId>,
     ) -> Result<(), NodeError> {
-        let view = self.view();
-        let is_covered = |spans: &Spans, lease| {
-            let span = spans.get(lease);
-            span.is_none_or(|(key, end)| view.auth.check(caller, access, key, end).is_ok())
-        };
-        if view.auth.check_right(caller, Right::Root).is_ok()
-            || self
-                .shared
-                .lease_spans
-                .read()
-                .as_ref()
-                .zip(lease)
-                .is_some_and(|(spans, lease)| is_covered(spans, lease))
-        {
+        if self.view().auth.check_right(caller, Right::Root).is_ok() {
             return Ok(());
         }
-        drop(view);
-        let mut next = Some(lease.unwrap_or(LeaseId(i64::MIN)));
+        if let Some(lease) = lease {
+            let zones = self.shared.lease_zones.read();
+            let checked = zones
+                .as_ref()
+                .map_or(Ok(()), |zones| zones.check(caller, access, lease));
+            return Ok(checked.map_err(ApplyError::Auth)?);
+        }
+        let mut next = Some(LeaseId(i64::MIN));
         while let Some(first) = next {
             let caller = caller.clone();
             let step = self.ask(move |machine| -> Result<_, AuthError> {
                 let mut leases = machine.leases().iter_from(first);
-                if lease.is_some() {
-                    let one = leases.next().filter(|(id, _)| *id == first);
-                    machine.check_leases(&caller, access, one.map(|(_, lease)| lease))?;
-                    return Ok(None);
-                }
                 let some = leases.by_ref().take(LEASES_PER_STEP_MAX);
                 machine.check_leases(&caller, access, some.map(|(_, lease)| lease))?;
                 Ok(leases.next().map(|(id, _)| id))
@@ -334,16 +304,26 @@ impl NodeHandle {
         Ok(())
     }
 
+    pub fn clients(&self) -> &Arc<Clients> {
+        &self.shared.clients
+    }
+
     /// Whether authentication is enabled.
     pub fn is_auth_enabled(&self) -> bool {
         self.shared.published.load().auth.is_enabled()
     }
 
+    /// The user of a simple token, if this member knows it.
+    pub fn known_token_user(&self, token: &str) -> Option<String> {
+        self.shared
+            .tokens
+            .with(|tokens, now| tokens.user(token, now))
+    }
+
     /// The user of a simple token, if it is valid.
     pub async fn token_user(&self, token: &str) -> Result<Option<String>, NodeError> {
         let shared = &self.shared;
-        let find = || shared.tokens.with(|tokens, now| tokens.user(token, now));
-        let user = find();
+        let user = self.known_token_user(token);
         let applied = shared.published.applied_index();
         let may_come = Tokens::made_after(token).is_some_and(|index| index >= applied);
         if user.is_some() || !may_come {
@@ -351,7 +331,7 @@ impl NodeHandle {
         }
         // The login may not have been applied here yet.
         self.read_index().await?;
-        Ok(find())
+        Ok(self.known_token_user(token))
     }
 
     /// Hashes and verifies passwords.
@@ -360,12 +340,12 @@ impl NodeHandle {
     }
 
     /// Starts a long read, which runs on threads of its own. Waits while its client has too many.
-    pub async fn begin_read(&self, client: ClientAddress) -> Result<LongRead, NodeError> {
+    pub async fn begin_read(&self, client: &Meter) -> Result<LongRead, NodeError> {
         self.shared.read_pool.begin(client).await
     }
 
     /// The hash of the history up to `revision`; 0: all.
-    pub async fn hash_kv(&self, client: ClientAddress, revision: i64) -> Result<KvHash, NodeError> {
+    pub async fn hash_kv(&self, client: &Meter, revision: i64) -> Result<KvHash, NodeError> {
         if let Some(hash) = self.compaction_hash(revision) {
             return Ok(hash);
         }
@@ -393,7 +373,7 @@ impl NodeHandle {
     /// What the keys of a range take, as this member sees them. The response has no header.
     pub async fn usage(
         &self,
-        client: ClientAddress,
+        client: &Meter,
         request: UsageRequest,
     ) -> Result<UsageResponse, NodeError> {
         let read = self.begin_read(client).await?;
@@ -409,7 +389,7 @@ impl NodeHandle {
     /// The deepest prefix that has a good part of the database.
     pub async fn largest_prefix(&self) -> Result<Option<UsageEntry>, NodeError> {
         let everything = self.view().mvcc.everything();
-        let read = self.begin_read(None).await?;
+        let read = self.begin_read(&Meter::default()).await?;
         read.step(move |_| everything.largest()).await
     }
 

@@ -6,11 +6,10 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, StatusCode, Uri};
 use prost::Message;
-use tokio::sync::oneshot;
 
+use crate::node::clients::Meter;
 use crate::node::error::NodeError;
 use crate::node::handle::NodeHandle;
-use crate::node::messages::RaftInput;
 use crate::node::threads::raft::status::Role;
 use etcd_base::pb::Renewals;
 use etcd_base::pb::etcdserverpb::{
@@ -80,12 +79,10 @@ impl NodeHandle {
     async fn prove_leadership(&self, needs_state: bool) -> Result<(), NodeError> {
         let patience = LEADERSHIP_PROOF_ELECTIONS * self.shared.settings.election_timeout;
         let proof = async {
-            if needs_state {
-                return self.read_index().await;
+            match needs_state {
+                true => self.read_index().await,
+                false => self.confirm_leader().await,
             }
-            let (reply, answer) = oneshot::channel();
-            self.send(RaftInput::ConfirmLeader(reply))?;
-            answer.await.unwrap_or(Err(NodeError::Stopped))
         };
         tokio::time::timeout(patience, proof)
             .await
@@ -200,6 +197,11 @@ impl NodeHandle {
     pub(crate) fn time_to_live(&self, lease: LeaseId) -> Option<(i64, i64)> {
         let leases = &self.shared.leases;
         leases.with(|leases, now| leases.time_to_live(lease, now))
+    }
+
+    /// Counts leases as those of the client that has granted or renewed them.
+    pub fn claim_leases(&self, client: &Meter, leases: &[LeaseId]) {
+        client.claim_leases(leases, |lease| self.time_to_live(lease).is_some());
     }
 
     /// All leases, the next to expire first. This takes a while for a million leases.

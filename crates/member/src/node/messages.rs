@@ -24,7 +24,7 @@ pub(crate) struct Waiter {
     pub(crate) reply: Reply,
     /// Only if the call is traced.
     pub(crate) stages: Option<Stages>,
-    /// Only for expensive writes; released once the entry is applied or refused.
+    /// Only for clients' writes; released once the entry is applied or refused.
     pub(crate) permit: Option<Box<Permit>>,
 }
 

@@ -9,6 +9,7 @@
 //! | `checkpoint` | `store::Store` | checkpoints from `apply` |
 //! | `fetch` | `wal::LogReader` | reads of old entries for lagging members |
 //! | `read`, one per core | nothing | steps of long reads |
+//! | `scan`, two per core | nothing | sorts and plans of large ranges |
 //!
 //! Work flows down through bounded channels; results come back as oneshot replies or atomic marks, so threads cannot
 //! wait for each other in a cycle. `raft` never waits for another thread: it keeps what the next thread has no room
@@ -23,6 +24,8 @@
 mod admission;
 mod answers;
 mod backups;
+mod client_writes;
+mod clients;
 mod clock;
 mod drain;
 mod error;
@@ -47,16 +50,19 @@ mod threads;
 mod watch_inbox;
 mod watches;
 
-pub use admission::{Permit, Tenant};
+pub use admission::{CHEAP_WORK_MAX, Permit};
 pub use backups::{BackupTable, RejectedReport};
+pub use clients::{ClientAddress, Clients, Meter, Reservation, UNCOUNTED_BYTES_MAX};
 pub use drain::DRAIN_PATH;
 pub use error::{Failure, NodeError, StartError};
 pub use handle::NodeHandle;
 pub use leases::LeaseLeft;
 pub use reads::frozen_views::FrozenView;
-pub use reads::read_pool::{ClientAddress, LongRead};
+pub use reads::read_pool::LongRead;
 pub use reports::REPORT_PATH;
-pub use settings::{AutoCompaction, CorruptionChecks, Identity, Logins, Settings};
+pub use settings::{
+    AutoCompaction, CorruptionChecks, Identity, Logins, MEMORY_BUDGET_BYTES_MIN, Settings,
+};
 pub use startup::bootstrap::Bootstrap;
 pub use startup::foreign_data::refuse_others_data;
 pub use startup::open::{has_begun, open};

@@ -18,8 +18,8 @@ use rand::Rng;
 use sha2::{Digest, Sha256};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
+use crate::node::clients::Meter;
 use crate::node::error::NodeError;
-use crate::node::reads::read_pool::ClientAddress;
 
 /// Pending verifications per address and user; further ones are rejected.
 const WAITING_PER_ADDRESS_MAX: usize = 10_000;
@@ -96,7 +96,7 @@ impl Passwords {
     /// Hashes a new password.
     pub async fn hash(
         &self,
-        client: ClientAddress,
+        client: &Meter,
         password: String,
     ) -> Result<Result<String, PasswordTooLong>, NodeError> {
         if password.len() > PASSWORD_BYTES_MAX {
@@ -119,7 +119,7 @@ impl Passwords {
     /// Whether a password matches the hash stored for a user.
     pub async fn check(
         &self,
-        client: ClientAddress,
+        client: &Meter,
         user: &str,
         hash: &Bytes,
         password: String,
@@ -137,7 +137,7 @@ impl Passwords {
         }
         let _turn = take_turn(
             &self.user_turns,
-            (client.map(|it| it.ip()), user.to_owned()),
+            (client.address().map(|it| it.ip()), user.to_owned()),
         )
         .await?;
         let stored = hash.clone();
@@ -161,11 +161,11 @@ impl Passwords {
     /// Runs a task when it is the client's turn. Returns `None` if it is no longer needed by then.
     async fn run<R: Send + 'static>(
         &self,
-        client: ClientAddress,
+        client: &Meter,
         is_settled: impl Fn() -> bool,
         work: impl FnOnce() -> R + Send + 'static,
     ) -> Result<Option<R>, NodeError> {
-        let turn = take_turn(&self.turns, client.map(|client| client.ip())).await?;
+        let turn = take_turn(&self.turns, client.address().map(|client| client.ip())).await?;
         if is_settled() {
             return Ok(None);
         }
@@ -173,8 +173,9 @@ impl Passwords {
         let free = free.map_err(|_| NodeError::Stopped)?;
         let (reply, answer) = oneshot::channel();
         // The permits are kept until the task ends, even if the client has given up.
+        let client = client.clone();
         let work = move || {
-            let result = work();
+            let result = client.timed(work);
             drop((turn, free));
             let _ = reply.send(result);
         };
@@ -210,8 +211,15 @@ mod tests {
 
     use super::*;
 
-    fn client(last: u8) -> ClientAddress {
-        Some(([127, 0, 0, last], 1).into())
+    fn client(last: u8) -> &'static Meter {
+        let address = Some(([127, 0, 0, last], 1).into());
+        Box::leak(Box::new(Meter::new(
+            &crate::node::Clients::new(0),
+            "",
+            false,
+            address,
+            None,
+        )))
     }
 
     async fn stored(passwords: &Passwords, password: &str) -> Bytes {

@@ -7,6 +7,9 @@ use crate::node::startup::bootstrap::Bootstrap;
 use etcd_base::types::{ClusterId, MemberId, Origin, RestoreId};
 use etcd_platform::net::HttpOptions;
 
+/// With a smaller memory budget, ordinary requests would have to take turns.
+pub const MEMORY_BUDGET_BYTES_MIN: u64 = 16 << 20;
+
 /// The identity of this member.
 #[derive(Clone, Debug)]
 pub struct Identity {
@@ -75,6 +78,8 @@ pub struct Settings {
     pub warning_apply_duration: Duration,
     /// Database size at which writes are refused; `None`: no limit.
     pub quota_bytes: Option<i64>,
+    /// Memory for clients' requests, responses and watch buffers.
+    pub memory_budget_bytes: u64,
     /// Maximum number of learners in the cluster.
     pub learners_max: usize,
     pub corruption_checks: CorruptionChecks,

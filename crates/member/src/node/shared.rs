@@ -7,8 +7,9 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::node::admission::{Admission, Tenant};
+use crate::node::admission::Admission;
 use crate::node::backups::Backups;
+use crate::node::clients::Clients;
 use crate::node::clock::{Clock, Timed};
 use crate::node::error::NodeError;
 use crate::node::messages::RaftInput;
@@ -26,8 +27,7 @@ use crate::node::watches::Watches;
 use crate::peer::Peers;
 use etcd_base::types::MemberId;
 use etcd_core::auth::Tokens;
-use etcd_core::lease::{Expiry, Spans};
-use etcd_platform::logging::RateLimit;
+use etcd_core::lease::{Expiry, Zones};
 use etcd_platform::net::HttpClient;
 use etcd_storage::store::{Damage, Importer, Values};
 
@@ -69,10 +69,9 @@ pub(crate) struct Shared {
     /// Which leases there are is up to the `apply` thread; clients renew them, and the lease clock ends them.
     pub(crate) leases: Timed<Expiry>,
     /// Maintained by the `apply` thread while authentication is enabled.
-    pub(crate) lease_spans: RwLock<Option<Spans>>,
+    pub(crate) lease_zones: RwLock<Option<Zones>>,
     pub(crate) admission: Arc<Admission>,
-    /// Limits the log lines about rejected expensive writes.
-    pub(crate) admission_refusals: RateLimit<Tenant>,
+    pub(crate) clients: Arc<Clients>,
     /// Added and ended by the `apply` thread; every use extends their lifetime.
     pub(crate) tokens: Timed<Tokens>,
     pub(crate) backups: Backups,

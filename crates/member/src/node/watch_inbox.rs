@@ -12,6 +12,7 @@ use std::task::{Context, Poll, Waker};
 
 use parking_lot::{Condvar, Mutex};
 
+use crate::node::clients::{Meter, Reservation};
 use etcd_base::pb::etcdserverpb::WatchCreateRequest;
 use etcd_core::watch::Delivery;
 use etcd_platform::metrics;
@@ -23,6 +24,9 @@ const REVISIONS_QUEUED_MAX: usize = 4096;
 const DELIVERIES_QUEUED_MAX: usize = 128;
 /// Maximum size of a stream's queue, unless it is a single delivery.
 const BYTES_QUEUED_MAX: usize = 4 << 20;
+
+/// What a stream may buffer without the memory budget, so that one that keeps up takes no further lock.
+const BYTES_UNCOUNTED_MAX: usize = 64 << 10;
 
 /// Input of the hub.
 pub(crate) enum Input {
@@ -153,13 +157,31 @@ impl Inbox {
 pub(crate) struct Queue {
     /// The stream's ID, set by the hub with its first request.
     id: AtomicU32,
+    pub(crate) meter: Meter,
     state: Mutex<QueueState>,
+}
+
+/// The result of [`Queue::take`].
+pub(crate) enum Taken {
+    /// Whether the hub is waiting for room.
+    Deliveries(bool),
+    /// The next delivery needs this much memory; pass it to [`Queue::credit`].
+    NeedsMemory(usize),
+    /// No more deliveries follow.
+    End,
 }
 
 #[derive(Default)]
 struct QueueState {
     deliveries: VecDeque<Delivery>,
     bytes: usize,
+    /// For the queued deliveries, and for those taken last, which are being sent.
+    memory: Vec<Reservation>,
+    taken_memory: Vec<Reservation>,
+    /// The size of a delivery that was rejected for lack of memory.
+    needed_bytes: Option<usize>,
+    /// Reserved for the next delivery that needs memory.
+    credit: Option<Reservation>,
     waker: Option<Waker>,
     /// Whether a delivery was rejected, so that the hub is waiting for room.
     refused: bool,
@@ -167,24 +189,24 @@ struct QueueState {
 }
 
 impl Queue {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(meter: Meter) -> Self {
         Self {
+            meter,
             id: AtomicU32::new(u32::MAX),
             state: Mutex::default(),
         }
     }
 
-    /// Moves all deliveries to `taken`, which is empty, once there are any. Returns whether the hub is waiting for room;
-    /// `None` if no more deliveries follow.
-    pub(crate) fn take(
-        &self,
-        taken: &mut VecDeque<Delivery>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<bool>> {
+    /// Moves all deliveries to `taken`, which is empty, once there are any.
+    pub(crate) fn take(&self, taken: &mut VecDeque<Delivery>, cx: &mut Context<'_>) -> Poll<Taken> {
         let mut state = self.state.lock();
+        state.taken_memory.clear();
         if state.deliveries.is_empty() {
             if state.closed {
-                return Poll::Ready(None);
+                return Poll::Ready(Taken::End);
+            }
+            if let Some(bytes) = state.needed_bytes.take() {
+                return Poll::Ready(Taken::NeedsMemory(bytes));
             }
             match &mut state.waker {
                 Some(waker) => waker.clone_from(cx.waker()),
@@ -194,7 +216,17 @@ impl Queue {
         }
         std::mem::swap(&mut state.deliveries, taken);
         state.bytes = 0;
-        Poll::Ready(Some(std::mem::take(&mut state.refused)))
+        state.taken_memory = std::mem::take(&mut state.memory);
+        state.needed_bytes = None;
+        Poll::Ready(Taken::Deliveries(std::mem::take(&mut state.refused)))
+    }
+
+    /// Returns whether the hub is waiting for room.
+    pub(crate) fn credit(&self, memory: Reservation) -> bool {
+        let mut state = self.state.lock();
+        let is_refused = std::mem::take(&mut state.refused);
+        state.credit = is_refused.then_some(memory);
+        is_refused
     }
 
     /// Number of events in the queue.
@@ -220,6 +252,15 @@ impl Queue {
         if full {
             state.refused = true;
             return false;
+        }
+        let credit = state.credit.take();
+        if state.bytes + bytes > BYTES_UNCOUNTED_MAX {
+            let Some(memory) = credit.or_else(|| self.meter.try_reserve_events(bytes)) else {
+                (state.refused, state.needed_bytes) = (true, Some(bytes));
+                wake(state.waker.take());
+                return false;
+            };
+            state.memory.push(memory);
         }
         metrics::global()
             .pending_events

@@ -4,7 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use crate::node::watch_inbox::{Inbox, Queue, Request};
+use futures_util::future::BoxFuture;
+
+use crate::node::clients::{Meter, Reservation};
+use crate::node::watch_inbox::{Inbox, Queue, Request, Taken};
 use etcd_base::failpoint;
 use etcd_base::pb::etcdserverpb::WatchCreateRequest;
 use etcd_core::watch::Delivery;
@@ -14,13 +17,15 @@ use etcd_platform::metrics;
 pub struct Watches(pub(crate) Arc<Inbox>);
 
 impl Watches {
-    pub fn open(&self) -> WatchStream {
-        let (inbox, queue) = (self.0.clone(), Arc::new(Queue::new()));
+    pub fn open(&self, client: &Meter) -> WatchStream {
+        let (inbox, queue) = (self.0.clone(), Arc::new(Queue::new(client.clone())));
         inbox.request(&queue, Request::Open);
         WatchStream {
             inbox,
             queue,
             taken: VecDeque::new(),
+            reserving: None,
+            watchers: 0,
         }
     }
 }
@@ -31,6 +36,9 @@ pub struct WatchStream {
     queue: Arc<Queue>,
     /// Deliveries taken from the queue but not yet returned.
     taken: VecDeque<Delivery>,
+    /// Waits for memory for the next delivery.
+    reserving: Option<BoxFuture<'static, Reservation>>,
+    watchers: i64,
 }
 
 impl WatchStream {
@@ -56,12 +64,25 @@ impl WatchStream {
 
     /// The next delivery; `None` when the member stops.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Delivery>> {
-        if self.taken.is_empty() {
-            let Some(refused) = ready!(self.queue.take(&mut self.taken, cx)) else {
-                return Poll::Ready(None);
-            };
-            if refused {
-                self.inbox.request(&self.queue, Request::Drained);
+        while self.taken.is_empty() {
+            if let Some(reserving) = &mut self.reserving
+                && let Poll::Ready(memory) = reserving.as_mut().poll(cx)
+            {
+                self.reserving = None;
+                if self.queue.credit(memory) {
+                    self.inbox.request(&self.queue, Request::Drained);
+                }
+            }
+            match ready!(self.queue.take(&mut self.taken, cx)) {
+                Taken::Deliveries(false) => {}
+                Taken::Deliveries(true) => {
+                    self.reserving = None;
+                    self.inbox.request(&self.queue, Request::Drained);
+                }
+                Taken::NeedsMemory(bytes) => {
+                    self.reserving = Some(Box::pin(self.queue.meter.clone().reserve_events(bytes)))
+                }
+                Taken::End => return Poll::Ready(None),
             }
         }
         failpoint::hit("beforeSendWatchResponse");
@@ -71,12 +92,25 @@ impl WatchStream {
             metrics::global().pending_events.add(-(events as i64));
             metrics::global().watch_events.add(events as u64);
         }
+        match next {
+            Some(Delivery::Created { .. }) => self.add_watchers(1),
+            Some(
+                Delivery::Canceled { .. } | Delivery::Compacted { .. } | Delivery::Damaged { .. },
+            ) => self.add_watchers(-1),
+            _ => {}
+        }
         Poll::Ready(next)
+    }
+
+    fn add_watchers(&mut self, watchers: i64) {
+        self.watchers += watchers;
+        self.queue.meter.add_watchers(watchers);
     }
 }
 
 impl Drop for WatchStream {
     fn drop(&mut self) {
+        self.add_watchers(-self.watchers);
         self.inbox.request(&self.queue, Request::Close);
         let taken = self.taken.iter().map(Delivery::events).sum::<usize>();
         metrics::global()

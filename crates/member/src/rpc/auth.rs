@@ -166,7 +166,7 @@ impl Server {
     }
 
     async fn hash_password(&self, context: &Context, password: String) -> Result<String, Status> {
-        let hash = self.node.passwords().hash(context.remote, password).await?;
+        let hash = self.node.passwords().hash(&context.meter, password).await?;
         let hash = hash.map_err(|error| Status::unknown(error.to_string()))?;
         Ok(STANDARD.encode(hash))
     }
@@ -229,9 +229,13 @@ impl Server {
         name: &str,
         password: &str,
     ) -> Result<(), Status> {
+        // An unknown name may be a password that was typed into the wrong field.
+        if auth.user(name).is_ok() {
+            context.meter.identify(name);
+        }
         let hash = auth.password_hash(name).map_err(status::of)?;
         let passwords = self.node.passwords();
-        let checked = passwords.check(context.remote, name, hash, password.to_owned());
+        let checked = passwords.check(&context.meter, name, hash, password.to_owned());
         match checked.await? {
             true => Ok(()),
             false => Err(status::of(AuthError::Failed)),

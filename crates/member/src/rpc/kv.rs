@@ -8,19 +8,20 @@ use futures_util::Stream;
 use prost::Message;
 use tonic::Status;
 
+use super::audit::Audited;
+use super::kv_reply::{DeleteReply, KvReply, TxnReply};
 use super::read::ReadReply;
 use super::server::Server;
 use super::slow;
 use super::status;
-use super::txn_reply::TxnReply;
 use super::wire::Context;
-use crate::node::{ClientAddress, LongRead};
+use crate::node::{LongRead, Meter, Reservation};
 use etcd_base::pb::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest,
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest,
 };
 use etcd_base::pb::text::Redacted;
-use etcd_core::machine::{Command, cost_bytes};
+use etcd_core::machine::{Command, Response, cost_bytes};
 use etcd_core::mvcc::{
     Operations, RangeStream, check_delete, check_put, check_range, check_range_stream, check_txn,
     is_read_only, is_serializable,
@@ -113,9 +114,10 @@ impl Server {
             .range_duration
             .observe(result.is_ok(), began.elapsed().as_secs_f64());
         let (first, rest) = result?;
+        request.describe(&context.meter);
         let chunks = Chunks {
             server: self.clone(),
-            client: context.remote,
+            meter: context.meter.clone(),
             read: None,
             rest: Some(rest),
             keys: FIRST_CHUNK_KEYS,
@@ -137,12 +139,12 @@ impl Server {
     }
 
     pub(super) async fn delete_range(
-        &self,
+        self: &Arc<Self>,
         context: &Context,
         request: DeleteRangeRequest,
-    ) -> Result<DeleteRangeResponse, Status> {
+    ) -> Result<DeleteReply, Status> {
         check_delete(&request).map_err(status::of)?;
-        self.propose(context, Command::DeleteRange(request)).await
+        self.write(context, Command::DeleteRange(request)).await
     }
 
     pub(super) async fn txn(
@@ -159,7 +161,22 @@ impl Server {
         let command = Command::Txn(request);
         self.check_quota(&command).await?;
         checked.map_err(status::of)?;
-        self.propose(context, command).await.map(TxnReply::Written)
+        self.write(context, command).await
+    }
+
+    /// Proposes a command whose response may have ranges that are read afterwards.
+    async fn write<R: TryFrom<Response>>(
+        self: &Arc<Self>,
+        context: &Context,
+        command: Command,
+    ) -> Result<KvReply<R>, Status> {
+        let caller = self.caller(context).await?;
+        match self.propose_as(&context.meter, caller, command).await? {
+            Response::Deferred(deferred) => Box::pin(self.answer_deferred(context, deferred))
+                .await
+                .map(KvReply::Read),
+            response => self.complete(response).map(KvReply::Written),
+        }
     }
 
     async fn read_only_txn(
@@ -205,9 +222,9 @@ impl Server {
 /// A range being streamed, in messages that start small and grow.
 struct Chunks {
     server: Arc<Server>,
-    client: ClientAddress,
+    meter: Meter,
     /// Set from the second message on.
-    read: Option<LongRead>,
+    read: Option<(LongRead, Reservation)>,
     /// The rest of the range; `None` while a message is being read.
     rest: Option<RangeStream>,
     keys: usize,
@@ -245,14 +262,19 @@ impl Chunks {
         let Some(mut rest) = self.rest.take() else {
             return Ok(None);
         };
-        let read = match self.read.take() {
+        let (read, memory) = match self.read.take() {
             Some(read) => read,
-            None => self.server.node.begin_read(self.client).await?,
+            None => {
+                let read = self.server.node.begin_read(&self.meter).await?;
+                // One message is being sent while the next is built.
+                let bytes = (self.server.limits.request_bytes_max as u64).saturating_mul(2);
+                (read, self.meter.reserve_response(bytes).await?)
+            }
         };
         let keys = self.keys;
         let chunk = read.step(move |_| (rest.next(keys), rest));
         let (chunk, rest) = chunk.await?;
-        (self.read, self.rest) = (Some(read), Some(rest));
+        (self.read, self.rest) = (Some((read, memory)), Some(rest));
         chunk.map_err(status::of)
     }
 

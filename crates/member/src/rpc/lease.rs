@@ -8,6 +8,7 @@ use http_body::Body;
 use prost::Message;
 use tonic::Status;
 
+use super::audit::Outcome;
 use super::caller::Credentials;
 use super::server::Server;
 use super::wire::{Context, FromStream, MessageSource, Messages, Outgoing, Reply};
@@ -36,7 +37,10 @@ impl Server {
         }
         let grant = Command::LeaseGrant(request);
         self.check_quota(&grant).await?;
-        self.propose(context, grant).await
+        let granted: LeaseGrantResponse = self.propose(context, grant).await?;
+        self.node
+            .claim_leases(&context.meter, &[LeaseId(granted.id)]);
+        Ok(granted)
     }
 
     pub(super) fn new_lease_id(&self) -> i64 {
@@ -87,7 +91,7 @@ impl Server {
     ) -> Result<LeasesReply, Status> {
         let caller = self.caller(context).await?;
         self.node.check_leases(&caller, Access::Read, None).await?;
-        let read = self.node.begin_read(context.remote).await?;
+        let read = self.node.begin_read(&context.meter).await?;
         let node = self.node.clone();
         let leases = read.step(move |_| {
             let leases = node.leases().map(|id| LeaseStatus { id: id.0 });
@@ -150,6 +154,7 @@ impl Server {
         let mut replies = Vec::with_capacity(leases.len() + 1);
         match self.node.keep_alive(&leases).await {
             Ok(ttls) => {
+                self.node.claim_leases(&credentials.meter, &leases);
                 let renewed = leases.iter().zip(ttls);
                 replies.extend(
                     renewed
@@ -184,7 +189,10 @@ impl Server {
                 let checked = self.node.check_leases(&caller, Access::Write, Some(lease));
                 Ok::<_, Status>(checked.await?)
             };
-            Box::pin(checked).await?;
+            let request = LeaseKeepAliveRequest { id: lease.0 };
+            Box::pin(checked)
+                .await
+                .inspect_err(|status| self.audit_message(credentials, &request, Err(status)))?;
         }
         Ok(lease)
     }
@@ -195,6 +203,8 @@ pub(super) struct LeasesReply {
     header: Option<ResponseHeader>,
     leases: Bytes,
 }
+
+impl Outcome for LeasesReply {}
 
 impl Reply for LeasesReply {
     fn write_to(self, out: &mut Outgoing) {

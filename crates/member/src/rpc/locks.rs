@@ -20,7 +20,7 @@ use super::read::{Read, WORK_INLINE_MAX};
 use super::server::Server;
 use super::status;
 use super::wire::Context;
-use crate::node::{ClientAddress, NodeError, WatchStream};
+use crate::node::{Meter, NodeError, WatchStream};
 use etcd_base::locks::{self, Observer, QueuePosition, Store};
 use etcd_base::pb::etcdserverpb::*;
 use etcd_base::pb::v3electionpb::*;
@@ -139,7 +139,7 @@ impl Server {
         Ok(Keys {
             server: self.clone(),
             caller: caller.map_err(status::within_lock)?,
-            client: context.remote,
+            meter: context.meter.clone(),
         })
     }
 
@@ -170,7 +170,7 @@ impl Server {
 struct Keys {
     server: Arc<Server>,
     caller: Caller,
-    client: ClientAddress,
+    meter: Meter,
 }
 
 /// The first place in a queue.
@@ -184,8 +184,19 @@ struct Won {
 
 impl Keys {
     async fn propose<R: TryFrom<Response>>(&self, command: Command) -> Result<R, Status> {
-        let response = self.server.propose_as(self.caller.clone(), command).await;
-        response.map_err(status::within_lock)
+        let response = async {
+            match self
+                .server
+                .propose_as(&self.meter, self.caller.clone(), command)
+                .await?
+            {
+                Response::Deferred(deferred) => self.server.complete(Response::Txn(
+                    self.server.whole_txn(&self.meter, deferred).await?,
+                )),
+                response => self.server.complete(response),
+            }
+        };
+        response.await.map_err(status::within_lock)
     }
 
     /// The lease of a request, or a new one.
@@ -283,7 +294,7 @@ impl Store for Keys {
                 return read(&self.server, &self.caller);
             }
             let _place = self.server.lock_limits.reading.acquire().await;
-            let long = node.begin_read(self.client).await?;
+            let long = node.begin_read(&self.meter).await?;
             let (server, caller) = (self.server.clone(), self.caller.clone());
             long.step(move |_| read(&server, &caller)).await?
         };
@@ -305,7 +316,7 @@ impl Store for Keys {
 
     /// Needs no further permission: the keys are in the range just read.
     async fn watch(&self, requests: Vec<WatchCreateRequest>) -> Result<Events, Status> {
-        let stream = self.server.node.watches().open();
+        let stream = self.server.node.watches().open(&self.meter);
         requests
             .into_iter()
             .for_each(|request| stream.create(request));

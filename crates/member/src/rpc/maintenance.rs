@@ -99,7 +99,7 @@ impl Server {
     ) -> Result<HashResponse, Status> {
         self.caller(context).await?;
         let began = Instant::now();
-        let read = self.node.begin_read(context.remote).await?;
+        let read = self.node.begin_read(&context.meter).await?;
         let view = self.node.freeze(context.remote).await?;
         let header = self.header();
         let _open = GaugeGuard::begin(&metrics::global().open_read_transactions);
@@ -124,7 +124,7 @@ impl Server {
     ) -> Result<HashKvResponse, Status> {
         self.caller(context).await?;
         let began = Instant::now();
-        let hash = self.node.hash_kv(context.remote, request.revision).await?;
+        let hash = self.node.hash_kv(&context.meter, request.revision).await?;
         metrics::global()
             .hash_revision
             .observe_duration(began.elapsed());

@@ -11,6 +11,7 @@
 //! Deliberately absent: HTTP/1 (module `http`) and JSON (`json_api`).
 
 mod archive;
+mod audit;
 mod auth;
 mod caller;
 mod cluster;
@@ -18,6 +19,7 @@ mod diagnose;
 mod health;
 mod inspection;
 mod kv;
+mod kv_reply;
 mod lease;
 mod lock_limits;
 mod locks;
@@ -33,13 +35,13 @@ mod slow;
 mod snapshot;
 mod status;
 mod tokens;
-mod txn_reply;
 mod watch;
 pub mod wire;
 
 #[cfg(test)]
 mod tests;
 
+pub use audit::{Audit, AuditFilter};
 pub use diagnose::Diagnose;
 pub use routes::Services;
 #[cfg(test)]

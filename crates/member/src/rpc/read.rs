@@ -6,18 +6,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flate2::write::GzEncoder;
-use futures_util::StreamExt;
+use futures_util::{Stream, StreamExt};
 use prost::Message;
 use tonic::Status;
 
+use super::audit::{Audited, Outcome};
 use super::server::Server;
 use super::status;
 use super::wire::{Context, Outgoing, Pieces, Reply};
-use crate::node::LongRead;
+use crate::node::{LongRead, Meter, Reservation, UNCOUNTED_BYTES_MAX};
 use etcd_base::pb::etcdserverpb::request_op::Request;
-use etcd_base::pb::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, TxnRequest};
+use etcd_base::pb::etcdserverpb::{
+    RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
+};
 use etcd_core::auth::{Access, Auth, AuthError, Caller};
-use etcd_core::mvcc::{About, Answer, MvccError, View};
+use etcd_core::mvcc::{About, Answer, Deferred, MvccError, View};
 
 /// Maximum number of keys examined, and of response bytes built, on the threads that serve connections.
 pub(super) const WORK_INLINE_MAX: u64 = 1000;
@@ -29,13 +32,17 @@ const RECORDS_INLINE_MAX: usize = 50;
 const BYTES_WHOLE_MAX: usize = if cfg!(test) { 100_000 } else { 1 << 20 };
 /// Size of the pieces of longer responses; up to two of them wait for the client.
 const PIECE_BYTES: usize = if cfg!(test) { 20_000 } else { 256 * 1024 };
+/// The memory of the first part and of the pieces that wait for the client.
+const BUFFERED_BYTES_MAX: u64 = (BYTES_WHOLE_MAX + 3 * PIECE_BYTES) as u64;
 /// Responses up to this size are compressed on the threads that serve connections.
 const COMPRESSED_INLINE_MAX: usize = 4 * 1024;
 
 /// A read-only request.
-pub(super) trait Read: Clone + Send + 'static {
+pub(super) trait Read: Audited + Clone + Send + 'static {
     /// Number of keys it examines.
     fn work(&self, view: &View) -> u64;
+    /// See [`View::range_memory`].
+    fn memory(&self, view: &View, is_buffered: bool) -> u64;
     /// The oldest main revision it reads.
     fn oldest(&self, view: &View) -> i64;
     fn plan(&self, view: &View, wanted: &dyn Fn() -> bool) -> Result<Answer, MvccError>;
@@ -46,6 +53,10 @@ pub(super) trait Read: Clone + Send + 'static {
 impl Read for RangeRequest {
     fn work(&self, view: &View) -> u64 {
         view.range_work(self)
+    }
+
+    fn memory(&self, view: &View, is_buffered: bool) -> u64 {
+        view.range_memory(self, is_buffered)
     }
 
     fn oldest(&self, view: &View) -> i64 {
@@ -71,12 +82,16 @@ impl Read for TxnRequest {
     }
 
     fn oldest(&self, view: &View) -> i64 {
-        let ranges = self.success.iter().chain(&self.failure);
-        let oldest = ranges.filter_map(|op| match &op.request {
-            Some(Request::RequestRange(range)) => Some(range.oldest(view)),
-            _ => None,
-        });
-        oldest.min().unwrap_or(view.revision())
+        ranges(self)
+            .map(|range| range.oldest(view))
+            .min()
+            .unwrap_or(view.revision())
+    }
+
+    fn memory(&self, view: &View, is_buffered: bool) -> u64 {
+        ranges(self)
+            .map(|range| range.memory(view, is_buffered))
+            .sum()
     }
 
     fn plan(&self, view: &View, wanted: &dyn Fn() -> bool) -> Result<Answer, MvccError> {
@@ -90,9 +105,27 @@ impl Read for TxnRequest {
     }
 }
 
-/// The response to a range or a read-only transaction.
+/// Those of both branches.
+fn ranges(txn: &TxnRequest) -> impl Iterator<Item = &RangeRequest> {
+    txn.success
+        .iter()
+        .chain(&txn.failure)
+        .filter_map(|op| match &op.request {
+            Some(Request::RequestRange(range)) => Some(range),
+            _ => None,
+        })
+}
+
+fn is_compressed(context: &Context) -> bool {
+    context
+        .headers
+        .get("grpc-encoding")
+        .is_some_and(|encoding| encoding == "gzip")
+}
+
+/// The response to a range, a read-only transaction, or a write with large ranges.
 pub(super) struct ReadReply {
-    /// Both response types have it as their first field.
+    /// All these response types have it as their first field.
     header: Option<ResponseHeader>,
     /// Summary of the remaining fields.
     pub(super) about: About,
@@ -130,6 +163,12 @@ impl ReadReply {
     }
 }
 
+impl Outcome for ReadReply {
+    fn revision(&self) -> i64 {
+        self.about.revision
+    }
+}
+
 impl Reply for ReadReply {
     fn write_to(self, out: &mut Outgoing) {
         let first = first(self.header);
@@ -159,22 +198,28 @@ impl Server {
         request: &impl Read,
     ) -> Result<ReadReply, Status> {
         let caller = self.caller(context).await?;
-        let compressed = context
-            .headers
-            .get("grpc-encoding")
-            .is_some_and(|encoding| encoding == "gzip");
         if request.work(&self.node.view().mvcc) <= WORK_INLINE_MAX {
             let short = self.begin(request, &caller, true, &|| true)?;
-            let bytes_max = match compressed {
+            let bytes_max = match is_compressed(context) {
                 true => COMPRESSED_INLINE_MAX,
                 false => BYTES_INLINE_MAX,
             };
-            if short.complete && short.answer.about.bytes <= bytes_max {
-                return Ok(self.reply(short.answer.about, Rest::Whole(short.written.into())));
+            let bytes = short.answer.about.bytes;
+            if short.complete && bytes <= bytes_max {
+                let rest = match bytes <= UNCOUNTED_BYTES_MAX {
+                    true => Some(short.written.into()),
+                    false => context
+                        .meter
+                        .try_reserve_response(bytes)
+                        .map(|memory| memory.attach_to(short.written)),
+                };
+                if let Some(rest) = rest {
+                    return Ok(self.reply(short.answer.about, Rest::Whole(rest)));
+                }
             }
         }
         // Boxed, so that short reads do not use the memory needed by long ones.
-        Box::pin(self.answer_long(context, request.clone(), caller, compressed)).await
+        Box::pin(self.answer_long(context, request.clone(), caller)).await
     }
 
     fn reply(&self, about: About, rest: Rest) -> ReadReply {
@@ -236,27 +281,134 @@ impl Server {
         context: &Context,
         request: R,
         caller: Caller,
-        compressed: bool,
     ) -> Result<ReadReply, Status> {
-        let mut read = self.node.begin_read(context.remote).await?;
-        read.needs(request.oldest(&self.node.view().mvcc));
+        request.describe(&context.meter);
+        let mut read = self.node.begin_read(&context.meter).await?;
+        let memory = request.memory(&self.node.view().mvcc, is_compressed(context));
+        let memory = context
+            .meter
+            .reserve_response(memory + BUFFERED_BYTES_MAX)
+            .await?;
+        let view = self.node.view();
+        read.needs(request.oldest(&view.mvcc));
+        let (server, work) = (self.clone(), request.work(&view.mvcc));
+        drop(view);
+        let begun = read.step_of(work, move |wanted| {
+            (server.begin(&request, &caller, false, wanted), memory)
+        });
+        let (begun, memory) = begun.await?;
+        self.long_reply(context, read, begun?, memory, std::convert::identity)
+            .await
+    }
+
+    /// Answers a write whose large ranges were not read while it was applied.
+    pub(super) async fn answer_deferred(
+        self: &Arc<Self>,
+        context: &Context,
+        deferred: Arc<Deferred>,
+    ) -> Result<ReadReply, Status> {
+        let reply = async {
+            let (read, begun, memory) = self
+                .begin_deferred(
+                    &context.meter,
+                    deferred,
+                    is_compressed(context),
+                    BYTES_WHOLE_MAX,
+                )
+                .await?;
+            self.long_reply(
+                context,
+                read,
+                begun,
+                memory,
+                status::applied_without_response,
+            )
+            .await
+        };
+        reply.await.map_err(status::applied_without_response)
+    }
+
+    /// The same as a message, for a transaction of the member's own that has few pairs.
+    pub(super) async fn whole_txn(
+        self: &Arc<Self>,
+        meter: &Meter,
+        deferred: Arc<Deferred>,
+    ) -> Result<TxnResponse, Status> {
+        let begun = self.begin_deferred(meter, deferred, true, usize::MAX).await;
+        let (_, begun, _) = begun.map_err(status::applied_without_response)?;
+        let response =
+            TxnResponse::decode(&begun.written[..]).map_err(|_| status::unexpected_answer())?;
+        Ok(TxnResponse {
+            header: self.header_at(begun.answer.about.revision),
+            ..response
+        })
+    }
+
+    async fn begin_deferred(
+        self: &Arc<Self>,
+        meter: &Meter,
+        deferred: Arc<Deferred>,
+        is_buffered: bool,
+        bytes_max: usize,
+    ) -> Result<(LongRead, Begun, Reservation), Status> {
+        let (key, range_end) = deferred.first_range();
+        meter.describe(key, range_end);
+        let mut read = self.node.begin_read(meter).await?;
+        read.needs(deferred.oldest());
+        let memory = meter
+            .reserve_response(deferred.memory(is_buffered) + BUFFERED_BYTES_MAX)
+            .await?;
         let server = self.clone();
-        let begun = read.step(move |wanted| server.begin(&request, &caller, false, wanted));
-        let begun = begun.await??;
+        let begun = read.step_of(deferred.work(), move |wanted| {
+            let (mut answer, mut written) = (deferred.answer(wanted)?, Vec::new());
+            let complete = answer.write(server.node.values(), bytes_max, false, &mut written)?;
+            Ok((
+                Begun {
+                    answer,
+                    written,
+                    complete,
+                },
+                memory,
+            ))
+        });
+        let (begun, memory) = begun.await?.map_err(overtaken)?;
+        Ok((read, begun, memory))
+    }
+
+    /// `explain` is applied to an error in the middle of the response.
+    async fn long_reply(
+        self: &Arc<Self>,
+        context: &Context,
+        read: LongRead,
+        begun: Begun,
+        mut memory: Reservation,
+        explain: fn(Status) -> Status,
+    ) -> Result<ReadReply, Status> {
         let about = begun.answer.about.clone();
-        if compressed {
+        let rest = if is_compressed(context) {
             let message = self.compressed(read, begun).await?;
-            return Ok(self.reply(about, Rest::Compressed(message)));
-        }
-        let rest = match begun.complete {
-            true => Rest::Whole(begun.written.into()),
-            false => Rest::Pieces(self.pieces(read, begun)),
+            memory.shrink_to(message.capacity() as u64);
+            Rest::Compressed(memory.attach_to(message))
+        } else if begun.complete {
+            memory.shrink_to(begun.written.capacity() as u64);
+            Rest::Whole(memory.attach_to(begun.written))
+        } else {
+            memory.shrink_to(begun.answer.memory() + BUFFERED_BYTES_MAX);
+            let pieces = self.pieces(read, begun).map(move |piece| {
+                let _until_the_end = &memory;
+                piece.map_err(explain)
+            });
+            Rest::Pieces(Box::pin(pieces))
         };
         Ok(self.reply(about, rest))
     }
 
     /// The pieces of a response, starting with the one already written.
-    fn pieces(self: &Arc<Self>, read: LongRead, begun: Begun) -> Pieces {
+    fn pieces(
+        self: &Arc<Self>,
+        read: LongRead,
+        begun: Begun,
+    ) -> impl Stream<Item = Result<Bytes, Status>> + Send + use<> {
         let server = self.clone();
         let Begun {
             mut answer,
@@ -273,11 +425,11 @@ impl Server {
             Some(written.map(|_| Bytes::from(piece)).map_err(overtaken))
         });
         let first = futures_util::stream::iter([Ok(Bytes::from(written))]);
-        Box::pin(first.chain(rest.map(|piece| piece?)))
+        first.chain(rest.map(|piece| piece?))
     }
 
     /// Compresses a response including its header, since the compressed length must be known first.
-    async fn compressed(self: &Arc<Self>, read: LongRead, begun: Begun) -> Result<Bytes, Status> {
+    async fn compressed(self: &Arc<Self>, read: LongRead, begun: Begun) -> Result<Vec<u8>, Status> {
         let server = self.clone();
         let Begun {
             mut answer,
@@ -309,7 +461,7 @@ impl Server {
         while let Some(piece) = pieces.next().await {
             message.extend(piece??);
         }
-        Ok(message.into())
+        Ok(message)
     }
 }
 

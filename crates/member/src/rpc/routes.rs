@@ -12,11 +12,12 @@ use http_body::Body;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+use super::audit::Audit;
 use super::diagnose::Diagnose;
 use super::server::{Limits, Server};
 use super::slow::{self, Slow};
 use super::wire::{Call, Context, Method, ReplyBody, refuse, server_stream, stream, unary};
-use crate::node::NodeHandle;
+use crate::node::{Meter, NodeHandle};
 use etcd_core::auth::Right;
 use etcd_platform::metrics;
 
@@ -47,28 +48,39 @@ macro_rules! unary {
 /// [`unary!`] for handlers that admit calls themselves, because learners take some or all of them.
 macro_rules! admitting {
     ($server:ident $slow:ident $call:ident, $handler:ident, $sizes:path $(, $admit:ident)?) => {
-        Box::pin(unary(
-            $call,
-            async move |context: &Context, request| {
-                $($server.$admit(context)?;)?
-                $server.$handler(context, request).await
-            },
-            move |context, took, request, reply| {
-                $slow.log(context, took, request, reply, $sizes);
-            },
-        ))
+        serve!($server $call, $handler, [$($admit)?], move |context, took, request, reply| {
+            $slow.log(context, took, request, reply, $sizes);
+        })
     };
 }
 
 /// Serves a unary call that an archiver repeats all day, also at learners. It is neither logged nor counted as a client request.
 macro_rules! periodic {
     ($server:ident $slow:ident $call:ident, $handler:ident) => {
+        serve!($server $call, $handler, [], |_, _, _, _| {})
+    };
+}
+
+/// Runs the handler of a unary call, and audits it.
+macro_rules! serve {
+    ($server:ident $call:ident, $handler:ident, [$($admit:ident)?], $log:expr) => {{
+        let identifier = $server.clone();
         Box::pin(unary(
             $call,
-            async move |context: &Context, request| $server.$handler(context, request).await,
-            |_, _, _, _| {},
+            move |context| identifier.identify_early(context),
+            async move |context: &Context, request| {
+                let (auditing, request) = $server.begin_audit(context, request);
+                $(if let Err(status) = $server.$admit(context) {
+                    $server.end_audit(context, auditing, Err::<&(), _>(&status));
+                    return Err(status);
+                })?
+                let result = $server.$handler(context, request).await;
+                $server.end_audit(context, auditing, result.as_ref());
+                result
+            },
+            $log,
         ))
-    };
+    }};
 }
 
 /// Serves a call with one request and any number of responses, until `$guard` ends it.
@@ -78,7 +90,12 @@ macro_rules! server_stream {
         Box::pin(server_stream(
             $call,
             guard,
-            async move |context: &Context, request| $server.$handler(context, request).await,
+            async move |context: &Context, request| {
+                let (auditing, request) = $server.begin_audit(context, request);
+                let result = $server.$handler(context, request).await;
+                $server.end_audit(context, auditing, result.as_ref().map(|_| &()));
+                result
+            },
         ))
     }};
 }
@@ -211,6 +228,8 @@ rpcs! {
         Overview User admitting(overview, slow::other);
         Samples User admitting(samples, slow::other);
         Backups User admitting(backups, slow::other);
+        Clients Root admitting(clients, slow::other);
+        Quotas Named admitting(quotas, slow::other);
     }
     "archivepb.Archive" {
         Follow Root server_stream(follow, endless_guard);
@@ -261,6 +280,12 @@ impl Services {
         let _ = self.server.diagnose.set(diagnose);
     }
 
+    /// Records calls from now on.
+    pub fn audit_with(&self, audit: Arc<Audit>) {
+        // Nobody sets it twice.
+        let _ = self.server.audit.set(audit);
+    }
+
     /// Notes every few seconds what the console shows of the past, until streams end.
     pub async fn take_notes(self, member_dir: PathBuf) {
         let Server {
@@ -289,10 +314,29 @@ impl Services {
         B: Body<Data = Bytes> + Unpin + Send + 'static,
     {
         match self.routes.methods.get(request.uri().path()).copied() {
-            Some((rpc, method)) => match Call::begin(request, remote, common_name, method) {
-                Ok(call) => self.run(rpc, call),
-                Err(reply) => Box::pin(std::future::ready(reply)),
-            },
+            Some((rpc, method)) => {
+                match Call::begin(request, remote, common_name.clone(), method) {
+                    Ok(call) => {
+                        let is_endless = matches!(
+                            rpc,
+                            Rpc::Watch
+                                | Rpc::LeaseKeepAlive
+                                | Rpc::Observe
+                                | Rpc::Follow
+                                | Rpc::HealthWatch
+                        );
+                        let meter = Meter::new(
+                            self.server.node.clients(),
+                            method.path,
+                            is_endless,
+                            remote,
+                            common_name,
+                        );
+                        self.run(rpc, call.metered(meter))
+                    }
+                    Err(reply) => Box::pin(std::future::ready(reply)),
+                }
+            }
             None => Box::pin(std::future::ready(self.unknown(request))),
         }
     }

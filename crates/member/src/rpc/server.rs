@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+use super::audit::{Audit, Audited};
 use super::diagnose::Diagnose;
 use super::lock_limits::LockLimits;
 use super::login_rounds::LoginRounds;
@@ -18,7 +19,7 @@ use super::serving::Serving;
 use super::status;
 use super::tokens::TokenKind;
 use super::wire::Context;
-use crate::node::{NodeError, NodeHandle, Role, Tenant};
+use crate::node::{CHEAP_WORK_MAX, Meter, NodeError, NodeHandle, Role};
 use etcd_base::pb::etcdserverpb::ResponseHeader;
 use etcd_core::auth::Caller;
 use etcd_core::machine::{Command, Response};
@@ -70,6 +71,7 @@ pub(super) struct Server {
     pub(super) login_rounds: LoginRounds,
     pub(super) sampler: Sampler,
     pub(super) diagnose: OnceLock<Diagnose>,
+    pub(super) audit: OnceLock<Arc<Audit>>,
     versions: Versions,
 }
 
@@ -91,6 +93,7 @@ impl Server {
             login_rounds: LoginRounds::default(),
             sampler: Sampler::default(),
             diagnose: OnceLock::new(),
+            audit: OnceLock::new(),
             versions: Versions::default(),
         }
     }
@@ -190,32 +193,33 @@ impl Server {
         command: Command,
     ) -> Result<R, Status> {
         let caller = self.caller(context).await?;
-        let permit = match self.node.admission_cost(&command) {
-            None => None,
-            Some(cost) => {
-                let name = Some(caller.name())
-                    .filter(|name| !name.is_empty())
-                    .map(Arc::from);
-                let named =
-                    name.or_else(|| context.common_name.clone().filter(|name| !name.is_empty()));
-                let tenant = named.map_or(Tenant::Connection(context.remote), Tenant::Named);
-                // Boxed, so that cheap writes need no memory for it.
-                Some(Box::pin(self.node.admit(tenant, cost)).await?)
+        self.complete(self.propose_as(&context.meter, caller, command).await?)
+    }
+
+    /// Proposes a command of a caller identified before, once it is admitted.
+    pub(super) async fn propose_as(
+        &self,
+        meter: &Meter,
+        caller: Caller,
+        mut command: Command,
+    ) -> Result<Response, NodeError> {
+        let work = self.node.write_work(&caller, &command);
+        let permit = match self.node.try_admit(meter, work) {
+            Some(permit) => permit,
+            None => {
+                if work > CHEAP_WORK_MAX {
+                    describe(meter, &command);
+                }
+                // Boxed, so that writes that do not wait need no memory for it.
+                Box::pin(self.node.admit(meter, work, command.encoded_len())).await?
             }
         };
-        self.complete(self.node.propose_admitted(permit, caller, command).await?)
+        let admitted = self.node.check_quotas(permit, &caller, &mut command)?;
+        self.node.propose_admitted(admitted, caller, command).await
     }
 
-    /// The same for a caller identified before.
-    pub(super) async fn propose_as<R: TryFrom<Response>>(
-        &self,
-        caller: Caller,
-        command: Command,
-    ) -> Result<R, Status> {
-        self.complete(self.node.propose(caller, command).await?)
-    }
-
-    fn complete<R: TryFrom<Response>>(&self, mut answer: Response) -> Result<R, Status> {
+    /// Completes the header of a response.
+    pub(super) fn complete<R: TryFrom<Response>>(&self, mut answer: Response) -> Result<R, Status> {
         if let Some(header) = answer.header_mut() {
             *header = match header.map_or(0, |header| header.revision) {
                 0 => self.header(),
@@ -223,6 +227,15 @@ impl Server {
             };
         }
         R::try_from(answer).map_err(|_| status::unexpected_answer())
+    }
+}
+
+fn describe(meter: &Meter, command: &Command) {
+    match command {
+        Command::Put(put) => put.describe(meter),
+        Command::DeleteRange(delete) => delete.describe(meter),
+        Command::Txn(txn) => txn.describe(meter),
+        _ => {}
     }
 }
 

@@ -9,11 +9,12 @@ use jiff::Zoned;
 use prost::Message;
 use tonic::Status;
 
+use super::audit::Outcome;
+use super::kv_reply::{DeleteReply, TxnReply};
 use super::read::ReadReply;
-use super::txn_reply::TxnReply;
 use super::wire::Context;
 use etcd_base::pb::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, TxnRequest,
+    DeleteRangeRequest, PutRequest, PutResponse, RangeRequest, TxnRequest,
 };
 use etcd_base::pb::text::Redacted;
 use etcd_platform::logging::GoDuration;
@@ -129,13 +130,13 @@ pub(super) fn put(request: Bytes, reply: Option<&PutResponse>) -> Sizes {
     }
 }
 
-pub(super) fn delete_range(request: Bytes, reply: Option<&DeleteRangeResponse>) -> Sizes {
+pub(super) fn delete_range(request: Bytes, reply: Option<&DeleteReply>) -> Sizes {
     let request = DeleteRangeRequest::decode(request).unwrap_or_default();
     Sizes {
         requests: 0,
         request_bytes: bytes(Some(&request)),
-        responses: reply.map_or(0, |reply| reply.deleted),
-        response_bytes: bytes(reply),
+        responses: reply.map_or(0, DeleteReply::deleted),
+        response_bytes: reply.map_or(0, |reply| reply.encoded_len() as i64),
         content: Redacted(&request).to_string(),
     }
 }
@@ -144,7 +145,7 @@ pub(super) fn txn(request: Bytes, reply: Option<&TxnReply>) -> Sizes {
     let request = TxnRequest::decode(request).unwrap_or_default();
     let (mut requests, mut request_bytes) = (0, 0);
     if let Some(reply) = reply {
-        let ops = if reply.succeeded() {
+        let ops = if reply.succeeded() == Some(true) {
             &request.success
         } else {
             &request.failure

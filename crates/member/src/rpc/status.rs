@@ -62,6 +62,20 @@ pub(super) fn damaged(error: &StoreError) -> Status {
     Status::data_loss(format!("etcdserver: {error}"))
 }
 
+/// The ranges of a write could not be read afterwards. Clients do not retry this code.
+pub(super) fn applied_without_response(cause: Status) -> Status {
+    let code = if cause.code() == Code::DataLoss {
+        Code::DataLoss
+    } else {
+        Code::Unknown
+    };
+    let cause = cause.message().trim_start_matches("etcdserver: ");
+    Status::new(
+        code,
+        format!("etcdserver: the request was applied, but its response is not available: {cause}"),
+    )
+}
+
 /// An internal failure. The text is our own.
 pub(super) fn failed(error: &dyn std::fmt::Display) -> Status {
     Status::unknown(format!("etcdserver: {error}"))
@@ -101,6 +115,7 @@ impl From<NodeError> for Status {
             NodeError::DeadlineExceeded => Code::DeadlineExceeded,
             // The codes of these two are etcd's, although probably unintended.
             NodeError::TooManyRequests | NodeError::TransferTimeout => Code::Unknown,
+            NodeError::PrefixQuota(_) => Code::ResourceExhausted,
             NodeError::RequestTooLarge => Code::InvalidArgument,
         };
         Self::new(code, error.to_string())

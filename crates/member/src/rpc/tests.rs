@@ -27,6 +27,7 @@ mod isolation;
 mod locks;
 mod members;
 mod permissions;
+mod tenants;
 mod users;
 
 /// The request body of a stream, sent in pieces.
@@ -626,7 +627,7 @@ impl TestMember {
         for _ in 0..threads {
             let (hold, end) = std::sync::mpsc::channel();
             let started = started.clone();
-            let read = node.begin_read(None).await.unwrap();
+            let read = node.begin_read(&Default::default()).await.unwrap();
             let step = read.step(move |_| {
                 started.send(()).unwrap();
                 end.recv().unwrap_err();

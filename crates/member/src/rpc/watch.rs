@@ -72,7 +72,17 @@ impl Server {
         credentials: Credentials,
         create: WatchCreateRequest,
     ) -> Result<WatchCreateRequest, Status> {
-        let caller = self.identify(&credentials, Right::Named).await?;
+        let checked = self.may_watch(&credentials, &create).await;
+        self.audit_message(&credentials, &create, checked.as_ref());
+        checked.map(|()| create)
+    }
+
+    async fn may_watch(
+        &self,
+        credentials: &Credentials,
+        create: &WatchCreateRequest,
+    ) -> Result<(), Status> {
+        let caller = self.identify(credentials, Right::Named).await?;
         // An empty key stands for the first one.
         let key: &[u8] = match create.key.is_empty() {
             true => &[0],
@@ -80,8 +90,7 @@ impl Server {
         };
         let auth = &self.node.view().auth;
         let checked = auth.check(&caller, Access::Read, key, &create.range_end);
-        checked.map_err(status::of)?;
-        Ok(create)
+        checked.map_err(status::of)
     }
 
     pub(super) fn watch<B>(
@@ -98,7 +107,7 @@ impl Server {
             credentials: Credentials::of(context),
             checking: None,
             forbidden: None,
-            stream: self.node.watches().open(),
+            stream: self.node.watches().open(&context.meter),
             writing: None,
             interval: None,
         })
@@ -173,6 +182,8 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
                     let (server, credentials) = (self.server.clone(), self.credentials.clone());
                     self.checking = Some(Box::pin(server.check_watch(credentials, create)));
                 } else {
+                    self.server
+                        .audit_message(&self.credentials, &create, Ok(&()));
                     self.stream.create(create);
                 }
             }

@@ -69,10 +69,26 @@ impl Journal {
     ///
     /// Sent by path, not over a connection: after a restart the journal has a new socket there.
     pub(super) fn send(&self, line: &Line) -> io::Result<()> {
-        let fields = encode(line);
-        match self.socket.send_to(&fields, &self.path) {
+        self.send_fields(&encode(line))
+    }
+
+    /// Sends a message as it is, under another identifier than the log's.
+    pub(super) fn send_message(&self, identifier: &str, message: &str) -> io::Result<()> {
+        let mut fields = Vec::with_capacity(message.len() + 64);
+        for (name, value) in [
+            ("MESSAGE", message),
+            ("PRIORITY", "6"),
+            ("SYSLOG_IDENTIFIER", identifier),
+        ] {
+            push_field(&mut fields, name, value);
+        }
+        self.send_fields(&fields)
+    }
+
+    fn send_fields(&self, fields: &[u8]) -> io::Result<()> {
+        match self.socket.send_to(fields, &self.path) {
             Err(error) if matches!(error.raw_os_error(), Some(libc::EMSGSIZE | libc::ENOBUFS)) => {
-                self.send_file(&fields)
+                self.send_file(fields)
             }
             sent => sent.map(drop),
         }

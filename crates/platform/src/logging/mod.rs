@@ -35,6 +35,7 @@ use std::sync::{Arc, OnceLock};
 
 use tracing_subscriber::layer::SubscriberExt;
 
+mod audit;
 mod encode;
 mod fields;
 mod journal;
@@ -52,6 +53,7 @@ mod subscriber;
 mod tests;
 mod writer;
 
+pub use audit::{AuditOutput, AuditSink};
 pub use etcd_base::go::{GoDuration, HumanBytes};
 pub use fields::List;
 pub use level::Level;

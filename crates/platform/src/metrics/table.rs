@@ -169,6 +169,12 @@ families! {
     scrapes_in_flight: Gauge = Gauge::new(), "promhttp_metric_handler_requests_in_flight", "Number of scrapes being served.";
 
     // Metrics that etcd does not have.
+    audit_dropped: Counter = Counter::new(), "etcd_server_audit_records_dropped_total", "Number of audit records lost because the sink was too slow or failed.";
+    requests_delayed: Labelled<Counter> = Labelled::new(&["limit"], Counter::new), "etcd_server_admission_delayed_total", "Number of times that a request waited because its client had reached a limit.";
+    requests_rejected: Labelled<Counter> = Labelled::new(&["limit"], Counter::new), "etcd_server_admission_rejected_total", "Number of requests rejected because their client had reached a limit.";
+    memory_budget: Gauge = Gauge::new(), "etcd_server_admission_memory_budget_bytes", "Memory budget for requests, responses and watch buffers.";
+    memory_budget_used: Gauge = Gauge::new(), "etcd_server_admission_memory_used_bytes", "Reserved part of the memory budget.";
+    prefix_quota_usage: Labelled<FloatGauge> = Labelled::new(&["limit", "prefix"], FloatGauge::new), "etcd_prefix_quota_usage_ratio", "Used share of a prefix quota; writes that would exceed 1 are rejected.";
     backup_archivers: Labelled<Gauge> = Labelled::new(&["kind"], Gauge::new), "etcd_backup_archivers", "Number of archivers that have reported to the cluster and have not been forgotten.";
     backup_failing: Labelled<Gauge> = Labelled::new(&["kind"], Gauge::new), "etcd_backup_failing_archivers", "Number of archivers whose last report has an error; etcdctl doctor shows it.";
     backup_recovery_point_age: Labelled<FloatGauge> = Labelled::new(&["kind"], FloatGauge::new), "etcd_backup_recovery_point_age_seconds", "Age of the latest recovery point in a backup; +Inf if there is none.";

@@ -66,7 +66,10 @@ const UNRECORDED: [&str; 12] = [
 ];
 
 /// Families that etcd does not have.
-const OURS: [&str; 17] = [
+const OURS: [&str; 20] = [
+    "etcd_server_admission_memory_budget_bytes",
+    "etcd_server_admission_memory_used_bytes",
+    "etcd_server_audit_records_dropped_total",
     "etcd_backup_archivers",
     "etcd_backup_failing_archivers",
     "etcd_backup_recovery_point_age_seconds",

@@ -278,6 +278,19 @@ impl<T: Metric> Labelled<T> {
     }
 }
 
+impl Labelled<FloatGauge> {
+    /// Replaces all series. Beyond the maximum number, those with the lowest values are left out.
+    pub fn set_all(&self, mut all: Vec<(Vec<String>, f64)>) {
+        all.sort_unstable_by(|one, other| other.1.total_cmp(&one.1));
+        let series = all.into_iter().take(SERIES_MAX).map(|(labels, value)| {
+            let gauge = Arc::new(FloatGauge::new());
+            gauge.set(value);
+            (labels, gauge)
+        });
+        *self.series.write() = series.collect();
+    }
+}
+
 impl Labelled<Gauge> {
     /// Makes this the only series, with value 1, for families that carry information in a label.
     pub fn set_only(&self, values: &[&str]) {

@@ -121,6 +121,7 @@ impl Services {
                 let logs_calls = inner.logs_calls;
                 Box::pin(unary(
                     call,
+                    |_| {},
                     async move |$context: &Context, $request: Encoded| $answer.await,
                     move |context, took, _, reply| {
                         if logs_calls {

@@ -2,3 +2,4 @@
 
 pub(crate) mod frozen_views;
 pub(crate) mod read_pool;
+mod run_queue;

@@ -1,4 +1,4 @@
-//! Threads for long reads: as many as there are cores, whatever the load.
+//! Threads for long reads: a fixed number per core, whatever the load.
 //!
 //! Most reads take microseconds and run on the threads that serve connections. Longer ones run here in steps of a few
 //! milliseconds. Between steps a read occupies no thread, whether it is waiting for its turn or for its client to
@@ -9,87 +9,50 @@
 //! The number of concurrent reads per client is limited, and further ones wait: a client that requests too much or
 //! receives too slowly only delays itself.
 
-use std::collections::VecDeque;
-use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::Stream;
 use hashbrown::HashMap;
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::Mutex;
 use slab::Slab;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
+use crate::node::clients::{ClientAddress, Limit, Meter};
 use crate::node::error::NodeError;
-use etcd_platform::net::address_text;
+use crate::node::reads::run_queue::RunQueue;
+use etcd_core::mvcc::Deferred;
 
 /// Maximum number of concurrent long reads per client, because each that is not received can keep 2 MiB in memory.
 const READS_PER_CLIENT_MAX: usize = 128;
 /// Maximum number of waiting long reads per client; further ones are rejected.
 const READS_WAITING_MAX: usize = 5_000;
-/// The first steps of a read take precedence over reads that have had more,
+/// The first steps of a read take precedence over reads that have had more.
 const FIRST_STEPS: usize = 2;
-/// except at every turn with this number.
-const LATER_TURN: usize = 4;
 /// How long a compaction keeps records needed by current reads.
 const PRUNING_HELD_UP_MAX: Duration = Duration::from_secs(60);
 
-/// Identifies whose reads are counted together: a connection by its remote address, or all Unix sockets.
-pub type ClientAddress = Option<SocketAddr>;
+/// Planning a response with more work than this, in keys visited, takes too long for a step.
+const STEP_WORK_MAX: u64 = 20_000;
 
-type Step = Box<dyn FnOnce() + Send>;
+/// The threads that a piece of work is for.
+#[derive(Clone, Copy)]
+pub(crate) enum Lane {
+    Steps,
+    /// Work that cannot be divided, such as a sort. The kernel preempts it, and one client can occupy only half of these threads.
+    Scans,
+}
 
 /// The pool of threads for long reads.
-#[derive(Default)]
 pub(crate) struct ReadPool {
-    line: Mutex<Line>,
-    /// Notified when a step is queued.
-    ready: Condvar,
+    /// By [`Lane`].
+    lanes: [RunQueue; 2],
     clients: Mutex<HashMap<ClientAddress, Reads>>,
     /// Main revisions needed by current reads, and since when.
     needed: Mutex<Slab<(i64, Instant)>>,
-}
-
-/// Steps waiting for a thread. Each read has at most one, and the number of reads per client is limited.
-#[derive(Default)]
-struct Line {
-    /// The first steps of reads, by client.
-    first: HashMap<ClientAddress, VecDeque<Step>>,
-    /// Those clients in turn: a sort is a single long step, and one client may have queued many.
-    turns: VecDeque<ClientAddress>,
-    later: VecDeque<Step>,
-    turn: usize,
-    ended: bool,
-}
-
-impl Line {
-    fn next(&mut self) -> Option<Step> {
-        self.turn = (self.turn + 1) % LATER_TURN;
-        match self.turn {
-            0 => self.later.pop_front().or_else(|| self.next_first()),
-            _ => self.next_first().or_else(|| self.later.pop_front()),
-        }
-    }
-
-    fn next_first(&mut self) -> Option<Step> {
-        let client = self.turns.pop_front()?;
-        let steps = self.first.get_mut(&client)?;
-        let step = steps.pop_front();
-        match steps.is_empty() {
-            true => drop(self.first.remove(&client)),
-            false => self.turns.push_back(client),
-        }
-        step
-    }
-
-    fn push_first(&mut self, client: ClientAddress, step: Step) {
-        let steps = self.first.entry(client).or_default();
-        if steps.is_empty() {
-            self.turns.push_back(client);
-        }
-        steps.push_back(step);
-    }
+    /// Responses to writes whose reads may not have begun yet.
+    deferred: Mutex<Vec<(i64, Weak<Deferred>)>>,
 }
 
 /// The long reads of a client.
@@ -100,48 +63,36 @@ struct Reads {
 }
 
 impl ReadPool {
-    /// The body of each thread: runs steps until the pool is stopped.
-    pub(crate) fn run(&self) {
-        let mut line = self.line.lock();
-        while !line.ended {
-            match line.next() {
-                Some(step) => MutexGuard::unlocked(&mut line, step),
-                None => self.ready.wait(&mut line),
-            }
+    /// For `cores` threads of [`Lane::Steps`] and twice as many of [`Lane::Scans`].
+    pub(crate) fn new(cores: usize) -> Self {
+        Self {
+            lanes: [usize::MAX, cores].map(RunQueue::new),
+            clients: Mutex::default(),
+            needed: Mutex::default(),
+            deferred: Mutex::default(),
         }
+    }
+
+    /// The body of each thread: runs steps until the pool is stopped.
+    pub(crate) fn run(&self, lane: Lane) {
+        self.lanes[lane as usize].run();
     }
 
     /// Ends the threads and drops waiting steps.
     pub(crate) fn stop(&self) {
-        let left = std::mem::replace(
-            &mut *self.line.lock(),
-            Line {
-                ended: true,
-                ..Line::default()
-            },
-        );
-        self.ready.notify_all();
-        drop(left);
+        self.lanes.iter().for_each(RunQueue::stop);
     }
 
-    fn push(&self, client: ClientAddress, step: Step, is_first: bool) {
-        let mut line = self.line.lock();
-        if line.ended {
-            return;
-        }
-        match is_first {
-            true => line.push_first(client, step),
-            false => line.later.push_back(step),
-        }
-        drop(line);
-        self.ready.notify_one();
+    /// Makes compactions keep what a response needs as long as it exists.
+    pub(crate) fn keep_for(&self, response: &Arc<Deferred>) {
+        let mut deferred = self.deferred.lock();
+        deferred.retain(|(_, known)| known.strong_count() > 0);
+        deferred.push((response.oldest(), Arc::downgrade(response)));
     }
 
     /// Starts a long read; waits while its client has too many.
-    pub(crate) async fn begin(
-        self: &Arc<Self>,
-        client: ClientAddress,
-    ) -> Result<LongRead, NodeError> {
+    pub(crate) async fn begin(self: &Arc<Self>, meter: &Meter) -> Result<LongRead, NodeError> {
+        let client = meter.address();
         let under_way = {
             let mut clients = self.clients.lock();
             let reads = clients.entry(client).or_insert_with(|| Reads {
@@ -149,23 +100,20 @@ impl ReadPool {
                 all: 0,
             });
             if reads.all >= READS_PER_CLIENT_MAX + READS_WAITING_MAX {
-                tracing::warn!(
-                    "remote-addr" = address_text(client),
-                    "reads-max" = reads.all,
-                    "rejected a long read because its client has too many in progress; the client must read its pending \
-                     responses"
-                );
-                return Err(NodeError::TooManyRequests);
+                return Err(meter.rejected(Limit::Reads));
             }
             reads.all += 1;
             reads.under_way.clone()
         };
         let counted = Counted {
             pool: self.clone(),
-            client,
+            meter: meter.clone(),
             steps: AtomicUsize::new(0),
             needed: None,
         };
+        if under_way.available_permits() == 0 {
+            meter.delayed(Limit::Reads);
+        }
         let place = under_way.acquire_owned().await;
         Ok(LongRead {
             _place: place.map_err(|_| NodeError::Stopped)?,
@@ -178,8 +126,13 @@ impl ReadPool {
         let needs = |(needed, since): &(i64, Instant)| {
             *needed < revision && since.elapsed() < PRUNING_HELD_UP_MAX
         };
+        let awaits = |(needed, response): &(i64, Weak<Deferred>)| {
+            *needed < revision && response.strong_count() > 0
+        };
+        // In this order, because a response is only dropped after its read has stated what it needs.
         began.elapsed() < PRUNING_HELD_UP_MAX
-            && self.needed.lock().iter().any(|(_, read)| needs(read))
+            && (self.deferred.lock().iter().any(awaits)
+                || self.needed.lock().iter().any(|(_, read)| needs(read)))
     }
 }
 
@@ -193,7 +146,7 @@ pub struct LongRead {
 /// A read included in its client's count.
 struct Counted {
     pool: Arc<ReadPool>,
-    client: ClientAddress,
+    meter: Meter,
     /// Number of steps so far.
     steps: AtomicUsize,
     needed: Option<usize>,
@@ -205,10 +158,10 @@ impl Drop for Counted {
             self.pool.needed.lock().remove(needed);
         }
         let mut clients = self.pool.clients.lock();
-        if let Some(reads) = clients.get_mut(&self.client) {
+        if let Some(reads) = clients.get_mut(&self.meter.address()) {
             reads.all -= 1;
             if reads.all == 0 {
-                clients.remove(&self.client);
+                clients.remove(&self.meter.address());
             }
         }
     }
@@ -234,16 +187,39 @@ impl LongRead {
         R: Send + 'static,
         S: FnOnce(&dyn Fn() -> bool) -> R + Send + 'static,
     {
+        self.step_of(0, step)
+    }
+
+    /// The same for a step that may take long; `work` is its estimate, in keys visited.
+    pub fn step_of<R, S>(
+        &self,
+        work: u64,
+        step: S,
+    ) -> impl Future<Output = Result<R, NodeError>> + Send + use<R, S>
+    where
+        R: Send + 'static,
+        S: FnOnce(&dyn Fn() -> bool) -> R + Send + 'static,
+    {
         let (reply, answer) = oneshot::channel();
+        let meter = self.counted.meter.clone();
         let step = move || {
             if !reply.is_closed() {
-                let result = step(&|| !reply.is_closed());
+                let result = meter.timed(|| step(&|| !reply.is_closed()));
                 let _ = reply.send(result);
             }
         };
         let steps = self.counted.steps.fetch_add(1, Ordering::Relaxed);
-        let pool = &self.counted.pool;
-        pool.push(self.counted.client, Box::new(step), steps < FIRST_STEPS);
+        let lane = if work > STEP_WORK_MAX {
+            Lane::Scans
+        } else {
+            Lane::Steps
+        };
+        let queue = &self.counted.pool.lanes[lane as usize];
+        queue.push(
+            self.counted.meter.tenant(),
+            Box::new(step),
+            steps < FIRST_STEPS,
+        );
         async move { answer.await.map_err(|_| NodeError::Stopped) }
     }
 
@@ -284,16 +260,23 @@ mod tests {
     use super::*;
 
     fn pool(threads: usize) -> Arc<ReadPool> {
-        let pool = Arc::new(ReadPool::default());
+        let pool = Arc::new(ReadPool::new(1));
         for _ in 0..threads {
             let pool = pool.clone();
-            std::thread::spawn(move || pool.run());
+            std::thread::spawn(move || pool.run(Lane::Steps));
         }
         pool
     }
 
-    fn client(port: u16) -> ClientAddress {
-        Some(([127, 0, 0, 1], port).into())
+    fn client(port: u16) -> &'static Meter {
+        let address = Some(([127, 0, 0, 1], port).into());
+        Box::leak(Box::new(Meter::new(
+            &crate::node::Clients::new(0),
+            "",
+            false,
+            address,
+            None,
+        )))
     }
 
     #[tokio::test]
@@ -317,8 +300,8 @@ mod tests {
         for _ in 0..READS_PER_CLIENT_MAX {
             reads.push(pool.begin(client(1)).await.unwrap());
         }
-        let mut waiting: Vec<_> = (0..READS_WAITING_MAX)
-            .map(|_| Box::pin(pool.begin(client(1))))
+        let mut waiting: Vec<_> = std::iter::repeat_n(client(1), READS_WAITING_MAX)
+            .map(|client| Box::pin(pool.begin(client)))
             .collect();
         for one in &mut waiting {
             assert!(one.now_or_never().is_none());
@@ -337,7 +320,7 @@ mod tests {
     #[tokio::test]
     async fn a_cancelled_step_is_told_so_and_one_in_line_never_begins() {
         let pool = pool(1);
-        let read = pool.begin(None).await.unwrap();
+        let read = pool.begin(client(0)).await.unwrap();
         let (began, begun) = mpsc::channel();
         let (ended, end) = mpsc::channel();
         let running = read.step(move |wanted| {
@@ -359,7 +342,7 @@ mod tests {
     async fn compaction_leaves_what_a_read_needs_for_a_while() {
         let pool = pool(1);
         let now = Instant::now();
-        let mut read = pool.begin(None).await.unwrap();
+        let mut read = pool.begin(client(0)).await.unwrap();
         assert!(!pool.holds_up(8, now));
         read.needs(7);
         assert!(pool.holds_up(8, now));
@@ -374,10 +357,10 @@ mod tests {
     #[tokio::test]
     async fn whoever_waits_when_the_threads_end_is_let_go() {
         let pool = pool(0);
-        let read = pool.begin(None).await.unwrap();
+        let read = pool.begin(client(0)).await.unwrap();
         let waiting = read.step(|_| ());
         pool.stop();
-        pool.run();
+        pool.run(Lane::Steps);
         assert!(matches!(waiting.await, Err(NodeError::Stopped)));
         assert!(matches!(read.step(|_| ()).await, Err(NodeError::Stopped)));
     }
@@ -390,13 +373,12 @@ mod tests {
             let done = done.clone();
             read.step(move |_| done.send(name).unwrap())
         };
-        let (long, new) = (pool.begin(None).await, pool.begin(None).await);
+        let (long, new) = (pool.begin(client(0)).await, pool.begin(client(0)).await);
         let (long, new) = (long.unwrap(), new.unwrap());
         let steps: Vec<_> = (0..10).map(|_| step(&long, "long")).collect();
         let first = step(&new, "new");
         for _ in 0..11 {
-            let next = pool.line.lock().next().unwrap();
-            next();
+            assert!(pool.lanes[0].run_one());
         }
         let order: Vec<_> = order.try_iter().collect();
         assert_eq!(order[..4], ["long", "long", "new", "long"]);
@@ -405,16 +387,45 @@ mod tests {
 
     #[tokio::test]
     async fn clients_take_turns_with_new_reads() {
-        let (pool, order) = (
-            Arc::new(ReadPool::default()),
-            Arc::new(Mutex::new(Vec::new())),
-        );
+        let (pool, order) = (Arc::new(ReadPool::new(1)), Arc::new(Mutex::new(Vec::new())));
         let mut reads = Vec::new();
         for port in [1, 1, 1, 2, 3, 2] {
             let (read, order) = (pool.begin(client(port)).await.unwrap(), order.clone());
             reads.push(read.step(move |_| order.lock().push(port)));
         }
-        std::iter::from_fn(|| pool.line.lock().next()).for_each(|step| step());
+        while pool.lanes[0].run_one() {}
         assert_eq!(*order.lock(), [1, 2, 3, 1, 2, 1]);
+    }
+
+    #[tokio::test]
+    async fn one_clients_scans_leave_threads_for_steps_and_other_scans() {
+        let pool = pool(1);
+        for _ in 0..2 {
+            let pool = pool.clone();
+            std::thread::spawn(move || pool.run(Lane::Scans));
+        }
+        let (greedy, other) = (
+            pool.begin(client(1)).await.unwrap(),
+            pool.begin(client(2)).await.unwrap(),
+        );
+        let (release, released) = flume::unbounded::<()>();
+        let sorts = [(); 3].map(|()| {
+            let released = released.clone();
+            greedy.step_of(u64::MAX, move |_| released.recv().is_err())
+        });
+        let others = async {
+            (
+                other.step(|_| 1).await.unwrap(),
+                other.step_of(u64::MAX, |_| 2).await.unwrap(),
+            )
+        };
+        assert_eq!(
+            tokio::time::timeout(Duration::from_secs(30), others).await,
+            Ok((1, 2))
+        );
+        drop(release);
+        for sort in sorts {
+            assert!(sort.await.unwrap());
+        }
     }
 }

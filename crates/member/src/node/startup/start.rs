@@ -9,6 +9,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::node::answers::answers;
 use crate::node::backups::Backups;
+use crate::node::clients::Clients;
 use crate::node::clock::{Clock, Timed};
 use crate::node::error::{Failure, StartError, failed};
 use crate::node::handle::NodeHandle;
@@ -16,7 +17,7 @@ use crate::node::messages::RaftInput;
 use crate::node::passwords::Passwords;
 use crate::node::queue::queue;
 use crate::node::reads::frozen_views::FrozenViews;
-use crate::node::reads::read_pool::ReadPool;
+use crate::node::reads::read_pool::{Lane, ReadPool};
 use crate::node::request_id::RequestIds;
 use crate::node::settings::{Identity, Settings};
 use crate::node::shared::Shared;
@@ -27,8 +28,9 @@ use crate::node::tasks::{
     background, backup_reports, corruption, lease_clock, promotion, snapshot_receiver,
     snapshot_sender, space, versions,
 };
+use crate::node::threads::apply::ApplyLoop;
 use crate::node::threads::apply::status::ApplyStatus;
-use crate::node::threads::apply::{ApplyLoop, lease_spans};
+use crate::node::threads::apply::zones::lease_zones;
 use crate::node::threads::checkpoint::CheckpointLoop;
 use crate::node::threads::checkpoint::status::CheckpointStatus;
 use crate::node::threads::fetch;
@@ -111,11 +113,12 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     let peers = Peers::new(peer_settings(&settings, &identity), Arc::new(inbox));
     peers.set_members(&opened.known_members);
     peers.set_members(&state.membership);
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let clock = Clock::start();
     let token_ttl_milliseconds = settings.logins.token_ttl.as_millis() as u64;
     let shared = Arc::new(Shared {
         watches: Watches(Arc::new(watch_inbox::Inbox::new(state.mvcc.revision()))),
-        read_pool: Arc::new(ReadPool::default()),
+        read_pool: Arc::new(ReadPool::new(cores)),
         frozen_views: FrozenViews::new(settings.quota_bytes),
         request_ids: RequestIds::new(identity.member_id, unix_milliseconds),
         backups: Backups::open(&settings, &identity, clock),
@@ -129,9 +132,9 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         http: HttpClient::new(settings.http.clone()),
         passwords: Passwords::new(settings.logins.bcrypt_cost),
         leases: Timed::new(clock, Expiry::of(machine.leases())),
-        lease_spans: lease_spans(machine).into(),
+        lease_zones: lease_zones(machine).into(),
         admission: Arc::default(),
-        admission_refusals: Default::default(),
+        clients: Clients::new(settings.memory_budget_bytes),
         tokens: Timed::new(clock, Tokens::new(token_ttl_milliseconds)),
         drains: drain_sender,
         raft_status,
@@ -172,9 +175,17 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
             Ok(fetch::run(reader, &fetches, &raft_sender))
         })?,
     ];
-    for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
-        let read_pool = shared.read_pool.clone();
-        threads.push(spawn("read", &failure_sender, move || Ok(read_pool.run()))?);
+    for _ in 0..cores {
+        for (name, lane) in [
+            ("read", Lane::Steps),
+            ("scan", Lane::Scans),
+            ("scan", Lane::Scans),
+        ] {
+            let read_pool = shared.read_pool.clone();
+            threads.push(spawn(name, &failure_sender, move || {
+                Ok(read_pool.run(lane))
+            })?);
+        }
     }
     let node = NodeHandle::new(shared, apply_sender);
     let mut tasks: Vec<BoxFuture<'static, ()>> = vec![
@@ -186,6 +197,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         )),
         Box::pin(snapshot_sender::run(node.clone(), snapshots_wanted)),
         Box::pin(snapshot_receiver::run(node.clone(), snapshots_incoming)),
+        Box::pin(node.shared.clients.clone().keep()),
         Box::pin(lease_clock::run(node.clone())),
         Box::pin(versions::keep(node.clone())),
         Box::pin(promotion::keep(node.clone())),

@@ -423,7 +423,7 @@ mod tests {
             assert_eq!(old.membership.members().count(), 1);
 
             // Watchers receive the events between two snapshots.
-            let mut stream = follower.handle.watches().open();
+            let mut stream = follower.handle.watches().open(&Default::default());
             watch(&stream, "key", 0);
             watch(&stream, "key", first + 3);
             for _ in 0..2 {

@@ -106,6 +106,7 @@ pub(crate) async fn follow_effects(
     while let Some(effect) = effects.recv().await {
         match effect {
             Effect::QuotaExceeded => node.raise_no_space().await,
+            Effect::LeaseRevoked(lease) => shared.clients.lease_revoked(lease),
             Effect::ConfigurationDecided(change) => {
                 lines::configuration(shared, &change);
                 let own = shared.identity.member_id;

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{Request, StatusCode};
 
+use crate::node::clients::Meter;
 use crate::node::error::{Failure, NodeError};
 use crate::node::handle::NodeHandle;
 use crate::node::shared::Shared;
@@ -42,7 +43,7 @@ pub(crate) async fn check_before_serving(node: &NodeHandle) -> Result<(), Failur
         "starting initial corruption check"
     );
     let log = |reason: &str| tracing::error!(error = reason, "checkInitialHashKV failed");
-    let ours = node.hash_kv(None, 0).await.map_err(|error| {
+    let ours = node.hash_kv(&Meter::default(), 0).await.map_err(|error| {
         let reason = format!("{own} failed to fetch hash ({error})");
         log(&reason);
         Failure::new("start", reason)
@@ -93,11 +94,11 @@ pub(crate) async fn check_periodically(node: NodeHandle, interval: Duration) {
 }
 
 async fn check_all_data(node: &NodeHandle) -> Result<(), NodeError> {
-    let before = node.hash_kv(None, 0).await?;
+    let before = node.hash_kv(&Meter::default(), 0).await?;
     let answers = ask_all(&node.shared, before.revision).await;
     node.read_index().await?;
     let revision = node.view().mvcc.revision();
-    let after = node.hash_kv(None, 0).await?;
+    let after = node.hash_kv(&Meter::default(), 0).await?;
     let own = node.identity().member_id;
     if let Some((member, reason)) = suspect(own, (before, after), revision, &answers) {
         tracing::warn!("member-id" = %member, reason, "found data inconsistency between members");

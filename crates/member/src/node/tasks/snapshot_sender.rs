@@ -15,10 +15,11 @@ use hashbrown::HashMap;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+use crate::node::clients::{ClientAddress, Meter};
 use crate::node::handle::NodeHandle;
 use crate::node::messages::RaftInput;
 use crate::node::reads::frozen_views::FrozenView;
-use crate::node::reads::read_pool::{ClientAddress, LongRead};
+use crate::node::reads::read_pool::LongRead;
 use etcd_base::go::GoDuration;
 use etcd_base::pb::raftpb::{Snapshot, SnapshotMetadata};
 use etcd_base::types::{BoxError, MemberId};
@@ -123,7 +124,14 @@ async fn send(node: &NodeHandle, to: u64) {
 }
 
 pub(crate) async fn prepare(node: &NodeHandle) -> Result<Prepared, BoxError> {
-    let read = node.begin_read(MEMBERS).await?;
+    let meter = Meter::new(
+        node.clients(),
+        "SendSnapshot",
+        true,
+        MEMBERS,
+        Some("(peers)".into()),
+    );
+    let read = node.begin_read(&meter).await?;
     let view = node.freeze(MEMBERS).await?;
     let frozen = view.get().ok_or("the view was released")?;
     let snapshot = read.step(move |_| describe(&frozen)).await??;

@@ -3,6 +3,7 @@
 mod compaction;
 mod meter;
 pub(crate) mod status;
+pub(crate) mod zones;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,6 +12,7 @@ use std::time::{Duration, Instant};
 use flume::RecvTimeoutError;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::node::admission::Permit;
 use crate::node::answers::AnswerSender;
 use crate::node::error::NodeError;
 use crate::node::messages::{
@@ -24,12 +26,14 @@ use crate::node::threads::apply::compaction::Compactions;
 use crate::node::threads::apply::meter::ApplyMeter;
 use etcd_base::failpoint;
 use etcd_base::pb::raftpb::{ConfChange, Entry};
-use etcd_base::types::BoxError;
-use etcd_core::lease::{Expiry, Spans};
+use etcd_base::types::{BoxError, LeaseId};
+use etcd_core::auth::Auth;
+use etcd_core::lease::Expiry;
 use etcd_core::machine::{
     Applied, ApplyError, Command, Effect, Fatal, KeySpaceError, Machine, Request, Response,
 };
 use etcd_platform::metrics;
+use etcd_storage::store::Change;
 
 /// Maximum number of batches waiting for this thread.
 const INPUTS_MAX: usize = 256;
@@ -37,6 +41,8 @@ const INPUTS_MAX: usize = 256;
 const TIMER: Duration = Duration::from_millis(100);
 /// Maximum number of entries applied before their responses are sent.
 const BATCH_ENTRIES_MAX: usize = 1000;
+/// The work above which an entry takes several milliseconds, in keys visited.
+const EXPENSIVE_WORK_MIN: u64 = 10_000;
 /// Number of changes that makes a checkpoint due.
 const CHECKPOINT_CHANGES_MAX: usize = 5_000;
 /// Size of changes that makes a checkpoint due.
@@ -67,7 +73,18 @@ struct Applier {
     compactions: Compactions,
     checkpoint: CheckpointDue,
     meter: ApplyMeter,
-    has_lease_spans: bool,
+    /// The users and roles that the zones of leases are for.
+    auth: Arc<Auth>,
+}
+
+/// The results of entries that are published together.
+#[derive(Default)]
+struct Batch {
+    answers: Answers,
+    changes: Vec<Arc<[Change]>>,
+    #[expect(clippy::vec_box, reason = "they arrive boxed")]
+    permits: Vec<Box<Permit>>,
+    log_bytes: usize,
 }
 
 /// When the next checkpoint is due, and who is waiting for it.
@@ -102,7 +119,7 @@ impl ApplyLoop {
     ) -> (Self, Sender<ApplyInput>) {
         let (sender, input) = queue(INPUTS_MAX);
         let mut applier = Applier {
-            has_lease_spans: state.machine.is_auth_enabled(),
+            auth: state.machine.auth().clone(),
             checkpoint: CheckpointDue::new(state.machine.applied_index(), snapshot_index),
             machine: state.machine,
             checkpoints,
@@ -194,104 +211,129 @@ impl Applier {
     }
 
     fn apply_batch(&mut self, entries: Vec<(Entry, Option<Box<Waiter>>)>) -> Result<(), Fatal> {
-        let mut answers = Answers::with_capacity(entries.len());
-        let mut changes = Vec::new();
-        // Released with the responses, so that cheap requests get ahead of the next expensive one.
-        let mut permits = Vec::new();
-        let log_bytes_before = self.checkpoint.bytes;
-        for (entry, waiter) in entries {
-            let (request, reply, stages, permit) = match waiter {
-                Some(waiter) => (
-                    waiter.request,
-                    Some(waiter.reply),
-                    waiter.stages,
-                    waiter.permit,
-                ),
-                None => (Request::of_entry(&entry), None, None, None),
+        let mut batch = Batch::default();
+        batch.answers.reserve(entries.len());
+        for (entry, mut waiter) in entries {
+            let request = match &mut waiter {
+                Some(waiter) => waiter.request.take(),
+                None => Request::of_entry(&entry),
             };
-            if let Some(stages) = &stages {
-                stages.applying(entry.index, &self.shared.wal_status.syncs);
-            }
-            self.checkpoint.bytes += entry.data.len();
-            if request.is_some() {
-                failpoint::hit("beforeApplyOneEntryNormal");
-            }
-            let measured = request
+            let is_expensive = request
                 .as_ref()
-                .map(|request| ApplyMeter::begin(&request.command));
-            let is_physical = request
-                .as_ref()
-                .is_some_and(|request| is_physical(&request.command));
-            let applied = self.machine.apply(&entry, request)?;
-            if let Some(measured) = &measured {
-                self.meter.end(measured, &entry, &applied.result);
+                .is_some_and(|request| self.work(&request.command) > EXPENSIVE_WORK_MIN);
+            if is_expensive {
+                // Earlier entries are acknowledged first.
+                self.finish(std::mem::take(&mut batch));
+                self.shared
+                    .published
+                    .is_at_expensive_entry
+                    .store(true, Ordering::Relaxed);
             }
-            self.follow_leases(&applied);
-            self.carry_out(&applied);
-            permits.extend(permit);
-            // A batch of expensive entries may take longer than the watchdog waits.
-            self.shared.published.rounds.fetch_add(1, Ordering::Relaxed);
-            if let Some(stages) = stages {
-                stages.applied();
-            }
-            if let Some(batch) = applied.changes {
-                changes.push(batch);
-            }
-            if let Some(reply) = reply {
-                let waits = is_physical && is_compacted(&applied.result);
-                let answer = applied.result.map_err(NodeError::from);
-                match waits {
-                    true => self.after_compactions(Then::Answer(reply, Box::new(answer))),
-                    false => answers.push((reply, answer)),
-                }
+            self.apply_entry(&entry, request, waiter, &mut batch)?;
+            if is_expensive {
+                self.shared
+                    .published
+                    .is_at_expensive_entry
+                    .store(false, Ordering::Relaxed);
+                // A batch of them may take longer than the watchdog waits.
+                self.shared.published.rounds.fetch_add(1, Ordering::Relaxed);
             }
         }
+        self.finish(batch);
+        Ok(())
+    }
+
+    fn work(&self, command: &Command) -> u64 {
+        match command {
+            Command::LeaseRevoke(revoke) => self
+                .machine
+                .leases()
+                .get(LeaseId(revoke.id))
+                .map_or(0, |lease| lease.keys.len() as u64),
+            Command::Txn(_) | Command::DeleteRange(_) => self.shared.published.load().work(command),
+            _ => 0,
+        }
+    }
+
+    fn apply_entry(
+        &mut self,
+        entry: &Entry,
+        request: Option<Request>,
+        waiter: Option<Box<Waiter>>,
+        batch: &mut Batch,
+    ) -> Result<(), Fatal> {
+        let (reply, stages, permit) = match waiter {
+            Some(waiter) => (Some(waiter.reply), waiter.stages, waiter.permit),
+            None => (None, None, None),
+        };
+        if let Some(stages) = &stages {
+            stages.applying(entry.index, &self.shared.wal_status.syncs);
+        }
+        batch.log_bytes += entry.data.len();
+        if request.is_some() {
+            failpoint::hit("beforeApplyOneEntryNormal");
+        }
+        let measured = request
+            .as_ref()
+            .map(|request| ApplyMeter::begin(&request.command));
+        let is_physical = request
+            .as_ref()
+            .is_some_and(|request| is_physical(&request.command));
+        let applied = self.machine.apply(entry, request)?;
+        let took = measured.map(|measured| self.meter.end(&measured, entry, &applied.result));
+        zones::follow(
+            &self.shared.lease_zones,
+            &mut self.auth,
+            &self.machine,
+            &applied,
+        );
+        self.carry_out(&applied);
+        if let Some(permit) = permit {
+            permit.meter.used(took.unwrap_or_default());
+            batch.permits.push(permit);
+        }
+        if let Some(stages) = stages {
+            stages.applied();
+        }
+        batch.changes.extend(applied.changes);
+        if let Some(reply) = reply {
+            if let Ok(Response::Deferred(deferred)) = &applied.result {
+                self.shared.read_pool.keep_for(deferred);
+            }
+            let waits = is_physical && is_compacted(&applied.result);
+            let answer = applied.result.map_err(NodeError::from);
+            match waits {
+                true => self.after_compactions(Then::Answer(reply, Box::new(answer))),
+                false => batch.answers.push((reply, answer)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Publishes the state, and then sends events and responses.
+    fn finish(&mut self, batch: Batch) {
         self.meter.count(self.machine.operations());
-        let log_bytes = self.checkpoint.bytes - log_bytes_before;
-        metrics::global().checkpoint_lag_bytes.add(log_bytes as i64);
+        self.checkpoint.bytes += batch.log_bytes;
+        metrics::global()
+            .checkpoint_lag_bytes
+            .add(batch.log_bytes as i64);
         failpoint::hit("beforeWritebackBuf");
         self.publish();
         failpoint::hit("afterWritebackBuf");
-        for batch in changes {
-            self.shared.watches.0.tell(batch);
+        // Between the two, so that neither a quota check nor the caller's next write counts an entry twice or not at all.
+        drop(batch.permits);
+        for changes in batch.changes {
+            self.shared.watches.0.tell(changes);
         }
-        if !answers.is_empty() {
-            self.answers.send(answers);
+        if !batch.answers.is_empty() {
+            self.answers.send(batch.answers);
         }
-        Ok(())
     }
 
     /// Does something once the compactions accepted so far have ended, and the result is durable.
     fn after_compactions(&mut self, then: Then) {
         let then = self.compactions.hold(then);
         self.checkpoint.then.extend(then);
-    }
-
-    /// Keeps the key ranges of leases up to date, before the entry becomes visible.
-    fn follow_leases(&mut self, applied: &Applied) {
-        let shared = &self.shared.lease_spans;
-        if self.has_lease_spans != self.machine.is_auth_enabled() {
-            self.reset_lease_spans();
-        } else if self.has_lease_spans {
-            let changes = applied.changes.as_deref().unwrap_or_default();
-            if let Some(Effect::LeaseRevoked(id)) = applied.effect {
-                shared
-                    .write()
-                    .iter_mut()
-                    .for_each(|spans| spans.revoked(id));
-            } else if changes.iter().any(|change| change.row.lease != 0) {
-                shared
-                    .write()
-                    .iter_mut()
-                    .for_each(|spans| spans.follow(changes));
-            }
-        }
-    }
-
-    fn reset_lease_spans(&mut self) {
-        let spans = lease_spans(&self.machine);
-        self.has_lease_spans = spans.is_some();
-        *self.shared.lease_spans.write() = spans;
     }
 
     /// Performs the follow-up work of an entry.
@@ -373,7 +415,9 @@ impl Applier {
         self.meter = ApplyMeter::new(self.shared.settings.warning_apply_duration);
         let leases = Expiry::of(self.machine.leases());
         self.shared.leases.with(|known, _| *known = leases);
-        self.reset_lease_spans();
+        let zones = zones::lease_zones(&self.machine);
+        *self.shared.lease_zones.write() = zones;
+        self.shared.clients.forget_leases();
         // Tokens are not part of the state.
         self.shared.tokens.with(|tokens, _| tokens.end(None));
         self.publish();
@@ -489,13 +533,6 @@ impl Applier {
         };
         let _ = self.checkpoints.send(CheckpointInput::Write(task));
     }
-}
-
-/// Only permissions need them, so they cost nothing without authentication.
-pub(crate) fn lease_spans(machine: &Machine) -> Option<Spans> {
-    machine
-        .is_auth_enabled()
-        .then(|| Spans::of(machine.leases()))
 }
 
 /// Whether the caller waits until the history has been removed.

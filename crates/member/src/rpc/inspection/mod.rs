@@ -6,6 +6,7 @@
 mod leases;
 mod revision_at;
 mod revision_search;
+mod tenants;
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +23,7 @@ use etcd_base::pb::inspectpb::{
     SessionResponse, SpaceRequest, SpaceResponse, UsageRequest, UsageResponse,
 };
 use etcd_core::auth::{Access, Caller, Right};
-use etcd_core::mvcc::Visible;
+use etcd_core::mvcc::{KeyRange, Visible};
 
 /// After this time a search responds with what it has found so far.
 const SEARCH_TIME: Duration = Duration::from_millis(50);
@@ -38,9 +39,18 @@ impl Server {
         let auth = self.node.view().auth.clone();
         auth.check(&caller, Access::Read, &request.key, range_end)
             .map_err(status::of)?;
-        let response = self.node.usage(context.remote, request).await?;
+        let range = KeyRange::new(&request.key, range_end);
+        let mut quotas = self.readable_quotas(&caller);
+        quotas.retain(|quota| {
+            range.contains(&quota.prefix) || request.key.starts_with(&quota.prefix)
+        });
+        let response = self.node.usage(&context.meter, request).await?;
         let header = self.header();
-        Ok(UsageResponse { header, ..response })
+        Ok(UsageResponse {
+            header,
+            quotas,
+            ..response
+        })
     }
 
     /// The caller of a request that learners also answer.
@@ -64,7 +74,7 @@ impl Server {
         request: LevelRequest,
     ) -> Result<LevelResponse, Status> {
         let visible = self.visible(context).await?;
-        let read = self.node.begin_read(context.remote).await?;
+        let read = self.node.begin_read(&context.meter).await?;
         let response = read.step(move |_| visible.level(&request)).await?;
         let header = self.header();
         Ok(LevelResponse { header, ..response })
@@ -76,7 +86,7 @@ impl Server {
         request: SearchRequest,
     ) -> Result<SearchResponse, Status> {
         let visible = self.visible(context).await?;
-        let read = self.node.begin_read(context.remote).await?;
+        let read = self.node.begin_read(&context.meter).await?;
         let (began, mut goes_on) = (Instant::now(), !request.next.is_empty());
         let mut search = read.step(move |_| visible.search(request)).await?;
         while goes_on && began.elapsed() < SEARCH_TIME {
@@ -97,7 +107,7 @@ impl Server {
         let check = |access| view.auth.check(&caller, access, &request.key, &[]);
         check(Access::Read).map_err(status::of)?;
         let is_writable = check(Access::Write).is_ok();
-        let read = self.node.begin_read(context.remote).await?;
+        let read = self.node.begin_read(&context.meter).await?;
         let (mvcc, key) = (view.mvcc.clone(), request.key.clone());
         let versions = read.step(move |_| mvcc.versions(&key, request.limit as usize));
         let mut response = versions.await?.map_err(status::of)?;
@@ -123,7 +133,7 @@ impl Server {
             .check(&caller, Access::Read, ALL_KEYS, ALL_KEYS)
             .map_err(status::of)?;
         let everything = view.mvcc.everything();
-        let read = self.node.begin_read(context.remote).await?;
+        let read = self.node.begin_read(&context.meter).await?;
         let sums = read.step(move |_| (everything.total(), everything.largest()));
         let (usage, largest) = sums.await?;
         let compact_revision = view.mvcc.compact_revision();

@@ -45,7 +45,7 @@ impl Server {
                 .check(&caller, Access::Read, &span.key, &span.range_end)
                 .map_err(status::of)?;
         }
-        let read = self.node.begin_read(context.remote).await?;
+        let read = self.node.begin_read(&context.meter).await?;
         let mut search =
             RevisionSearch::new(view.mvcc.clone(), request, &marks).map_err(status::of)?;
         let mut has_more = Ok(true);

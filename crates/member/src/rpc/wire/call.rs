@@ -19,6 +19,7 @@ use tonic::{Code, Status};
 use super::head::{Head, refuse};
 use super::messages::{Messages, decode_reason};
 use super::reply::{MessageSource, Outgoing, Reply, ReplyBody, SourceBody};
+use crate::node::{Meter, Reservation, UNCOUNTED_BYTES_MAX};
 use etcd_core::auth::Right;
 use etcd_platform::metrics::GrpcMethod;
 use etcd_platform::traces::CallSpan;
@@ -45,6 +46,7 @@ pub struct Context {
     pub common_name: Option<Arc<str>>,
     /// The right that the method requires.
     pub right: Right,
+    pub meter: Meter,
 }
 
 /// A call with valid headers.
@@ -92,6 +94,7 @@ impl<B: Body<Data = Bytes> + Unpin> Call<B> {
                 remote,
                 common_name,
                 right: method.right,
+                meter: Meter::default(),
             },
             method,
             messages: Messages::new(body, head.gzip, method.receive_bytes_max, method.counters),
@@ -105,6 +108,35 @@ impl<B: Body<Data = Bytes> + Unpin> Call<B> {
             },
         })
     }
+
+    /// Has the call counted and limited.
+    pub fn metered(mut self, meter: Meter) -> Self {
+        self.messages.meter = meter.clone();
+        self.context.meter = meter;
+        self
+    }
+}
+
+/// Receives a request within the memory budget, which must stay reserved until the call ends.
+async fn receive<B: Body<Data = Bytes> + Unpin>(
+    messages: &mut Messages<B>,
+    context: &Context,
+    identify: impl Fn(&Context),
+) -> Result<(Bytes, Vec<Reservation>), Status> {
+    let announced = poll_fn(|cx| messages.poll_announced_bytes(cx)).await?;
+    let mut memory = Vec::new();
+    if announced > UNCOUNTED_BYTES_MAX {
+        identify(context);
+        // Boxed, so that small requests need no memory for it.
+        memory.extend(Box::pin(context.meter.expect_request(announced)).await?);
+    }
+    let encoded = only(poll_fn(|cx| messages.poll_encoded(cx)).await)?;
+    // It was compressed.
+    if encoded.len() > announced.max(UNCOUNTED_BYTES_MAX) {
+        identify(context);
+        memory.push(context.meter.hold_request(encoded.len() - announced)?);
+    }
+    Ok((encoded, memory))
 }
 
 /// The single message of a call that has one. Anything else the client sends is discarded.
@@ -123,9 +155,10 @@ fn deadline(head: &Head) -> Option<Sleep> {
         .map(tokio::time::sleep_until)
 }
 
-/// Runs a unary call. `log` receives its duration, the encoded request and the response.
+/// Runs a unary call. `identify` names the user to the meter before a large request is received. `log` receives its duration, the encoded request and the response.
 pub async fn unary<B, Q, R>(
     call: Call<B>,
+    identify: impl Fn(&Context),
     handler: impl AsyncFnOnce(&Context, Q) -> Result<R, Status>,
     log: impl FnOnce(&Context, Duration, Bytes, Option<&R>),
 ) -> Response<ReplyBody>
@@ -144,7 +177,7 @@ where
     let deadline = deadline(&head);
     let mut kept = Bytes::new();
     let run = async {
-        let encoded = only(poll_fn(|cx| messages.poll_encoded(cx)).await)?;
+        let (encoded, _memory) = receive(&mut messages, &context, identify).await?;
         drop(messages);
         kept = encoded.clone();
         let request = Q::decode(encoded).map_err(|error| {
@@ -158,7 +191,7 @@ where
         let mut run = std::pin::pin!(run);
         let run = poll_fn(|cx| {
             let _entered = counted.span.as_ref().map(CallSpan::enter);
-            run.as_mut().poll(cx)
+            context.meter.timed(|| run.as_mut().poll(cx))
         });
         match deadline {
             None => run.await,
@@ -176,7 +209,7 @@ where
         result.as_ref().ok(),
     );
     let out = Outgoing::new(head.gzip, counted.method);
-    match result.and_then(|reply| ReplyBody::unary(reply, out)) {
+    match result.and_then(|reply| ReplyBody::unary(reply, out, &context.meter)) {
         Ok(body) => {
             counted.code = Code::Ok;
             respond(head, body)
@@ -209,7 +242,7 @@ where
         handler(&call.context, request).await
     };
     let source = run.await.map(FromStream::new);
-    finish_stream(call.head, call.counted, guard, source)
+    finish_stream(call.head, call.counted, call.context.meter, guard, source)
 }
 
 /// Runs a bidirectional streaming call. `handler` turns the requests into the source of responses.
@@ -224,12 +257,13 @@ where
     G: Future<Output = Status> + Send + 'static,
 {
     let source = handler(&call.context, call.messages);
-    finish_stream(call.head, call.counted, guard, source)
+    finish_stream(call.head, call.counted, call.context.meter, guard, source)
 }
 
 fn finish_stream<S, G>(
     head: Head,
     mut counted: Counted,
+    meter: Meter,
     guard: G,
     source: Result<S, Status>,
 ) -> Response<ReplyBody>
@@ -250,7 +284,7 @@ where
         counted.code = code;
     };
     let body = match deadline(&head) {
-        None => ReplyBody::stream(SourceBody::new(source, guard, out, ended)),
+        None => ReplyBody::stream(SourceBody::new(source, guard, out, meter, ended)),
         Some(deadline) => {
             let guard = async move {
                 tokio::select! {
@@ -258,7 +292,7 @@ where
                     () = deadline => Status::deadline_exceeded(DEADLINE_EXCEEDED),
                 }
             };
-            ReplyBody::stream(SourceBody::new(source, guard, out, ended))
+            ReplyBody::stream(SourceBody::new(source, guard, out, meter, ended))
         }
     };
     respond(head, body)

@@ -44,6 +44,17 @@ impl Frames {
         }
     }
 
+    /// The length of the next message, once its header is there.
+    pub fn announced_bytes(&self) -> Option<usize> {
+        let read: &[u8] = if self.joined.is_empty() {
+            &self.piece
+        } else {
+            &self.joined
+        };
+        let [_, length @ ..] = read.first_chunk::<FRAME_HEAD_BYTES>()?;
+        Some(u32::from_be_bytes(*length) as usize)
+    }
+
     /// Takes the next message and its flag if it is complete.
     pub fn take(&mut self) -> Result<Option<(u8, Bytes)>, Status> {
         let read: &[u8] = if self.joined.is_empty() {

@@ -13,6 +13,7 @@ use prost::{DecodeError, Message};
 use tonic::Status;
 
 use super::frames::Frames;
+use crate::node::Meter;
 use etcd_platform::metrics::GrpcMethod;
 
 /// Reads messages from a request body.
@@ -23,6 +24,7 @@ pub struct Messages<B> {
     bytes_max: usize,
     ended: bool,
     method: &'static GrpcMethod,
+    pub(super) meter: Meter,
 }
 
 impl<B> Drop for Messages<B> {
@@ -43,6 +45,7 @@ where
             bytes_max,
             ended: false,
             method,
+            meter: Meter::default(),
         }
     }
 
@@ -88,6 +91,7 @@ where
                 Ok(None) => {}
                 Ok(Some(message)) => {
                     self.method.received(message.len());
+                    self.meter.received(message.len());
                     return Poll::Ready(Some(Ok(message)));
                 }
                 Err(status) => {
@@ -101,20 +105,39 @@ where
                 self.frames.clear();
                 return Poll::Ready(cut.then(|| Err(Status::internal("unexpected EOF"))));
             }
-            match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
-                Some(Ok(frame)) => {
-                    if let Ok(data) = frame.into_data() {
-                        self.frames.add(data);
-                    }
-                }
-                // The connection or stream is broken, so the client will not receive the response.
-                Some(Err(_)) => {
-                    self.ended = true;
-                    return Poll::Ready(Some(Err(Status::cancelled("context canceled"))));
-                }
-                None => self.ended = true,
+            ready!(self.poll_body(cx))?;
+        }
+    }
+
+    /// The length of the next message, before it is received; 0 if there is none, or if it will be rejected for its size.
+    pub(super) fn poll_announced_bytes(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<usize, Status>> {
+        loop {
+            match self.frames.announced_bytes() {
+                Some(bytes) if bytes <= self.bytes_max => return Poll::Ready(Ok(bytes)),
+                None if !self.ended => ready!(self.poll_body(cx))?,
+                _ => return Poll::Ready(Ok(0)),
             }
         }
+    }
+
+    fn poll_body(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
+            Some(Ok(frame)) => {
+                if let Ok(data) = frame.into_data() {
+                    self.frames.add(data);
+                }
+            }
+            // The connection or stream is broken, so the client will not receive the response.
+            Some(Err(_)) => {
+                self.ended = true;
+                return Poll::Ready(Err(Status::cancelled("context canceled")));
+            }
+            None => self.ended = true,
+        }
+        Poll::Ready(Ok(()))
     }
 
     /// Takes a message from the received bytes if it is complete.

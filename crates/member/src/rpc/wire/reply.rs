@@ -14,6 +14,7 @@ use prost::Message;
 use tonic::Status;
 
 use super::frames::FRAME_HEAD_BYTES;
+use crate::node::Meter;
 use etcd_platform::metrics::GrpcMethod;
 
 /// Size at which the messages of a stream are sent even if more are ready.
@@ -66,6 +67,8 @@ pub struct Outgoing {
     too_large: Option<usize>,
     gzip: bool,
     method: &'static GrpcMethod,
+    /// The size of the messages that no meter has counted yet.
+    uncounted_bytes: usize,
 }
 
 impl Outgoing {
@@ -77,6 +80,7 @@ impl Outgoing {
             too_large: None,
             gzip,
             method,
+            uncounted_bytes: 0,
         }
     }
 
@@ -156,6 +160,7 @@ impl Outgoing {
             return false;
         }
         self.method.sent(length);
+        self.uncounted_bytes += length;
         true
     }
 
@@ -211,8 +216,13 @@ impl ReplyBody {
         Self(BodyKind::Empty)
     }
 
-    pub(super) fn unary(reply: impl Reply, mut out: Outgoing) -> Result<Self, Status> {
+    pub(super) fn unary(
+        reply: impl Reply,
+        mut out: Outgoing,
+        meter: &Meter,
+    ) -> Result<Self, Status> {
         reply.write_to(&mut out);
+        meter.sent(out.uncounted_bytes);
         if let Some(status) = out.refusal() {
             let text = format!("grpc: {}", status.message());
             return Err(Status::new(status.code(), text));
@@ -303,6 +313,7 @@ pin_project_lite::pin_project! {
         #[pin]
         guard: G,
         out: Outgoing,
+        meter: Meter,
         over: Option<Status>,
         ended: Option<E>,
     }
@@ -317,11 +328,12 @@ pin_project_lite::pin_project! {
 
 impl<S, G, E: FnOnce(tonic::Code)> SourceBody<S, G, E> {
     /// `ended` is called with the final status code.
-    pub(super) fn new(source: S, guard: G, out: Outgoing, ended: E) -> Self {
+    pub(super) fn new(source: S, guard: G, out: Outgoing, meter: Meter, ended: E) -> Self {
         Self {
             source,
             guard,
             out,
+            meter,
             over: None,
             ended: Some(ended),
         }
@@ -348,7 +360,9 @@ where
         if this.over.is_none() {
             if let Poll::Ready(status) = this.guard.poll(cx) {
                 *this.over = Some(status);
-            } else if let Poll::Ready(result) = this.source.poll_messages(cx, this.out) {
+            } else if let Poll::Ready(result) =
+                this.meter.timed(|| this.source.poll_messages(cx, this.out))
+            {
                 *this.over = Some(result.err().unwrap_or_else(|| Status::ok("")));
             }
             if let Some(status) = this.out.refusal() {
@@ -356,6 +370,8 @@ where
             }
         }
         if let Some(bytes) = this.out.take() {
+            this.meter
+                .sent(std::mem::take(&mut this.out.uncounted_bytes));
             return Poll::Ready(Some(Ok(Frame::data(bytes))));
         }
         let Some(status) = this.over.take() else {
@@ -411,7 +427,8 @@ mod tests {
 
     #[test]
     fn a_reply_is_sent_up_to_2_gib_in_frames_that_http2_takes() {
-        let mut body = ReplyBody::unary(Zeroes(MESSAGE_BYTES_MAX), out()).unwrap();
+        let mut body =
+            ReplyBody::unary(Zeroes(MESSAGE_BYTES_MAX), out(), &Meter::default()).unwrap();
         let mut bytes = 0;
         while let Ok(data) = body
             .frame()
@@ -426,7 +443,8 @@ mod tests {
         }
         assert_eq!(bytes, FRAME_HEAD_BYTES + MESSAGE_BYTES_MAX);
 
-        let refused = ReplyBody::unary(Zeroes(MESSAGE_BYTES_MAX + 1), out()).unwrap_err();
+        let refused =
+            ReplyBody::unary(Zeroes(MESSAGE_BYTES_MAX + 1), out(), &Meter::default()).unwrap_err();
         assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
         assert_eq!(
             refused.message(),
@@ -452,7 +470,13 @@ mod tests {
     #[test]
     fn a_stream_ends_at_a_message_that_is_too_large() {
         let guard = std::future::pending();
-        let mut body = ReplyBody::stream(SourceBody::new(Large, guard, out(), |_| ()));
+        let mut body = ReplyBody::stream(SourceBody::new(
+            Large,
+            guard,
+            out(),
+            Meter::default(),
+            |_| (),
+        ));
         let mut next = || body.frame().now_or_never().unwrap().unwrap().unwrap();
         assert_eq!(next().into_data().unwrap().len(), FRAME_HEAD_BYTES);
         let trailers = next().into_trailers().unwrap();

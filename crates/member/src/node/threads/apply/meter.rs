@@ -9,6 +9,7 @@ use etcd_base::pb::raftpb::Entry;
 use etcd_base::pb::text::Redacted;
 use etcd_core::machine::{ApplyError, Command, KeySpaceError, Response};
 use etcd_core::mvcc::Operations;
+use etcd_core::quota;
 use etcd_platform::logging::GoDuration;
 use etcd_platform::metrics::{self, Request};
 
@@ -42,13 +43,13 @@ impl ApplyMeter {
         }
     }
 
-    /// Ends measuring with the result.
+    /// Ends measuring with the result, and returns the time taken.
     pub(crate) fn end(
         &self,
         measured: &Measured,
         entry: &Entry,
         result: &Result<Response, ApplyError>,
-    ) {
+    ) -> Duration {
         let took = measured.began.elapsed();
         // This is normal if several clients compact.
         let compacted = ApplyError::Mvcc(KeySpaceError::Compacted);
@@ -68,7 +69,7 @@ impl ApplyMeter {
                 "apply request took too long"
             );
         }
-        if let Some(error) = failure {
+        if let Some(error) = failure.filter(|_| !is_guarded(entry)) {
             tracing::warn!(
                 took = %GoDuration::from(took),
                 request = request_text(entry),
@@ -77,6 +78,7 @@ impl ApplyMeter {
                 "failed to apply request"
             );
         }
+        took
     }
 
     /// Adds the latest key operations to the metrics.
@@ -95,6 +97,12 @@ impl ApplyMeter {
         }
         metrics.put_bytes.set(operations.put_bytes as i64);
     }
+}
+
+/// Whether it is a transaction that was meant to fail if it exceeds a quota; the member that proposed it reports that.
+fn is_guarded(entry: &Entry) -> bool {
+    let request = InternalRaftRequest::decode(entry.data.clone()).unwrap_or_default();
+    matches!(&request.command, Some(Command::Txn(txn)) if quota::is_guarded(txn))
 }
 
 /// Decodes the request again: this is rare, and applying has consumed it.

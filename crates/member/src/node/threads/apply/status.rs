@@ -1,7 +1,7 @@
 //! The status that the `apply` thread publishes. It is the only writer.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
@@ -15,6 +15,7 @@ pub(crate) struct ApplyStatus {
     pub(super) term: AtomicU64,
     pub(super) compaction_hashes: Mutex<CompactionHashes>,
     pub(super) rounds: AtomicU64,
+    pub(super) is_at_expensive_entry: AtomicBool,
 }
 
 impl ApplyStatus {
@@ -25,6 +26,7 @@ impl ApplyStatus {
             state: ArcSwap::from_pointee(state),
             compaction_hashes: Mutex::default(),
             rounds: AtomicU64::new(0),
+            is_at_expensive_entry: AtomicBool::new(false),
         }
     }
 
@@ -47,6 +49,16 @@ impl ApplyStatus {
     /// Term of the last applied entry.
     pub(crate) fn term(&self) -> u64 {
         self.term.load(Ordering::Acquire)
+    }
+
+    /// Whether an entry is being applied that is expected to take long.
+    pub(crate) fn is_at_expensive_entry(&self) -> bool {
+        self.is_at_expensive_entry.load(Ordering::Relaxed)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn pretend_expensive_entry(&self) {
+        self.is_at_expensive_entry.store(true, Ordering::Relaxed);
     }
 
     /// Hashes of the latest compactions.

@@ -1,0 +1,183 @@
+//! The response to a write whose large ranges are read afterwards, from views that were frozen while it ran.
+//!
+//! They cannot change what the write does, so the apply thread need not read them, and members without a waiting caller never do.
+
+use prost::Message;
+
+use super::MvccError;
+use super::answer::{About, Answer, KVS, Plan, RESPONSE_RANGE, RESPONSES};
+use super::read::StateReader;
+use super::view::View;
+use etcd_base::pb::etcdserverpb::response_op::Response;
+use etcd_base::pb::etcdserverpb::{DeleteRangeResponse, RangeRequest, ResponseOp, TxnResponse};
+
+/// Field numbers of `DeleteRangeResponse.prev_kvs`, `ResponseOp.response_delete_range` and `ResponseOp.response_txn`.
+const PREV_KVS: u32 = 3;
+const RESPONSE_DELETE_RANGE: u32 = 3;
+const RESPONSE_TXN: u32 = 4;
+
+/// A range, or the previous pairs of a deletion.
+pub struct DeferredRead {
+    /// The position among all ranges and deletions that the write ran.
+    pub(super) position: usize,
+    pub(super) view: View,
+    pub(super) request: RangeRequest,
+}
+
+/// A response without the pairs of its deferred reads.
+#[derive(Debug)]
+pub enum Outline {
+    Txn(TxnResponse),
+    DeleteRange(DeleteRangeResponse),
+}
+
+pub struct Deferred {
+    revision: i64,
+    /// Without its header, which the RPC layer adds.
+    outline: Outline,
+    reads: Vec<DeferredRead>,
+}
+
+impl Deferred {
+    pub fn new(mut outline: Outline, reads: Vec<DeferredRead>) -> Self {
+        let header = match &mut outline {
+            Outline::Txn(txn) => txn.header.take(),
+            Outline::DeleteRange(delete) => delete.header.take(),
+        };
+        Self {
+            revision: header.unwrap_or_default().revision,
+            outline,
+            reads,
+        }
+    }
+
+    /// The oldest main revision that it reads.
+    pub fn oldest(&self) -> i64 {
+        let revisions = self.reads.iter().map(|read| match read.request.revision {
+            at if at > 0 => at,
+            _ => read.view.revision,
+        });
+        // A view from within the write has its revision, but also records that the write went on to replace.
+        revisions
+            .min()
+            .unwrap_or(self.revision)
+            .min(self.revision - 1)
+    }
+
+    /// The key and range end of the first deferred read.
+    pub fn first_range(&self) -> (&[u8], &[u8]) {
+        self.reads.first().map_or((&[], &[]), |read| {
+            (&read.request.key, &read.request.range_end)
+        })
+    }
+
+    /// See [`View::range_work`].
+    pub fn work(&self) -> u64 {
+        self.reads
+            .iter()
+            .map(|read| read.view.range_work(&read.request))
+            .sum()
+    }
+
+    /// See [`View::range_memory`].
+    pub fn memory(&self, is_buffered: bool) -> u64 {
+        self.reads
+            .iter()
+            .map(|read| read.view.range_memory(&read.request, is_buffered))
+            .sum()
+    }
+
+    /// Plans the whole response. Gives up once `wanted` returns that nobody is waiting for it.
+    pub fn answer(&self, wanted: &dyn Fn() -> bool) -> Result<Answer, MvccError> {
+        let mut planner = Planner {
+            reads: &self.reads,
+            position: 0,
+            wanted,
+        };
+        let (plan, succeeded, count) = match &self.outline {
+            Outline::Txn(txn) => (planner.txn(txn)?, txn.succeeded, 0),
+            Outline::DeleteRange(delete) => (planner.delete(delete)?, false, delete.deleted),
+        };
+        let about = About {
+            revision: self.revision,
+            succeeded,
+            count,
+            ..About::default()
+        };
+        Ok(plan.finish(about))
+    }
+}
+
+impl std::fmt::Debug for Deferred {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "{:?} with {} deferred reads",
+            self.outline,
+            self.reads.len()
+        )
+    }
+}
+
+/// Views cannot be compared, so each is only equal to itself.
+impl PartialEq for Deferred {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other)
+    }
+}
+
+/// Encodes an outline, with the pairs of each deferred read in its place.
+struct Planner<'a> {
+    reads: &'a [DeferredRead],
+    position: usize,
+    wanted: &'a dyn Fn() -> bool,
+}
+
+impl Planner<'_> {
+    fn txn(&mut self, txn: &TxnResponse) -> Result<Plan, MvccError> {
+        let mut plan = Plan::of(&TxnResponse {
+            header: txn.header,
+            succeeded: txn.succeeded,
+            responses: Vec::new(),
+        });
+        for op in &txn.responses {
+            plan.nest(RESPONSES, self.op(op)?);
+        }
+        Ok(plan)
+    }
+
+    fn op(&mut self, op: &ResponseOp) -> Result<Plan, MvccError> {
+        let (field, content) = match &op.response {
+            Some(Response::ResponseTxn(nested)) => (RESPONSE_TXN, self.txn(nested)?),
+            Some(Response::ResponseDeleteRange(delete)) => {
+                (RESPONSE_DELETE_RANGE, self.delete(delete)?)
+            }
+            Some(Response::ResponseRange(range)) => (RESPONSE_RANGE, self.completed(range, KVS)?),
+            Some(Response::ResponsePut(_)) | None => return Ok(Plan::of(op)),
+        };
+        let mut plan = Plan::default();
+        plan.nest(field, content);
+        Ok(plan)
+    }
+
+    fn delete(&mut self, delete: &DeleteRangeResponse) -> Result<Plan, MvccError> {
+        self.completed(delete, PREV_KVS)
+    }
+
+    /// The next range or deletion, followed by its pairs if they were deferred.
+    fn completed(&mut self, response: &impl Message, field: u32) -> Result<Plan, MvccError> {
+        let mut plan = Plan::of(response);
+        if let Some((read, rest)) = self.reads.split_first()
+            && read.position == self.position
+        {
+            self.reads = rest;
+            let reader = StateReader {
+                wanted: self.wanted,
+                ..read.view.reader()
+            };
+            plan.add_range(&reader, &read.request, field)?;
+        }
+        self.position += 1;
+        Ok(plan)
+    }
+}

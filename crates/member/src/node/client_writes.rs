@@ -1,0 +1,161 @@
+//! The way of a client's write into the log: admission, prefix quotas, proposal.
+
+use crate::node::admission::Permit;
+use crate::node::clients::{Limit, Meter, UNCOUNTED_BYTES_MAX};
+use crate::node::error::NodeError;
+use crate::node::handle::NodeHandle;
+use etcd_base::pb::etcdserverpb::RequestOp;
+use etcd_base::pb::etcdserverpb::request_op::Request;
+use etcd_base::types::LeaseId;
+use etcd_core::auth::{Caller, Right};
+use etcd_core::lease::Zones;
+use etcd_core::machine::{ApplyError, Command, KeySpaceError, Published, Response};
+use etcd_core::quota::{Charges, Exceeded};
+
+/// The memory of a waiting call besides its request.
+const CALL_BYTES: usize = 4096;
+/// Checking the permission for this many keys takes about as long as visiting one in the index.
+const CHECKS_PER_KEY: u64 = 16;
+
+/// A write that may be proposed.
+pub struct Admitted {
+    permit: Box<Permit>,
+    /// Stands for the error "future revision"; see [`Charges::guarded`].
+    guarded: Option<Box<Exceeded>>,
+}
+
+impl NodeHandle {
+    /// The estimated work of applying a command, in keys visited.
+    pub fn write_work(&self, caller: &Caller, command: &Command) -> u64 {
+        let view = self.shared.published.load();
+        view.work(command) + self.lease_work(&view, caller, command)
+    }
+
+    /// A put with a lease needs the permission for all keys of that lease, which are checked one by one.
+    fn lease_work(&self, view: &Published, caller: &Caller, command: &Command) -> u64 {
+        let is_cheap = matches!(command, Command::Put(put) if put.lease == 0);
+        if is_cheap || !view.auth.is_enabled() || view.auth.check_right(caller, Right::Root).is_ok()
+        {
+            return 0;
+        }
+        let zones = self.shared.lease_zones.read();
+        let keys = zones.as_ref().map_or(0, |zones| match command {
+            Command::Put(put) => zones.keys(LeaseId(put.lease)),
+            Command::Txn(txn) => {
+                leased_keys(zones, &txn.success) + leased_keys(zones, &txn.failure)
+            }
+            _ => 0,
+        });
+        keys / CHECKS_PER_KEY
+    }
+
+    /// Admits a cheap write that does not have to wait.
+    pub fn try_admit(&self, meter: &Meter, work: u64) -> Option<Box<Permit>> {
+        self.shared.admission.try_acquire(meter, work)
+    }
+
+    /// Waits for the client's turn. `request_bytes` is the size of the command.
+    pub async fn admit(
+        &self,
+        meter: &Meter,
+        work: u64,
+        request_bytes: usize,
+    ) -> Result<Box<Permit>, NodeError> {
+        // Larger requests have been counted since they arrived.
+        let uncounted = Some(request_bytes).filter(|bytes| *bytes <= UNCOUNTED_BYTES_MAX);
+        let _waiting = meter.hold_request(CALL_BYTES + uncounted.unwrap_or(0))?;
+        let shared = &self.shared;
+        let permit = shared
+            .admission
+            .acquire(meter, work, shared.settings.request_timeout());
+        permit
+            .await
+            .ok_or_else(|| match shared.raft_status.leader() {
+                // Then it is not the client's load that holds up the queue.
+                0 => shared.timeout(),
+                _ => meter.rejected(Limit::Writes),
+            })
+    }
+
+    /// Checks an admitted write against the quotas of prefixes, which may replace a branch of a transaction.
+    pub fn check_quotas(
+        &self,
+        mut permit: Box<Permit>,
+        caller: &Caller,
+        command: &mut Command,
+    ) -> Result<Admitted, NodeError> {
+        let published = &self.shared.published;
+        if published.load().quotas.is_none() {
+            return Ok(Admitted {
+                permit,
+                guarded: None,
+            });
+        }
+        let (auth, any_lease) = (published.load().auth.clone(), &|_| Ok(()));
+        let permitted = match &*command {
+            Command::Put(put) => auth.check_put(caller, put, any_lease),
+            Command::Txn(txn) => auth.check_txn(caller, txn, any_lease),
+            _ => {
+                return Ok(Admitted {
+                    permit,
+                    guarded: None,
+                });
+            }
+        };
+        let reserved = {
+            let mut ledger = self.shared.admission.ledger.lock();
+            // Loaded with the lock held, so that it includes every write whose charges were released.
+            let view = published.load();
+            let quotas = view.quotas.as_ref();
+            quotas.map_or(Ok(Charges::default()), |quotas| {
+                ledger.reserve(quotas, &view.mvcc, command)
+            })
+        };
+        let guarded = reserved.map(|mut charges| {
+            let guarded = charges.guarded.take();
+            permit.charges = Some(Box::new(charges));
+            guarded.map(Box::new)
+        });
+        // The error names a prefix, and a replaced branch escapes the permission check that every member makes.
+        if !matches!(guarded, Ok(None)) {
+            permitted.map_err(ApplyError::Auth)?;
+        }
+        let guarded = guarded.map_err(|exceeded| over_quota(&permit.meter, Box::new(exceeded)))?;
+        Ok(Admitted { permit, guarded })
+    }
+
+    /// Like [`NodeHandle::propose`], for a client's write.
+    pub fn propose_admitted(
+        &self,
+        admitted: Admitted,
+        caller: Caller,
+        command: Command,
+    ) -> impl Future<Output = Result<Response, NodeError>> + Send + use<> {
+        let Admitted { permit, guarded } = admitted;
+        let guarded = guarded.map(|exceeded| (permit.meter.clone(), exceeded));
+        let applied = self.propose_with(None, Some(permit), caller, command);
+        futures_util::TryFutureExt::map_err(applied, |error| match (error, guarded) {
+            (
+                NodeError::Apply(ApplyError::Mvcc(KeySpaceError::FutureRevision)),
+                Some((meter, exceeded)),
+            ) => over_quota(&meter, exceeded),
+            (error, _) => error,
+        })
+    }
+}
+
+fn over_quota(meter: &Meter, exceeded: Box<Exceeded>) -> NodeError {
+    meter.rejected(Limit::PrefixQuota);
+    NodeError::PrefixQuota(exceeded)
+}
+
+fn leased_keys(zones: &Zones, ops: &[RequestOp]) -> u64 {
+    let keys = ops.iter().map(|op| match &op.request {
+        Some(Request::RequestPut(put)) => zones.keys(LeaseId(put.lease)),
+        Some(Request::RequestTxn(nested)) => {
+            leased_keys(zones, &nested.success) + leased_keys(zones, &nested.failure)
+        }
+        _ => 0,
+    });
+    keys.sum()
+}

@@ -1,0 +1,135 @@
+//! [`Clients`]: the state that all meters share.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
+use super::accounts::{Account, Accounts, INTERVALS};
+use super::memory::Memory;
+use super::report;
+use etcd_base::pb::inspectpb::{ClientsResponse, ExpensiveRequest};
+use etcd_base::types::LeaseId;
+use etcd_platform::logging::RateLimit;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// How many expensive requests are remembered, and for how long.
+const EXPENSIVE_MAX: usize = 20;
+const EXPENSIVE_AGE_MAX: Duration = Duration::from_secs(300);
+
+pub struct Clients {
+    pub(super) accounts: Accounts,
+    pub(super) memory: Memory,
+    memory_budget_bytes: u64,
+    /// Limits the log lines about rejected requests.
+    pub(super) rejections: RateLimit<String>,
+    /// When each interval of the window began, oldest first.
+    starts: Mutex<[Instant; INTERVALS]>,
+    /// Most time first.
+    expensive: Mutex<Vec<(Instant, ExpensiveRequest)>>,
+    leases: Mutex<HashMap<LeaseId, LeaseOwner>>,
+}
+
+struct LeaseOwner(Arc<Account>);
+
+impl Drop for LeaseOwner {
+    fn drop(&mut self) {
+        self.0.leases.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Clients {
+    pub(crate) fn new(memory_budget_bytes: u64) -> Arc<Self> {
+        Arc::new(Self {
+            accounts: Accounts::default(),
+            memory: Memory::new(memory_budget_bytes),
+            memory_budget_bytes,
+            rejections: RateLimit::default(),
+            starts: Mutex::new([Instant::now(); INTERVALS]),
+            expensive: Mutex::default(),
+            leases: Mutex::default(),
+        })
+    }
+
+    /// Moves the window. Never ends.
+    pub(crate) async fn keep(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            self.advance(Instant::now());
+        }
+    }
+
+    pub(super) fn advance(&self, now: Instant) {
+        self.accounts.advance();
+        let mut starts = self.starts.lock();
+        starts.rotate_left(1);
+        starts[INTERVALS - 1] = now;
+        self.expensive
+            .lock()
+            .retain(|(ended, _)| now.duration_since(*ended) < EXPENSIVE_AGE_MAX);
+    }
+
+    /// The size of the memory budget, and how much of it is in use.
+    pub fn memory_bytes(&self) -> (u64, u64) {
+        (self.memory_budget_bytes, self.memory.used())
+    }
+
+    pub fn report(&self) -> ClientsResponse {
+        let (clients, clients_left_out) = report::rows(self.accounts.all());
+        let (memory_budget_bytes, memory_used_bytes) = self.memory_bytes();
+        ClientsResponse {
+            window_milliseconds: (self.starts.lock()[0].elapsed().as_millis() as u64).max(1),
+            clients,
+            clients_left_out,
+            requests: self
+                .expensive
+                .lock()
+                .iter()
+                .map(|(_, request)| request.clone())
+                .collect(),
+            memory_budget_bytes,
+            memory_used_bytes,
+        }
+    }
+
+    /// Remembers a request if it is among the most expensive.
+    pub(super) fn offer(&self, used_microseconds: u64, request: impl FnOnce() -> ExpensiveRequest) {
+        let mut expensive = self.expensive.lock();
+        let rank =
+            expensive.partition_point(|(_, known)| known.used_microseconds > used_microseconds);
+        if rank < EXPENSIVE_MAX {
+            expensive.insert(rank, (Instant::now(), request()));
+            expensive.truncate(EXPENSIVE_MAX);
+        }
+    }
+
+    /// `exists` is asked with the lock held, so that a lease cannot be claimed after [`Clients::lease_revoked`].
+    pub(super) fn claim_leases(
+        &self,
+        account: &Arc<Account>,
+        leases: &[LeaseId],
+        exists: impl Fn(LeaseId) -> bool,
+    ) {
+        let mut owners = self.leases.lock();
+        for &lease in leases {
+            let is_own = owners
+                .get(&lease)
+                .is_some_and(|owner| Arc::ptr_eq(&owner.0, account));
+            if !is_own && exists(lease) {
+                account.leases.fetch_add(1, Ordering::Relaxed);
+                owners.insert(lease, LeaseOwner(account.clone()));
+            }
+        }
+    }
+
+    pub(crate) fn lease_revoked(&self, lease: LeaseId) {
+        self.leases.lock().remove(&lease);
+    }
+
+    /// After a snapshot, which does not tell which leases have ended.
+    pub(crate) fn forget_leases(&self) {
+        self.leases.lock().clear();
+    }
+}

@@ -1,0 +1,322 @@
+//! What each request is about. Fields are named one by one, so that no value or password can get into a record.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
+use crate::node::Meter;
+use etcd_base::keys::prefix_end;
+use etcd_base::pb::archivepb::*;
+use etcd_base::pb::etcdserverpb::request_op::Request;
+use etcd_base::pb::etcdserverpb::*;
+use etcd_base::pb::health::*;
+use etcd_base::pb::inspectpb::*;
+use etcd_base::pb::v3electionpb::*;
+use etcd_base::pb::v3lockpb::*;
+use etcd_base::secrets::without_secrets;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::rpc) enum Class {
+    Admin,
+    Login,
+    Write,
+    Read,
+    /// Keep-alives, health checks and the like, which are only recorded if they are denied.
+    Routine,
+}
+
+pub(in crate::rpc) struct Subject {
+    pub(super) class: Class,
+    pub(super) accesses: Vec<Access>,
+    /// Whether it touches keys that the request does not name.
+    pub(super) may_touch_any_key: bool,
+    pub(super) lease: i64,
+    pub(super) details: Vec<(&'static str, String)>,
+}
+
+pub(super) struct Access {
+    /// Within a transaction, what it is and the branches that lead to it, separated by dots.
+    pub(super) operation: &'static str,
+    pub(super) branch: Cow<'static, str>,
+    pub(super) key: Bytes,
+    pub(super) range_end: Bytes,
+}
+
+impl Subject {
+    fn new(class: Class) -> Self {
+        Self {
+            class,
+            accesses: Vec::new(),
+            may_touch_any_key: false,
+            lease: 0,
+            details: Vec::new(),
+        }
+    }
+
+    fn range(mut self, key: &Bytes, range_end: &Bytes) -> Self {
+        self.add("", "".into(), key, range_end);
+        self
+    }
+
+    fn key(self, key: &Bytes) -> Self {
+        self.range(key, &Bytes::new())
+    }
+
+    fn prefix(self, prefix: &Bytes) -> Self {
+        self.range(prefix, &prefix_end(prefix).into())
+    }
+
+    /// The keys of a lock or an election.
+    fn queue(self, name: &[u8]) -> Self {
+        self.prefix(&[name, b"/"].concat().into())
+    }
+
+    fn leader(self, leader: Option<&LeaderKey>) -> Self {
+        self.key(&leader.map(|leader| leader.key.clone()).unwrap_or_default())
+    }
+
+    fn any_key(self) -> Self {
+        Self {
+            may_touch_any_key: true,
+            ..self
+        }
+    }
+
+    fn lease(self, lease: i64) -> Self {
+        Self { lease, ..self }
+    }
+
+    fn with(mut self, name: &'static str, value: &(impl ToString + ?Sized)) -> Self {
+        self.details.push((name, value.to_string()));
+        self
+    }
+
+    fn at(self, revision: i64) -> Self {
+        if revision > 0 {
+            self.with("at_revision", &revision)
+        } else {
+            self
+        }
+    }
+
+    fn member(self, id: u64) -> Self {
+        self.with("member", &format!("{id:x}"))
+    }
+
+    fn peer_urls(self, urls: &[String]) -> Self {
+        let urls = urls.iter().map(
+            |url| match url.split_once("://").zip(url.rsplit_once('@')) {
+                Some(((scheme, _), (_, host))) => format!("{scheme}://{host}"),
+                None => url.clone(),
+            },
+        );
+        self.with(
+            "peer_urls",
+            &without_secrets(&urls.collect::<Vec<_>>().join(",")),
+        )
+    }
+
+    fn add(
+        &mut self,
+        operation: &'static str,
+        branch: Cow<'static, str>,
+        key: &Bytes,
+        range_end: &Bytes,
+    ) {
+        self.accesses.push(Access {
+            operation,
+            branch,
+            key: key.clone(),
+            range_end: range_end.clone(),
+        });
+    }
+
+    fn add_txn(&mut self, txn: &TxnRequest, outer: &str) {
+        for compare in &txn.compare {
+            self.add(
+                "Compare",
+                outer.to_owned().into(),
+                &compare.key,
+                &compare.range_end,
+            );
+        }
+        for (name, ops) in [("success", &txn.success), ("failure", &txn.failure)] {
+            let branch: Cow<'static, str> = if outer.is_empty() {
+                name.into()
+            } else {
+                format!("{outer}.{name}").into()
+            };
+            for op in ops.iter().filter_map(|op| op.request.as_ref()) {
+                match op {
+                    Request::RequestRange(range) => {
+                        self.add("Range", branch.clone(), &range.key, &range.range_end)
+                    }
+                    Request::RequestPut(put) => {
+                        self.add("Put", branch.clone(), &put.key, &Bytes::new())
+                    }
+                    Request::RequestDeleteRange(delete) => self.add(
+                        "DeleteRange",
+                        branch.clone(),
+                        &delete.key,
+                        &delete.range_end,
+                    ),
+                    Request::RequestTxn(nested) => self.add_txn(nested, &branch),
+                }
+                if matches!(op, Request::RequestPut(_) | Request::RequestDeleteRange(_)) {
+                    self.class = Class::Write;
+                }
+            }
+        }
+    }
+}
+
+/// A request. Every RPC needs an entry below to compile.
+pub(in crate::rpc) trait Audited {
+    fn subject(&self) -> Subject;
+
+    /// Tells a meter the first range, or else the first key.
+    fn describe(&self, meter: &Meter) {
+        let accesses = self.subject().accesses;
+        let range = accesses.iter().find(|access| !access.range_end.is_empty());
+        if let Some(access) = range.or(accesses.first()) {
+            meter.describe(&access.key, &access.range_end);
+        }
+    }
+}
+
+macro_rules! subjects {
+    ($($class:ident { $($($request:ident)|+ $(=> |$subject:ident, $it:ident| $describe:expr)?;)+ })+) => {
+        $($(subjects!(@each $class [$($request)+] ($(|$subject, $it| $describe)?));)+)+
+    };
+    (@each $class:ident [$($request:ident)+] $describe:tt) => {
+        $(subjects!(@one $class $request $describe);)+
+    };
+    (@one $class:ident $request:ident ($(|$subject:ident, $it:ident| $describe:expr)?)) => {
+        impl Audited for $request {
+            fn subject(&self) -> Subject {
+                let subject = Subject::new(Class::$class);
+                $(let ($subject, $it) = (subject, self);
+                let subject = $describe;)?
+                subject
+            }
+        }
+    };
+}
+
+subjects! {
+    Write {
+        PutRequest => |subject, it| subject.key(&it.key).lease(it.lease);
+        DeleteRangeRequest => |subject, it| subject.range(&it.key, &it.range_end);
+        LeaseGrantRequest => |subject, it| subject.lease(it.id);
+        LeaseRevokeRequest => |subject, it| subject.lease(it.id).any_key();
+        LockRequest | CampaignRequest => |subject, it| subject.queue(&it.name).lease(it.lease);
+        UnlockRequest => |subject, it| subject.key(&it.key);
+        ProclaimRequest | ResignRequest => |subject, it| subject.leader(it.leader.as_ref());
+    }
+    Read {
+        RangeRequest => |subject, it| subject.range(&it.key, &it.range_end).at(it.revision);
+        WatchCreateRequest => |subject, it| subject.range(&it.key, &it.range_end).at(it.start_revision);
+        LeaderRequest => |subject, it| subject.queue(&it.name);
+        LeaseTimeToLiveRequest => |subject, it| Subject { may_touch_any_key: it.keys, ..subject.lease(it.id) };
+        UsageRequest => |subject, it| subject.range(&it.key, &it.range_end);
+        LevelRequest => |subject, it| subject.prefix(&it.prefix);
+        HistoryRequest => |subject, it| subject.key(&it.key);
+        SearchRequest | LeasesRequest | RevisionAtRequest | SpaceRequest => |subject, _it| subject.any_key();
+        AuthUserGetRequest => |subject, it| subject.with("target_user", &it.name);
+        AuthRoleGetRequest => |subject, it| subject.with("role", &it.role);
+        ExplainRequest => |subject, it| subject.key(&it.key).with("target_user", &it.user);
+        LeaseLeasesRequest | MemberListRequest | HashRequest | HashKvRequest | AuthStatusRequest | AuthUserListRequest | AuthRoleListRequest
+            | ClientsRequest | QuotasRequest;
+    }
+    Admin {
+        CompactionRequest => |subject, it| subject.at(it.revision);
+        MemberAddRequest => |subject, it| subject.peer_urls(&it.peer_ur_ls);
+        MemberUpdateRequest => |subject, it| subject.member(it.id).peer_urls(&it.peer_ur_ls);
+        MemberRemoveRequest | MemberPromoteRequest => |subject, it| subject.member(it.id);
+        MoveLeaderRequest => |subject, it| subject.member(it.target_id);
+        DowngradeRequest => |subject, it| subject.with("action", it.action().as_str_name()).with("version", &it.version);
+        AlarmRequest => |subject, it| match it.action == alarm_request::AlarmAction::Get as i32 {
+            true => Subject::new(Class::Routine),
+            false => subject.with("action", it.action().as_str_name()).with("alarm", it.alarm().as_str_name()).member(it.member_id),
+        };
+        AuthUserAddRequest | AuthUserDeleteRequest | AuthUserChangePasswordRequest => |subject, it| subject.with("target_user", &it.name);
+        AuthUserGrantRoleRequest => |subject, it| subject.with("target_user", &it.user).with("role", &it.role);
+        AuthUserRevokeRoleRequest => |subject, it| subject.with("target_user", &it.name).with("role", &it.role);
+        AuthRoleAddRequest => |subject, it| subject.with("role", &it.name);
+        AuthRoleDeleteRequest => |subject, it| subject.with("role", &it.role);
+        AuthRoleRevokePermissionRequest => |subject, it| subject.with("role", &it.role).range(&it.key, &it.range_end);
+        AuthRoleGrantPermissionRequest => |subject, it| match &it.perm {
+            Some(perm) => subject.with("role", &it.name).with("permission", perm.perm_type().as_str_name()).range(&perm.key, &perm.range_end),
+            None => subject.with("role", &it.name),
+        };
+        AuthEnableRequest | AuthDisableRequest | DefragmentRequest | SnapshotRequest | FollowRequest;
+    }
+    Login {
+        AuthenticateRequest;
+    }
+    Routine {
+        LeaseKeepAliveRequest => |subject, it| subject.lease(it.id);
+        StatusRequest | SessionRequest | OverviewRequest | SamplesRequest | BackupsRequest | BarrierRequest | ReportRequest
+            | HealthCheckRequest | HealthListRequest;
+    }
+}
+
+impl Audited for TxnRequest {
+    fn subject(&self) -> Subject {
+        let mut subject = Subject::new(Class::Read);
+        subject.add_txn(self, "");
+        subject
+    }
+}
+
+/// A response.
+pub(in crate::rpc) trait Outcome {
+    /// 0 if it has none.
+    fn revision(&self) -> i64 {
+        0
+    }
+
+    /// Of a transaction.
+    fn succeeded(&self) -> Option<bool> {
+        None
+    }
+
+    /// The one that was granted.
+    fn lease(&self) -> Option<i64> {
+        None
+    }
+}
+
+macro_rules! outcomes {
+    (with $($with:ident)+; without $($without:ty),+) => {
+        $(impl Outcome for $with {
+            fn revision(&self) -> i64 {
+                self.header.unwrap_or_default().revision
+            }
+        })+
+        $(impl Outcome for $without {})+
+    };
+}
+
+outcomes! {
+    with PutResponse DeleteRangeResponse CompactionResponse LeaseRevokeResponse LeaseTimeToLiveResponse LockResponse UnlockResponse
+        CampaignResponse ProclaimResponse ResignResponse LeaderResponse MemberAddResponse MemberRemoveResponse MemberUpdateResponse
+        MemberPromoteResponse AlarmResponse AuthenticateResponse AuthEnableResponse AuthDisableResponse AuthUserAddResponse
+        AuthUserDeleteResponse AuthUserChangePasswordResponse AuthUserGrantRoleResponse AuthUserRevokeRoleResponse AuthRoleAddResponse
+        AuthRoleDeleteResponse AuthRoleGrantPermissionResponse AuthRoleRevokePermissionResponse UsageResponse LevelResponse SearchResponse
+        HistoryResponse;
+    without (), MemberListResponse, StatusResponse, DefragmentResponse, HashResponse, HashKvResponse, MoveLeaderResponse, DowngradeResponse,
+        AuthStatusResponse, AuthUserGetResponse, AuthUserListResponse, AuthRoleGetResponse, AuthRoleListResponse, RevisionAtResponse,
+        SpaceResponse, SessionResponse, ExplainResponse, LeasesResponse, OverviewResponse, SamplesResponse, BackupsResponse, ClientsResponse,
+        QuotasResponse, BarrierResponse, ReportResponse, HealthCheckResponse, HealthListResponse
+}
+
+impl Outcome for LeaseGrantResponse {
+    fn revision(&self) -> i64 {
+        self.header.unwrap_or_default().revision
+    }
+
+    fn lease(&self) -> Option<i64> {
+        Some(self.id)
+    }
+}

@@ -1,0 +1,69 @@
+//! The response to a transaction or a deletion.
+
+use prost::Message;
+
+use super::audit::Outcome;
+use super::read::ReadReply;
+use super::wire::{Outgoing, Reply};
+use etcd_base::pb::etcdserverpb::{DeleteRangeResponse, TxnResponse};
+
+pub(super) enum KvReply<R> {
+    /// Of a read-only transaction, or of a write with large ranges.
+    Read(ReadReply),
+    Written(R),
+}
+
+pub(super) type TxnReply = KvReply<TxnResponse>;
+pub(super) type DeleteReply = KvReply<DeleteRangeResponse>;
+
+impl<R: Message> KvReply<R> {
+    pub(super) fn encoded_len(&self) -> usize {
+        match self {
+            Self::Read(reply) => reply.encoded_len(),
+            Self::Written(response) => response.encoded_len(),
+        }
+    }
+}
+
+impl DeleteReply {
+    pub(super) fn deleted(&self) -> i64 {
+        match self {
+            Self::Read(reply) => reply.about.count,
+            Self::Written(response) => response.deleted,
+        }
+    }
+}
+
+impl Outcome for DeleteReply {
+    fn revision(&self) -> i64 {
+        match self {
+            Self::Read(reply) => reply.about.revision,
+            Self::Written(response) => response.revision(),
+        }
+    }
+}
+
+impl Outcome for TxnReply {
+    fn revision(&self) -> i64 {
+        match self {
+            Self::Read(reply) => reply.about.revision,
+            Self::Written(response) => response.header.unwrap_or_default().revision,
+        }
+    }
+
+    fn succeeded(&self) -> Option<bool> {
+        Some(match self {
+            Self::Read(reply) => reply.about.succeeded,
+            Self::Written(response) => response.succeeded,
+        })
+    }
+}
+
+impl<R: Message> Reply for KvReply<R> {
+    fn write_to(self, out: &mut Outgoing) {
+        match self {
+            Self::Read(reply) => reply.write_to(out),
+            Self::Written(response) => response.write_to(out),
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Prefix quotas, `top --clients` and the audit log, with the programs.
+
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::http;
+use crate::member::Member;
+
+const ETCD: &str = env!("CARGO_BIN_EXE_etcd");
+
+/// Returns standard output, or standard error if the program fails.
+fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
+    let output = Command::new(program)
+        .env_clear()
+        .args(arguments)
+        .output()
+        .expect("the program runs");
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    match output.status.success() {
+        true => Ok(text(&output.stdout)),
+        false => Err(text(&output.stderr)),
+    }
+}
+
+fn etcdctl(member: &Member, line: &str) -> Result<String, String> {
+    let arguments: Vec<_> = ["--endpoints", &member.endpoint]
+        .into_iter()
+        .chain(line.split(' '))
+        .collect();
+    run(env!("CARGO_BIN_EXE_etcdctl"), &arguments)
+}
+
+#[track_caller]
+fn fails(result: Result<String, String>, text: &str) {
+    let error = result.expect_err(text);
+    assert!(error.contains(text), "{error}");
+}
+
+fn words(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn a_quota_holds_at_every_member_and_after_a_restore() {
+    let mut members = Member::start_cluster(&[Path::new(ETCD); 3], &[]);
+    let first = |line: &str| etcdctl(&members[0], line);
+    for (line, problem) in [
+        ("quota set /a/", "requires --bytes or --keys"),
+        ("quota set /a/ --bytes 1GiG", "--bytes=1GiG: give a number"),
+        (
+            "quota set /a/ --keys 1 --history-bytes 1MB",
+            "requires --bytes",
+        ),
+        ("quota remove /a/", "/a/ has no quota"),
+    ] {
+        fails(first(line), problem);
+    }
+    // As left by a change that was interrupted.
+    for role in ["etcd-quota:1:keys=7:/a/", "etcd-quota:2:keys=8:/a/"] {
+        first(&format!("role add {role}")).unwrap();
+    }
+    for _ in 0..2 {
+        let set = first("quota set /a/ --bytes 1KiB --keys 2").unwrap();
+        assert_eq!(
+            words(&set),
+            "QUOTA KEYS SIZE WITH HISTORY /a/ 0 of 2 0 B of 1.0 kB 0 B of 2.0 kB"
+        );
+        assert_eq!(
+            first("role list").unwrap(),
+            "etcd-quota:3:bytes=1024,history-bytes=1024,keys=2:/a/\n"
+        );
+    }
+    first("put /a/1 x").unwrap();
+    first("put /a/2 x").unwrap();
+    assert_eq!(
+        first("get --prefix --keys-only /").unwrap(),
+        "/a/1\n\n/a/2\n\n"
+    );
+    let exceeded = r#"quota of prefix "/a/" exceeded: the limit is 2 keys"#;
+    for member in &members {
+        // The list waits until this member has applied the puts.
+        assert!(words(&etcdctl(member, "quota list").unwrap()).contains("/a/ 2 of 2"));
+        fails(etcdctl(member, "put /a/3 x"), exceeded);
+    }
+    assert!(words(&first("usage /a").unwrap()).contains("WITH HISTORY /a/ 2 of 2"));
+    assert!(!first("usage /b").unwrap().contains("QUOTA"));
+    let metric = r#"etcd_prefix_quota_usage_ratio{limit="keys",prefix="/a/"} 1"#;
+    assert!(http::get(&members[0].endpoint, "/metrics").contains(metric));
+
+    let directory = tempfile::tempdir().unwrap();
+    let snapshot = directory.path().join("snapshot.db").display().to_string();
+    first(&format!("snapshot save {snapshot}")).unwrap();
+    first("quota remove /a/").unwrap();
+    first("put /a/3 x").unwrap();
+    assert!(
+        !http::get(&members[0].endpoint, "/metrics").contains("etcd_prefix_quota_usage_ratio{")
+    );
+    members.clear();
+
+    let data = format!("--data-dir={}", directory.path().join("data").display());
+    run(
+        env!("CARGO_BIN_EXE_etcdutl"),
+        &["snapshot", "restore", &snapshot, &data],
+    )
+    .unwrap();
+    let mut restored = Member::start(&[&data]);
+    fails(etcdctl(&restored, "put /a/3 x"), exceeded);
+    etcdctl(&restored, "del /a/1").unwrap();
+    restored.kill();
+    restored.restart();
+    etcdctl(&restored, "put /a/3 x").unwrap();
+    fails(etcdctl(&restored, "put /a/4 x"), exceeded);
+}
+
+#[test]
+fn top_shows_clients_to_root_and_the_audit_log_is_complete_after_a_stop() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("audit.log");
+    let audit = format!("--audit-log={}", path.display());
+    let mut member = Member::start(&[
+        &audit,
+        "--audit-log-events=denied, writes",
+        "--memory-budget-bytes=20000000",
+    ]);
+    for line in [
+        "user add root:r",
+        "user grant-role root root",
+        "user add \x1b[2Jweb:w",
+        "auth enable",
+    ] {
+        etcdctl(&member, line).unwrap();
+    }
+    let top = |more: &str| etcdctl(&member, &format!("top --clients --interval=200ms {more}"));
+    fails(top("--user=\x1b[2Jweb:w"), "requires the root role");
+    let screen = top("--user=root:r").unwrap();
+    assert!(
+        screen.contains("\\x1b[2Jweb") && !screen.contains('\x1b'),
+        "{screen}"
+    );
+    let json: Value = serde_json::from_str(&top("--user=root:r -w json").unwrap()).unwrap();
+    let logins = json["expensive_requests"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|it| it["operation"] == "Authenticate");
+    assert!(
+        logins
+            .map(|it| &it["user"])
+            .any(|user| user == "\x1b[2Jweb"),
+        "{json}"
+    );
+    assert!(
+        http::get(&member.endpoint, "/metrics")
+            .contains("etcd_server_admission_memory_budget_bytes 2e+07")
+    );
+
+    etcdctl(&member, "--user=root:r put k secret").unwrap();
+    assert!(member.terminate().success());
+    let text = std::fs::read_to_string(&path).unwrap();
+    let records = text
+        .lines()
+        .map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let records: Vec<_> = records
+        .map(|it| format!("{} {} {}", it["user"], it["operation"], it["result"]))
+        .collect();
+    assert_eq!(
+        records,
+        [
+            r#""\u001b[2Jweb" "Clients" "PermissionDenied""#,
+            r#""root" "Put" "OK""#
+        ]
+    );
+}
+
+#[test]
+fn settings_that_would_audit_nothing_are_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = format!("--data-dir={}", directory.path().display());
+    for (flags, problem) in [
+        ("--audit-log=true", "neither journal nor a path"),
+        (
+            "--audit-log=/missing/directory/audit.log",
+            "cannot open /missing/directory/audit.log",
+        ),
+        (
+            "--audit-log-events=writes",
+            "has no effect without --audit-log",
+        ),
+        (
+            "--audit-log=journal --audit-log-events=write",
+            "unknown event",
+        ),
+        (
+            "--audit-log=journal --audit-log-events=",
+            "nothing would be recorded",
+        ),
+        (
+            "--audit-log=journal --audit-log-prefixes=/a/",
+            "has neither",
+        ),
+        ("--memory-budget-bytes=256", "the minimum is 16777216"),
+    ] {
+        let arguments: Vec<_> = flags
+            .split(' ')
+            .chain([&*data, "--listen-peer-urls=http://192.0.2.1:1"])
+            .collect();
+        fails(run(ETCD, &arguments), problem);
+    }
+}
