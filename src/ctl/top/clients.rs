@@ -1,7 +1,9 @@
 //! The clients of all members by the time spent on them, and the most expensive recent requests.
 
 use std::cmp::Reverse;
+use std::collections::HashMap;
 use std::fmt::Write as _;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -31,7 +33,7 @@ pub(super) struct Load {
     members_left_out: Vec<LeftOut>,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Client {
     member: String,
     user: String,
@@ -102,11 +104,25 @@ pub(super) async fn read(members: &[Watched], timeout: Duration) -> Result<Load,
     if load.members_left_out.len() == members.len() {
         return Err(Failure::error(load.left_out().trim_end()));
     }
-    load.clients
-        .sort_by(|one, other| other.time_used.total_cmp(&one.time_used));
+    rank(&mut load.clients);
     load.expensive_requests
         .sort_by_key(|request| Reverse(request.used_microseconds));
     Ok(load)
+}
+
+/// Sorts by the time of each user, or of each host without one, so that spreading its load over the members does not hide it.
+fn rank(clients: &mut [Client]) {
+    let owner = |client: &Client| match client.address.parse::<SocketAddr>() {
+        _ if !client.user.is_empty() => (client.user.clone(), String::new()),
+        Ok(address) => (String::new(), address.ip().to_string()),
+        Err(_) => (String::new(), client.address.clone()),
+    };
+    let microseconds = |client: &Client| (client.time_used * 1e6) as u64;
+    let mut totals = HashMap::new();
+    for client in &*clients {
+        *totals.entry(owner(client)).or_insert(0) += microseconds(client);
+    }
+    clients.sort_by_cached_key(|client| Reverse((totals[&owner(client)], microseconds(client))));
 }
 
 impl Load {
@@ -260,4 +276,31 @@ fn table<const N: usize>(titles: [&str; N], rows: impl Iterator<Item = [String; 
             .collect::<Vec<_>>(),
     );
     format!("\n{out}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_is_ranked_by_its_load_on_all_members() {
+        let rows = [
+            ("a", "10.0.0.1:1", 0.3),
+            ("", "10.0.0.2:1", 0.1),
+            ("b", "10.0.0.1:2", 0.2),
+            ("", "10.0.0.2", 0.25),
+            ("b", "10.0.0.3:1", 0.21),
+        ];
+        let mut clients = rows.map(|(user, address, time_used)| Client {
+            user: user.into(),
+            address: address.into(),
+            time_used,
+            ..Client::default()
+        });
+        rank(&mut clients);
+        assert_eq!(
+            clients.map(|client| client.time_used),
+            [0.21, 0.2, 0.25, 0.1, 0.3]
+        );
+    }
 }

@@ -14,8 +14,10 @@ use crate::node::clients::{Limit, Meter, Tenant};
 use etcd_core::admission::{Scheduler, Ticket};
 use etcd_core::quota::{Charges, Ledger};
 
-/// The work of a cheap write: 256 keys, or 128 KiB.
-pub const CHEAP_WORK_MAX: u64 = 256;
+/// The work of a cheap write: 64 keys, or 32 KiB.
+pub const CHEAP_WORK_MAX: u64 = 64;
+/// The work above which an entry takes several milliseconds to apply.
+pub(crate) const SLOW_WORK_MIN: u64 = 10_000;
 /// What any entry costs in addition to its work.
 const ENTRY_COST: u64 = 15;
 /// The cost in flight of cheap writes that did not queue, and of those that did: 1,024 and 512 small puts.
@@ -25,6 +27,9 @@ const CHEAP_BUDGET: u64 = 512 * (ENTRY_COST + 1);
 const EXPENSIVE_BUDGET: u64 = 8192;
 /// The memory budget usually limits them first.
 const WAITING_PER_CLIENT_MAX: usize = 65_536;
+
+/// The position of the queue for expensive writes.
+const EXPENSIVE: usize = 1;
 
 struct Queue(Mutex<Scheduler<Tenant, oneshot::Sender<()>>>);
 
@@ -96,10 +101,11 @@ impl Admission {
     pub(crate) async fn acquire(
         self: &Arc<Self>,
         meter: &Meter,
+        tenant: Tenant,
         work: u64,
         patience: Duration,
     ) -> Option<Box<Permit>> {
-        let (queue, tenant) = (usize::from(work > CHEAP_WORK_MAX), meter.tenant());
+        let queue = if work > CHEAP_WORK_MAX { EXPENSIVE } else { 0 };
         let (admit, mut admitted) = oneshot::channel();
         let ticket = self.queues[queue]
             .change(|scheduler| scheduler.submit(&tenant, ENTRY_COST + work, admit))?;
@@ -121,11 +127,22 @@ impl Admission {
     }
 }
 
+impl Permit {
+    pub(crate) fn is_expensive(&self) -> bool {
+        matches!(self.share, Share::Queued(EXPENSIVE, ..))
+    }
+
+    /// Releases its charges against quotas, once the write is visible.
+    pub(crate) fn settle(&mut self) {
+        if let Some(charges) = self.charges.take() {
+            self.admission.ledger.lock().release(&charges);
+        }
+    }
+}
+
 impl Drop for Permit {
     fn drop(&mut self) {
-        if let Some(charges) = &self.charges {
-            self.admission.ledger.lock().release(charges);
-        }
+        self.settle();
         match &self.share {
             Share::Unqueued(cost) => drop(
                 self.admission

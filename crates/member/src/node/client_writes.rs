@@ -65,9 +65,12 @@ impl NodeHandle {
         let uncounted = Some(request_bytes).filter(|bytes| *bytes <= UNCOUNTED_BYTES_MAX);
         let _waiting = meter.hold_request(CALL_BYTES + uncounted.unwrap_or(0))?;
         let shared = &self.shared;
-        let permit = shared
-            .admission
-            .acquire(meter, work, shared.settings.request_timeout());
+        let permit = shared.admission.acquire(
+            meter,
+            meter.tenant(),
+            work,
+            shared.settings.request_timeout(),
+        );
         permit
             .await
             .ok_or_else(|| match shared.raft_status.leader() {

@@ -68,5 +68,7 @@ pub use startup::foreign_data::refuse_others_data;
 pub use startup::open::{has_begun, open};
 pub use startup::start::{Running, start};
 pub use startup::state::{Received, State};
+#[cfg(test)]
+pub(crate) use tasks::forwarded::{diversion, run as propose_diverted};
 pub use threads::raft::status::Role;
 pub use watches::WatchStream;

@@ -10,9 +10,11 @@
 use std::hash::Hash;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use hashbrown::HashMap;
+use nix::time::{ClockId, clock_gettime};
 use parking_lot::Mutex;
 use rand::Rng;
 use sha2::{Digest, Sha256};
@@ -175,7 +177,14 @@ impl Passwords {
         // The permits are kept until the task ends, even if the client has given up.
         let client = client.clone();
         let work = move || {
-            let result = client.timed(work);
+            // CPU time, because these threads have a low priority and often wait for a CPU.
+            let now = || {
+                clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)
+                    .map(Duration::from)
+                    .unwrap_or_default()
+            };
+            let (began, result) = (now(), work());
+            client.used(now().saturating_sub(began));
             drop((turn, free));
             let _ = reply.send(result);
         };

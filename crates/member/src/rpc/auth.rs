@@ -230,7 +230,7 @@ impl Server {
         password: &str,
     ) -> Result<(), Status> {
         // An unknown name may be a password that was typed into the wrong field.
-        if auth.user(name).is_ok() {
+        if auth.is_enabled() && auth.user(name).is_ok() {
             context.meter.identify(name);
         }
         let hash = auth.password_hash(name).map_err(status::of)?;

@@ -33,6 +33,8 @@ pub(crate) enum Tenant {
     /// A user, or the name in a certificate.
     Named(Arc<str>),
     Connection(ClientAddress),
+    /// Another member, for the writes that it forwards.
+    Member(u64),
 }
 
 /// What delayed or rejected a request.

@@ -11,6 +11,8 @@ use etcd_base::pb::inspectpb::ClientLoad;
 const ROWS_MAX: usize = 100;
 /// Connections with less than this part of all time are combined by user and host, so that many short ones add up.
 const OWN_ROW_PART: u64 = 20;
+/// An estimate for the kernel, TLS and HTTP/2, which do not work within a call.
+const NANOSECONDS_PER_BYTE: u64 = 1;
 
 /// Returns the rows, and the number of further ones.
 pub(super) fn rows(accounts: Vec<(AccountKey, Arc<Account>)>) -> (Vec<ClientLoad>, u64) {
@@ -37,6 +39,7 @@ pub(super) fn rows(accounts: Vec<(AccountKey, Arc<Account>)>) -> (Vec<ClientLoad
 fn load((user, source): &AccountKey, account: &Account) -> ClientLoad {
     let recent = account.recent();
     let gauge = |gauge: &AtomicI64| gauge.load(Ordering::Relaxed).max(0) as u64;
+    let transferred = recent[Count::ReceivedBytes as usize] + recent[Count::SentBytes as usize];
     ClientLoad {
         user: user.as_deref().unwrap_or_default().to_owned(),
         address: source.to_string(),
@@ -44,7 +47,9 @@ fn load((user, source): &AccountKey, account: &Account) -> ClientLoad {
         requests: recent[Count::Requests as usize],
         received_bytes: recent[Count::ReceivedBytes as usize],
         sent_bytes: recent[Count::SentBytes as usize],
-        used_microseconds: recent[Count::UsedNanoseconds as usize] / 1000,
+        used_microseconds: (recent[Count::UsedNanoseconds as usize]
+            + transferred * NANOSECONDS_PER_BYTE)
+            / 1000,
         delayed: recent[Count::Delayed as usize],
         rejected: recent[Count::Rejected as usize],
         watchers: gauge(&account.watchers),

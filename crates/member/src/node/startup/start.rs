@@ -25,7 +25,7 @@ use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
 use crate::node::startup::{first_run, open};
 use crate::node::tasks::inbox::Inbox;
 use crate::node::tasks::{
-    background, backup_reports, corruption, lease_clock, promotion, snapshot_receiver,
+    background, backup_reports, corruption, forwarded, lease_clock, promotion, snapshot_receiver,
     snapshot_sender, space, versions,
 };
 use crate::node::threads::apply::ApplyLoop;
@@ -99,6 +99,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     let published = Arc::new(ApplyStatus::new(machine.publish()));
     let state = published.load();
     let removed = watch::Sender::new(state.membership.is_removed(identity.member_id));
+    let (diversion, diverted) = forwarded::diversion();
     let inbox = Inbox {
         raft: raft_sender.clone(),
         is_new: AtomicBool::new(hard_state.term <= BOOTSTRAP_TERM),
@@ -109,6 +110,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         failures: failure_sender.clone(),
         rejoin_advice,
         snapshots: snapshots_incoming_sender,
+        diversion,
     };
     let peers = Peers::new(peer_settings(&settings, &identity), Arc::new(inbox));
     peers.set_members(&opened.known_members);
@@ -198,6 +200,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         Box::pin(snapshot_sender::run(node.clone(), snapshots_wanted)),
         Box::pin(snapshot_receiver::run(node.clone(), snapshots_incoming)),
         Box::pin(node.shared.clients.clone().keep()),
+        Box::pin(forwarded::run(node.clone(), diverted)),
         Box::pin(lease_clock::run(node.clone())),
         Box::pin(versions::keep(node.clone())),
         Box::pin(promotion::keep(node.clone())),

@@ -9,6 +9,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::node::error::Failure;
 use crate::node::messages::RaftInput;
 use crate::node::queue::{Refused, Sender};
+use crate::node::tasks::forwarded::Diversion;
 use crate::node::tasks::snapshot_receiver::Incoming;
 use crate::node::threads::apply::status::ApplyStatus;
 use crate::node::threads::raft::status::RaftStatus;
@@ -34,11 +35,16 @@ pub(crate) struct Inbox {
     /// What to do if this member does not belong to the cluster.
     pub(crate) rejoin_advice: String,
     pub(crate) snapshots: mpsc::Sender<Incoming>,
+    pub(crate) diversion: Diversion,
 }
 
 impl Receiver for Inbox {
-    fn message(&self, message: Message) {
+    fn message(&self, mut message: Message) {
         self.is_new.store(false, Ordering::Relaxed);
+        if self.raft_status.led_term() != 0 && self.diversion.divert(&mut message, &self.published)
+        {
+            return;
+        }
         let from = MemberId(message.from);
         let input = RaftInput::Message(Box::new(message));
         // After the raft thread has ended, the others still send for a moment.

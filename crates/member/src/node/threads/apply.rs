@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use flume::RecvTimeoutError;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::node::admission::Permit;
+use crate::node::admission::{Permit, SLOW_WORK_MIN};
 use crate::node::answers::AnswerSender;
 use crate::node::error::NodeError;
 use crate::node::messages::{
@@ -41,12 +41,12 @@ const INPUTS_MAX: usize = 256;
 const TIMER: Duration = Duration::from_millis(100);
 /// Maximum number of entries applied before their responses are sent.
 const BATCH_ENTRIES_MAX: usize = 1000;
-/// The work above which an entry takes several milliseconds, in keys visited.
-const EXPENSIVE_WORK_MIN: u64 = 10_000;
 /// Number of changes that makes a checkpoint due.
 const CHECKPOINT_CHANGES_MAX: usize = 5_000;
 /// Size of changes that makes a checkpoint due.
 const CHECKPOINT_BYTES_MAX: usize = 4 << 20;
+/// Size of changes at which expensive writes wait for the next checkpoint, so that the apply thread does not have to.
+const BACKPRESSURE_BYTES: usize = CHECKPOINT_BYTES_MAX;
 /// Size of changes not yet durable at which the apply thread waits for the disk.
 const NOT_DURABLE_BYTES_MAX: usize = 32 << 20;
 /// Maximum time until applied entries are checkpointed.
@@ -95,6 +95,8 @@ struct CheckpointDue {
     /// Index of the last snapshot of raft.
     snapshot_index: u64,
     then: Vec<Then>,
+    /// Released when the checkpoint is handed over.
+    permits: Vec<Permit>,
 }
 
 impl CheckpointDue {
@@ -105,6 +107,7 @@ impl CheckpointDue {
             applied_index,
             snapshot_index,
             then: Vec::new(),
+            permits: Vec::new(),
         }
     }
 }
@@ -220,7 +223,7 @@ impl Applier {
             };
             let is_expensive = request
                 .as_ref()
-                .is_some_and(|request| self.work(&request.command) > EXPENSIVE_WORK_MIN);
+                .is_some_and(|request| self.work(&request.command) > SLOW_WORK_MIN);
             if is_expensive {
                 // Earlier entries are acknowledged first.
                 self.finish(std::mem::take(&mut batch));
@@ -321,7 +324,13 @@ impl Applier {
         self.publish();
         failpoint::hit("afterWritebackBuf");
         // Between the two, so that neither a quota check nor the caller's next write counts an entry twice or not at all.
-        drop(batch.permits);
+        let is_behind = self.checkpoint.bytes >= BACKPRESSURE_BYTES;
+        for mut permit in batch.permits {
+            permit.settle();
+            if is_behind && permit.is_expensive() {
+                self.checkpoint.permits.push(*permit);
+            }
+        }
         for changes in batch.changes {
             self.shared.watches.0.tell(changes);
         }

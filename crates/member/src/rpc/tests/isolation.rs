@@ -15,6 +15,8 @@ use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::response_op::Response;
 use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
 use etcd_base::pb::etcdserverpb::*;
+use etcd_base::pb::raftpb::{Entry, Message, MessageType};
+use etcd_core::machine::{self, Command};
 
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const HANG: Duration = Duration::from_secs(30);
@@ -357,5 +359,53 @@ fn a_health_check_waits_for_a_hung_apply_thread_but_not_for_an_expensive_entry()
         );
         node.shared.published.pretend_expensive_entry();
         probe.await.unwrap();
+    });
+}
+
+#[test]
+fn the_leader_lets_forwarded_expensive_writes_take_turns() {
+    run(async |world| {
+        for number in 0..300 {
+            world.write(&format!("k{number}"), "").await;
+        }
+        let node = &world.running.as_ref().unwrap().handle;
+        let ((diversion, diverted), before) =
+            (crate::node::diversion(), node.status().commit_index);
+        tokio::spawn(crate::node::propose_diverted(node.clone(), diverted));
+        let held = hold_apply_thread(world).await;
+        let commands = [
+            Command::Txn(expensive("w/1")),
+            Command::Txn(TxnRequest::default()),
+            Command::Txn(expensive("w/2")),
+        ];
+        let entry = |command| Entry {
+            data: machine::Request {
+                header: RequestHeader::default(),
+                command,
+            }
+            .to_data(),
+            ..Entry::default()
+        };
+        let mut message = Message {
+            msg_type: MessageType::MsgPropose as i32,
+            from: 2,
+            entries: commands.map(entry).into(),
+            ..Message::default()
+        };
+        assert!(!diversion.divert(&mut message, &node.shared.published));
+        assert_eq!(message.entries.len(), 1, "the cheap one goes on");
+        while node.status().commit_index == before {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        let mut cheap = pin!(world.put("cheap", ""));
+        assert!(poll!(&mut cheap).is_pending());
+        drop(held);
+        assert_eq!(cheap.await, 303, "after the first and before the second");
+        let applied = async {
+            while node.view().mvcc.get(b"w/2", 0).unwrap().is_none() {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(HANG, applied).await.unwrap();
     });
 }

@@ -1,0 +1,114 @@
+//! Admission at the leader for very expensive writes that other members have forwarded.
+//!
+//! Each member lets one such write into the log at a time. Without this, everybody would wait for one per member.
+
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+
+use crate::node::admission::SLOW_WORK_MIN;
+use crate::node::clients::{Meter, Tenant};
+use crate::node::handle::NodeHandle;
+use crate::node::messages::{RaftInput, Waiter};
+use crate::node::threads::apply::status::ApplyStatus;
+use etcd_base::pb::raftpb::{Entry, Message, MessageType};
+use etcd_core::machine::Request;
+use etcd_core::raft::Proposal;
+
+/// Beyond this, forwarded writes enter the log at once. Only members of upstream etcd forward so many.
+const WAITING_BYTES_MAX: usize = 32 << 20;
+const WRITE_OVERHEAD_BYTES: usize = 4096;
+/// The first byte of an entry with a deletion or a transaction.
+const RANGED_TAGS: [u8; 2] = [5 << 3 | 2, 6 << 3 | 2];
+
+pub(crate) struct Write {
+    from: u64,
+    entry: Entry,
+    request: Request,
+    work: u64,
+    _memory: OwnedSemaphorePermit,
+}
+
+pub(crate) struct Diversion {
+    /// Bounded by `memory`.
+    writes: mpsc::UnboundedSender<Write>,
+    memory: Arc<Semaphore>,
+}
+
+pub(crate) fn diversion() -> (Diversion, mpsc::UnboundedReceiver<Write>) {
+    let (writes, receiver) = mpsc::unbounded_channel();
+    (
+        Diversion {
+            writes,
+            memory: Arc::new(Semaphore::new(WAITING_BYTES_MAX)),
+        },
+        receiver,
+    )
+}
+
+impl Diversion {
+    /// Takes the very expensive writes out of a proposal. Returns whether nothing is left of the message.
+    pub(crate) fn divert(&self, message: &mut Message, published: &ApplyStatus) -> bool {
+        if message.msg_type != MessageType::MsgPropose as i32 || message.entries.is_empty() {
+            return false;
+        }
+        let from = message.from;
+        message.entries.retain(|entry| {
+            self.write(from, entry, published)
+                .is_none_or(|write| self.writes.send(write).is_err())
+        });
+        message.entries.is_empty()
+    }
+
+    fn write(&self, from: u64, entry: &Entry, published: &ApplyStatus) -> Option<Write> {
+        entry.data.first().filter(|tag| RANGED_TAGS.contains(tag))?;
+        let request = Request::of_entry(entry)?;
+        let work =
+            Some(published.load().work(&request.command)).filter(|work| *work > SLOW_WORK_MIN)?;
+        let bytes = u32::try_from(entry.data.len() + WRITE_OVERHEAD_BYTES).ok()?;
+        let _memory = self.memory.clone().try_acquire_many_owned(bytes).ok()?;
+        Some(Write {
+            from,
+            entry: entry.clone(),
+            request,
+            work,
+            _memory,
+        })
+    }
+}
+
+/// Proposes diverted writes in turn with this member's own. Runs until the member stops.
+pub(crate) async fn run(node: NodeHandle, mut writes: mpsc::UnboundedReceiver<Write>) {
+    let writes = futures_util::stream::poll_fn(|cx| writes.poll_recv(cx));
+    writes
+        .for_each_concurrent(None, |write| propose(&node, write))
+        .await;
+}
+
+/// The member that forwarded the write finds it in the log by its ID. If it is dropped here, that member's caller has timed out.
+async fn propose(node: &NodeHandle, write: Write) {
+    let (shared, meter) = (&node.shared, Meter::default());
+    let turn = shared.admission.acquire(
+        &meter,
+        Tenant::Member(write.from),
+        write.work,
+        shared.settings.request_timeout(),
+    );
+    let Some(permit) = turn.await else {
+        return;
+    };
+    let id = write.request.header.id;
+    let waiter = Box::new(Waiter {
+        request: Some(write.request),
+        reply: oneshot::channel().0,
+        stages: None,
+        permit: Some(permit),
+    });
+    let _ = node.send(RaftInput::Propose(Proposal {
+        id,
+        data: write.entry.data,
+        waiter,
+        only_in_term: None,
+    }));
+}
