@@ -198,7 +198,6 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
         () = signals.stop() => return Ok(None),
     };
     announce::starting(config, &running.handle);
-    announce::memory_budget(settings::memory_budget(config));
     running.spawn_tasks();
     status::register_metrics(&running.handle, config);
     let node = running.handle.clone();

@@ -8,7 +8,7 @@ use tonic::Code;
 use super::global::Spec;
 use super::print::{Format, complain, say};
 use crate::ctl::GlobalFlags;
-use etcd_base::go::{HumanBytes, escape_controls};
+use etcd_base::go::{HumanBytes, escape};
 use etcd_base::pb::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleListRequest, Member, MemberListRequest,
 };
@@ -77,6 +77,8 @@ async fn set(mut invocation: Invocation) -> Result<(), Failure> {
     let mut quota = wanted(&invocation)?;
     let deadline = invocation.deadline();
     let (spec, display) = invocation.spec().await?;
+    // Errors that are expected when two runs race would be logged.
+    let spec = spec.quiet();
     let client = spec.connect().await?;
     // Fails at a server that would store the role and ignore it.
     quotas(&client, deadline).await?;
@@ -96,7 +98,7 @@ async fn set(mut invocation: Invocation) -> Result<(), Failure> {
     let mut roles = stored(&client, &quota.prefix, deadline).await?;
     let in_force = roles.pop();
     delete(&client, roles, deadline).await?;
-    let prefix = escape_controls(&quota.prefix);
+    let prefix = escape(&quota.prefix);
     if in_force.is_none_or(|(in_force, _)| in_force != quota) {
         return Err(Failure::error(format!(
             "the quota of {prefix} was changed by someone else at the same time; see etcdctl quota list"
@@ -126,7 +128,7 @@ async fn remove(mut invocation: Invocation) -> Result<(), Failure> {
     let (prefix, deadline) = (invocation.args[0].clone(), invocation.deadline());
     let (client, display) = invocation.connect().await?;
     let roles = stored(&client, &prefix, deadline).await?;
-    let prefix = escape_controls(&prefix);
+    let prefix = escape(&prefix);
     if roles.is_empty() {
         return Err(Failure::error(format!(
             "{prefix} has no quota; see etcdctl quota list"
@@ -267,7 +269,7 @@ async fn warn_of_members(spec: &Spec, client: &Client, deadline: Deadline) -> Re
             .config()
             .ok()?;
         let deadline = Some(tokio::time::Instant::now() + MEMBER_TIMEOUT);
-        let name = escape_controls(member.name.as_bytes());
+        let name = escape(member.name.as_bytes());
         Some(
             match client
                 .at_with(config)

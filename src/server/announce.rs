@@ -24,10 +24,6 @@ pub(super) fn initializing(config: &Config) {
     }
 }
 
-pub(super) fn memory_budget((bytes, source): (u64, &str)) {
-    tracing::info!("memory-budget-bytes" = bytes, "memory-budget" = %HumanBytes(bytes), source, "enabled memory budget for clients");
-}
-
 /// Logs that the options for the first start are ignored because the member has data.
 pub(super) fn initial_cluster_ignored(config: &Config) {
     let options = [

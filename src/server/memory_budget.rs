@@ -10,8 +10,7 @@ use etcd_member::node::MEMORY_BUDGET_BYTES_MIN;
 const SHARE_DIVISOR: u64 = 4;
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
-/// The budget, and what it is derived from.
-pub(super) fn derive() -> (u64, &'static str) {
+pub(super) fn derive() -> u64 {
     let physical = nix::sys::sysinfo::sysinfo().map_or(u64::MAX, |system| system.ram_total());
     let groups = Process::myself().and_then(|process| process.cgroups());
     let limits = groups.into_iter().flatten().filter_map(|group| {
@@ -23,11 +22,7 @@ pub(super) fn derive() -> (u64, &'static str) {
         };
         (is_v1 || group.hierarchy == 0).then(|| cgroup_limit(&root, &group.pathname))?
     });
-    let (limit, source) = match limits.min() {
-        Some(limit) if limit < physical => (limit, "the cgroup's memory limit"),
-        _ => (physical, "physical memory"),
-    };
-    ((limit / SHARE_DIVISOR).max(MEMORY_BUDGET_BYTES_MIN), source)
+    (limits.fold(physical, u64::min) / SHARE_DIVISOR).max(MEMORY_BUDGET_BYTES_MIN)
 }
 
 /// The lowest limit of a cgroup and its ancestors. Inside a container only some of them are visible.

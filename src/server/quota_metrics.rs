@@ -1,6 +1,6 @@
 //! The metric `etcd_prefix_quota_usage_ratio`, with one series per prefix and limit.
 
-use etcd_base::go::escape_controls;
+use etcd_base::go::escape;
 use etcd_core::machine::Published;
 use etcd_platform::metrics::Metrics;
 
@@ -16,7 +16,7 @@ pub(super) fn gather(view: &Published, metrics: &Metrics) {
                 quota.stored_bytes(),
             ),
         ] {
-            let labels = || vec![name.to_owned(), escape_controls(&quota.prefix).into_owned()];
+            let labels = || vec![name.to_owned(), escape(&quota.prefix)];
             // A limit of 0 is always reached.
             let ratio = |limit| {
                 if limit == 0 {

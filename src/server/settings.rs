@@ -59,7 +59,10 @@ pub(super) fn node(config: &Config) -> Result<node::Settings, Stop> {
         request_bytes_max: usize::try_from(config.rpc.request_bytes_max).unwrap_or(usize::MAX),
         warning_apply_duration: config.rpc.warning_apply_duration,
         quota_bytes: quota.map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX)),
-        memory_budget_bytes: memory_budget(config).0,
+        memory_budget_bytes: config
+            .storage
+            .memory_budget_bytes
+            .unwrap_or_else(memory_budget::derive),
         learners_max: config.learners_max(),
         corruption_checks: corruption_checks(config),
         auto_compaction,
@@ -78,14 +81,6 @@ pub(super) fn node(config: &Config) -> Result<node::Settings, Stop> {
             .saturating_mul(1 << 20),
         unsafe_no_fsync: config.raft.unsafe_no_fsync,
         logins: logins(config),
-    })
-}
-
-/// The memory budget, and where it comes from.
-pub(super) fn memory_budget(config: &Config) -> (u64, &'static str) {
-    let set = config.storage.memory_budget_bytes;
-    set.map_or_else(memory_budget::derive, |bytes| {
-        (bytes, "--memory-budget-bytes")
     })
 }
 

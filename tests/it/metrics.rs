@@ -36,13 +36,16 @@ const ABSENT: [&str; 10] = [
 ];
 
 /// Families that etcd does not have and that a member without TLS shows.
-const OURS: [&str; 8] = [
+const OURS: [&str; 11] = [
     "etcd_disk_damaged_values",
     "etcd_disk_db_physical_size_bytes",
     "etcd_disk_wal_lag_bytes",
     "etcd_disk_wal_lag_entries",
     "etcd_http_connections_closed_total",
     "etcd_log_dropped_lines_total",
+    "etcd_server_admission_memory_budget_bytes",
+    "etcd_server_admission_memory_used_bytes",
+    "etcd_server_audit_records_dropped_total",
     "etcd_server_build_info",
     "etcd_watch_lag_revisions",
 ];

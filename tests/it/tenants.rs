@@ -72,6 +72,11 @@ fn a_quota_holds_at_every_member_and_after_a_restore() {
             "etcd-quota:3:bytes=1024,history-bytes=1024,keys=2:/a/\n"
         );
     }
+    let listed: Value = serde_json::from_str(&first("quota list -w json").unwrap()).unwrap();
+    assert_eq!(
+        ["keys", "bytes", "history_bytes"].map(|name| &listed["quotas"][0][name]),
+        [2, 1024, 1024]
+    );
     first("put /a/1 x").unwrap();
     first("put /a/2 x").unwrap();
     assert_eq!(
@@ -99,13 +104,16 @@ fn a_quota_holds_at_every_member_and_after_a_restore() {
     );
     members.clear();
 
-    let data = format!("--data-dir={}", directory.path().join("data").display());
+    let mut restored = Member::start(&[]);
+    restored.kill();
+    std::fs::remove_dir_all(restored.data_dir()).unwrap();
+    let data = format!("--data-dir={}", restored.data_dir().display());
     run(
         env!("CARGO_BIN_EXE_etcdutl"),
         &["snapshot", "restore", &snapshot, &data],
     )
     .unwrap();
-    let mut restored = Member::start(&[&data]);
+    restored.restart();
     fails(etcdctl(&restored, "put /a/3 x"), exceeded);
     etcdctl(&restored, "del /a/1").unwrap();
     restored.kill();

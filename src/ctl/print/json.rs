@@ -68,17 +68,15 @@ pub(super) fn push_message(
         let Some(field) = fields.find(|field| field.number == number) else {
             continue;
         };
+        // An optional field is the only one of a oneof whose name begins with an underscore.
+        let is_variant = field.oneof.is_some_and(|name| !name.contains("._"));
         if list == Some(number) {
             out.push(',');
         } else {
             let end = if list.is_some() { "]" } else { "" };
             let begin = if field.is_repeated { "[" } else { "" };
             // Go puts a field of which there are several kinds into an object.
-            let kinds = if field.oneof.is_some() {
-                "\"Response\":{"
-            } else {
-                ""
-            };
+            let kinds = if is_variant { "\"Response\":{" } else { "" };
             for part in [end, comma, kinds, "\"", field.name, "\":", begin] {
                 out.push_str(part);
             }
@@ -102,7 +100,7 @@ pub(super) fn push_message(
             }
             Kind::Message(inner) => push_message(out, inner, bytes, hex_ids)?,
         }
-        if field.oneof.is_some() {
+        if is_variant {
             out.push('}');
         }
     }

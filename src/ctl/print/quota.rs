@@ -1,7 +1,7 @@
 //! Output of `quota`.
 
 use super::{Display, Encoded, Out, Printable, Printed, encode};
-use etcd_base::go::{HumanBytes, escape_controls};
+use etcd_base::go::{HumanBytes, escape};
 use etcd_base::pb::inspectpb::{Quota, QuotasResponse};
 use etcd_base::pb::schema;
 
@@ -47,7 +47,7 @@ fn cells(quota: &Quota) -> [String; 4] {
         .bytes
         .map(|bytes| bytes.saturating_add(quota.history_bytes()));
     [
-        escape_controls(&quota.prefix).into_owned(),
+        escape(&quota.prefix),
         of(usage.keys, quota.keys, |keys| keys.to_string()),
         of(usage.live_bytes, quota.bytes, size),
         of(usage.live_bytes + usage.history_bytes, stored, size),

@@ -90,7 +90,7 @@ pub(super) async fn read(members: &[Watched], timeout: Duration) -> Result<Load,
                 code: Code::Unimplemented,
                 ..
             }) => "it is upstream etcd or an older release".to_owned(),
-            Err(Error::Rpc {
+            Err(Error::Etcd {
                 code: Code::PermissionDenied,
                 ..
             }) => "permission denied; --clients requires the root role".to_owned(),

@@ -15,7 +15,7 @@ mod size;
 pub use csv::parse_csv;
 pub use duration::{GoDuration, parse_duration};
 pub use number::{parse_bool, parse_int, parse_uint, push_float};
-pub use quote::{escape_controls, quote, unquote_prefix};
+pub use quote::{escape, escape_controls, quote, unquote_prefix};
 pub use size::HumanBytes;
 
 /// The text of a system error in lower case without its number, for example `no such file or directory`.

@@ -20,6 +20,12 @@ pub fn quote(text: impl AsRef<[u8]>) -> String {
     out
 }
 
+/// [`quote`] without the quotation marks. Unlike [`escape_controls`], different bytes never give the same text.
+pub fn escape(text: &[u8]) -> String {
+    let quoted = quote(text);
+    quoted[1..quoted.len() - 1].to_owned()
+}
+
 /// Text that is safe to print on one line of a terminal. Printable text is unchanged, quotes and backslashes included;
 /// everything else, such as control characters, bidi controls and invalid UTF-8, is escaped as by [`quote`].
 pub fn escape_controls(text: &[u8]) -> Cow<'_, str> {

@@ -46,9 +46,14 @@ impl View {
 
     /// The growth of a prefix by a branch of a transaction. A nested transaction counts with the larger of its branches and
     /// without its deletions.
-    pub fn branch_growth(&self, prefix: &[u8], ops: &[RequestOp]) -> Growth {
+    pub fn branch_growth(
+        &self,
+        prefix: &[u8],
+        ops: &[RequestOp],
+        counts_deletions: bool,
+    ) -> Growth {
         let deletions = ops.iter().filter_map(|op| match &op.request {
-            Some(Request::RequestDeleteRange(delete)) => Some(delete),
+            Some(Request::RequestDeleteRange(delete)) if counts_deletions => Some(delete),
             _ => None,
         });
         let deleted = intersections(prefix, deletions);

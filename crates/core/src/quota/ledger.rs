@@ -8,7 +8,7 @@ use hashbrown::HashMap;
 
 use super::{Quota, Quotas};
 use crate::mvcc::{Growth, View};
-use etcd_base::go::HumanBytes;
+use etcd_base::go::{HumanBytes, quote};
 use etcd_base::pb::etcdserverpb::internal_raft_request::Command;
 use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
@@ -35,14 +35,11 @@ pub struct Exceeded {
 
 impl fmt::Display for Exceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match std::str::from_utf8(&self.prefix) {
-            Ok(prefix) => write!(f, "etcdserver: quota of prefix {prefix:?} exceeded: ")?,
-            Err(_) => write!(
-                f,
-                "etcdserver: quota of prefix \"{}\" exceeded: ",
-                self.prefix.escape_ascii()
-            )?,
-        }
+        write!(
+            f,
+            "etcdserver: quota of prefix {} exceeded: ",
+            quote(&self.prefix)
+        )?;
         let bytes = HumanBytes(self.maximum);
         match self.limit {
             Limit::Keys => write!(f, "the limit is {} keys; delete keys", self.maximum)?,
@@ -158,10 +155,14 @@ impl Ledger {
         let mut written = BTreeSet::new();
         find_written(quotas, ops, &mut written);
         let check = |at: usize| {
+            let (quota, usage) = (&quotas.quotas[at], quotas.tallies.usage()[at]);
+            // Concurrent transactions can each count on deleting the same key. That must not go on beyond a limit.
+            let is_within = quota.keys.is_none_or(|keys| usage.keys <= keys)
+                && quota.bytes.is_none_or(|bytes| usage.live_bytes <= bytes);
             self.check(
                 quotas,
                 at,
-                view.branch_growth(&quotas.quotas[at].prefix, ops),
+                view.branch_growth(&quota.prefix, ops, is_within),
             )
         };
         written.into_iter().map(check).collect()

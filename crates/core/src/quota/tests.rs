@@ -161,6 +161,29 @@ proptest! {
     }
 
     #[test]
+    fn racing_renames_exceed_a_limit_by_no_more_than_is_in_flight(rounds in prop::collection::vec((1..4_usize, any::<prop::sample::Index>()), 1..30)) {
+        let (mut store, mut ledger, mut names) = (Store::new(), Ledger::default(), 0..);
+        // Without a limit of history, which would end it first.
+        store.quotas = [Quota::of_role("etcd-quota:1:keys=1:a").unwrap(), store.quotas[1].clone()].into();
+        store.apply(&Command::Put(PutRequest { key: "a".into(), ..Default::default() })).unwrap();
+        for (racers, index) in rounds {
+            let keys = store.mvcc.view().range(&RangeRequest { key: "a".into(), range_end: "b".into(), ..Default::default() }).unwrap().kvs;
+            prop_assert!(keys.len() <= 1 + 3);
+            let delete = DeleteRangeRequest { key: index.get(&keys).fields().key, ..Default::default() };
+            let in_flight: Vec<_> = names.by_ref().take(racers).filter_map(|name: u32| {
+                let put = PutRequest { key: format!("a{name}").into(), ..Default::default() };
+                let success = [Request::RequestDeleteRange(delete.clone()), Request::RequestPut(put)].map(|op| RequestOp { request: Some(op) });
+                let mut command = Command::Txn(TxnRequest { success: success.into(), ..Default::default() });
+                Some((ledger.reserve(&store.quotas(), &store.mvcc.view(), &mut command).ok()?, command))
+            }).collect();
+            for (charges, command) in in_flight {
+                store.apply(&command).unwrap();
+                ledger.release(&charges);
+            }
+        }
+    }
+
+    #[test]
     fn any_prefix_survives_in_the_name_of_a_role(prefix in prop::collection::vec(any::<u8>(), 1..8), generation: u64, bytes: u64, keys: Option<u64>) {
         let quota = Quota { prefix: prefix.into(), generation, bytes: Some(bytes), history_bytes: bytes / 2, keys };
         prop_assert!(quota.role().bytes().all(|byte| byte.is_ascii_graphic()));

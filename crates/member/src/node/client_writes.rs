@@ -1,5 +1,8 @@
 //! The way of a client's write into the log: admission, prefix quotas, proposal.
 
+use futures_util::TryFutureExt;
+use futures_util::future::Either;
+
 use crate::node::admission::Permit;
 use crate::node::clients::{Limit, Meter, UNCOUNTED_BYTES_MAX};
 use crate::node::error::NodeError;
@@ -16,13 +19,6 @@ use etcd_core::quota::{Charges, Exceeded};
 const CALL_BYTES: usize = 4096;
 /// Checking the permission for this many keys takes about as long as visiting one in the index.
 const CHECKS_PER_KEY: u64 = 16;
-
-/// A write that may be proposed.
-pub struct Admitted {
-    permit: Box<Permit>,
-    /// Stands for the error "future revision"; see [`Charges::guarded`].
-    guarded: Option<Box<Exceeded>>,
-}
 
 impl NodeHandle {
     /// The estimated work of applying a command, in keys visited.
@@ -80,30 +76,43 @@ impl NodeHandle {
             })
     }
 
-    /// Checks an admitted write against the quotas of prefixes, which may replace a branch of a transaction.
-    pub fn check_quotas(
+    /// Like [`NodeHandle::propose`], for a client's write, which is first checked against the quotas of prefixes.
+    pub fn propose_admitted(
         &self,
         mut permit: Box<Permit>,
+        caller: Caller,
+        mut command: Command,
+    ) -> impl Future<Output = Result<Response, NodeError>> + Send + use<> {
+        let guarded = match self.check_quotas(&mut permit, &caller, &mut command) {
+            Ok(guarded) => guarded.map(|exceeded| (permit.meter.clone(), exceeded)),
+            Err(error) => return Either::Left(std::future::ready(Err(error))),
+        };
+        let applied = self.propose_with(None, Some(permit), caller, command);
+        Either::Right(applied.map_err(|error| match (error, guarded) {
+            (
+                NodeError::Apply(ApplyError::Mvcc(KeySpaceError::FutureRevision)),
+                Some((meter, exceeded)),
+            ) => over_quota(&meter, exceeded),
+            (error, _) => error,
+        }))
+    }
+
+    /// Returns [`Charges::guarded`].
+    fn check_quotas(
+        &self,
+        permit: &mut Permit,
         caller: &Caller,
         command: &mut Command,
-    ) -> Result<Admitted, NodeError> {
+    ) -> Result<Option<Box<Exceeded>>, NodeError> {
         let published = &self.shared.published;
         if published.load().quotas.is_none() {
-            return Ok(Admitted {
-                permit,
-                guarded: None,
-            });
+            return Ok(None);
         }
         let (auth, any_lease) = (published.load().auth.clone(), &|_| Ok(()));
         let permitted = match &*command {
             Command::Put(put) => auth.check_put(caller, put, any_lease),
             Command::Txn(txn) => auth.check_txn(caller, txn, any_lease),
-            _ => {
-                return Ok(Admitted {
-                    permit,
-                    guarded: None,
-                });
-            }
+            _ => return Ok(None),
         };
         let reserved = {
             let mut ledger = self.shared.admission.ledger.lock();
@@ -123,27 +132,7 @@ impl NodeHandle {
         if !matches!(guarded, Ok(None)) {
             permitted.map_err(ApplyError::Auth)?;
         }
-        let guarded = guarded.map_err(|exceeded| over_quota(&permit.meter, Box::new(exceeded)))?;
-        Ok(Admitted { permit, guarded })
-    }
-
-    /// Like [`NodeHandle::propose`], for a client's write.
-    pub fn propose_admitted(
-        &self,
-        admitted: Admitted,
-        caller: Caller,
-        command: Command,
-    ) -> impl Future<Output = Result<Response, NodeError>> + Send + use<> {
-        let Admitted { permit, guarded } = admitted;
-        let guarded = guarded.map(|exceeded| (permit.meter.clone(), exceeded));
-        let applied = self.propose_with(None, Some(permit), caller, command);
-        futures_util::TryFutureExt::map_err(applied, |error| match (error, guarded) {
-            (
-                NodeError::Apply(ApplyError::Mvcc(KeySpaceError::FutureRevision)),
-                Some((meter, exceeded)),
-            ) => over_quota(&meter, exceeded),
-            (error, _) => error,
-        })
+        guarded.map_err(|exceeded| over_quota(&permit.meter, Box::new(exceeded)))
     }
 }
 

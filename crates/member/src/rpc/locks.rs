@@ -21,11 +21,12 @@ use super::server::Server;
 use super::status;
 use super::wire::Context;
 use crate::node::{Meter, NodeError, WatchStream};
+use etcd_base::keys::prefix_end;
 use etcd_base::locks::{self, Observer, QueuePosition, Store};
 use etcd_base::pb::etcdserverpb::*;
 use etcd_base::pb::v3electionpb::*;
 use etcd_base::pb::v3lockpb::*;
-use etcd_core::auth::{Caller, Right};
+use etcd_core::auth::{Access, Caller, Right};
 use etcd_core::machine::{ApplyError, Command, Response};
 use etcd_core::mvcc::{Operations, check_delete, check_txn};
 use etcd_core::watch::Delivery;
@@ -126,8 +127,22 @@ impl Server {
         context: &Context,
         request: LeaderRequest,
     ) -> Result<impl Stream<Item = Result<LeaderResponse, Status>> + Send + use<>, Status> {
-        self.admit(context)?;
-        let observer = Observer::new(self.keys(context).await?, &request.name);
+        let (auditing, request) = self.begin_audit(context, request);
+        let keys = match self.admit(context) {
+            Ok(()) => self.keys(context).await,
+            Err(status) => Err(status),
+        };
+        // A missing permission is reported within the stream, which is too late for the record.
+        let permitted = keys.as_ref().map_err(Status::clone).and_then(|keys| {
+            let queue = [&request.name[..], b"/"].concat();
+            self.node
+                .view()
+                .auth
+                .check(&keys.caller, Access::Read, &queue, &prefix_end(&queue))
+                .map_err(status::of)
+        });
+        self.end_audit(context, auditing, permitted.as_ref());
+        let observer = Observer::new(keys?, &request.name);
         Ok(stream::try_unfold(observer, async |mut observer| {
             let leader = observer.next().await?;
             Ok(Some((leader, observer)))

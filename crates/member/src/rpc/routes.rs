@@ -85,6 +85,14 @@ macro_rules! serve {
 
 /// Serves a call with one request and any number of responses, until `$guard` ends it.
 macro_rules! server_stream {
+    ($server:ident $slow:ident $call:ident, $handler:ident, $guard:ident, audits_itself) => {{
+        let guard = $server.$guard(&$call.context.headers);
+        Box::pin(server_stream(
+            $call,
+            guard,
+            async move |context: &Context, request| $server.$handler(context, request).await,
+        ))
+    }};
     ($server:ident $slow:ident $call:ident, $handler:ident, $guard:ident) => {{
         let guard = $server.$guard(&$call.context.headers);
         Box::pin(server_stream(
@@ -212,7 +220,7 @@ rpcs! {
         Campaign Named unary(campaign);
         Proclaim Named unary(proclaim);
         Leader Named unary(leader);
-        Observe Named server_stream(observe, endless_guard);
+        Observe Named server_stream(observe, endless_guard, audits_itself);
         Resign Named unary(resign);
     }
     "inspectpb.Inspection" {

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::Either;
 use http::{HeaderMap, HeaderName};
 use parking_lot::RwLock;
 use tokio::sync::watch;
@@ -197,25 +198,24 @@ impl Server {
     }
 
     /// Proposes a command of a caller identified before, once it is admitted.
-    pub(super) async fn propose_as(
-        &self,
-        meter: &Meter,
+    pub(super) fn propose_as<'a>(
+        &'a self,
+        meter: &'a Meter,
         caller: Caller,
-        mut command: Command,
-    ) -> Result<Response, NodeError> {
+        command: Command,
+    ) -> impl Future<Output = Result<Response, NodeError>> + 'a {
         let work = self.node.write_work(&caller, &command);
-        let permit = match self.node.try_admit(meter, work) {
-            Some(permit) => permit,
-            None => {
-                if work > CHEAP_WORK_MAX {
-                    describe(meter, &command);
-                }
-                // Boxed, so that writes that do not wait need no memory for it.
-                Box::pin(self.node.admit(meter, work, command.encoded_len())).await?
-            }
-        };
-        let admitted = self.node.check_quotas(permit, &caller, &mut command)?;
-        self.node.propose_admitted(admitted, caller, command).await
+        if let Some(permit) = self.node.try_admit(meter, work) {
+            return Either::Left(self.node.propose_admitted(permit, caller, command));
+        }
+        if work > CHEAP_WORK_MAX {
+            describe(meter, &command);
+        }
+        // Boxed, so that writes that do not wait need no memory for the command.
+        Either::Right(Box::pin(async move {
+            let permit = self.node.admit(meter, work, command.encoded_len()).await?;
+            self.node.propose_admitted(permit, caller, command).await
+        }))
     }
 
     /// Completes the header of a response.

@@ -8,8 +8,10 @@
 
 use std::collections::BTreeSet;
 
+use prost::Message;
+
 use super::snap_file::SnapFile;
-use etcd_base::pb::raftpb::{ConfState, Entry, EntryType};
+use etcd_base::pb::raftpb::{ConfChange, ConfState, Entry, EntryType};
 use etcd_base::types::MemberId;
 use etcd_core::machine::{Command, Request};
 use etcd_core::membership::{ConfigurationChange, Member, Membership};
@@ -95,6 +97,34 @@ pub(super) fn changed_by(entries: &[Entry]) -> (BTreeSet<u64>, BTreeSet<u64>) {
         };
     }
     (added, removed)
+}
+
+/// Raft's configuration after `applied`, the entries that follow a snapshot record with the configuration `marked`.
+///
+/// It is the one `stored` in the database, unless those entries cannot have led there: `etcdutl snapshot restore` leaves the previous
+/// cluster's in the database until the next change.
+pub(super) fn configuration<'a>(
+    stored: &'a ConfState,
+    marked: Option<&'a ConfState>,
+    applied: &[Entry],
+) -> &'a ConfState {
+    let changes = applied
+        .iter()
+        .filter(|entry| entry.entry_type() == EntryType::EntryConfChange);
+    let changed: BTreeSet<_> = changes
+        .filter_map(|entry| Some(ConfChange::decode(&*entry.data).ok()?.node_id))
+        .collect();
+    let unchanged = |state: &ConfState| {
+        [&state.voters, &state.learners].map(|ids| {
+            ids.iter()
+                .copied()
+                .filter(|id| !changed.contains(id))
+                .collect::<BTreeSet<_>>()
+        })
+    };
+    marked
+        .filter(|marked| !marked.voters.is_empty() && unchanged(marked) != unchanged(stored))
+        .unwrap_or(stored)
 }
 
 /// The two lists, and which of them etcd itself uses.
@@ -192,4 +222,36 @@ pub(super) fn rows(members: &[Member], removed: &BTreeSet<u64>) -> Vec<BucketWri
     };
     let members = members.iter().map(Member::row);
     members.chain(removed.iter().map(gone)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_configuration_of_a_cluster_from_before_a_restore_is_ignored() {
+        let state = |voters: &[u64]| ConfState {
+            voters: voters.to_vec(),
+            ..ConfState::default()
+        };
+        let removal = |id| Entry {
+            entry_type: EntryType::EntryConfChange as i32,
+            data: ConfigurationChange::Remove(MemberId(id)).encode(1),
+            ..Entry::default()
+        };
+        for (stored, marked, applied, expected) in [
+            // Restored with other URLs, and from one member to three.
+            (&[1][..], &[2][..], vec![], &[2][..]),
+            (&[1], &[1, 2, 3], vec![], &[1, 2, 3]),
+            // The change was rejected, so it has not updated the database.
+            (&[1], &[1, 2, 3], vec![removal(9)], &[1, 2, 3]),
+            (&[1, 2], &[1, 2, 3], vec![removal(3)], &[1, 2]),
+            (&[1], &[], vec![], &[1]),
+        ] {
+            assert_eq!(
+                configuration(&state(stored), Some(&state(marked)), &applied).voters,
+                expected
+            );
+        }
+    }
 }

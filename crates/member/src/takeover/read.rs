@@ -149,11 +149,18 @@ fn member(log: &Log<'_>, database: Database, snap_dir: &Path) -> Result<GoMember
     };
     let version = database.version()?;
     let is_noted = database.storage_version.is_some();
-    let tail = |entries: &[Entry]| {
-        let at = entries.partition_point(|entry| entry.index <= applied);
-        entries.get(at..).unwrap_or_default().to_vec()
-    };
-    let tail = tail(&recovered.entries);
+    let (done, tail) = recovered.entries.split_at(
+        recovered
+            .entries
+            .partition_point(|entry| entry.index <= applied),
+    );
+    // Changes may be among the entries that the log has lost.
+    let marked = start.conf_state.as_ref().filter(|_| !is_log_behind);
+    let stored = database
+        .conf_state
+        .as_ref()
+        .map(|stored| members::configuration(stored, marked, done).clone());
+    let tail = tail.to_vec();
 
     let learners_max = match &database.conf_state {
         Some(_) => usize::MAX,
@@ -172,8 +179,8 @@ fn member(log: &Log<'_>, database: Database, snap_dir: &Path) -> Result<GoMember
         }
         None => (None, V2Keys::default()),
     };
-    let conf_state = match (&database.conf_state, &history) {
-        (Some(conf_state), _) => conf_state.clone(),
+    let conf_state = match (stored, &history) {
+        (Some(conf_state), _) => conf_state,
         (None, Some(history)) => history.conf_state(),
         (None, None) => {
             let reason = "the newest .snap file is missing or damaged";

@@ -16,6 +16,7 @@ use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
 use etcd_base::pb::etcdserverpb::*;
 use etcd_base::pb::inspectpb::*;
+use etcd_base::pb::v3electionpb::LeaderRequest;
 use etcd_base::pb::v3lockpb::LockRequest;
 use etcd_platform::logging::{AuditOutput, AuditSink};
 
@@ -229,6 +230,9 @@ fn administration_and_denials_are_audited_without_passwords() {
                 .await;
             stream.watch(RequestUnion::CreateRequest(create("b", 0)));
             assert!(stream.next::<WatchResponse>().await.canceled);
+            let observe = super::framed(&LeaderRequest { name: "b".into() });
+            user.exchange(world, "/v3electionpb.Election/Observe", observe)
+                .await;
         });
         let denied = "etcdserver: permission denied";
         let failed = "etcdserver: authentication failed, invalid user ID or password";
@@ -240,6 +244,7 @@ fn administration_and_denials_are_audited_without_passwords() {
             json!({"user": "u", "operation": "Authenticate", "result": "InvalidArgument", "error": failed}),
             json!({"user": "", "operation": "Authenticate", "result": "InvalidArgument", "error": failed}),
             json!({"user": "u", "operation": "Watch", "key": "b", "result": "PermissionDenied", "error": denied}),
+            json!({"user": "u", "operation": "Observe", "key": "b/", "range_end": "b0", "result": "PermissionDenied", "error": denied}),
         ];
         assert_eq!(records.await, expected);
     });
