@@ -171,7 +171,9 @@ impl Server {
         command: Command,
     ) -> Result<KvReply<R>, Status> {
         let caller = self.caller(context).await?;
-        match self.propose_as(&context.meter, caller, command).await? {
+        // In a statement of its own, so that its future is gone before the next one is created.
+        let response = self.propose_as(&context.meter, caller, command).await?;
+        match response {
             Response::Deferred(deferred) => Box::pin(self.answer_deferred(context, deferred))
                 .await
                 .map(KvReply::Read),
