@@ -144,7 +144,9 @@ impl Server {
         request: DeleteRangeRequest,
     ) -> Result<DeleteReply, Status> {
         check_delete(&request).map_err(status::of)?;
-        self.write(context, Command::DeleteRange(request)).await
+        let (caller, command) = (self.caller(context).await?, Command::DeleteRange(request));
+        let response = self.propose_as(&context.meter, caller, command).await?;
+        self.reply_to_write(context, response).await
     }
 
     pub(super) async fn txn(
@@ -155,24 +157,23 @@ impl Server {
         let checked = check_txn(&request, self.limits.txn_ops_max);
         if is_read_only(&request) {
             checked.map_err(status::of)?;
-            let reply = self.read_only_txn(context, request).await;
+            let reply = self.read_only_txn(context, &request).await;
             return reply.map(TxnReply::Read);
         }
         let command = Command::Txn(request);
         self.check_quota(&command).await?;
         checked.map_err(status::of)?;
-        self.write(context, command).await
+        let caller = self.caller(context).await?;
+        let response = self.propose_as(&context.meter, caller, command).await?;
+        self.reply_to_write(context, response).await
     }
 
-    /// Proposes a command whose response may have ranges that are read afterwards.
-    async fn write<R: TryFrom<Response>>(
+    /// Completes a response that may have ranges that are read afterwards.
+    async fn reply_to_write<R: TryFrom<Response>>(
         self: &Arc<Self>,
         context: &Context,
-        command: Command,
+        response: Response,
     ) -> Result<KvReply<R>, Status> {
-        let caller = self.caller(context).await?;
-        // In a statement of its own, so that its future is gone before the next one is created.
-        let response = self.propose_as(&context.meter, caller, command).await?;
         match response {
             Response::Deferred(deferred) => Box::pin(self.answer_deferred(context, deferred))
                 .await
@@ -184,17 +185,17 @@ impl Server {
     async fn read_only_txn(
         self: &Arc<Self>,
         context: &Context,
-        request: TxnRequest,
+        request: &TxnRequest,
     ) -> Result<ReadReply, Status> {
-        if !is_serializable(&request) {
+        if !is_serializable(request) {
             self.node.read_index().await?;
         }
         let began = Instant::now();
-        let result = self.answer(context, &request).await;
+        let result = self.answer(context, request).await;
         let took = began.elapsed();
         let ranges = result.as_ref().map_or(0, |reply| reply.about.pairs.len());
-        self.count_reads(&Operations::of_read_only(&request, ranges));
-        self.count_read(Request::ReadonlyTxn, took, Redacted(&request), &result);
+        self.count_reads(&Operations::of_read_only(request, ranges));
+        self.count_read(Request::ReadonlyTxn, took, Redacted(request), &result);
         result
     }
 
