@@ -183,6 +183,9 @@
 # Run a pre-vote round before an election, so that a member that rejoins after a network partition does not disrupt the cluster.
 #pre-vote: true
 
+# Leadership moves to the healthy voter with the highest priority. May be negative.
+#leader-priority: 0
+
 # History to keep: hours or a duration in periodic mode, revisions in revision mode (0: all).
 #auto-compaction-retention: "0"
 

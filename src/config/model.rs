@@ -96,6 +96,8 @@ pub struct Raft {
     pub election_timeout: Duration,
     /// Whether to run a pre-vote round before an election.
     pub pre_vote: bool,
+    /// A healthy voter with a higher priority than the leader's becomes the leader.
+    pub leader_priority: i64,
     /// Whether the first election starts early once the other members are connected.
     pub hurries_first_election: bool,
     /// Applied entries between snapshots; never 0.

@@ -244,6 +244,7 @@ fn raft(s: &Settings) -> Raft {
         heartbeat_interval: Duration::from_millis(s.uint("heartbeat-interval")),
         election_timeout: Duration::from_millis(s.uint("election-timeout")),
         pre_vote: s.bool("pre-vote"),
+        leader_priority: s.int("leader-priority"),
         hurries_first_election: s.bool("initial-election-tick-advance"),
         snapshot_count: snapshot_count(s),
         snapshot_files_max: s.uint("max-snapshots"),

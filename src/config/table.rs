@@ -136,6 +136,8 @@ pub const OPTIONS: &[Opt] = &[
     opt("cluster-version-max", Choice(&["3.7", "3.6", "3.5"]), "3.7", Clustering, "Maximum cluster version; keeps a rollback to upstream etcd of that version possible.")
         .beyond(),
     opt("pre-vote", Bool, "true", Clustering, "Run a pre-vote round before an election, so that a member that rejoins after a network partition does not disrupt the cluster."),
+    opt("leader-priority", Int64, "0", Clustering, "Leadership moves to the healthy voter with the highest priority. May be negative.")
+        .beyond(),
     opt("auto-compaction-retention", Text, "0", Clustering, "History to keep: hours or a duration in periodic mode, revisions in revision mode (0: all)."),
     opt("auto-compaction-mode", Text, "periodic", Clustering, "periodic to keep history by time, revision to keep a number of revisions."),
     opt("auto-compaction-early", Bool, "true", Clustering, "Let automatic compaction remove history within the retention period when the database is about to exceed its quota.")

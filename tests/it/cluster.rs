@@ -85,7 +85,7 @@ impl Cluster {
         }
     }
 
-    /// How often these members reached their election timeout. Only that starts a pre-vote; a leadership transfer does not.
+    /// How often these members lost their leader. Only that starts a pre-vote; a leadership transfer does not.
     fn election_timeouts(&self, members: &[usize]) -> usize {
         let logs = members.iter().map(|member| self.members[*member].log());
         logs.map(|log| log.matches("became pre-candidate").count())

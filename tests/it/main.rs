@@ -12,6 +12,7 @@ mod configuration;
 mod console;
 mod diagnostics;
 mod durability;
+mod failover;
 mod files;
 mod gateway;
 mod golden_http;

@@ -111,6 +111,11 @@ impl Member {
         text
     }
 
+    /// For the next start.
+    pub fn add_flag(&mut self, flag: &str) {
+        self.arguments.push(flag.to_owned());
+    }
+
     pub fn pid(&self) -> u32 {
         self.child.id()
     }

@@ -10,6 +10,7 @@
 //! cargo test --test sim -- --planted SkipFsync 3     one planted fault with one seed, with its trace
 //! cargo test --test sim -- --away                a follower that was away is served from the log files
 //! cargo test --test sim -- --stops 3             leaders that stop under load, with the trace of this seed
+//! cargo test --test sim -- --failovers 100       leaders that crash or go silent under load, with seeds 1 to 100
 //! ```
 //!
 //! A member consists of the server's own parts (`member.rs`): raft driver, log, database, state machine, watch hub and
@@ -47,6 +48,8 @@ use world::{Summary, World};
 const SMOKE_SEEDS: u64 = 60;
 /// Seeds of leaders that stop.
 const STOPS_SEEDS: [u64; 4] = [1, 2, 3, 4];
+/// Seeds of leaders that crash or go silent.
+const FAILOVER_SEEDS: u64 = 4;
 /// Seeds a planted fault may take to be found. The rarest shows in one of 25.
 const PLANTED_SEEDS_MAX: u64 = 200;
 
@@ -64,6 +67,9 @@ struct Options {
     /// Run seeds 1 to N, or FIRST-LAST
     #[arg(long, value_parser = parse_seeds)]
     seeds: Option<RangeInclusive<u64>>,
+    /// Run the scenario of leaders that crash or go silent, with seeds 1 to N, or FIRST-LAST
+    #[arg(long, value_parser = parse_seeds, value_name = "SEEDS")]
+    failovers: Option<RangeInclusive<u64>>,
     /// Search for every planted fault, or for this one
     #[arg(long, value_name = "FAULT", value_parser = parse_fault)]
     planted: Option<Option<Fault>>,
@@ -95,6 +101,8 @@ fn main() -> ExitCode {
     let trials: Vec<Trial> = if let Some(seed) = replayed {
         options.harness.filter = None;
         vec![replay(seed, options.planted.flatten())]
+    } else if let Some(seeds) = options.failovers {
+        seeds.map(failovers).collect()
     } else if let Some(seeds) = options.seeds {
         seeds.map(random_failures).collect()
     } else if let Some(fault) = options.planted {
@@ -109,6 +117,7 @@ fn main() -> ExitCode {
         (Fault::ALL.into_iter().map(planted))
             .chain([away(), twice(7)])
             .chain(STOPS_SEEDS.map(|seed| stops(seed, false)))
+            .chain((1..=FAILOVER_SEEDS).map(failovers))
             .chain((1..=SMOKE_SEEDS).map(random_failures))
             .collect()
     };
@@ -172,6 +181,12 @@ fn away() -> Trial {
 fn stops(seed: u64, is_verbose: bool) -> Trial {
     Trial::test(format!("leaders_stop_{seed}"), move || {
         World::leaders_stop(seed, is_verbose).map_err(Failed::from)
+    })
+}
+
+fn failovers(seed: u64) -> Trial {
+    Trial::test(format!("leaders_fail_{seed}"), move || {
+        World::leaders_fail(seed, [5, 3][seed as usize % 2]).map_err(Failed::from)
     })
 }
 

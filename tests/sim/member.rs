@@ -177,6 +177,7 @@ impl Member {
             heartbeat_interval: HEARTBEAT,
             election_timeout: 10 * HEARTBEAT,
             pre_vote: swarm.pre_vote,
+            leader_priority: swarm.priority(id),
             snapshot_entries: 0,
             snapshot_files_max: 0,
             catch_up_entries: Some(swarm.catch_up_entries),
@@ -226,6 +227,7 @@ impl Member {
         let opened = node::open(&disk, &self.settings).map_err(|error| error.to_string())?;
         let config = Config {
             pre_vote: swarm.pre_vote,
+            priority: self.settings.leader_priority,
             log_bytes_max: swarm.log_bytes_max,
             catch_up_entries: swarm.catch_up_entries,
             catch_up_bytes: swarm.catch_up_bytes,

@@ -13,8 +13,10 @@ pub(crate) enum Trouble {
     CrashWriting,
     CrashAll,
     Split,
-    /// The leader is cut off from all others.
+    /// The leader is partitioned from the others, sometimes together with one of them.
     IsolateLeader,
+    /// Some members are told that the leader, or another running member, is dead.
+    FalseDeathNotice,
     Clog,
     Freeze,
     StallDisk,
@@ -33,6 +35,8 @@ pub(crate) struct Swarm {
     pub(crate) lease_holders: u64,
     pub(crate) watchers: u64,
     pub(crate) pre_vote: bool,
+    /// Number of different leader priorities.
+    pub(crate) priorities: u64,
     pub(crate) quality: Quality,
     pub(crate) troubles: Vec<Trouble>,
     pub(crate) trouble_every_max: Micros,
@@ -61,6 +65,7 @@ impl Swarm {
             lease_holders: 0,
             watchers: 0,
             pre_vote: true,
+            priorities: 1,
             quality: Quality::PERFECT,
             troubles: Vec::new(),
             trouble_every_max: SECOND,
@@ -78,6 +83,10 @@ impl Swarm {
         }
     }
 
+    pub(crate) fn priority(&self, id: u64) -> i64 {
+        (id % self.priorities) as i64
+    }
+
     pub(crate) fn draw(random: &mut Random) -> Self {
         let some = |random: &mut Random, choices: &[u64]| random.pick(choices).unwrap_or(0);
         let mut troubles = Vec::new();
@@ -88,6 +97,7 @@ impl Swarm {
             Trouble::CrashAll,
             Trouble::Split,
             Trouble::IsolateLeader,
+            Trouble::FalseDeathNotice,
             Trouble::Clog,
             Trouble::Freeze,
             Trouble::StallDisk,
@@ -111,6 +121,7 @@ impl Swarm {
             lease_holders: random.between(0, 4),
             watchers: random.between(0, 4),
             pre_vote: !random.one_in(4),
+            priorities: random.between(1, 4),
             quality: Quality {
                 latency_max: some(random, &[1, 5, 20, 60]) * MILLISECOND,
                 lost_one_in: some(random, &[0, 0, 100, 20]),

@@ -48,6 +48,8 @@ enum Event {
     },
     Start(u64),
     Crash(u64, u64),
+    /// To a member with its incarnation, about another one.
+    DeathNotice(u64, u64, u64),
     /// Was removed by the entry of this index.
     Leave(u64, u64),
     ClientCalls(u64),
@@ -98,6 +100,7 @@ impl Ord for Due {
 pub(crate) struct Summary {
     pub(crate) events: u64,
     pub(crate) operations: u64,
+    pub(crate) repeated_writes: u64,
     pub(crate) elections: u64,
     pub(crate) crashes: u64,
     pub(crate) fetches: u64,
@@ -115,6 +118,7 @@ impl Summary {
     pub(crate) fn add(&mut self, other: &Self) {
         self.events += other.events;
         self.operations += other.operations;
+        self.repeated_writes += other.repeated_writes;
         self.elections += other.elections;
         self.crashes += other.crashes;
         self.fetches += other.fetches;
@@ -158,9 +162,12 @@ impl World {
     pub(crate) fn new(seed: u64, fault: Option<Fault>, is_verbose: bool) -> Self {
         let mut random = Random::new(seed);
         let mut swarm = Swarm::draw(&mut random);
-        if fault == Some(Fault::SkipReadQuorum) {
-            // Only shows while two members believe that they lead, which is rare otherwise.
+        if let Some(Fault::SkipReadQuorum | Fault::TwoAreQuorum) = fault {
+            // These only show while two members believe that they lead, which is rare otherwise.
             swarm.troubles = vec![Trouble::IsolateLeader];
+        }
+        if fault == Some(Fault::TwoAreQuorum) {
+            swarm.voters = 5;
         }
         Self::of(swarm, random, is_verbose, seed)
     }
@@ -262,6 +269,7 @@ impl World {
             | Event::CheckpointDone(id, incarnation)
             | Event::Fetched(id, incarnation, _)
             | Event::Crash(id, incarnation)
+            | Event::DeathNotice(id, incarnation, _)
             | Event::OfferSnapshot(id, incarnation, _)
             | Event::ReportSnapshot {
                 sender: id,
@@ -298,6 +306,7 @@ impl World {
             }),
             Event::Start(id) => self.start(id),
             Event::Crash(id, _) => self.crash(id),
+            Event::DeathNotice(id, _, dead) => self.with(id, |up| up.driver.core.report_dead(dead)),
             Event::Leave(id, index) => self.leave(id, index),
             Event::ClientCalls(id) => self.client_calls(id),
             Event::Request {

@@ -14,6 +14,10 @@ pub enum Fault {
     SendBeforeSync,
     /// A leader serves reads from its commit index without confirming its leadership.
     SkipReadQuorum,
+    /// A leader takes any member's request for a read index for the confirmation of a quorum.
+    TwoAreQuorum,
+    /// A proposal that was forwarded to a failed leader is declared void, so it is proposed again.
+    ProposeAgain,
     /// A read is served before its index is applied.
     ReadTooEarly,
     /// After a restart the last applied entry is applied again.
@@ -42,11 +46,13 @@ pub enum Fault {
 
 impl Fault {
     /// Those of a member; the others are for the simulation of the archive.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 15] = [
         Self::SkipFsync,
         Self::ForgetVote,
         Self::SendBeforeSync,
         Self::SkipReadQuorum,
+        Self::TwoAreQuorum,
+        Self::ProposeAgain,
         Self::ReadTooEarly,
         Self::ApplyTwice,
         Self::KeepConflicts,

@@ -42,6 +42,7 @@ pub fn settings(directory: &std::path::Path) -> Settings {
         heartbeat_interval: Duration::from_millis(100),
         election_timeout: Duration::from_secs(1),
         pre_vote: true,
+        leader_priority: 0,
         snapshot_entries: 100,
         snapshot_files_max: 5,
         catch_up_entries: None,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use etcd_base::types::LeaseId;
-use etcd_core::raft::Role;
+use etcd_core::raft::{Refused, Role};
 
 use super::{Event, OPERATIONS_AFTER_HEAL, World};
 use crate::client::{Answer, Kind, Operation};
@@ -133,10 +133,30 @@ impl World {
         }
     }
 
-    /// A write is not answered by its entry.
-    pub(super) fn refuse(&mut self, writer: Writer) {
-        if let Writer::Client(client, operation) = writer {
-            self.client_gives_up(client, operation);
+    /// A write is not answered by its entry. If it never takes effect, its client sends it again.
+    pub(super) fn refuse(&mut self, writer: Writer, reason: Refused) {
+        let Writer::Client(client, id) = writer else {
+            return;
+        };
+        let is_void = !matches!(reason, Refused::LeaderFailed | Refused::TimedOut);
+        let waits_for = self.clients[&client].waits_for.clone();
+        match (
+            waits_for.filter(|operation| is_void && operation.id == id),
+            self.somebody(),
+        ) {
+            (Some(operation), Some(member)) => {
+                self.summary.repeated_writes += 1;
+                self.after(
+                    10,
+                    MILLISECOND,
+                    Event::Request {
+                        member,
+                        client,
+                        operation,
+                    },
+                );
+            }
+            _ => self.client_gives_up(client, id),
         }
     }
 

@@ -292,8 +292,8 @@ impl World {
         for (reader, outcome) in actions.readers {
             self.let_read(id, reader, outcome.is_ok());
         }
-        for (writer, _) in actions.refused {
-            self.refuse(writer);
+        for (writer, reason) in actions.refused {
+            self.refuse(writer, reason);
         }
         for fetch in actions.fetches {
             self.after(10, 20 * MILLISECOND, Event::Fetched(id, incarnation, fetch));

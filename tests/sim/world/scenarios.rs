@@ -2,7 +2,7 @@
 
 use etcd_core::raft::{Config, FETCH_BYTES_MAX};
 
-use super::World;
+use super::{Event, World};
 use crate::member::Writer;
 use crate::random::{MILLISECOND, Random, SECOND};
 use crate::swarm::Swarm;
@@ -21,6 +21,10 @@ const RESTART_MAX: u64 = 4 * SECOND;
 const PATIENCE: u64 = 7 * SECOND;
 /// How long a request may take while the leader stops.
 const WAIT_MAX: u64 = 100 * MILLISECOND;
+/// Leaders that fail in a run.
+const FAILOVERS: u64 = 8;
+/// Time until the next leader has applied an entry: after a crash, and after a partition with the slowest of clocks.
+const FAILOVER_MAX: [u64; 2] = [50 * MILLISECOND, 1_250 * MILLISECOND];
 
 impl World {
     /// A running cluster and its leader.
@@ -100,9 +104,45 @@ impl World {
             world.run_until(world.now + RESTART_MAX + PATIENCE, |_| false)?;
             world.set_closed(leader, false);
             let (failed, wait) = (world.given_up, world.longest_wait / MILLISECOND);
-            if failed > 0 || world.longest_wait > WAIT_MAX {
+            if failed + world.summary.repeated_writes > 0 || world.longest_wait > WAIT_MAX {
                 return Err(format!(
                     "seed {seed}: as {leader} stopped, {failed} requests failed, and one took {wait} ms"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Leaders crash and are partitioned in turn, under load. Each is replaced in time, by a single election.
+    pub(crate) fn leaders_fail(seed: u64, voters: u64) -> Result<(), String> {
+        let swarm = Swarm {
+            voters,
+            clients: 10,
+            ..Swarm::calm()
+        };
+        let (mut world, _) = Self::calm(swarm, seed, false)?;
+        let all: Vec<u64> = (1..=voters).collect();
+        for (round, limit) in (0..FAILOVERS).zip(FAILOVER_MAX.into_iter().cycle()) {
+            world.run_until(world.now + RESTART_MAX, |_| false)?;
+            let leader = world.leader().ok_or("nobody leads")?;
+            let (term, began) = (world.status(leader).term, world.now);
+            if round % 2 == 0 {
+                world.crash(leader);
+                world.report_dead(leader, &all);
+            } else {
+                world.net.split(&[leader], &all, false);
+                world.at(began + 2 * SECOND, Event::Mend);
+            }
+            world.run_until(began + limit, |_| false)?;
+            let has_succeeded = |id: &u64| {
+                world.core(*id).is_some_and(|core| {
+                    core.has_applied_own_term() && core.soft_state().term == term + 1
+                })
+            };
+            if !all.iter().any(has_succeeded) {
+                return Err(format!(
+                    "round {round}: {leader} of term {term} has no successor: {}",
+                    world.describe()
                 ));
             }
         }

@@ -36,7 +36,19 @@ impl World {
             format_args!("{trouble:?} {victim}"),
         );
         match trouble {
-            Trouble::Crash => self.crash(victim),
+            Trouble::Crash => {
+                self.crash(victim);
+                // After a power failure, nothing refuses connections.
+                if !self.random.one_in(3) {
+                    self.report_dead(victim, &up);
+                }
+            }
+            Trouble::FalseDeathNotice => {
+                let dead = self.leader().filter(|_| !self.random.one_in(4));
+                let mut told = up;
+                told.retain(|_| !self.random.one_in(4));
+                self.report_dead(dead.unwrap_or(victim), &told);
+            }
             Trouble::CrashWriting => {
                 if let Some(member) = self.members.get_mut(&victim) {
                     member.is_to_crash_writing = true;
@@ -89,6 +101,18 @@ impl World {
         self.after(10 * MILLISECOND, 3 * SECOND, Event::Start(id));
     }
 
+    /// Sends death notices, repeated for a while as the transport does.
+    pub(super) fn report_dead(&mut self, dead: u64, told: &[u64]) {
+        for &id in told.iter().filter(|id| **id != dead) {
+            let incarnation = self.members[&id].incarnation;
+            let first = self.random.between(0, self.net.quality.latency_max);
+            for pause in [0, 2, 6, 14, 30, 62] {
+                let time = self.now + first + pause * MILLISECOND;
+                self.at(time, Event::DeathNotice(id, incarnation, dead));
+            }
+        }
+    }
+
     fn split(&mut self, up: &[u64]) {
         self.net.mend();
         let (mut here, mut there) = (Vec::new(), Vec::new());
@@ -106,9 +130,15 @@ impl World {
 
     fn isolate_leader(&mut self, up: &[u64]) {
         let Some(leader) = self.leader() else { return };
-        let others: Vec<u64> = up.iter().copied().filter(|&id| id != leader).collect();
+        let companion = self.random.pick(up).filter(|_| self.random.one_in(2));
+        let is_isolated = |id: &u64| *id == leader || Some(*id) == companion;
+        let (isolated, others): (Vec<u64>, Vec<u64>) = up.iter().copied().partition(is_isolated);
         let is_one_way = self.random.one_in(4);
-        self.net.split(&[leader], &others, is_one_way);
+        self.net.split(&isolated, &others, is_one_way);
+        // A firewall that rejects instead of dropping.
+        if self.random.one_in(2) {
+            self.report_dead(leader, &others);
+        }
         self.after(2 * SECOND, 6 * SECOND, Event::Mend);
     }
 

@@ -15,6 +15,8 @@ pub struct Config {
     pub heartbeat_ticks: usize,
     /// Run a pre-vote round before an election, so that a member that was disconnected does not depose the leader.
     pub pre_vote: bool,
+    /// A healthy voter with a higher priority than the leader's becomes the leader.
+    pub priority: i64,
     /// Request timeout in ticks.
     pub request_ticks: u64,
     /// Maximum size of the entries in an append message, unless it is a single entry.
@@ -47,6 +49,7 @@ impl Config {
             election_ticks: 10,
             heartbeat_ticks: 1,
             pre_vote: true,
+            priority: 0,
             request_ticks: 70,
             message_bytes_max: 1 << 20,
             inflight_messages_max: 512,
@@ -57,6 +60,13 @@ impl Config {
             catch_up_bytes: 256 << 20,
             lag_bytes_max: 4 << 30,
         }
+    }
+
+    /// A member that is silent or behind for this long is in trouble: half an election timeout.
+    pub(super) fn lag_ticks(&self) -> usize {
+        self.election_ticks
+            .div_ceil(2)
+            .max(self.heartbeat_ticks + 1)
     }
 
     pub(super) fn to_raft(&self, applied: u64) -> ::raft::Config {

@@ -1,5 +1,7 @@
 //! [`Core`]: one member of a raft group, with inputs and outputs. See the parent module for the rules.
 
+mod failover;
+mod preference;
 mod single_member;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -10,6 +12,8 @@ use raft_proto::eraftpb::{
     ConfChange, ConfState, Entry, EntryType, HardState, Message, MessageType, Snapshot,
 };
 
+use self::failover::{Failover, HEAD_START_TICKS};
+use self::preference::Preference;
 use super::conf_change::{self, ConfChangeRefused};
 use super::config::Config;
 use super::lines::{LineKind, LineLevel, Lines};
@@ -46,6 +50,8 @@ pub struct Core {
     node: RawNode<Log>,
     lines: Lines,
     reads: Reads,
+    failover: Failover,
+    preference: Preference,
     outstanding: VecDeque<Outstanding>,
     held: VecDeque<Held>,
     released: Vec<Message>,
@@ -120,6 +126,8 @@ impl Core {
         );
         let mut core = Self {
             reads: Reads::new(config.id, config.seed),
+            failover: Failover::default(),
+            preference: Preference::default(),
             node,
             lines,
             outstanding: VecDeque::new(),
@@ -160,8 +168,7 @@ impl Core {
         }
         // A candidate's time starts when its requests are sent, which is after its write.
         let view = self.read_view();
-        self.reads
-            .tick(&view, self.config.election_ticks.div_ceil(2));
+        self.reads.tick(&view, self.config.lag_ticks());
         self.settle_election_timeout();
         let patience = self.config.election_ticks;
         let is_disk_hung = self.outstanding.front_mut().is_some_and(|write| {
@@ -171,6 +178,8 @@ impl Core {
         if self.is_leaving || is_disk_hung {
             self.hand_over();
         }
+        self.tick_preference();
+        self.tick_failover();
     }
 
     /// Processes a message from a peer.
@@ -178,6 +187,8 @@ impl Core {
     /// # Errors
     /// The message was rejected; [`Rejected::is_malformed`] distinguishes a faulty peer from a late message.
     pub fn step(&mut self, mut message: Message) -> Result<(), Rejected> {
+        // Validation clears it, because `raft` would reject votes by it.
+        let priority = message.priority;
         validate::validate(&mut message, &self.validation_view())?;
         let is_leader = self.node.raft.state == Role::Leader;
         let kind = message.get_msg_type();
@@ -187,25 +198,51 @@ impl Core {
         }
         if is_leader && kind == MessageType::MsgReadIndex {
             let view = self.read_view();
-            self.reads.ask_for_follower(message, &view);
+            let is_quorum = self.is_quorum_with(message.from);
+            self.reads.ask_for_follower(message, is_quorum, &view);
             return Ok(());
         }
         if kind == MessageType::MsgPropose {
             self.can_propose().map_err(Rejected::Proposal)?;
         }
+        if !self.screen(&message, priority) {
+            return Ok(());
+        }
         let from = message.from;
+        if is_leader
+            && kind == MessageType::MsgHeartbeatResponse
+            && message.term == self.node.raft.term
+            && self.node.raft.prs().get(from).is_some()
+        {
+            self.preference.heard(from, priority);
+        }
+        // With `check_quorum`, `raft` ignores requests for votes within an election timeout of the leader's last message.
+        let is_vote = matches!(
+            kind,
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
+        );
+        self.node.raft.check_quorum = !(is_vote && self.has_lost_leader());
         let is_notice = self.is_commit_notice(&message);
         let result = self.node.step(message).map_err(|error| match error {
             ::raft::Error::StepPeerNotFound => Rejected::NotMember(from),
             ::raft::Error::ProposalDropped => Rejected::Proposal(ProposalRefused::TooLarge),
             error => Rejected::Raft(error.to_string()),
         });
+        self.node.raft.check_quorum = true;
         if is_notice {
             let messages = &mut self.node.raft.msgs;
             messages.pop_if(|last| is_acknowledgement(last));
         }
         self.settle_election_timeout();
         result
+    }
+
+    /// Whether this leader and another member are a quorum, and no membership change is in progress.
+    fn is_quorum_with(&self, other: u64) -> bool {
+        let raft = &self.node.raft;
+        let both = [raft.id, other].into_iter().collect();
+        (raft.prs().has_quorum(&both) && !raft.has_pending_conf())
+            || is_planted(Fault::TwoAreQuorum)
     }
 
     /// Whether an append only says that entries are committed which this member has already acknowledged. A quarter of
@@ -238,7 +275,7 @@ impl Core {
         match raft.state {
             Role::Leader if raft.lead_transferee.is_some() => Err(ProposalRefused::Transferring),
             Role::Leader => Ok(()),
-            Role::Follower if raft.leader_id != 0 => Ok(()),
+            Role::Follower if raft.leader_id != 0 && !self.suspects(self.soft_state()) => Ok(()),
             _ => Err(ProposalRefused::NoLeader),
         }
     }
@@ -342,6 +379,7 @@ impl Core {
         let due = self.held.drain(..due.count());
         self.released.extend(due.flat_map(|held| held.messages));
         self.settle_applied();
+        self.poll();
     }
 
     /// Confirms that the state machine has applied entries up to and including this index.
@@ -391,25 +429,6 @@ impl Core {
     pub fn leave(&mut self) {
         self.is_leaving = true;
         self.hand_over();
-    }
-
-    /// Transfers leadership to the connected voter with the longest log.
-    fn hand_over(&mut self) {
-        let raft = &self.node.raft;
-        if raft.state != Role::Leader || raft.lead_transferee.is_some() {
-            return;
-        }
-        let is_voter = |id: &u64| *id != raft.id && !raft.prs().conf().learners().contains(id);
-        let voters = raft.prs().iter().filter(|(id, _)| is_voter(id));
-        let active = voters.filter(|(_, progress)| progress.recent_active);
-        // A member that stopped a moment ago still counts as active.
-        let next = active.max_by_key(|(id, progress)| {
-            let is_connected = progress.state == ProgressState::Replicate;
-            (is_connected, progress.matched, **id)
-        });
-        if let Some((&id, _)) = next {
-            self.node.transfer_leader(id);
-        }
     }
 
     /// Skips most of an election timeout unless there is a leader. Members that start together need not wait for one.
@@ -756,7 +775,12 @@ impl Core {
         let mut late = Vec::new();
         // `raft` distinguishes the two kinds by role; what each message promises is a more precise criterion.
         let messages = [ready.take_messages(), ready.take_persisted_messages()];
-        for message in messages.into_iter().flatten() {
+        for mut message in messages.into_iter().flatten() {
+            if let MessageType::MsgHeartbeatResponse | MessageType::MsgRequestPreVote =
+                message.get_msg_type()
+            {
+                message.priority = self.advertised_priority();
+            }
             if is_acknowledgement(&message) {
                 self.acknowledged = (message.term, message.index);
             }
@@ -816,9 +840,12 @@ impl Core {
 
     /// `raft` picks a random timeout whenever its role changes; replace it before it is used.
     fn settle_election_timeout(&mut self) {
-        let ticks = self
-            .config
-            .election_timeout_ticks(self.node.raft.term, self.campaigns);
+        let (config, raft) = (&self.config, &self.node.raft);
+        let mut ticks = config.election_timeout_ticks(raft.term, self.campaigns);
+        if config.pre_vote && raft.leader_id != 0 {
+            let earliest = config.election_ticks + HEAD_START_TICKS;
+            ticks = ticks.max(earliest.min(2 * config.election_ticks - 1));
+        }
         self.node.raft.set_randomized_election_timeout(ticks);
     }
 

@@ -369,7 +369,11 @@ impl<W, R> Driver<W, R> {
             let waiter = self.pending.take(&entry, &mut self.refused);
             (entry, waiter)
         };
-        entries.into_iter().map(take).collect()
+        let entries: Vec<_> = entries.into_iter().map(take).collect();
+        if let Some((last, _)) = entries.last() {
+            self.pending.reach(last, &mut self.refused);
+        }
+        entries
     }
 
     /// Campaigns alone, if possible, once all entries committed before the start are applied: the log may contain the
@@ -388,10 +392,11 @@ impl<W, R> Driver<W, R> {
         if before == state {
             return;
         }
-        if state.leader != before.leader {
+        if (state.term, state.leader) != (before.term, before.leader) {
             self.is_leader_unreachable = false;
+            let failed_term = self.core.suspects(before).then_some(before.term);
             self.pending
-                .change_leader(self.now + self.leader_failure_ticks);
+                .change_leader(self.now + self.leader_failure_ticks, failed_term);
         }
         let waiting = std::mem::take(&mut self.proposals).into_iter();
         let (kept, late): (_, VecDeque<_>) =
@@ -503,4 +508,8 @@ fn bytes(proposal: &Message) -> usize {
 }
 
 #[cfg(test)]
+mod failover_tests;
+#[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod trio;

@@ -41,8 +41,8 @@
 //!
 //! # Deliberately absent
 //!
-//! Joint consensus (etcd never uses it, and such entries are rejected), clock-based leases, priorities,
-//! `request_snapshot`.
+//! Joint consensus (etcd never uses it, and such entries are rejected), clock-based leases, `raft`'s own
+//! priorities (they reject votes; see `core/preference.rs`), `request_snapshot`.
 
 mod conf_change;
 mod config;

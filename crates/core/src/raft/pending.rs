@@ -9,6 +9,7 @@ use prost::Message;
 use raft_proto::eraftpb::{ConfChange, Entry, EntryType};
 
 use super::refused::Refused;
+use etcd_base::fault::{Fault, is_planted};
 
 /// Waiters that get no response, with the reason.
 pub(super) type Refusals<W> = Vec<(W, Refused)>;
@@ -22,9 +23,13 @@ struct Placed<W> {
 }
 
 impl<W> Placed<W> {
-    /// The entry was overwritten by another leader's, so there will be no response.
+    /// Another leader's entry was committed instead.
     fn overwritten(self) -> (W, Refused) {
         (self.waiter, Refused::LeaderChanged)
+    }
+
+    fn unknown(self) -> (W, Refused) {
+        (self.waiter, Refused::LeaderFailed)
     }
 }
 
@@ -34,8 +39,11 @@ pub(super) struct Pending<W> {
     placed: VecDeque<Placed<W>>,
     /// By request ID, with deadlines.
     forwarded: BTreeMap<u64, (u64, W)>,
-    /// Forwarded to a previous leader.
+    /// Forwarded to a previous leader that is probably alive, and passes them on.
     orphaned: BTreeMap<u64, (u64, W)>,
+    /// Forwarded to a leader that has failed, in `failed_term` or earlier.
+    stranded: BTreeMap<u64, (u64, W)>,
+    failed_term: u64,
 }
 
 impl<W> Pending<W> {
@@ -44,6 +52,8 @@ impl<W> Pending<W> {
             placed: VecDeque::new(),
             forwarded: BTreeMap::new(),
             orphaned: BTreeMap::new(),
+            stranded: BTreeMap::new(),
+            failed_term: 0,
         }
     }
 
@@ -55,9 +65,10 @@ impl<W> Pending<W> {
         waiter: W,
         refused: &mut Refusals<W>,
     ) {
-        // Entries appended there by this member in an earlier term have been overwritten.
+        // Entries appended there by this member in an earlier term have been overwritten. Another member may still have
+        // them, and commit them as a later leader.
         while self.placed.back().is_some_and(|last| last.index >= index) {
-            refused.extend(self.placed.pop_back().map(Placed::overwritten));
+            refused.extend(self.placed.pop_back().map(Placed::unknown));
         }
         self.placed.push_back(Placed {
             index,
@@ -72,11 +83,39 @@ impl<W> Pending<W> {
         self.forwarded.insert(id, (deadline, waiter));
     }
 
-    /// The leader has changed. If the previous one has failed, proposals forwarded to it are lost: they get this deadline.
-    pub(super) fn change_leader(&mut self, deadline: u64) {
-        let orphaned = std::mem::take(&mut self.forwarded).into_iter();
-        self.orphaned
-            .extend(orphaned.map(|(id, (due, waiter))| (id, (due.min(deadline), waiter))));
+    /// The leader has changed, so proposals forwarded to the previous one may be lost: they get this deadline. `failed_term`:
+    /// its term, if it seems to have failed.
+    pub(super) fn change_leader(&mut self, deadline: u64, failed_term: Option<u64>) {
+        let forwarded = std::mem::take(&mut self.forwarded).into_iter();
+        let waiting = match failed_term {
+            Some(term) => {
+                self.failed_term = term;
+                &mut self.stranded
+            }
+            None => &mut self.orphaned,
+        };
+        waiting.extend(forwarded.map(|(id, (due, waiter))| (id, (due.min(deadline), waiter))));
+    }
+
+    /// Answers the proposals of earlier terms, after [`Pending::take`] has seen the log up to this entry.
+    pub(super) fn reach(&mut self, entry: &Entry, refused: &mut Refusals<W>) {
+        // Terms never decrease along the log.
+        while self
+            .placed
+            .front()
+            .is_some_and(|placed| placed.term < entry.term)
+        {
+            refused.extend(self.placed.pop_front().map(Placed::overwritten));
+        }
+        if entry.term > self.failed_term {
+            // The previous leader may be alive after all and still forward them, so they must not be proposed again.
+            let reason = match is_planted(Fault::ProposeAgain) {
+                true => Refused::LeaderChanged,
+                false => Refused::LeaderFailed,
+            };
+            let stranded = std::mem::take(&mut self.stranded).into_values();
+            refused.extend(stranded.map(|(_, waiter)| (waiter, reason)));
+        }
     }
 
     /// Takes the waiter of a committed entry.
@@ -90,14 +129,20 @@ impl<W> Pending<W> {
             if (placed.index, placed.term) == (entry.index, entry.term) {
                 return Some(placed.waiter);
             }
-            refused.push(placed.overwritten());
+            refused.push(match placed.index == entry.index {
+                true => placed.overwritten(),
+                // A snapshot has skipped it.
+                false => placed.unknown(),
+            });
         }
-        if self.forwarded.is_empty() && self.orphaned.is_empty() {
+        if self.forwarded.is_empty() && self.orphaned.is_empty() && self.stranded.is_empty() {
             return None;
         }
         let id = request_id(entry)?;
-        let forwarded = self.forwarded.remove(&id);
-        let (_, waiter) = forwarded.or_else(|| self.orphaned.remove(&id))?;
+        let waiting = [&mut self.forwarded, &mut self.orphaned, &mut self.stranded];
+        let (_, waiter) = waiting
+            .into_iter()
+            .find_map(|waiting| waiting.remove(&id))?;
         Some(waiter)
     }
 
@@ -114,6 +159,7 @@ impl<W> Pending<W> {
         for (waiting, reason) in [
             (&mut self.forwarded, Refused::TimedOut),
             (&mut self.orphaned, Refused::LeaderFailed),
+            (&mut self.stranded, Refused::LeaderFailed),
         ] {
             let late = waiting.iter().filter(|(_, (due, _))| *due <= now);
             for id in late.map(|(&id, _)| id).collect::<Vec<_>>() {
@@ -193,9 +239,25 @@ mod tests {
         let (mut pending, mut refused) = (Pending::new(), Vec::new());
         pending.place((7, 2), 10, "lost", &mut refused);
         pending.place((6, 4), 10, "kept", &mut refused);
-        assert_eq!(refused, [("lost", Refused::LeaderChanged)]);
+        assert_eq!(refused, [("lost", Refused::LeaderFailed)]);
         let ours = pending.take(&entry(6, 4, 0), &mut refused);
         assert_eq!((ours, refused.len()), (Some("kept"), 1));
+    }
+
+    #[test]
+    fn a_later_term_ends_proposals_beyond_its_entry_but_says_nothing_of_those_in_a_snapshot() {
+        let (mut pending, mut refused) = (Pending::new(), Vec::new());
+        pending.place((5, 2), 10, "skipped", &mut refused);
+        pending.place((9, 2), 10, "beyond", &mut refused);
+        assert_eq!(pending.take(&entry(7, 3, 0), &mut refused), None);
+        pending.reach(&entry(7, 3, 0), &mut refused);
+        assert_eq!(
+            refused,
+            [
+                ("skipped", Refused::LeaderFailed),
+                ("beyond", Refused::LeaderChanged)
+            ]
+        );
     }
 
     #[test]

@@ -12,11 +12,12 @@
 //!   committed in the same term. A quorum accepted it in this term after the round had started, so nobody had won a
 //!   later term before that, and the commit index recorded at the start covers every acknowledged write.
 //!
-//! A sole voter needs neither; it can use its commit index.
+//! A sole voter needs neither; it can use its commit index. Nor does a follower's request, if that follower and the leader
+//! are a quorum: it was sent in this term after its readers had asked, which is all that an echo would prove (ADR 38).
 //!
 //! Rounds that become invalid (because term or leader changed, or a follower got no response for a while) return their
 //! readers, which are then part of a new round. Each ticket is answered exactly once; timeouts are up to the caller.
-//! Every attempt has a unique context: member ID, seed of this process, counter. With repeated contexts a delayed echo
+//! Every attempt has a unique context: member ID, seed of this process, counter, term. With repeated contexts a delayed echo
 //! could confirm a later round (etcd issue 20418).
 
 use std::collections::VecDeque;
@@ -76,6 +77,35 @@ impl Mark {
     }
 }
 
+/// Identifies a round. Other members echo it.
+struct Context {
+    member: u64,
+    seed: u64,
+    counter: u64,
+    /// The term in which the round started. A request for a read index has none of its own.
+    term: u64,
+}
+
+impl Context {
+    fn encode(&self) -> Bytes {
+        let words = [self.member, self.seed, self.counter, self.term];
+        words.iter().flat_map(|word| word.to_be_bytes()).collect()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (&[member, seed, counter, term], []) = bytes.as_chunks() else {
+            return None;
+        };
+        let [member, seed, counter, term] = [member, seed, counter, term].map(u64::from_be_bytes);
+        Some(Self {
+            member,
+            seed,
+            counter,
+            term,
+        })
+    }
+}
+
 /// Someone who waits for a read index.
 enum Requester {
     /// A caller of this member.
@@ -126,8 +156,15 @@ impl Reads {
         self.waiting_mark = view.mark();
     }
 
-    /// Adds a follower that sent this request to the leader.
-    pub(super) fn ask_for_follower(&mut self, request: Message, view: &View) {
+    /// Adds a follower that sent this request to the leader. `is_quorum`: whether the two of them are one.
+    pub(super) fn ask_for_follower(&mut self, request: Message, is_quorum: bool, view: &View) {
+        let context = request.entries.first().map_or(&[][..], |entry| &entry.data);
+        // Contexts of etcd and of earlier releases are shorter.
+        let is_of_term = Context::decode(context)
+            .is_some_and(|it| (it.member, it.term) == (request.from, view.term));
+        if is_quorum && is_of_term && view.committed_in_term {
+            return self.answer(vec![Requester::Follower(request)], view.committed);
+        }
         let waiting = self.waiting.iter();
         let requests = waiting.filter(|reader| matches!(reader, Requester::Follower(_)));
         if requests.count() < REQUESTS_MAX {
@@ -158,7 +195,7 @@ impl Reads {
             self.answer(readers, view.committed);
             return None;
         }
-        let context = self.next_context();
+        let context = self.next_context(view.term);
         self.rounds.push_back(Round {
             counter: self.counter,
             readers,
@@ -251,21 +288,20 @@ impl Reads {
         !self.ready.is_empty() || !self.responses.is_empty()
     }
 
-    fn next_context(&mut self) -> Bytes {
+    fn next_context(&mut self, term: u64) -> Bytes {
         self.counter += 1;
-        let words = [self.member, self.seed, self.counter];
-        words.iter().flat_map(|word| word.to_be_bytes()).collect()
+        Context {
+            member: self.member,
+            seed: self.seed,
+            counter: self.counter,
+            term,
+        }
+        .encode()
     }
 
     fn own_counter(&self, context: &[u8]) -> Option<u64> {
-        let word = |at: usize| {
-            context
-                .get(at..at + 8)?
-                .try_into()
-                .ok()
-                .map(u64::from_be_bytes)
-        };
-        (word(0)? == self.member && word(8)? == self.seed).then(|| word(16))?
+        let context = Context::decode(context)?;
+        ((context.member, context.seed) == (self.member, self.seed)).then_some(context.counter)
     }
 
     fn take_back(&mut self, lost: impl Fn(&Round) -> bool) {
@@ -491,10 +527,10 @@ mod tests {
             committed_in_term: false,
             ..leader()
         };
-        reads.ask_for_follower(request(2, b"two"), &fresh);
+        reads.ask_for_follower(request(2, b"two"), true, &fresh);
         assert!(reads.open(&fresh).is_none(), "its commit index may be old");
         reads.ask(7, &leader());
-        reads.ask_for_follower(request(3, b"three"), &leader());
+        reads.ask_for_follower(request(3, b"three"), true, &leader());
         let context = reads.open(&leader()).expect("one round for all");
         assert!(!reads.can_open(&leader()));
         reads.confirm(&context, 10, &leader());
@@ -506,7 +542,7 @@ mod tests {
         let expected = [(2, "two"), (3, "three")].map(|(to, context)| (to, 10, context.into()));
         assert_eq!(responses, expected);
 
-        reads.ask_for_follower(request(2, b"late"), &leader());
+        reads.ask_for_follower(request(2, b"late"), true, &leader());
         reads.settle(&View {
             is_leader: false,
             leader: 3,
@@ -522,10 +558,54 @@ mod tests {
     fn a_limited_number_of_requests_waits() {
         let mut reads = Reads::new(1, 5);
         for _ in 0..=REQUESTS_MAX {
-            reads.ask_for_follower(Message::default(), &leader());
+            reads.ask_for_follower(Message::default(), true, &leader());
         }
         let context = reads.open(&leader()).expect("a round");
         reads.confirm(&context, 10, &leader());
         assert_eq!(reads.take_responses().len(), REQUESTS_MAX);
+    }
+
+    #[test]
+    fn a_request_of_this_term_from_the_other_half_of_a_quorum_is_answered_at_once() {
+        let is_answered = |(member, term), is_quorum, view: View| {
+            let data = Context {
+                member,
+                seed: 1,
+                counter: 1,
+                term,
+            }
+            .encode();
+            let entries = vec![raft_proto::eraftpb::Entry {
+                data,
+                ..Default::default()
+            }];
+            let mut reads = Reads::new(1, 1);
+            reads.ask_for_follower(
+                Message {
+                    from: 2,
+                    entries,
+                    ..Message::default()
+                },
+                is_quorum,
+                &view,
+            );
+            reads
+                .take_responses()
+                .iter()
+                .any(|response| (response.to, response.index) == (2, view.committed))
+        };
+        let term = leader().term;
+        assert!(is_answered((2, term), true, leader()));
+        assert!(!is_answered((2, term), false, leader()));
+        assert!(!is_answered((2, term - 1), true, leader()));
+        assert!(!is_answered((3, term), true, leader()));
+        assert!(!is_answered(
+            (2, term),
+            true,
+            View {
+                committed_in_term: false,
+                ..leader()
+            }
+        ));
     }
 }

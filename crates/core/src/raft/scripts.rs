@@ -320,6 +320,10 @@ impl Cluster {
                     }
                 }
                 self.collect(id);
+                // It has polled with each of the last ticks.
+                let mut messages = Vec::from(std::mem::take(&mut self.network));
+                messages.dedup();
+                self.network = messages.into();
             }
             "propose" => {
                 let payloads = args.map(|arg| match arg {
@@ -537,11 +541,11 @@ fn text_of(message: &Message) -> String {
 
 /// Contexts as member.counter, one after the other if nested.
 fn text_of_context(context: &Bytes) -> String {
-    if !context.len().is_multiple_of(24) {
+    if !context.len().is_multiple_of(32) {
         return String::from_utf8_lossy(context).into_owned();
     }
     let text = |part: &[u8]| format!("{}.{}", part[7], part[23]);
-    context.chunks(24).map(text).collect::<Vec<_>>().join("+")
+    context.chunks(32).map(text).collect::<Vec<_>>().join("+")
 }
 
 fn text_of_entry(entry: &Entry) -> String {

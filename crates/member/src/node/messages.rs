@@ -75,6 +75,8 @@ pub(crate) enum RaftInput {
     Message(Box<Message>),
     /// A message to this member could not be sent.
     Unreachable(MemberId),
+    /// See `Core::report_dead`.
+    Dead(MemberId),
     /// A snapshot was delivered to this member, or lost.
     SnapshotSent {
         to: MemberId,

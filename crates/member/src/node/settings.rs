@@ -62,6 +62,8 @@ pub struct Settings {
     pub election_timeout: Duration,
     /// Whether to run a pre-vote round before an election.
     pub pre_vote: bool,
+    /// A healthy voter with a higher priority than the leader's becomes the leader.
+    pub leader_priority: i64,
     /// Number of entries between snapshot records in the log.
     pub snapshot_entries: u64,
     /// Number of `.snap` files kept, besides the newest one.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use http::{HeaderValue, Request, StatusCode};
 use http_body_util::{BodyExt, Empty};
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::append_reorderer::AppendReorderer;
 use super::codec::{self, AppendDecoder, MESSAGE_BYTES_MAX, Malformed};
@@ -15,8 +15,10 @@ use super::remote::Remote;
 use super::stream_kind::StreamKind;
 use etcd_platform::net::{ResponseBody, Url};
 
-/// Minimum interval between connection attempts.
+/// Interval between connection attempts.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
+/// After the loss of a stream, the interval starts at this and doubles: a dying process closes its sockets one by one.
+const REDIAL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 /// Delay before reconnecting to a member that sent invalid data.
 const NONSENSE_PAUSE: Duration = Duration::from_secs(5);
 /// How long an append is held back while preceding ones are missing.
@@ -36,10 +38,12 @@ enum Lost {
 
 /// Keeps a stream open.
 pub(super) async fn run(remote: Arc<Remote>, kind: StreamKind) {
-    let mut attempts = interval(REDIAL_INTERVAL);
-    attempts.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut next_attempt, mut interval) = (Instant::now(), REDIAL_INTERVAL);
     loop {
-        attempts.tick().await;
+        sleep_until(next_attempt).await;
+        let began = Instant::now();
+        next_attempt = began + interval;
+        interval = REDIAL_INTERVAL.min(2 * interval);
         let url = remote.url();
         let dialed = dial(&remote, kind, &url).await;
         remote
@@ -63,6 +67,9 @@ pub(super) async fn run(remote: Arc<Remote>, kind: StreamKind) {
             "established TCP streaming connection with remote peer"
         );
         let lost = read(&remote, kind, stream).await;
+        if began.elapsed() >= REDIAL_INTERVAL {
+            interval = REDIAL_INTERVAL_MIN;
+        }
         remote.disconnected();
         tracing::warn!(
             "stream-reader-type" = %kind,

@@ -14,6 +14,8 @@ pub trait Receiver: Send + Sync + 'static {
     fn message(&self, message: Message);
     /// A message to this member was lost. [`Peers::send`](super::Peers::send) may call this, too.
     fn unreachable(&self, member: MemberId);
+    /// This member's process seems to be gone: it has closed its streams and refuses connections. Repeated while that holds.
+    fn dead(&self, member: MemberId);
     /// The outcome of [`Peers::send_snapshot`](super::Peers::send_snapshot), reported exactly once.
     fn snapshot_sent(&self, member: MemberId, is_delivered: bool);
     /// This member was removed from the cluster, according to another one. May be called repeatedly.

@@ -4,6 +4,7 @@
 //! behind large appends. If it is missing, MsgApp takes the other stream. Without any stream, messages are sent by
 //! POST.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -192,7 +193,7 @@ impl Remote {
         self.urls.lock().current.clone()
     }
 
-    /// Handles a failed request: switches to the next URL, and reports if this member cannot take part.
+    /// Handles a failed request: switches to the next URL, and reports if this member cannot take part or the other one is dead.
     pub(super) fn failed(&self, url: &Url, failure: &PeerError) {
         match failure {
             PeerError::Removed => self.local.receiver.removed(),
@@ -201,6 +202,14 @@ impl Remote {
                 if *has_leader {
                     self.local.receiver.has_other_data(self.id);
                 }
+            }
+            // While its own streams are open, only the way to it is broken: a proxy or a firewall refuses.
+            PeerError::Io(error)
+                if error.kind() == ErrorKind::ConnectionRefused
+                    && self.messages.open().is_none()
+                    && self.appends.open().is_none() =>
+            {
+                self.local.receiver.dead(self.id);
             }
             _ => {}
         }

@@ -65,6 +65,9 @@ impl Receiver for Ear {
         self.hear(Heard::Unreachable(member));
     }
 
+    /// Covered with real processes, in `tests/it/failover.rs`.
+    fn dead(&self, _: MemberId) {}
+
     fn snapshot_sent(&self, member: MemberId, is_delivered: bool) {
         self.hear(Heard::SnapshotSent(member, is_delivered));
     }
@@ -643,6 +646,7 @@ struct Deaf;
 impl Receiver for Deaf {
     fn message(&self, _: Message) {}
     fn unreachable(&self, _: MemberId) {}
+    fn dead(&self, _: MemberId) {}
     fn snapshot_sent(&self, _: MemberId, _: bool) {}
     fn removed(&self) {}
     fn has_leader(&self) -> bool {

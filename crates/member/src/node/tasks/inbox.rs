@@ -62,6 +62,10 @@ impl Receiver for Inbox {
         let _ = self.raft.try_send(RaftInput::Unreachable(member));
     }
 
+    fn dead(&self, member: MemberId) {
+        let _ = self.raft.try_send(RaftInput::Dead(member));
+    }
+
     fn snapshot_sent(&self, to: MemberId, is_delivered: bool) {
         // Must not be lost: raft sends nothing to the member until then. A full inbox is drained within moments.
         let _ = self.raft.send(RaftInput::SnapshotSent { to, is_delivered });

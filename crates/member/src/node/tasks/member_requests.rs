@@ -15,7 +15,7 @@ use etcd_platform::net::Url;
 
 /// Maximum size of a response. The longest are lists of a lease's keys.
 const ANSWER_BYTES_MAX: usize = 512 << 20;
-/// Delay before the leader is asked again.
+/// Delay before the same leader is asked again.
 const RETRY: Duration = Duration::from_millis(50);
 
 impl Shared {
@@ -63,7 +63,8 @@ impl Shared {
                     }
                     Err(error) => tracing::debug!(path, %error, "failed to reach the leader"),
                 }
-                tokio::time::sleep(RETRY).await;
+                let changes = self.raft_status.leader_changes();
+                while_leading(leader.id, changes, tokio::time::sleep(RETRY)).await;
             }
         };
         let late = || match self.status().leader {

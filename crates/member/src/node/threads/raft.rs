@@ -67,6 +67,7 @@ pub(crate) fn driver(
     let mut config = Config::new(id.0, seed);
     config.election_ticks = settings.election_ticks();
     config.pre_vote = settings.pre_vote;
+    config.priority = settings.leader_priority;
     if let Some(entries) = settings.catch_up_entries {
         config.catch_up_entries = entries;
         config.catch_up_bytes = 0;
@@ -211,6 +212,7 @@ impl RaftLoop {
                 }
                 RaftInput::Message(message) => self.step(*message)?,
                 RaftInput::Unreachable(member) => self.driver.report_unreachable(member.0),
+                RaftInput::Dead(member) => self.driver.core.report_dead(member.0),
                 RaftInput::SnapshotSent { to, is_delivered } => {
                     self.driver.core.report_snapshot(to.0, is_delivered);
                 }

@@ -1,0 +1,262 @@
+//! Replaces a failed leader without waiting for a randomised election timeout (ADR 37).
+//!
+//! A follower has *lost* its leader after a death notice, or after an election timeout of silence. It then *polls* the other
+//! voters with pre-vote requests, but remains a follower, so a false notice changes nothing that clients can see. Only
+//! voters that have lost the leader too answer, and only to a member that outranks them, so the vote does not split. With a
+//! quorum it campaigns. Raft's own timeout keeps running, and ends all of this.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use raft_proto::eraftpb::{Message, MessageType};
+
+use super::Core;
+use crate::raft::lines::{LineKind, LineLevel};
+use crate::raft::output::{Role, SoftState};
+
+/// How long a member supports another one's poll. Polls are repeated with every tick.
+const SUPPORT_TICKS: usize = 2;
+/// Raft's own timeout starts this much later than the poll, which would otherwise compete with it.
+pub(super) const HEAD_START_TICKS: usize = 2;
+
+#[derive(Default)]
+pub(super) struct Failover {
+    /// Ticks since the last death notice of each member, up to an election timeout.
+    deaths: BTreeMap<u64, usize>,
+    /// Outlives the leader's term, for [`Core::suspects`].
+    suspicion: Option<Suspicion>,
+}
+
+/// A leader that was reported dead or has missed heartbeats, and has not been heard from since.
+#[derive(Default)]
+struct Suspicion {
+    term: u64,
+    leader: u64,
+    is_dead: bool,
+    has_polled: bool,
+    /// Whether the poll has been sent since the last tick.
+    is_poll_current: bool,
+    grants: BTreeMap<u64, Message>,
+    /// The best member whose poll this one has answered, and the ticks since then.
+    supported: Option<(Rank, usize)>,
+}
+
+/// The greatest should lead. Raft itself demands the first two.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    log_term: u64,
+    index: u64,
+    priority: i64,
+    id: Reverse<u64>,
+}
+
+impl Core {
+    /// A death notice: all connections with this member are closed, and it refuses new ones. The notice may be false, and
+    /// must be repeated while it holds.
+    pub fn report_dead(&mut self, id: u64) {
+        self.report_unreachable(id);
+        self.failover.deaths.insert(id, 0);
+        if id == self.node.raft.leader_id
+            && let Some(suspicion) = self.suspect()
+        {
+            suspicion.is_dead = true;
+            self.poll();
+        }
+    }
+
+    /// Whether the leader of this state seemed to have failed when it was last known.
+    #[must_use]
+    pub fn suspects(&self, state: SoftState) -> bool {
+        let suspicion = self.failover.suspicion.as_ref();
+        suspicion.is_some_and(|it| (it.term, it.leader) == (state.term, state.leader))
+    }
+
+    /// Suspects the current leader, if this member follows one.
+    fn suspect(&mut self) -> Option<&mut Suspicion> {
+        let state = self.soft_state();
+        if state.role != Role::Follower || state.leader == 0 {
+            return None;
+        }
+        if !self.suspects(state) {
+            self.failover.suspicion = Some(Suspicion {
+                term: state.term,
+                leader: state.leader,
+                ..Suspicion::default()
+            });
+        }
+        self.failover.suspicion.as_mut()
+    }
+
+    pub(super) fn tick_failover(&mut self) {
+        let election_ticks = self.config.election_ticks;
+        self.failover.deaths.retain(|_, ticks| {
+            *ticks += 1;
+            *ticks <= election_ticks
+        });
+        if self.node.raft.election_elapsed >= self.config.lag_ticks() {
+            self.suspect();
+        }
+        if let Some(suspicion) = &mut self.failover.suspicion {
+            suspicion.is_poll_current = false;
+            suspicion.supported.take_if(|(_, ticks)| {
+                *ticks += 1;
+                *ticks > SUPPORT_TICKS
+            });
+        }
+        self.poll();
+    }
+
+    pub(super) fn has_lost_leader(&self) -> bool {
+        let raft = &self.node.raft;
+        let Some(suspicion) = &self.failover.suspicion else {
+            return false;
+        };
+        if !self.config.pre_vote || !self.suspects(self.soft_state()) {
+            return false;
+        }
+        // If the others seemed dead as well, the fault is more likely in a proxy or firewall that they share.
+        let is_alive = |id: &u64| !self.failover.deaths.contains_key(id);
+        let alive = || {
+            raft.prs()
+                .iter()
+                .map(|(id, _)| *id)
+                .filter(is_alive)
+                .collect()
+        };
+        raft.election_elapsed >= self.config.election_ticks
+            || (suspicion.is_dead && raft.prs().has_quorum(&alive()))
+    }
+
+    fn can_poll(&self) -> bool {
+        self.node.raft.promotable() && self.can_campaign() && !self.is_leaving
+    }
+
+    fn rank(&self) -> Rank {
+        let log = &self.node.raft.raft_log;
+        Rank {
+            log_term: log.last_term(),
+            index: log.last_index(),
+            priority: self.advertised_priority(),
+            id: Reverse(self.config.id),
+        }
+    }
+
+    /// Polls the other voters if that is due, and campaigns once a quorum has agreed.
+    pub(super) fn poll(&mut self) {
+        if !self.has_lost_leader() || !self.can_poll() {
+            return;
+        }
+        let (rank, raft) = (self.rank(), &mut self.node.raft);
+        let suspicion = self.failover.suspicion.as_mut();
+        let Some(suspicion) = suspicion.filter(|it| it.supported.is_none()) else {
+            return;
+        };
+        let agreed = suspicion
+            .grants
+            .keys()
+            .copied()
+            .chain([self.config.id])
+            .collect();
+        if raft.prs().has_quorum(&agreed) {
+            let grants = std::mem::take(&mut suspicion.grants);
+            return self.campaign(grants.into_values());
+        }
+        if std::mem::replace(&mut suspicion.is_poll_current, true) {
+            return;
+        }
+        if !std::mem::replace(&mut suspicion.has_polled, true) {
+            let cause = match suspicion.is_dead {
+                true => "refuses connections",
+                false => "has been silent for an election timeout",
+            };
+            let text = format!(
+                "{:x} is polling the other voters at term {} because leader {:x} {cause}",
+                self.config.id, suspicion.term, suspicion.leader
+            );
+            self.lines.push(LineLevel::Info, LineKind::General, text);
+        }
+        let mut voters = raft.prs().conf().to_conf_state().voters;
+        voters.retain(|id| ![self.config.id, suspicion.leader].contains(id));
+        voters.sort_unstable();
+        raft.msgs.extend(voters.into_iter().map(|to| Message {
+            msg_type: MessageType::MsgRequestPreVote as i32,
+            from: self.config.id,
+            to,
+            term: suspicion.term + 1,
+            log_term: rank.log_term,
+            index: rank.index,
+            ..Message::default()
+        }));
+    }
+
+    /// Takes `raft` through the pre-vote round that the poll has already won. It refuses while a membership change is
+    /// committed but not applied.
+    fn campaign(&mut self, grants: impl Iterator<Item = Message>) {
+        let queued = self.node.raft.msgs.len();
+        let _ = self.node.campaign();
+        if self.node.raft.state == Role::PreCandidate {
+            self.node.raft.msgs.truncate(queued);
+            for grant in grants {
+                let _ = self.node.step(grant);
+            }
+        }
+        self.settle_election_timeout();
+    }
+
+    /// Looks at a message before `raft` does. Returns whether `raft` should get it.
+    pub(super) fn screen(&mut self, message: &Message, priority: i64) -> bool {
+        let Some(suspicion) = &self.failover.suspicion else {
+            return true;
+        };
+        let is_of_next_term = message.term == suspicion.term + 1;
+        match message.get_msg_type() {
+            MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot
+                if (message.term, message.from) == (suspicion.term, suspicion.leader) =>
+            {
+                self.failover.suspicion = None;
+                true
+            }
+            MessageType::MsgRequestPreVote if is_of_next_term && self.has_lost_leader() => self
+                .supports(Rank {
+                    log_term: message.log_term,
+                    index: message.index,
+                    priority,
+                    id: Reverse(message.from),
+                }),
+            MessageType::MsgRequestPreVoteResponse
+                if is_of_next_term && !message.reject && self.has_lost_leader() =>
+            {
+                if let Some(suspicion) = &mut self.failover.suspicion
+                    && self.node.raft.prs().get(message.from).is_some()
+                {
+                    suspicion.grants.insert(message.from, message.clone());
+                }
+                self.poll();
+                false
+            }
+            _ => true,
+        }
+    }
+
+    /// Decides between another member's poll and this one's own.
+    fn supports(&mut self, other: Rank) -> bool {
+        let (own, can_poll) = (self.rank(), self.can_poll());
+        let Some(suspicion) = &mut self.failover.suspicion else {
+            return false;
+        };
+        let has_log = (other.log_term, other.index) >= (own.log_term, own.index);
+        let is_best = match suspicion.supported {
+            Some((best, _)) => other >= best,
+            None => other > own || (has_log && !can_poll),
+        };
+        if is_best {
+            suspicion.supported = Some((other, 0));
+            suspicion.grants.clear();
+        } else {
+            // It may have ignored this member's poll because it had not lost the leader yet.
+            suspicion.is_poll_current = false;
+            self.poll();
+        }
+        is_best
+    }
+}

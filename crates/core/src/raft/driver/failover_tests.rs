@@ -1,0 +1,193 @@
+//! Failover, follower reads and leader priority.
+
+use super::trio::Trio;
+use super::*;
+
+fn kill_leader(trio: &mut Trio, told: &[u64]) {
+    trio.partitioned = vec![1];
+    for &id in told {
+        trio.at(id).core.report_dead(1);
+        trio.settle();
+    }
+}
+
+#[test]
+fn a_dead_leader_is_replaced_without_a_tick_whoever_notices_first() {
+    for told in [[2, 3], [3, 2]] {
+        for (priorities, next) in [([0, 0, 0], 2), ([0, -1, 0], 3)] {
+            let mut trio = Trio::with_priorities(priorities);
+            kill_leader(&mut trio, &told);
+            assert_eq!([2, 3].map(|id| trio.authority(id)), [(2, next); 2]);
+        }
+    }
+}
+
+#[test]
+fn the_longer_log_outranks_the_priority() {
+    let mut trio = Trio::with_priorities([0, 0, 9]);
+    trio.partitioned = vec![3];
+    trio.propose(1, 10, None);
+    trio.settle();
+    kill_leader(&mut trio, &[2, 3]);
+    assert_eq!(trio.authority(3), (2, 2));
+}
+
+#[test]
+fn a_silent_leader_is_replaced_at_the_election_timeout() {
+    let mut trio = Trio::new();
+    kill_leader(&mut trio, &[]);
+    trio.pass(9);
+    assert_eq!(trio.authority(2), (1, 1));
+    trio.pass(1);
+    assert_eq!(trio.authority(3), (2, 2));
+}
+
+#[test]
+fn false_notices_at_one_follower_change_nothing() {
+    for told in [2, 3] {
+        let mut trio = Trio::new();
+        for id in 0..50 {
+            trio.at(told).core.report_dead(1);
+            trio.propose(told, id, None);
+            trio.settle();
+            assert_eq!([1, 2, 3].map(|id| trio.authority(id)), [(1, 1); 3]);
+            trio.pass(1);
+        }
+        assert_eq!((trio.answered.len(), trio.refused.len()), (50, 0));
+    }
+}
+
+#[test]
+fn a_notice_ends_with_the_next_message_of_the_leader() {
+    let mut trio = Trio::new();
+    trio.at(2).core.report_dead(1);
+    trio.pass(1);
+    trio.at(3).core.report_dead(1);
+    trio.settle();
+    assert_eq!(trio.authority(3), (1, 1));
+}
+
+#[test]
+fn followers_that_could_not_reach_each_other_either_wait_for_the_timeout() {
+    let mut trio = Trio::new();
+    trio.at(2).core.report_dead(3);
+    trio.at(3).core.report_dead(2);
+    kill_leader(&mut trio, &[2, 3]);
+    trio.pass(5);
+    assert_eq!(trio.authority(3), (1, 1));
+}
+
+#[test]
+fn every_request_is_answered_with_the_first_commit_of_the_next_leader() {
+    let mut trio = Trio::new();
+    // Replicated, but the leader dies before it commits.
+    trio.propose(2, 10, None);
+    for id in [2, 1] {
+        let messages = trio.act(id);
+        trio.deliver(messages);
+    }
+    trio.partitioned = vec![1];
+    trio.propose(2, 20, None);
+    trio.at(2).read(30);
+    trio.settle();
+    trio.at(2).core.report_dead(1);
+    trio.propose(2, 40, None);
+    kill_leader(&mut trio, &[2, 3]);
+    trio.answered.sort_unstable();
+    assert_eq!(trio.answered, [10, 30, 40]);
+    assert_eq!(trio.refused, [(20, Refused::LeaderFailed)]);
+}
+
+#[test]
+fn writes_are_not_sent_to_a_leader_that_has_missed_heartbeats() {
+    let mut trio = Trio::new();
+    kill_leader(&mut trio, &[]);
+    trio.propose(2, 10, None);
+    trio.pass(5);
+    trio.propose(2, 20, None);
+    trio.pass(5);
+    assert_eq!(trio.answered, [20]);
+    assert_eq!(trio.refused, [(10, Refused::LeaderFailed)]);
+}
+
+/// Whether a read at the second member is done after one round trip.
+fn reads_in_one_round_trip(trio: &mut Trio) -> bool {
+    trio.answered.clear();
+    trio.at(2).read(99);
+    for id in [2, 1] {
+        let messages = trio.act(id);
+        trio.deliver(messages);
+    }
+    let responses = trio.act(2);
+    let is_done = trio.answered.contains(&99);
+    trio.deliver(responses);
+    trio.settle();
+    assert!(trio.answered.contains(&99));
+    is_done
+}
+
+#[test]
+fn a_follower_reads_in_one_round_trip_unless_the_membership_is_changing() {
+    let mut trio = Trio::new();
+    assert!(reads_in_one_round_trip(&mut trio));
+    trio.propose_change(1, 10, 3, 4);
+    let appends = trio.act(1);
+    assert!(!reads_in_one_round_trip(&mut trio));
+    trio.deliver(appends);
+    trio.settle();
+    assert!(reads_in_one_round_trip(&mut trio));
+}
+
+/// The number of election timeouts until a member leads.
+fn timeouts_until_led_by(trio: &mut Trio, id: u64) -> Option<usize> {
+    (1..=200).find(|_| {
+        trio.pass(10);
+        trio.authority(2).1 == id
+    })
+}
+
+#[test]
+fn leadership_moves_to_the_highest_priority_and_stays() {
+    let mut trio = Trio::with_priorities([-1, 5, 0]);
+    assert_eq!(timeouts_until_led_by(&mut trio, 2), Some(11));
+    trio.pass(2000);
+    assert_eq!(trio.authority(2), (2, 2));
+    let mut equals = Trio::with_priorities([5, 5, 5]);
+    equals.pass(2000);
+    assert_eq!(equals.authority(2), (1, 1));
+}
+
+#[test]
+fn a_member_that_keeps_dropping_out_never_gets_leadership() {
+    let mut trio = Trio::with_priorities([0, 0, 5]);
+    for _ in 0..10 {
+        trio.pass(80);
+        trio.partitioned = vec![3];
+        trio.pass(7);
+        trio.partitioned.clear();
+    }
+    assert_eq!(trio.authority(2), (1, 1));
+}
+
+#[test]
+fn a_member_that_keeps_failing_as_leader_waits_twice_as_long_each_time() {
+    let mut trio = Trio::with_priorities([0, 0, 5]);
+    let mut probation = |led_ticks| {
+        let waited = timeouts_until_led_by(&mut trio, 3).expect("a transfer");
+        trio.pass(led_ticks);
+        trio.partitioned = vec![3];
+        trio.pass(20);
+        trio.partitioned.clear();
+        waited / 10
+    };
+    assert_eq!([10, 10, 10, 6100, 10].map(&mut probation), [1, 2, 4, 8, 1]);
+}
+
+#[test]
+fn a_leader_that_stops_hands_over_by_priority() {
+    let mut trio = Trio::with_priorities([0, 0, -1]);
+    trio.pass(1);
+    trio.at(1).core.leave();
+    trio.settle();
+    assert_eq!(trio.leader(), 2);
+}

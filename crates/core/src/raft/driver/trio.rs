@@ -1,0 +1,181 @@
+//! A cluster for tests.
+
+use std::collections::BTreeMap;
+
+use prost::Message as _;
+use raft_proto::eraftpb::{ConfChange, ConfState, EntryType};
+
+use super::*;
+use etcd_base::pb::etcdserverpb::{InternalRaftRequest, RequestHeader};
+
+/// Three members with an instant network and instant disks.
+pub(super) struct Trio {
+    members: BTreeMap<u64, Driver<u64, u64>>,
+    /// Callers whose entries were committed or whose reads were permitted.
+    pub(super) answered: Vec<u64>,
+    pub(super) refused: Vec<(u64, Refused)>,
+    /// Members whose messages are lost, in both directions.
+    pub(super) partitioned: Vec<u64>,
+}
+
+impl Trio {
+    /// Starts with the first member as leader.
+    pub(super) fn new() -> Self {
+        Self::with_priorities([0; 3])
+    }
+
+    pub(super) fn with_priorities(priorities: [i64; 3]) -> Self {
+        let conf_state = ConfState {
+            voters: vec![1, 2, 3],
+            ..ConfState::default()
+        };
+        let restored = || Restored {
+            conf_state: conf_state.clone(),
+            ..Restored::default()
+        };
+        let member = |id: u64| {
+            let config = Config {
+                priority: priorities[id as usize - 1],
+                ..Config::new(id, 1)
+            };
+            let driver = Driver::new(config, restored()).expect("a sound state");
+            (id, driver)
+        };
+        let mut trio = Self {
+            members: (1..=3).map(member).collect(),
+            answered: Vec::new(),
+            refused: Vec::new(),
+            partitioned: Vec::new(),
+        };
+        trio.at(1).core.hurry();
+        for _ in 0..12 {
+            if trio.leader() == 0 {
+                trio.at(1).tick();
+            }
+            trio.settle();
+        }
+        assert_eq!(trio.leader(), 1);
+        trio
+    }
+
+    pub(super) fn at(&mut self, id: u64) -> &mut Driver<u64, u64> {
+        self.members.get_mut(&id).expect("a member")
+    }
+
+    pub(super) fn leader(&mut self) -> u64 {
+        self.at(1).core.soft_state().leader
+    }
+
+    pub(super) fn propose(&mut self, member: u64, id: u64, only_in_term: Option<u64>) {
+        let header = Some(RequestHeader {
+            id,
+            ..RequestHeader::default()
+        });
+        let request = InternalRaftRequest {
+            header,
+            ..InternalRaftRequest::default()
+        };
+        let data = request.encode_to_vec().into();
+        let waiter = id;
+        self.at(member).propose(Proposal {
+            id,
+            data,
+            waiter,
+            only_in_term,
+        });
+    }
+
+    pub(super) fn propose_change(&mut self, member: u64, id: u64, change_type: i32, node_id: u64) {
+        let change = ConfChange {
+            id,
+            change_type,
+            node_id,
+            ..ConfChange::default()
+        };
+        self.at(member).propose_conf_change(Proposal {
+            id,
+            data: change.encode_to_vec().into(),
+            waiter: id,
+            only_in_term: None,
+        });
+    }
+
+    /// Performs a member's pending work and returns its messages.
+    pub(super) fn act(&mut self, id: u64) -> Vec<Message> {
+        let (mut messages, mut answered) = (Vec::new(), Vec::new());
+        let mut refused = Vec::new();
+        let member = self.at(id);
+        while let Some(actions) = member.take_actions() {
+            refused.extend(actions.refused);
+            messages.extend(actions.messages);
+            answered.extend(actions.readers.into_iter().map(|(reader, outcome)| {
+                assert_eq!(outcome, Ok(()));
+                reader
+            }));
+            for (entry, waiter) in actions.committed {
+                answered.extend(waiter);
+                if let Ok(change) = ConfChange::decode(entry.data.clone())
+                    && entry.entry_type == EntryType::EntryConfChange as i32
+                {
+                    member
+                        .core
+                        .apply_conf_change(&change)
+                        .expect("a sound change");
+                }
+                member.applied(entry.index);
+            }
+            if let Some(write) = actions.write {
+                member.core.persisted(write.number);
+                messages.extend(write.messages);
+            }
+        }
+        self.answered.extend(answered);
+        self.refused.extend(refused);
+        messages
+    }
+
+    pub(super) fn deliver(&mut self, messages: Vec<Message>) {
+        for message in messages {
+            if [message.from, message.to]
+                .iter()
+                .any(|id| self.partitioned.contains(id))
+            {
+                continue;
+            }
+            // New members do not exist yet.
+            if let Some(member) = self.members.get_mut(&message.to) {
+                let outcome = member.step(message);
+                // A response of the previous leader.
+                assert!(
+                    matches!(outcome, Ok(()) | Err(Rejected::NotLeader)),
+                    "{outcome:?}"
+                );
+            }
+        }
+    }
+
+    /// Ticks all members.
+    pub(super) fn pass(&mut self, ticks: usize) {
+        for _ in 0..ticks {
+            self.members.values_mut().for_each(Driver::tick);
+            self.settle();
+        }
+    }
+
+    /// The term and the leader, as a member sees them.
+    pub(super) fn authority(&mut self, member: u64) -> (u64, u64) {
+        let state = self.at(member).core.soft_state();
+        (state.term, state.leader)
+    }
+
+    /// Runs until there is nothing left to do.
+    pub(super) fn settle(&mut self) {
+        loop {
+            let messages: Vec<_> = (1..=3).flat_map(|id| self.act(id)).collect();
+            if messages.is_empty() {
+                return;
+            }
+            self.deliver(messages);
+        }
+    }
+}

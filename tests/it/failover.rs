@@ -1,0 +1,65 @@
+//! Death notices and leader priority, with real processes.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use crate::http;
+use crate::member::Member;
+
+/// Detects a hang; no test measures speed with it.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+fn start(flags: &[&str]) -> Vec<Member> {
+    Member::start_cluster(&[Path::new(env!("CARGO_BIN_EXE_etcd")); 3], flags)
+}
+
+fn leads(member: &Member) -> bool {
+    let metrics = http::get(&member.endpoint, "/metrics");
+    metrics.contains("\netcd_server_is_leader 1\n")
+}
+
+fn wait_for<T>(what: &str, find: impl Fn() -> Option<T>) -> T {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match find() {
+            Some(found) => return found,
+            None => assert!(Instant::now() < deadline, "no {what}"),
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn a_killed_leader_is_noticed_by_its_connections() {
+    let mut members = start(&["--election-timeout=2000"]);
+    let leader = wait_for("leader", || members.iter().position(leads));
+    // Members refused connections while they started, and that is remembered for an election timeout.
+    std::thread::sleep(Duration::from_secs(3));
+    members.swap_remove(leader).kill();
+    let next = wait_for("next leader", || {
+        members.iter().find(|member| leads(member))
+    });
+    let line = wait_for("poll", || {
+        let log = next.log();
+        log.lines()
+            .find(|line| line.contains("is polling the other voters"))
+            .map(str::to_owned)
+    });
+    assert!(line.contains("refuses connections"), "{line}");
+}
+
+#[test]
+fn the_member_with_the_highest_priority_becomes_the_leader() {
+    let mut members = start(&[
+        "--heartbeat-interval=50",
+        "--election-timeout=500",
+        "--leader-priority=-1",
+    ]);
+    let follower = wait_for("follower", || {
+        members.iter().position(|member| !leads(member))
+    });
+    members[follower].kill();
+    members[follower].add_flag("--leader-priority=7");
+    members[follower].restart();
+    wait_for("transfer", || leads(&members[follower]).then_some(()));
+}
