@@ -23,6 +23,7 @@ ROBUSTNESS_TESTS ?=
 ETCD_SOURCE ?=
 CLIENT ?=
 PROXY ?=
+OTHER ?=
 FUZZ_SECONDS ?= 600
 FUZZ_TARGETS ?= $(notdir $(wildcard fuzz/corpus/*))
 
@@ -54,7 +55,7 @@ FISH_COMPLETION_DIR ?= $(PREFIX)/share/fish/vendor_completions.d
 # yes: also install settings that require systemd 254 or newer.
 SYSTEMD_254 ?= no
 
-.PHONY: help run cluster build release profile test check lint fmt sim archive-sim crash power-cuts bit-flips watch lock doctor load clients suites robustness fuzz bench diff install ci packages lab-test deps clean
+.PHONY: help run cluster build release profile test check lint fmt sim archive-sim crash power-cuts bit-flips watch lock doctor load clients suites robustness fuzz bench cloud diff install ci packages lab-test deps clean
 
 help:
 	@sed -n 's/^## //p' $(MAKEFILE_LIST)
@@ -136,7 +137,7 @@ load: deps
 	$(if $(ETCD),,$(BUILD_RELEASE) --bins)
 	cd tests/load && go test -count=1 -v -timeout 3h -run 'Test$(SCENARIO)' . \
 		-etcd $(abspath $(or $(ETCD),$(RELEASE)/etcd)) -seconds $(SECONDS) \
-		$(if $(PROXY),-proxy $(abspath $(PROXY)))
+		$(if $(PROXY),-proxy $(abspath $(PROXY))) $(if $(OTHER),-other $(abspath $(OTHER)))
 
 ## clients    test the server (or ETCD=path) with clients of other languages, old clients, Patroni and Kubernetes;
 ##            CLIENT=name, THROUGH=gateway or grpc-proxy
@@ -180,13 +181,20 @@ fuzz: deps
 	done
 
 ## bench      compare with ETCD=path and ETCDCTL=path on this disk, or only measure ours; clusters with MEMBERS=3
-bench: deps
+bench: deps cloud
 	$(BUILD_RELEASE)
 	$(BUILD_RELEASE) --features bench --bin etcd-bench
 	$(RELEASE)/etcd-bench compare --ours $(RELEASE)/etcd $(if $(ETCD),--etcd $(ETCD)) --members $(MEMBERS)
 	$(RELEASE)/etcd-bench client --ours $(RELEASE)/etcdctl --server $(or $(ETCD),$(RELEASE)/etcd) \
 		$(if $(ETCDCTL),--etcdctl $(ETCDCTL))
 	$(RELEASE)/etcd-bench proxy --ours $(RELEASE)/etcd --server $(RELEASE)/etcd $(if $(ETCD),--etcd $(ETCD))
+
+## cloud      the part of bench with three members, TLS, slow disks and network delay, and with leaders that fail
+cloud: deps
+	@packaging/deps load
+	$(BUILD_RELEASE) --bin etcd
+	cd tests/load && go test -count=1 -timeout 1h -run TestCloud -etcd $(abspath $(RELEASE)/etcd) \
+		$(if $(ETCD),-other $(abspath $(ETCD)))
 
 ## diff       send the same calls to our server and ETCD=path, and compare the responses
 diff: deps

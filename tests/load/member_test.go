@@ -35,6 +35,8 @@ type member struct {
 	ended   chan struct{}
 	data    string
 	log     string
+	// Whether it is meant to have ended.
+	isKilled bool
 	// Addresses in the form host:port.
 	client, peer, metrics string
 }
@@ -91,7 +93,7 @@ func (m *member) prepare(launcher []string, name string, options ...string) {
 		"--listen-metrics-urls=http://"+m.metrics)
 	m.command = append(m.command, options...)
 	t.Cleanup(func() {
-		if m.hasEnded() {
+		if m.hasEnded() && !m.isKilled {
 			t.Errorf("the server has ended by itself: %v", m.process.ProcessState)
 		}
 		if t.Failed() {
@@ -124,6 +126,11 @@ func (m *member) launch() {
 func (m *member) run() {
 	m.t.Helper()
 	m.launch()
+	m.awaitHealth()
+}
+
+func (m *member) awaitHealth() {
+	m.t.Helper()
 	for deadline := time.Now().Add(startMax); ; time.Sleep(20 * time.Millisecond) {
 		_, err := m.probe(m.metrics, "/health")
 		if err == nil {
@@ -146,6 +153,12 @@ func (m *member) hasEnded() bool {
 
 func (m *member) signal(signal syscall.Signal) {
 	_ = m.process.Process.Signal(signal)
+}
+
+// kill ends the process for good, without waiting.
+func (m *member) kill() {
+	m.isKilled = true
+	m.signal(syscall.SIGKILL)
 }
 
 // stop sends a signal to the process, and kills it if it does not exit.
