@@ -175,6 +175,7 @@ impl Core {
             write.age_ticks += 1;
             write.age_ticks > patience
         });
+        self.preference.has_stalled |= is_leader && is_disk_hung;
         if self.is_leaving || is_disk_hung {
             self.hand_over();
         }
@@ -210,11 +211,11 @@ impl Core {
         }
         let from = message.from;
         if is_leader
-            && kind == MessageType::MsgHeartbeatResponse
+            && is_response_to_leader(kind)
             && message.term == self.node.raft.term
             && self.node.raft.prs().get(from).is_some()
         {
-            self.preference.heard(from, priority);
+            self.preference.heard(message.term, from, priority);
         }
         // With `check_quorum`, `raft` ignores requests for votes within an election timeout of the leader's last message.
         let is_vote = matches!(
@@ -776,9 +777,8 @@ impl Core {
         // `raft` distinguishes the two kinds by role; what each message promises is a more precise criterion.
         let messages = [ready.take_messages(), ready.take_persisted_messages()];
         for mut message in messages.into_iter().flatten() {
-            if let MessageType::MsgHeartbeatResponse | MessageType::MsgRequestPreVote =
-                message.get_msg_type()
-            {
+            let kind = message.get_msg_type();
+            if is_response_to_leader(kind) || kind == MessageType::MsgRequestPreVote {
                 message.priority = self.advertised_priority();
             }
             if is_acknowledgement(&message) {
@@ -817,6 +817,7 @@ impl Core {
         let before = std::mem::replace(&mut self.announced, now);
         if now.leader != before.leader {
             self.lines.leader(before.leader, now.leader, now.term);
+            self.observe_leader();
         }
         (now != before).then_some(now)
     }
@@ -882,6 +883,13 @@ fn is_snapshot(message: &Message) -> bool {
 
 fn is_acknowledgement(message: &Message) -> bool {
     message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject
+}
+
+fn is_response_to_leader(kind: MessageType) -> bool {
+    matches!(
+        kind,
+        MessageType::MsgHeartbeatResponse | MessageType::MsgAppendResponse
+    )
 }
 
 fn is_conf_change(entry: &Entry) -> bool {

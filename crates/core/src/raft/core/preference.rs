@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::Core;
 use crate::raft::lines::{LineKind, LineLevel};
-use crate::raft::output::{ProgressState, Role};
+use crate::raft::output::{ProgressState, Role, SoftState};
 
 /// The priority of a member that should not lead now.
 const UNFIT: i64 = i64::MIN;
 /// For how many election timeouts a member must be healthy before it gets leadership. Doubles with each strike.
 const PROBATION_ELECTIONS: usize = 10;
 const STRIKES_MAX: u32 = 8;
-/// Leading for this many election timeouts clears a member's strikes; losing leadership earlier adds one.
+/// Leading for this many election timeouts clears a member's strikes; failing as the leader earlier adds one.
 const STABLE_ELECTIONS: usize = 600;
 
 #[derive(Default)]
@@ -21,10 +21,16 @@ pub(super) struct Preference {
     commits: VecDeque<u64>,
     /// Empty unless this member leads.
     followers: BTreeMap<u64, Follower>,
+    /// The term in which `followers` were heard.
+    term: u64,
     /// Kept by all members, so that it survives changes of leader and restarts of the member concerned.
     strikes: BTreeMap<u64, u32>,
     /// The last known leader, and the ticks for which it has led.
-    tenure: (u64, usize),
+    tenure: (SoftState, usize),
+    /// Whether this member's disk has hung while it led. To the others, that transfer looks like a planned one.
+    pub(super) has_stalled: bool,
+    /// The remainder of the waiting time that it has imposed on itself for that.
+    unfit_ticks: usize,
     /// The target of this member's last transfer. It has a strike until it is seen to lead.
     attempt: Option<u64>,
 }
@@ -37,13 +43,26 @@ struct Follower {
 }
 
 impl Preference {
-    /// Notes a heartbeat response.
-    pub(super) fn heard(&mut self, id: u64, priority: i64) {
+    /// Notes a follower's response.
+    pub(super) fn heard(&mut self, term: u64, id: u64, priority: i64) {
+        self.enter(term);
         let follower = self.followers.entry(id).or_default();
         if std::mem::replace(&mut follower.priority, priority) != priority {
             follower.healthy_ticks = 0;
         }
         follower.silent_ticks = 0;
+    }
+
+    fn enter(&mut self, term: u64) {
+        if std::mem::replace(&mut self.term, term) != term {
+            self.followers.clear();
+        }
+    }
+
+    /// For how many election timeouts a member must be healthy.
+    fn probation(&self, id: u64) -> usize {
+        let strikes = self.strikes.get(&id).copied().unwrap_or(0);
+        PROBATION_ELECTIONS << strikes.min(STRIKES_MAX)
     }
 
     fn is_caught_up(&self, index: u64) -> bool {
@@ -53,26 +72,6 @@ impl Preference {
     fn strike(&mut self, id: u64) {
         *self.strikes.entry(id).or_default() += 1;
     }
-
-    fn observe_leader(&mut self, leader: u64, stable_ticks: usize) {
-        let (before, ticks) = self.tenure;
-        if leader == before {
-            self.tenure.1 = ticks.saturating_add(1);
-            if ticks == stable_ticks {
-                self.strikes.remove(&leader);
-            }
-            return;
-        }
-        self.tenure = (leader, 0);
-        if ticks < stable_ticks {
-            self.strike(before);
-        }
-        if self.attempt.take() == Some(leader)
-            && let Some(strikes) = self.strikes.get_mut(&leader)
-        {
-            *strikes = strikes.saturating_sub(1);
-        }
-    }
 }
 
 impl Core {
@@ -80,9 +79,34 @@ impl Core {
     pub(super) fn advertised_priority(&self) -> i64 {
         let is_disk_slow = (self.outstanding.front())
             .is_some_and(|write| write.age_ticks >= self.config.lag_ticks());
-        match self.is_leaving || is_disk_slow || !self.preference.is_caught_up(self.applied) {
+        let is_behind = !self.preference.is_caught_up(self.applied);
+        match self.is_leaving || is_disk_slow || is_behind || self.preference.unfit_ticks > 0 {
             true => UNFIT,
             false => self.config.priority,
+        }
+    }
+
+    /// Keeps count of leaders that fail. Called when the leader changes.
+    pub(super) fn observe_leader(&mut self) {
+        let (now, (before, ticks)) = (self.soft_state(), self.preference.tenure);
+        let (has_failed, election_ticks) = (self.suspects(before), self.config.election_ticks);
+        let (preference, stable_ticks) = (&mut self.preference, STABLE_ELECTIONS * election_ticks);
+        if now.leader == 0 || (now.term, now.leader) == (before.term, before.leader) {
+            return;
+        }
+        preference.tenure = (now, 0);
+        let has_stalled = std::mem::take(&mut preference.has_stalled);
+        if ticks < stable_ticks && (has_failed || has_stalled) {
+            preference.strike(before.leader);
+        }
+        if has_stalled {
+            let extra = preference.probation(self.config.id) - PROBATION_ELECTIONS;
+            preference.unfit_ticks = extra * election_ticks;
+        }
+        if preference.attempt.take() == Some(now.leader)
+            && let Some(strikes) = preference.strikes.get_mut(&now.leader)
+        {
+            *strikes = strikes.saturating_sub(1);
         }
     }
 
@@ -94,9 +118,13 @@ impl Core {
             preference.commits.pop_front();
         }
         if raft.leader_id != 0 {
-            let stable_ticks = STABLE_ELECTIONS * self.config.election_ticks;
-            preference.observe_leader(raft.leader_id, stable_ticks);
+            preference.tenure.1 += 1;
+            if preference.tenure.1 == STABLE_ELECTIONS * self.config.election_ticks {
+                preference.strikes.remove(&raft.leader_id);
+            }
         }
+        preference.unfit_ticks = preference.unfit_ticks.saturating_sub(1);
+        preference.enter(raft.term);
         let progress = |id: &u64| raft.prs().get(*id);
         preference.strikes.retain(|id, _| progress(id).is_some());
         let commit = preference.commits.front().copied().unwrap_or(0);
@@ -116,23 +144,40 @@ impl Core {
         if raft.state != Role::Leader || raft.lead_transferee.is_some() || raft.has_pending_conf() {
             return;
         }
-        let is_eligible = |(id, follower): &(&u64, &mut Follower)| {
-            let strikes = preference.strikes.get(id).copied().unwrap_or(0);
-            let probation = PROBATION_ELECTIONS << strikes.min(STRIKES_MAX);
-            follower.priority > self.config.priority
-                && follower.healthy_ticks >= probation * self.config.election_ticks
-                && raft.prs().conf().voters().contains(**id)
-        };
-        let eligible = preference.followers.iter_mut().filter(is_eligible);
-        let Some((&id, follower)) = eligible.max_by_key(|(_, follower)| follower.priority) else {
+        let (own, election_ticks) = (self.config.priority, self.config.election_ticks);
+        let log = |text| self.lines.push(LineLevel::Info, LineKind::General, text);
+        let mut best = None;
+        for (
+            &id,
+            &Follower {
+                priority,
+                healthy_ticks,
+                ..
+            },
+        ) in &preference.followers
+        {
+            if priority <= own || !raft.prs().conf().voters().contains(id) {
+                continue;
+            }
+            let probation = preference.probation(id);
+            if healthy_ticks >= probation * election_ticks {
+                best = best.max(Some((priority, id)));
+            } else if healthy_ticks == election_ticks {
+                log(format!(
+                    "{:x} with leader priority {own} prefers {id:x} with priority {priority}, \
+                     once that has been healthy for {probation} election timeouts",
+                    raft.id
+                ));
+            }
+        }
+        let Some((priority, id)) = best else {
             return;
         };
-        let text = format!(
-            "{:x} with leader priority {} is transferring leadership to {id:x} with priority {}",
-            raft.id, self.config.priority, follower.priority
-        );
-        self.lines.push(LineLevel::Info, LineKind::General, text);
-        follower.healthy_ticks = 0;
+        log(format!(
+            "{:x} with leader priority {own} is transferring leadership to {id:x} with priority {priority}",
+            raft.id
+        ));
+        preference.followers.remove(&id);
         preference.strike(id);
         preference.attempt = Some(id);
         self.node.transfer_leader(id);

@@ -149,7 +149,7 @@ fn timeouts_until_led_by(trio: &mut Trio, id: u64) -> Option<usize> {
 #[test]
 fn leadership_moves_to_the_highest_priority_and_stays() {
     let mut trio = Trio::with_priorities([-1, 5, 0]);
-    assert_eq!(timeouts_until_led_by(&mut trio, 2), Some(11));
+    assert_eq!(timeouts_until_led_by(&mut trio, 2), Some(10));
     trio.pass(2000);
     assert_eq!(trio.authority(2), (2, 2));
     let mut equals = Trio::with_priorities([5, 5, 5]);
@@ -184,9 +184,50 @@ fn a_member_that_keeps_failing_as_leader_waits_twice_as_long_each_time() {
 }
 
 #[test]
+fn a_planned_transfer_is_undone_after_the_same_time_however_often() {
+    let mut trio = Trio::with_priorities([0, 0, 5]);
+    for _ in 0..3 {
+        assert_eq!(
+            timeouts_until_led_by(&mut trio, 3).map(|it| it / 10),
+            Some(1)
+        );
+        trio.at(3).core.transfer_leader(1);
+        trio.settle();
+    }
+}
+
+#[test]
+fn health_from_an_earlier_term_does_not_count() {
+    let mut trio = Trio::with_priorities([0, 5, 1]);
+    while trio.authority(1).1 == 1 {
+        trio.pass(1);
+    }
+    trio.at(2).core.transfer_leader(1);
+    trio.settle();
+    trio.pass(50);
+    assert_eq!(trio.authority(1), (3, 1));
+}
+
+#[test]
+fn a_member_whose_disk_keeps_hanging_waits_twice_as_long_each_time() {
+    let mut trio = Trio::with_priorities([0, 0, 5]);
+    let mut probation = |id| {
+        let waited = timeouts_until_led_by(&mut trio, 3).expect("a transfer");
+        trio.stalled = Some(3);
+        trio.propose(3, id, None);
+        trio.settle();
+        trio.pass(12);
+        assert_ne!(trio.authority(2).1, 3);
+        trio.stalled = None;
+        trio.at(3).core.persisted(u64::MAX);
+        waited / 10
+    };
+    assert_eq!([10, 20, 30].map(&mut probation), [1, 2, 4]);
+}
+
+#[test]
 fn a_leader_that_stops_hands_over_by_priority() {
     let mut trio = Trio::with_priorities([0, 0, -1]);
-    trio.pass(1);
     trio.at(1).core.leave();
     trio.settle();
     assert_eq!(trio.leader(), 2);

@@ -16,6 +16,8 @@ pub(super) struct Trio {
     pub(super) refused: Vec<(u64, Refused)>,
     /// Members whose messages are lost, in both directions.
     pub(super) partitioned: Vec<u64>,
+    /// The member whose writes do not complete.
+    pub(super) stalled: Option<u64>,
 }
 
 impl Trio {
@@ -46,6 +48,7 @@ impl Trio {
             answered: Vec::new(),
             refused: Vec::new(),
             partitioned: Vec::new(),
+            stalled: None,
         };
         trio.at(1).core.hurry();
         for _ in 0..12 {
@@ -104,6 +107,7 @@ impl Trio {
     pub(super) fn act(&mut self, id: u64) -> Vec<Message> {
         let (mut messages, mut answered) = (Vec::new(), Vec::new());
         let mut refused = Vec::new();
+        let is_stalled = self.stalled == Some(id);
         let member = self.at(id);
         while let Some(actions) = member.take_actions() {
             refused.extend(actions.refused);
@@ -124,7 +128,7 @@ impl Trio {
                 }
                 member.applied(entry.index);
             }
-            if let Some(write) = actions.write {
+            if let Some(write) = actions.write.filter(|_| !is_stalled) {
                 member.core.persisted(write.number);
                 messages.extend(write.messages);
             }
