@@ -25,6 +25,8 @@ const WAIT_MAX: u64 = 100 * MILLISECOND;
 const FAILOVERS: u64 = 8;
 /// Time until the next leader has applied an entry: after a crash, and after a partition with the slowest of clocks.
 const FAILOVER_MAX: [u64; 2] = [50 * MILLISECOND, 1_250 * MILLISECOND];
+/// What a split vote adds.
+const RETRY_MAX: u64 = 300 * MILLISECOND;
 
 impl World {
     /// A running cluster and its leader.
@@ -113,7 +115,8 @@ impl World {
         Ok(())
     }
 
-    /// Leaders crash and are partitioned in turn, under load. Each is replaced in time, by a single election.
+    /// Leaders crash and are partitioned in turn, under load. Each is replaced in time, by a single election; with five
+    /// voters, the vote may split once.
     pub(crate) fn leaders_fail(seed: u64, voters: u64) -> Result<(), String> {
         let swarm = Swarm {
             voters,
@@ -122,6 +125,7 @@ impl World {
         };
         let (mut world, _) = Self::calm(swarm, seed, false)?;
         let all: Vec<u64> = (1..=voters).collect();
+        let retries = u64::from(voters > 3);
         for (round, limit) in (0..FAILOVERS).zip(FAILOVER_MAX.into_iter().cycle()) {
             world.run_until(world.now + RESTART_MAX, |_| false)?;
             let leader = world.leader().ok_or("nobody leads")?;
@@ -133,11 +137,14 @@ impl World {
                 world.net.split(&[leader], &all, false);
                 world.at(began + 2 * SECOND, Event::Mend);
             }
-            world.run_until(began + limit, |_| false)?;
+            world.run_until(began + limit + retries * RETRY_MAX, |_| false)?;
             let has_succeeded = |id: &u64| {
-                world.core(*id).is_some_and(|core| {
-                    core.has_applied_own_term() && core.soft_state().term == term + 1
-                })
+                world
+                    .core(*id)
+                    .filter(|_| *id != leader)
+                    .is_some_and(|core| {
+                        core.has_applied_own_term() && core.soft_state().term <= term + 1 + retries
+                    })
             };
             if !all.iter().any(has_succeeded) {
                 return Err(format!(

@@ -206,6 +206,7 @@ impl Core {
         if kind == MessageType::MsgPropose {
             self.can_propose().map_err(Rejected::Proposal)?;
         }
+        self.break_tie(&message);
         if !self.screen(&message, priority) {
             return Ok(());
         }

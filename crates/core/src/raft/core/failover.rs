@@ -50,6 +50,18 @@ struct Rank {
     id: Reverse<u64>,
 }
 
+impl Rank {
+    /// That of the sender of a request for a vote.
+    fn of(request: &Message, priority: i64) -> Self {
+        Self {
+            log_term: request.log_term,
+            index: request.index,
+            priority,
+            id: Reverse(request.from),
+        }
+    }
+}
+
 impl Core {
     /// A death notice: all connections with this member are closed, and it refuses new ones. The notice may be false, and
     /// must be repeated while it holds.
@@ -216,13 +228,9 @@ impl Core {
                 self.failover.suspicion = None;
                 true
             }
-            MessageType::MsgRequestPreVote if is_of_next_term && self.has_lost_leader() => self
-                .supports(Rank {
-                    log_term: message.log_term,
-                    index: message.index,
-                    priority,
-                    id: Reverse(message.from),
-                }),
+            MessageType::MsgRequestPreVote if is_of_next_term && self.has_lost_leader() => {
+                self.supports(Rank::of(message, priority))
+            }
             MessageType::MsgRequestPreVoteResponse
                 if is_of_next_term && !message.reject && self.has_lost_leader() =>
             {
@@ -235,6 +243,24 @@ impl Core {
                 false
             }
             _ => true,
+        }
+    }
+
+    /// If two candidates of one term split the vote, the better one tries again after [`SUPPORT_TICKS`] instead of a timeout.
+    pub(super) fn break_tie(&mut self, message: &Message) {
+        let raft = &self.node.raft;
+        if !self.config.pre_vote
+            || raft.state != Role::Candidate
+            || message.term != raft.term
+            || message.get_msg_type() != MessageType::MsgRequestVote
+        {
+            return;
+        }
+        let own = self.rank();
+        if own > Rank::of(message, own.priority) {
+            let raft = &mut self.node.raft;
+            let elapsed = raft.randomized_election_timeout() - SUPPORT_TICKS;
+            raft.election_elapsed = raft.election_elapsed.max(elapsed);
         }
     }
 
