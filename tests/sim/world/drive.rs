@@ -337,6 +337,8 @@ impl World {
             self.after(MILLISECOND, SECOND, report);
         } else if is_lost
             && self.random.one_in(4)
+            // A request that is forwarded back to its origin still names that as its sender.
+            && from != to
             && let Some(up) = self.up(from)
         {
             up.driver.report_unreachable(to);
