@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -93,6 +94,9 @@ func (m *member) prepare(launcher []string, name string, options ...string) {
 		"--listen-metrics-urls=http://"+m.metrics)
 	m.command = append(m.command, options...)
 	t.Cleanup(func() {
+		if m.process == nil {
+			return
+		}
 		if m.hasEnded() && !m.isKilled {
 			t.Errorf("the server has ended by itself: %v", m.process.ProcessState)
 		}
@@ -221,11 +225,20 @@ func (m *member) lastLines(count int) string {
 	return strings.Join(lines[max(0, len(lines)-count):], "\n")
 }
 
+var portsTaken atomic.Int32
+
+// freeAddress returns a new port below the ephemeral ones, which outgoing connections could take while nothing listens.
 func freeAddress(t *testing.T) string {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
-	defer listener.Close()
-	return listener.Addr().String()
+	const first, count = 12_000, 8_000
+	for range count {
+		address := fmt.Sprint("127.0.0.1:", first+(os.Getpid()*100+int(portsTaken.Add(1)))%count)
+		if listener, err := net.Listen("tcp", address); err == nil {
+			listener.Close()
+			return address
+		}
+	}
+	t.Fatal("no port is free")
+	return ""
 }
 
 func must(t *testing.T, err error) {
