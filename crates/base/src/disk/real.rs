@@ -253,19 +253,30 @@ impl DiskFile for RealFile {
     }
 
     fn try_lock(&self) -> io::Result<bool> {
-        let whole_file = libc::flock {
-            l_type: libc::F_WRLCK as libc::c_short,
-            l_whence: libc::SEEK_SET as libc::c_short,
-            l_start: 0,
-            l_len: 0,
-            l_pid: 0,
-        };
-        match fcntl(&self.file, FcntlArg::F_OFD_SETLK(&whole_file)) {
+        match set_lock(&self.file, libc::F_WRLCK) {
             Ok(_) => Ok(true),
             Err(Errno::EAGAIN | Errno::EACCES) => Ok(false),
             Err(errno) => Err(errno.into()),
         }
     }
+}
+
+/// Closing the file would not release its lock while a child process that has yet to `exec` shares the descriptor.
+impl Drop for RealFile {
+    fn drop(&mut self) {
+        let _ = set_lock(&self.file, libc::F_UNLCK);
+    }
+}
+
+fn set_lock(file: &File, kind: libc::c_int) -> nix::Result<libc::c_int> {
+    let whole_file = libc::flock {
+        l_type: kind as libc::c_short,
+        l_whence: libc::SEEK_SET as libc::c_short,
+        l_start: 0,
+        l_len: 0,
+        l_pid: 0,
+    };
+    fcntl(file, FcntlArg::F_OFD_SETLK(&whole_file))
 }
 
 /// Opens a file again, for writes that bypass the page cache and are durable when they return.
@@ -354,12 +365,9 @@ mod tests {
     #[test]
     fn a_lock_excludes_other_open_files_until_it_is_dropped() {
         let dir = tempfile::tempdir().unwrap();
-        let open = || {
-            RealDisk
-                .open(&dir.path().join("f"), Access::Create)
-                .unwrap()
-        };
+        let open = || open(&dir.path().join("f"), Access::Create, true).unwrap();
         let (first, second) = (open(), open());
+        let _inherited = first.file.try_clone().unwrap();
         assert!(first.try_lock().unwrap());
         assert!(first.try_lock().unwrap(), "the holder may lock again");
         assert!(!second.try_lock().unwrap());
