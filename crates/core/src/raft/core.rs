@@ -1,29 +1,28 @@
 //! [`Core`]: one member of a raft group, with inputs and outputs. See the parent module for the rules.
 
+mod catch_up;
 mod failover;
 mod preference;
 mod single_member;
 
 use std::collections::{BTreeSet, VecDeque};
 
-use ::raft::{RawNode, Ready, SnapshotStatus};
+use ::raft::{RawNode, Ready};
 use bytes::Bytes;
 use raft_proto::eraftpb::{
-    ConfChange, ConfState, Entry, EntryType, HardState, Message, MessageType, Snapshot,
+    ConfChange, ConfState, Entry, EntryType, HardState, Message, MessageType,
 };
 
-use self::failover::{Failover, HEAD_START_TICKS};
-use self::preference::Preference;
 use super::conf_change::{self, ConfChangeRefused};
 use super::config::Config;
 use super::lines::{LineKind, LineLevel, Lines};
 use super::log::Log;
-use super::output::{
-    CoreStatus, Fetch, MemberProgress, Output, ProgressState, Role, SoftState, Write,
-};
+use super::output::{CoreStatus, MemberProgress, Output, Role, SoftState, Write};
+use super::priorities::Preference;
 use super::reads::{self, Reads};
 use super::refused::ProposalRefused;
 use super::restore::{self, CoreError, Restored};
+use super::suspicion::{Failover, HEAD_START_TICKS};
 use super::validate::{self, Rejected};
 use etcd_base::fault::{Fault, is_planted};
 
@@ -454,102 +453,6 @@ impl Core {
         self.node.report_unreachable(id);
     }
 
-    /// Reports whether a snapshot message to this member was delivered.
-    pub fn report_snapshot(&mut self, id: u64, is_delivered: bool) {
-        if is_planted(Fault::LoseSnapshotReport) {
-            return;
-        }
-        let status = match is_delivered {
-            true => SnapshotStatus::Finish,
-            false => SnapshotStatus::Failure,
-        };
-        self.node.report_snapshot(id, status);
-    }
-
-    /// Responds to `Output::snapshots_wanted` with a snapshot at an applied index for member `to`, or with none if it
-    /// could not be created. Returns whether the next output contains the message; it does not if the snapshot is no
-    /// longer needed, or is older than the start of the log.
-    pub fn offer_snapshot(&mut self, to: u64, snapshot: Option<Snapshot>) -> bool {
-        self.snapshots_asked.remove(&to);
-        let Some(snapshot) = snapshot else {
-            return false;
-        };
-        let raft = &mut self.node.raft;
-        let metadata = snapshot.get_metadata();
-        let fits = metadata.index + 1 >= raft.store().first_index()
-            && metadata.index <= raft.raft_log.applied
-            && raft.store().term_at(metadata.index) == Some(metadata.term);
-        if raft.state != Role::Leader || !fits {
-            return false;
-        }
-        let Some(progress) = raft.mut_prs().get_mut(to) else {
-            return false;
-        };
-        if progress.state == ProgressState::Snapshot {
-            return false;
-        }
-        progress.resume();
-        raft.mut_store().offer(to, snapshot);
-        raft.send_append(to);
-        raft.mut_store().withdraw()
-    }
-
-    /// Records a durable checkpoint at `index`. Returns the index after which other members still need the log;
-    /// everything up to it may be removed from disk.
-    pub fn checkpointed(&mut self, index: u64) -> u64 {
-        let log = self.node.store();
-        let is_behind = |(id, progress): (&u64, &::raft::Progress)| {
-            let received = match progress.state {
-                _ if *id == self.config.id => return None,
-                ProgressState::Snapshot => return Some(progress.pending_snapshot),
-                // Includes a snapshot that it has not acknowledged yet.
-                ProgressState::Probe => progress.next_idx - 1,
-                ProgressState::Replicate => progress.matched,
-            };
-            let is_served = self.config.catch_up_bytes > 0 || received > progress.matched;
-            (progress.recent_active && is_served).then_some(received)
-        };
-        let members = self.node.raft.prs().iter();
-        let mut kept_behind = index
-            .saturating_sub(self.config.catch_up_entries)
-            .min(self.node.raft.raft_log.applied);
-        if members.len() > 1 {
-            kept_behind = kept_behind.min(log.newest(self.config.catch_up_bytes));
-        }
-        if let Some(lagging) = members.filter_map(is_behind).min() {
-            kept_behind = kept_behind.min(lagging.max(log.newest(self.config.lag_bytes_max)));
-        }
-        self.node.mut_store().compact(kept_behind);
-        kept_behind
-    }
-
-    /// Responds to `Output::fetches` with the requested entries, or the first of them; none if they are no longer on
-    /// disk.
-    pub fn fetched(&mut self, fetch: &Fetch, entries: Vec<Entry>) {
-        self.fetching.remove(&fetch.first);
-        let Some(last) = entries.last().map(|entry| entry.index) else {
-            // Followers that need them get a snapshot.
-            return self.node.mut_store().compact(fetch.last);
-        };
-        let raft = &mut self.node.raft;
-        if raft.state != Role::Leader {
-            return;
-        }
-        raft.mut_store().lay_out(entries);
-        for id in raft.prs().iter().map(|(&id, _)| id).collect::<Vec<_>>() {
-            let mut sent = fetch.first - 1;
-            while let Some(progress) = raft.prs().get(id)
-                && (sent + 1..=last).contains(&progress.next_idx)
-                && !progress.is_paused()
-                && id != raft.id
-            {
-                sent = progress.next_idx;
-                raft.send_append(id);
-            }
-        }
-        raft.mut_store().lay_out(Vec::new());
-    }
-
     /// Number of writes not yet on disk.
     #[must_use]
     pub fn writes_in_flight(&self) -> usize {
@@ -792,18 +695,6 @@ impl Core {
             }
         }
         late
-    }
-
-    /// The ranges that followers need next and that are not in memory.
-    fn fetches(&mut self) -> Vec<Fetch> {
-        let raft = &self.node.raft;
-        let waiting = raft.prs().iter().map(|(_, progress)| progress);
-        let waiting = waiting.filter(|progress| !progress.is_paused());
-        let needed = waiting.filter_map(|progress| raft.store().fetch(progress.next_idx));
-        let fetching = &mut self.fetching;
-        needed
-            .filter(|fetch| fetching.insert(fetch.first))
-            .collect()
     }
 
     fn open_reads(&mut self) {

@@ -52,9 +52,11 @@ mod lines;
 mod log;
 mod output;
 mod pending;
+mod priorities;
 mod reads;
 mod refused;
 mod restore;
+mod suspicion;
 mod validate;
 
 #[cfg(test)]

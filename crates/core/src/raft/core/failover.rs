@@ -6,61 +6,16 @@
 //! quorum it campaigns. Raft's own timeout keeps running, and ends all of this.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 use raft_proto::eraftpb::{Message, MessageType};
 
 use super::Core;
 use crate::raft::lines::{LineKind, LineLevel};
 use crate::raft::output::{Role, SoftState};
+use crate::raft::suspicion::{Rank, Suspicion};
 
 /// How long a member supports another one's poll. Polls are repeated with every tick.
 const SUPPORT_TICKS: usize = 2;
-/// Raft's own timeout starts this much later than the poll, which would otherwise compete with it.
-pub(super) const HEAD_START_TICKS: usize = 2;
-
-#[derive(Default)]
-pub(super) struct Failover {
-    /// Ticks since the last death notice of each member, up to an election timeout.
-    deaths: BTreeMap<u64, usize>,
-    /// Outlives the leader's term, for [`Core::suspects`].
-    suspicion: Option<Suspicion>,
-}
-
-/// A leader that was reported dead or has missed heartbeats, and has not been heard from since.
-#[derive(Default)]
-struct Suspicion {
-    term: u64,
-    leader: u64,
-    is_dead: bool,
-    has_polled: bool,
-    /// Whether the poll has been sent since the last tick.
-    is_poll_current: bool,
-    grants: BTreeMap<u64, Message>,
-    /// The best member whose poll this one has answered, and the ticks since then.
-    supported: Option<(Rank, usize)>,
-}
-
-/// The greatest should lead. Raft itself demands the first two.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
-    log_term: u64,
-    index: u64,
-    priority: i64,
-    id: Reverse<u64>,
-}
-
-impl Rank {
-    /// That of the sender of a request for a vote.
-    fn of(request: &Message, priority: i64) -> Self {
-        Self {
-            log_term: request.log_term,
-            index: request.index,
-            priority,
-            id: Reverse(request.from),
-        }
-    }
-}
 
 impl Core {
     /// A death notice: all connections with this member are closed, and it refuses new ones. The notice may be false, and

@@ -1,78 +1,15 @@
 //! Chooses the member to which a leader transfers leadership: when it has to give it up, and when another member has a
 //! higher priority (ADR 37).
 
-use std::collections::{BTreeMap, VecDeque};
-
 use super::Core;
 use crate::raft::lines::{LineKind, LineLevel};
-use crate::raft::output::{ProgressState, Role, SoftState};
+use crate::raft::output::{ProgressState, Role};
+use crate::raft::priorities::PROBATION_ELECTIONS;
 
 /// The priority of a member that should not lead now.
 const UNFIT: i64 = i64::MIN;
-/// For how many election timeouts a member must be healthy before it gets leadership. Doubles with each strike.
-const PROBATION_ELECTIONS: usize = 10;
-const STRIKES_MAX: u32 = 8;
 /// Leading for this many election timeouts clears a member's strikes; failing as the leader earlier adds one.
 const STABLE_ELECTIONS: usize = 600;
-
-#[derive(Default)]
-pub(super) struct Preference {
-    /// The commit index at each of the last ticks, oldest first. Whoever has reached the oldest is caught up.
-    commits: VecDeque<u64>,
-    /// Empty unless this member leads.
-    followers: BTreeMap<u64, Follower>,
-    /// The term in which `followers` were heard.
-    term: u64,
-    /// Kept by all members, so that it survives changes of leader and restarts of the member concerned.
-    strikes: BTreeMap<u64, u32>,
-    /// The last known leader, and the ticks for which it has led.
-    tenure: (SoftState, usize),
-    /// Whether this member's disk has hung while it led. To the others, that transfer looks like a planned one.
-    pub(super) has_stalled: bool,
-    /// The remainder of the waiting time that it has imposed on itself for that.
-    unfit_ticks: usize,
-    /// The target of this member's last transfer. It has a strike until it is seen to lead.
-    attempt: Option<u64>,
-}
-
-#[derive(Default)]
-struct Follower {
-    priority: i64,
-    silent_ticks: usize,
-    healthy_ticks: usize,
-}
-
-impl Preference {
-    /// Notes a follower's response.
-    pub(super) fn heard(&mut self, term: u64, id: u64, priority: i64) {
-        self.enter(term);
-        let follower = self.followers.entry(id).or_default();
-        if std::mem::replace(&mut follower.priority, priority) != priority {
-            follower.healthy_ticks = 0;
-        }
-        follower.silent_ticks = 0;
-    }
-
-    fn enter(&mut self, term: u64) {
-        if std::mem::replace(&mut self.term, term) != term {
-            self.followers.clear();
-        }
-    }
-
-    /// For how many election timeouts a member must be healthy.
-    fn probation(&self, id: u64) -> usize {
-        let strikes = self.strikes.get(&id).copied().unwrap_or(0);
-        PROBATION_ELECTIONS << strikes.min(STRIKES_MAX)
-    }
-
-    fn is_caught_up(&self, index: u64) -> bool {
-        self.commits.front().is_none_or(|commit| index >= *commit)
-    }
-
-    fn strike(&mut self, id: u64) {
-        *self.strikes.entry(id).or_default() += 1;
-    }
-}
 
 impl Core {
     /// The priority that this member reports to the others.
@@ -147,15 +84,8 @@ impl Core {
         let (own, election_ticks) = (self.config.priority, self.config.election_ticks);
         let log = |text| self.lines.push(LineLevel::Info, LineKind::General, text);
         let mut best = None;
-        for (
-            &id,
-            &Follower {
-                priority,
-                healthy_ticks,
-                ..
-            },
-        ) in &preference.followers
-        {
+        for (&id, follower) in &preference.followers {
+            let (priority, healthy_ticks) = (follower.priority, follower.healthy_ticks);
             if priority <= own || !raft.prs().conf().voters().contains(id) {
                 continue;
             }

@@ -1,0 +1,52 @@
+//! What a member knows about failures of the others. `core/failover.rs` acts on it.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use raft_proto::eraftpb::Message;
+
+/// Raft's own timeout starts this much later than the poll, which would otherwise compete with it.
+pub(super) const HEAD_START_TICKS: usize = 2;
+
+#[derive(Default)]
+pub(super) struct Failover {
+    /// Ticks since the last death notice of each member, up to an election timeout.
+    pub(super) deaths: BTreeMap<u64, usize>,
+    /// Outlives the leader's term, for [`Core::suspects`].
+    pub(super) suspicion: Option<Suspicion>,
+}
+
+/// A leader that was reported dead or has missed heartbeats, and has not been heard from since.
+#[derive(Default)]
+pub(super) struct Suspicion {
+    pub(super) term: u64,
+    pub(super) leader: u64,
+    pub(super) is_dead: bool,
+    pub(super) has_polled: bool,
+    /// Whether the poll has been sent since the last tick.
+    pub(super) is_poll_current: bool,
+    pub(super) grants: BTreeMap<u64, Message>,
+    /// The best member whose poll this one has answered, and the ticks since then.
+    pub(super) supported: Option<(Rank, usize)>,
+}
+
+/// The greatest should lead. Raft itself demands the first two.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    pub(super) log_term: u64,
+    pub(super) index: u64,
+    pub(super) priority: i64,
+    pub(super) id: Reverse<u64>,
+}
+
+impl Rank {
+    /// That of the sender of a request for a vote.
+    pub(super) fn of(request: &Message, priority: i64) -> Self {
+        Self {
+            log_term: request.log_term,
+            index: request.index,
+            priority,
+            id: Reverse(request.from),
+        }
+    }
+}
