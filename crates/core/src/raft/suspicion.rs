@@ -12,7 +12,7 @@ pub(super) const HEAD_START_TICKS: usize = 2;
 pub(super) struct Failover {
     /// Ticks since the last death notice of each member, up to an election timeout.
     pub(super) deaths: BTreeMap<u64, usize>,
-    /// Outlives the leader's term, for [`Core::suspects`].
+    /// Outlives the leader's term, for `Core::suspects`.
     pub(super) suspicion: Option<Suspicion>,
 }
 
