@@ -2,7 +2,7 @@
 //!
 //! A follower has *lost* its leader after a death notice, or after an election timeout of silence. It then *polls* the other
 //! voters with pre-vote requests, but remains a follower, so a false notice changes nothing that clients can see. Only
-//! voters that have lost the leader too answer, and only to a member that outranks them, so the vote does not split. With a
+//! voters that have lost the leader too answer, and only to a member that outranks them, so the vote rarely splits. With a
 //! quorum it campaigns. Raft's own timeout keeps running, and ends all of this.
 
 use std::cmp::Reverse;
