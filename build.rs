@@ -1,7 +1,12 @@
-//! Records the compiler and the commit, for `--version` and the metrics.
+//! Records the versions, the compiler and the commit, for `--version` and the metrics.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    let (release, compatible) = env!("CARGO_PKG_VERSION")
+        .split_once("+etcd")
+        .expect("the version in Cargo.toml has the form RELEASE+etcdVERSION");
+    println!("cargo::rustc-env=RELEASE={release}");
+    println!("cargo::rustc-env=COMPATIBLE_VERSION={compatible}");
     println!("cargo::rustc-env=COMPILER={}", compiler());
     println!(
         "cargo::rustc-env=COMMIT={:.12}",

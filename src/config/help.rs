@@ -8,7 +8,10 @@ use super::table::OPTIONS;
 use super::value::Kind;
 
 /// The etcd release this one is compatible with; clients and peers parse it.
-pub const COMPATIBLE_VERSION: &str = "3.7.1";
+pub const COMPATIBLE_VERSION: &str = env!("COMPATIBLE_VERSION");
+
+/// The release of this implementation.
+pub const RELEASE: &str = env!("RELEASE");
 
 /// The commit of release builds.
 pub const GIT_SHA: &str = env!("COMMIT");
@@ -96,13 +99,13 @@ pub(super) fn architecture() -> &'static str {
 
 /// The four lines of `--version`. Programs parse the first.
 pub fn version_text() -> String {
+    format!("etcd Version: {COMPATIBLE_VERSION}\n{}\n", release_text())
+}
+
+/// The lines that identify this implementation and its build. The package scripts look for `Rust`.
+pub fn release_text() -> String {
     format!(
-        "etcd Version: {COMPATIBLE_VERSION}
-Git SHA: {GIT_SHA}
-Release: {} (Rust)
-Target: {}/{}
-",
-        env!("CARGO_PKG_VERSION"),
+        "Git SHA: {GIT_SHA}\nRelease: {RELEASE} (Rust)\nTarget: {}/{}",
         std::env::consts::OS,
         architecture(),
     )

@@ -65,7 +65,7 @@ mod yaml_events;
 pub use done::{Done, EXIT_CONFIG, EXIT_FAILURE, EXIT_USAGE, exit_code_of};
 pub use edit::edit;
 pub use failure::log_refused;
-pub use help::{COMPATIBLE_VERSION, version_text};
+pub use help::{COMPATIBLE_VERSION, RELEASE, release_text, version_text};
 pub use initial_cluster::{InitialCluster, Mismatch, same_places};
 pub use inspect::Check;
 use inspect::Inspected;

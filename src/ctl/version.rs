@@ -1,14 +1,20 @@
 //! `version` and `options`.
 
 use super::{global, print};
-use crate::config::COMPATIBLE_VERSION;
+use crate::config::{COMPATIBLE_VERSION, release_text};
 use etcd_cli::exit::Failure;
-use etcd_cli::{Command, Invocation, help};
+use etcd_cli::{Command, Flag, Invocation, help};
 
 pub(crate) static COMMAND: Command = Command {
     name: "version",
     group: etcd_cli::groups::UTILITY,
     short: "Prints the versions of this program and its API",
+    // Only on request, because scripts parse the whole output.
+    flags: &[Flag::bool(
+        "release",
+        "also print the commit and the release of this implementation",
+    )
+    .beyond()],
     run: Some(|invocation| Box::pin(run(invocation))),
     ..Command::NEW
 };
@@ -23,9 +29,14 @@ pub(super) static OPTIONS: Command = Command {
 
 async fn run(invocation: Invocation) -> Result<(), Failure> {
     let program = invocation.path.root().name;
+    let (api, _patch) = COMPATIBLE_VERSION.rsplit_once('.').unwrap_or_default();
     print::say(format_args!(
-        "{program} version: {COMPATIBLE_VERSION}\nAPI version: 3.7"
-    ))
+        "{program} version: {COMPATIBLE_VERSION}\nAPI version: {api}"
+    ))?;
+    match invocation.flags.bool("release") {
+        true => print::say(format_args!("{}", release_text())),
+        false => Ok(()),
+    }
 }
 
 async fn options(_: Invocation) -> Result<(), Failure> {

@@ -237,7 +237,7 @@ pub(super) fn register_metrics(node: &NodeHandle, config: &Config) {
     metrics
         .server_id
         .set_only(&[&node.identity().member_id.to_string()]);
-    metrics.build_info.set_only(&[env!("CARGO_PKG_VERSION")]);
+    metrics.build_info.set_only(&[crate::config::RELEASE]);
     metrics
         .quota
         .set(config.storage.quota_bytes.map_or(0, |bytes| bytes as i64));
