@@ -55,7 +55,7 @@ FISH_COMPLETION_DIR ?= $(PREFIX)/share/fish/vendor_completions.d
 # yes: also install settings that require systemd 254 or newer.
 SYSTEMD_254 ?= no
 
-.PHONY: help run cluster build release profile test check lint fmt sim archive-sim crash power-cuts bit-flips watch lock doctor load clients suites robustness fuzz bench cloud diff install ci packages lab-test deps clean
+.PHONY: help run cluster build release profile test check lint fmt sim archive-sim crash power-cuts bit-flips watch lock doctor load clients suites robustness fuzz bench cloud diff install ci packages dist dist-test lab-test deps clean
 
 help:
 	@sed -n 's/^## //p' $(MAKEFILE_LIST)
@@ -210,6 +210,7 @@ release: deps
 
 ## profile    find out which code is used most, for faster releases; before each release, and for each new compiler
 profile: deps
+	@packaging/deps load
 	$(BUILD_RELEASE) --features bench --bin etcd-bench
 	packaging/profile record $(RELEASE)/etcd-bench
 
@@ -218,7 +219,7 @@ install:
 	for binary in $(BINARIES); do \
 		install -D -m 0755 $(ETCD_BINARIES)/$$binary $(DESTDIR)$(PREFIX)/bin/$$binary || exit 1; \
 	done
-	packaging/assets $(ETCD_BINARIES) $(ASSETS)
+	packaging/assets $(or $(ETCD_NATIVE_BINARIES),$(ETCD_BINARIES)) $(ASSETS)
 	install -D -m 0755 -t $(DESTDIR)$(LIBEXEC_DIR) packaging/etcd-backup packaging/etcd-backup-setup
 	sed -i 's|/usr/bin/|$(PREFIX)/bin/|' $(DESTDIR)$(LIBEXEC_DIR)/etcd-backup $(DESTDIR)$(LIBEXEC_DIR)/etcd-backup-setup
 	install -d $(DESTDIR)$(UNIT_DIR) $(DESTDIR)$(DOC_DIR)
@@ -273,9 +274,22 @@ PACKAGES ?= target/packages
 packages:
 	packaging/packages $(PACKAGES)
 
+## dist       build a release into $(DIST): packages, tarballs, images and repositories; see docs/releasing.md
+DIST ?= target/dist
+dist:
+	packaging/dist "$(DIST)"
+
+## dist-test  run the storage tests on arm64, and a cluster of the amd64 and arm64 programs in $(DIST), under qemu-user
+dist-test:
+	@packaging/deps qemu
+	packaging/compile arm64 test --quiet --package etcd-storage --lib
+	@packaging/deps gcc-amd64
+	tests/architectures "$(DIST)"
+
 ## lab-test   test the packages in $(PACKAGES) on booted machines; needs root and systemd-nspawn
 lab-test: deps
 	@packaging/deps lab
+	@packaging/deps dist
 	@packaging/deps minio
 	$(BUILD_RELEASE) --features bench --bin etcd-bench
 	PACKAGES=$(PACKAGES) ETCD_BENCH=$(RELEASE)/etcd-bench packaging/lab test

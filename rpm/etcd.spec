@@ -6,14 +6,20 @@
 %global debug_package %{nil}
 # Supported by the rpm of every supported release.
 %global _binary_payload w6.xzdio
+%global homepage %(packaging/identity url)
 
 Name:           etcd
-Version:        3.7.1+rs0.1.0
+Version:        %(packaging/identity version)
 Release:        1%{?dist}
 Summary:        Distributed reliable key-value store for systemd hosts
-License:        Apache-2.0
-URL:            https://etcd.io
+# With those of the linked crates; see THIRD-PARTY-NOTICES.
+License:        Apache-2.0 AND BSD-3-Clause AND ISC AND MIT AND Unicode-3.0 AND Zlib
+Packager:       %(packaging/identity maintainer)
+%if "%{homepage}" != ""
+URL:            %{homepage}
+%endif
 Source0:        %{name}-%{version}.tar.gz
+ExclusiveArch:  x86_64 aarch64
 
 %{!?etcd_binaries:BuildRequires: cargo >= 1.90, cmake, gcc}
 %if 0%{?fedora} || 0%{?rhel} || 0%{?suse_version}
@@ -54,9 +60,9 @@ make install DESTDIR=%{buildroot} PREFIX=%{_prefix} SYSCONF_DIR=%{_sysconfdir} \
     TMPFILES_DIR=%{_tmpfilesdir} CATALOG_DIR=%{_journalcatalogdir} MAN_DIR=%{_mandir} \
     SHARE_DIR=%{_datadir}/etcd DOC_DIR=%{_docdir}/etcd-server %{?etcd_binaries:ETCD_BINARIES=%{etcd_binaries}} \
     SYSTEMD_254=%{?fedora:yes}%{!?fedora:%[0%{?rhel} >= 10 ? "yes" : "no"]}
-strip %{buildroot}%{_bindir}/etcdctl %{buildroot}%{_bindir}/etcdutl
+%{__strip} %{buildroot}%{_bindir}/etcdctl %{buildroot}%{_bindir}/etcdutl
 # The server keeps its symbol table, from which --enable-pprof names the functions.
-strip --strip-debug %{buildroot}%{_bindir}/etcd
+%{__strip} --strip-debug %{buildroot}%{_bindir}/etcd
 # It is still there when another etcd has replaced the programs, but not yet this package.
 mv %{buildroot}%{_bindir}/etcdutl %{buildroot}%{_libexecdir}/etcd/
 ln -rs %{buildroot}%{_libexecdir}/etcd/etcdutl %{buildroot}%{_bindir}/etcdutl
@@ -130,12 +136,12 @@ esac
 %{_datadir}/zsh/site-functions/_etcd*
 %{_datadir}/fish/vendor_completions.d/etcd*.fish
 %{_datadir}/etcd
-%license LICENSE
+%license LICENSE THIRD-PARTY-NOTICES
 %doc %{_docdir}/etcd-server
 %{_mandir}/man1/etcd*.1.gz
 %{_mandir}/man5/etcd.conf.5.gz
 %{_mandir}/man8/etcd*.8.gz
 
 %changelog
-* Tue Nov 24 2026 etcd for systemd hosts <maintainers@etcd-systemd.example> - 3.7.1+rs0.1.0-1
-- First packages of etcd for systemd hosts.
+* %(LC_ALL=C date -u -d "@$(packaging/identity epoch)" '+%%a %%b %%d %%Y') %{packager} - %{version}-%{release}
+- See CHANGELOG.md in the sources.
