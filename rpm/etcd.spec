@@ -19,7 +19,6 @@ Packager:       %(packaging/identity maintainer)
 URL:            %{homepage}
 %endif
 Source0:        %{name}-%{version}.tar.gz
-ExclusiveArch:  x86_64 aarch64
 
 %{!?etcd_binaries:BuildRequires: cargo >= 1.90, cmake, gcc}
 %if 0%{?fedora} || 0%{?rhel} || 0%{?suse_version}
