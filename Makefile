@@ -24,6 +24,9 @@ ETCD_SOURCE ?=
 CLIENT ?=
 PROXY ?=
 OTHER ?=
+# A directory with etcd, etcdctl and etcdutl, and the name of their release in the compatibility corpus.
+PROGRAMS ?=
+RELEASE_NAME ?=
 FUZZ_SECONDS ?= 600
 FUZZ_TARGETS ?= $(notdir $(wildcard fuzz/corpus/*))
 
@@ -55,7 +58,7 @@ FISH_COMPLETION_DIR ?= $(PREFIX)/share/fish/vendor_completions.d
 # yes: also install settings that require systemd 254 or newer.
 SYSTEMD_254 ?= no
 
-.PHONY: help run cluster build release profile test check lint fmt sim archive-sim crash power-cuts bit-flips watch lock doctor load clients suites robustness fuzz bench cloud diff install ci packages dist dist-test lab-test deps clean
+.PHONY: help run cluster build release profile test check lint fmt sim archive-sim crash power-cuts bit-flips watch lock doctor load clients suites robustness fuzz bench cloud diff compat compat-record install ci packages dist dist-test lab-test deps clean
 
 help:
 	@sed -n 's/^## //p' $(MAKEFILE_LIST)
@@ -199,6 +202,16 @@ cloud: deps
 ## diff       send the same calls to our server and ETCD=path, and compare the responses
 diff: deps
 	$(CARGO) test --quiet --test diff -- --etcd $(ETCD)
+
+## compat     check this tree, or PROGRAMS=directory, against the compatibility corpus
+compat: deps
+	COMPAT_PROGRAMS="$(PROGRAMS)" $(CARGO) test --quiet --workspace --test compat
+
+## compat-record  add PROGRAMS=directory to the compatibility corpus as RELEASE_NAME=name
+compat-record: deps
+	$(if $(and $(PROGRAMS),$(RELEASE_NAME)),,$(error Set PROGRAMS and RELEASE_NAME))
+	COMPAT_PROGRAMS="$(PROGRAMS)" COMPAT_RECORD="$(RELEASE_NAME)" \
+		$(CARGO) test --quiet --workspace --test compat -- --nocapture --test-threads=1
 
 ## build      build the programs into target/debug
 build: deps

@@ -1,0 +1,52 @@
+//! `corrections.txt`: the entries of the corpus that no longer hold on purpose, with the reasons.
+
+use crate::corpus::{self, Entry};
+
+pub const FILE: &str = "tests/compat/corrections.txt";
+
+/// The patterns for the entries of an area.
+pub fn read(area: &str) -> Vec<String> {
+    let mut patterns = Vec::new();
+    let mut unexplained = None;
+    for line in corpus::lines(&corpus::repository().join(FILE)) {
+        if let Some(reason) = line.strip_prefix("reason: ") {
+            let has_entries = unexplained.take().is_some();
+            assert!(has_entries, "{FILE}: no entry before {line:?}");
+            assert!(!reason.trim().is_empty(), "{FILE}: a reason is empty");
+            continue;
+        }
+        let (of, pattern) = line.split_once(": ").unwrap_or_default();
+        let mut releases = std::fs::read_dir(corpus::path("corpus")).unwrap().flatten();
+        let is_area = releases.any(|it| it.path().join(format!("{of}.txt")).exists());
+        assert!(is_area, "{FILE}: {line:?} does not start with an area");
+        if of == area {
+            patterns.push(pattern.to_owned());
+        }
+        unexplained = Some(line);
+    }
+    assert_eq!(unexplained, None, "{FILE}: an entry has no reason");
+    patterns
+}
+
+pub fn matches(pattern: &str, entry: &Entry) -> bool {
+    glob(pattern, &entry.to_string())
+}
+
+fn glob(pattern: &str, text: &str) -> bool {
+    let Some((head, tail)) = pattern.split_once('*') else {
+        return pattern == text;
+    };
+    let Some(rest) = text.strip_prefix(head) else {
+        return false;
+    };
+    (0..=rest.len()).any(|at| rest.get(at..).is_some_and(|rest| glob(tail, rest)))
+}
+
+#[test]
+fn a_pattern_matches_the_whole_entry() {
+    let entry = Entry::new("yaml proxy", "\"on\"");
+    assert!(matches("yaml proxy | \"on\"", &entry));
+    assert!(matches("* proxy | *", &entry));
+    assert!(!matches("yaml proxy", &entry));
+    assert!(!matches("yaml proxy-* | *", &entry));
+}

@@ -1,0 +1,152 @@
+//! Runs the programs, each in a temporary directory and without the caller's environment.
+
+use std::fs::{self, File};
+use std::net::TcpListener;
+use std::ops::Range;
+use std::os::unix::net::UnixDatagram;
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tempfile::TempDir;
+
+/// Only detects hangs.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(3);
+/// Ports below the ephemeral range, any of which might be taken by a connection.
+const PORTS: Range<u16> = 20_000..32_000;
+
+/// A port without a listener.
+pub fn free_port() -> u16 {
+    static NEXT: AtomicU16 = AtomicU16::new(0);
+    // Different processes start at different ports.
+    let begin = std::process::id().wrapping_mul(61) as u16;
+    for _ in PORTS {
+        let step = begin.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
+        let port = PORTS.start + step % (PORTS.end - PORTS.start);
+        // Binding would not do: a child that another thread is spawning could inherit the listener.
+        if std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
+            return port;
+        }
+    }
+    panic!("every port of {PORTS:?} is taken");
+}
+
+/// A listener that never responds, for settings that name another server.
+pub fn silent_listener() -> (TcpListener, u16) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    (listener, port)
+}
+
+pub fn command(program: &Path, directory: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(directory).stdin(Stdio::null());
+    // `ETCDROOT` hides the files of an etcd that is installed on this machine.
+    command.env_clear().env("ETCDROOT", directory);
+    command.env("HOME", directory);
+    command
+}
+
+/// A child, which is killed when dropped.
+pub struct Process {
+    child: Child,
+    files: TempDir,
+    notifications: UnixDatagram,
+}
+
+impl Process {
+    pub fn spawn(command: &mut Command) -> Self {
+        let files = TempDir::new().unwrap();
+        let socket = files.path().join("notify");
+        let notifications = UnixDatagram::bind(&socket).unwrap();
+        notifications.set_read_timeout(Some(POLL_INTERVAL)).unwrap();
+        let file = |name| File::create(files.path().join(name)).unwrap();
+        command.stdout(file("stdout")).stderr(file("stderr"));
+        let child = command.env("NOTIFY_SOCKET", socket).spawn();
+        Self {
+            child: child.unwrap_or_else(|error| panic!("{command:?}: {error}")),
+            files,
+            notifications,
+        }
+    }
+
+    /// Waits for the readiness notification that systemd would get.
+    pub fn wait_until_ready(&mut self, timeout: Duration) -> Result<(), String> {
+        let deadline = Instant::now() + timeout;
+        let mut buffer = [0; 4096];
+        while Instant::now() < deadline {
+            let length = self.notifications.recv(&mut buffer).unwrap_or(0);
+            let message = String::from_utf8_lossy(&buffer[..length]);
+            self.check_running()?;
+            if message.lines().any(|line| line == "READY=1") {
+                return Ok(());
+            }
+        }
+        Err(format!("not ready after {timeout:?}: {}", self.error()))
+    }
+
+    pub fn check_running(&mut self) -> Result<(), String> {
+        match self.child.try_wait().unwrap() {
+            Some(status) => Err(format!("{}: {}", describe(status), self.error())),
+            None => Ok(()),
+        }
+    }
+
+    /// Waits for the end, and describes it.
+    pub fn wait(&mut self) -> String {
+        let deadline = Instant::now() + TIMEOUT;
+        while Instant::now() < deadline {
+            if let Some(status) = self.child.try_wait().unwrap() {
+                return describe(status);
+            }
+            // A full socket would block the child's notifications.
+            let _ = self.notifications.recv(&mut [0; 4096]);
+        }
+        "does not end".to_owned()
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        kill(Pid::from_raw(self.child.id() as i32), signal).unwrap();
+    }
+
+    pub fn stdout(&self) -> String {
+        self.read("stdout")
+    }
+
+    pub fn stderr(&self) -> String {
+        self.read("stderr")
+    }
+
+    fn read(&self, name: &str) -> String {
+        String::from_utf8_lossy(&fs::read(self.files.path().join(name)).unwrap()).into_owned()
+    }
+
+    /// The line that most likely says why the process failed.
+    fn error(&self) -> String {
+        let log = self.stdout() + &self.stderr();
+        let plain = log.lines().find(|line| !line.starts_with('{'));
+        let with_error = log.lines().rfind(|line| line.contains("\"error\":"));
+        let line = with_error.or(plain).or(log.lines().last()).unwrap_or("");
+        let message = line.find("\"msg\":").map_or(line, |at| &line[at..]);
+        format!("{message:.500}")
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+fn describe(status: ExitStatus) -> String {
+    match status.code() {
+        Some(code) => format!("exit {code}"),
+        None => format!("signal {}", status.signal().unwrap_or_default()),
+    }
+}

@@ -1,0 +1,52 @@
+//! Flags, variables and YAML keys: a setting that a release or etcd starts with still starts.
+//!
+//! An entry is a subject such as `flag name`, `variable name` or `yaml name`, and a value.
+
+mod batches;
+mod options;
+mod start;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::gate::{Observations, Task};
+use crate::process::TIMEOUT;
+use batches::{Search, in_parallel};
+use options::{Options, Setting};
+
+/// For starts that may well hang. If a busy machine exceeds it, no check fails.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub fn observe(task: &Task) -> Observations {
+    let options = Options::read();
+    let search = Search::new(&task.programs, &options);
+    if let Err(error) = start::start(&task.programs, &options, &[], TIMEOUT) {
+        panic!("etcd does not start with the base settings: {error}");
+    }
+    options.assert_complete(&task.programs);
+    if task.is_recording {
+        record(&options, &search);
+    } else {
+        let parse = |entry| options.setting(entry);
+        search.together(task.expected.iter().map(parse).collect(), TIMEOUT);
+        in_parallel(task.corrected.iter().map(parse).collect(), |setting| {
+            search.alone(&setting, SHORT_TIMEOUT);
+        });
+    }
+    search.finish()
+}
+
+/// A rejected setting needs its own start, but one start can accept many. So similar settings are
+/// tried alone until one is accepted, and the others of its class together.
+fn record(options: &Options, search: &Search<'_>) {
+    let mut classes = BTreeMap::<_, Vec<Setting<'_>>>::new();
+    for setting in options.candidates() {
+        classes.entry(setting.class()).or_default().push(setting);
+    }
+    let likely = in_parallel(classes.into_values().collect(), |class| {
+        let mut settings = class.into_iter();
+        settings.find(|setting| search.alone(setting, SHORT_TIMEOUT));
+        settings
+    });
+    search.together(likely.into_iter().flatten().collect(), SHORT_TIMEOUT);
+}
