@@ -81,7 +81,7 @@ fn spawn(member: &Server, line: &str) -> Process {
         let deadline = Instant::now() + TIMEOUT;
         while process.check_running().is_ok() {
             if process.stdout().ends_with('\n') || Instant::now() > deadline {
-                process.signal(Signal::SIGINT);
+                process.signal(Signal::SIGTERM);
                 break;
             }
             thread::sleep(Duration::from_millis(10));
