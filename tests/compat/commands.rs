@@ -26,7 +26,7 @@ pub fn observe(task: &Task) -> Observations {
         explore(&task.programs, root, &[], &mut observations);
     }
     // What the help no longer lists may still be accepted. With `--help`, a command does not run.
-    let missing = task.expected.iter().chain(&task.corrected);
+    let missing = task.expected.iter().chain(task.corrected.iter().flatten());
     let missing = missing.filter(|entry| !observations.entries.contains(entry));
     for entry in Vec::from_iter(missing) {
         let command = &entry.subject;

@@ -21,8 +21,8 @@ pub struct Task {
     pub is_recording: bool,
     /// The entries that must hold; none while recording.
     pub expected: BTreeSet<Entry>,
-    /// The entries that have a correction.
-    pub corrected: BTreeSet<Entry>,
+    /// The entries of each correction, one of which must fail.
+    pub corrected: Vec<BTreeSet<Entry>>,
 }
 
 #[derive(Default)]
@@ -60,7 +60,7 @@ pub fn run(area: &str, sources: Sources, observe: fn(&Task) -> Observations) {
         programs: programs.canonicalize().expect("the programs exist"),
         is_recording: release.is_some(),
         expected: BTreeSet::new(),
-        corrected: BTreeSet::new(),
+        corrected: Vec::new(),
     };
     match release {
         None => check(area, task, observe, other.is_none()),
@@ -76,8 +76,15 @@ fn check(area: &str, mut task: Task, observe: fn(&Task) -> Observations, is_this
     let recorded = corpus::read(area);
     assert!(!recorded.is_empty(), "the corpus has no {area}");
     let patterns = corrections::read(area);
-    let is_corrected = |entry: &Entry| patterns.iter().any(|it| corrections::matches(it, entry));
-    (task.corrected, task.expected) = recorded.keys().cloned().partition(is_corrected);
+    task.expected = recorded.keys().cloned().collect();
+    for pattern in &patterns {
+        let entries = recorded
+            .keys()
+            .filter(|it| corrections::matches(pattern, it));
+        let entries: BTreeSet<_> = entries.cloned().collect();
+        task.expected.retain(|entry| !entries.contains(entry));
+        task.corrected.push(entries);
+    }
     let observed = observe(&task);
 
     let mut report = String::new();
@@ -95,9 +102,8 @@ fn check(area: &str, mut task: Task, observe: fn(&Task) -> Observations, is_this
         );
     }
     // Other programs may predate a correction.
-    for pattern in patterns.iter().filter(|_| is_this_tree) {
-        let mut broken = task.corrected.difference(&observed.entries);
-        if !broken.any(|entry| corrections::matches(pattern, entry)) {
+    for (pattern, entries) in patterns.iter().zip(&task.corrected) {
+        if is_this_tree && entries.is_subset(&observed.entries) {
             report += &format!(
                 "The correction \"{area}: {pattern}\" matches no failing entry: remove it from {}.\n",
                 corrections::FILE

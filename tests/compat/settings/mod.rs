@@ -6,9 +6,10 @@ mod batches;
 mod options;
 mod start;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::corpus;
 use crate::gate::{Observations, Task};
 use crate::process::TIMEOUT;
 use batches::{Search, in_parallel};
@@ -29,24 +30,35 @@ pub fn observe(task: &Task) -> Observations {
     } else {
         let parse = |entry| options.setting(entry);
         search.together(task.expected.iter().map(parse).collect(), TIMEOUT);
-        in_parallel(task.corrected.iter().map(parse).collect(), |setting| {
-            search.alone(&setting, SHORT_TIMEOUT);
+        // One failure shows that a correction is still needed.
+        in_parallel(task.corrected.iter().collect(), |entries| {
+            entries
+                .iter()
+                .all(|it| search.alone(&options.setting(it), SHORT_TIMEOUT))
         });
     }
     search.finish()
 }
 
 /// A rejected setting needs its own start, but one start can accept many. So similar settings are
-/// tried alone until one is accepted, and the others of its class together.
+/// tried alone until one is accepted, and the others of its class together, with those that all
+/// recorded releases accept.
 fn record(options: &Options, search: &Search<'_>) {
     let mut classes = BTreeMap::<_, Vec<Setting<'_>>>::new();
+    let recorded = corpus::read("settings");
+    let releases = recorded.values().map(BTreeSet::len).max();
+    let mut undisputed = Vec::new();
     for setting in options.candidates() {
-        classes.entry(setting.class()).or_default().push(setting);
+        match recorded.get(&setting.entry) {
+            Some(accepted_by) if Some(accepted_by.len()) == releases => undisputed.push(setting),
+            _ => classes.entry(setting.class()).or_default().push(setting),
+        }
     }
     let likely = in_parallel(classes.into_values().collect(), |class| {
         let mut settings = class.into_iter();
         settings.find(|setting| search.alone(setting, SHORT_TIMEOUT));
         settings
     });
-    search.together(likely.into_iter().flatten().collect(), SHORT_TIMEOUT);
+    let likely = undisputed.into_iter().chain(likely.into_iter().flatten());
+    search.together(likely.collect(), SHORT_TIMEOUT);
 }

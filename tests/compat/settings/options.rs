@@ -99,6 +99,7 @@ impl Setting<'_> {
         let (option, value) = &self.parts[0];
         let kind = match option.kind.as_str() {
             "word" | "address" | "listed" => option.name.clone(),
+            _ if option.has("alone") => option.name.clone(),
             kind => format!("{kind} {}", option.has("list")),
         };
         (self.form, [option.section.clone(), kind, value.clone()])
@@ -114,8 +115,12 @@ impl Setting<'_> {
         let mut claims = Vec::new();
         for (option, value) in &self.parts {
             claims.push(option.name.trim_start_matches("experimental-").to_owned());
-            claims.extend(option.attribute("family=").map(str::to_owned));
-            if option.kind == "path" {
+            let families = option
+                .attributes
+                .iter()
+                .filter(|it| it.starts_with("family="));
+            claims.extend(families.cloned());
+            if ["path", "file"].contains(&option.kind.as_str()) {
                 let names = value.split(',');
                 let names = names.map(|it| it.trim_matches(['"', '[', ']', ' ']));
                 claims.extend(names.map(|name| format!("file {name}")));
