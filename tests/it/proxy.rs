@@ -99,6 +99,25 @@ fn metric(address: &str, name: &str) -> String {
         .to_owned()
 }
 
+/// Cilium disconnects from a server whose response lacks the cluster's ID.
+#[test]
+fn the_list_of_proxies_has_the_clusters_header_even_while_it_is_down() {
+    let mut member = Member::start(&[]);
+    let proxy = start("grpc-proxy", &member.endpoint, &[]);
+    let cluster_id = |address: &str| {
+        let (_, body) = call(address, "cluster/member/list", "", "{}");
+        let list: serde_json::Value = serde_json::from_str(&body).expect("JSON");
+        list["header"]["cluster_id"].as_str().map(str::to_owned)
+    };
+    let expected = cluster_id(&member.endpoint);
+    assert!(expected.is_some());
+    // Waits until the proxy is connected.
+    call(&proxy.address, "kv/range", "", r#"{"key":"YQ=="}"#);
+    assert_eq!(cluster_id(&proxy.address), expected);
+    member.kill();
+    assert_eq!(cluster_id(&proxy.address), expected);
+}
+
 #[test]
 fn threads_of_a_gateway_interrupt_nobody() {
     let gateway = start("gateway", "127.0.0.1:1", &[]);

@@ -10,13 +10,12 @@ use hashbrown::{HashMap, HashSet};
 use http::{Request, Response};
 use http_body::Body;
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
 
 use super::audit::Audit;
 use super::diagnose::Diagnose;
 use super::server::{Limits, Server};
 use super::slow::{self, Slow};
-use super::wire::{Call, Context, Method, ReplyBody, refuse, server_stream, stream, unary};
+use super::wire::{Call, Context, Method, ReplyBody, server_stream, stream, unary, unknown_method};
 use crate::node::{Meter, NodeHandle};
 use etcd_core::auth::Right;
 use etcd_platform::metrics;
@@ -345,23 +344,13 @@ impl Services {
                     Err(reply) => Box::pin(std::future::ready(reply)),
                 }
             }
-            None => Box::pin(std::future::ready(self.unknown(request))),
-        }
-    }
-
-    /// The response to an unknown path.
-    fn unknown<B>(&self, request: Request<B>) -> Response<ReplyBody> {
-        let path = request.uri().path().to_owned();
-        if let Err(reply) = super::wire::check(&request.into_parts().0) {
-            return reply;
-        }
-        let text = match path.strip_prefix('/').unwrap_or(&path).rsplit_once('/') {
-            None => format!("malformed method name: {path:?}"),
-            Some((service, method)) if self.routes.services.contains(service) => {
-                format!("unknown method {method} for service {service}")
+            None => {
+                let has_service = |service: &str| self.routes.services.contains(service);
+                Box::pin(std::future::ready(unknown_method(
+                    &request.into_parts().0,
+                    has_service,
+                )))
             }
-            Some((service, _)) => format!("unknown service {service}"),
-        };
-        refuse(Status::unimplemented(text))
+        }
     }
 }

@@ -103,10 +103,7 @@ impl TestMember {
         let body = body.collect().await.unwrap();
         let trailers = body.trailers().cloned().unwrap_or(parts.headers);
         let mut bytes = BytesMut::from(&body.to_bytes()[..]);
-        let text = trailers["grpc-message"]
-            .to_str()
-            .unwrap()
-            .replace("%20", " ");
+        let text = trailers["grpc-message"].to_str().unwrap().to_owned();
         (
             unframed(&mut bytes),
             trailers["grpc-status"].to_str().unwrap().to_owned(),

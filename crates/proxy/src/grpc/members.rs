@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -10,13 +11,17 @@ use tonic::Status;
 
 use super::encoded::Encoded;
 use super::namespace::Namespace;
-use etcd_base::pb::etcdserverpb::{Member, MemberListResponse, PutRequest, RangeRequest};
+use etcd_base::pb::etcdserverpb::{
+    Member, MemberListResponse, PutRequest, RangeRequest, ResponseHeader,
+};
 use etcd_client::{Client, Error, Session, prefix_end};
 
 /// Pause before a lost registration is renewed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Time limit for looking up the others.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for asking the cluster for a current header.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Members {
     /// `--advertise-client-url`; empty: clients see the cluster's members.
@@ -25,6 +30,8 @@ pub(super) struct Members {
     pub(super) registry: Option<Bytes>,
     pub(super) host_name: String,
     pub(super) client: Client,
+    /// Of the cluster's latest member list. Some clients check the cluster ID of every response.
+    header: Mutex<Option<ResponseHeader>>,
 }
 
 /// A registration, in the format of etcd's naming library.
@@ -60,6 +67,7 @@ impl Members {
             registry,
             host_name: host_name.to_string_lossy().into_owned(),
             client,
+            header: Mutex::default(),
         }
     }
 
@@ -68,14 +76,23 @@ impl Members {
         !self.advertised.is_empty()
     }
 
-    /// All registered proxies, or only this one.
-    pub(super) async fn list(&self) -> Result<Encoded, Status> {
-        let mut members = self.registered().await.unwrap_or_default();
+    /// All registered proxies, or only this one. `of_cluster` is the cluster's own member list, which supplies the header.
+    pub(super) async fn list(
+        &self,
+        of_cluster: impl Future<Output = Result<MemberListResponse, Status>>,
+    ) -> Result<Encoded, Status> {
+        let of_cluster = tokio::time::timeout(HEADER_TIMEOUT, of_cluster);
+        let (of_cluster, members) = tokio::join!(of_cluster, self.registered());
+        // Clients must find the proxies while the cluster is unreachable, too.
+        if let Ok(Ok(MemberListResponse { header, .. })) = of_cluster {
+            *self.header.lock() = header;
+        }
+        let mut members = members.unwrap_or_default();
         if members.is_empty() {
             members.push(member(self.host_name.clone(), self.advertised.clone()));
         }
         let response = MemberListResponse {
-            header: None,
+            header: *self.header.lock(),
             members,
         };
         Ok(Encoded(response.encode_to_vec().into()))

@@ -23,7 +23,7 @@ use etcd_base::pb::schema::METHODS;
 use etcd_core::auth::Right;
 use etcd_member::rpc::wire::{
     Call, Context, FromStream, MessageSource, Messages, Method, ReplyBody, refuse, server_stream,
-    stream, unary,
+    stream, unary, unknown_method,
 };
 use etcd_platform::logging::GoDuration;
 use etcd_platform::metrics;
@@ -94,9 +94,14 @@ impl Services {
     {
         let path = request.uri().path();
         let Some((route, method, is_stream)) = self.0.routes.get(path).copied() else {
-            let service = path.trim_start_matches('/').split('/').next();
-            let text = format!("unknown service {}", service.unwrap_or_default());
-            return Box::pin(std::future::ready(refuse(Status::unimplemented(text))));
+            let has_service = |service: &str| {
+                let mut paths = self.0.routes.keys();
+                paths.any(|path| path.split('/').nth(1) == Some(service))
+            };
+            return Box::pin(std::future::ready(unknown_method(
+                &request.into_parts().0,
+                has_service,
+            )));
         };
         if route == Route::Unscoped && !self.0.kv.namespace.is_everything() {
             // With this code, clients use what they would with upstream etcd.
@@ -151,7 +156,11 @@ impl Services {
                 })
             }
             Route::MemberList if inner.members.are_proxies() => {
-                unary!(|_context, _request| inner.members.list())
+                unary!(|context, _request| async {
+                    let request = MemberListRequest::default();
+                    let of_cluster = inner.upstream.ask(path, &context.headers, &request);
+                    inner.members.list(of_cluster).await
+                })
             }
             Route::Forwarded | Route::Unscoped | Route::MemberList => {
                 unary!(|context, request| inner.pass_on(path, context, request))

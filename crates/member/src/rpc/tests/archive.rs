@@ -96,10 +96,7 @@ async fn follow_as(world: &TestMember, user: &User) -> Stream {
 /// The error with which a stream ends before it sends anything else.
 async fn error_of(mut stream: Stream) -> String {
     let trailers = stream.end().await;
-    trailers["grpc-message"]
-        .to_str()
-        .unwrap()
-        .replace("%20", " ")
+    trailers["grpc-message"].to_str().unwrap().to_owned()
 }
 
 #[test]

@@ -41,7 +41,7 @@ fn start<R: Message + Default + 'static>(
     tokio::spawn(async move {
         let (parts, body) = reply.await.into_parts();
         if let Some(text) = parts.headers.get("grpc-message") {
-            return Err(text.to_str().unwrap().replace("%20", " "));
+            return Err(text.to_str().unwrap().to_owned());
         }
         let bytes = body.collect().await.unwrap().to_bytes();
         let message = unframed(&mut bytes.into()).remove(0);
@@ -232,9 +232,6 @@ fn observers_see_every_leader_and_why_they_may_not() {
 
         let (_, user) = root_and(world, "s", &[]).await;
         let trailers = observe(&user).await.end().await;
-        assert_eq!(
-            trailers["grpc-message"],
-            "etcdserver:%20permission%20denied"
-        );
+        assert_eq!(trailers["grpc-message"], "etcdserver: permission denied");
     });
 }

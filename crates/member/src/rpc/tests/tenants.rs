@@ -74,7 +74,7 @@ fn a_quota_rejects_only_what_grows_its_prefix() {
             user.put(world, key, 0).await;
         }
         root.put(world, "c", 0).await;
-        let text = "etcdserver: quota of prefix %22a/%22 exceeded: the limit is 2 keys; delete keys or raise it with etcdctl quota set";
+        let text = "etcdserver: quota of prefix \"a/\" exceeded: the limit is 2 keys; delete keys or raise it with etcdctl quota set";
         let exceeded = ("8".to_owned(), text.to_owned());
         assert_eq!(user.call(world, "KV/Put", &put("a/3", 1)).await, exceeded);
         assert_eq!(

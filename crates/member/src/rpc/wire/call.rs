@@ -16,7 +16,7 @@ use prost::Message;
 use tokio::time::Sleep;
 use tonic::{Code, Status};
 
-use super::head::{Head, refuse};
+use super::head::Head;
 use super::messages::{Messages, decode_reason};
 use super::reply::{MessageSource, Outgoing, Reply, ReplyBody, SourceBody};
 use crate::node::{Meter, Reservation, UNCOUNTED_BYTES_MAX};
@@ -130,7 +130,8 @@ async fn receive<B: Body<Data = Bytes> + Unpin>(
         // Boxed, so that small requests need no memory for it.
         memory.extend(Box::pin(context.meter.expect_request(announced)).await?);
     }
-    let encoded = only(poll_fn(|cx| messages.poll_encoded(cx)).await)?;
+    let encoded = poll_fn(|cx| messages.poll_encoded(cx)).await;
+    let encoded = encoded.unwrap_or_else(|| Err(Status::unknown("EOF")))?;
     // It was compressed.
     if encoded.len() > announced.max(UNCOUNTED_BYTES_MAX) {
         identify(context);
@@ -139,7 +140,7 @@ async fn receive<B: Body<Data = Bytes> + Unpin>(
     Ok((encoded, memory))
 }
 
-/// The single message of a call that has one. Anything else the client sends is discarded.
+/// The request of a server-streaming call. Anything else the client sends is discarded.
 fn only<Q>(message: Option<Result<Q, Status>>) -> Result<Q, Status> {
     message.unwrap_or_else(|| {
         let text =
@@ -217,7 +218,7 @@ where
         Err(status) => {
             counted.method.sent_refusal();
             counted.code = status.code();
-            refuse(status)
+            head.refuse(status)
         }
     }
 }
@@ -275,7 +276,7 @@ where
         Ok(source) => source,
         Err(status) => {
             counted.code = status.code();
-            return refuse(status);
+            return head.refuse(status);
         }
     };
     let out = Outgoing::new(head.gzip, counted.method);

@@ -8,6 +8,7 @@ use http::{HeaderValue, Method, Response, StatusCode};
 use tonic::Status;
 
 use super::reply::ReplyBody;
+use super::status::add_status;
 use etcd_base::go::parse_uint;
 
 const GRPC: &str = "application/grpc";
@@ -74,11 +75,30 @@ impl Head {
             content_type,
         })
     }
+
+    /// [`refuse`], with the content type that the client asked for.
+    pub(super) fn refuse(self, status: Status) -> Response<ReplyBody> {
+        let mut reply = refuse(status);
+        reply.headers_mut().insert(CONTENT_TYPE, self.content_type);
+        reply
+    }
 }
 
-/// Returns an error response if the headers are not valid for gRPC.
-pub fn check(parts: &Parts) -> Result<(), Response<ReplyBody>> {
-    Head::read(parts).map(drop)
+/// The response to a call of a method that does not exist.
+pub fn unknown_method(parts: &Parts, has_service: impl Fn(&str) -> bool) -> Response<ReplyBody> {
+    let head = match Head::read(parts) {
+        Ok(head) => head,
+        Err(reply) => return reply,
+    };
+    let path = parts.uri.path();
+    let text = match path.strip_prefix('/').unwrap_or(path).rsplit_once('/') {
+        None => format!("malformed method name: {path:?}"),
+        Some((service, method)) if has_service(service) => {
+            format!("unknown method {method} for service {service}")
+        }
+        Some((service, _)) => format!("unknown service {service}"),
+    };
+    head.refuse(Status::unimplemented(text))
 }
 
 /// The content type of the response, if the request's is gRPC.
@@ -133,8 +153,7 @@ fn reject(http: StatusCode, status: Status) -> Response<ReplyBody> {
     reply
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static(GRPC));
-    // The text is encoded, so it is always a valid header value.
-    let _ = status.add_header(reply.headers_mut());
+    add_status(reply.headers_mut(), &status);
     reply
 }
 
@@ -155,9 +174,7 @@ mod tests {
     fn refusal(headers: &[(&str, &str)]) -> (u16, String, String) {
         let reply = read(headers).unwrap_err();
         let text = |name: &str| reply.headers()[name].to_str().unwrap().to_owned();
-        let message = text("grpc-message")
-            .replace("%20", " ")
-            .replace("%22", "\"");
+        let message = text("grpc-message");
         (reply.status().as_u16(), text("grpc-status"), message)
     }
 
@@ -180,6 +197,17 @@ mod tests {
         let (http, code, message) = refusal(&[("content-type", "text/plain")]);
         assert_eq!((http, code.as_str()), (415, "3"));
         assert_eq!(message, "invalid gRPC request content-type \"text/plain\"");
+    }
+
+    #[test]
+    fn errors_have_the_content_type_of_the_request() {
+        let request = Request::post("/s/m").header("content-type", "application/grpc+proto");
+        let reply = unknown_method(&request.body(()).unwrap().into_parts().0, |_| true);
+        assert_eq!(reply.headers()["content-type"], "application/grpc+proto");
+        assert_eq!(
+            reply.headers()["grpc-message"],
+            "unknown method m for service s"
+        );
     }
 
     #[test]

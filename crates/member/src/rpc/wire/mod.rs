@@ -15,11 +15,12 @@ mod fuzz;
 mod head;
 mod messages;
 mod reply;
+mod status;
 
 pub use call::{Call, Context, FromStream, Method, server_stream, stream, unary};
 pub use frames::{FRAME_HEAD_BYTES, Frames};
 #[cfg(any(test, feature = "fuzz"))]
 pub use fuzz::read_messages;
-pub use head::{check, refuse};
+pub use head::{refuse, unknown_method};
 pub use messages::Messages;
 pub use reply::{MessageSource, Outgoing, Pieces, Reply, ReplyBody};

@@ -8,12 +8,13 @@ use std::task::{Context, Poll};
 use bytes::{BufMut, Bytes, BytesMut};
 use flate2::write::GzEncoder;
 use futures_util::Stream;
-use http::{HeaderMap, HeaderValue};
+use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use prost::Message;
 use tonic::Status;
 
 use super::frames::FRAME_HEAD_BYTES;
+use super::status::add_status;
 use crate::node::Meter;
 use etcd_platform::metrics::GrpcMethod;
 
@@ -391,13 +392,7 @@ where
 /// The status as HTTP trailers.
 fn trailers(status: &Status) -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(2);
-    if status.code() == tonic::Code::Ok {
-        trailers.insert("grpc-status", HeaderValue::from_static("0"));
-        trailers.insert("grpc-message", HeaderValue::from_static(""));
-    } else {
-        // The text is encoded, so it is always a valid header value.
-        let _ = status.add_header(&mut trailers);
-    }
+    add_status(&mut trailers, status);
     trailers
 }
 
@@ -481,8 +476,7 @@ mod tests {
         assert_eq!(next().into_data().unwrap().len(), FRAME_HEAD_BYTES);
         let trailers = next().into_trailers().unwrap();
         assert_eq!(trailers["grpc-status"], "8");
-        let text =
-            "trying%20to%20send%20message%20larger%20than%20max%20(5368709120%20vs.%202147483647)";
+        let text = "trying to send message larger than max (5368709120 vs. 2147483647)";
         assert_eq!(trailers["grpc-message"], text);
     }
 }
