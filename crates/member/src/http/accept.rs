@@ -14,7 +14,8 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
 use super::bind::Bound;
-use super::connection::{Http2Settings, RemoteEnd, run_http1, run_http2};
+use super::connection::{Http2Settings, RemoteEnd, run_http2};
+use super::http1::{Idle, run_http1};
 use super::relay::relay;
 use super::san::verify_client_address;
 use super::shutdown::Shutdown;
@@ -202,7 +203,7 @@ pub(super) fn serve_http<A, F>(
         let (answer, shutdown) = (answer.clone(), shutdown.clone());
         async move {
             if !is_http2 {
-                run_http1(io, &shutdown, &remote, answer).await;
+                run_http1(io, Idle::TimesOut, &shutdown, &remote, answer).await;
             } else if remote.secure {
                 run_http2(io, &Http2Settings::default(), &shutdown, &remote, answer).await;
             }

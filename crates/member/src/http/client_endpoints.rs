@@ -12,10 +12,11 @@ use hyper::body::Incoming;
 use super::accept::{Audience, Opened, Serving, serve, serve_http};
 use super::access::Access;
 use super::bind::Bound;
-use super::connection::{Http2Settings, RemoteEnd, run_http1, run_http2};
+use super::connection::{Http2Settings, RemoteEnd, run_http2};
 use super::console;
 use super::debug;
 use super::health;
+use super::http1::{Idle, run_http1};
 use super::member::ServedMember;
 use super::profile::profiles;
 use super::scrape;
@@ -104,7 +105,7 @@ pub fn serve_clients<M, G, F, B>(
             let any = |request| answer_any(&endpoints, traffic, &remote, &grpc, request);
             if !is_http2 {
                 if traffic.http {
-                    run_http1(io, &shutdown, &remote, any).await;
+                    run_http1(io, Idle::StaysOpen, &shutdown, &remote, any).await;
                 }
             } else if remote.secure && traffic.http {
                 run_http2(io, settings, &shutdown, &remote, any).await;

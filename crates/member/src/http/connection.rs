@@ -1,4 +1,4 @@
-//! Runs HTTP on an accepted connection.
+//! Runs HTTP/2 on an accepted connection.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -11,17 +11,15 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::UPGRADE;
 use http::{Request, Response};
 use hyper::body::Incoming;
-use hyper::server::conn::{http1, http2};
+use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::authority::AnyAuthority;
-use super::rejections::{Resets, log_http1_error, log_http2_error, log_reset};
+use super::rejections::{Resets, log_http2_error, log_reset};
 use super::shutdown::Shutdown;
 use super::socket::writes_to;
 use etcd_base::types::BoxError;
@@ -72,9 +70,6 @@ impl Default for Http2Settings {
     }
 }
 
-/// etcd's timeout for the headers of an HTTP/1 request.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(300);
-
 // Overrides of library defaults; docs/adr/0016-library-limits.md lists all of them with the reasons.
 
 /// Request bytes a stream may send ahead of its handler.
@@ -114,63 +109,6 @@ impl Http2Settings {
             max => builder.max_concurrent_streams(max),
         };
         builder
-    }
-}
-
-/// What an HTTP/1 connection is used for after a response with status 101. Requests for another protocol have it among
-/// their extensions.
-#[derive(Clone, Default)]
-pub struct Takeover(Arc<Mutex<Option<Session>>>);
-
-type Session = Pin<Box<dyn Future<Output = ()> + Send>>;
-
-impl Takeover {
-    /// Runs `session` in the task of the connection once the response is sent.
-    pub fn set(&self, session: impl Future<Output = ()> + Send + 'static) {
-        *self.0.lock() = Some(Box::pin(session));
-    }
-}
-
-/// Runs HTTP/1 until the client closes or the server stops, or another protocol takes over.
-pub(super) async fn run_http1<S, H, F, B>(
-    io: S,
-    shutdown: &Shutdown,
-    remote: &RemoteEnd,
-    handler: H,
-) where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    H: Fn(Request<Incoming>) -> F + Send,
-    F: Future<Output = Response<B>> + Send,
-    B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
-{
-    let takeover = Takeover::default();
-    let service = service_fn(|mut request| {
-        if request.headers().contains_key(UPGRADE) {
-            request.extensions_mut().insert(takeover.clone());
-        }
-        let reply = handler(request);
-        async { Ok::<_, Infallible>(reply.await) }
-    });
-    let mut builder = http1::Builder::new();
-    // Write header names the way Go does.
-    builder
-        .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIMEOUT)
-        .title_case_headers(true);
-    let connection = builder.serve_connection(TokioIo::new(io), service);
-    let mut connection = pin!(connection.with_upgrades());
-    tokio::select! {
-        end = connection.as_mut() => if let Err(error) = end {
-            log_http1_error(remote.address, &error);
-        },
-        () = shutdown.stopping() => {
-            connection.as_mut().graceful_shutdown();
-            let _ = connection.await;
-        }
-    }
-    let session = takeover.0.lock().take();
-    if let Some(session) = session {
-        session.await;
     }
 }
 

@@ -37,7 +37,7 @@ fn log_request(remote: Option<SocketAddr>, error: impl Display, cause: &'static 
 pub(super) fn log_http1_error(remote: Option<SocketAddr>, error: &hyper::Error) {
     if error.is_parse() {
         let cause =
-            "the HTTP/1 request is malformed, or has more than 100 headers or 408 KiB of them";
+            "the HTTP/1 request is malformed, or has more than 1,024 headers or 1 MiB of them";
         log_request(remote, error, cause);
     }
 }

@@ -8,7 +8,8 @@ use hyper::body::Incoming;
 
 use super::accept::{Audience, Opened, Serving, serve};
 use super::bind::Bound;
-use super::connection::{Http2Settings, RemoteEnd, run_http1, run_http2};
+use super::connection::{Http2Settings, RemoteEnd, run_http2};
+use super::http1::{Idle, run_http1};
 use etcd_base::types::BoxError;
 use etcd_platform::net::CoalescingWriter;
 use etcd_platform::tls;
@@ -41,7 +42,7 @@ pub fn serve_requests<A, F, B>(
                     )
                     .await
                 }
-                false => run_http1(io, &shutdown, &remote, answer).await,
+                false => run_http1(io, Idle::StaysOpen, &shutdown, &remote, answer).await,
             }
         }
     };

@@ -1,0 +1,62 @@
+//! A timer for hyper's header timeout that starts with the first byte of a request, as Go's does. hyper's own starts at
+//! the end of the previous response, and so closes idle connections.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use hyper::rt::{Sleep, Timer};
+
+pub(super) struct HeadTimer {
+    bytes_read: Arc<AtomicU64>,
+}
+
+impl HeadTimer {
+    pub(super) fn new(bytes_read: Arc<AtomicU64>) -> Self {
+        Self { bytes_read }
+    }
+}
+
+impl Timer for HeadTimer {
+    fn sleep(&self, duration: Duration) -> Pin<Box<dyn Sleep>> {
+        Box::pin(HeadSleep {
+            idle_at: self.bytes_read.load(Ordering::Relaxed),
+            bytes_read: self.bytes_read.clone(),
+            duration,
+            running: None,
+        })
+    }
+
+    fn sleep_until(&self, deadline: Instant) -> Pin<Box<dyn Sleep>> {
+        self.sleep(deadline.saturating_duration_since(self.now()))
+    }
+}
+
+struct HeadSleep {
+    bytes_read: Arc<AtomicU64>,
+    /// The value of `bytes_read` before the request.
+    idle_at: u64,
+    duration: Duration,
+    running: Option<Pin<Box<tokio::time::Sleep>>>,
+}
+
+impl Sleep for HeadSleep {}
+
+impl Future for HeadSleep {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        // Needs no waker: hyper polls this after every read that leaves the head incomplete.
+        if self.bytes_read.load(Ordering::Relaxed) == self.idle_at {
+            return Poll::Pending;
+        }
+        let duration = self.duration;
+        let start = || Box::pin(tokio::time::sleep(duration));
+        self.running
+            .get_or_insert_with(start)
+            .as_mut()
+            .poll(context)
+    }
+}
