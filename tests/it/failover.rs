@@ -63,3 +63,25 @@ fn the_member_with_the_highest_priority_becomes_the_leader() {
     members[follower].restart();
     wait_for("transfer", || leads(&members[follower]).then_some(()));
 }
+
+/// Support tools count these lines of etcd.
+#[test]
+fn unresponsive_peers_are_logged_with_etcds_messages() {
+    let mut members = start(&["--heartbeat-interval=10", "--election-timeout=200"]);
+    let survivor = members.remove(0);
+    // Ports that accept connections, and never respond.
+    let silence = |mut member: Member| {
+        member.kill();
+        std::net::TcpListener::bind(&member.peer_endpoint).expect("bind")
+    };
+    let _silent: Vec<_> = members.into_iter().map(silence).collect();
+    let read = "POST /v3/kv/range HTTP/1.0\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}";
+    http::exchange(&survivor.endpoint, read);
+    for text in [
+        "waiting for ReadIndex response took too long",
+        "local node might have slow network",
+        "sending buffer is full",
+    ] {
+        wait_for(text, || survivor.log().find(text));
+    }
+}

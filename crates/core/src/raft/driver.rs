@@ -297,6 +297,16 @@ impl<W, R> Driver<W, R> {
         self.committed
     }
 
+    /// The number of the latest read index request, and for how many ticks the oldest reader has waited for a response.
+    pub fn unconfirmed_reads(&self) -> Option<(u64, u64)> {
+        let asked = self.asking.iter().flat_map(|(_, readers)| readers.first());
+        let oldest = asked.chain(self.new_readers.first()).next()?;
+        Some((
+            self.tickets,
+            self.now + self.patience_ticks - oldest.deadline,
+        ))
+    }
+
     /// Whether something is held back until more is applied. If not, [`Driver::applied`] can be called together with
     /// the next input.
     pub fn awaits_applied(&self) -> bool {

@@ -10,7 +10,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use raft_proto::eraftpb::ConfState;
+use raft_proto::eraftpb::{ConfState, MessageType};
 pub use slog::Level as LineLevel;
 use slog::{Drain, KV, Key, Never, OwnedKVList, Record, Serializer};
 
@@ -160,6 +160,11 @@ impl KeyValues {
     fn hex(&self, key: &str) -> String {
         hexadecimal(self.get(key))
     }
+}
+
+/// etcd's name of a message type.
+pub fn message_name(kind: MessageType) -> String {
+    short_kind(&format!("{kind:?}"))
 }
 
 fn short_kind(kind: &str) -> String {

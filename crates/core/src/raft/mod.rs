@@ -67,7 +67,7 @@ mod scripts;
 pub use config::Config;
 pub use core::Core;
 pub use driver::{Actions, Driver, Proposal};
-pub use lines::{LineKind, LineLevel, LogLine};
+pub use lines::{LineKind, LineLevel, LogLine, message_name};
 pub use output::{CoreStatus, FETCH_BYTES_MAX, Fetch, Role, SoftState, Write};
 pub use raft_proto::eraftpb;
 pub use refused::Refused;

@@ -6,6 +6,7 @@
 
 use std::io::ErrorKind;
 use std::sync::Arc;
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -19,6 +20,8 @@ use super::status::PeerStatus;
 use super::stream_kind::StreamKind;
 use etcd_base::types::MemberId;
 use etcd_core::raft::eraftpb::{Message, MessageType};
+use etcd_core::raft::message_name;
+use etcd_platform::logging::RateLimit;
 use etcd_platform::metrics::{self, Counter};
 use etcd_platform::net::Url;
 
@@ -34,6 +37,7 @@ pub(super) struct Remote {
     appends: Outlet,
     messages: Outlet,
     posts: Sender,
+    drops: RateLimit<()>,
     pub(super) sent_bytes: Arc<Counter>,
     pub(super) sent_failures: Arc<Counter>,
     pub(super) received_bytes: Arc<Counter>,
@@ -79,6 +83,7 @@ impl Remote {
             appends: Outlet::default(),
             messages: Outlet::default(),
             posts,
+            drops: RateLimit::default(),
             sent_bytes: metrics.peer_sent_bytes.with(&label),
             sent_failures: metrics.peer_sent_failures.with(&label),
             received_bytes: metrics.peer_received_bytes.with(&label),
@@ -142,14 +147,34 @@ impl Remote {
 
     /// Sends a message on the best available connection without blocking. Lost messages are reported to raft.
     pub(super) fn send(&self, message: Message) {
-        let is_append = message.msg_type == MessageType::MsgAppend as i32;
-        let appends = is_append.then(|| self.appends.open()).flatten();
+        let kind = message.get_msg_type();
+        let appends = (kind == MessageType::MsgAppend)
+            .then(|| self.appends.open())
+            .flatten();
         let is_sent = match appends.or_else(|| self.messages.open()) {
             Some(stream) => stream.send(message),
             None => self.posts.send(message),
         };
         if !is_sent {
             self.lost();
+            self.log_dropped(kind);
+        }
+    }
+
+    /// Support tools count etcd's line.
+    fn log_dropped(&self, kind: MessageType) {
+        if !self.is_closed()
+            && let Some(suppressed) = self.drops.allow((), Instant::now())
+        {
+            tracing::warn!(
+                "message-type" = message_name(kind),
+                "local-member-id" = %self.local.settings.member_id,
+                from = %self.local.settings.member_id,
+                "remote-peer-id" = %self.id,
+                "remote-peer-active" = self.status.active_since().is_some(),
+                suppressed,
+                "dropped internal Raft message since sending buffer is full"
+            );
         }
     }
 

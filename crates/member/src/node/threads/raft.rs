@@ -2,6 +2,7 @@
 //! next tick.
 
 mod held_writes;
+mod slow_reads;
 pub(crate) mod status;
 
 use std::collections::VecDeque;
@@ -21,6 +22,7 @@ use crate::node::startup::lines;
 use crate::node::startup::state::Received;
 use crate::node::threads::heartbeats::Heartbeats;
 use crate::node::threads::raft::held_writes::HeldWrites;
+use crate::node::threads::raft::slow_reads::SlowReads;
 use crate::node::threads::raft::status::Role;
 use crate::node::threads::wal::commits::Commits;
 use etcd_base::failpoint;
@@ -53,6 +55,7 @@ pub(crate) struct RaftLoop {
     /// Members for which raft is about to return a snapshot message.
     offered: Vec<(u64, oneshot::Sender<Message>)>,
     heartbeats: Heartbeats,
+    slow_reads: SlowReads,
     /// While a member leaves whose calls are to finish first.
     held_writes: Option<HeldWrites>,
 }
@@ -103,6 +106,7 @@ impl RaftLoop {
             snapshots_wanted,
             offered: Vec::new(),
             heartbeats: Heartbeats::default(),
+            slow_reads: SlowReads::default(),
             held_writes: None,
         }
     }
@@ -126,6 +130,12 @@ impl RaftLoop {
                 next_tick = now;
             }
             while next_tick <= now {
+                if let Some((request, ticks)) = self.driver.unconfirmed_reads() {
+                    // Includes the tick that follows, which may be the reader's last.
+                    let waited = tick * (ticks as u32 + 1);
+                    let timeout = self.shared.settings.request_timeout();
+                    self.slow_reads.observe(request, waited, timeout, now);
+                }
                 self.driver.tick();
                 next_tick += tick;
                 for late in self.commits.expire(now) {
