@@ -6,9 +6,14 @@ use super::progress;
 use crate::ctl::GlobalFlags;
 use etcd_base::go::GoDuration;
 use etcd_base::pb::etcdserverpb::DefragmentRequest;
+use etcd_base::pb::inspectpb::SpaceRequest;
 use etcd_cli::exit::{Failure, reported};
 use etcd_cli::{Command, Flag, Invocation};
-use std::time::Instant;
+use etcd_client::Client;
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) static COMMAND: Command = Command {
     name: "defrag",
@@ -30,8 +35,14 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         let client = spec.at(&endpoint).connect().await?;
         let spinner = progress::spinner(format!("defragmenting {endpoint}"));
         let start = Instant::now();
-        let request = DefragmentRequest {};
-        let done = client.defragment(request, invocation.deadline()).await;
+        // The duration depends on the size of the database.
+        let is_limited = invocation.flags.is_given("command-timeout");
+        let deadline = invocation.deadline().filter(|_| is_limited);
+        let done = tokio::select! {
+            biased;
+            done = client.defragment(DefragmentRequest {}, deadline) => done,
+            never = show_progress(&client, &endpoint, &spinner) => match never {},
+        };
         let took = GoDuration::from(start.elapsed());
         drop(spinner);
         match done {
@@ -47,4 +58,19 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         }
     }
     reported(succeeded)
+}
+
+/// Adds a percentage to the spinner, unless the member does not report one: upstream etcd and earlier releases.
+async fn show_progress(client: &Client, endpoint: &str, spinner: &progress::Shown) -> Infallible {
+    while spinner.is_visible() {
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        let Ok(space) = client.space(SpaceRequest {}, None).await else {
+            break;
+        };
+        let copied = space.defragment_copied.saturating_mul(100);
+        if let Some(percent) = copied.checked_div(space.defragment_total) {
+            spinner.say(|| format!("defragmenting {endpoint} {percent}%"));
+        }
+    }
+    std::future::pending().await
 }

@@ -86,6 +86,10 @@ impl Shown {
         }
     }
 
+    pub(crate) fn is_visible(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// Updates the message.
     pub(crate) fn say(&self, message: impl FnOnce() -> String) {
         if let Some(bar) = &self.0 {

@@ -214,7 +214,7 @@ pub(super) async fn tidy(
             let quoted = quote(endpoint);
             say(format_args!("Defragmenting {quoted}"))?;
             let (one, request) = (client.at(endpoint)?, pb::DefragmentRequest {});
-            one.defragment(request, clean_up_deadline()).await?;
+            one.defragment(request, None).await?;
             say(format_args!("Defragmented {quoted}"))?;
         }
     }

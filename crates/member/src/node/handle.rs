@@ -407,8 +407,13 @@ impl NodeHandle {
         Ok(self.shared.frozen_views.hold(frozen, client))
     }
 
-    /// Has unused space released without interrupting reads and writes. Returns once the history of earlier compactions
-    /// is gone; the file shrinks afterwards.
+    /// Bytes that the current defragmentation has copied, and their total.
+    pub fn defragmentation_progress(&self) -> Option<(u64, u64)> {
+        self.shared.checkpoint_status.defragmentation_progress()
+    }
+
+    /// Releases unused space without interrupting reads and writes. Returns once the database file has been replaced by
+    /// one without the history of earlier compactions.
     pub async fn defragment(&self) -> Result<(), NodeError> {
         let (reply, answer) = oneshot::channel();
         self.send_apply(ApplyInput::Checkpoint(Then::Defragment(reply)))?;

@@ -34,6 +34,9 @@ pub(crate) type Reply = oneshot::Sender<Result<Response, NodeError>>;
 /// Notified when a read may proceed.
 pub(crate) type ReadReply = oneshot::Sender<Result<(), NodeError>>;
 
+/// Notified when a defragmentation has ended.
+pub(crate) type DefragmentReply = oneshot::Sender<Result<(), NodeError>>;
+
 /// Committed entries with the callers waiting for them.
 pub(crate) type Committed = Vec<(Entry, Option<Box<Waiter>>)>;
 
@@ -173,8 +176,8 @@ pub(crate) struct CheckpointTask {
 pub(crate) enum Then {
     /// Take a view of exactly this state.
     Freeze(oneshot::Sender<Result<Frozen, NodeError>>),
-    /// Start to release unused space.
-    Defragment(oneshot::Sender<Result<(), NodeError>>),
+    /// Replace the database by a copy without its unused space.
+    Defragment(DefragmentReply),
     /// Respond to a request whose effects must also be durable in the database.
     Answer(Reply, Box<Result<Response, NodeError>>),
 }

@@ -8,7 +8,7 @@ use tonic::Status;
 use super::server::Server;
 use super::status;
 use super::wire::Context;
-use crate::node::Role;
+use crate::node::{NodeError, Role};
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use etcd_base::pb::etcdserverpb::{
@@ -71,25 +71,24 @@ impl Server {
     ) -> Result<DefragmentResponse, Status> {
         self.caller(context).await?;
         tracing::info!("starting defragment");
-        if self.limits.stop_serving_on_defragment {
-            self.serving.set_serving(false);
-        }
-        // A compaction acknowledged by another member comes first. Without a leader, there can be none.
-        if self.node.status().leader != 0 {
-            let _ = self.node.read_index().await;
-        }
-        let result = self.node.defragment().await;
-        self.serving.set_serving(true);
-        match result {
-            Ok(()) => {
-                tracing::info!("finished defragment");
-                Ok(DefragmentResponse { header: None })
+        let not_serving = (self.limits.stop_serving_on_defragment).then(|| self.serving.suspend());
+        let node = self.node.clone();
+        // A task of its own continues if the client gives up.
+        let work = tokio::spawn(async move {
+            // A compaction acknowledged by another member comes first. Without a leader, there can be none.
+            if node.status().leader != 0 {
+                let _ = node.read_index().await;
             }
-            Err(error) => {
-                tracing::warn!(%error, "failed to defragment");
-                Err(error.into())
+            let result = node.defragment().await;
+            drop(not_serving);
+            match &result {
+                Ok(()) => tracing::info!("finished defragment"),
+                Err(error) => tracing::warn!(%error, "failed to defragment"),
             }
-        }
+            result
+        });
+        work.await.unwrap_or(Err(NodeError::Stopped))?;
+        Ok(DefragmentResponse { header: None })
     }
 
     pub(super) async fn hash(

@@ -67,5 +67,6 @@ pub use location::{
 pub use paths::received_path;
 pub use reader::Reader;
 pub use store::{Defragmented, Size, Store};
+pub use successor::DEFRAGMENT_STEP_BYTES;
 pub use unfinished::{Mark, Unfinished};
 pub use values::{Lookup, RevisionSource, Values};

@@ -250,6 +250,12 @@ impl Store {
         Ok(Defragmented::Wholly)
     }
 
+    /// Bytes that the current defragmentation has copied, and their total.
+    pub fn defragmentation_progress(&self) -> Option<(u64, u64)> {
+        let copied_bytes = self.defragmentation.as_ref()?.copied_bytes();
+        Some((copied_bytes.min(self.content_bytes), self.content_bytes))
+    }
+
     /// Ends a defragmentation and removes its copy.
     pub fn abandon_defragmentation(&mut self) {
         self.defragmentation = None;

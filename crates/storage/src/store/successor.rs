@@ -18,7 +18,7 @@ use etcd_base::types::Revision;
 
 /// Amount of data copied per defragmentation step. A step takes about 12 ms plus one sync, during which others may have
 /// to wait. Small in tests, so that there are several steps.
-const STEP_BYTES: u64 = if cfg!(test) { 2_000 } else { 2 << 20 };
+pub const DEFRAGMENT_STEP_BYTES: u64 = if cfg!(test) { 2_000 } else { 2 << 20 };
 
 /// A database under construction.
 pub(super) struct Successor {
@@ -155,6 +155,10 @@ impl Defragmentation {
         })
     }
 
+    pub(super) fn copied_bytes(&self) -> u64 {
+        self.successor.content_bytes
+    }
+
     /// Records what a checkpoint has removed. Added revisions are found at the end.
     pub(super) fn note_removed(&mut self, removed: &[Revision]) {
         let copied = removed
@@ -194,7 +198,7 @@ fn copy_revisions(
     let mut next = None;
     let revisions = Revisions::open(current, &current.begin_read()?)?;
     revisions.scan(current, from, &mut |stored| {
-        if appender.appended_bytes() >= STEP_BYTES {
+        if appender.appended_bytes() >= DEFRAGMENT_STEP_BYTES {
             next = Some(stored.key);
             return Ok(false);
         }

@@ -223,7 +223,7 @@ fn defragment(store: &mut Store, threshold_bytes: u64) -> Result<(), StoreError>
         );
         return Ok(());
     }
-    let defragmentation = Defragmentation::begin(store);
+    let defragmentation = Defragmentation::begin(store, Vec::new());
     let outcome = loop {
         match store.defragment_step()? {
             Defragmented::Partly => {}

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use flume::TryRecvError;
 
 use crate::node::error::NodeError;
-use crate::node::messages::{CheckpointInput, CheckpointTask, RaftInput, Then};
+use crate::node::messages::{CheckpointInput, CheckpointTask, DefragmentReply, RaftInput, Then};
 use crate::node::queue::{Receiver, Sender, queue};
 use crate::node::shared::Shared;
 use crate::node::startup::state::{Received, State};
@@ -23,7 +23,7 @@ use etcd_base::pb::raftpb::ConfState;
 use etcd_base::types::BoxError;
 use etcd_core::membership::Membership;
 use etcd_platform::metrics;
-use etcd_storage::store::{Checkpoint, Defragmented, Store, StoreError};
+use etcd_storage::store::{Checkpoint, DEFRAGMENT_STEP_BYTES, Defragmented, Store, StoreError};
 
 /// Maximum number of checkpoints waiting to be written.
 const TASKS_MAX: usize = 1;
@@ -40,6 +40,8 @@ pub(crate) struct CheckpointLoop {
     unmarked_log_bytes: usize,
     /// The defragmentation in progress.
     defragmentation: Option<Defragmentation>,
+    /// Callers that asked for a defragmentation while another one ran. Its copy may have what was compacted since.
+    next_defragmentation: Vec<DefragmentReply>,
     shrink: ShrinkPolicy,
 }
 
@@ -58,6 +60,7 @@ impl CheckpointLoop {
             shared,
             unmarked_log_bytes: 0,
             defragmentation: None,
+            next_defragmentation: Vec::new(),
         };
         (this, sender)
     }
@@ -112,6 +115,20 @@ impl CheckpointLoop {
         self.unmarked_log_bytes += log_bytes;
         self.mark_in_log(checkpoint, task.snapshot, &task.membership);
         self.follow_up(task.then);
+        self.outpace(written.bytes)
+    }
+
+    /// Copies more than a checkpoint has added, so that a defragmentation with a caller ends under any load.
+    fn outpace(&mut self, written_bytes: u64) -> Result<(), StoreError> {
+        for _ in 0..=2 * written_bytes / DEFRAGMENT_STEP_BYTES {
+            if self
+                .defragmentation
+                .as_ref()
+                .is_some_and(Defragmentation::has_callers)
+            {
+                self.defragment_step()?;
+            }
+        }
         Ok(())
     }
 
@@ -139,28 +156,44 @@ impl CheckpointLoop {
                 Then::Freeze(reply) => {
                     let _ = reply.send(self.store.frozen().map_err(NodeError::from));
                 }
-                // Nobody has to wait for the end: only the file is still too large.
-                Then::Defragment(reply) => {
-                    drop(reply.send(self.begin_defragmentation().map_err(NodeError::from)))
+                Then::Defragment(reply) => self.next_defragmentation.push(reply),
+            }
+        }
+        self.begin_requested_defragmentation();
+        let size = self.store.size().unwrap_or_default();
+        if self.defragmentation.is_none() && self.shrink.is_due(size, Instant::now()) {
+            match self.admit_defragmentation() {
+                Ok(()) => {
+                    self.defragmentation = Some(Defragmentation::begin(&self.store, Vec::new()))
+                }
+                Err(error) => {
+                    self.shrink.failed(Instant::now());
+                    tracing::warn!(path = %self.store.path().display(), %error, "failed to shrink the database file; its free space will be reused");
                 }
             }
         }
-        let size = self.store.size().unwrap_or_default();
-        if self.shrink.is_due(size, Instant::now())
-            && let Err(error) = self.begin_defragmentation()
-        {
-            self.shrink.failed(Instant::now());
-            tracing::warn!(path = %self.store.path().display(), %error, "failed to shrink the database file; its free space will be reused");
+    }
+
+    fn begin_requested_defragmentation(&mut self) {
+        let is_busy = self
+            .defragmentation
+            .as_ref()
+            .is_some_and(Defragmentation::has_callers);
+        if is_busy || self.next_defragmentation.is_empty() {
+            return;
+        }
+        // An automatic one is restarted.
+        self.store.abandon_defragmentation();
+        let callers = std::mem::take(&mut self.next_defragmentation);
+        self.defragmentation = Some(Defragmentation::begin(&self.store, callers));
+        if let Err(error) = self.admit_defragmentation() {
+            self.end_defragmentation(Err(error));
         }
     }
 
-    fn begin_defragmentation(&mut self) -> Result<(), StoreError> {
-        if self.defragmentation.is_none() {
-            self.shrink
-                .admit(self.store.size()?, self.store.free_bytes())?;
-            self.defragmentation = Some(Defragmentation::begin(&self.store));
-        }
-        Ok(())
+    fn admit_defragmentation(&self) -> Result<(), StoreError> {
+        self.shrink
+            .admit(self.store.size()?, self.store.free_bytes())
     }
 
     /// Runs a database operation and signals the watchdog, as the apply thread may be waiting for it.
@@ -191,12 +224,22 @@ impl CheckpointLoop {
                 Defragmented::GivenUp(error)
             }
         };
-        let outcome = match stepped {
-            Defragmented::Partly => return Ok(()),
-            Defragmented::Wholly => Ok(()),
-            Defragmented::GivenUp(error) => Err(error),
-        };
+        match stepped {
+            Defragmented::Partly => self.report_progress(),
+            Defragmented::Wholly => self.end_defragmentation(Ok(())),
+            Defragmented::GivenUp(error) => self.end_defragmentation(Err(error)),
+        }
+        self.begin_requested_defragmentation();
+        Ok(())
+    }
+
+    fn report_progress(&self) {
+        *self.shared.checkpoint_status.defragmented.lock() = self.store.defragmentation_progress();
+    }
+
+    fn end_defragmentation(&mut self, outcome: Result<(), StoreError>) {
         self.measure();
+        self.report_progress();
         if let Some(defragmentation) = self.defragmentation.take() {
             let is_copied = outcome.is_ok();
             let took = defragmentation.end(&self.store, outcome);
@@ -205,7 +248,6 @@ impl CheckpointLoop {
                 _ => self.shrink.failed(Instant::now()),
             }
         }
-        Ok(())
     }
 
     /// Writes a snapshot record to the log if a snapshot is due or after a number of bytes, and deletes log segments no

@@ -1,7 +1,8 @@
-//! The metrics and log lines of a defragmentation.
+//! The callers, metrics and log lines of a defragmentation.
 
 use std::time::{Duration, Instant};
 
+use crate::node::messages::DefragmentReply;
 use etcd_platform::logging::{GoDuration, HumanBytes};
 use etcd_platform::metrics;
 use etcd_storage::store::{Size, Store, StoreError};
@@ -9,11 +10,12 @@ use etcd_storage::store::{Size, Store, StoreError};
 pub(crate) struct Defragmentation {
     began: Instant,
     before: Size,
+    callers: Vec<DefragmentReply>,
 }
 
 impl Defragmentation {
     /// Starts it; `store` is in the state before.
-    pub(crate) fn begin(store: &Store) -> Self {
+    pub(crate) fn begin(store: &Store, callers: Vec<DefragmentReply>) -> Self {
         metrics::global().defrag_inflight.set(1);
         let before = store.size().unwrap_or_default();
         let (size, in_use) = (before.allocated_bytes, before.in_use_bytes);
@@ -28,17 +30,32 @@ impl Defragmentation {
         Self {
             began: Instant::now(),
             before,
+            callers,
         }
+    }
+
+    /// Whether it was requested, even if the callers have gone.
+    pub(crate) fn has_callers(&self) -> bool {
+        !self.callers.is_empty()
     }
 
     /// Ends it; `store` is in the state after. Returns how long it took.
     pub(crate) fn end(self, store: &Store, outcome: Result<(), StoreError>) -> Duration {
         let took = self.began.elapsed();
         metrics::global().defrag_inflight.set(0);
-        if let Err(error) = outcome {
-            tracing::warn!(%error, "defragmentation failed; the database is unchanged");
-            return took;
+        match &outcome {
+            Ok(()) => self.log_success(store, took),
+            Err(error) => {
+                tracing::warn!(%error, "defragmentation failed; the database is unchanged")
+            }
         }
+        for caller in self.callers {
+            let _ = caller.send(outcome.clone().map_err(Into::into));
+        }
+        took
+    }
+
+    fn log_success(&self, store: &Store, took: Duration) {
         metrics::global().defrag.observe_duration(took);
         let after = store.size().unwrap_or_default();
         let (size, in_use) = (after.allocated_bytes, after.in_use_bytes);
@@ -53,6 +70,5 @@ impl Defragmentation {
             took = %GoDuration::from(took),
             "finished defragmenting directory"
         );
-        took
     }
 }

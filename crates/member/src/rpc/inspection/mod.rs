@@ -138,7 +138,11 @@ impl Server {
         let (usage, largest) = sums.await?;
         let compact_revision = view.mvcc.compact_revision();
         let unsigned = |bytes| u64::try_from(bytes).unwrap_or(0);
+        let progress = self.node.defragmentation_progress();
+        let (defragment_copied, defragment_total) = progress.unwrap_or_default();
         Ok(SpaceResponse {
+            defragment_copied,
+            defragment_total,
             header: self.header(),
             size: unsigned(view.size_bytes),
             quota: unsigned(self.limits.quota_bytes.unwrap_or(0)),

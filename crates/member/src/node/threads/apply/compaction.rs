@@ -147,7 +147,7 @@ impl Compactions {
         ready.then(|| running.last_step + pause)
     }
 
-    /// Whether a defragmentation waits. Its caller will not wait for long, and the database may be full until then. Without
+    /// Whether a defragmentation waits. The database may be full until it ends. Without
     /// pauses, a write still waits for one step at most.
     fn is_urgent(&self) -> bool {
         let running = self.running.iter().map(|running| &running.job);
@@ -292,6 +292,46 @@ mod tests {
             running.handle.defragment().await.unwrap();
             let size_bytes = running.handle.view().size_bytes;
             assert!(size_bytes < 10 * VALUE_BYTES as i64, "{size_bytes}");
+            stop(running).await;
+        });
+    }
+
+    #[test]
+    fn the_file_has_no_compacted_value_when_a_defragmentation_returns() {
+        let directory = tempfile::tempdir().unwrap();
+        runtime().block_on(async {
+            let running = compacting(directory.path(), Duration::ZERO).await;
+            let node = &running.handle;
+            let file = node.shared.settings.member_dir.join("snap/db");
+            let has_secret = || {
+                let bytes = std::fs::read(&file).unwrap();
+                String::from_utf8_lossy(&bytes).contains("plaintext")
+            };
+            let write = async |key: &str, value: &str| {
+                node.propose(Caller::Anonymous, put(key, value))
+                    .await
+                    .unwrap();
+            };
+            write("secret", "plaintext").await;
+            // Enough for many steps, which come after the secret is copied.
+            for number in 0..3000 {
+                write(&format!("large{number}"), &"x".repeat(VALUE_BYTES)).await;
+            }
+            node.defragment().await.unwrap();
+            assert!(has_secret());
+            let encrypt = async {
+                write("secret", "ciphertext").await;
+                let compaction = Command::Compaction(CompactionRequest {
+                    revision: node.view().mvcc.revision(),
+                    physical: false,
+                });
+                node.propose(Caller::Anonymous, compaction).await.unwrap();
+                node.defragment().await.unwrap();
+                assert!(!has_secret());
+            };
+            // An earlier defragmentation is still in progress.
+            tokio::join!(node.defragment(), encrypt).0.unwrap();
+            assert_eq!(node.defragmentation_progress(), None);
             stop(running).await;
         });
     }

@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
+
 #[derive(Default)]
 pub(crate) struct CheckpointStatus {
     pub(super) index: AtomicU64,
@@ -9,6 +11,7 @@ pub(crate) struct CheckpointStatus {
     over: AtomicU64,
     /// Start of the current operation on the caller's clock, plus one; 0: none.
     began: AtomicU64,
+    pub(super) defragmented: Mutex<Option<(u64, u64)>>,
 }
 
 impl CheckpointStatus {
@@ -22,6 +25,11 @@ impl CheckpointStatus {
     /// Index of the last entry in a durable checkpoint.
     pub(crate) fn index(&self) -> u64 {
         self.index.load(Ordering::Acquire)
+    }
+
+    /// Bytes that the current defragmentation has copied, and their total.
+    pub(crate) fn defragmentation_progress(&self) -> Option<(u64, u64)> {
+        *self.defragmented.lock()
     }
 
     pub(super) fn begin(&self, now_milliseconds: u64) {
