@@ -39,7 +39,7 @@
 # URLs to listen on for HTTP clients; listen-client-urls then serve gRPC only.
 #listen-client-http-urls: ""
 
-# Snapshot files to keep (0: all). No effect: Raft snapshots are not stored as files.
+# Number of .snap files to keep (0: all).
 #max-snapshots: 5
 
 # Write-ahead log files to keep (0: all).
@@ -167,6 +167,12 @@
 
 #      # Discovery service: authentication token.
 #      token: ""
+
+# Discovery URL of the cluster to bootstrap, as with etcd up to 3.6.
+#discovery: ""
+
+# HTTP proxy for requests to the discovery URL.
+#discovery-proxy: ""
 
 # DNS domain whose SRV records list the members.
 #discovery-srv: ""
@@ -344,7 +350,7 @@
 # Export OpenTelemetry traces with OTLP over gRPC.
 #enable-distributed-tracing: false
 
-# host:port of the trace collector.
+# The trace collector as a gRPC target: host:port, dns:///host:port or unix:///path.
 #distributed-tracing-address: "localhost:4317"
 
 # Service name in traces; the same on all members.

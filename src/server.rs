@@ -95,7 +95,7 @@ pub fn main() -> ExitCode {
         }
         Start::Done(done) => return end(done),
     };
-    if let Err(error) = logging::init(&run.config.log) {
+    if let Err(error) = check::open_log(&run.config, logging::init) {
         return end(check::log_refused(&run.config, error));
     }
     run.notes.into_iter().for_each(logging::emit);
@@ -157,9 +157,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     announce::initializing(config);
     #[cfg(feature = "failpoints")]
     etcd_base::failpoint::start().map_err(Stop::Configuration)?;
-    if config.storage.memory_mlock {
-        memory::lock().map_err(Stop::Configuration)?;
-    }
+    memory::lock_if_configured(config).map_err(Stop::Configuration)?;
     if let Some(options) = &config.tracing {
         traces::start(options).map_err(Stop::Configuration)?;
     }

@@ -258,6 +258,7 @@ pub(super) fn membership_settings(
         (CLUSTER_STATE, state.to_owned()),
     ];
     changes.extend(unset(&[
+        "ETCD_DISCOVERY",
         "ETCD_DISCOVERY_SRV",
         "ETCD_DISCOVERY_TOKEN",
         "ETCD_DISCOVERY_ENDPOINTS",

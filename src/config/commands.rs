@@ -84,7 +84,7 @@ pub(super) struct DiscoveryCommand {
 
 #[derive(Subcommand)]
 pub(super) enum DiscoveryTask {
-    /// Show the SRV records of --discovery-srv, which one matches this member, and why the others do not
+    /// Show the members that --discovery-srv or --discovery lists, and whether this member can join them
     Check(MemberInput),
 }
 

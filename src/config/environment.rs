@@ -10,6 +10,7 @@ use std::collections::{HashMap, HashSet};
 
 use strsim::levenshtein;
 
+use super::legacy;
 use super::settings::{Origin, Settings};
 use super::table::OPTIONS;
 use etcd_base::go::quote;
@@ -93,6 +94,14 @@ pub(super) fn apply(
                     line.with("variable-name", variable)
                         .with("variable-value", option.concealed(text)),
                 );
+            }
+            Err(reason) if option.support.is_legacy() => {
+                let reason = format!("invalid value {}: {reason}", quote(option.concealed(text)));
+                notes.push(legacy::unusable(
+                    option,
+                    &Origin::Variable(variable),
+                    &reason,
+                ));
             }
             Err(reason) => {
                 let value = text.clone();

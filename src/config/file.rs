@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use strsim::levenshtein;
 
 use super::gates::FeatureGates;
+use super::legacy;
 use super::settings::{Origin, Settings};
 use super::table::OPTIONS;
 use super::value::{Kind, Value};
@@ -177,6 +178,16 @@ impl File<'_> {
         let value = match node {
             // etcd treats the key as set but ignores its value.
             YamlNode::Null => so_far,
+            node if OPTIONS[at].support.is_legacy() => {
+                match legacy_value(at, path, &self.keys.resolve(path, node), &so_far) {
+                    Ok(value) => value,
+                    Err(reason) => {
+                        self.notes
+                            .push(legacy::unusable(&OPTIONS[at], &origin, &reason));
+                        return Ok(());
+                    }
+                }
+            }
             node => value_of(at, path, &self.keys.resolve(path, node.clone()), &so_far)
                 .or_else(|error| match self.keys.find(path) {
                     // Earlier releases accepted `{password: 0123}` as a string, which etcd does not.
@@ -225,6 +236,18 @@ fn nearest(path: &str) -> Option<&'static str> {
             .filter(|(distance, _)| *distance <= 2)
             .min()
             .map(|(_, key)| key)
+    })
+}
+
+/// The value of an option of an earlier version. A string may also be written as for the flag.
+fn legacy_value(at: usize, path: &str, node: &YamlNode, so_far: &Value) -> Result<Value, String> {
+    let kind = OPTIONS[at].kind;
+    value_of(at, path, node, so_far).or_else(|_| {
+        let parsed = match node {
+            YamlNode::Text(text) => kind.parse(text, so_far).ok(),
+            _ => None,
+        };
+        parsed.ok_or_else(|| format!("this {} is not a valid {}", node.json_kind(), kind.name()))
     })
 }
 

@@ -48,7 +48,7 @@ pub(super) const USAGE: &str = "Usage:
     Print a sample configuration with every option.
 
   etcd discovery check [flags]
-    Show the DNS records of --discovery-srv, and which one matches this member.
+    Show the members that --discovery-srv or --discovery lists, and whether this member can join them.
 
   etcd gateway start [flags]
     Run a TCP proxy that forwards connections to the members of a cluster.

@@ -1,11 +1,14 @@
 //! Options of etcd 3.4 to 3.6 that 3.7 removed. This server migrates data from those versions, so it accepts their
 //! configuration.
+//!
+//! etcd 3.7 ignores them as keys and variables, whatever their values. So one that cannot be used causes a warning, and
+//! never prevents a start. Only flags, which etcd 3.7 rejects, must have a value of the right type.
 
 use super::options::Opt;
-use super::settings::{Setting, Settings};
+use super::settings::{Origin, Setting, Settings};
 use super::support::Support;
 use super::table::{OPTIONS, position};
-use super::validate::{ConfigError, invalid};
+use super::validate::{self, ConfigError, invalid};
 use super::value::Value;
 use etcd_platform::logging::Line;
 
@@ -19,18 +22,12 @@ const REMOVED: &str = "option was removed; it has no effect";
 
 /// Gives the values of old options to their successors, with a warning for each. A successor that is set itself wins.
 pub(super) fn translate(settings: &mut Settings, notes: &mut Vec<Line>) -> Result<(), ConfigError> {
-    if !["", "off"].contains(&settings.text("proxy")) {
-        let text =
-            "the v2 proxy was removed in etcd 3.6, and this process would run a member instead";
-        let fix = "run etcd gateway start or etcd grpc-proxy start, or set it to off";
-        return Err(invalid("proxy", fix, text));
-    }
-    for (at, option) in OPTIONS.iter().enumerate() {
-        let row = settings.rows()[at].clone();
-        if row.is_set {
-            notes.extend(translate_option(settings, option, row));
-        }
-    }
+    check_proxy(settings, notes)?;
+    let mut given: Vec<_> = (OPTIONS.iter().zip(settings.rows().to_vec()))
+        .filter(|(option, row)| row.is_set && option.support.is_legacy())
+        .collect();
+    // Switches first: of a feature and an invalid parameter of it, the parameter is dropped.
+    given.sort_by_key(|(option, _)| !option.kind.is_bool());
     for (name, old, new) in VALUES {
         let row = settings.get(name).clone();
         if let Some(at) = position(name).filter(|_| row.value.to_string() == old) {
@@ -43,12 +40,61 @@ pub(super) fn translate(settings: &mut Settings, notes: &mut Vec<Line>) -> Resul
             settings.set(at, OPTIONS[at].kind.initial(new), row.origin);
         }
     }
+    let check = |settings: &Settings| validate::check(settings, &mut Vec::new());
+    for (option, row) in given {
+        let mut translated = settings.clone();
+        let line = translate_option(&mut translated, option, row.clone());
+        match check(&translated) {
+            Err(error) if check(settings).is_ok() => {
+                notes.push(unusable(option, &row.origin, &error.text));
+            }
+            _ => {
+                *settings = translated;
+                notes.extend(line);
+            }
+        }
+    }
     Ok(())
+}
+
+fn check_proxy(settings: &Settings, notes: &mut Vec<Line>) -> Result<(), ConfigError> {
+    if ["", "off"].contains(&settings.text("proxy")) {
+        return Ok(());
+    }
+    let fix = "run etcd gateway start or etcd grpc-proxy start, or set it to off";
+    let origin = &settings.get("proxy").origin;
+    if *origin == Origin::Flag {
+        let text =
+            "the v2 proxy was removed in etcd 3.6, and this process would run a member instead";
+        return Err(invalid("proxy", fix, text));
+    }
+    let line = Line::warn("the v2 proxy was removed in etcd 3.6; running a member instead");
+    notes.push(line.display("set-by", origin).with("fix", fix));
+    Ok(())
+}
+
+/// The warning for an old option whose value is ignored.
+pub(super) fn unusable(option: &Opt, origin: &Origin, reason: &str) -> Line {
+    Line::warn("option of an earlier etcd version has an unusable value; it has no effect")
+        .with("option", option.name)
+        .display("origin", origin)
+        .with("reason", reason)
+}
+
+/// If an option has its value from an old one: the warning that replaces an error about it at startup.
+pub fn unusable_predecessor(settings: &Settings, name: &'static str, error: &str) -> Option<Line> {
+    let row = settings.get(name);
+    let (option, _) = OPTIONS.iter().zip(settings.rows()).find(|(option, old)| {
+        option.support == Support::Renamed(name)
+            && old.is_set
+            && (&old.value, &old.origin) == (&row.value, &row.origin)
+    })?;
+    Some(unusable(option, &row.origin, error))
 }
 
 fn translate_option(settings: &mut Settings, option: &Opt, row: Setting) -> Option<Line> {
     let (successor, value, is_overridden) = match option.support {
-        Support::Served | Support::NoEffect(_) => return None,
+        Support::Served | Support::NoEffect(_) | Support::Retained => return None,
         Support::Removed(reason) => {
             return Some(warning(REMOVED, option, &row).with("reason", reason));
         }

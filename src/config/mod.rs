@@ -69,7 +69,8 @@ pub use help::{COMPATIBLE_VERSION, RELEASE, release_text, version_text};
 pub use initial_cluster::{InitialCluster, Mismatch, same_places};
 pub use inspect::Check;
 use inspect::Inspected;
-pub use model::{Config, DiscoveryService, Tls};
+pub use legacy::unusable_predecessor;
+pub use model::{Config, DiscoveryService, DiscoveryUrl, Tls};
 pub use process::{host_root, unread_files_of_this_process};
 pub use report::Problem;
 pub use sample::Description;
@@ -95,7 +96,7 @@ pub enum Start {
     Run(Box<Run>),
     /// Report whether a member could start with a configuration, and exit.
     Check(Box<Check>),
-    /// Show what DNS says about the members, and exit.
+    /// Show what discovery says about the members, and exit.
     CheckDiscovery(Box<Config>),
     /// Describe all commands of the program, and exit.
     Describe(Description),

@@ -16,7 +16,7 @@ use super::settings::Settings;
 use etcd_client::TlsOptions;
 use etcd_member::node::AutoCompaction;
 use etcd_platform::logging;
-use etcd_platform::net::Url;
+use etcd_platform::net::{Url, url};
 use etcd_platform::traces::TraceOptions;
 
 /// The complete configuration of a member.
@@ -168,8 +168,54 @@ pub struct Cluster {
     /// Suffix of the SRV service names.
     pub discovery_domain_suffix: String,
     pub discovery_service: DiscoveryService,
-    /// Whether only the removed v2 discovery says who the members of a new cluster are.
-    pub needs_v2_discovery: bool,
+    /// Set if it is what says who the members of a new cluster are.
+    pub discovery_url: Option<DiscoveryUrl>,
+}
+
+impl Cluster {
+    /// What member IDs are derived from, besides their URLs.
+    pub fn id_token(&self) -> &str {
+        match &self.discovery_url {
+            Some(url) => &url.text,
+            None if self.discovery_service.endpoints.is_empty() => &self.token,
+            None => &self.discovery_service.token,
+        }
+    }
+}
+
+/// A cluster's directory at a service with the protocol of discovery.etcd.io.
+#[derive(Clone, Debug)]
+pub struct DiscoveryUrl {
+    /// As written, because member IDs are derived from it.
+    pub text: String,
+    pub server: Url,
+    /// Without a trailing slash.
+    pub path: String,
+    /// Empty for none.
+    pub proxy: String,
+}
+
+impl DiscoveryUrl {
+    pub fn parse(text: &str, proxy: &str) -> Result<Self, String> {
+        url::check_passwords(text)?;
+        let (scheme, authority, path) = url::split(text)?;
+        let port = match scheme.to_ascii_lowercase().as_str() {
+            "http" if !authority.is_empty() => 80,
+            "https" if !authority.is_empty() => 443,
+            _ => return Err("a discovery URL has the form https://host/token".to_owned()),
+        };
+        let server = Url::parse(&format!("{scheme}://{authority}"))
+            .or_else(|_| Url::parse(&format!("{scheme}://{authority}:{port}")))?;
+        server.address()?;
+        path.parse::<http::uri::PathAndQuery>()
+            .map_err(|error| format!("the path: {error}"))?;
+        Ok(Self {
+            text: text.to_owned(),
+            server,
+            path: path.trim_end_matches('/').to_owned(),
+            proxy: proxy.to_owned(),
+        })
+    }
 }
 
 /// An etcd through which the members of a new cluster find each other.

@@ -136,6 +136,12 @@ impl Opt {
         self
     }
 
+    /// Removed in etcd 3.7, but supported here.
+    pub const fn retained(mut self) -> Self {
+        self.support = Support::Retained;
+        self.beyond()
+    }
+
     /// As a YAML list in a file.
     pub const fn list(mut self) -> Self {
         self.list_in_file = true;

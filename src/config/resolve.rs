@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::help::COMPATIBLE_VERSION;
 use super::model::{
-    Cluster, Config, DiscoveryService, Http, Listen, Member, Raft, Rpc, Storage, Tls,
+    Cluster, Config, DiscoveryService, DiscoveryUrl, Http, Listen, Member, Raft, Rpc, Storage, Tls,
 };
 use super::secrets::concealed_words;
 use super::settings::Settings;
@@ -18,7 +18,7 @@ use etcd_client::TlsOptions;
 use etcd_member::node::AutoCompaction;
 use etcd_platform::logging::Line;
 use etcd_platform::net::Url;
-use etcd_platform::traces::TraceOptions;
+use etcd_platform::traces::{self, TraceOptions};
 
 /// 2 GiB, the meaning of `--quota-backend-bytes=0`.
 const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
@@ -41,7 +41,8 @@ pub(super) fn derive_from_flags(settings: &mut Settings, notes: &mut Vec<Line>) 
     }
     let discovery = !settings.text("discovery-srv").is_empty()
         || !settings.text("discovery-srv-name").is_empty()
-        || !settings.texts("discovery-endpoints").is_empty();
+        || !settings.texts("discovery-endpoints").is_empty()
+        || given_discovery_url(settings).is_ok();
     if discovery && !settings.is_set("initial-cluster") {
         clear_initial_cluster(settings);
     }
@@ -50,7 +51,8 @@ pub(super) fn derive_from_flags(settings: &mut Settings, notes: &mut Vec<Line>) 
 /// Derives values after reading a file.
 pub(super) fn derive_from_file(settings: &mut Settings) {
     let discovery = !settings.text("discovery-srv").is_empty()
-        || !settings.texts("discovery-endpoints").is_empty();
+        || !settings.texts("discovery-endpoints").is_empty()
+        || given_discovery_url(settings).is_ok();
     if discovery && settings.is_default("initial-cluster") {
         clear_initial_cluster(settings);
     }
@@ -96,6 +98,7 @@ pub(super) fn resolve(
     notes.push(running(words));
     let checked = checked?;
     notes.extend(validate::not_served(&settings));
+    notes.extend(unused_discovery_url(&settings));
     derive_advertised(&mut settings, default_host, notes);
     if settings.text("data-dir").is_empty() {
         let dir = format!("{}.etcd", settings.text("name"));
@@ -188,6 +191,8 @@ fn advertise(
 
 fn build(settings: Settings, checked: validate::Checked, warnings: Vec<Line>) -> Config {
     let s = &settings;
+    let exports_traces = s.bool("enable-distributed-tracing")
+        && traces::check_address(s.text("distributed-tracing-address")).is_ok();
     Config {
         member: Member {
             name: s.text("name").to_owned(),
@@ -226,7 +231,7 @@ fn build(settings: Settings, checked: validate::Checked, warnings: Vec<Line>) ->
         audit: checked.audit,
         corrupt_check_interval: s.duration("corrupt-check-time"),
         compact_hash_check_interval: s.duration("compact-hash-check-time"),
-        tracing: s.bool("enable-distributed-tracing").then(|| TraceOptions {
+        tracing: exports_traces.then(|| TraceOptions {
             address: s.text("distributed-tracing-address").to_owned(),
             service_name: s.text("distributed-tracing-service-name").to_owned(),
             instance_id: s.text("distributed-tracing-instance-id").to_owned(),
@@ -308,9 +313,7 @@ fn cluster(s: &Settings) -> Cluster {
         discovery_domain: s.text("discovery-srv").to_owned(),
         discovery_domain_suffix: s.text("discovery-srv-name").to_owned(),
         discovery_service: discovery_service(s),
-        needs_v2_discovery: !s.text("discovery").is_empty()
-            && !s.is_set("initial-cluster")
-            && !s.text("initial-cluster").is_empty(),
+        discovery_url: discovery_url(s),
     }
 }
 
@@ -321,6 +324,40 @@ fn reported_version(cluster_version_max: &str) -> &'static str {
         "3.6" => "3.6.0",
         _ => COMPATIBLE_VERSION,
     }
+}
+
+fn given_discovery_url(s: &Settings) -> Result<DiscoveryUrl, String> {
+    DiscoveryUrl::parse(s.text("discovery"), s.text("discovery-proxy"))
+}
+
+/// etcd 3.7 ignores `--discovery`, so all other ways to bootstrap take precedence.
+fn discovery_url(s: &Settings) -> Option<DiscoveryUrl> {
+    let is_only = s.text("initial-cluster").is_empty()
+        && s.text("discovery-srv").is_empty()
+        && s.texts("discovery-endpoints").is_empty();
+    given_discovery_url(s).ok().filter(|_| is_only)
+}
+
+/// Warns about `--discovery` and `--discovery-proxy` if they are not used.
+fn unused_discovery_url(s: &Settings) -> Vec<Line> {
+    if discovery_url(s).is_some() {
+        return Vec::new();
+    }
+    let reason = match given_discovery_url(s) {
+        Ok(_) => "initial-cluster, discovery-srv or discovery-endpoints is set".to_owned(),
+        Err(_) if s.text("discovery").is_empty() => "discovery is not set".to_owned(),
+        Err(reason) => reason,
+    };
+    let given = ["discovery", "discovery-proxy"]
+        .into_iter()
+        .filter(|name| !s.text(name).is_empty());
+    let line = |name| {
+        Line::warn("option has no effect")
+            .with("option", name)
+            .display("origin", &s.get(name).origin)
+            .with("reason", reason.as_str())
+    };
+    given.map(line).collect()
 }
 
 fn discovery_service(s: &Settings) -> DiscoveryService {

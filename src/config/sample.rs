@@ -117,9 +117,9 @@ fn command(others: Vec<clap::Command>) -> clap::Command {
         .about("Distributed reliable key-value store")
         .version(super::COMPATIBLE_VERSION)
         .disable_version_flag(true);
-    let listed = OPTIONS
-        .iter()
-        .filter(|option| option.kind != Kind::Ignored && !option.support.is_legacy());
+    let listed = OPTIONS.iter().filter(|option| {
+        option.kind != Kind::Ignored && (option.beyond || !option.support.is_legacy())
+    });
     for option in listed.filter(|option| option.on_command_line) {
         let help = format!("{}{}", option.meaning, remark(option.support));
         let mut arg = clap::Arg::new(option.name).long(option.name).help(help);

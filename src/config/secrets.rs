@@ -15,6 +15,10 @@ impl Opt {
         match self.name {
             "discovery-password" | "discovery-auth-token" => secret(text),
             "discovery-user" => without_password(text),
+            // It may lack the scheme by which URLs are recognized.
+            "discovery-proxy" if !text.contains("://") => {
+                without_secrets(&format!("http://{text}")).replacen("http://", "", 1)
+            }
             "auth-token" => without_key(text),
             _ => without_secrets(text).into_owned(),
         }

@@ -7,6 +7,8 @@ pub enum Support {
     Served,
     /// Irrelevant here: logs the reason and starts.
     NoEffect(&'static str),
+    /// Of etcd 3.4 to 3.6: supported here, although etcd 3.7 removed it.
+    Retained,
     /// Of etcd 3.4 to 3.6: has this name now.
     Renamed(&'static str),
     /// Of etcd 3.4 to 3.6: is this feature gate now.
@@ -29,7 +31,7 @@ impl Support {
             Self::Renamed(name) => Some(name.to_owned()),
             Self::Gate(gate) => Some(format!("feature gate {gate}")),
             Self::Implies(name, value) => Some(format!("{name}={value}")),
-            Self::Served | Self::NoEffect(_) | Self::Removed(_) => None,
+            Self::Served | Self::NoEffect(_) | Self::Retained | Self::Removed(_) => None,
         }
     }
 }

@@ -55,8 +55,7 @@ pub const OPTIONS: &[Opt] = &[
     opt("listen-peer-urls", UrlSet, "http://localhost:2380", Member, "URLs to listen on for peer traffic."),
     opt("listen-client-urls", UrlSet, "http://localhost:2379", Member, "URLs to listen on for clients: gRPC, and HTTP unless listen-client-http-urls is set."),
     opt("listen-client-http-urls", UrlSet, "", Member, "URLs to listen on for HTTP clients; listen-client-urls then serve gRPC only."),
-    opt("max-snapshots", Uint, "5", Member, "Snapshot files to keep (0: all).")
-        .no_effect("Raft snapshots are not stored as files")
+    opt("max-snapshots", Uint, "5", Member, "Number of .snap files to keep (0: all).")
         .deprecated("--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
     opt("max-wals", Uint, "5", Member, "Write-ahead log files to keep (0: all)."),
     opt("memory-mlock", Bool, "false", Member, "Lock the process in RAM so that it is never swapped out; needs LimitMEMLOCK=infinity."),
@@ -128,6 +127,8 @@ pub const OPTIONS: &[Opt] = &[
     opt("discovery-auth-token", Text, "", Clustering, "Discovery service: authentication token.")
         .key("discovery-config.client.auth.token")
         .only_in_file(),
+    opt("discovery", Text, "", Clustering, "Discovery URL of the cluster to bootstrap, as with etcd up to 3.6.").retained(),
+    opt("discovery-proxy", Text, "", Clustering, "HTTP proxy for requests to the discovery URL.").retained(),
     opt("discovery-fallback", Choice(&["exit", "proxy"]), "exit", Clustering, "Behavior when discovery fails; only exit is supported.")
         .not_in_file(),
     opt("discovery-srv", Text, "", Clustering, "DNS domain whose SRV records list the members."),
@@ -220,7 +221,7 @@ pub const OPTIONS: &[Opt] = &[
     opt("warning-unary-request-duration", Duration, "300ms", Logging, "Log unary requests that take longer than this."),
     //
     opt("enable-distributed-tracing", Bool, "false", Tracing, "Export OpenTelemetry traces with OTLP over gRPC."),
-    opt("distributed-tracing-address", Text, "localhost:4317", Tracing, "host:port of the trace collector."),
+    opt("distributed-tracing-address", Text, "localhost:4317", Tracing, "The trace collector as a gRPC target: host:port, dns:///host:port or unix:///path."),
     opt("distributed-tracing-service-name", Text, "etcd", Tracing, "Service name in traces; the same on all members."),
     opt("distributed-tracing-instance-id", Text, "", Tracing, "Instance ID in traces; unique to each member."),
     opt("distributed-tracing-sampling-rate", Int, "0", Tracing, "Requests to sample per million; a request with a traceparent inherits the caller's sampling decision."),
@@ -292,10 +293,8 @@ pub const OPTIONS: &[Opt] = &[
     legacy("log-package-levels", Text, Removed("only log-level is supported")),
     legacy("enable-v2", Bool, Removed(NO_V2)),
     legacy("experimental-enable-v2v3", Text, Removed(NO_V2)),
-    legacy("discovery", Text, Removed("v2 discovery was removed; a member with data ignores it, and one without data refuses to start")),
-    legacy("discovery-proxy", Text, Removed("v2 discovery was removed")),
     legacy("next-cluster-version-compatible", Bool, Removed("use cluster-version-max to limit the cluster version")),
-    legacy("proxy", Text, Removed("the v2 proxy was removed, so only off is accepted")),
+    legacy("proxy", Text, Removed("the v2 proxy was removed; as a flag, only off is accepted")),
     legacy("proxy-dial-timeout", Uint, Removed("the v2 proxy was removed")),
     legacy("proxy-failure-wait", Uint, Removed("the v2 proxy was removed")),
     legacy("proxy-read-timeout", Uint, Removed("the v2 proxy was removed")),

@@ -10,7 +10,8 @@ use super::table::OPTIONS;
 use etcd_base::go::quote;
 use etcd_member::node::MEMORY_BUDGET_BYTES_MIN;
 use etcd_platform::logging::{self, GoDuration, Line};
-use etcd_platform::net::{Address, url};
+use etcd_platform::net::url;
+use etcd_platform::traces;
 
 /// Maximum election timeout in milliseconds.
 const ELECTION_MS_MAX: u64 = 50_000;
@@ -289,17 +290,6 @@ fn check_features(s: &Settings) -> Result<(), ConfigError> {
             text,
         ));
     }
-    let address = s.text("distributed-tracing-address");
-    if s.bool("enable-distributed-tracing")
-        && let Err(reason) = Address::parse(address)
-    {
-        let text = format!("--distributed-tracing-address: {reason}");
-        return Err(invalid(
-            "distributed-tracing-address",
-            "write host:port, without a scheme",
-            text,
-        ));
-    }
     let gates = s.gates("feature-gates");
     if gates.enabled("LeaseCheckpointPersist") && !gates.enabled("LeaseCheckpoint") {
         let text = "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint";
@@ -388,6 +378,17 @@ pub(super) fn not_served(s: &Settings) -> Vec<Line> {
                     .with("reason", "enable-distributed-tracing is not set"),
             );
         }
+    }
+    // etcd starts with any address.
+    if s.bool("enable-distributed-tracing")
+        && let Err(reason) = traces::check_address(s.text("distributed-tracing-address"))
+    {
+        lines.push(
+            Line::warn("no traces are exported: the collector's address is invalid")
+                .with("option", "distributed-tracing-address")
+                .with("reason", reason)
+                .with("fix", "write host:port, dns:///host:port or unix:///path"),
+        );
     }
     for gate in GATES
         .iter()

@@ -1,26 +1,34 @@
-//! How members that know nothing of each other find together: through DNS, or through a discovery service, which is
-//! another etcd.
+//! How the members of a new cluster find each other: through DNS, through another etcd (`service`), or through a
+//! discovery URL (`by_url`).
 //!
-//! Both yield what `--initial-cluster` would say, once, before a member has a log. What DNS says can be looked at
-//! beforehand: `etcd discovery check`. Texts of errors and log lines are etcd's.
+//! Each yields what `--initial-cluster` would say, once, before a member has a log. `etcd discovery check` shows DNS
+//! records and discovery URLs without registering. Texts of errors and log lines are etcd's.
 
+mod backoff;
+mod by_url;
 mod dns;
 mod service;
+mod v2_client;
 
+pub use by_url::join as join_by_url;
 pub use dns::{Query, members_in_dns};
 pub use service::join;
 
 use crate::config::{Config, Done, EXIT_FAILURE, EXIT_USAGE};
 use etcd_platform::net::Resolver;
 
-/// `etcd discovery check`: what DNS says to a member with this configuration.
+/// `etcd discovery check`: what discovery says to a member with this configuration.
 pub fn check(config: &Config) -> Done {
     let query = Query::of(config);
-    if query.domain.is_empty() {
-        let reason = "there is nothing to look up: name a domain with --discovery-srv";
+    let url = config.cluster.discovery_url.as_ref();
+    if query.domain.is_empty() && url.is_none() {
+        let reason = "there is nothing to look up: name a domain with --discovery-srv, or a URL with --discovery";
         return Done::failed(EXIT_USAGE, reason);
     }
     let explained = async {
+        if let Some(url) = url {
+            return by_url::explain(url, config).await;
+        }
         let resolver = Resolver::of_system().map_err(|reason| format!("{reason}\n"))?;
         dns::explain(&resolver, query).await
     };

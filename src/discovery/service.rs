@@ -8,15 +8,13 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::backoff::backoff;
 use crate::config::{DiscoveryService, InitialCluster};
 use etcd_base::pb::KeyValue;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::types::MemberId;
 use etcd_client::{Client, ClientConfig, Credentials, Deadline, Error, log::Logger, prefix_end};
 use etcd_platform::logging::{GoDuration, Line, emit};
-
-/// Pauses double until they are 2 to the power of this many seconds.
-const DOUBLED_PAUSES_MAX: u32 = 8;
 
 /// Why a service brings no cluster about.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -296,7 +294,7 @@ impl Registry<'_> {
     }
 
     async fn pause(&self, attempt: u32, step: &'static str) {
-        let pause = Duration::from_secs(1 << attempt.min(DOUBLED_PAUSES_MAX));
+        let pause = backoff(attempt);
         let line = (self.line)(Line::warn("retry connecting to discovery service"));
         emit(
             line.with("reason", step)

@@ -30,6 +30,7 @@ pub(super) fn initial_cluster_ignored(config: &Config) {
         "initial-cluster",
         "initial-cluster-state",
         "initial-cluster-token",
+        "discovery",
         "discovery-srv",
         "discovery-token",
     ];

@@ -56,11 +56,7 @@ fn failure(text: impl Into<String>, fix: &'static str) -> StartRefusal {
 pub(super) async fn initial_cluster(config: &Config) -> Result<InitialCluster, StartRefusal> {
     let cluster = &config.cluster;
     let text = |error: String| format!("error setting up initial cluster: {error}");
-    if cluster.needs_v2_discovery {
-        let reason = "--discovery was removed in etcd 3.7, and this member would bootstrap a separate cluster";
-        let fix = "use --discovery-token with --discovery-endpoints, --discovery-srv or --initial-cluster";
-        Err(mistake(text(reason.to_owned()), fix))
-    } else if uses_discovery_service(config) {
+    if uses_discovery_service(config) {
         let (name, urls) = (&config.member.name, &cluster.advertise_peer_urls);
         Ok(InitialCluster::of(name, urls))
     } else if !cluster.discovery_domain.is_empty() {
@@ -81,7 +77,7 @@ pub(super) async fn initial_cluster(config: &Config) -> Result<InitialCluster, S
 }
 
 pub(super) fn uses_discovery_service(config: &Config) -> bool {
-    !config.cluster.discovery_service.endpoints.is_empty()
+    !config.cluster.discovery_service.endpoints.is_empty() || config.cluster.discovery_url.is_some()
 }
 
 /// Checks what can be checked without other members.
@@ -105,7 +101,7 @@ pub(super) async fn check_cluster(
     if config.cluster.join_existing && uses_discovery_service(config) {
         return Err(mistake(
             "discovery URL should not be set when joining existing initial cluster",
-            "remove --discovery-token and --discovery-endpoints, and list the members in --initial-cluster",
+            "remove --discovery, or --discovery-token and --discovery-endpoints, and list the members in --initial-cluster",
         ));
     }
     Ok(())
@@ -131,11 +127,7 @@ pub(super) async fn bootstrap(
 
 /// The members with the ids they get in the new cluster.
 fn with_ids(config: &Config, cluster: &InitialCluster) -> Result<Vec<Member>, StartRefusal> {
-    let token = match uses_discovery_service(config) {
-        true => &config.cluster.discovery_service.token,
-        false => &config.cluster.token,
-    };
-    let members = cluster.with_ids(token);
+    let members = cluster.with_ids(config.cluster.id_token());
     members.map_err(|text| mistake(text, "give each member unique peer URLs"))
 }
 
@@ -198,9 +190,19 @@ async fn found(
 
 /// Founds a cluster with those whom the discovery service names.
 async fn discover(config: &Config, own: MemberId) -> Result<Bootstrap, StartRefusal> {
+    let registered = InitialCluster::of(&config.member.name, &config.cluster.advertise_peer_urls);
+    if let Some(url) = &config.cluster.discovery_url {
+        let cluster = discovery::join_by_url(url, own, &registered).await;
+        let cluster = cluster.map_err(|error| {
+            failure(
+                format!("failed to join discovery cluster ({error})"),
+                error.fix(),
+            )
+        })?;
+        return Ok(Bootstrap::new_cluster(own, with_ids(config, &cluster)?));
+    }
     tracing::info!("Bootstrapping cluster using v3 discovery.");
     let service = &config.cluster.discovery_service;
-    let registered = InitialCluster::of(&config.member.name, &config.cluster.advertise_peer_urls);
     let cluster = discovery::join(service, own, &registered).await;
     let cluster = cluster.map_err(|error| {
         tracing::warn!(

@@ -42,6 +42,25 @@ pub(super) fn log_refused(config: &Config, error: LogError) -> Done {
     config::log_refused(&config.settings, error, exit_code)
 }
 
+/// Opens the log's outputs with `open`. Those of the old option `log-output` fall back to the default.
+pub(super) fn open_log(
+    config: &Config,
+    open: fn(&logging::Options) -> Result<(), LogError>,
+) -> Result<(), LogError> {
+    open(&config.log).or_else(|error| {
+        let warning =
+            config::unusable_predecessor(&config.settings, "log-outputs", &error.to_string());
+        let warning = warning.ok_or(error)?;
+        open(&logging::Options {
+            outputs: vec![Output::Default],
+            rotation: None,
+            ..config.log.clone()
+        })?;
+        logging::emit(warning);
+        Ok(())
+    })
+}
+
 fn found(check: &Check, config: Config) -> Vec<Problem> {
     let warnings = Warnings::collect();
     if let Some(unit) = &check.unit {
@@ -116,15 +135,13 @@ async fn obstacles(check: &Check, mut config: Config) -> Vec<Stop> {
     let trace = Trace::of(&config);
     let mut found = Vec::new();
     let mut step = |result: Result<(), Stop>| found.extend(result.err());
-    if let Err(error) = logging::probe(&config.log) {
+    if let Err(error) = open_log(&config, logging::probe) {
         let refused = log_refused(&config, error);
         step(Err(Stop::Failure(refused.status)));
     }
     // A unit has limits of its own.
     if check.unit.is_none() {
-        if config.storage.memory_mlock {
-            step(memory::lock().map_err(Stop::Configuration));
-        }
+        step(memory::lock_if_configured(&config).map_err(Stop::Configuration));
         step(listeners::places().map(drop).map_err(Stop::Configuration));
     }
     match &check.unit {

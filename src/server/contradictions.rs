@@ -61,7 +61,7 @@ impl Expected {
         let uses_service = !service.endpoints.is_empty();
         let discovery = match (uses_service, cluster.discovery_domain.as_str()) {
             (true, _) => Some("discovery-token"),
-            (false, "") => None,
+            (false, "") => cluster.discovery_url.as_ref().map(|_| "discovery"),
             (false, _) => Some("discovery-srv"),
         };
         let listed = InitialCluster::parse(&cluster.initial_cluster).ok();
@@ -74,10 +74,7 @@ impl Expected {
             listed: listed.filter(|_| is_set("initial-cluster") && discovery.is_none()),
             discovery,
             join_existing: cluster.join_existing,
-            token: match uses_service {
-                true => service.token.clone(),
-                false => cluster.token.clone(),
-            },
+            token: cluster.id_token().to_owned(),
             force_new_cluster: cluster.force_new,
             reported_version: cluster.reported_version,
             member_dir: config.member.member_dir().display().to_string(),

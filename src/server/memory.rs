@@ -4,15 +4,26 @@ use nix::sys::mman::{MlockAllFlags, mlockall};
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
 use procfs::process::Process;
 
+use crate::config::{Config, unusable_predecessor};
 use etcd_base::go::os_error_text;
+use etcd_platform::logging;
 
 /// The number of `CAP_IPC_LOCK`, which lifts the limit on locked memory.
 const LOCK_CAPABILITY: u32 = 14;
 
+pub(super) fn lock_if_configured(config: &Config) -> Result<(), String> {
+    if config.storage.memory_mlock
+        && let Err(error) = lock()
+    {
+        logging::emit(unusable_predecessor(&config.settings, "memory-mlock", &error).ok_or(error)?);
+    }
+    Ok(())
+}
+
 /// Locks all current and future pages when they are first used; memory that is only reserved costs nothing.
 ///
 /// With a limit, some later allocation would fail and end the process, so a limit is an error at startup.
-pub(super) fn lock() -> Result<(), String> {
+fn lock() -> Result<(), String> {
     let unlimited = RLIM_INFINITY;
     // Raise the limit in case the process is allowed to.
     let _ = setrlimit(Resource::RLIMIT_MEMLOCK, unlimited, unlimited);

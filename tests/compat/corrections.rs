@@ -4,15 +4,30 @@ use crate::corpus::{self, Entry};
 
 pub const FILE: &str = "tests/compat/corrections.txt";
 
-/// The patterns for the entries of an area.
-pub fn read(area: &str) -> Vec<String> {
-    let mut patterns = Vec::new();
-    let mut unexplained = None;
+pub struct Correction {
+    pub pattern: String,
+    /// The release that made the correction. Its own entries must still hold, even if they match.
+    pub since: Option<String>,
+}
+
+/// The corrections of an area.
+pub fn read(area: &str) -> Vec<Correction> {
+    let mut corrections = Vec::new();
+    let (mut unexplained, mut since) = (None, None);
     for line in corpus::lines(&corpus::repository().join(FILE)) {
         if let Some(reason) = line.strip_prefix("reason: ") {
             let has_entries = unexplained.take().is_some();
             assert!(has_entries, "{FILE}: no entry before {line:?}");
             assert!(!reason.trim().is_empty(), "{FILE}: a reason is empty");
+            since = None;
+            continue;
+        }
+        if let Some(release) = line.strip_prefix("since: ") {
+            assert!(
+                corpus::path("corpus").join(release).is_dir(),
+                "{FILE}: {line:?} names no release"
+            );
+            since = Some(release.to_owned());
             continue;
         }
         let (of, pattern) = line.split_once(": ").unwrap_or_default();
@@ -20,12 +35,15 @@ pub fn read(area: &str) -> Vec<String> {
         let is_area = releases.any(|it| it.path().join(format!("{of}.txt")).exists());
         assert!(is_area, "{FILE}: {line:?} does not start with an area");
         if of == area {
-            patterns.push(pattern.to_owned());
+            corrections.push(Correction {
+                pattern: pattern.to_owned(),
+                since: since.clone(),
+            });
         }
         unexplained = Some(line);
     }
     assert_eq!(unexplained, None, "{FILE}: an entry has no reason");
-    patterns
+    corrections
 }
 
 pub fn matches(pattern: &str, entry: &Entry) -> bool {

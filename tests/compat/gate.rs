@@ -5,7 +5,7 @@ use std::env;
 use std::path::{Path, PathBuf};
 
 use crate::corpus::{self, Entry};
-use crate::corrections;
+use crate::corrections::{self, Correction};
 
 /// Whose behaviour is a promise in an area.
 #[derive(PartialEq)]
@@ -75,13 +75,14 @@ pub fn run(area: &str, sources: Sources, observe: fn(&Task) -> Observations) {
 fn check(area: &str, mut task: Task, observe: fn(&Task) -> Observations, is_this_tree: bool) {
     let recorded = corpus::read(area);
     assert!(!recorded.is_empty(), "the corpus has no {area}");
-    let patterns = corrections::read(area);
+    let corrections = corrections::read(area);
     task.expected = recorded.keys().cloned().collect();
-    for pattern in &patterns {
-        let entries = recorded
-            .keys()
-            .filter(|it| corrections::matches(pattern, it));
-        let entries: BTreeSet<_> = entries.cloned().collect();
+    for Correction { pattern, since } in &corrections {
+        let entries = recorded.iter().filter(|(entry, releases)| {
+            corrections::matches(pattern, entry)
+                && since.as_ref().is_none_or(|it| !releases.contains(it))
+        });
+        let entries: BTreeSet<_> = entries.map(|(entry, _)| entry.clone()).collect();
         task.expected.retain(|entry| !entries.contains(entry));
         task.corrected.push(entries);
     }
@@ -102,7 +103,7 @@ fn check(area: &str, mut task: Task, observe: fn(&Task) -> Observations, is_this
         );
     }
     // Other programs may predate a correction.
-    for (pattern, entries) in patterns.iter().zip(&task.corrected) {
+    for (Correction { pattern, .. }, entries) in corrections.iter().zip(&task.corrected) {
         if is_this_tree && entries.is_subset(&observed.entries) {
             report += &format!(
                 "The correction \"{area}: {pattern}\" matches no failing entry: remove it from {}.\n",

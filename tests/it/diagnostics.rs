@@ -108,6 +108,23 @@ fn a_sampled_put_continues_its_callers_trace_through_all_stages() {
 }
 
 #[test]
+fn a_collector_can_listen_on_a_unix_socket() {
+    let (sender, exports) = mpsc::channel();
+    let runtime = tokio::runtime::Runtime::new().expect("runtime");
+    let directory = tempfile::tempdir().expect("directory");
+    let path = directory.path().join("collector.sock");
+    let listener = runtime.block_on(async { tokio::net::UnixListener::bind(&path) });
+    let incoming = tokio_stream::wrappers::UnixListenerStream::new(listener.expect("bind"));
+    let server = tonic::transport::Server::builder();
+    runtime.spawn(server.serve_with_incoming(TraceServiceServer::new(Collector(sender)), incoming));
+    let address = format!("--distributed-tracing-address=unix://{}", path.display());
+    let member = Member::start(&["--enable-distributed-tracing", &address]);
+    put(&member, &format!("traceparent: 00-{TRACE}-{CALLER}-01\r\n"));
+    let export = exports.recv_timeout(Duration::from_secs(60));
+    assert!(!export.expect("spans").resource_spans.is_empty());
+}
+
+#[test]
 fn a_collector_that_hangs_or_is_absent_stops_nobody() {
     let hanging = TcpListener::bind("127.0.0.1:0").expect("bind");
     let ports = [hanging.local_addr().expect("address").port(), free_port()];

@@ -42,6 +42,12 @@ fn memory_is_locked_or_the_start_is_refused() {
 }
 
 #[test]
+fn an_old_option_that_fails_at_startup_only_causes_a_warning() {
+    let log = Member::start(&["--log-output=/proc/none/etcd.log"]).log();
+    assert!(log.contains("has an unusable value"), "{log}");
+}
+
+#[test]
 fn a_member_finds_its_cluster_at_a_discovery_service() {
     let service = Member::start(&[]);
     let size = Command::new(env!("CARGO_BIN_EXE_etcdctl"))

@@ -20,6 +20,7 @@ pub struct ForwardProxies {
     matcher: Matcher,
     /// For each port that `NO_PROXY` names, a matcher that also exempts the hosts listed with it.
     by_port: Vec<(u16, Matcher)>,
+    exempts_loopback: bool,
 }
 
 impl ForwardProxies {
@@ -61,10 +62,27 @@ impl ForwardProxies {
         Self {
             matcher: matcher(None),
             by_port: ports.map(|port| (port, matcher(Some(port)))).collect(),
+            exempts_loopback: true,
         }
     }
 
-    /// The proxy for a URI. The local host never has one.
+    /// One proxy for every server, or none if `proxy` is empty.
+    pub fn only(proxy: &str) -> Result<Self, String> {
+        let proxies = Self {
+            matcher: Matcher::builder().all(proxy).build(),
+            by_port: Vec::new(),
+            exempts_loopback: false,
+        };
+        let is_valid = proxies
+            .of(&Uri::from_static("http://localhost"))
+            .is_some_and(|it| it.address().is_ok());
+        if !is_valid && !proxy.is_empty() {
+            return Err("invalid proxy address: it must have the form http://host:port".to_owned());
+        }
+        Ok(proxies)
+    }
+
+    /// The proxy for a URI.
     pub(super) fn of(&self, uri: &Uri) -> Option<ForwardProxy> {
         let host = uri.host()?.trim_matches(['[', ']']);
         let is_here = host
@@ -79,7 +97,7 @@ impl ForwardProxies {
             });
         let special = self.by_port.iter().find(|(named, _)| *named == port);
         let matcher = special.map_or(&self.matcher, |(_, matcher)| matcher);
-        let proxy = (!is_here).then(|| matcher.intercept(uri));
+        let proxy = (!is_here || !self.exempts_loopback).then(|| matcher.intercept(uri));
         proxy.flatten().map(ForwardProxy)
     }
 

@@ -70,7 +70,12 @@ impl HttpClient {
         Self::with_proxies(options, idle_timeout, ForwardProxies::from_environment())
     }
 
-    fn with_proxies(options: HttpOptions, idle_timeout: Duration, proxies: ForwardProxies) -> Self {
+    /// Creates a client that ignores the proxies in the environment.
+    pub fn with_proxies(
+        options: HttpOptions,
+        idle_timeout: Duration,
+        proxies: ForwardProxies,
+    ) -> Self {
         let proxies = Arc::new(proxies);
         let (pause_max, idle_max) = (options.pause_max, options.idle_connections_max);
         let mut connector = TimeoutConnector::new(Dialer {

@@ -3,10 +3,18 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use opentelemetry_otlp::WithExportConfig;
+use hyper_util::rt::TokioIo;
+use opentelemetry_otlp::WithTonicConfig;
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{SpanData, SpanExporter};
+use tonic::transport::Endpoint;
+
+use super::target;
+use crate::net::{Address, dial};
+
+/// OpenTelemetry's default for an export.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct Exporter {
@@ -18,9 +26,24 @@ pub(super) struct Exporter {
 impl Exporter {
     /// As in etcd, the connection has no TLS.
     pub(super) fn new(address: &str) -> Result<Self, String> {
+        let collector = target::parse(address)?;
+        // Proxies in front of a collector route by `:authority`.
+        let named = match &collector {
+            Address::Tcp(host, _) if !host.is_empty() => format!("http://{collector}").parse().ok(),
+            _ => None,
+        };
+        let endpoint = named.unwrap_or_else(|| Endpoint::from_static("http://localhost"));
+        let connect = tower::service_fn(move |_: http::Uri| {
+            let collector = collector.clone();
+            async move { dial(&collector, None, TIMEOUT).await.map(TokioIo::new) }
+        });
         let otlp = opentelemetry_otlp::SpanExporter::builder()
             .with_tonic()
-            .with_endpoint(format!("http://{address}"))
+            .with_channel(
+                endpoint
+                    .timeout(TIMEOUT)
+                    .connect_with_connector_lazy(connect),
+            )
             .build();
         Ok(Self {
             otlp: otlp.map_err(|error| format!("cannot export traces to {address}: {error}"))?,

@@ -7,6 +7,7 @@
 //! spans that exceed the SDK's queue of 2,048 are dropped. Spans contain neither keys nor values.
 
 mod exporter;
+mod target;
 
 use std::net::SocketAddr;
 use std::sync::OnceLock;
@@ -28,13 +29,18 @@ static TRACING: OnceLock<(SdkTracerProvider, SdkTracer)> = OnceLock::new();
 
 #[derive(Clone, Debug)]
 pub struct TraceOptions {
-    /// `host:port` of the collector.
+    /// The collector, as a gRPC target.
     pub address: String,
     pub service_name: String,
     /// May be empty.
     pub instance_id: String,
     /// For calls without a `traceparent`; others are sampled if their caller's span is.
     pub samples_per_million: u32,
+}
+
+/// Why no collector can be at this address, if so.
+pub fn check_address(address: &str) -> Result<(), String> {
+    target::parse(address).map(drop)
 }
 
 /// Starts to export spans. Needs a runtime; does not wait for a connection.

@@ -1,0 +1,59 @@
+//! The collector's address, which is a gRPC target.
+
+use crate::net::Address;
+
+/// gRPC's port for targets without one.
+const DEFAULT_PORT: u16 = 443;
+
+/// Parses `host:port`, `dns:///host:port`, `passthrough:///host:port`, `unix:path`, `unix:///path` or `unix-abstract:name`.
+pub(super) fn parse(target: &str) -> Result<Address, String> {
+    let (scheme, rest) = target.split_once(':').unwrap_or_default();
+    match (scheme, rest.strip_prefix("//")) {
+        ("unix", path) => Ok(Address::Unix(path.unwrap_or(rest).into())),
+        ("unix-abstract", name) => Ok(Address::Unix(format!("\0{}", name.unwrap_or(rest)).into())),
+        // The authority would name a DNS server; the system's resolver is used instead.
+        ("dns" | "passthrough", Some(path)) => tcp(path.split_once('/').unwrap_or_default().1),
+        ("dns" | "passthrough", None) => tcp(rest.trim_start_matches('/')),
+        (_, Some(_)) => Err(format!("{scheme}:// is not a scheme of gRPC targets")),
+        _ => tcp(target),
+    }
+}
+
+fn tcp(endpoint: &str) -> Result<Address, String> {
+    if endpoint.is_empty() {
+        return Err("the address is empty".to_owned());
+    }
+    let host = endpoint.trim_start_matches('[').trim_end_matches(']');
+    if !endpoint.contains(':') || host.parse::<std::net::Ipv6Addr>().is_ok() {
+        return Ok(Address::Tcp(host.to_owned(), DEFAULT_PORT));
+    }
+    Address::parse(endpoint)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_form_of_target() {
+        for (target, address) in [
+            ("collector:4317", "collector:4317"),
+            (":4317", ":4317"),
+            ("collector", "collector:443"),
+            ("::1", "[::1]:443"),
+            ("[::1]:4317", "[::1]:4317"),
+            ("dns:collector:4317", "collector:4317"),
+            ("dns:///collector:4317", "collector:4317"),
+            ("dns://192.0.2.1/collector", "collector:443"),
+            ("passthrough:///192.0.2.1:4317", "192.0.2.1:4317"),
+            ("unix:otel.sock", "otel.sock"),
+            ("unix:///run/otel.sock", "/run/otel.sock"),
+            ("unix-abstract:otel", "\0otel"),
+        ] {
+            assert_eq!(parse(target).unwrap().to_string(), address);
+        }
+        for target in ["", "dns:///", "http://collector:4317", "collector:otlp"] {
+            assert!(parse(target).is_err(), "{target}");
+        }
+    }
+}
