@@ -132,11 +132,9 @@ impl Line {
     /// The number of reachable members, the number of all, and the state of each other member.
     async fn members(&self, membership: &Membership) -> ((usize, usize), Vec<String>) {
         let own = self.node.identity().member_id;
-        // Only the leader knows the progress of the others.
-        let progress = match self.node.status().role {
-            Role::Leader => self.node.replication().await.unwrap_or_default(),
-            _ => Default::default(),
-        };
+        // Only the leader knows the progress of the others. A raft thread that hangs must not stop the status line.
+        let progress = tokio::time::timeout(INTERVAL, self.node.replication()).await;
+        let progress = progress.ok().and_then(Result::ok).unwrap_or_default();
         let mut missing = 0;
         let others = membership.members().filter(|member| member.id != own.0);
         let peers: Vec<_> = others
@@ -151,6 +149,11 @@ impl Line {
                 if self.node.peers().connected_since(id).is_none() {
                     missing += 1;
                     format!("{name} DOWN")
+                } else if !self.node.peers().works_both_ways(id)
+                    || progress.failing_to_dial.contains(&member.id)
+                {
+                    missing += 1;
+                    format!("{name} ONE-WAY")
                 } else if behind >= LAG_ENTRIES_MIN {
                     format!("{name} {behind} behind")
                 } else {
@@ -222,6 +225,7 @@ pub(super) fn register_metrics(node: &NodeHandle, config: &Config) {
         version: env!("COMPILER").to_owned(),
         tasks: Some(live_tasks),
     });
+    metrics.leader_priority.set(config.raft.leader_priority);
     if config.http.extensive_metrics {
         metrics.grpc.show_handling();
     }

@@ -16,8 +16,14 @@ pub enum Fault {
     SkipReadQuorum,
     /// A leader takes any member's request for a read index for the confirmation of a quorum.
     TwoAreQuorum,
-    /// A proposal that was forwarded to a failed leader is declared void, so it is proposed again.
+    /// A proposal that is not bound to a term is proposed again after a leader change.
     ProposeAgain,
+    /// Such a proposal fails at the leader change, although it may still be applied.
+    FailEarly,
+    /// A new leader does not allow for unconfirmed renewals by its predecessor.
+    ShortLeaseExtension,
+    /// A renewal leaves the lease's checkpoint in place.
+    KeepLeaseCheckpoint,
     /// A read is served before its index is applied.
     ReadTooEarly,
     /// After a restart the last applied entry is applied again.
@@ -46,13 +52,16 @@ pub enum Fault {
 
 impl Fault {
     /// Those of a member; the others are for the simulation of the archive.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 18] = [
         Self::SkipFsync,
         Self::ForgetVote,
         Self::SendBeforeSync,
         Self::SkipReadQuorum,
         Self::TwoAreQuorum,
         Self::ProposeAgain,
+        Self::FailEarly,
+        Self::ShortLeaseExtension,
+        Self::KeepLeaseCheckpoint,
         Self::ReadTooEarly,
         Self::ApplyTwice,
         Self::KeepConflicts,

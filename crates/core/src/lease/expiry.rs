@@ -7,6 +7,7 @@ use hashbrown::HashMap;
 
 use super::Table;
 use etcd_base::fault::{Fault, is_planted};
+use etcd_base::pb::etcdserverpb::{LeaseCheckpoint, LeaseCheckpointRequest};
 use etcd_base::types::LeaseId;
 
 /// Milliseconds on a monotonic clock chosen by the caller.
@@ -36,6 +37,8 @@ struct Entry {
     ttl_seconds: i64,
     /// Remaining time from the last lease checkpoint; 0: the full TTL.
     remaining_seconds: i64,
+    /// Checkpoints that this leader has proposed and that are not applied yet.
+    checkpoints_pending: u8,
     deadline: Deadline,
     /// Number of the grant or renewal that set the deadline.
     armed: u64,
@@ -66,6 +69,7 @@ impl Expiry {
         let entry = Entry {
             ttl_seconds,
             remaining_seconds,
+            checkpoints_pending: 0,
             deadline,
             armed: self.armed,
             expired: false,
@@ -86,6 +90,22 @@ impl Expiry {
         if let Some(entry) = self.leases.get_mut(&id) {
             entry.remaining_seconds = remaining_seconds;
         }
+        if remaining_seconds > 0 {
+            self.end_checkpoint(id);
+        }
+    }
+
+    /// A checkpoint from [`Expiry::begin_checkpoint`] was applied, or never will be.
+    pub fn end_checkpoint(&mut self, id: LeaseId) {
+        if let Some(entry) = self.leases.get_mut(&id) {
+            entry.checkpoints_pending = entry.checkpoints_pending.saturating_sub(1);
+        }
+    }
+
+    /// Whether the next leader may give a lease less than its TTL. A renewal must then wait for a checkpoint of 0.
+    pub fn has_checkpoint(&self, id: LeaseId) -> bool {
+        let has = |entry: &Entry| entry.remaining_seconds > 0 || entry.checkpoints_pending > 0;
+        self.leases.get(&id).is_some_and(has) && !is_planted(Fault::KeepLeaseCheckpoint)
     }
 
     /// Starts tracking expiry on a new leader: every lease gets its remaining time plus `extend_milliseconds`, and
@@ -102,6 +122,7 @@ impl Expiry {
                     left => left,
                 };
                 entry.expired = false;
+                entry.checkpoints_pending = 0;
                 if is_planted(Fault::LocalLeaseClock) {
                     return (entry.deadline, *id);
                 }
@@ -143,7 +164,6 @@ impl Expiry {
         self.armed += 1;
         entry.armed = self.armed;
         entry.deadline = now + milliseconds(entry.ttl_seconds);
-        entry.remaining_seconds = 0;
         Some(entry.ttl_seconds)
     }
 
@@ -210,16 +230,35 @@ impl Expiry {
         expired
     }
 
-    /// Leases with more than `interval_seconds` left, and their remaining time, for a lease checkpoint.
-    pub fn remaining(&self, now: Deadline, interval_seconds: i64) -> Vec<(LeaseId, i64)> {
-        let left = |entry: &Entry| (entry.deadline.saturating_sub(now) / 1000) as i64;
-        let long = self
-            .leases
-            .iter()
-            .filter(|(_, e)| e.ttl_seconds > interval_seconds);
-        long.map(|(id, entry)| (*id, left(entry)))
-            .filter(|(_, left)| *left > 0)
-            .collect()
+    /// The remaining times of leases with a TTL above `interval_seconds`. The caller must propose them before it handles
+    /// another renewal.
+    pub fn begin_checkpoint(
+        &mut self,
+        now: Deadline,
+        interval_seconds: i64,
+    ) -> Vec<(LeaseId, i64)> {
+        let remaining = self.leases.iter_mut().filter_map(|(id, entry)| {
+            let left = entry.deadline.saturating_sub(now).div_ceil(1000) as i64;
+            let is_due =
+                entry.ttl_seconds > interval_seconds && (1..entry.ttl_seconds).contains(&left);
+            entry.checkpoints_pending = entry.checkpoints_pending.saturating_add(u8::from(is_due));
+            is_due.then_some((*id, left))
+        });
+        let mut remaining: Vec<_> = remaining.collect();
+        // The order of the map is random.
+        remaining.sort_unstable();
+        remaining
+    }
+}
+
+/// The log entry that records remaining times.
+pub fn checkpoint_request(remaining: &[(LeaseId, i64)]) -> LeaseCheckpointRequest {
+    let checkpoint = |&(id, remaining_ttl): &(LeaseId, i64)| LeaseCheckpoint {
+        id: id.0,
+        remaining_ttl,
+    };
+    LeaseCheckpointRequest {
+        checkpoints: remaining.iter().map(checkpoint).collect(),
     }
 }
 
@@ -232,6 +271,20 @@ mod tests {
     use super::*;
 
     const RETRY: u64 = 7000;
+
+    #[test]
+    fn a_checkpoint_counts_from_its_proposal_until_it_is_cleared() {
+        let (mut expiry, id) = (leading(), LeaseId(1));
+        expiry.granted(id, 10, 0, 0);
+        assert_eq!(expiry.begin_checkpoint(500, 5), [], "it has its full TTL");
+        assert_eq!(expiry.begin_checkpoint(2_500, 5), [(id, 8)]);
+        expiry.renew(id, 2_600);
+        assert!(expiry.has_checkpoint(id));
+        expiry.checkpointed(id, 8);
+        assert!(expiry.has_checkpoint(id));
+        expiry.checkpointed(id, 0);
+        assert!(!expiry.has_checkpoint(id));
+    }
 
     fn leading() -> Expiry {
         let mut expiry = Expiry::default();

@@ -8,6 +8,6 @@ mod expiry;
 mod table;
 mod zones;
 
-pub use expiry::{Deadline, Expiry};
+pub use expiry::{Deadline, Expiry, checkpoint_request};
 pub use table::{Lease, LeaseError, Table};
 pub use zones::Zones;

@@ -4,6 +4,7 @@ mod catch_up;
 mod failover;
 mod preference;
 mod single_member;
+mod successor;
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -16,12 +17,14 @@ use raft_proto::eraftpb::{
 use super::conf_change::{self, ConfChangeRefused};
 use super::config::Config;
 use super::lines::{LineKind, LineLevel, Lines};
+use super::links::{Connectivity, Links};
 use super::log::Log;
 use super::output::{CoreStatus, MemberProgress, Output, Role, SoftState, Write};
 use super::priorities::Preference;
 use super::reads::{self, Reads};
 use super::refused::ProposalRefused;
 use super::restore::{self, CoreError, Restored};
+use super::succession::Succession;
 use super::suspicion::{Failover, HEAD_START_TICKS};
 use super::validate::{self, Rejected};
 use etcd_base::fault::{Fault, is_planted};
@@ -51,6 +54,8 @@ pub struct Core {
     reads: Reads,
     failover: Failover,
     preference: Preference,
+    succession: Succession,
+    links: Links,
     outstanding: VecDeque<Outstanding>,
     held: VecDeque<Held>,
     released: Vec<Message>,
@@ -127,6 +132,8 @@ impl Core {
             reads: Reads::new(config.id, config.seed),
             failover: Failover::default(),
             preference: Preference::default(),
+            succession: Succession::default(),
+            links: Links::default(),
             node,
             lines,
             outstanding: VecDeque::new(),
@@ -178,6 +185,8 @@ impl Core {
         if self.is_leaving || is_disk_hung {
             self.hand_over();
         }
+        self.links.tick(self.config.lag_ticks());
+        self.tick_succession();
         self.tick_preference();
         self.tick_failover();
     }
@@ -203,7 +212,18 @@ impl Core {
             return Ok(());
         }
         if kind == MessageType::MsgPropose {
+            if self.is_void(&message) {
+                return Err(Rejected::NotLeader);
+            }
+            message.term = 0;
             self.can_propose().map_err(Rejected::Proposal)?;
+        }
+        if is_heartbeat_or_response(kind) && self.node.raft.prs().get(message.from).is_some() {
+            self.links
+                .report(message.from, std::mem::take(&mut message.undialable));
+        }
+        if !self.observe_features(&message) {
+            return Ok(());
         }
         self.break_tie(&message);
         if !self.screen(&message, priority) {
@@ -345,6 +365,13 @@ impl Core {
             ..Message::default()
         };
         message.set_msg_type(MessageType::MsgPropose);
+        if self.node.raft.state == Role::Follower && self.binds_proposals() {
+            // `raft` refuses to send a proposal with a term.
+            let raft = &mut self.node.raft;
+            (message.to, message.term) = (raft.leader_id, raft.term);
+            raft.msgs.push(message);
+            return Ok(());
+        }
         // Other reasons for which `raft` drops proposals were excluded above.
         self.node
             .step(message)
@@ -453,6 +480,11 @@ impl Core {
         self.node.report_unreachable(id);
     }
 
+    /// Reports the state of this member's connections.
+    pub fn report_connectivity(&mut self, connectivity: Connectivity) {
+        self.links.own = connectivity;
+    }
+
     /// Number of writes not yet on disk.
     #[must_use]
     pub fn writes_in_flight(&self) -> usize {
@@ -495,6 +527,7 @@ impl Core {
 
     /// Collects the work caused by inputs since the last call.
     pub fn take_output(&mut self) -> Output {
+        self.observe_own_election();
         self.open_reads();
         let mut output = Output {
             messages: std::mem::take(&mut self.released),
@@ -560,6 +593,7 @@ impl Core {
             last_index: raft.raft_log.last_index(),
             log_bytes: raft.store().bytes(),
             progress,
+            failing_to_dial: self.links.failing_to_dial(raft.id).collect(),
         }
     }
 
@@ -681,7 +715,13 @@ impl Core {
         // `raft` distinguishes the two kinds by role; what each message promises is a more precise criterion.
         let messages = [ready.take_messages(), ready.take_persisted_messages()];
         for mut message in messages.into_iter().flatten() {
+            if !self.add_features(&mut message) {
+                continue;
+            }
             let kind = message.get_msg_type();
+            if is_heartbeat_or_response(kind) {
+                message.undialable.clone_from(&self.links.own.undialable);
+            }
             if is_response_to_leader(kind) || kind == MessageType::MsgRequestPreVote {
                 message.priority = self.advertised_priority();
             }
@@ -781,6 +821,13 @@ fn is_response_to_leader(kind: MessageType) -> bool {
     matches!(
         kind,
         MessageType::MsgHeartbeatResponse | MessageType::MsgAppendResponse
+    )
+}
+
+fn is_heartbeat_or_response(kind: MessageType) -> bool {
+    matches!(
+        kind,
+        MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse
     )
 }
 

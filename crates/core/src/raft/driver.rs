@@ -1,7 +1,8 @@
 //! [`Driver`]: runs a member's raft on behalf of its single owner.
 //!
 //! [`Core`] deals with entries and tickets. The driver knows who is waiting for them: it holds proposals until the log
-//! can accept them, finds the waiter of each committed entry, and releases readers once the required state is applied.
+//! can accept them, repeats those that a leader change has voided, finds the waiter of each committed entry, and releases
+//! readers once the required state is applied.
 //! Like the core it is a plain value: inputs are method calls, all resulting work is returned by
 //! [`Driver::take_actions`], and time is [`Driver::tick`]. The `raft` thread runs it with channels and a real clock,
 //! the simulation with virtual ones.
@@ -11,7 +12,6 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use raft_proto::eraftpb::{Entry, Message, MessageType};
 
 use super::config::Config;
@@ -19,6 +19,7 @@ use super::core::Core;
 use super::lines::LogLine;
 use super::output::{Fetch, Output, Role, SoftState, Write};
 use super::pending::{Pending, Refusals};
+use super::proposal::{Accepted, Proposal};
 use super::refused::{ProposalRefused, Refused};
 use super::restore::{CoreError, Restored};
 use super::validate::Rejected;
@@ -34,27 +35,6 @@ const APPLY_GAP_MAX: u64 = 5000;
 /// Maximum size of other members' proposals that wait for a leader. Further ones are dropped, and their callers time
 /// out.
 const FORWARDED_BYTES_MAX: usize = 64 << 20;
-
-/// A future log entry.
-#[derive(Debug)]
-pub struct Proposal<W> {
-    /// ID of the request, which is also part of the data.
-    pub id: u64,
-    /// Payload of the entry.
-    pub data: Bytes,
-    /// Whoever waits for the result.
-    pub waiter: W,
-    /// Set for proposals that only the leader of this term may make, such as revocations of leases that have expired by
-    /// its clock. Under the next leader they are no longer valid, and are not proposed.
-    pub only_in_term: Option<u64>,
-}
-
-impl<W> Proposal<W> {
-    fn is_allowed(&self, state: SoftState) -> bool {
-        let leads = |term| state.role == Role::Leader && state.term == term;
-        self.only_in_term.is_none_or(leads)
-    }
-}
 
 /// Work for the owner of the driver. Every part may be empty.
 #[derive(Debug)]
@@ -102,19 +82,19 @@ pub struct Driver<W, R> {
     /// Ticks since the start.
     now: u64,
     patience_ticks: u64,
-    /// Time after a change of leader in which proposals sent to the previous one must show up in the log.
-    leader_failure_ticks: u64,
-    /// Proposals not in the log yet, with their deadlines.
-    proposals: VecDeque<(u64, Proposal<W>)>,
+    /// Number of proposals accepted so far.
+    accepted: u64,
+    /// Proposals not in the log yet, oldest first.
+    proposals: VecDeque<Accepted<W>>,
     /// The same for configuration changes, which are proposed one at a time.
-    changes: VecDeque<(u64, Proposal<W>)>,
+    changes: VecDeque<Accepted<W>>,
     /// As of the last check of proposals that are limited to a term.
     state: SoftState,
     /// Whether a message to the leader was lost, and none has come from it since. It would lose proposals, too.
     is_leader_unreachable: bool,
     pending: Pending<W>,
-    /// Proposals that other members sent to the leader, each with its deadline. They are sent only once, so they must
-    /// be kept.
+    /// Other members' proposals that the log cannot accept yet, each with its deadline. Their origins repeat them only
+    /// in a later term, if at all.
     forwarded: Vec<(u64, Message)>,
     forwarded_bytes: usize,
     /// Readers without a ticket.
@@ -142,7 +122,6 @@ impl<W, R> Driver<W, R> {
     /// See [`Core::new`].
     pub fn new(config: Config, restored: Restored) -> Result<Self, CoreError> {
         let patience_ticks = config.request_ticks;
-        let leader_failure_ticks = 2 * config.election_ticks as u64;
         let applied = restored.applied;
         let core = Core::new(config, restored)?;
         let committed = core.hard_state().commit.max(applied);
@@ -150,7 +129,7 @@ impl<W, R> Driver<W, R> {
             core,
             now: 0,
             patience_ticks,
-            leader_failure_ticks,
+            accepted: 0,
             proposals: VecDeque::new(),
             changes: VecDeque::new(),
             state: SoftState::default(),
@@ -177,10 +156,10 @@ impl<W, R> Driver<W, R> {
         self.core.tick();
         self.pending.expire(self.now, &mut self.refused);
         for waiting in [&mut self.proposals, &mut self.changes] {
-            while waiting.front().is_some_and(|(due, _)| *due <= self.now) {
+            while waiting.front().is_some_and(|it| it.deadline <= self.now) {
                 let late = waiting.pop_front();
                 self.refused
-                    .extend(late.map(|(_, late)| (late.waiter, Refused::NoLeader)));
+                    .extend(late.map(|late| (late.proposal.waiter, Refused::NoLeader)));
             }
         }
         self.expire_readers();
@@ -194,10 +173,14 @@ impl<W, R> Driver<W, R> {
     /// # Errors
     /// See [`Core::step`].
     pub fn step(&mut self, message: Message) -> Result<(), Rejected> {
-        if message.msg_type == MessageType::MsgPropose as i32 {
+        let is_proposal =
+            message.msg_type == MessageType::MsgPropose as i32 && !self.core.is_void(&message);
+        if is_proposal {
+            // Those that wait come first.
+            self.pass_on();
             self.core.make_way(&message);
         }
-        let is_early = message.msg_type == MessageType::MsgPropose as i32
+        let is_early = is_proposal
             && !self.core.can_take(&message)
             && self.forwarded_bytes < FORWARDED_BYTES_MAX;
         if !is_early {
@@ -210,19 +193,23 @@ impl<W, R> Driver<W, R> {
         Ok(())
     }
 
-    fn can_propose(&self) -> bool {
+    fn has_leader(&self) -> bool {
         !self.is_leader_unreachable && self.core.can_propose().is_ok()
     }
 
-    /// Other members' proposals go into the log, or on to the new leader, as soon as there is one.
+    fn can_propose(&self) -> bool {
+        self.has_leader() && self.pending.is_ready_for(self.core.soft_state().term)
+    }
+
+    /// Other members' proposals go into the log or, if they are not bound to a term, on to the new leader.
     fn pass_on(&mut self) {
-        if self.forwarded.is_empty() || !self.can_propose() {
+        if self.forwarded.is_empty() || !self.has_leader() {
             return;
         }
         self.forwarded_bytes = 0;
         for (deadline, message) in std::mem::take(&mut self.forwarded) {
             if self.core.can_take(&message) {
-                // Malformed ones are dropped.
+                // Malformed and void ones are dropped.
                 let _ = self.core.step(message);
             } else {
                 self.forwarded_bytes += bytes(&message);
@@ -233,19 +220,19 @@ impl<W, R> Driver<W, R> {
 
     /// Puts a request into the log as soon as a leader accepts it.
     pub fn propose(&mut self, proposal: Proposal<W>) {
-        if let Some(accepted) = self.accept(proposal) {
+        if let Some(accepted) = self.accept(proposal, false) {
             self.proposals.push_back(accepted);
         }
     }
 
     /// The same for a configuration change, encoded as etcd's `ConfChange`. It waits until the previous one is applied.
     pub fn propose_conf_change(&mut self, proposal: Proposal<W>) {
-        if let Some(accepted) = self.accept(proposal) {
+        if let Some(accepted) = self.accept(proposal, true) {
             self.changes.push_back(accepted);
         }
     }
 
-    fn accept(&mut self, proposal: Proposal<W>) -> Option<(u64, Proposal<W>)> {
+    fn accept(&mut self, proposal: Proposal<W>, is_conf_change: bool) -> Option<Accepted<W>> {
         let not_applied = self.committed.saturating_sub(self.applied);
         let waiting = self.proposals.len() + self.changes.len();
         if not_applied + waiting as u64 > APPLY_GAP_MAX {
@@ -256,7 +243,13 @@ impl<W, R> Driver<W, R> {
             self.refused.push((proposal.waiter, Refused::LeaderChanged));
             return None;
         }
-        Some((self.now + self.patience_ticks, proposal))
+        self.accepted += 1;
+        Some(Accepted {
+            sequence: self.accepted,
+            deadline: self.now + self.patience_ticks,
+            is_conf_change,
+            proposal,
+        })
     }
 
     /// Releases a reader once everything acknowledged before this call is applied here.
@@ -346,6 +339,11 @@ impl<W, R> Driver<W, R> {
         }
         let last = output.committed.last().map(|entry| entry.index);
         self.committed = last.or(output.install).unwrap_or(self.committed);
+        if let Some(index) = output.install {
+            let term = self.core.term_at(index);
+            self.pending.skip_to(index, term, &mut self.refused);
+            self.propose_again(term.unwrap_or(0));
+        }
         let committed = self.hand_over(output.committed);
         let by_write = output.write.as_ref().map(|write| &write.entries[..]);
         let committed_by_write = match by_write {
@@ -376,14 +374,33 @@ impl<W, R> Driver<W, R> {
             self.handed_over = last.index;
         }
         let take = |entry| {
-            let waiter = self.pending.take(&entry, &mut self.refused);
+            let waiter = self.pending.take(&entry);
             (entry, waiter)
         };
         let entries: Vec<_> = entries.into_iter().map(take).collect();
         if let Some((last, _)) = entries.last() {
-            self.pending.reach(last, &mut self.refused);
+            self.propose_again(last.term);
         }
         entries
+    }
+
+    /// Requeues the proposals of earlier terms once the committed log has reached `term` without them (ADR 40).
+    fn propose_again(&mut self, term: u64) {
+        for dead in self
+            .pending
+            .reach(term, &mut self.refused)
+            .into_iter()
+            .rev()
+        {
+            if dead.proposal.only_in_term.is_some() {
+                self.refused
+                    .push((dead.proposal.waiter, Refused::LeaderChanged));
+            } else if dead.is_conf_change {
+                self.changes.push_front(dead);
+            } else {
+                self.proposals.push_front(dead);
+            }
+        }
     }
 
     /// Campaigns alone, if possible, once all entries committed before the start are applied: the log may contain the
@@ -404,15 +421,11 @@ impl<W, R> Driver<W, R> {
         }
         if (state.term, state.leader) != (before.term, before.leader) {
             self.is_leader_unreachable = false;
-            let failed_term = self.core.suspects(before).then_some(before.term);
-            self.pending
-                .change_leader(self.now + self.leader_failure_ticks, failed_term);
         }
         let waiting = std::mem::take(&mut self.proposals).into_iter();
-        let (kept, late): (_, VecDeque<_>) =
-            waiting.partition(|(_, proposal)| proposal.is_allowed(state));
+        let (kept, late): (_, VecDeque<_>) = waiting.partition(|it| it.proposal.is_allowed(state));
         self.proposals = kept;
-        let late = late.into_iter().map(|(_, proposal)| proposal.waiter);
+        let late = late.into_iter().map(|it| it.proposal.waiter);
         self.refused
             .extend(late.map(|waiter| (waiter, Refused::LeaderChanged)));
     }
@@ -424,14 +437,14 @@ impl<W, R> Driver<W, R> {
             return;
         }
         let mut bytes = 0;
-        let fits = |(_, proposal): &&(u64, Proposal<W>)| {
+        let fits = |accepted: &&Accepted<W>| {
             let is_first = bytes == 0;
-            bytes += proposal.data.len();
+            bytes += accepted.proposal.data.len();
             is_first || bytes <= APPEND_BYTES_MAX
         };
         let count = self.proposals.iter().take_while(fits).count();
-        let batch = self.proposals.iter_mut().take(count);
-        let payloads = batch.map(|(_, proposal)| std::mem::take(&mut proposal.data));
+        let batch = self.proposals.iter().take(count);
+        let payloads = batch.map(|it| it.proposal.data.clone());
         let first_index = self.core.last_index() + 1;
         let outcome = self.core.propose(payloads.collect());
         let batch: Vec<_> = self.proposals.drain(..count).collect();
@@ -441,11 +454,11 @@ impl<W, R> Driver<W, R> {
     }
 
     fn append_change(&mut self) {
-        let Some((_, change)) = self.changes.front().filter(|_| self.can_propose()) else {
+        let Some(change) = self.changes.front().filter(|_| self.can_propose()) else {
             return;
         };
         let index = self.core.last_index() + 1;
-        let outcome = self.core.propose_conf_change(change.data.clone());
+        let outcome = self.core.propose_conf_change(change.proposal.data.clone());
         let is_early = matches!(
             outcome,
             Err(ProposalRefused::NoLeader
@@ -461,19 +474,18 @@ impl<W, R> Driver<W, R> {
     fn proposed(
         &mut self,
         index: u64,
-        (deadline, proposal): (u64, Proposal<W>),
+        accepted: Accepted<W>,
         outcome: Result<(), ProposalRefused>,
     ) {
         let state = self.core.soft_state();
-        let Proposal { id, waiter, .. } = proposal;
         if outcome.is_err() {
-            self.refused.push((waiter, Refused::TooMany));
+            self.refused
+                .push((accepted.proposal.waiter, Refused::TooMany));
         } else if state.role == Role::Leader {
-            let place = (index, state.term);
-            self.pending
-                .place(place, deadline, waiter, &mut self.refused);
+            self.pending.place((index, state.term), accepted);
         } else {
-            self.pending.forward(id, deadline, waiter);
+            self.pending
+                .forward(state.term, self.core.binds_proposals(), accepted);
         }
     }
 

@@ -34,6 +34,7 @@
 //!   [`Rejected`] says why a message was rejected.
 //! * No vote, acknowledgement or message of a new leader is sent before the write it depends on is synced. Heartbeat
 //!   responses and forwarded requests do not wait for the disk.
+//! * A proposal with a term is appended in that term or never, and is not forwarded (ADR 40).
 //! * No campaign starts while a write is in progress: the crate would panic on winning, and a member whose disk hangs
 //!   should not lead.
 //! * The commit index in the HardState is written together with other changes. It causes a write of its own only if it
@@ -49,13 +50,16 @@ mod config;
 mod core;
 mod driver;
 mod lines;
+mod links;
 mod log;
 mod output;
 mod pending;
 mod priorities;
+mod proposal;
 mod reads;
 mod refused;
 mod restore;
+mod succession;
 mod suspicion;
 mod validate;
 
@@ -66,9 +70,11 @@ mod scripts;
 
 pub use config::Config;
 pub use core::Core;
-pub use driver::{Actions, Driver, Proposal};
+pub use driver::{Actions, Driver};
 pub use lines::{LineKind, LineLevel, LogLine, message_name};
+pub use links::Connectivity;
 pub use output::{CoreStatus, FETCH_BYTES_MAX, Fetch, Role, SoftState, Write};
+pub use proposal::Proposal;
 pub use raft_proto::eraftpb;
 pub use refused::Refused;
 pub use restore::Restored;

@@ -115,4 +115,6 @@ pub struct CoreStatus {
     pub log_bytes: u64,
     /// All members including this one, sorted by ID. Empty unless leader.
     pub progress: Vec<MemberProgress>,
+    /// The members that say that they cannot open connections to this one.
+    pub failing_to_dial: Vec<u64>,
 }

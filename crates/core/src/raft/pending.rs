@@ -1,4 +1,4 @@
-//! Pending proposals and their waiters.
+//! Proposals that were appended or sent to the leader, and their waiters (ADR 40).
 //!
 //! For its own proposals the leader knows the index and finds the waiter there. A follower's proposals may be committed
 //! at any index and are identified by the ID in the entry.
@@ -8,166 +8,155 @@ use std::collections::{BTreeMap, VecDeque};
 use prost::Message;
 use raft_proto::eraftpb::{ConfChange, Entry, EntryType};
 
+use super::proposal::Accepted;
 use super::refused::Refused;
 use etcd_base::fault::{Fault, is_planted};
 
 /// Waiters that get no response, with the reason.
 pub(super) type Refusals<W> = Vec<(W, Refused)>;
 
-/// A proposal appended by this leader.
-struct Placed<W> {
-    index: u64,
-    term: u64,
-    deadline: u64,
-    waiter: W,
-}
-
-impl<W> Placed<W> {
-    /// Another leader's entry was committed instead.
-    fn overwritten(self) -> (W, Refused) {
-        (self.waiter, Refused::LeaderChanged)
-    }
-
-    fn unknown(self) -> (W, Refused) {
-        (self.waiter, Refused::LeaderFailed)
-    }
+/// A proposal that was sent to the leader.
+struct Forwarded<W> {
+    accepted: Accepted<W>,
+    /// Whether an installed snapshot may contain its entry.
+    may_be_hidden: bool,
 }
 
 /// See the module documentation. Deadlines are in ticks.
 pub(super) struct Pending<W> {
-    /// In log order.
-    placed: VecDeque<Placed<W>>,
-    /// By request ID, with deadlines.
-    forwarded: BTreeMap<u64, (u64, W)>,
-    /// Forwarded to a previous leader that is probably alive, and passes them on.
-    orphaned: BTreeMap<u64, (u64, W)>,
-    /// Forwarded to a leader that has failed, in `failed_term` or earlier.
-    stranded: BTreeMap<u64, (u64, W)>,
-    failed_term: u64,
+    /// The only term in which `placed` and `bound` can be committed.
+    term: u64,
+    /// With their indices, in log order.
+    placed: VecDeque<(u64, Accepted<W>)>,
+    /// By request ID.
+    bound: BTreeMap<u64, Forwarded<W>>,
+    /// Sent to a leader that may forward them, so they can be committed in any term. With terms and deadlines.
+    unbound: BTreeMap<u64, (u64, u64, W)>,
 }
 
 impl<W> Pending<W> {
     pub(super) fn new() -> Self {
         Self {
+            term: 0,
             placed: VecDeque::new(),
-            forwarded: BTreeMap::new(),
-            orphaned: BTreeMap::new(),
-            stranded: BTreeMap::new(),
-            failed_term: 0,
+            bound: BTreeMap::new(),
+            unbound: BTreeMap::new(),
         }
+    }
+
+    /// Whether proposals can be made in this term. Those of an earlier one may have to be made again first.
+    pub(super) fn is_ready_for(&self, term: u64) -> bool {
+        self.term == term || (self.placed.is_empty() && self.bound.is_empty())
     }
 
     /// Registers a proposal appended by this leader at this index and term.
-    pub(super) fn place(
-        &mut self,
-        (index, term): (u64, u64),
-        deadline: u64,
-        waiter: W,
-        refused: &mut Refusals<W>,
-    ) {
-        // Entries appended there by this member in an earlier term have been overwritten. Another member may still have
-        // them, and commit them as a later leader.
-        while self.placed.back().is_some_and(|last| last.index >= index) {
-            refused.extend(self.placed.pop_back().map(Placed::unknown));
-        }
-        self.placed.push_back(Placed {
-            index,
-            term,
-            deadline,
-            waiter,
-        });
+    pub(super) fn place(&mut self, (index, term): (u64, u64), accepted: Accepted<W>) {
+        self.enter(term);
+        self.placed.push_back((index, accepted));
     }
 
-    /// Registers a proposal forwarded to the leader.
-    pub(super) fn forward(&mut self, id: u64, deadline: u64, waiter: W) {
-        self.forwarded.insert(id, (deadline, waiter));
+    /// Registers a proposal sent to the leader of this term.
+    pub(super) fn forward(&mut self, term: u64, is_bound: bool, accepted: Accepted<W>) {
+        let id = accepted.proposal.id;
+        if is_bound || is_planted(Fault::ProposeAgain) {
+            self.enter(term);
+            self.bound.insert(
+                id,
+                Forwarded {
+                    accepted,
+                    may_be_hidden: false,
+                },
+            );
+        } else {
+            self.unbound
+                .insert(id, (term, accepted.deadline, accepted.proposal.waiter));
+        }
     }
 
-    /// The leader has changed, so proposals forwarded to the previous one may be lost: they get this deadline. `failed_term`:
-    /// its term, if it seems to have failed.
-    pub(super) fn change_leader(&mut self, deadline: u64, failed_term: Option<u64>) {
-        let forwarded = std::mem::take(&mut self.forwarded).into_iter();
-        let waiting = match failed_term {
-            Some(term) => {
-                self.failed_term = term;
-                &mut self.stranded
-            }
-            None => &mut self.orphaned,
-        };
-        waiting.extend(forwarded.map(|(id, (due, waiter))| (id, (due.min(deadline), waiter))));
-    }
-
-    /// Answers the proposals of earlier terms, after [`Pending::take`] has seen the log up to this entry.
-    pub(super) fn reach(&mut self, entry: &Entry, refused: &mut Refusals<W>) {
-        // Terms never decrease along the log.
-        while self
-            .placed
-            .front()
-            .is_some_and(|placed| placed.term < entry.term)
-        {
-            refused.extend(self.placed.pop_front().map(Placed::overwritten));
-        }
-        if entry.term > self.failed_term {
-            // The previous leader may be alive after all and still forward them, so they must not be proposed again.
-            let reason = match is_planted(Fault::ProposeAgain) {
-                true => Refused::LeaderChanged,
-                false => Refused::LeaderFailed,
-            };
-            let stranded = std::mem::take(&mut self.stranded).into_values();
-            refused.extend(stranded.map(|(_, waiter)| (waiter, reason)));
-        }
+    fn enter(&mut self, term: u64) {
+        debug_assert!(self.is_ready_for(term));
+        self.term = term;
     }
 
     /// Takes the waiter of a committed entry.
-    pub(super) fn take(&mut self, entry: &Entry, refused: &mut Refusals<W>) -> Option<W> {
-        while self
-            .placed
-            .front()
-            .is_some_and(|placed| placed.index <= entry.index)
-        {
-            let placed = self.placed.pop_front()?;
-            if (placed.index, placed.term) == (entry.index, entry.term) {
-                return Some(placed.waiter);
-            }
-            refused.push(match placed.index == entry.index {
-                true => placed.overwritten(),
-                // A snapshot has skipped it.
-                false => placed.unknown(),
-            });
+    pub(super) fn take(&mut self, entry: &Entry) -> Option<W> {
+        let is_placed = |(index, _): &(u64, _)| (*index, self.term) == (entry.index, entry.term);
+        if self.placed.front().is_some_and(is_placed) {
+            return self.placed.pop_front().map(|(_, it)| it.proposal.waiter);
         }
-        if self.forwarded.is_empty() && self.orphaned.is_empty() && self.stranded.is_empty() {
+        if self.bound.is_empty() && self.unbound.is_empty() {
             return None;
         }
         let id = request_id(entry)?;
-        let waiting = [&mut self.forwarded, &mut self.orphaned, &mut self.stranded];
-        let (_, waiter) = waiting
-            .into_iter()
-            .find_map(|waiting| waiting.remove(&id))?;
-        Some(waiter)
+        match self.bound.remove(&id) {
+            Some(forwarded) => Some(forwarded.accepted.proposal.waiter),
+            None => self.unbound.remove(&id).map(|(.., waiter)| waiter),
+        }
+    }
+
+    /// The log up to this index was replaced by a snapshot, so [`Pending::take`] never sees it. `term`: of that index, if known.
+    pub(super) fn skip_to(&mut self, index: u64, term: Option<u64>, refused: &mut Refusals<W>) {
+        if term.is_some_and(|term| term < self.term) {
+            return;
+        }
+        let hidden = self.placed.partition_point(|(placed, _)| *placed <= index);
+        let hidden = self.placed.drain(..hidden);
+        refused.extend(hidden.map(|(_, it)| (it.proposal.waiter, Refused::LeaderFailed)));
+        for forwarded in self.bound.values_mut() {
+            forwarded.may_be_hidden = true;
+        }
+    }
+
+    /// The committed log has reached this term. Returns the proposals that can never be committed now, oldest first.
+    pub(super) fn reach(&mut self, term: u64, refused: &mut Refusals<W>) -> Vec<Accepted<W>> {
+        if is_planted(Fault::FailEarly) {
+            let (early, rest) = std::mem::take(&mut self.unbound)
+                .into_iter()
+                .partition(|(_, it)| it.0 < term);
+            self.unbound = rest;
+            refused.extend(
+                BTreeMap::into_values(early).map(|(.., waiter)| (waiter, Refused::LeaderFailed)),
+            );
+        }
+        if term <= self.term {
+            return Vec::new();
+        }
+        let mut dead: Vec<_> = self.placed.drain(..).map(|(_, it)| it).collect();
+        for forwarded in std::mem::take(&mut self.bound).into_values() {
+            if forwarded.may_be_hidden {
+                refused.push((forwarded.accepted.proposal.waiter, Refused::LeaderFailed));
+            } else {
+                dead.push(forwarded.accepted);
+            }
+        }
+        dead.sort_unstable_by_key(|it| it.sequence);
+        dead
     }
 
     /// Rejects proposals whose deadline has passed.
     pub(super) fn expire(&mut self, now: u64, refused: &mut Refusals<W>) {
-        while self
+        let late = self
             .placed
-            .front()
-            .is_some_and(|placed| placed.deadline <= now)
-        {
-            let late = self.placed.pop_front();
-            refused.extend(late.map(|placed| (placed.waiter, Refused::TimedOut)));
-        }
-        for (waiting, reason) in [
-            (&mut self.forwarded, Refused::TimedOut),
-            (&mut self.orphaned, Refused::LeaderFailed),
-            (&mut self.stranded, Refused::LeaderFailed),
-        ] {
-            let late = waiting.iter().filter(|(_, (due, _))| *due <= now);
-            for id in late.map(|(&id, _)| id).collect::<Vec<_>>() {
-                let late = waiting.remove(&id);
-                refused.extend(late.map(|(_, waiter)| (waiter, reason)));
-            }
-        }
+            .iter()
+            .take_while(|(_, it)| it.deadline <= now)
+            .count();
+        let placed = self.placed.drain(..late).map(|(_, it)| it.proposal.waiter);
+        let bound = take_late(&mut self.bound, |it| it.accepted.deadline <= now);
+        let unbound = take_late(&mut self.unbound, |(_, deadline, _)| *deadline <= now);
+        let late = placed
+            .chain(bound.map(|it| it.accepted.proposal.waiter))
+            .chain(unbound.map(|(.., waiter)| waiter));
+        refused.extend(late.map(|waiter| (waiter, Refused::TimedOut)));
     }
+}
+
+fn take_late<T>(
+    waiting: &mut BTreeMap<u64, T>,
+    is_late: impl Fn(&T) -> bool,
+) -> impl Iterator<Item = T> {
+    let late = waiting.iter().filter(|(_, it)| is_late(it));
+    let ids: Vec<_> = late.map(|(id, _)| *id).collect();
+    ids.into_iter().filter_map(|id| waiting.remove(&id))
 }
 
 /// The part of a request that names it; the rest is passed over. Requests of etcd 3.5 have no header.
@@ -200,6 +189,7 @@ fn request_id(entry: &Entry) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::proposal::Proposal;
     use etcd_base::pb::etcdserverpb::internal_raft_request::Command;
     use etcd_base::pb::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader};
 
@@ -221,65 +211,89 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_leaders_waiter_is_found_by_place_and_an_overwritten_one_is_told() {
-        let (mut pending, mut refused) = (Pending::new(), Vec::new());
-        pending.place((5, 2), 10, "first", &mut refused);
-        pending.place((6, 2), 10, "second", &mut refused);
-        assert_eq!(pending.take(&entry(4, 2, 0), &mut refused), None);
-        let others = entry(5, 3, 9);
-        assert_eq!(pending.take(&others, &mut refused), None);
-        assert_eq!(refused, [("first", Refused::LeaderChanged)]);
-        let ours = pending.take(&entry(6, 2, 2), &mut refused);
-        assert_eq!((ours, refused.len()), (Some("second"), 1));
+    fn accepted(sequence: u64, id: u64) -> Accepted<u64> {
+        Accepted {
+            sequence,
+            deadline: 10,
+            is_conf_change: false,
+            proposal: Proposal {
+                id,
+                data: bytes::Bytes::new(),
+                waiter: id,
+                only_in_term: None,
+            },
+        }
+    }
+
+    fn reach(pending: &mut Pending<u64>, term: u64, refused: &mut Refusals<u64>) -> Vec<u64> {
+        let dead = pending.reach(term, refused).into_iter();
+        dead.map(|it| it.proposal.id).collect()
     }
 
     #[test]
-    fn a_leader_that_comes_back_forgets_what_was_overwritten_meanwhile() {
+    fn a_leaders_proposal_is_found_by_its_place_or_ends_with_its_term() {
         let (mut pending, mut refused) = (Pending::new(), Vec::new());
-        pending.place((7, 2), 10, "lost", &mut refused);
-        pending.place((6, 4), 10, "kept", &mut refused);
-        assert_eq!(refused, [("lost", Refused::LeaderFailed)]);
-        let ours = pending.take(&entry(6, 4, 0), &mut refused);
-        assert_eq!((ours, refused.len()), (Some("kept"), 1));
+        pending.place((5, 2), accepted(1, 50));
+        pending.place((6, 2), accepted(2, 60));
+        assert_eq!(pending.take(&entry(4, 2, 0)), None);
+        assert_eq!(pending.take(&entry(5, 2, 0)), Some(50));
+        assert_eq!(reach(&mut pending, 2, &mut refused), []);
+        assert!(pending.is_ready_for(2) && !pending.is_ready_for(3));
+        assert_eq!(pending.take(&entry(6, 3, 0)), None);
+        assert_eq!(reach(&mut pending, 3, &mut refused), [60]);
+        assert!(pending.is_ready_for(3) && refused.is_empty());
     }
 
     #[test]
-    fn a_later_term_ends_proposals_beyond_its_entry_but_says_nothing_of_those_in_a_snapshot() {
+    fn only_bound_proposals_end_with_their_term_and_they_keep_their_order() {
         let (mut pending, mut refused) = (Pending::new(), Vec::new());
-        pending.place((5, 2), 10, "skipped", &mut refused);
-        pending.place((9, 2), 10, "beyond", &mut refused);
-        assert_eq!(pending.take(&entry(7, 3, 0), &mut refused), None);
-        pending.reach(&entry(7, 3, 0), &mut refused);
+        pending.forward(1, false, accepted(0, 5));
+        for (sequence, id) in [(1, 9), (2, 8), (3, 7)] {
+            pending.forward(2, true, accepted(sequence, id));
+        }
+        assert_eq!(pending.take(&entry(1, 2, 8)), Some(8));
+        assert_eq!(reach(&mut pending, 3, &mut refused), [9, 7]);
+        assert_eq!(pending.take(&entry(3, 3, 5)), Some(5));
+        assert_eq!(refused, []);
+    }
+
+    #[test]
+    fn a_proposal_that_a_snapshot_may_contain_is_never_repeated() {
+        let (mut pending, mut refused) = (Pending::new(), Vec::new());
+        pending.place((5, 2), accepted(1, 50));
+        pending.place((9, 2), accepted(2, 90));
+        pending.skip_to(7, Some(3), &mut refused);
+        assert_eq!(reach(&mut pending, 3, &mut refused), [90]);
+
+        pending.forward(4, true, accepted(3, 1));
+        pending.skip_to(10, Some(3), &mut refused);
+        assert_eq!(
+            reach(&mut pending, 5, &mut refused),
+            [1],
+            "the snapshot is older"
+        );
+
+        pending.forward(5, true, accepted(4, 2));
+        pending.skip_to(20, Some(5), &mut refused);
+        assert_eq!(reach(&mut pending, 5, &mut refused), []);
         assert_eq!(
             refused,
-            [
-                ("skipped", Refused::LeaderFailed),
-                ("beyond", Refused::LeaderChanged)
-            ]
+            [(50, Refused::LeaderFailed)],
+            "2 can still be committed"
         );
-    }
-
-    #[test]
-    fn a_followers_waiter_is_found_by_id() {
-        let (mut pending, mut refused) = (Pending::new(), Vec::new());
-        pending.forward(7, 10, "forwarded");
-        assert_eq!(pending.take(&entry(1, 1, 8), &mut refused), None);
-        let found = pending.take(&entry(2, 1, 7), &mut refused);
-        assert_eq!(found, Some("forwarded"));
-        assert_eq!(pending.take(&entry(3, 1, 7), &mut refused), None);
+        assert_eq!(reach(&mut pending, 6, &mut refused), []);
+        assert_eq!(refused[1..], [(2, Refused::LeaderFailed)]);
     }
 
     #[test]
     fn what_waits_too_long_times_out() {
         let (mut pending, mut refused) = (Pending::new(), Vec::new());
-        pending.place((1, 1), 10, "placed", &mut refused);
-        pending.forward(2, 11, "forwarded");
+        pending.place((1, 1), accepted(1, 1));
+        pending.forward(1, true, accepted(2, 2));
+        pending.forward(1, false, accepted(3, 3));
         pending.expire(9, &mut refused);
         assert_eq!(refused, []);
         pending.expire(10, &mut refused);
-        assert_eq!(refused, [("placed", Refused::TimedOut)]);
-        pending.expire(11, &mut refused);
-        assert_eq!(refused[1..], [("forwarded", Refused::TimedOut)]);
+        assert_eq!(refused, [1, 2, 3].map(|id| (id, Refused::TimedOut)));
     }
 }

@@ -26,9 +26,9 @@ pub enum Refused {
     TooMany,
     /// There was no leader in time. Nothing was done.
     NoLeader,
-    /// There is a new leader. The proposal never takes effect.
+    /// The proposal was limited to a term that has ended. It never takes effect.
     LeaderChanged,
-    /// The leader failed after this write was sent to it. It may still take effect.
+    /// The leader changed, and a snapshot hides the result. The write has taken effect, or never will.
     LeaderFailed,
     /// There was no result in time. A write may still take effect.
     TimedOut,

@@ -144,8 +144,13 @@ fn check_envelope(message: &Message, view: &View) -> Result<MessageType, Rejecte
     }
     // Panic: "term should not be set when sending" when forwarding. Also, a message with term 0 counts as local and
     // passes all of raft's term checks.
-    let wants_term = !matches!(kind, MessageType::MsgPropose | MessageType::MsgReadIndex);
-    if wants_term != (message.term != 0) || message.term > NUMBER_MAX {
+    let has_valid_term = match kind {
+        // The core removes it before `raft` sees the message.
+        MessageType::MsgPropose => true,
+        MessageType::MsgReadIndex => message.term == 0,
+        _ => message.term != 0,
+    };
+    if !has_valid_term || message.term > NUMBER_MAX {
         return Err(Rejected::Term(message.term));
     }
     for index in [message.index, message.commit, message.reject_hint] {

@@ -17,7 +17,9 @@ use etcd_base::pb::etcdserverpb::{
 };
 use etcd_base::pb::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use etcd_base::types::LeaseId;
-use etcd_core::lease::Lease;
+use etcd_core::auth::Caller;
+use etcd_core::lease::{Lease, checkpoint_request};
+use etcd_core::machine::{Command, Response};
 use etcd_platform::metrics;
 
 /// Interval for checking whether an expired lease has been revoked.
@@ -49,7 +51,14 @@ impl NodeHandle {
                 self.shared.raft_status.led_term(),
                 self.shared.published.term(),
             );
-            let ttls = self.renew(leases);
+            let (ttls, checkpointed) = self.renew(leases);
+            if !checkpointed.is_empty() {
+                match Box::pin(self.clear_checkpoints(led_term, &checkpointed)).await {
+                    Ok(()) => {}
+                    Err(_) if self.shared.raft_status.led_term() != led_term => continue,
+                    Err(error) => return Err(error),
+                }
+            }
             if !self.shared.raft_status.is_sole_leader() {
                 // Renewals only count if this member was still the leader: a later leader restarts the TTL of all leases.
                 // Its lease clock starts with the first entry of its term.
@@ -61,7 +70,7 @@ impl NodeHandle {
                     continue;
                 }
                 // An unknown lease may have been granted in the meantime.
-                if ttls.contains(&0) && self.renew(leases) != ttls {
+                if ttls.contains(&0) && self.renew(leases).0 != ttls {
                     continue;
                 }
             }
@@ -74,25 +83,59 @@ impl NodeHandle {
         }
     }
 
-    /// Fails soon enough for clients to renew their leases elsewhere, also if the raft thread hangs, which enforces the time
-    /// limits of all other requests.
     async fn prove_leadership(&self, needs_state: bool) -> Result<(), NodeError> {
-        let patience = LEADERSHIP_PROOF_ELECTIONS * self.shared.settings.election_timeout;
         let proof = async {
             match needs_state {
                 true => self.read_index().await,
                 false => self.confirm_leader().await,
             }
         };
-        tokio::time::timeout(patience, proof)
-            .await
-            .unwrap_or(Err(NodeError::LeaderChanged))
+        self.in_time_for_failover(proof).await
     }
 
-    fn renew(&self, leases: &[LeaseId]) -> Vec<i64> {
+    /// Otherwise the next leader would restart these leases from their checkpoints.
+    async fn clear_checkpoints(&self, term: u64, leases: &[LeaseId]) -> Result<(), NodeError> {
+        let cleared: Vec<_> = leases.iter().map(|lease| (*lease, 0)).collect();
+        let applied = self.propose_lease_checkpoint(term, &cleared);
+        self.in_time_for_failover(applied).await.map(drop)
+    }
+
+    /// Fails soon enough for clients to renew their leases elsewhere, also if the raft thread hangs, which enforces the time
+    /// limits of all other requests.
+    async fn in_time_for_failover<T>(
+        &self,
+        work: impl Future<Output = Result<T, NodeError>>,
+    ) -> Result<T, NodeError> {
+        let patience = LEADERSHIP_PROOF_ELECTIONS * self.shared.settings.election_timeout;
+        let outcome = tokio::time::timeout(patience, work).await;
+        outcome.unwrap_or(Err(NodeError::LeaderChanged))
+    }
+
+    /// Records the remaining seconds of leases in the log; 0: the full TTL. Only the leader of `term` may.
+    pub(crate) fn propose_lease_checkpoint(
+        &self,
+        term: u64,
+        remaining: &[(LeaseId, i64)],
+    ) -> impl Future<Output = Result<Response, NodeError>> + Send + use<> {
+        self.propose_in(
+            Some(term),
+            Caller::Member,
+            Command::LeaseCheckpoint(checkpoint_request(remaining)),
+        )
+    }
+
+    /// Returns the TTLs, and the renewed leases that have a checkpoint.
+    fn renew(&self, leases: &[LeaseId]) -> (Vec<i64>, Vec<LeaseId>) {
         self.shared.leases.with(|known, now| {
-            let renewed = leases.iter().map(|lease| known.renew(*lease, now));
-            renewed.map(Option::unwrap_or_default).collect()
+            let mut checkpointed = Vec::new();
+            let ttls = leases.iter().map(|&lease| {
+                let ttl = known.renew(lease, now);
+                if ttl.is_some() && known.has_checkpoint(lease) {
+                    checkpointed.push(lease);
+                }
+                ttl.unwrap_or_default()
+            });
+            (ttls.collect(), checkpointed)
         })
     }
 

@@ -15,6 +15,11 @@ pub(crate) struct RequestIds {
     suffix: AtomicU64,
 }
 
+/// Whether a request has an ID of this member, or of one with the same prefix.
+pub(crate) fn is_from(member: MemberId, id: u64) -> bool {
+    (id ^ member.0 << SUFFIX_BITS) >> SUFFIX_BITS == 0
+}
+
 impl RequestIds {
     /// Generates IDs for a process started at this Unix time in milliseconds.
     pub(crate) fn new(member: MemberId, started_unix_milliseconds: u64) -> Self {

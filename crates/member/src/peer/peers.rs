@@ -19,6 +19,7 @@ use super::stream_kind::StreamKind;
 use super::{post, probe, queue, reader, restore_id, snapshot_sender};
 use etcd_base::types::MemberId;
 use etcd_core::membership::Membership;
+use etcd_core::raft::Connectivity;
 use etcd_core::raft::eraftpb::Message;
 use etcd_platform::logging::RateLimit;
 
@@ -137,6 +138,25 @@ impl Peers {
     /// Since when the connection to a member has worked without errors.
     pub fn connected_since(&self, member: MemberId) -> Option<Instant> {
         self.member(member)?.status.active_since()
+    }
+
+    /// Whether connections can be opened both to and from a member.
+    pub fn works_both_ways(&self, member: MemberId) -> bool {
+        let works =
+            |it: Arc<Remote>| it.status.is_dialable() && !it.status.fails_to_dial(Instant::now());
+        self.member(member).is_some_and(works)
+    }
+
+    pub fn connectivity(&self) -> Connectivity {
+        let (remotes, now) = (self.0.remotes.read(), Instant::now());
+        let members = || remotes.members.values();
+        Connectivity {
+            undialable: members()
+                .filter(|it| !it.status.is_dialable())
+                .map(|it| it.id.0)
+                .collect(),
+            is_blocked: members().any(|it| it.status.fails_to_dial(now)),
+        }
     }
 
     /// Why this member cannot open a stream to another one.

@@ -1,4 +1,4 @@
-//! Measures round-trip time and clock difference to another member.
+//! Measures round-trip time and clock difference to another member, and checks that it accepts new connections.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,6 +13,7 @@ use super::remote::Remote;
 use etcd_base::go::GoDuration;
 use etcd_platform::metrics;
 
+const PATH: &str = "/raft/probing";
 /// Shorter than the 5 s after which idle connections are closed.
 const INTERVAL: Duration = Duration::from_secs(4);
 /// Larger clock differences are logged.
@@ -87,6 +88,9 @@ pub(super) async fn run(remote: Arc<Remote>) {
             measured = measured.then(asked.elapsed(), Timestamp::now(), *now);
             round_trips.observe_duration(measured.round_trip);
         }
+        let url = remote.url();
+        let on_new_connection = remote.local.streams.get(&url, PATH, ANSWER_BYTES_MAX).await;
+        remote.status.probed(on_new_connection.is_ok());
         let drift = measured.drift.abs();
         if answer.is_ok() && drift <= DRIFT_MAX {
             told = None;
@@ -121,7 +125,7 @@ async fn ask(remote: &Remote) -> Result<Timestamp, PeerError> {
     let url = remote.url();
     let posts = &remote.local.posts;
     let asked = Instant::now();
-    let answer = posts.get(&url, "/raft/probing", ANSWER_BYTES_MAX).await?;
+    let answer = posts.get(&url, PATH, ANSWER_BYTES_MAX).await?;
     match read(answer.body()) {
         Some(now) if answer.status() == StatusCode::OK => {
             let local = Timestamp::now();

@@ -12,6 +12,7 @@ use super::append_reorderer::AppendReorderer;
 use super::codec::{self, AppendDecoder, MESSAGE_BYTES_MAX, Malformed};
 use super::handshake::{PeerError, RAFT_TO};
 use super::remote::Remote;
+use super::status::Direction;
 use super::stream_kind::StreamKind;
 use etcd_platform::net::{ResponseBody, Url};
 
@@ -58,6 +59,7 @@ pub(super) async fn run(remote: Arc<Remote>, kind: StreamKind) {
                 continue;
             }
         };
+        let open = remote.status.open(Direction::Outbound);
         remote.accepted();
         let local = remote.local.settings.member_id;
         tracing::info!(
@@ -67,6 +69,7 @@ pub(super) async fn run(remote: Arc<Remote>, kind: StreamKind) {
             "established TCP streaming connection with remote peer"
         );
         let lost = read(&remote, kind, stream).await;
+        drop(open);
         if began.elapsed() >= REDIAL_INTERVAL {
             interval = REDIAL_INTERVAL_MIN;
         }

@@ -1,8 +1,8 @@
-//! Whether a member is reachable, and since when. Strict reconfiguration checks depend on it.
+//! Whether a member is reachable, since when, and in which directions. Strict reconfiguration checks depend on it.
 
 use std::fmt::Display;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -10,9 +10,41 @@ use tokio::sync::Notify;
 use etcd_base::types::MemberId;
 use etcd_platform::metrics::{self, Counter, Gauge};
 
+/// How long one direction may lack a stream while the other has one. Members redial ten times per second.
+const ONE_WAY_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy)]
+pub(super) enum Direction {
+    /// Opened by this member.
+    Outbound,
+    Inbound,
+}
+
+/// The open streams.
+struct Streams {
+    /// By [`Direction`].
+    counts: [usize; 2],
+    /// When one last opened or closed.
+    changed: Instant,
+    /// A firewall may let open connections continue.
+    refuses_new: bool,
+}
+
+/// Counts a stream as open.
+pub(super) struct OpenStream(Arc<Mutex<Streams>>, Direction);
+
+impl Drop for OpenStream {
+    fn drop(&mut self) {
+        let mut streams = self.0.lock();
+        streams.counts[self.1 as usize] -= 1;
+        streams.changed = Instant::now();
+    }
+}
+
 pub(super) struct PeerStatus {
     id: MemberId,
     since: Mutex<Option<Instant>>,
+    streams: Arc<Mutex<Streams>>,
     /// Why the last attempt to open a stream failed, if it did.
     dial_error: Mutex<Option<String>>,
     activated: Notify,
@@ -27,6 +59,11 @@ impl PeerStatus {
         Self {
             id,
             since: Mutex::new(None),
+            streams: Arc::new(Mutex::new(Streams {
+                counts: [0; 2],
+                changed: Instant::now(),
+                refuses_new: false,
+            })),
             dial_error: Mutex::new(None),
             activated: Notify::new(),
             active: metrics::global().active_peers.with(&labels),
@@ -45,9 +82,39 @@ impl PeerStatus {
         }
     }
 
+    pub(super) fn open(&self, direction: Direction) -> OpenStream {
+        let mut streams = self.streams.lock();
+        streams.counts[direction as usize] += 1;
+        streams.changed = Instant::now();
+        streams.refuses_new &= matches!(direction, Direction::Inbound);
+        self.activate();
+        OpenStream(self.streams.clone(), direction)
+    }
+
+    /// Records whether a new connection to it could be opened.
+    pub(super) fn probed(&self, is_dialable: bool) {
+        self.streams.lock().refuses_new = !is_dialable;
+    }
+
+    /// Whether this member can open connections to it.
+    pub(super) fn is_dialable(&self) -> bool {
+        let streams = self.streams.lock();
+        streams.counts[Direction::Outbound as usize] > 0 && !streams.refuses_new
+    }
+
+    /// Whether it runs, but opens no stream to this member.
+    pub(super) fn fails_to_dial(&self, now: Instant) -> bool {
+        let streams = self.streams.lock();
+        matches!(streams.counts, [(1..), 0]) && now - streams.changed >= ONE_WAY_MAX
+    }
+
     /// `action` (dial, read, write or post) failed on a connection.
     pub(super) fn deactivate(&self, action: &str, on: &dyn Display, reason: &dyn Display) {
-        let was_active = self.since.lock().take().is_some();
+        // An outbound stream times out without heartbeats, so it proves more than the failure of another connection,
+        // which may have led to a former address.
+        let streams = self.streams.lock();
+        let is_connected = streams.counts[Direction::Outbound as usize] > 0;
+        let was_active = self.since.lock().take_if(|_| !is_connected).is_some();
         let error = format!("failed to {action} {} on {on} ({reason})", self.id);
         if was_active {
             self.active.set(0);
@@ -83,5 +150,33 @@ impl PeerStatus {
 impl Drop for PeerStatus {
     fn drop(&mut self) {
         self.active.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_failure_does_not_deactivate_a_connected_member() {
+        let status = PeerStatus::new(MemberId(0xa1), MemberId(0xa2));
+        let stream = status.open(Direction::Outbound);
+        status.deactivate("write", &"pipeline", &"i/o timeout");
+        assert!(status.active_since().is_some());
+        drop(stream);
+        status.deactivate("read", &"stream", &"EOF");
+        assert_eq!(status.active_since(), None);
+    }
+
+    #[test]
+    fn each_direction_is_judged_separately() {
+        let status = PeerStatus::new(MemberId(0xa1), MemberId(0xa3));
+        let later = || Instant::now() + ONE_WAY_MAX;
+        assert!(!status.is_dialable() && !status.fails_to_dial(later()));
+        let _outbound = status.open(Direction::Outbound);
+        assert!(status.is_dialable() && status.fails_to_dial(later()));
+        let _inbound = status.open(Direction::Inbound);
+        status.probed(false);
+        assert!(!status.is_dialable() && !status.fails_to_dial(later()));
     }
 }

@@ -12,6 +12,7 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 use super::codec::{self, AppendEncoder};
 use super::queue::Receiver;
 use super::remote::Remote;
+use super::status::{Direction, OpenStream};
 use super::stream_kind::StreamKind;
 use etcd_core::raft::eraftpb::Message;
 
@@ -29,6 +30,7 @@ pub(super) struct Writer {
     /// Output buffer, reused.
     encoded: BytesMut,
     heartbeats: Interval,
+    _open: OpenStream,
 }
 
 impl Writer {
@@ -39,7 +41,7 @@ impl Writer {
             // The member was removed in the meantime.
             remote.outlet(kind).close();
         }
-        remote.status.activate();
+        let _open = remote.status.open(Direction::Inbound);
         tracing::info!(
             "stream-writer-type" = %kind,
             "local-member-id" = %remote.local.settings.member_id,
@@ -56,6 +58,7 @@ impl Writer {
             appends: AppendEncoder::default(),
             encoded: BytesMut::new(),
             heartbeats,
+            _open,
         }
     }
 

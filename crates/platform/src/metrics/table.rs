@@ -146,6 +146,7 @@ families! {
     heartbeat_send_failures: Counter = Counter::new(), "etcd_server_heartbeat_send_failures_total", "Number of heartbeats that this leader sent too late.";
     server_id: Labelled<Gauge> = Labelled::new(&["server_id"], Gauge::new), "etcd_server_id", "1 for this member's ID, which is in the label.";
     is_leader: Gauge = Gauge::new(), "etcd_server_is_leader", "1 while this member is the leader.";
+    leader_priority: Gauge = Gauge::new(), "etcd_server_leader_priority", "The configured leader priority of this member.";
     is_learner: Gauge = Gauge::new(), "etcd_server_is_learner", "1 while this member is a learner.";
     leader_changes: Counter = Counter::new(), "etcd_server_leader_changes_seen_total", "Number of leader changes seen.";
     learner_promote_failures: Labelled<Counter> = Labelled::new(&["Reason"], Counter::new), "etcd_server_learner_promote_failures", "Number of failed learner promotions while this member was the leader.";

@@ -17,9 +17,16 @@ impl Core {
         let is_disk_slow = (self.outstanding.front())
             .is_some_and(|write| write.age_ticks >= self.config.lag_ticks());
         let is_behind = !self.preference.is_caught_up(self.applied);
-        match self.is_leaving || is_disk_slow || is_behind || self.preference.unfit_ticks > 0 {
-            true => UNFIT,
-            false => self.config.priority,
+        let is_blocked = self.links.own.is_blocked || !self.links.is_dialable(self.config.id);
+        let is_unfit = self.is_leaving
+            || is_disk_slow
+            || is_behind
+            || is_blocked
+            || self.preference.unfit_ticks > 0;
+        if is_unfit {
+            UNFIT
+        } else {
+            self.config.priority
         }
     }
 
@@ -68,6 +75,7 @@ impl Core {
         preference.followers.retain(|id, follower| {
             follower.silent_ticks += 1;
             let is_healthy = follower.silent_ticks <= lag_ticks
+                && self.links.is_dialable(*id)
                 && progress(id)
                     .is_some_and(|it| it.state == ProgressState::Replicate && it.matched >= commit);
             follower.healthy_ticks = (follower.healthy_ticks + 1) * usize::from(is_healthy);
@@ -127,6 +135,7 @@ impl Core {
             let is_connected = progress.state == ProgressState::Replicate;
             let is_caught_up = preference.is_caught_up(progress.matched);
             let priority = match preference.followers.get(id) {
+                _ if !self.links.is_dialable(**id) => UNFIT,
                 Some(follower) if follower.silent_ticks > self.config.lag_ticks() => UNFIT,
                 Some(follower) => follower.priority,
                 None => 0,

@@ -2,6 +2,7 @@
 
 use super::trio::Trio;
 use super::*;
+use crate::raft::Connectivity;
 
 fn kill_leader(trio: &mut Trio, told: &[u64]) {
     trio.partitioned = vec![1];
@@ -94,20 +95,133 @@ fn every_request_is_answered_with_the_first_commit_of_the_next_leader() {
     trio.propose(2, 40, None);
     kill_leader(&mut trio, &[2, 3]);
     trio.answered.sort_unstable();
-    assert_eq!(trio.answered, [10, 30, 40]);
-    assert_eq!(trio.refused, [(20, Refused::LeaderFailed)]);
+    assert_eq!(
+        (trio.answered, trio.refused),
+        (vec![10, 20, 30, 40], vec![])
+    );
 }
 
 #[test]
-fn writes_are_not_sent_to_a_leader_that_has_missed_heartbeats() {
+fn a_deposed_leader_drops_bound_proposals_and_repeats_its_own() {
+    let mut trio = Trio::new();
+    trio.propose(3, 10, None);
+    let late = trio.act(3);
+    trio.partitioned = vec![1];
+    trio.propose(1, 20, None);
+    kill_leader(&mut trio, &[2, 3]);
+    trio.partitioned.clear();
+    trio.pass(2);
+    let last_index = trio.at(2).core.last_index();
+    trio.deliver(late);
+    trio.pass(2);
+    assert_eq!(trio.at(2).core.last_index(), last_index);
+    assert_eq!((trio.answered, trio.refused), (vec![10, 20], vec![]));
+}
+
+#[test]
+fn a_write_to_a_leader_of_etcd_is_not_repeated_and_fails_only_at_the_timeout() {
+    let mut trio = Trio::led_by_upstream(3);
+    trio.partitioned = vec![3];
+    trio.propose(1, 10, None);
+    let late = trio.act(1);
+    trio.propose(1, 20, None);
+    trio.pass(20);
+    trio.partitioned.clear();
+    trio.pass(2);
+    trio.deliver(late);
+    trio.pass(47);
+    assert_eq!(
+        (&trio.answered[..], &trio.refused[..]),
+        (&[10][..], &[][..])
+    );
+    trio.pass(1);
+    assert_eq!(trio.refused, [(20, Refused::TimedOut)]);
+}
+
+#[test]
+fn the_successors_of_a_leader_of_etcd_allow_for_its_renewals() {
+    let mut trio = Trio::led_by_upstream(3);
+    trio.partitioned = vec![3];
+    for id in [1, 2] {
+        trio.at(id).core.report_dead(3);
+    }
+    trio.settle();
+    let mut transfer = |from, to, ticks| {
+        trio.pass(ticks);
+        trio.at(from).core.transfer_leader(to);
+        trio.settle();
+        assert_eq!(trio.leader(), to);
+        trio.at(to).core.extra_lease_ticks()
+    };
+    assert_eq!(
+        [transfer(1, 1, 0), transfer(1, 2, 11), transfer(2, 1, 13)],
+        [12, 12, 0]
+    );
+}
+
+#[test]
+fn another_implementation_succeeds_an_unsettled_leader_no_sooner_than_in_etcd() {
+    let mut trio = Trio::led_by_upstream(3);
+    trio.at(3).core.transfer_leader(1);
+    trio.settle();
+    trio.at(1).core.transfer_leader(3);
+    trio.propose(2, 10, None);
+    trio.pass(11);
+    assert_eq!((trio.leader(), &trio.answered[..]), (1, &[10][..]));
+    trio.pass(1);
+    assert_eq!(trio.leader(), 3);
+
+    // The first member outranks the second, and now runs etcd too.
+    trio.upstream = Some(1);
+    trio.partitioned = vec![3];
+    for id in [1, 2] {
+        trio.at(id).core.report_dead(3);
+    }
+    trio.pass(9);
+    assert_eq!(trio.authority(2).1, 3);
+    trio.pass(2);
+    assert_eq!(trio.authority(2).1, 1);
+}
+
+#[test]
+fn leadership_never_moves_to_a_member_that_somebody_cannot_dial() {
+    let undialable = Connectivity {
+        undialable: vec![3],
+        is_blocked: false,
+    };
+    let blocked = Connectivity {
+        undialable: Vec::new(),
+        is_blocked: true,
+    };
+    for (reporter, report) in [(1, &undialable), (2, &undialable), (3, &blocked)] {
+        let mut trio = Trio::with_priorities([0, 0, 5]);
+        trio.at(reporter).core.report_connectivity(report.clone());
+        trio.pass(300);
+        assert_eq!(trio.leader(), 1);
+        let known = trio.at(3).core.status().failing_to_dial;
+        assert_eq!(known == [1], reporter == 1);
+        trio.at(1).core.leave();
+        trio.settle();
+        assert_eq!(trio.leader(), 2);
+        trio.at(reporter)
+            .core
+            .report_connectivity(Connectivity::default());
+        assert_eq!(
+            timeouts_until_led_by(&mut trio, 3).map(|it| it / 10),
+            Some(1)
+        );
+    }
+}
+
+#[test]
+fn writes_keep_their_order_when_a_silent_leader_is_replaced() {
     let mut trio = Trio::new();
     kill_leader(&mut trio, &[]);
     trio.propose(2, 10, None);
     trio.pass(5);
     trio.propose(2, 20, None);
     trio.pass(5);
-    assert_eq!(trio.answered, [20]);
-    assert_eq!(trio.refused, [(10, Refused::LeaderFailed)]);
+    assert_eq!((trio.answered, trio.refused), (vec![10, 20], vec![]));
 }
 
 /// Whether a read at the second member is done after one round trip.

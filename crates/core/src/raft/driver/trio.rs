@@ -16,6 +16,8 @@ pub(super) struct Trio {
     pub(super) refused: Vec<(u64, Refused)>,
     /// Members whose messages are lost, in both directions.
     pub(super) partitioned: Vec<u64>,
+    /// The member whose messages have no features, like those of etcd.
+    pub(super) upstream: Option<u64>,
     /// The member whose writes do not complete.
     pub(super) stalled: Option<u64>,
 }
@@ -24,6 +26,17 @@ impl Trio {
     /// Starts with the first member as leader.
     pub(super) fn new() -> Self {
         Self::with_priorities([0; 3])
+    }
+
+    /// Starts with a member of etcd that leads term 2.
+    pub(super) fn led_by_upstream(id: u64) -> Self {
+        let mut trio = Self::new();
+        trio.pass(12);
+        trio.upstream = Some(id);
+        trio.at(1).core.transfer_leader(id);
+        trio.pass(12);
+        assert_eq!(trio.authority(1), (2, id));
+        trio
     }
 
     pub(super) fn with_priorities(priorities: [i64; 3]) -> Self {
@@ -48,6 +61,7 @@ impl Trio {
             answered: Vec::new(),
             refused: Vec::new(),
             partitioned: Vec::new(),
+            upstream: None,
             stalled: None,
         };
         trio.at(1).core.hurry();
@@ -139,7 +153,10 @@ impl Trio {
     }
 
     pub(super) fn deliver(&mut self, messages: Vec<Message>) {
-        for message in messages {
+        for mut message in messages {
+            if self.upstream == Some(message.from) {
+                message.features = 0;
+            }
             if [message.from, message.to]
                 .iter()
                 .any(|id| self.partitioned.contains(id))

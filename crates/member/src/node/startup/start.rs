@@ -99,7 +99,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     let published = Arc::new(ApplyStatus::new(machine.publish()));
     let state = published.load();
     let removed = watch::Sender::new(state.membership.is_removed(identity.member_id));
-    let (diversion, diverted) = forwarded::diversion();
+    let (diversion, diverted) = forwarded::diversion(identity.member_id);
     let inbox = Inbox {
         raft: raft_sender.clone(),
         is_new: AtomicBool::new(hard_state.term <= BOOTSTRAP_TERM),

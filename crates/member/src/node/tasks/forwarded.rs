@@ -1,6 +1,7 @@
 //! Admission at the leader for very expensive writes that other members have forwarded.
 //!
-//! Each member lets one such write into the log at a time. Without this, everybody would wait for one per member.
+//! Each member lets one such write into the log at a time. Without this, everybody would wait for one per member. A write
+//! that is bound to a term stays bound to it (ADR 40).
 
 use std::sync::Arc;
 
@@ -11,8 +12,10 @@ use crate::node::admission::SLOW_WORK_MIN;
 use crate::node::clients::{Meter, Tenant};
 use crate::node::handle::NodeHandle;
 use crate::node::messages::{RaftInput, Waiter};
+use crate::node::request_id::is_from;
 use crate::node::threads::apply::status::ApplyStatus;
 use etcd_base::pb::raftpb::{Entry, Message, MessageType};
+use etcd_base::types::MemberId;
 use etcd_core::machine::Request;
 use etcd_core::raft::Proposal;
 
@@ -24,6 +27,7 @@ const RANGED_TAGS: [u8; 2] = [5 << 3 | 2, 6 << 3 | 2];
 
 pub(crate) struct Write {
     from: u64,
+    only_in_term: Option<u64>,
     entry: Entry,
     request: Request,
     work: u64,
@@ -31,15 +35,17 @@ pub(crate) struct Write {
 }
 
 pub(crate) struct Diversion {
+    own: MemberId,
     /// Bounded by `memory`.
     writes: mpsc::UnboundedSender<Write>,
     memory: Arc<Semaphore>,
 }
 
-pub(crate) fn diversion() -> (Diversion, mpsc::UnboundedReceiver<Write>) {
+pub(crate) fn diversion(own: MemberId) -> (Diversion, mpsc::UnboundedReceiver<Write>) {
     let (writes, receiver) = mpsc::unbounded_channel();
     (
         Diversion {
+            own,
             writes,
             memory: Arc::new(Semaphore::new(WAITING_BYTES_MAX)),
         },
@@ -53,23 +59,25 @@ impl Diversion {
         if message.msg_type != MessageType::MsgPropose as i32 || message.entries.is_empty() {
             return false;
         }
-        let from = message.from;
+        let (from, term) = (message.from, message.term);
         message.entries.retain(|entry| {
-            self.write(from, entry, published)
+            self.write(from, term, entry, published)
                 .is_none_or(|write| self.writes.send(write).is_err())
         });
         message.entries.is_empty()
     }
 
-    fn write(&self, from: u64, entry: &Entry, published: &ApplyStatus) -> Option<Write> {
+    fn write(&self, from: u64, term: u64, entry: &Entry, published: &ApplyStatus) -> Option<Write> {
         entry.data.first().filter(|tag| RANGED_TAGS.contains(tag))?;
-        let request = Request::of_entry(entry)?;
+        // This member's own write may come back from an earlier leader. It was admitted already, and has a waiter.
+        let request = Request::of_entry(entry).filter(|it| !is_from(self.own, it.header.id))?;
         let work =
             Some(published.load().work(&request.command)).filter(|work| *work > SLOW_WORK_MIN)?;
         let bytes = u32::try_from(entry.data.len() + WRITE_OVERHEAD_BYTES).ok()?;
         let _memory = self.memory.clone().try_acquire_many_owned(bytes).ok()?;
         Some(Write {
             from,
+            only_in_term: (term != 0).then_some(term),
             entry: entry.clone(),
             request,
             work,
@@ -86,7 +94,8 @@ pub(crate) async fn run(node: NodeHandle, mut writes: mpsc::UnboundedReceiver<Wr
         .await;
 }
 
-/// The member that forwarded the write finds it in the log by its ID. If it is dropped here, that member's caller has timed out.
+/// The member that forwarded the write finds it in the log by its ID. If it is dropped here, that member repeats it in
+/// the next term, or its caller times out.
 async fn propose(node: &NodeHandle, write: Write) {
     let (shared, meter) = (&node.shared, Meter::default());
     let turn = shared.admission.acquire(
@@ -109,6 +118,6 @@ async fn propose(node: &NodeHandle, write: Write) {
         id,
         data: write.entry.data,
         waiter,
-        only_in_term: None,
+        only_in_term: write.only_in_term,
     }));
 }

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use crate::node::error::NodeError;
 use crate::node::handle::NodeHandle;
 use crate::node::threads::raft::status::Role;
-use etcd_base::pb::etcdserverpb::{LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest};
+use etcd_base::pb::etcdserverpb::LeaseRevokeRequest;
 use etcd_base::types::LeaseId;
 use etcd_core::auth::Caller;
 use etcd_core::machine::Command;
@@ -32,9 +33,9 @@ pub(crate) async fn run(node: NodeHandle) {
         let expired = shared.leases.with(|leases, now| {
             // Checked with the lock held, because the apply thread starts the clock at the beginning of a term.
             let expired = leases.tick(now, shared.raft_status.role() == Role::Leader, retry);
-            leases.is_leading().then_some((now, expired))
+            leases.is_leading().then_some(expired)
         });
-        let Some((now, expired)) = expired else {
+        let Some(expired) = expired else {
             continue;
         };
         metrics::global().lease_expired.add(expired.len() as u64);
@@ -42,7 +43,7 @@ pub(crate) async fn run(node: NodeHandle) {
         if let Some(interval) = checkpoint_interval {
             if tokio::time::Instant::now() >= next_checkpoint {
                 next_checkpoint = tokio::time::Instant::now() + interval;
-                checkpoint(&node, now, interval).await;
+                checkpoint(&node, term, interval).await;
             }
         }
     }
@@ -60,21 +61,23 @@ pub(crate) async fn revoke(node: &NodeHandle, term: Option<u64>, leases: &[Lease
     join_all(revocations).await;
 }
 
-async fn checkpoint(node: &NodeHandle, now: u64, interval: Duration) {
-    let interval_seconds = interval.as_secs() as i64;
+async fn checkpoint(node: &NodeHandle, term: u64, interval: Duration) {
     let leases = &node.shared.leases;
-    let remaining = leases.with(|leases, _| leases.remaining(now, interval_seconds));
-    for leases in remaining.chunks(CHECKPOINTS_PER_ENTRY_MAX) {
-        let checkpoints = leases
-            .iter()
-            .map(|(id, left)| LeaseCheckpoint {
-                id: id.0,
-                remaining_ttl: *left,
-            })
-            .collect();
-        let checkpoint = Command::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
-        if node.propose(Caller::Member, checkpoint).await.is_err() {
-            return;
+    let proposed: Vec<_> = leases.with(|leases, now| {
+        let remaining = leases.begin_checkpoint(now, interval.as_secs() as i64);
+        // Proposed with the lock held, so that the entry with which a renewal clears a checkpoint comes later.
+        let propose = |some: &[_]| (some.to_vec(), node.propose_lease_checkpoint(term, some));
+        remaining
+            .chunks(CHECKPOINTS_PER_ENTRY_MAX)
+            .map(propose)
+            .collect()
+    });
+    for (some, outcome) in proposed {
+        if let Err(
+            NodeError::TooManyRequests | NodeError::RequestTooLarge | NodeError::LeaderChanged,
+        ) = outcome.await
+        {
+            leases.with(|leases, _| some.iter().for_each(|(id, _)| leases.end_checkpoint(*id)));
         }
     }
 }

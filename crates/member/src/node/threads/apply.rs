@@ -351,7 +351,7 @@ impl Applier {
             return;
         };
         let led_term = self.shared.raft_status.led_term();
-        let extension = self.shared.settings.election_timeout.as_millis() as u64;
+        let extension = self.shared.raft_status.lease_extension_milliseconds();
         let follow = |leases: &mut _, now| effect.set_clock(leases, now, led_term, extension);
         self.shared.leases.with(follow);
         let tokens = &self.shared.tokens;

@@ -136,6 +136,9 @@ impl RaftLoop {
                     let timeout = self.shared.settings.request_timeout();
                     self.slow_reads.observe(request, waited, timeout, now);
                 }
+                self.driver
+                    .core
+                    .report_connectivity(self.shared.peers.connectivity());
                 self.driver.tick();
                 next_tick += tick;
                 for late in self.commits.expire(now) {
@@ -398,6 +401,15 @@ impl RaftLoop {
         };
         status.role.store(role as u8, Ordering::Release);
         let led_term = if role == Role::Leader { state.term } else { 0 };
+        if role == Role::Leader {
+            let (settings, extra_ticks) =
+                (&self.shared.settings, self.driver.core.extra_lease_ticks());
+            let extension =
+                settings.election_timeout + settings.heartbeat_interval * extra_ticks as u32;
+            status
+                .lease_extension_milliseconds
+                .store(extension.as_millis() as u64, Ordering::Release);
+        }
         status.led_term.store(led_term, Ordering::Release);
         let metrics = metrics::global();
         metrics.has_leader.set(i64::from(state.leader != 0));

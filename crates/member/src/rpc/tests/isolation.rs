@@ -369,8 +369,10 @@ fn the_leader_lets_forwarded_expensive_writes_take_turns() {
             world.write(&format!("k{number}"), "").await;
         }
         let node = &world.running.as_ref().unwrap().handle;
-        let ((diversion, diverted), before) =
-            (crate::node::diversion(), node.status().commit_index);
+        let ((diversion, diverted), before) = (
+            crate::node::diversion(node.identity().member_id),
+            node.status().commit_index,
+        );
         tokio::spawn(crate::node::propose_diverted(node.clone(), diverted));
         let held = hold_apply_thread(world).await;
         let commands = [

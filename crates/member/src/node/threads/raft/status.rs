@@ -20,6 +20,7 @@ pub(crate) struct RaftStatus {
     pub(super) role: AtomicU8,
     pub(super) leader: AtomicU64,
     pub(super) led_term: AtomicU64,
+    pub(super) lease_extension_milliseconds: AtomicU64,
     pub(super) led_since: AtomicU64,
     pub(super) leader_changed: watch::Sender<u64>,
     pub(super) commit_index: AtomicU64,
@@ -58,6 +59,11 @@ impl RaftStatus {
     /// The term in which this member leads; 0 if it does not.
     pub(crate) fn led_term(&self) -> u64 {
         self.led_term.load(Ordering::Acquire)
+    }
+
+    /// What this member adds to every lease when its term starts (ADR 41). Valid for the [`RaftStatus::led_term`] read before.
+    pub(crate) fn lease_extension_milliseconds(&self) -> u64 {
+        self.lease_extension_milliseconds.load(Ordering::Acquire)
     }
 
     /// When the current leader became known, in milliseconds on the member's clock.

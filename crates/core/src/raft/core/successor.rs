@@ -1,0 +1,129 @@
+//! Keeps leader changes safe in clusters with members of etcd and of earlier releases (ADR 40, 41).
+
+use raft_proto::eraftpb::{Message, MessageType};
+
+use super::Core;
+use crate::raft::output::Role;
+use crate::raft::succession::{CURRENT, SETTLED, Unsettled};
+use etcd_base::fault::{Fault, is_planted};
+
+/// Covers the granularity of ticks at both leaders.
+const MARGIN_TICKS: usize = 2;
+/// The context of vote requests in a leadership transfer.
+const TRANSFER: &[u8] = b"CampaignTransfer";
+
+impl Core {
+    /// Whether the leader appends a proposal with a term in that term or never.
+    #[must_use]
+    pub fn binds_proposals(&self) -> bool {
+        self.succession.term == self.node.raft.term && self.succession.features & CURRENT != 0
+    }
+
+    /// Whether a proposal is bound to a term that this member does not lead.
+    pub(in crate::raft) fn is_void(&self, proposal: &Message) -> bool {
+        let raft = &self.node.raft;
+        proposal.term != 0 && (raft.state, raft.term) != (Role::Leader, proposal.term)
+    }
+
+    /// The ticks that this leader must add to every lease for its predecessors' unconfirmed renewals, besides the
+    /// usual election timeout.
+    #[must_use]
+    pub fn extra_lease_ticks(&self) -> usize {
+        let is_needed =
+            self.succession.unsettled.is_some() && !is_planted(Fault::ShortLeaseExtension);
+        if is_needed { self.settling_ticks() } else { 0 }
+    }
+
+    fn settling_ticks(&self) -> usize {
+        self.config.election_ticks + MARGIN_TICKS
+    }
+
+    /// Notes a message's features. Returns whether `raft` should get the message.
+    pub(super) fn observe_features(&mut self, message: &Message) -> bool {
+        let succession = &mut self.succession;
+        let is_current = message.features & CURRENT != 0;
+        match message.get_msg_type() {
+            _ if message.term < self.node.raft.term => {}
+            MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot => {
+                succession.follow(message.term, message.features);
+                succession.reserved_ticks = if succession.is_settled() {
+                    0
+                } else {
+                    self.config.election_ticks
+                };
+            }
+            MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse if is_current => {
+                if let Some(unsettled) = &mut succession.unsettled
+                    && self.node.raft.prs().get(message.from).is_some()
+                {
+                    unsettled.current_followers.insert(message.from);
+                }
+            }
+            MessageType::MsgRequestPreVote | MessageType::MsgRequestVote => {
+                return is_current || succession.reserved_ticks == 0 || message.context == TRANSFER;
+            }
+            _ => {}
+        }
+        true
+    }
+
+    /// Called before a leader's first messages are sent.
+    pub(super) fn observe_own_election(&mut self) {
+        let (raft, succession) = (&self.node.raft, &mut self.succession);
+        if raft.state != Role::Leader || raft.term == succession.term {
+            return;
+        }
+        if succession.is_settled() || raft.prs().is_singleton() {
+            succession.follow(raft.term, CURRENT | SETTLED);
+        } else {
+            succession.follow(raft.term, CURRENT);
+            succession.unsettled = Some(Unsettled::default());
+        }
+    }
+
+    pub(super) fn tick_succession(&mut self) {
+        let (settling_ticks, succession) = (self.settling_ticks(), &mut self.succession);
+        succession.reserved_ticks = succession.reserved_ticks.saturating_sub(1);
+        let Some(unsettled) = &mut succession.unsettled else {
+            return;
+        };
+        unsettled.ticks += 1;
+        if unsettled.ticks == settling_ticks {
+            succession.features |= SETTLED;
+            if let Some(to) = unsettled
+                .postponed
+                .take()
+                .filter(|_| self.node.raft.state == Role::Leader)
+            {
+                self.node.transfer_leader(to);
+            }
+        }
+    }
+
+    /// Adds this member's features to an outgoing message. Returns whether it may be sent.
+    pub(super) fn add_features(&mut self, message: &mut Message) -> bool {
+        let succession = &mut self.succession;
+        match message.get_msg_type() {
+            MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot => {
+                let is_own = message.term == succession.term;
+                message.features = if is_own { succession.features } else { CURRENT };
+            }
+            MessageType::MsgAppendResponse
+            | MessageType::MsgHeartbeatResponse
+            | MessageType::MsgRequestPreVote
+            | MessageType::MsgRequestVote => message.features = CURRENT,
+            MessageType::MsgTimeoutNow if !succession.is_settled() => {
+                if let Some(unsettled) = &mut succession.unsettled
+                    && !unsettled.current_followers.contains(&message.to)
+                {
+                    unsettled.postponed = Some(message.to);
+                    // Writes need not wait meanwhile.
+                    self.node.raft.abort_leader_transfer();
+                    return false;
+                }
+            }
+            _ => {}
+        }
+        true
+    }
+}

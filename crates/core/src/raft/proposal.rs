@@ -1,0 +1,36 @@
+//! What callers ask to have appended to the log.
+
+use bytes::Bytes;
+
+use super::output::{Role, SoftState};
+
+/// A future log entry.
+#[derive(Debug)]
+pub struct Proposal<W> {
+    /// ID of the request, which is also part of the data.
+    pub id: u64,
+    /// Payload of the entry.
+    pub data: Bytes,
+    /// Whoever waits for the result.
+    pub waiter: W,
+    /// Set for proposals that only the leader of this term may make, such as revocations of leases that have expired by
+    /// its clock. Under the next leader they are no longer valid, and are not proposed.
+    pub only_in_term: Option<u64>,
+}
+
+impl<W> Proposal<W> {
+    pub(super) fn is_allowed(&self, state: SoftState) -> bool {
+        let leads = |term| state.role == Role::Leader && state.term == term;
+        self.only_in_term.is_none_or(leads)
+    }
+}
+
+/// A proposal that was accepted, and has no result yet.
+pub(super) struct Accepted<W> {
+    /// The order of acceptance.
+    pub(super) sequence: u64,
+    /// In ticks.
+    pub(super) deadline: u64,
+    pub(super) is_conf_change: bool,
+    pub(super) proposal: Proposal<W>,
+}

@@ -1,0 +1,44 @@
+//! What a member knows about the implementation of leaders: whether proposals can be bound to a term (ADR 40), and for how
+//! long an earlier leader may still renew leases (ADR 41). `core/successor.rs` acts on it.
+
+use std::collections::BTreeSet;
+
+/// A bit of `Message::features`: the sender follows both ADRs.
+pub(super) const CURRENT: u32 = 1;
+/// The sender leads, and the usual extension of leases is enough for its successor.
+pub(super) const SETTLED: u32 = 2;
+
+#[derive(Default)]
+pub(super) struct Succession {
+    /// The term of the last known leader, which may be this member.
+    pub(super) term: u64,
+    /// That leader's. Not every message has them.
+    pub(super) features: u32,
+    /// Ticks for which votes are reserved for [`CURRENT`] candidates.
+    pub(super) reserved_ticks: usize,
+    /// Set if this member is that leader, and was not settled when it was elected.
+    pub(super) unsettled: Option<Unsettled>,
+}
+
+#[derive(Default)]
+pub(super) struct Unsettled {
+    /// Since the election.
+    pub(super) ticks: usize,
+    pub(super) current_followers: BTreeSet<u64>,
+    /// The target of a leadership transfer that has to wait.
+    pub(super) postponed: Option<u64>,
+}
+
+impl Succession {
+    /// Notes a leader's features.
+    pub(super) fn follow(&mut self, term: u64, features: u32) {
+        if term > self.term {
+            (self.term, self.features, self.unsettled) = (term, 0, None);
+        }
+        self.features |= features;
+    }
+
+    pub(super) fn is_settled(&self) -> bool {
+        self.features & SETTLED != 0
+    }
+}
