@@ -49,6 +49,10 @@ pub(crate) struct LeaseHolder {
     /// Whether it was told that the lease is granted.
     pub(crate) is_granted: bool,
     pub(crate) keeps_until: Micros,
+    /// Whether it gives the lease up instead of failing over to another member.
+    pub(crate) is_sticky: bool,
+    /// The member that it asked last.
+    pub(crate) member: Option<u64>,
 }
 
 /// Watches all keys from the beginning, at one member after the other.

@@ -194,11 +194,12 @@ fn failovers(seed: u64) -> Trial {
 fn planted(fault: Fault) -> Trial {
     let trial = Trial::test(format!("planted_{fault:?}"), move || {
         let find = |seed: u64| Some((seed, run(seed, Some(fault), false).err()?));
-        // Few seeds show this fault, so the search starts at one that is known to.
-        let first = if fault == Fault::LoseSnapshotReport {
-            40
-        } else {
-            1
+        // Few seeds show these faults, so the search starts at one that is known to.
+        let first = match fault {
+            Fault::LoseSnapshotReport => 53,
+            Fault::FailEarly => 16,
+            Fault::KeepConflicts => 11,
+            _ => 1,
         };
         let mut seeds = (first..=PLANTED_SEEDS_MAX).chain(1..first);
         let (seed, violation) = seeds.find_map(find).ok_or("not found")?;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use etcd_base::disk::{self, Disk, SimulatedDisk};
-use etcd_base::types::MemberId;
+use etcd_base::types::{LeaseId, MemberId};
 use etcd_core::lease::Expiry;
 use etcd_core::machine::Machine;
 use etcd_core::raft::eraftpb::{Entry, Snapshot};
@@ -40,6 +40,8 @@ pub(crate) enum Writer {
     Client(u64, u64),
     /// Somebody who asked for a lease, and when.
     LeaseHolder(u64, Micros),
+    /// A renewal until this moment, which waits for its checkpoint to be cleared.
+    Renewal(LeaseId, Micros),
     Nobody,
 }
 
@@ -108,6 +110,7 @@ pub(crate) struct Up {
     pub(crate) snapshots_out: BTreeMap<(u64, u64), Bytes>,
     /// A snapshot that raft has taken and the log has yet to record.
     pub(crate) received: Option<Box<Received>>,
+    pub(crate) has_installed_snapshot: bool,
     pub(crate) hub: Hub,
     /// What the hub was not told yet.
     pub(crate) changes: VecDeque<Arc<[Change]>>,
@@ -258,6 +261,7 @@ impl Member {
             checkpoint: None,
             snapshots_out: BTreeMap::new(),
             received: None,
+            has_installed_snapshot: false,
             hub: Hub::new(revision),
             changes: VecDeque::new(),
             deliveries: Deliveries::default(),

@@ -6,6 +6,8 @@ use etcd_base::pb::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
     RangeRequest, RequestHeader,
 };
+use etcd_base::types::LeaseId;
+use etcd_core::lease::checkpoint_request;
 use etcd_core::machine::{Command, Published, Request};
 use etcd_core::membership::Member;
 use etcd_core::mvcc::{KvHash, MvccError};
@@ -72,6 +74,10 @@ pub(crate) fn grant(id: u64, lease: i64, ttl_seconds: i64) -> Bytes {
 
 pub(crate) fn revoke(id: u64, lease: i64) -> Bytes {
     encode(id, Command::LeaseRevoke(LeaseRevokeRequest { id: lease }))
+}
+
+pub(crate) fn checkpoint(id: u64, remaining: &[(LeaseId, i64)]) -> Bytes {
+    encode(id, Command::LeaseCheckpoint(checkpoint_request(remaining)))
 }
 
 pub(crate) fn read(state: &Published, key: &Bytes) -> Result<Seen, MvccError> {

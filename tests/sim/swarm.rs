@@ -23,16 +23,32 @@ pub(crate) enum Trouble {
     FailDisk,
     Transfer,
     ChangeMembers,
+    /// Nobody can open connections to a member, whose own connections still carry raft's messages.
+    BlockPeerPort,
+}
+
+/// What a member runs; see `world/implementations.rs`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Implementation {
+    Current,
+    /// Release 0.2.0 of this server.
+    Earlier,
+    Upstream,
 }
 
 /// The character of one run, drawn from its seed.
 #[derive(Clone, Debug)]
 pub(crate) struct Swarm {
     pub(crate) voters: u64,
+    /// What the members run whose bits are set in `others`.
+    pub(crate) other: Implementation,
+    pub(crate) others: u64,
     pub(crate) clients: u64,
     /// How long clients wait for an answer, at least and at most.
     pub(crate) patience: (Micros, Micros),
     pub(crate) lease_holders: u64,
+    pub(crate) lease_seconds: i64,
+    pub(crate) lease_checkpoints: bool,
     pub(crate) watchers: u64,
     pub(crate) pre_vote: bool,
     /// Number of different leader priorities.
@@ -60,9 +76,13 @@ impl Swarm {
         let limits = Config::new(1, 1);
         Self {
             voters: 3,
+            other: Implementation::Current,
+            others: 0,
             clients: 0,
             patience: (SECOND, 2 * SECOND),
             lease_holders: 0,
+            lease_seconds: 2,
+            lease_checkpoints: false,
             watchers: 0,
             pre_vote: true,
             priorities: 1,
@@ -84,7 +104,18 @@ impl Swarm {
     }
 
     pub(crate) fn priority(&self, id: u64) -> i64 {
-        (id % self.priorities) as i64
+        match self.implementation(id) {
+            Implementation::Upstream => 0,
+            _ => (id % self.priorities) as i64,
+        }
+    }
+
+    pub(crate) fn implementation(&self, id: u64) -> Implementation {
+        if self.others >> (id % 64) & 1 == 1 {
+            self.other
+        } else {
+            Implementation::Current
+        }
     }
 
     pub(crate) fn draw(random: &mut Random) -> Self {
@@ -105,6 +136,7 @@ impl Swarm {
             Trouble::Transfer,
             Trouble::ChangeMembers,
             Trouble::ChangeMembers,
+            Trouble::BlockPeerPort,
         ] {
             if random.one_in(2) {
                 troubles.push(trouble);
@@ -114,8 +146,18 @@ impl Swarm {
         if voters == 1 {
             troubles.push(Trouble::ChangeMembers);
         }
+        use Implementation::{Current, Earlier, Upstream};
+        let other = random
+            .pick(&[Current, Current, Current, Upstream, Upstream, Earlier])
+            .unwrap_or(Current);
+        // The earlier release does not clear them.
+        let lease_checkpoints = other != Earlier && random.one_in(3);
         Self {
             voters,
+            other,
+            others: random.number(),
+            lease_seconds: if lease_checkpoints { 5 } else { 2 },
+            lease_checkpoints,
             clients: random.between(1, 11),
             patience: (100 * MILLISECOND, SECOND),
             lease_holders: random.between(0, 4),

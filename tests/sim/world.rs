@@ -2,6 +2,8 @@
 
 mod clients;
 mod drive;
+mod implementations;
+mod leases;
 mod scenarios;
 mod trouble;
 mod watchers;
@@ -21,7 +23,7 @@ use crate::member::Member;
 use crate::net::Net;
 use crate::random::{MILLISECOND, Micros, Random, SECOND};
 use crate::request::{MemberChange, hash, members};
-use crate::swarm::{Swarm, Trouble};
+use crate::swarm::{Implementation, Swarm, Trouble};
 use crate::trace::Trace;
 
 /// How long things go wrong.
@@ -148,6 +150,16 @@ pub(crate) struct World {
     next_operation: u64,
     /// Operations without a result.
     given_up: u64,
+    /// Errors that members have sent for writes.
+    failed_writes: u64,
+    /// By member and term: when it last heard from that term's leader.
+    heard: BTreeMap<(u64, u64), Micros>,
+    /// By request: the leader that has proposed a lease's revocation.
+    revokers: BTreeMap<u64, u64>,
+    /// Whether a leader of another implementation has transferred its leadership.
+    has_foreign_transfer: bool,
+    /// The member whose peer port is blocked.
+    blocked: Option<u64>,
     /// The longest time until an operation returned.
     longest_wait: Micros,
     is_healed: bool,
@@ -168,6 +180,20 @@ impl World {
         }
         if fault == Some(Fault::TwoAreQuorum) {
             swarm.voters = 5;
+        }
+        if let Some(Fault::ProposeAgain | Fault::FailEarly | Fault::ShortLeaseExtension) = fault {
+            // These need a leader of etcd that is replaced while it runs.
+            (swarm.other, swarm.others) = (Implementation::Upstream, 1 << random.between(1, 4));
+            (swarm.voters, swarm.lease_holders, swarm.pre_vote) = (3, 3, true);
+            swarm.troubles = vec![Trouble::IsolateLeader, Trouble::Freeze];
+        }
+        if fault == Some(Fault::KeepLeaseCheckpoint) {
+            (
+                swarm.lease_checkpoints,
+                swarm.lease_seconds,
+                swarm.lease_holders,
+            ) = (true, 5, 3);
+            swarm.troubles = vec![Trouble::Transfer];
         }
         Self::of(swarm, random, is_verbose, seed)
     }
@@ -198,6 +224,11 @@ impl World {
             members,
             next_operation: 0,
             given_up: 0,
+            failed_writes: 0,
+            heard: BTreeMap::new(),
+            revokers: BTreeMap::new(),
+            has_foreign_transfer: false,
+            blocked: None,
             longest_wait: 0,
             is_healed: false,
             newest_durable: 0,
@@ -306,6 +337,8 @@ impl World {
             }),
             Event::Start(id) => self.start(id),
             Event::Crash(id, _) => self.crash(id),
+            Event::DeathNotice(id, ..)
+                if self.swarm.implementation(id) == Implementation::Upstream => {}
             Event::DeathNotice(id, _, dead) => self.with(id, |up| up.driver.core.report_dead(dead)),
             Event::Leave(id, index) => self.leave(id, index),
             Event::ClientCalls(id) => self.client_calls(id),
@@ -343,6 +376,7 @@ impl World {
         self.note("heal", &[], format_args!("{}", self.describe()));
         self.is_healed = true;
         self.net.heal();
+        self.blocked = None;
         self.swarm.sync_max = 2 * MILLISECOND;
         self.swarm.apply_max = 2 * MILLISECOND;
         for id in self.members.keys().copied().collect::<Vec<_>>() {

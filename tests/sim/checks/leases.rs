@@ -10,31 +10,50 @@ use crate::random::Micros;
 
 #[derive(Default)]
 pub(crate) struct Leases {
-    /// Until when each lease must live, and when it was revoked.
-    leases: BTreeMap<LeaseId, (Micros, Option<Micros>)>,
+    leases: BTreeMap<LeaseId, Lease>,
+}
+
+#[derive(Default)]
+struct Lease {
+    until: Micros,
+    /// The same by renewals that no quorum confirmed.
+    unconfirmed_until: Micros,
+    /// When it was revoked, and whether that leader has to honour unconfirmed renewals.
+    revoked: Option<(Micros, bool)>,
 }
 
 impl Leases {
     /// A holder is promised that its lease lives until a moment.
-    pub(crate) fn lives(&mut self, id: LeaseId, until: Micros) -> Verdict {
+    pub(crate) fn lives(&mut self, id: LeaseId, until: Micros, is_confirmed: bool) -> Verdict {
         let lease = self.leases.entry(id).or_default();
-        lease.0 = lease.0.max(until);
-        check(id, *lease)
+        let promise = if is_confirmed {
+            &mut lease.until
+        } else {
+            &mut lease.unconfirmed_until
+        };
+        *promise = until.max(*promise);
+        check(id, lease)
     }
 
     /// A member applies the revocation of a lease.
-    pub(crate) fn ends(&mut self, id: LeaseId, now: Micros) -> Verdict {
+    pub(crate) fn ends(&mut self, id: LeaseId, now: Micros, honours_unconfirmed: bool) -> Verdict {
         let lease = self.leases.entry(id).or_default();
-        lease.1.get_or_insert(now);
-        check(id, *lease)
+        lease.revoked.get_or_insert((now, honours_unconfirmed));
+        check(id, lease)
     }
 }
 
-fn check(id: LeaseId, (until, revoked): (Micros, Option<Micros>)) -> Verdict {
-    match revoked {
-        Some(revoked) if revoked < until => Err(format!(
+fn check(id: LeaseId, lease: &Lease) -> Verdict {
+    let Some((revoked, honours_unconfirmed)) = lease.revoked else {
+        return Ok(());
+    };
+    let until = lease
+        .until
+        .max(lease.unconfirmed_until * u64::from(honours_unconfirmed));
+    if revoked < until {
+        return Err(format!(
             "leases: {id} was revoked at {revoked}, its holder was promised it until {until}"
-        )),
-        _ => Ok(()),
+        ));
     }
+    Ok(())
 }

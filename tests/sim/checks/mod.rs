@@ -3,6 +3,7 @@
 
 mod committed;
 mod durable;
+mod failed_writes;
 mod leader_completeness;
 mod leases;
 mod linearizable;
@@ -19,6 +20,7 @@ pub(crate) type Verdict = Result<(), String>;
 #[derive(Default)]
 pub(crate) struct Checks {
     pub(crate) committed: committed::Committed,
+    pub(crate) failed_writes: failed_writes::FailedWrites,
     pub(crate) leader_completeness: leader_completeness::LeaderCompleteness,
     pub(crate) leases: leases::Leases,
     pub(crate) linearizable: linearizable::Linearizable,

@@ -1,19 +1,16 @@
-//! Clients that read and write, holders of leases, and who compacts.
+//! Clients that read and write, and who compacts.
 
-use bytes::Bytes;
-use etcd_base::types::LeaseId;
 use etcd_core::raft::{Refused, Role};
 
 use super::{Event, OPERATIONS_AFTER_HEAL, World};
 use crate::client::{Answer, Kind, Operation};
 use crate::member::{Member, Reader, Writer};
-use crate::random::{MILLISECOND, Micros, SECOND};
-use crate::request::{compact, delete, grant, put, read};
+use crate::random::{MILLISECOND, SECOND};
+use crate::request::{compact, delete, put, read};
+use crate::swarm::Implementation;
 
 /// Few keys, so that operations meet.
 const KEYS: u64 = 4;
-/// Time to live of leases, in seconds.
-const LEASE_SECONDS: i64 = 2;
 
 impl World {
     pub(super) fn next_id(&mut self) -> u64 {
@@ -30,7 +27,7 @@ impl World {
     }
 
     /// A member that leads, or believes that it does.
-    fn some_leader(&mut self) -> Option<u64> {
+    pub(super) fn some_leader(&mut self) -> Option<u64> {
         let leads = |member: &&Member| self.role(member.id) == Role::Leader && !member.is_closed;
         let leaders = self.members.values().filter(leads).map(|member| member.id);
         let leaders: Vec<u64> = leaders.collect();
@@ -84,11 +81,12 @@ impl World {
             Kind::Delete => delete(id, key),
             Kind::Get => return self.ask_to_read(at, Reader::Client(client, id, key)),
         };
+        self.checks.failed_writes.proposes(id, self.now);
         self.propose(at, id, data, Writer::Client(client, id));
     }
 
     /// As `NodeHandle::read_index`: the only voter needs to ask nobody.
-    fn ask_to_read(&mut self, at: u64, reader: Reader) {
+    pub(super) fn ask_to_read(&mut self, at: u64, reader: Reader) {
         match self.core(at) {
             Some(core) if core.is_sole_leader() => self.let_read(at, reader, true),
             _ => self.with(at, |up| up.driver.read(reader)),
@@ -97,7 +95,6 @@ impl World {
 
     /// A reader may read now, or never.
     pub(super) fn let_read(&mut self, id: u64, reader: Reader, may_read: bool) {
-        let now = self.now;
         let status = self.status(id);
         let Some(up) = self.up(id) else { return };
         match reader {
@@ -112,32 +109,30 @@ impl World {
             Reader::LeaseHolder(holder, called, term)
                 if may_read && status.role == Role::Leader && status.term == term =>
             {
-                let milliseconds = up.milliseconds(now);
-                let holder = self.lease_holders.get(&holder);
-                let Some(lease) = holder.and_then(|holder| holder.lease) else {
-                    return;
-                };
-                let Some(up) = self.up(id) else { return };
-                if let Some(ttl_seconds) = up.lease_clock.renew(lease, milliseconds) {
-                    let until = called + ttl_seconds as u64 * SECOND;
-                    self.note(
-                        "renew",
-                        &[id, lease.0 as u64],
-                        format_args!("{id} renews {lease} until {until}"),
-                    );
-                    self.checks
-                        .judge(|checks| checks.leases.lives(lease, until));
-                }
+                self.renew(id, holder, called, true);
             }
             Reader::LeaseHolder(..) => {}
         }
     }
 
     /// A write is not answered by its entry. If it never takes effect, its client sends it again.
-    pub(super) fn refuse(&mut self, writer: Writer, reason: Refused) {
+    pub(super) fn refuse(&mut self, at: u64, writer: Writer, reason: Refused) {
         let Writer::Client(client, id) = writer else {
             return;
         };
+        self.failed_writes += 1;
+        let committed = self.checks.committed.newest().map_or(0, |(index, _)| index);
+        self.checks.failed_writes.fails(id, self.now, committed);
+        let may_be_hidden = self.up(at).is_some_and(|up| up.has_installed_snapshot);
+        let is_of_leader_change =
+            reason == Refused::LeaderChanged || (reason == Refused::LeaderFailed && !may_be_hidden);
+        if is_of_leader_change && self.swarm.other == Implementation::Current {
+            self.checks.judge(|_| {
+                Err(format!(
+                    "a leader change fails request {id} at {at}: {reason:?}"
+                ))
+            });
+        }
         let is_void = !matches!(reason, Refused::LeaderFailed | Refused::TimedOut);
         let waits_for = self.clients[&client].waits_for.clone();
         match (
@@ -229,48 +224,5 @@ impl World {
             let id = self.next_id();
             self.propose(at, id, compact(id, revision), Writer::Nobody);
         }
-    }
-
-    /// Somebody takes a lease, or keeps one alive.
-    pub(super) fn lease_holder_calls(&mut self, id: u64) {
-        if self.is_healed {
-            return;
-        }
-        let next = Event::LeaseHolderCalls(id);
-        self.after(200 * MILLISECOND, 900 * MILLISECOND, next);
-        let keeps_for = self.random.between(SECOND, 10 * SECOND);
-        let (now, request) = (self.now, self.next_id());
-        let Some(holder) = self.lease_holders.get_mut(&id) else {
-            return;
-        };
-        if holder.lease.is_none() || now > holder.keeps_until {
-            let lease = LeaseId(request as i64);
-            (holder.lease, holder.is_granted) = (Some(lease), false);
-            holder.keeps_until = now + keeps_for;
-            let Some(at) = self.somebody() else { return };
-            let data = grant(request, lease.0, LEASE_SECONDS);
-            self.propose(at, request, data, Writer::LeaseHolder(id, now));
-        } else if holder.is_granted {
-            // Only a leader renews leases.
-            let Some(at) = self.some_leader() else { return };
-            let term = self.status(at).term;
-            self.ask_to_read(at, Reader::LeaseHolder(id, now, term));
-        }
-    }
-
-    /// Somebody is told that the lease is granted, and attaches a key to it.
-    pub(super) fn has_lease(&mut self, id: u64, called: Micros) {
-        let Some(holder) = self.lease_holders.get_mut(&id) else {
-            return;
-        };
-        let Some(lease) = holder.lease else { return };
-        holder.is_granted = true;
-        let until = called + LEASE_SECONDS as u64 * SECOND;
-        self.checks
-            .judge(|checks| checks.leases.lives(lease, until));
-        let Some(at) = self.somebody() else { return };
-        let (request, key) = (self.next_id(), Bytes::from(format!("of {id}")));
-        let data = put(request, key, lease.0.to_string().into(), lease.0);
-        self.propose(at, request, data, Writer::Nobody);
     }
 }

@@ -5,7 +5,9 @@ use std::fmt::Display;
 
 use etcd_core::machine::{Effect, Request};
 use etcd_core::raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
-use etcd_core::raft::{Actions, Core, CoreStatus, Fetch, Proposal, Rejected, Role, Write};
+use etcd_core::raft::{
+    Actions, Connectivity, Core, CoreStatus, Fetch, Proposal, Rejected, Role, Write,
+};
 use etcd_storage::store::Checkpoint;
 use etcd_storage::wal::WalError;
 
@@ -13,13 +15,9 @@ use super::{Event, SnapshotBody, World};
 use crate::client::Answer;
 use crate::member::{Member, Reader, ToApply, Up, Writer};
 use crate::random::{MILLISECOND, SECOND};
-use crate::request::{MemberChange, Outcome, revoke};
-use crate::swarm::Trouble;
+use crate::request::{MemberChange, Outcome};
+use crate::swarm::{Implementation, Trouble};
 
-/// Extra time of leases when a leader begins, in milliseconds: an election timeout.
-const LEAD_EXTENSION: u64 = 1_000;
-/// A revocation is proposed again after this time, in milliseconds.
-const REVOKE_RETRY: u64 = 7_000;
 /// Keys whose compacted history is removed between two batches.
 const PRUNED_KEYS_MAX: usize = 5;
 
@@ -136,11 +134,21 @@ impl World {
         };
         let (tick_every, incarnation) = (member.tick_every, member.incarnation);
         self.after(tick_every, tick_every + 1, Event::Tick(id, incarnation));
-        self.with(id, |up| up.driver.tick());
-        self.revoke_expired(id);
+        let blocked = self
+            .blocked
+            .filter(|_| self.swarm.implementation(id) == Implementation::Current);
+        self.with(id, |up| {
+            up.driver.core.report_connectivity(Connectivity {
+                undialable: blocked.into_iter().filter(|other| *other != id).collect(),
+                is_blocked: blocked == Some(id),
+            });
+            up.driver.tick();
+        });
+        self.tick_leases(id);
     }
 
-    pub(super) fn deliver(&mut self, message: Message, body: Option<SnapshotBody>) {
+    pub(super) fn deliver(&mut self, mut message: Message, body: Option<SnapshotBody>) {
+        self.filter_incoming(&mut message);
         let (from, to) = (message.from, message.to);
         let kind = message.get_msg_type();
         let facts = [
@@ -267,6 +275,19 @@ impl World {
     fn carry_out(&mut self, id: u64, actions: Actions<Writer, Reader>) {
         for line in &actions.lines {
             self.note("raft", &[], format_args!("{}", line.text));
+            if let Some(blocked) = self.blocked
+                && self.swarm.implementation(id) == Implementation::Current
+                && line
+                    .text
+                    .contains(&format!("is transferring leadership to {blocked:x} "))
+            {
+                self.checks.judge(|_| {
+                    Err(format!(
+                        "nobody can dial the preferred member: {}",
+                        line.text
+                    ))
+                });
+            }
         }
         for message in actions.messages {
             self.send(message);
@@ -284,6 +305,7 @@ impl World {
             }
             up.to_write.extend(actions.write);
             if actions.install.is_some() {
+                up.has_installed_snapshot = true;
                 let received = up.received.take();
                 up.to_apply.extend(received.map(ToApply::Snapshot));
             }
@@ -293,7 +315,7 @@ impl World {
             self.let_read(id, reader, outcome.is_ok());
         }
         for (writer, reason) in actions.refused {
-            self.refuse(writer, reason);
+            self.refuse(id, writer, reason);
         }
         for fetch in actions.fetches {
             self.after(10, 20 * MILLISECOND, Event::Fetched(id, incarnation, fetch));
@@ -306,7 +328,10 @@ impl World {
 
     // The network.
 
-    fn send(&mut self, message: Message) {
+    fn send(&mut self, mut message: Message) {
+        if !self.filter_outgoing(&mut message) {
+            return;
+        }
         self.checks.judge(|checks| {
             checks.one_leader.sends(&message)?;
             checks.durable.votes(&message)?;
@@ -521,12 +546,13 @@ impl World {
         let Some(applied) = self.unless_failed(id, "applies an entry", applied) else {
             return;
         };
+        let extension = self.lease_extension(id);
         let Some(up) = self.up(id) else { return };
         let state = up.driver.core.soft_state();
         let led_term = u64::from(state.role == Role::Leader) * state.term;
         let milliseconds = up.milliseconds(now);
         if let Some(effect) = &applied.effect {
-            effect.set_clock(&mut up.lease_clock, milliseconds, led_term, LEAD_EXTENSION);
+            effect.set_clock(&mut up.lease_clock, milliseconds, led_term, extension);
         }
         let mut configured = Ok(());
         if let Some(Effect::ConfigurationDecided(change)) = &applied.effect {
@@ -551,10 +577,13 @@ impl World {
             );
         }
         let is_accepted = applied.result.is_ok();
+        let revoker = self.revokers.get(&request_id);
+        let honours_unconfirmed = revoker.is_some_and(|leader| self.honours_unconfirmed(*leader));
         self.checks.judge(|checks| {
             configured?;
+            checks.failed_writes.applies(request_id, entry.index)?;
             if let Some(Effect::LeaseRevoked(lease)) = applied.effect {
-                checks.leases.ends(lease, now)?;
+                checks.leases.ends(lease, now, honours_unconfirmed)?;
             }
             let linearizable = &mut checks.linearizable;
             linearizable.applies(entry.index, request_id, applied, outcome)
@@ -569,6 +598,7 @@ impl World {
             Some(Writer::LeaseHolder(holder, called)) if is_accepted => {
                 self.has_lease(holder, called);
             }
+            Some(Writer::Renewal(lease, until)) => self.promise(lease, until, true),
             _ => {}
         }
     }
@@ -595,32 +625,6 @@ impl World {
                 self.after(0, SECOND, Event::Start(new));
             }
             _ => {}
-        }
-    }
-
-    /// The lease clock: proposes to revoke what has expired.
-    fn revoke_expired(&mut self, id: u64) {
-        let now = self.now;
-        let Some(up) = self.up(id) else { return };
-        let state = up.driver.core.soft_state();
-        let milliseconds = up.milliseconds(now);
-        let leads = state.role == Role::Leader;
-        let expired = up.lease_clock.tick(milliseconds, leads, REVOKE_RETRY);
-        self.summary.expired_leases += expired.len() as u64;
-        for lease in expired {
-            let request = self.next_id();
-            self.note(
-                "revoke",
-                &[id, request],
-                format_args!("{id} asks to revoke {lease}"),
-            );
-            let revocation = Proposal {
-                id: request,
-                data: revoke(request, lease.0),
-                waiter: Writer::Nobody,
-                only_in_term: Some(state.term),
-            };
-            self.with(id, |up| up.driver.propose(revocation));
         }
     }
 

@@ -116,7 +116,7 @@ impl World {
     }
 
     /// Leaders crash and are partitioned in turn, under load. Each is replaced in time, by a single election; with five
-    /// voters, the vote may split once.
+    /// voters, the vote may split once. No member fails a write.
     pub(crate) fn leaders_fail(seed: u64, voters: u64) -> Result<(), String> {
         let swarm = Swarm {
             voters,
@@ -153,7 +153,11 @@ impl World {
                 ));
             }
         }
-        Ok(())
+        world.run_until(world.now + RESTART_MAX + PATIENCE, |_| false)?;
+        match world.failed_writes {
+            0 => Ok(()),
+            failed => Err(format!("{failed} writes failed")),
+        }
     }
 
     fn set_closed(&mut self, id: u64, is_closed: bool) {

@@ -88,6 +88,7 @@ impl World {
                 self.with(victim, |up| up.driver.core.transfer_leader(to));
             }
             Trouble::ChangeMembers => self.change_members(victim),
+            Trouble::BlockPeerPort => self.blocked = self.blocked.or(Some(victim)),
         }
     }
 
