@@ -176,6 +176,8 @@ impl File<'_> {
         let origin = Origin::File(self.path.to_owned(), self.line(path));
         let so_far = self.settings.rows()[at].value.clone();
         let value = match node {
+            // etcd's sample file has the key without a value, which must not disable discovery.
+            YamlNode::Null if path == "initial-cluster" => return Ok(()),
             // etcd treats the key as set but ignores its value.
             YamlNode::Null => so_far,
             node if OPTIONS[at].support.is_legacy() => {

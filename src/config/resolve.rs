@@ -52,7 +52,7 @@ pub(super) fn derive_from_flags(settings: &mut Settings, notes: &mut Vec<Line>) 
 pub(super) fn derive_from_file(settings: &mut Settings) {
     let discovery = !settings.text("discovery-srv").is_empty()
         || !settings.texts("discovery-endpoints").is_empty()
-        || given_discovery_url(settings).is_ok();
+        || (given_discovery_url(settings).is_ok() && !settings.is_set("initial-cluster"));
     if discovery && settings.is_default("initial-cluster") {
         clear_initial_cluster(settings);
     }

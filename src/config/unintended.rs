@@ -212,7 +212,7 @@ fn oddity(option: &Opt, value: &str, origin: &Origin) -> Option<(String, String)
         ),
         _ => format!("write --{name}={}", quoted(value)),
     };
-    if without_secrets(value) != value {
+    if without_secrets(value) != value && name != "discovery-proxy" {
         return Some(match value.contains("://") {
             true => (
                 format!(

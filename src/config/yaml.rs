@@ -3,7 +3,9 @@
 //! serde_norway implements YAML 1.2, in which `yes` is a string and `1_000` is not a number, and reports neither lines
 //! nor quotes. [`KeyIndex`] gets both from the parser's events.
 
-use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::de::{
+    Deserialize, Deserializer, EnumAccess, IgnoredAny, MapAccess, SeqAccess, VariantAccess, Visitor,
+};
 use std::collections::HashMap;
 use std::fmt;
 
@@ -247,6 +249,21 @@ impl<'de> Visitor<'de> for NodeVisitor {
 
     fn visit_u64<E>(self, value: u64) -> Result<YamlNode, E> {
         Ok(i64::try_from(value).map_or(YamlNode::Uint(value), YamlNode::Int))
+    }
+
+    /// As in Go, integers above 64 bits are floats.
+    fn visit_i128<E>(self, value: i128) -> Result<YamlNode, E> {
+        Ok(YamlNode::Float(value as f64))
+    }
+
+    fn visit_u128<E>(self, value: u128) -> Result<YamlNode, E> {
+        Ok(YamlNode::Float(value as f64))
+    }
+
+    /// A value with a tag, which etcd ignores.
+    fn visit_enum<A: EnumAccess<'de>>(self, tagged: A) -> Result<YamlNode, A::Error> {
+        let (IgnoredAny, value) = tagged.variant()?;
+        value.newtype_variant()
     }
 
     fn visit_f64<E>(self, value: f64) -> Result<YamlNode, E> {

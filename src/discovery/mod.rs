@@ -15,6 +15,8 @@ pub use dns::{Query, members_in_dns};
 pub use service::join;
 
 use crate::config::{Config, Done, EXIT_FAILURE, EXIT_USAGE};
+use etcd_base::disk::RealDisk;
+use etcd_member::node::has_begun;
 use etcd_platform::net::Resolver;
 
 /// `etcd discovery check`: what discovery says to a member with this configuration.
@@ -24,6 +26,13 @@ pub fn check(config: &Config) -> Done {
     if query.domain.is_empty() && url.is_none() {
         let reason = "there is nothing to look up: name a domain with --discovery-srv, or a URL with --discovery";
         return Done::failed(EXIT_USAGE, reason);
+    }
+    let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
+    if url.is_some() && has_begun(&RealDisk, &member_dir, &wal_dir).is_ok_and(|has_data| has_data) {
+        return Done {
+            stdout: "This member has data, so it does not use its discovery URL.\n".to_owned(),
+            ..Done::default()
+        };
     }
     let explained = async {
         if let Some(url) = url {

@@ -12,7 +12,7 @@ use etcd_base::types::{MemberId, RestoreId};
 use etcd_core::membership::Member;
 use etcd_member::node::Bootstrap;
 use etcd_platform::logging;
-use etcd_platform::net::{HttpClient, Resolver, Url};
+use etcd_platform::net::{ForwardProxies, HttpClient, Resolver, Url};
 use etcd_platform::tls;
 
 /// How long a founding member waits for a response that shows that the cluster already exists.
@@ -98,6 +98,10 @@ pub(super) async fn check_cluster(
     cluster
         .check_duplicates()
         .map_err(|text| mistake(text, "give each member unique peer URLs"))?;
+    if let Some(url) = &config.cluster.discovery_url {
+        ForwardProxies::only(&url.proxy)
+            .map_err(|text| mistake(text, "correct --discovery-proxy"))?;
+    }
     if config.cluster.join_existing && uses_discovery_service(config) {
         return Err(mistake(
             "discovery URL should not be set when joining existing initial cluster",

@@ -49,7 +49,11 @@ fn defragment(database: Database, path: &Path) -> Result<(), BoxError> {
             go_size(&File::open(&RealDisk, path)?)
         }),
         Database::Native(native) => {
-            let mut store = native.0;
+            let (mut store, loaded) = *native;
+            if loaded.scheduled_compact > loaded.finished_compact {
+                let text = "a compaction is unfinished, so its values remain in the file";
+                log(Line::warn(text).with("fix", "start the member, and run etcdctl defrag"));
+            }
             timed(path, store.size()?, || {
                 store.defragment()?;
                 Ok(store.size()?)

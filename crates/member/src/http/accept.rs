@@ -108,7 +108,7 @@ pub(super) struct Opened {
     pub io: Io,
 }
 
-/// How long a client may take to send its first byte. It occupies a place in the meantime.
+/// How long a peer or scraper may take to send its first byte. It occupies a place in the meantime.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay after an error that persists for a while, such as too many open files.
@@ -301,8 +301,16 @@ async fn open(
     rejections: &Rejections,
 ) -> Option<(Opened, RemoteEnd)> {
     let remote = RemoteEnd::of(&stream);
-    let sniffing = tokio::time::timeout(SILENCE_MAX, sniff(&mut stream)).await;
-    let (protocol, unread) = sniffing.ok()?.ok()?;
+    let sniffed = match rejections.audience {
+        // Connection pools connect long before their first request, and upstream waits for it.
+        Audience::Clients => sniff(&mut stream).await,
+        Audience::Peers | Audience::Metrics => {
+            tokio::time::timeout(SILENCE_MAX, sniff(&mut stream))
+                .await
+                .ok()?
+        }
+    };
+    let (protocol, unread) = sniffed.ok()?;
     let end_of_stream = unread.is_empty();
     let socket = Socket { stream, unread };
     if let (Protocol::Pki, Some(agent)) = (protocol, pki_agent) {

@@ -15,7 +15,7 @@ use etcd_core::machine::{Machine, Request, Response};
 use etcd_core::membership::Membership;
 use etcd_core::mvcc::KvHash;
 use etcd_core::raft::{CoreStatus, Driver, Fetch, Proposal, Write};
-use etcd_storage::store::{Checkpoint, Frozen};
+use etcd_storage::store::{Checkpoint, Frozen, Retained};
 
 /// A caller waiting until its request is applied.
 pub(crate) struct Waiter {
@@ -176,6 +176,8 @@ pub(crate) struct CheckpointTask {
 pub(crate) enum Then {
     /// Take a view of exactly this state.
     Freeze(oneshot::Sender<Result<Frozen, NodeError>>),
+    /// Keep the records of this state readable.
+    Retain(oneshot::Sender<Arc<Retained>>),
     /// Replace the database by a copy without its unused space.
     Defragment(DefragmentReply),
     /// Respond to a request whose effects must also be durable in the database.

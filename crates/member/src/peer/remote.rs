@@ -151,18 +151,23 @@ impl Remote {
         let appends = (kind == MessageType::MsgAppend)
             .then(|| self.appends.open())
             .flatten();
-        let is_sent = match appends.or_else(|| self.messages.open()) {
-            Some(stream) => stream.send(message),
-            None => self.posts.send(message),
+        let stream = if appends.is_some() {
+            "streamMsgAppV2"
+        } else {
+            "streamMsg"
+        };
+        let (is_sent, connection) = match appends.or_else(|| self.messages.open()) {
+            Some(queue) => (queue.send(message), stream),
+            None => (self.posts.send(message), "pipeline"),
         };
         if !is_sent {
             self.lost();
-            self.log_dropped(kind);
+            self.log_dropped(kind, connection);
         }
     }
 
     /// Support tools count etcd's line.
-    fn log_dropped(&self, kind: MessageType) {
+    fn log_dropped(&self, kind: MessageType, connection: &str) {
         if !self.is_closed()
             && let Some(suppressed) = self.drops.allow((), Instant::now())
         {
@@ -171,6 +176,7 @@ impl Remote {
                 "local-member-id" = %self.local.settings.member_id,
                 from = %self.local.settings.member_id,
                 "remote-peer-id" = %self.id,
+                "remote-peer-name" = connection,
                 "remote-peer-active" = self.status.active_since().is_some(),
                 suppressed,
                 "dropped internal Raft message since sending buffer is full"

@@ -1,5 +1,7 @@
 //! The collector's address, which is a gRPC target.
 
+use percent_encoding::percent_decode_str;
+
 use crate::net::Address;
 
 /// gRPC's port for targets without one.
@@ -8,15 +10,23 @@ const DEFAULT_PORT: u16 = 443;
 /// Parses `host:port`, `dns:///host:port`, `passthrough:///host:port`, `unix:path`, `unix:///path` or `unix-abstract:name`.
 pub(super) fn parse(target: &str) -> Result<Address, String> {
     let (scheme, rest) = target.split_once(':').unwrap_or_default();
-    match (scheme, rest.strip_prefix("//")) {
-        ("unix", path) => Ok(Address::Unix(path.unwrap_or(rest).into())),
-        ("unix-abstract", name) => Ok(Address::Unix(format!("\0{}", name.unwrap_or(rest)).into())),
+    match (&*scheme.to_ascii_lowercase(), rest.strip_prefix("//")) {
+        ("unix", Some(path)) => Ok(unix(&percent_decode_str(path).decode_utf8_lossy())),
+        ("unix", None) => Ok(unix(rest)),
+        ("unix-abstract", name) => Ok(unix(&format!("@{}", name.unwrap_or(rest)))),
+        ("passthrough", Some(path)) if path.starts_with("/unix:") => parse(&path[1..]),
         // The authority would name a DNS server; the system's resolver is used instead.
         ("dns" | "passthrough", Some(path)) => tcp(path.split_once('/').unwrap_or_default().1),
         ("dns" | "passthrough", None) => tcp(rest.trim_start_matches('/')),
         (_, Some(_)) => Err(format!("{scheme}:// is not a scheme of gRPC targets")),
         _ => tcp(target),
     }
+}
+
+/// Go writes a socket of the abstract namespace with `@`.
+fn unix(path: &str) -> Address {
+    let abstract_name = path.strip_prefix('@').map(|name| format!("\0{name}"));
+    Address::Unix(abstract_name.as_deref().unwrap_or(path).into())
 }
 
 fn tcp(endpoint: &str) -> Result<Address, String> {
@@ -46,6 +56,9 @@ mod tests {
             ("dns:///collector:4317", "collector:4317"),
             ("dns://192.0.2.1/collector", "collector:443"),
             ("passthrough:///192.0.2.1:4317", "192.0.2.1:4317"),
+            ("DNS:///collector:4317", "collector:4317"),
+            ("passthrough:///unix:///a%20b", "/a b"),
+            ("unix:@otel", "\0otel"),
             ("unix:otel.sock", "otel.sock"),
             ("unix:///run/otel.sock", "/run/otel.sock"),
             ("unix-abstract:otel", "\0otel"),

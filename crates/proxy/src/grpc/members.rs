@@ -20,8 +20,8 @@ use etcd_client::{Client, Error, Session, prefix_end};
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Time limit for looking up the others.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time limit for asking the cluster for a current header.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time limit for asking the cluster for a current header. Upstream's proxy responds at once, even if its cluster hangs.
+const HEADER_TIMEOUT: Duration = Duration::from_millis(300);
 
 pub(super) struct Members {
     /// `--advertise-client-url`; empty: clients see the cluster's members.

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use redb::{ReadTransaction, ReadableDatabase, WriteTransaction};
 
 use super::blocks::{BlockFile, Traffic};
@@ -245,14 +246,23 @@ impl Database {
 pub(super) struct CurrentDatabase {
     /// The database to read from. Replaced as a whole.
     pub(super) current: ArcSwap<Database>,
+    /// Readers fall back to these for records that a compaction has removed.
+    pub(super) retained: Mutex<Vec<Weak<Retained>>>,
     /// The first error. All later calls return it, because memory and disk may differ after it.
     failed: OnceLock<StoreError>,
+}
+
+/// An earlier checkpoint whose records remain readable while this exists. It keeps a replaced file on the disk.
+pub struct Retained {
+    pub(super) txn: ReadTransaction,
+    pub(super) database: Arc<Database>,
 }
 
 impl CurrentDatabase {
     pub(super) fn new(database: Arc<Database>) -> Arc<Self> {
         Arc::new(Self {
             current: ArcSwap::new(database),
+            retained: Mutex::default(),
             failed: OnceLock::new(),
         })
     }

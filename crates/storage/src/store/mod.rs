@@ -56,6 +56,7 @@ pub use blocks::DiskUse;
 pub use change::{Bucket, BucketWrite, Change, Checkpoint, RevisionRow, RowRef};
 pub use damage::Damage;
 pub use database::PAGE_CACHE_BYTES;
+pub use database::Retained;
 pub use error::StoreError;
 pub use foreign::ForeignRevisions;
 pub use frozen::{Frozen, Hashing, Snapshot};

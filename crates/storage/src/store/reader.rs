@@ -1,6 +1,6 @@
 //! Reads revisions from any thread while checkpoints are written.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use redb::{ReadTransaction, TableDefinition};
@@ -39,6 +39,35 @@ impl Reader {
         })
     }
 
+    /// Like [`missing`], but a removed record may still be retained.
+    fn missing(
+        &self,
+        database: &Database,
+        txn: &ReadTransaction,
+        revision: Revision,
+    ) -> Result<Option<Bytes>, StoreError> {
+        if let Some(record) = missing(database, txn, revision)? {
+            return Ok(Some(record));
+        }
+        let retained: Vec<_> = self
+            .shared
+            .retained
+            .lock()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .collect();
+        for earlier in retained {
+            let (database, txn) = (&*earlier.database, &earlier.txn);
+            let stored = stored_record(database, &open(database, txn, RECORDS)?, revision)?;
+            if let Some(record) =
+                stored.map_or_else(|| missing(database, txn, revision), |it| Ok(Some(it)))?
+            {
+                return Ok(Some(record));
+            }
+        }
+        Ok(None)
+    }
+
     fn with<R>(
         &self,
         read: impl FnOnce(&Database) -> Result<R, StoreError>,
@@ -63,7 +92,7 @@ impl RevisionSource for Reader {
             let txn = database.begin_read()?;
             let stored = stored_record(database, &open(database, &txn, RECORDS)?, revision)?;
             stored.map_or_else(
-                || missing(database, &txn, revision),
+                || self.missing(database, &txn, revision),
                 |record| Ok(Some(record)),
             )
         })
@@ -87,7 +116,7 @@ impl RevisionSource for Reader {
             }
             for (record, &revision) in records.iter_mut().zip(revisions) {
                 if record.is_none() {
-                    *record = missing(database, &txn, revision)?;
+                    *record = self.missing(database, &txn, revision)?;
                 }
             }
             Ok(records)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::checkpoint::Transaction;
-use super::database::{CurrentDatabase, Database, PAGE_CACHE_BYTES};
+use super::database::{CurrentDatabase, Database, PAGE_CACHE_BYTES, Retained};
 use super::loaded::load;
 use super::location;
 use super::paths::DatabasePaths;
@@ -161,6 +161,17 @@ impl Store {
     pub fn frozen(&self) -> Result<Frozen, StoreError> {
         let current = self.shared.current.load_full();
         self.shared.attempt(|| Frozen::new(current))
+    }
+
+    /// Keeps the records of the last checkpoint readable, whatever is removed later.
+    pub fn retain(&self) -> Result<Arc<Retained>, StoreError> {
+        let database = self.shared.current.load_full();
+        let txn = self.shared.attempt(|| database.begin_read())?;
+        let retained = Arc::new(Retained { txn, database });
+        let mut all = self.shared.retained.lock();
+        all.retain(|known| known.strong_count() > 0);
+        all.push(Arc::downgrade(&retained));
+        Ok(retained)
     }
 
     /// Index of the last checkpoint.

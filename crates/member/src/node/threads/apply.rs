@@ -489,6 +489,9 @@ impl Applier {
         let before = self.shared.published.load().size_bytes;
         self.machine.refresh_size();
         self.compactions.retry(&mut self.machine);
+        self.checkpoint
+            .then
+            .extend(self.compactions.retain_for_readers());
         let published = self.machine.publish();
         if published.size_bytes != before {
             self.shared.published.state.store(Arc::new(published));

@@ -156,6 +156,8 @@ impl CheckpointLoop {
                 Then::Freeze(reply) => {
                     let _ = reply.send(self.store.frozen().map_err(NodeError::from));
                 }
+                // After an error, the next checkpoint fails as well.
+                Then::Retain(reply) => drop(self.store.retain().map(|it| reply.send(it))),
                 Then::Defragment(reply) => self.next_defragmentation.push(reply),
             }
         }

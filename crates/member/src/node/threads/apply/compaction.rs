@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tokio::sync::oneshot;
+
 use crate::node::messages::{ApplyInput, Then};
 use crate::node::queue::Sender;
 use crate::node::shared::Shared;
@@ -12,6 +14,7 @@ use etcd_core::machine::Machine;
 use etcd_core::mvcc::{KvHash, View};
 use etcd_platform::logging::{GoDuration, HumanBytes};
 use etcd_platform::metrics;
+use etcd_storage::store::Retained;
 
 /// Added to the niceness of background threads.
 const NICE: libc::c_int = 10;
@@ -20,6 +23,8 @@ const NICE: libc::c_int = 10;
 pub(crate) struct Compactions {
     queue: VecDeque<Job>,
     running: Option<Running>,
+    /// What reads still need of compactions that did not wait for them, with the revision and start of each.
+    retained: Vec<(i64, Instant, Arc<Retained>)>,
     apply: Sender<ApplyInput>,
     shared: Arc<Shared>,
 }
@@ -36,6 +41,9 @@ struct Job {
 struct Running {
     job: Job,
     hash: Option<Option<KvHash>>,
+    /// Set once the checkpoint thread has been asked to retain the history.
+    retaining: Option<oneshot::Receiver<Arc<Retained>>>,
+    is_retained: bool,
     began: Instant,
     /// The end of the latest pruning step, or the start of the compaction.
     last_step: Instant,
@@ -50,6 +58,7 @@ impl Compactions {
         Self {
             queue: VecDeque::new(),
             running: None,
+            retained: Vec::new(),
             apply,
             shared,
         }
@@ -96,6 +105,8 @@ impl Compactions {
         self.running = Some(Running {
             job,
             hash: None,
+            retaining: None,
+            is_retained: false,
             began: Instant::now(),
             last_step: Instant::now(),
             removed: 0,
@@ -139,12 +150,36 @@ impl Compactions {
             self.shared.read_pool.holds_up(revision, running.began)
         };
         let running = self.running.as_ref()?;
-        let ready = running.hash.is_some() && !held_up(running);
+        let ready = running.hash.is_some() && (running.is_retained || !held_up(running));
         let pause = match self.is_urgent() {
             true => Duration::ZERO,
             false => self.shared.settings.compaction_pause,
         };
         ready.then(|| running.last_step + pause)
+    }
+
+    /// Lets a defragmentation pass slow readers, which continue from the old file. Returns a request for the next checkpoint.
+    pub(crate) fn retain_for_readers(&mut self) -> Option<Then> {
+        let (is_urgent, reads) = (self.is_urgent(), &self.shared.read_pool);
+        self.retained
+            .retain(|(revision, began, _)| reads.holds_up(*revision, *began));
+        let running = self.running.as_mut()?;
+        let (revision, began) = (running.job.revision, running.began);
+        match &mut running.retaining {
+            None if is_urgent && reads.holds_up(revision, began) => {
+                let (reply, retaining) = oneshot::channel();
+                running.retaining = Some(retaining);
+                return Some(Then::Retain(reply));
+            }
+            None => {}
+            Some(retaining) => {
+                if let Ok(retained) = retaining.try_recv() {
+                    running.is_retained = true;
+                    self.retained.push((revision, began, retained));
+                }
+            }
+        }
+        None
     }
 
     /// Whether a defragmentation waits. The database may be full until it ends. Without
@@ -227,9 +262,10 @@ fn hash(view: View, revision: i64, previous: i64) -> Option<KvHash> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::{NodeError, Running, Settings, start};
+    use crate::node::{Meter, NodeError, Running, Settings, start};
     use crate::test_support::{put, runtime, settings};
     use etcd_base::pb::etcdserverpb::CompactionRequest;
+    use etcd_base::types::Revision;
     use etcd_core::auth::Caller;
     use etcd_core::machine::{ApplyError, Command, KeySpaceError};
 
@@ -332,6 +368,27 @@ mod tests {
             // An earlier defragmentation is still in progress.
             tokio::join!(node.defragment(), encrypt).0.unwrap();
             assert_eq!(node.defragmentation_progress(), None);
+            stop(running).await;
+        });
+    }
+
+    #[test]
+    fn a_defragmentation_passes_a_slow_reader_which_still_gets_its_records() {
+        let directory = tempfile::tempdir().unwrap();
+        runtime().block_on(async {
+            // Nothing is pruned before the defragmentation.
+            let running = compacting(directory.path(), Duration::from_secs(3600)).await;
+            let (node, first) = (&running.handle, Revision::new(2, 0));
+            let mut read = node.begin_read(&Meter::default()).await.unwrap();
+            read.needs(first.main);
+            let defragmented = tokio::time::timeout(Duration::from_secs(30), node.defragment());
+            defragmented.await.unwrap().unwrap();
+            let has_record = || node.values().records(&[first], false).unwrap()[0].is_some();
+            assert!(has_record());
+            drop(read);
+            while has_record() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
             stop(running).await;
         });
     }
