@@ -1,5 +1,7 @@
 //! Who uses the cluster: clients that read and write, holders of leases, watchers.
 
+use std::rc::Rc;
+
 use bytes::Bytes;
 use etcd_base::types::LeaseId;
 use etcd_core::watch::StreamId;
@@ -37,6 +39,8 @@ pub(crate) struct Operation {
 pub(crate) struct Client {
     /// Waiting for this operation.
     pub(crate) waits_for: Option<Operation>,
+    /// Replaced when it gives up.
+    pub(crate) connection: Rc<()>,
     /// Reads and writes completed since the world healed.
     pub(crate) reads_since_heal: u64,
     pub(crate) writes_since_heal: u64,

@@ -5,16 +5,18 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::error::Error;
+use std::rc::Weak;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use etcd_base::disk::{self, Disk, SimulatedDisk};
+use etcd_base::fault::{Fault, is_planted};
 use etcd_base::types::{LeaseId, MemberId};
 use etcd_core::lease::Expiry;
 use etcd_core::machine::Machine;
 use etcd_core::raft::eraftpb::{Entry, Snapshot};
-use etcd_core::raft::{Config, Driver, Restored, Write};
+use etcd_core::raft::{Config, Driver, Interest, Proposer, Restored, Write};
 use etcd_core::watch::{Delivery, Hub, Outbox, StreamId};
 use etcd_member::node::{self, Bootstrap, CorruptionChecks, Logins, Received, Settings};
 use etcd_platform::net::HttpOptions;
@@ -34,15 +36,28 @@ const DELIVERIES_MAX: usize = 3;
 const CALLS_MAX: u64 = 300;
 
 /// Who waits for a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) enum Writer {
-    /// A client and its operation.
-    Client(u64, u64),
+    /// A client, its operation, and its connection while it waits.
+    Client(u64, u64, Weak<()>),
     /// Somebody who asked for a lease, and when.
     LeaseHolder(u64, Micros),
     /// A renewal until this moment, which waits for its checkpoint to be cleared.
     Renewal(LeaseId, Micros),
     Nobody,
+}
+
+impl Proposer for Writer {
+    fn interest(&self) -> Interest {
+        match self {
+            Self::Client(.., connection)
+                if connection.strong_count() == 0 && !is_planted(Fault::RepeatAbandoned) =>
+            {
+                Interest::Abandoned
+            }
+            _ => Interest::Waiting,
+        }
+    }
 }
 
 /// Who wants to read.

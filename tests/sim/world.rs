@@ -187,6 +187,10 @@ impl World {
             (swarm.voters, swarm.lease_holders, swarm.pre_vote) = (3, 3, true);
             swarm.troubles = vec![Trouble::IsolateLeader, Trouble::Freeze];
         }
+        if fault == Some(Fault::RepeatAbandoned) {
+            (swarm.other, swarm.voters) = (Implementation::Current, 3);
+            swarm.troubles = vec![Trouble::IsolateLeader];
+        }
         if fault == Some(Fault::KeepLeaseCheckpoint) {
             (
                 swarm.lease_checkpoints,

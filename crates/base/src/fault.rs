@@ -20,6 +20,8 @@ pub enum Fault {
     ProposeAgain,
     /// Such a proposal fails at the leader change, although it may still be applied.
     FailEarly,
+    /// A write is proposed again although its client has given up.
+    RepeatAbandoned,
     /// A new leader does not allow for unconfirmed renewals by its predecessor.
     ShortLeaseExtension,
     /// A renewal leaves the lease's checkpoint in place.
@@ -52,7 +54,7 @@ pub enum Fault {
 
 impl Fault {
     /// Those of a member; the others are for the simulation of the archive.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::SkipFsync,
         Self::ForgetVote,
         Self::SendBeforeSync,
@@ -60,6 +62,7 @@ impl Fault {
         Self::TwoAreQuorum,
         Self::ProposeAgain,
         Self::FailEarly,
+        Self::RepeatAbandoned,
         Self::ShortLeaseExtension,
         Self::KeepLeaseCheckpoint,
         Self::ReadTooEarly,

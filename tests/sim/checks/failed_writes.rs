@@ -1,4 +1,5 @@
 //! A write that has failed before the request timeout is not committed afterwards: its client may have sent the next one.
+//! For the same reason, a write whose client has given up is not proposed in a later term.
 
 use std::collections::BTreeMap;
 
@@ -10,29 +11,44 @@ const TIMEOUT_MIN: Micros = 69 * 80 * MILLISECOND;
 
 #[derive(Default)]
 pub(crate) struct FailedWrites {
-    /// When each write reached a member.
-    proposed: BTreeMap<u64, Micros>,
+    /// Which member each write has reached, and when.
+    proposed: BTreeMap<u64, (u64, Micros)>,
+    /// That member's term when the client gave up.
+    abandoned: BTreeMap<u64, u64>,
     /// The last committed index when it failed.
     failed: BTreeMap<u64, u64>,
 }
 
 impl FailedWrites {
-    pub(crate) fn proposes(&mut self, request: u64, now: Micros) {
-        self.proposed.insert(request, now);
+    pub(crate) fn proposes(&mut self, request: u64, member: u64, now: Micros) {
+        self.proposed.insert(request, (member, now));
         self.failed.remove(&request);
+    }
+
+    pub(crate) fn origin(&self, request: u64) -> Option<u64> {
+        self.proposed.get(&request).map(|(member, _)| *member)
+    }
+
+    pub(crate) fn abandons(&mut self, request: u64, term: u64) {
+        self.abandoned.insert(request, term);
     }
 
     pub(crate) fn fails(&mut self, request: u64, now: Micros, committed: u64) {
         if self
             .proposed
             .remove(&request)
-            .is_some_and(|proposed| now < proposed + TIMEOUT_MIN)
+            .is_some_and(|(_, proposed)| now < proposed + TIMEOUT_MIN)
         {
             self.failed.insert(request, committed);
         }
     }
 
-    pub(crate) fn applies(&self, request: u64, index: u64) -> Verdict {
+    pub(crate) fn applies(&self, request: u64, index: u64, term: u64) -> Verdict {
+        if let Some(abandoned) = self.abandoned.get(&request).filter(|it| **it < term) {
+            return Err(format!(
+                "failed writes: request {request} is in term {term}, but was abandoned in term {abandoned}"
+            ));
+        }
         match self.failed.get(&request) {
             Some(committed) if index > *committed => Err(format!(
                 "failed writes: request {request} is at {index}, but had failed when {committed} was committed"

@@ -1,5 +1,7 @@
 //! Clients that read and write, and who compacts.
 
+use std::rc::Rc;
+
 use etcd_core::raft::{Refused, Role};
 
 use super::{Event, OPERATIONS_AFTER_HEAL, World};
@@ -81,8 +83,16 @@ impl World {
             Kind::Delete => delete(id, key),
             Kind::Get => return self.ask_to_read(at, Reader::Client(client, id, key)),
         };
-        self.checks.failed_writes.proposes(id, self.now);
-        self.propose(at, id, data, Writer::Client(client, id));
+        self.checks.failed_writes.proposes(id, at, self.now);
+        let waiting = Some(&self.clients[&client])
+            .filter(|it| it.waits_for.as_ref().is_some_and(|it| it.id == id));
+        let connection = waiting.map(|it| Rc::downgrade(&it.connection));
+        self.propose(
+            at,
+            id,
+            data,
+            Writer::Client(client, id, connection.unwrap_or_default()),
+        );
     }
 
     /// As `NodeHandle::read_index`: the only voter needs to ask nobody.
@@ -117,7 +127,7 @@ impl World {
 
     /// A write is not answered by its entry. If it never takes effect, its client sends it again.
     pub(super) fn refuse(&mut self, at: u64, writer: Writer, reason: Refused) {
-        let Writer::Client(client, id) = writer else {
+        let Writer::Client(client, id, connection) = writer else {
             return;
         };
         self.failed_writes += 1;
@@ -126,7 +136,10 @@ impl World {
         let may_be_hidden = self.up(at).is_some_and(|up| up.has_installed_snapshot);
         let is_of_leader_change =
             reason == Refused::LeaderChanged || (reason == Refused::LeaderFailed && !may_be_hidden);
-        if is_of_leader_change && self.swarm.other == Implementation::Current {
+        if is_of_leader_change
+            && connection.strong_count() > 0
+            && self.swarm.other == Implementation::Current
+        {
             self.checks.judge(|_| {
                 Err(format!(
                     "a leader change fails request {id} at {at}: {reason:?}"
@@ -189,6 +202,14 @@ impl World {
         let Some(operation) = waits_for.take_if(|operation| operation.id == operation_id) else {
             return;
         };
+        client.connection = Rc::default();
+        if self.swarm.other == Implementation::Current
+            && let Some(at) = self.checks.failed_writes.origin(operation_id)
+            && self.up(at).is_some()
+        {
+            let term = self.status(at).term;
+            self.checks.failed_writes.abandons(operation_id, term);
+        }
         self.note(
             "give up",
             &[id, operation_id],

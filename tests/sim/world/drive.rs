@@ -581,7 +581,9 @@ impl World {
         let honours_unconfirmed = revoker.is_some_and(|leader| self.honours_unconfirmed(*leader));
         self.checks.judge(|checks| {
             configured?;
-            checks.failed_writes.applies(request_id, entry.index)?;
+            checks
+                .failed_writes
+                .applies(request_id, entry.index, entry.term)?;
             if let Some(Effect::LeaseRevoked(lease)) = applied.effect {
                 checks.leases.ends(lease, now, honours_unconfirmed)?;
             }
@@ -592,7 +594,7 @@ impl World {
             self.follow_members(entry, is_accepted);
         }
         match writer {
-            Some(Writer::Client(client, operation)) => {
+            Some(Writer::Client(client, operation, _)) => {
                 self.client_hears(client, operation, Answer::Wrote(outcome));
             }
             Some(Writer::LeaseHolder(holder, called)) if is_accepted => {

@@ -453,6 +453,15 @@ impl Core {
         self.node.transfer_leader(to);
     }
 
+    /// Moves leadership to another member: the best one if this member leads, otherwise this one if it is fit to lead.
+    pub fn relieve_leader(&mut self) {
+        if self.node.raft.state == Role::Leader {
+            self.hand_over();
+        } else if self.is_fit_to_lead() {
+            self.node.transfer_leader(self.config.id);
+        }
+    }
+
     /// Prepares for shutdown: if this member leads, it transfers leadership as soon as another member can take over.
     pub fn leave(&mut self) {
         self.is_leaving = true;

@@ -19,7 +19,7 @@ use super::core::Core;
 use super::lines::LogLine;
 use super::output::{Fetch, Output, Role, SoftState, Write};
 use super::pending::{Pending, Refusals};
-use super::proposal::{Accepted, Proposal};
+use super::proposal::{Accepted, Interest, Proposal, Proposer};
 use super::refused::{ProposalRefused, Refused};
 use super::restore::{CoreError, Restored};
 use super::validate::Rejected;
@@ -92,6 +92,8 @@ pub struct Driver<W, R> {
     state: SoftState,
     /// Whether a message to the leader was lost, and none has come from it since. It would lose proposals, too.
     is_leader_unreachable: bool,
+    /// Whether `proposals` or `changes` have had to wait for a leader.
+    is_stalled: bool,
     pending: Pending<W>,
     /// Other members' proposals that the log cannot accept yet, each with its deadline. Their origins repeat them only
     /// in a later term, if at all.
@@ -115,7 +117,7 @@ pub struct Driver<W, R> {
     readers: Vec<(R, Result<(), Refused>)>,
 }
 
-impl<W, R> Driver<W, R> {
+impl<W: Proposer, R> Driver<W, R> {
     /// Starts a member from its state on disk.
     ///
     /// # Errors
@@ -134,6 +136,7 @@ impl<W, R> Driver<W, R> {
             changes: VecDeque::new(),
             state: SoftState::default(),
             is_leader_unreachable: false,
+            is_stalled: false,
             pending: Pending::new(),
             forwarded: Vec::new(),
             forwarded_bytes: 0,
@@ -314,6 +317,7 @@ impl<W, R> Driver<W, R> {
         self.start();
         self.refuse_outdated();
         self.pass_on();
+        self.drop_abandoned();
         self.append_change();
         self.append();
         self.ask();
@@ -392,14 +396,35 @@ impl<W, R> Driver<W, R> {
             .into_iter()
             .rev()
         {
-            if dead.proposal.only_in_term.is_some() {
+            // The caller has to check a membership change again: the old leader may be dead.
+            let is_repeatable = dead.proposal.only_in_term.is_none()
+                && !dead.is_conf_change
+                && dead.proposal.waiter.interest() == Interest::Waiting;
+            if is_repeatable {
+                self.proposals.push_front(dead);
+                self.is_stalled = true;
+            } else {
                 self.refused
                     .push((dead.proposal.waiter, Refused::LeaderChanged));
-            } else if dead.is_conf_change {
-                self.changes.push_front(dead);
-            } else {
-                self.proposals.push_front(dead);
             }
+        }
+    }
+
+    /// Drops the proposals whose callers have given up during the wait for a leader, as etcd does.
+    fn drop_abandoned(&mut self) {
+        let is_idle = self.proposals.is_empty() && self.changes.is_empty();
+        let is_stalled = !is_idle && !self.can_propose();
+        if !std::mem::replace(&mut self.is_stalled, is_stalled) || is_stalled {
+            return;
+        }
+        for waiting in [&mut self.proposals, &mut self.changes] {
+            let (abandoned, kept) = std::mem::take(waiting)
+                .into_iter()
+                .partition(|it| it.proposal.waiter.interest() == Interest::Abandoned);
+            *waiting = kept;
+            let abandoned = VecDeque::into_iter(abandoned).map(|it| it.proposal.waiter);
+            self.refused
+                .extend(abandoned.map(|waiter| (waiter, Refused::LeaderChanged)));
         }
     }
 

@@ -74,7 +74,7 @@ pub use driver::{Actions, Driver};
 pub use lines::{LineKind, LineLevel, LogLine, message_name};
 pub use links::Connectivity;
 pub use output::{CoreStatus, FETCH_BYTES_MAX, Fetch, Role, SoftState, Write};
-pub use proposal::Proposal;
+pub use proposal::{Interest, Proposal, Proposer};
 pub use raft_proto::eraftpb;
 pub use refused::Refused;
 pub use restore::Restored;

@@ -18,6 +18,23 @@ pub struct Proposal<W> {
     pub only_in_term: Option<u64>,
 }
 
+/// Who made a proposal.
+pub trait Proposer {
+    /// Whether the result is still awaited, and where.
+    fn interest(&self) -> Interest;
+}
+
+/// Determines what happens to a proposal that is delayed by a leader change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Interest {
+    /// It is proposed again if necessary.
+    Waiting,
+    /// The caller has gone, and may have made its next write elsewhere. The proposal is dropped.
+    Abandoned,
+    /// The caller waits at another member, which alone may propose it again.
+    Remote,
+}
+
 impl<W> Proposal<W> {
     pub(super) fn is_allowed(&self, state: SoftState) -> bool {
         let leads = |term| state.role == Role::Leader && state.term == term;

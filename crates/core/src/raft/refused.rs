@@ -26,7 +26,7 @@ pub enum Refused {
     TooMany,
     /// There was no leader in time. Nothing was done.
     NoLeader,
-    /// The proposal was limited to a term that has ended. It never takes effect.
+    /// The proposal did not survive a leader change, and may not be repeated as it is. It never takes effect.
     LeaderChanged,
     /// The leader changed, and a snapshot hides the result. The write has taken effect, or never will.
     LeaderFailed,

@@ -98,6 +98,7 @@ impl NodeHandle {
     }
 
     /// Sends a command to the log at once; what it returns waits for the outcome. Headers are filled but for ids and term.
+    /// If the future is dropped, a leader change drops the command.
     pub fn propose(
         &self,
         caller: Caller,
@@ -166,6 +167,7 @@ impl NodeHandle {
                 stages,
                 permit,
                 reply,
+                is_forwarded: false,
             }),
             only_in_term,
         }))?;

@@ -1,6 +1,6 @@
 //! Lease operations that depend on the leader's clock. Other members forward them to the leader.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -24,6 +24,8 @@ use etcd_platform::metrics;
 
 /// Interval for checking whether an expired lease has been revoked.
 const REVOCATION_POLL: Duration = Duration::from_millis(50);
+/// A renewal that has waited longer for a quorum is repeated before it is acknowledged.
+const RENEWAL_AGE_MAX: Duration = Duration::from_millis(20);
 /// How long a leader may need to prove that it still leads, in election timeouts. By then, the others have another one.
 const LEADERSHIP_PROOF_ELECTIONS: u32 = 2;
 
@@ -51,6 +53,7 @@ impl NodeHandle {
                 self.shared.raft_status.led_term(),
                 self.shared.published.term(),
             );
+            let began = Instant::now();
             let (ttls, checkpointed) = self.renew(leases);
             if !checkpointed.is_empty() {
                 match Box::pin(self.clear_checkpoints(led_term, &checkpointed)).await {
@@ -69,8 +72,11 @@ impl NodeHandle {
                 {
                     continue;
                 }
-                // An unknown lease may have been granted in the meantime.
-                if ttls.contains(&0) && self.renew(leases).0 != ttls {
+            }
+            // Clients count the TTL from the response. And an unknown lease may have been granted in the meantime.
+            if ttls.contains(&0) || began.elapsed() > RENEWAL_AGE_MAX {
+                let (again, checkpointed) = self.renew(leases);
+                if again != ttls || !checkpointed.is_empty() {
                     continue;
                 }
             }

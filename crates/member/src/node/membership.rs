@@ -26,12 +26,23 @@ impl NodeHandle {
             _ => self.check_quorum(&change)?,
         }
         if let ConfigurationChange::Remove(id) = change {
-            if id.0 == self.status().leader {
-                self.relieve_leader().await;
+            let leader = self.status().leader;
+            if id.0 == leader {
+                // Saves an election timeout. If it fails, the cluster elects a new leader after the removal.
+                let _ = self.replace_leader(leader, RaftInput::RelieveLeader).await;
             }
             self.relieve_clients(id).await;
         }
-        self.propose_change(&change).await
+        let deadline = Instant::now() + self.shared.settings.request_timeout();
+        loop {
+            match self.propose_change(&change).await {
+                // The old leader may be dead, and so the change no longer safe.
+                Err(NodeError::LeaderChanged) if Instant::now() < deadline => {
+                    self.check_quorum(&change)?
+                }
+                outcome => return outcome,
+            }
+        }
     }
 
     /// Promotes a learner. `token` is the client's: a leader that runs etcd checks it as well.
@@ -47,6 +58,7 @@ impl NodeHandle {
         let promoted = self.promote(id, &ConfigurationChange::Promote(id)).await;
         let metrics = metrics::global();
         match &promoted {
+            Err(NodeError::LeaderChanged) => return self.promote_through_leader(id, token).await,
             Ok(()) => metrics.learner_promote_successes.inc(),
             Err(error) => {
                 let reason = error.to_string();
@@ -82,37 +94,12 @@ impl NodeHandle {
                 stages: None,
                 permit: None,
                 reply,
+                is_forwarded: false,
             }),
             only_in_term: None,
         }))?;
         answer.await.unwrap_or(Err(NodeError::Stopped))?;
         Ok(())
-    }
-
-    /// Transfers leadership before the leader is removed. Otherwise the cluster has no leader for an election timeout.
-    async fn relieve_leader(&self) {
-        let status = self.status();
-        let next = match status.role {
-            Role::Leader => self.most_advanced_follower().await,
-            // Only the leader knows how far the others are.
-            _ => Some(self.identity().member_id),
-        };
-        if let Some(next) = next {
-            // If this fails, the cluster elects a new leader after the removal.
-            let _ = self
-                .replace_leader(status.leader, RaftInput::TransferLeader(next))
-                .await;
-        }
-    }
-
-    async fn most_advanced_follower(&self) -> Option<MemberId> {
-        let status = self.replication().await.ok()?;
-        let others = status.progress.iter().filter(|member| {
-            let is_other = member.id != status.id;
-            is_other && !member.is_learner && member.recent_active
-        });
-        let next = others.max_by_key(|member| member.matched)?;
-        Some(MemberId(next.id))
     }
 
     /// The state of raft; on the leader with the progress of all members.
@@ -182,7 +169,15 @@ impl NodeHandle {
                 StatusCode::OK | StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED
             )
         };
-        let reply = self.shared.ask_leader(&request, is_final).await?;
+        let is_learner = || self.view().membership.member(id).map(|it| it.is_learner);
+        let (before, was_learner) = (self.status(), is_learner());
+        let reply = self.shared.ask_leader(&request, is_final).await;
+        let has_new_term = self.status().term != before.term;
+        let reply = reply.map_err(|error| match error {
+            // A leader may have got the request.
+            NodeError::NoLeader if before.leader != 0 || has_new_term => NodeError::Timeout,
+            error => error,
+        })?;
         let text = String::from_utf8_lossy(reply.body());
         match reply.status() {
             // Wait until the change is applied here as well.
@@ -191,6 +186,8 @@ impl NodeHandle {
                 Err(ApplyError::Membership(MembershipError::IdNotFound).into())
             }
             _ if text.contains("in sync") => Err(ChangeRefused::LearnerNotReady.into()),
+            // The previous leader has committed the request, but has not responded.
+            _ if has_new_term && was_learner == Some(true) => self.read_index().await,
             _ => Err(ApplyError::Membership(MembershipError::NotLearner).into()),
         }
     }

@@ -14,7 +14,7 @@ use etcd_base::types::MemberId;
 use etcd_core::machine::{Machine, Request, Response};
 use etcd_core::membership::Membership;
 use etcd_core::mvcc::KvHash;
-use etcd_core::raft::{CoreStatus, Driver, Fetch, Proposal, Write};
+use etcd_core::raft::{CoreStatus, Driver, Fetch, Interest, Proposal, Proposer, Write};
 use etcd_storage::store::{Checkpoint, Frozen, Retained};
 
 /// A caller waiting until its request is applied.
@@ -26,6 +26,18 @@ pub(crate) struct Waiter {
     pub(crate) stages: Option<Stages>,
     /// Only for clients' writes; released once the entry is applied or refused.
     pub(crate) permit: Option<Box<Permit>>,
+    /// Whether the caller waits at another member, and nobody here.
+    pub(crate) is_forwarded: bool,
+}
+
+impl Proposer for Box<Waiter> {
+    fn interest(&self) -> Interest {
+        match (self.is_forwarded, self.reply.is_closed()) {
+            (true, _) => Interest::Remote,
+            (false, true) => Interest::Abandoned,
+            (false, false) => Interest::Waiting,
+        }
+    }
 }
 
 /// Receives the response to a request.
@@ -91,6 +103,8 @@ pub(crate) enum RaftInput {
     TransferLeader(MemberId),
     /// Transfer leadership to any other member, now and whenever this one leads again: it is about to stop.
     Leave,
+    /// Move leadership to another member, before the leader is removed.
+    RelieveLeader,
     /// Hold back the writes of all members but this one, which leaves, until a moment or [`RaftInput::ReleaseWrites`].
     HoldWrites {
         leaving: MemberId,

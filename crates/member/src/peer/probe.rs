@@ -90,7 +90,7 @@ pub(super) async fn run(remote: Arc<Remote>) {
         }
         let url = remote.url();
         let on_new_connection = remote.local.streams.get(&url, PATH, ANSWER_BYTES_MAX).await;
-        remote.status.probed(on_new_connection.is_ok());
+        remote.status.probed(asked, on_new_connection.is_ok());
         let drift = measured.drift.abs();
         if answer.is_ok() && drift <= DRIFT_MAX {
             told = None;

@@ -91,9 +91,12 @@ impl PeerStatus {
         OpenStream(self.streams.clone(), direction)
     }
 
-    /// Records whether a new connection to it could be opened.
-    pub(super) fn probed(&self, is_dialable: bool) {
-        self.streams.lock().refuses_new = !is_dialable;
+    /// Records whether a new connection to it could be opened. A failure from before the last reconnect is ignored.
+    pub(super) fn probed(&self, began: Instant, is_dialable: bool) {
+        let mut streams = self.streams.lock();
+        if is_dialable || streams.changed <= began {
+            streams.refuses_new = !is_dialable;
+        }
     }
 
     /// Whether this member can open connections to it.
@@ -176,7 +179,9 @@ mod tests {
         let _outbound = status.open(Direction::Outbound);
         assert!(status.is_dialable() && status.fails_to_dial(later()));
         let _inbound = status.open(Direction::Inbound);
-        status.probed(false);
+        status.probed(Instant::now() - Duration::from_secs(5), false);
+        assert!(status.is_dialable(), "the stream is newer than the probe");
+        status.probed(Instant::now(), false);
         assert!(!status.is_dialable() && !status.fails_to_dial(later()));
     }
 }

@@ -14,6 +14,14 @@ const STABLE_ELECTIONS: usize = 600;
 impl Core {
     /// The priority that this member reports to the others.
     pub(super) fn advertised_priority(&self) -> i64 {
+        if self.is_fit_to_lead() {
+            self.config.priority
+        } else {
+            UNFIT
+        }
+    }
+
+    pub(super) fn is_fit_to_lead(&self) -> bool {
         let is_disk_slow = (self.outstanding.front())
             .is_some_and(|write| write.age_ticks >= self.config.lag_ticks());
         let is_behind = !self.preference.is_caught_up(self.applied);
@@ -23,11 +31,7 @@ impl Core {
             || is_behind
             || is_blocked
             || self.preference.unfit_ticks > 0;
-        if is_unfit {
-            UNFIT
-        } else {
-            self.config.priority
-        }
+        !is_unfit
     }
 
     /// Keeps count of leaders that fail. Called when the leader changes.

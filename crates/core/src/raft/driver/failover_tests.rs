@@ -1,6 +1,6 @@
 //! Failover, follower reads and leader priority.
 
-use super::trio::Trio;
+use super::trio::{ABANDONED, REMOTE, Trio};
 use super::*;
 use crate::raft::Connectivity;
 
@@ -116,6 +116,53 @@ fn a_deposed_leader_drops_bound_proposals_and_repeats_its_own() {
     trio.pass(2);
     assert_eq!(trio.at(2).core.last_index(), last_index);
     assert_eq!((trio.answered, trio.refused), (vec![10, 20], vec![]));
+}
+
+#[test]
+fn only_writes_that_are_awaited_here_are_repeated() {
+    let mut trio = Trio::new();
+    trio.partitioned = vec![1];
+    for id in [ABANDONED, REMOTE, 10] {
+        trio.propose(1, id, None);
+    }
+    trio.propose_change(1, 20, 3, 4);
+    kill_leader(&mut trio, &[2, 3]);
+    trio.partitioned.clear();
+    trio.pass(2);
+    trio.refused.sort_unstable_by_key(|(id, _)| *id);
+    assert_eq!(trio.answered, [10]);
+    assert_eq!(
+        trio.refused,
+        [20, ABANDONED, REMOTE].map(|id| (id, Refused::LeaderChanged))
+    );
+}
+
+#[test]
+fn a_write_that_is_abandoned_while_it_waits_for_a_leader_is_dropped() {
+    let mut trio = Trio::new();
+    kill_leader(&mut trio, &[2]);
+    for id in [ABANDONED, REMOTE, 10] {
+        trio.propose(2, id, None);
+    }
+    kill_leader(&mut trio, &[2, 3]);
+    assert_eq!(trio.answered, [REMOTE, 10]);
+    assert_eq!(trio.refused, [(ABANDONED, Refused::LeaderChanged)]);
+}
+
+#[test]
+fn a_leader_is_relieved_only_by_a_member_that_can_be_dialled() {
+    let mut trio = Trio::new();
+    let report = Connectivity {
+        undialable: vec![3],
+        is_blocked: false,
+    };
+    trio.at(1).core.report_connectivity(report);
+    trio.pass(2);
+    for (asked, leader) in [(3, 1), (1, 2)] {
+        trio.at(asked).core.relieve_leader();
+        trio.settle();
+        assert_eq!(trio.leader(), leader);
+    }
 }
 
 #[test]

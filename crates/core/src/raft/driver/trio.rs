@@ -200,3 +200,18 @@ impl Trio {
         }
     }
 }
+
+/// The waiter of a caller that has given up.
+pub(super) const ABANDONED: u64 = 1_000_001;
+/// The waiter of a write that another member has forwarded.
+pub(super) const REMOTE: u64 = 1_000_002;
+
+impl Proposer for u64 {
+    fn interest(&self) -> Interest {
+        match *self {
+            ABANDONED => Interest::Abandoned,
+            REMOTE => Interest::Remote,
+            _ => Interest::Waiting,
+        }
+    }
+}

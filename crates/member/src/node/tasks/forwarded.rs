@@ -113,6 +113,7 @@ async fn propose(node: &NodeHandle, write: Write) {
         reply: oneshot::channel().0,
         stages: None,
         permit: Some(permit),
+        is_forwarded: true,
     });
     let _ = node.send(RaftInput::Propose(Proposal {
         id,

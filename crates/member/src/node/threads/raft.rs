@@ -231,6 +231,7 @@ impl RaftLoop {
                 }
                 RaftInput::Fetched(fetch, entries) => self.driver.core.fetched(&fetch, entries),
                 RaftInput::TransferLeader(to) => self.driver.core.transfer_leader(to.0),
+                RaftInput::RelieveLeader => self.driver.core.relieve_leader(),
                 RaftInput::Leave => self.driver.core.leave(),
                 RaftInput::Hurry => self.driver.core.hurry(),
                 RaftInput::OfferSnapshot {
