@@ -22,6 +22,10 @@ type workload struct {
 	faults  faults
 	// Keys that were acknowledged.
 	written sync.Map
+	// Writes that failed although their member was up during the whole call.
+	failed faults
+	// For each member, how often it was killed plus how often it came back: odd while it is down.
+	changes []atomic.Int64
 	// The time of the last acknowledgement, and the longest time between two.
 	last, gap atomic.Int64
 	leases    []clientv3.LeaseID
@@ -37,7 +41,7 @@ func failoverServers() []string {
 
 func startWorkload(t *testing.T, cluster []*linked) *workload {
 	const writers, leases, leaseSeconds = 18, 12, 5
-	w := &workload{t: t, ctx: within(t, 20*time.Minute)}
+	w := &workload{t: t, ctx: within(t, 20*time.Minute), changes: make([]atomic.Int64, len(cluster))}
 	for _, m := range cluster {
 		m.launch()
 		w.members = append(w.members, m.member)
@@ -64,16 +68,21 @@ func startWorkload(t *testing.T, cluster []*linked) *workload {
 	}
 	w.last.Store(time.Now().UnixNano())
 	for writer := range writers {
-		c := connectAll(t, w.members)
+		// Each stays with one member, so that a failure can be attributed to it.
+		at := writer % len(w.members)
+		c := connectAll(t, w.members[at:at+1])
 		running.Go(func() {
 			for n := 0; load.Err() == nil; n++ {
 				key := fmt.Sprint("key/", writer, "/", n)
+				changes, began := w.changes[at].Load(), time.Now()
 				if _, err := c.Put(w.ctx, key, "x"); err == nil {
 					w.written.Store(key, true)
 					now := time.Now().UnixNano()
 					if gap := now - w.last.Swap(now); gap > w.gap.Load() {
 						w.gap.Store(gap)
 					}
+				} else if changes%2 == 0 && w.changes[at].Load() == changes {
+					w.failed.add(err.Error(), "%s at m%d after %v", key, at, time.Since(began))
 				}
 				time.Sleep(rand.N(10 * time.Millisecond))
 			}
@@ -138,7 +147,16 @@ func (w *workload) check() {
 	w.faults.report(w.t)
 }
 
-// The leader is killed 100 times under load.
+// checkNoWriteFailed only logs the failures in a mixed cluster, where a member cannot know that a proposal is lost.
+func (w *workload) checkNoWriteFailed() {
+	if *other == "" {
+		w.failed.report(w.t)
+		return
+	}
+	w.t.Logf("writes that failed at surviving members: %v", w.failed.count)
+}
+
+// The leader is killed 100 times under load. No write fails at the other members.
 func TestFailoverAfterKills(t *testing.T) {
 	cluster := prepareLinked(t, failoverServers(), "http://", 2*time.Millisecond)
 	w := startWorkload(t, cluster)
@@ -146,8 +164,10 @@ func TestFailoverAfterKills(t *testing.T) {
 	for range 100 {
 		// A member that was dead within the last election timeout does not count towards a quick election.
 		time.Sleep(1300*time.Millisecond + rand.N(100*time.Millisecond))
-		m := cluster[w.leader()]
+		leader := w.leader()
+		m := cluster[leader]
 		w.gap.Store(0)
+		w.changes[leader].Add(1)
 		m.link.refuse()
 		m.stop(syscall.SIGKILL)
 		time.Sleep(200 * time.Millisecond)
@@ -157,9 +177,39 @@ func TestFailoverAfterKills(t *testing.T) {
 		gaps.add(time.Duration(w.gap.Load()))
 		m.link.open()
 		m.run()
+		w.changes[leader].Add(1)
 	}
 	t.Logf("times without writes: %v", &gaps)
 	w.check()
+	w.checkNoWriteFailed()
+}
+
+// Leadership is transferred 100 times under load. No write fails.
+func TestFailoverByTransfers(t *testing.T) {
+	cluster := prepareLinked(t, failoverServers(), "http://", 2*time.Millisecond)
+	w := startWorkload(t, cluster)
+	var clients []*client
+	var ids []uint64
+	for _, m := range w.members {
+		c := m.connect()
+		status, err := c.Status(w.ctx, c.Endpoints()[0])
+		must(t, err)
+		clients, ids = append(clients, c), append(ids, status.Header.MemberId)
+	}
+	for transfers := 0; transfers < 100; {
+		time.Sleep(200*time.Millisecond + rand.N(200*time.Millisecond))
+		from := w.leader()
+		to := (from + 1 + rand.N(len(ids)-1)) % len(ids)
+		ctx, cancel := context.WithTimeout(w.ctx, 10*time.Second)
+		if _, err := clients[from].MoveLeader(ctx, ids[to]); err == nil {
+			transfers++
+		} else {
+			t.Logf("the transfer from m%d to m%d does not count: %v", from, to, err)
+		}
+		cancel()
+	}
+	w.check()
+	w.checkNoWriteFailed()
 }
 
 // Connections are reset and refused for a minute each, while the leader is healthy.
