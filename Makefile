@@ -24,6 +24,11 @@ ETCD_SOURCE ?=
 CLIENT ?=
 PROXY ?=
 OTHER ?=
+OTHER_MEMBERS ?=
+SEED ?=
+FAULTS ?=
+RATE ?=
+LOGS ?= $(or $(CARGO_TARGET_DIR),target)/chaos
 # A directory with etcd, etcdctl and etcdutl, and the name of their release in the compatibility corpus.
 PROGRAMS ?=
 RELEASE_NAME ?=
@@ -58,7 +63,7 @@ FISH_COMPLETION_DIR ?= $(PREFIX)/share/fish/vendor_completions.d
 # yes: also install settings that require systemd 254 or newer.
 SYSTEMD_254 ?= no
 
-.PHONY: help run cluster build release profile test check lint fmt sim archive-sim crash power-cuts bit-flips watch lock doctor load clients suites robustness fuzz bench cloud diff compat compat-record install ci packages dist dist-test lab-test deps clean
+.PHONY: help run cluster build release profile test check lint fmt sim archive-sim crash power-cuts bit-flips watch lock doctor load chaos clients suites robustness fuzz bench cloud diff compat compat-record install ci packages dist dist-test lab-test deps clean
 
 help:
 	@sed -n 's/^## //p' $(MAKEFILE_LIST)
@@ -141,6 +146,16 @@ load: deps
 	cd tests/load && go test -count=1 -v -timeout 3h -run 'Test$(SCENARIO)' . \
 		-etcd $(abspath $(or $(ETCD),$(RELEASE)/etcd)) -seconds $(SECONDS) \
 		$(if $(PROXY),-proxy $(abspath $(PROXY))) $(if $(OTHER),-other $(abspath $(OTHER)))
+
+## chaos      inject faults into clusters of the server (or ETCD=path) for $(SECONDS) s, and check their histories; needs root;
+##            OTHER=path, SEED=number, MEMBERS=3,5 and more in docs/chaos.md
+chaos: deps
+	@packaging/deps chaos
+	$(if $(ETCD),,$(BUILD_RELEASE) --bin etcd)
+	cd tests/chaos && go test . && go run . -etcd $(abspath $(or $(ETCD),$(RELEASE)/etcd)) -other '$(abspath $(OTHER))' \
+		-seconds $(SECONDS) -logs $(abspath $(LOGS)) $(if $(SEED),-seed $(SEED)) $(if $(RATE),-rate $(RATE)) \
+		$(if $(filter file,$(origin MEMBERS)),,-members $(MEMBERS)) $(if $(FAULTS),-faults $(FAULTS)) \
+		$(if $(OTHER_MEMBERS),-other-members $(OTHER_MEMBERS))
 
 ## clients    test the server (or ETCD=path) with clients of other languages, old clients, Patroni and Kubernetes;
 ##            CLIENT=name, THROUGH=gateway or grpc-proxy

@@ -1,0 +1,63 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+)
+
+const (
+	linearizability   = "linearizability"
+	revisionOrder     = "revision order"
+	durability        = "durability"
+	clientOrder       = "client order"
+	atMostOnce        = "at most once"
+	lockExclusion     = "lock exclusion"
+	expiry            = "lease expiry"
+	watchCompleteness = "watch completeness"
+	watchLiveness     = "watch liveness"
+	recovery          = "recovery"
+	crashes           = "no crash"
+	harness           = "harness"
+)
+
+// checks are the rows of the report. Those without a function are made while the round runs.
+var checks = []struct {
+	name string
+	run  func(*history)
+	// Whether it concludes from the absence of an event, which means nothing in a round that ended early.
+	needsAllCommits bool
+}{
+	{linearizability, checkLinearizability, true},
+	{revisionOrder, checkRevisionOrder, false},
+	{durability, checkDurability, true},
+	{clientOrder, checkClientOrder, false},
+	{atMostOnce, checkAtMostOnce, false},
+	{lockExclusion, checkLockExclusion, false},
+	{name: expiry},
+	{name: watchCompleteness},
+	{name: watchLiveness},
+	{name: recovery},
+	{name: crashes},
+	{name: harness},
+}
+
+type violation struct {
+	check, text string
+	// Whether no member with the server under test can have caused it.
+	isExcused bool
+}
+
+// violate records a violation and the members that can have caused it. Without suspects, all members can.
+func (h *history) violate(check string, suspects []*member, format string, arguments ...any) {
+	if len(suspects) == 0 {
+		suspects = h.everyone
+	}
+	isExcused := check != harness && len(suspects) > 0 && !slices.ContainsFunc(suspects, func(m *member) bool { return !m.isOther })
+	h.lock.Lock()
+	defer h.lock.Unlock()
+	h.violations = append(h.violations, violation{check, fmt.Sprintf(format, arguments...), isExcused})
+}
+
+func sortedKeys[K cmp.Ordered, V any](m map[K]V) []K { return slices.Sorted(maps.Keys(m)) }

@@ -1,0 +1,83 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+const (
+	lockPrefix = "lock/"
+	// etcd's minimum at this election timeout, so that leases end during faults.
+	leaseSeconds = 2
+)
+
+// holdLocks takes a lock, renews its lease for a while, and abandons it. Nothing is revoked, so every end is an expiry.
+// Roaming clients compete for one lock. The others have their own, so that every member has a holder when a fault begins.
+func (c *client) holdLocks() {
+	for c.pace() {
+		lease, granted := c.grant()
+		key := lockPrefix + "shared"
+		if c.home != nil {
+			key = fmt.Sprint(lockPrefix, c.home.name, "/", lease)
+		}
+		isHeld, end := false, c.now()+time.Duration(5+c.random.IntN(25))*time.Second
+		for granted && c.now() < end && c.pace() && c.keepAlive(lease) {
+			isHeld = isHeld || c.acquire(key, lease)
+		}
+	}
+}
+
+func (c *client) grant() (lease int64, granted bool) {
+	m, sent := c.target(), c.now()
+	_, err := call(c.ctx, 2*electionTimeout, func(ctx context.Context) error {
+		reply, err := m.leases.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: leaseSeconds})
+		if err == nil {
+			lease = reply.ID
+			c.recordPromise(m, sent, reply.Header, lease, reply.TTL)
+		}
+		return err
+	})
+	return lease, err == nil
+}
+
+func (c *client) acquire(key string, lease int64) (isHeld bool) {
+	_, _ = call(c.ctx, electionTimeout/2, func(ctx context.Context) error {
+		reply, err := c.target().kv.Txn(ctx, putIfUnchanged(&pb.PutRequest{Key: []byte(key), Lease: lease}, 0))
+		isHeld = reply.GetSucceeded()
+		return err
+	})
+	return isHeld
+}
+
+// keepAlive returns whether the lease may still exist.
+func (c *client) keepAlive(lease int64) bool {
+	m, sent, mayExist := c.target(), c.now(), true
+	_, _ = call(c.ctx, electionTimeout, func(ctx context.Context) error {
+		stream, err := m.leases.LeaseKeepAlive(ctx)
+		if err != nil {
+			return err
+		}
+		if err := stream.Send(&pb.LeaseKeepAliveRequest{ID: lease}); err != nil {
+			return err
+		}
+		reply, err := stream.Recv()
+		if err != nil {
+			return err
+		}
+		if mayExist = reply.TTL > 0; mayExist {
+			c.recordPromise(m, sent, reply.Header, lease, reply.TTL)
+		}
+		return nil
+	})
+	return mayExist
+}
+
+func (h *history) recordPromise(m *member, sent time.Duration, header *pb.ResponseHeader, lease, ttlSeconds int64) {
+	p := promise{lease, m, header.GetRaftTerm(), sent, h.now(), time.Duration(ttlSeconds) * time.Second}
+	h.lock.Lock()
+	defer h.lock.Unlock()
+	h.promises = append(h.promises, p)
+}

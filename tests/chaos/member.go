@@ -1,0 +1,113 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"syscall"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// member is a server process with its own network namespace and disk.
+type member struct {
+	name, address, program string
+	// Whether it runs a program other than the one under test.
+	isOther   bool
+	disk, log string
+	priority  int
+	// The flags that say how it founds or joins the cluster.
+	bootstrap []string
+	process   *exec.Cmd
+	ended     chan struct{}
+	// Whether the current fault is a reason to exit.
+	mayExit bool
+	*connection
+}
+
+func (m *member) String() string {
+	if m.isOther {
+		return m.name + " (other)"
+	}
+	return m.name
+}
+
+func (m *member) peerURL() string { return "http://" + m.address + ":2380" }
+func (m *member) data() string    { return filepath.Join(m.disk, "data") }
+
+func (m *member) start() {
+	log, err := os.OpenFile(m.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	must(err)
+	defer log.Close()
+	clientURL := "http://" + m.address + ":2379"
+	process := exec.Command("ip", append([]string{
+		"netns", "exec", m.name, m.program, "--name=" + m.name, "--data-dir=" + m.data(),
+		"--listen-client-urls=" + clientURL, "--advertise-client-urls=" + clientURL,
+		"--listen-peer-urls=" + m.peerURL(), "--initial-advertise-peer-urls=" + m.peerURL(),
+		fmt.Sprint("--election-timeout=", electionTimeout.Milliseconds()),
+		// Low, so that a member needs a snapshot after a long fault.
+		"--snapshot-count=500", "--snapshot-catchup-entries=300",
+	}, m.bootstrap...)...)
+	if m.priority != 0 {
+		// Servers without priorities ignore the variable, but would refuse the flag.
+		process.Env = append(os.Environ(), fmt.Sprint("ETCD_LEADER_PRIORITY=", m.priority))
+	}
+	process.Stdout, process.Stderr = log, log
+	// Its own process group keeps a terminal's Ctrl-C away from it.
+	process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
+	must(process.Start())
+	ended := make(chan struct{})
+	m.process, m.ended = process, ended
+	go func() {
+		_ = process.Wait()
+		close(ended)
+	}()
+}
+
+func (m *member) signal(signal syscall.Signal) {
+	if m.process != nil {
+		_ = m.process.Process.Signal(signal)
+	}
+}
+
+func (m *member) kill() {
+	m.signal(syscall.SIGKILL)
+	m.endsWithin(hangMax)
+}
+
+func (m *member) hasEnded() bool {
+	select {
+	case <-m.ended:
+		return true
+	default:
+		return m.process == nil
+	}
+}
+
+func (m *member) endsWithin(limit time.Duration) bool {
+	for end := time.Now().Add(limit); !m.hasEnded() && time.Now().Before(end); {
+		time.Sleep(10 * time.Millisecond)
+	}
+	return m.hasEnded()
+}
+
+func (m *member) status(ctx context.Context) (*pb.StatusResponse, error) {
+	return m.maintenance.Status(ctx, &pb.StatusRequest{})
+}
+
+var leaderLine = regexp.MustCompile(`became leader at term (\d+)`)
+
+// termsLed reads the log, because polling would miss a short leadership.
+func (m *member) termsLed() (terms []uint64) {
+	log, _ := os.ReadFile(m.log)
+	for _, match := range leaderLine.FindAllSubmatch(log, -1) {
+		term, _ := strconv.ParseUint(string(match[1]), 10, 64)
+		terms = append(terms, term)
+	}
+	return terms
+}
