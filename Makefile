@@ -16,6 +16,7 @@ MEMBERS ?= 1
 SECONDS ?= 600
 RUNS ?= 100
 CRATE ?=
+ELECTION_TIMEOUT ?=
 # Compiled test programs of etcd, and the source tree in which they look for their fixtures.
 COMMON_TESTS ?=
 E2E_TESTS ?=
@@ -155,7 +156,7 @@ chaos: deps
 	cd tests/chaos && go test . && go run . -etcd $(abspath $(or $(ETCD),$(RELEASE)/etcd)) -other '$(abspath $(OTHER))' \
 		-seconds $(SECONDS) -logs $(abspath $(LOGS)) $(if $(SEED),-seed $(SEED)) $(if $(RATE),-rate $(RATE)) \
 		$(if $(filter file,$(origin MEMBERS)),,-members $(MEMBERS)) $(if $(FAULTS),-faults $(FAULTS)) \
-		$(if $(OTHER_MEMBERS),-other-members $(OTHER_MEMBERS))
+		$(if $(OTHER_MEMBERS),-other-members $(OTHER_MEMBERS)) $(if $(ELECTION_TIMEOUT),-election-timeout $(ELECTION_TIMEOUT))
 
 ## clients    test the server (or ETCD=path) with clients of other languages, old clients, Patroni and Kubernetes;
 ##            CLIENT=name, THROUGH=gateway or grpc-proxy

@@ -15,7 +15,7 @@ const timerTolerance = 100 * time.Millisecond
 func checkClientOrder(h *history) {
 	applied, pending := h.applied(), map[int][]operation{}
 	for _, o := range h.operations {
-		if o.kind != get && o.outcome == refused && o.returned-o.sent < requestTimeout-timerTolerance {
+		if o.kind != get && o.outcome == refused && o.returned-o.sent < requestTimeout()-timerTolerance {
 			pending[o.client] = append(pending[o.client], o)
 		}
 		if !o.wrote {

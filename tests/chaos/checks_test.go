@@ -102,7 +102,7 @@ func TestClientOrder(t *testing.T) {
 	}
 	expect(t, "early error", checkClientOrder, overtaken(failed(ours, refused, time.Second)), "failed")
 	expect(t, "early error of the other server", checkClientOrder, overtaken(failed(other, refused, time.Second)), "excused")
-	expect(t, "full timeout", checkClientOrder, overtaken(failed(ours, refused, requestTimeout)), "")
+	expect(t, "full timeout", checkClientOrder, overtaken(failed(ours, refused, requestTimeout())), "")
 	expect(t, "broken connection", checkClientOrder, overtaken(failed(ours, unknown, time.Second)), "")
 	expect(t, "in order", checkClientOrder, synthetic([]operation{failed(ours, refused, ms), written("b", 3, 2*ms)}, "a", "b"), "")
 }

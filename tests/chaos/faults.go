@@ -54,7 +54,7 @@ var faults = []fault{
 		m := s.victim()
 		s.cut(m, s.peers(m), drop)
 		s.pause(m)
-		s.sleep(time.Second, 5*time.Second)
+		s.sleep(electionTimeout, 5*electionTimeout)
 		s.note("resume %s", m.name)
 		m.signal(syscall.SIGCONT)
 	}},
@@ -64,7 +64,7 @@ var faults = []fault{
 		m := s.victim()
 		peers := s.peers(m)
 		s.cut(m, peers, drop)
-		s.sleep(0, 3*time.Second)
+		s.sleep(0, 3*electionTimeout)
 		s.stop(syscall.SIGKILL, peers[0])
 	}},
 	{"terminate", 1, func(s *step) { s.stop(syscall.SIGTERM, s.victim()) }},

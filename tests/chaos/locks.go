@@ -10,7 +10,7 @@ import (
 
 const (
 	lockPrefix = "lock/"
-	// etcd's minimum at this election timeout, so that leases end during faults.
+	// So that leases end during faults. The server raises it to its minimum, one and a half election timeouts.
 	leaseSeconds = 2
 )
 
@@ -24,7 +24,12 @@ func (c *client) holdLocks() {
 			key = fmt.Sprint(lockPrefix, c.home.name, "/", lease)
 		}
 		isHeld, end := false, c.now()+time.Duration(5+c.random.IntN(25))*time.Second
-		for granted && c.now() < end && c.pace() && c.keepAlive(lease) {
+		// Most give up at the first failure: renewing after a short fault would hide that the lease was about to end early.
+		isPersistent := c.random.IntN(4) == 0
+		for granted && c.now() < end && c.pace() {
+			if ttl, err := c.keepAlive(lease); err == nil && ttl <= 0 || err != nil && !isPersistent {
+				break
+			}
 			isHeld = isHeld || c.acquire(key, lease)
 		}
 	}
@@ -52,10 +57,9 @@ func (c *client) acquire(key string, lease int64) (isHeld bool) {
 	return isHeld
 }
 
-// keepAlive returns whether the lease may still exist.
-func (c *client) keepAlive(lease int64) bool {
-	m, sent, mayExist := c.target(), c.now(), true
-	_, _ = call(c.ctx, electionTimeout, func(ctx context.Context) error {
+func (c *client) keepAlive(lease int64) (ttlSeconds int64, err error) {
+	m, sent := c.target(), c.now()
+	_, err = call(c.ctx, electionTimeout, func(ctx context.Context) error {
 		stream, err := m.leases.LeaseKeepAlive(ctx)
 		if err != nil {
 			return err
@@ -67,12 +71,12 @@ func (c *client) keepAlive(lease int64) bool {
 		if err != nil {
 			return err
 		}
-		if mayExist = reply.TTL > 0; mayExist {
+		if ttlSeconds = reply.TTL; ttlSeconds > 0 {
 			c.recordPromise(m, sent, reply.Header, lease, reply.TTL)
 		}
 		return nil
 	})
-	return mayExist
+	return ttlSeconds, err
 }
 
 func (h *history) recordPromise(m *member, sent time.Duration, header *pb.ResponseHeader, lease, ttlSeconds int64) {

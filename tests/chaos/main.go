@@ -32,15 +32,18 @@ var (
 )
 
 const (
-	electionTimeout = time.Second
-	requestTimeout  = 5*time.Second + 2*electionTimeout
 	// Only detects hangs, also with debug builds on a busy machine.
 	hangMax = 90 * time.Second
 	// Bounds the size of a history, and with it the cost of checking it.
 	roundMax = 2 * time.Minute
 )
 
+var electionTimeout = time.Second
+
+func requestTimeout() time.Duration { return 5*time.Second + 2*electionTimeout }
+
 func main() {
+	flag.DurationVar(&electionTimeout, "election-timeout", electionTimeout, "the members' election timeout; faults scale with it")
 	flag.Parse()
 	// The faults must be undone first: a process that waits for a frozen disk cannot be killed.
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
@@ -92,6 +95,9 @@ type plan struct {
 func planRounds() ([]plan, error) {
 	if *server == "" || *seconds < 1 || *rate < 1 || *rate > 1000 || *otherMembers < 0 {
 		return nil, errors.New("need -etcd, a positive -seconds, a -rate from 1 to 1000, and no negative -other-members")
+	}
+	if electionTimeout < 500*time.Millisecond || electionTimeout > 5*time.Second {
+		return nil, errors.New("need an -election-timeout from 500ms to 5s")
 	}
 	for _, program := range append(split(*otherServers), *server) {
 		if _, err := os.Stat(program); err != nil {

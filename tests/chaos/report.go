@@ -65,7 +65,7 @@ func (r *report) add(p plan, h *history, directory string) {
 	save(directory, "violations.txt", h.violations)
 	save(directory, "operations.txt", h.operations)
 	save(directory, "events.txt", h.changes())
-	fmt.Printf("  logs: %s\n  repeat with the same servers, FAULTS and SEED=%d MEMBERS=%d SECONDS=%.0f\n",
+	fmt.Printf("  logs: %s\n  repeat with the same variables, but SEED=%d MEMBERS=%d SECONDS=%.0f\n",
 		directory, p.seed, p.size, max(1, p.length.Seconds()))
 }
 

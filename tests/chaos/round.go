@@ -159,7 +159,7 @@ var errRecorded = errors.New("a violation has ended the round")
 func (r *round) await(check string, suspects []*member, what string, attempt func(context.Context) error) {
 	for end := time.Now().Add(hangMax); ; time.Sleep(100 * time.Millisecond) {
 		must(r.ctx.Err())
-		_, err := call(r.ctx, requestTimeout+time.Second, attempt)
+		_, err := call(r.ctx, requestTimeout()+time.Second, attempt)
 		if err == nil {
 			return
 		}

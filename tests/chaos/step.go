@@ -21,17 +21,20 @@ type step struct {
 func (s *step) perform(f fault) {
 	defer s.undo.run()
 	// Otherwise the implementation that wins elections would nearly always be the one that leads.
-	if next := s.anyone(); s.random.IntN(3) > 0 {
+	// The other servers come first in the list, and get an extra share.
+	if next := s.anyone(); s.members[0].isOther && s.random.IntN(4) == 0 {
+		s.transfer(s.members[0])
+	} else if s.random.IntN(3) > 0 {
 		s.transfer(next)
 	}
 	s.sleep(500*time.Millisecond, 2*time.Second)
 	s.note("fault %s", f.name)
 	s.injected[f.name]++
 	f.inject(s)
-	// Around the election timeout; long enough for an election but not for the request timeout; beyond it and the TTLs.
-	lengths := [][2]time.Duration{{200, 1500}, {1500, 3000}, {1500, 3000}, {3000, 6000}, {6000, 9000}}
+	// In tenths of an election timeout: around one, between one and the request timeout, and beyond that.
+	lengths := [][2]time.Duration{{2, 15}, {15, 30}, {15, 30}, {30, 60}, {60, 90}}
 	length := lengths[s.random.IntN(len(lengths))]
-	s.sleep(length[0]*time.Millisecond, length[1]*time.Millisecond)
+	s.sleep(length[0]*electionTimeout/10, length[1]*electionTimeout/10)
 	s.note("heal")
 }
 

@@ -72,7 +72,7 @@ func (c *client) useRegisters() {
 // writeInOrder waits for the server's response to each write, and then sends the next.
 func (c *client) writeInOrder() {
 	for c.pace() {
-		c.perform(operation{kind: put, key: fmt.Sprint("ordered/", c.id)}, requestTimeout+time.Second)
+		c.perform(operation{kind: put, key: fmt.Sprint("ordered/", c.id)}, requestTimeout()+time.Second)
 	}
 }
 
