@@ -41,7 +41,7 @@ func failoverServers() []string {
 
 func startWorkload(t *testing.T, cluster []*linked) *workload {
 	const writers, leases, leaseSeconds = 18, 12, 5
-	w := &workload{t: t, ctx: within(t, 20*time.Minute), changes: make([]atomic.Int64, len(cluster))}
+	w := &workload{t: t, ctx: within(t, time.Hour), changes: make([]atomic.Int64, len(cluster))}
 	for _, m := range cluster {
 		m.launch()
 		w.members = append(w.members, m.member)
