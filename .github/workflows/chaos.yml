@@ -25,21 +25,20 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          fetch-depth: 0
       - uses: actions/setup-go@v5
         with:
           go-version-file: tests/chaos/go.mod
           cache-dependency-path: tests/chaos/go.sum
       - name: Prepare the container
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - name: Build upstream etcd
+      - name: Build release 0.2.0
         if: matrix.cluster == 'mixed'
-        # `go install` refuses etcd's modules, because they have replace directives.
         run: |
-          cd "$(mktemp -d)"
-          go mod init upstream
-          go get go.etcd.io/etcd/server/v3@v3.7.1
-          go build -o /usr/local/bin/upstream-etcd go.etcd.io/etcd/server/v3
-          echo OTHER=/usr/local/bin/upstream-etcd >>"$GITHUB_ENV"
+          git worktree add --detach "$RUNNER_TEMP/release" a5df14a
+          make -C "$RUNNER_TEMP/release" deps
+          cargo install --locked --path "$RUNNER_TEMP/release" --bin etcd --root "$RUNNER_TEMP/other"
+          echo "OTHER=$RUNNER_TEMP/other/bin/etcd" >>"$GITHUB_ENV"
       - run: make chaos SECONDS=1200
       - uses: actions/upload-artifact@v4
         if: failure()
