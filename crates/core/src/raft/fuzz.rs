@@ -285,6 +285,8 @@ impl Member {
             request_snapshot: self.pick(&[0, 0, 1, status.last_index]),
             deprecated_priority: self.pick(&[0, 0, 1]),
             priority: self.pick(&[0, 0, -1, 1]),
+            features: self.pick(&[0, 1, 3, u32::MAX]),
+            undialable: self.pick(&[&[][..], &[], &[1], &[2, 3], &[0, 9]]).to_vec(),
         }
     }
 

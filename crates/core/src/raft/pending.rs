@@ -237,7 +237,7 @@ mod tests {
         pending.place((6, 2), accepted(2, 60));
         assert_eq!(pending.take(&entry(4, 2, 0)), None);
         assert_eq!(pending.take(&entry(5, 2, 0)), Some(50));
-        assert_eq!(reach(&mut pending, 2, &mut refused), []);
+        assert!(reach(&mut pending, 2, &mut refused).is_empty());
         assert!(pending.is_ready_for(2) && !pending.is_ready_for(3));
         assert_eq!(pending.take(&entry(6, 3, 0)), None);
         assert_eq!(reach(&mut pending, 3, &mut refused), [60]);
@@ -275,13 +275,13 @@ mod tests {
 
         pending.forward(5, true, accepted(4, 2));
         pending.skip_to(20, Some(5), &mut refused);
-        assert_eq!(reach(&mut pending, 5, &mut refused), []);
+        assert!(reach(&mut pending, 5, &mut refused).is_empty());
         assert_eq!(
             refused,
             [(50, Refused::LeaderFailed)],
             "2 can still be committed"
         );
-        assert_eq!(reach(&mut pending, 6, &mut refused), []);
+        assert!(reach(&mut pending, 6, &mut refused).is_empty());
         assert_eq!(refused[1..], [(2, Refused::LeaderFailed)]);
     }
 

@@ -1,5 +1,6 @@
 //! Members with instant disks.
 
+use bytes::Bytes;
 use prost::Message as _;
 use raft_proto::eraftpb::{ConfChange, ConfState, EntryType, Snapshot};
 

@@ -233,6 +233,7 @@ mod tests {
     use futures_util::{StreamExt, stream};
 
     use super::*;
+    use crate::node::messages::RaftDriver;
     use crate::node::tasks::{snapshot_receiver, snapshot_sender};
     use crate::node::{Bootstrap, Running, WatchStream, open, start};
     use crate::peer::{SnapshotBody, SnapshotRefused};
@@ -247,7 +248,7 @@ mod tests {
     use etcd_core::machine::{Command, Response};
     use etcd_core::membership::{Member, member_id};
     use etcd_core::mvcc::{MvccError, View};
-    use etcd_core::raft::{Config, Driver};
+    use etcd_core::raft::Config;
     use etcd_core::watch::Delivery;
 
     fn snapshot(index: u64, term: u64, voters: Vec<u64>) -> Snapshot {
@@ -521,7 +522,7 @@ mod tests {
     fn revision(disk: &SimulatedDisk) -> i64 {
         let disk: Arc<dyn Disk> = Arc::new(disk.clone());
         let opened = open(&disk, &settings(Path::new("/data"))).unwrap();
-        Driver::<(), ()>::new(Config::new(1, 1), opened.restored).unwrap();
+        RaftDriver::new(Config::new(1, 1), opened.restored).unwrap();
         assert!(!opened.store.importer().has_imported().unwrap());
         opened.state.machine.publish().mvcc.revision()
     }

@@ -95,7 +95,7 @@ fn start(settings: &Settings) -> Result<Opened, StartError> {
 
 fn start_on(disk: Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartError> {
     let mut opened = open(&disk, settings)?;
-    etcd_core::raft::Driver::<(), ()>::new(
+    crate::node::messages::RaftDriver::new(
         etcd_core::raft::Config::new(opened.identity.member_id.0, 1),
         opened.restored.clone(),
     )

@@ -89,6 +89,7 @@ mod tests {
                 ..Entry::default()
             };
             let waiter = Waiter {
+                is_forwarded: false,
                 request: None,
                 stages: None,
                 permit: None,
