@@ -375,7 +375,7 @@ mod tests {
             );
         }
         assert_eq!(
-            verdict(message(MessageType::MsgPropose)),
+            verdict(message(MessageType::MsgReadIndex)),
             Err(Rejected::Term(5))
         );
         let hint = Message {

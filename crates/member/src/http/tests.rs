@@ -312,9 +312,10 @@ async fn clients_that_stop_before_their_request_is_complete_are_disconnected() {
     let address = clients(&serving, BOTH, true, tls, endpoints(Fake::default()));
     let first_part_of_a_hello = b"\x16\x03\x01\x02\x00\x01\x00";
     for (sent, seconds_max) in [
-        (&b""[..], 20),
-        (first_part_of_a_hello, 10),
-        (b"GET /version HTTP/1.1\r\nHost:", 300),
+        // A connection pool may connect long before its first request.
+        (&b""[..], None),
+        (first_part_of_a_hello, Some(10)),
+        (b"GET /version HTTP/1.1\r\nHost:", Some(300)),
     ] {
         let began = tokio::time::Instant::now();
         let mut stream = TcpStream::connect(address).await.unwrap();
@@ -322,8 +323,8 @@ async fn clients_that_stop_before_their_request_is_complete_are_disconnected() {
         let mut received = Vec::new();
         let closed = stream.read_to_end(&mut received);
         let closed = tokio::time::timeout(Duration::from_secs(3600), closed).await;
-        assert!(closed.is_ok(), "{sent:?}");
-        assert_eq!(began.elapsed().as_secs(), seconds_max, "{sent:?}");
+        let seconds = closed.ok().map(|_| began.elapsed().as_secs());
+        assert_eq!(seconds, seconds_max, "{sent:?}");
     }
 }
 

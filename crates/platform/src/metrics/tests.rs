@@ -66,7 +66,7 @@ const UNRECORDED: [&str; 12] = [
 ];
 
 /// Families that etcd does not have.
-const OURS: [&str; 20] = [
+const OURS: [&str; 21] = [
     "etcd_server_admission_memory_budget_bytes",
     "etcd_server_admission_memory_used_bytes",
     "etcd_server_audit_records_dropped_total",
@@ -83,6 +83,7 @@ const OURS: [&str; 20] = [
     "etcd_log_dropped_lines_total",
     "etcd_server_build_info",
     "etcd_server_contradicted_settings",
+    "etcd_server_leader_priority",
     "etcd_tls_certificate_expiry_timestamp_seconds",
     "etcd_tls_handshakes_failed_total",
     "etcd_tls_reloads_total",

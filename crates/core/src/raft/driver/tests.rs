@@ -251,6 +251,9 @@ fn a_leader_that_another_member_wants_to_remove_hands_over_first() {
     trio.settle();
     let state = trio.at(3).core.soft_state();
     assert_eq!((state.role, state.term), (Role::Leader, 2), "{state:?}");
+    assert_eq!(trio.refused, [(20, Refused::LeaderChanged)]);
+    trio.propose_change(2, 20, 1, 1);
+    trio.settle();
     assert_eq!(trio.at(3).core.conf_state().voters, [2, 3]);
     assert_eq!(trio.answered, [20]);
 }
@@ -276,20 +279,14 @@ fn requests_wait_while_the_leader_is_unreachable() {
 }
 
 #[test]
-fn requests_lost_with_their_leader_fail_early() {
+fn a_lost_request_is_repeated_after_a_transfer() {
     let mut trio = Trio::new();
     trio.propose(2, 20, None);
     drop(trio.act(2));
     trio.at(1).core.leave();
     trio.settle();
     assert_eq!(trio.leader(), 3);
-    let ticks = 2 * Config::new(2, 1).election_ticks;
-    for tick in 1..=ticks {
-        assert_eq!(trio.refused, [], "{tick}");
-        trio.at(2).tick();
-        drop(trio.act(2));
-    }
-    assert_eq!(trio.refused, [(20, Refused::LeaderFailed)]);
+    assert_eq!((trio.answered, trio.refused), (vec![20], vec![]));
 }
 
 #[test]
