@@ -47,6 +47,7 @@ const OURS: [&str; 11] = [
     "etcd_server_admission_memory_used_bytes",
     "etcd_server_audit_records_dropped_total",
     "etcd_server_build_info",
+    "etcd_server_leader_priority",
     "etcd_watch_lag_revisions",
 ];
 
