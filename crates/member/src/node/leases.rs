@@ -186,10 +186,14 @@ impl NodeHandle {
         lease: LeaseId,
         with_keys: bool,
     ) -> Result<Option<LeaseLeft>, NodeError> {
-        if self.shared.raft_status.role() != Role::Leader {
+        let leads = || self.shared.raft_status.role() == Role::Leader;
+        if leads() {
+            self.read_index().await?;
+        }
+        // A successor may have confirmed the read, and then the deadlines here are stale.
+        if !leads() {
             return self.ask_for_lease_left(lease, with_keys).await;
         }
-        self.read_index().await?;
         let left = self.time_to_live(lease);
         let Some((seconds, granted_seconds)) = left else {
             return Ok(None);

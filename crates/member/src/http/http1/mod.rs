@@ -40,6 +40,9 @@ const HEADERS_MAX: usize = 1024;
 /// Time for which input is discarded after the last response, as in Go. Closing a socket with unread input resets the
 /// connection, and the client may then lose that response.
 const LINGER: Duration = Duration::from_millis(500);
+/// How long an API call may go on without a response after the end of its client's input. That client may have given up,
+/// and its write must not be proposed again after a leader change (ADR 40).
+const EOF_GRACE: Duration = Duration::from_millis(250);
 
 /// What happens to a connection between requests.
 #[derive(Clone, Copy)]
@@ -96,13 +99,19 @@ pub(super) async fn run_http1<S, H, F, B>(
     let io = SharedIo::new(io);
     let takeover = Takeover::default();
     let ends_at_eof = AtomicBool::new(false);
+    let is_call_pending = &AtomicBool::new(false);
     let service = service_fn(|mut request| {
         if request.headers().contains_key(UPGRADE) {
             request.extensions_mut().insert(takeover.clone());
         }
         ends_at_eof.store(is_cancelled_by_eof(request.uri().path()), Ordering::Relaxed);
+        is_call_pending.store(request.uri().path().starts_with("/v3"), Ordering::Relaxed);
         let reply = handler(request);
-        async { Ok::<_, Infallible>(reply.await) }
+        async move {
+            let reply = reply.await;
+            is_call_pending.store(false, Ordering::Relaxed);
+            Ok::<_, Infallible>(reply)
+        }
     });
     let mut builder = http1::Builder::new();
     builder
@@ -120,6 +129,7 @@ pub(super) async fn run_http1<S, H, F, B>(
         let mut connection = pin!(connection.with_upgrades());
         let mut stopping = pin!(shutdown.stopping());
         let mut is_stopping = false;
+        let mut grace = None;
         poll_fn(|context| {
             if !is_stopping && stopping.as_mut().poll(context).is_ready() {
                 is_stopping = true;
@@ -133,6 +143,10 @@ pub(super) async fn run_http1<S, H, F, B>(
             }
             if ends_at_eof.load(Ordering::Relaxed) {
                 return io.poll_eof(context).map(|()| false);
+            }
+            if is_call_pending.load(Ordering::Relaxed) && io.poll_eof(context).is_ready() {
+                let grace = grace.get_or_insert_with(|| Box::pin(tokio::time::sleep(EOF_GRACE)));
+                return grace.as_mut().poll(context).map(|()| false);
             }
             Poll::Pending
         })

@@ -8,15 +8,16 @@ use super::*;
 
 const GET: &[u8] = b"GET /health HTTP/1.1\r\nHost: h\r\n\r\n";
 
-/// Connects to a server that echoes bodies after a second. It rejects `/unread` at once.
+/// Connects to a server that echoes bodies after 200 ms, or a second for paths that end in `slow`. It rejects `/unread` at once.
 fn connect(idle: Idle) -> DuplexStream {
     let (near, far) = tokio::io::duplex(4096);
     let echo = async |request: Request<Incoming>| {
         if request.uri().path() == "/unread" {
             return Response::new(Full::from("rejected"));
         }
+        let is_slow = request.uri().path().ends_with("slow");
         let body = request.into_body().collect().await;
-        sleep(Duration::from_secs(1)).await;
+        sleep(Duration::from_millis(if is_slow { 1000 } else { 200 })).await;
         Response::new(Full::new(
             body.map_or("truncated".into(), |body| body.to_bytes()),
         ))
@@ -52,6 +53,12 @@ async fn a_client_that_half_closes_gets_its_responses() {
     assert_eq!(responses.matches("\r\n\r\nbody").count(), 2, "{responses}");
     let response = after_half_close(&post("/v3/kv/put", 5)).await;
     assert!(response.ends_with("truncated"), "{response}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_call_is_cancelled_after_its_client_has_closed() {
+    assert_eq!(after_half_close(&post("/v3/slow", 4)).await, "");
+    assert!(after_half_close(&post("/slow", 4)).await.ends_with("body"));
 }
 
 #[tokio::test(start_paused = true)]
