@@ -36,7 +36,7 @@ const ABSENT: [&str; 10] = [
 ];
 
 /// Families that etcd does not have and that a member without TLS shows.
-const OURS: [&str; 11] = [
+const OURS: [&str; 12] = [
     "etcd_disk_damaged_values",
     "etcd_disk_db_physical_size_bytes",
     "etcd_disk_wal_lag_bytes",
