@@ -29,6 +29,11 @@ impl FailedWrites {
         self.proposed.get(&request).map(|(member, _)| *member)
     }
 
+    /// A member may restart in an earlier term than the one in which it sent a proposal.
+    pub(crate) fn crashes(&mut self, member: u64) {
+        self.proposed.retain(|_, (origin, _)| *origin != member);
+    }
+
     pub(crate) fn abandons(&mut self, request: u64, term: u64) {
         self.abandoned.insert(request, term);
     }

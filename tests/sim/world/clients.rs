@@ -130,7 +130,7 @@ impl World {
         let Writer::Client(client, id, connection) = writer else {
             return;
         };
-        self.failed_writes += 1;
+        self.failed_writes += u64::from(connection.strong_count() > 0);
         let committed = self.checks.committed.newest().map_or(0, |(index, _)| index);
         self.checks.failed_writes.fails(id, self.now, committed);
         let may_be_hidden = self.up(at).is_some_and(|up| up.has_installed_snapshot);

@@ -98,6 +98,7 @@ impl World {
         };
         member.crash(self.random.number());
         self.note("crash", &[id], format_args!("{id}"));
+        self.checks.failed_writes.crashes(id);
         self.summary.crashes += 1;
         self.after(10 * MILLISECOND, 3 * SECOND, Event::Start(id));
     }
