@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use etcd_base::pb::etcdserverpb as pb;
@@ -210,10 +211,10 @@ fn a_leader_that_is_cut_off_sends_keep_alives_on() {
     runtime.block_on(async {
         let members = leader_first(members).await;
         let mut client = leased_at(&members[0]).await;
-        let mut requests = Request::new(renewal());
-        let has_leader = "true".parse().expect("a value");
-        requests.metadata_mut().insert("hasleader", has_leader);
-        let mut renewals = client.lease_keep_alive(requests).await.expect("a stream");
+        let mut renewals = client
+            .lease_keep_alive(requiring_leader())
+            .await
+            .expect("a stream");
         let renewed = renewals.get_mut().message().await.expect("a response");
         assert_eq!(renewed.expect("a response").ttl, 600);
         signal(&members[1..], Signal::SIGSTOP);
@@ -221,5 +222,64 @@ fn a_leader_that_is_cut_off_sends_keep_alives_on() {
         // On "no leader", etcd's clients would give up leases that require one.
         let expected = (Code::Unavailable, "etcdserver: leader changed");
         assert_eq!((ended.code(), ended.message()), expected);
+        let next = client
+            .lease_keep_alive(requiring_leader())
+            .await
+            .expect_err("an error");
+        assert_eq!((next.code(), next.message()), expected);
+    });
+}
+
+fn requiring_leader() -> Request<impl Stream<Item = pb::LeaseKeepAliveRequest>> {
+    let mut requests = Request::new(renewal());
+    let has_leader = "true".parse().expect("a value");
+    requests.metadata_mut().insert("hasleader", has_leader);
+    requests
+}
+
+#[test]
+fn a_keep_alive_that_requires_no_leader_waits_for_the_next_one() {
+    let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
+    let members = Member::start_cluster(&[binary; 3], &[]);
+    let runtime = tokio::runtime::Runtime::new().expect("runtime");
+    runtime.block_on(async {
+        let members = leader_first(members).await;
+        let mut client = leased_at(&members[0]).await;
+        signal(&members[1..], Signal::SIGSTOP);
+        let renewed = async {
+            let mut renewals = client.lease_keep_alive(renewal()).await?;
+            renewals.get_mut().message().await
+        };
+        let resumed = async {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            signal(&members[1..], Signal::SIGCONT);
+        };
+        let (renewed, ()) = tokio::join!(renewed, resumed);
+        assert_eq!(renewed.expect("a response").expect("a response").ttl, 600);
+    });
+}
+
+#[test]
+fn a_deposed_leader_does_not_report_its_stale_deadlines() {
+    let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
+    let members = Member::start_cluster(&[binary; 3], &[]);
+    let runtime = tokio::runtime::Runtime::new().expect("runtime");
+    runtime.block_on(async {
+        let members = leader_first(members).await;
+        let mut client = leased_at(&members[0]).await;
+        signal(&members[..1], Signal::SIGSTOP);
+        let left = client.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 7, keys: false });
+        let renewed_elsewhere = async {
+            tokio::time::sleep(Duration::from_secs(4)).await;
+            let mut other = LeaseClient::new(channel(&members[1].endpoint).await);
+            let began = Instant::now();
+            let mut renewals = other.lease_keep_alive(renewal()).await.expect("a stream");
+            renewals.get_mut().message().await.expect("a response");
+            signal(&members[..1], Signal::SIGCONT);
+            began
+        };
+        let (left, began) = tokio::join!(left, renewed_elsewhere);
+        let ttl = left.expect("a response").into_inner().ttl;
+        assert!(ttl >= 599 - began.elapsed().as_secs() as i64, "{ttl}");
     });
 }

@@ -68,6 +68,14 @@ impl NodeHandle {
         self.shared.status()
     }
 
+    /// Whether this member knows no leader, but knew one less than `time` ago.
+    pub fn has_lost_leader_within(&self, time: Duration) -> bool {
+        let status = &self.shared.raft_status;
+        let since = status.led_since();
+        let elapsed = self.shared.clock.now_milliseconds().saturating_sub(since);
+        status.leader() == 0 && since != 0 && Duration::from_millis(elapsed) < time
+    }
+
     /// The state as of the last applied entry.
     pub fn view(&self) -> Arc<Published> {
         Guard::into_inner(self.shared.published.load())

@@ -66,10 +66,12 @@ impl NodeHandle {
                 // Renewals only count if this member was still the leader: a later leader restarts the TTL of all leases.
                 // Its lease clock starts with the first entry of its term.
                 let needs_state = term != led_term || ttls.contains(&0);
-                Box::pin(self.prove_leadership(needs_state)).await?;
-                if self.shared.published.term() != term
-                    || self.shared.raft_status.led_term() != term
-                {
+                let proof = Box::pin(self.prove_leadership(needs_state)).await;
+                if self.shared.raft_status.led_term() != led_term {
+                    continue;
+                }
+                proof?;
+                if self.shared.published.term() != term || led_term != term {
                     continue;
                 }
             }
@@ -107,12 +109,14 @@ impl NodeHandle {
     }
 
     /// Fails soon enough for clients to renew their leases elsewhere, also if the raft thread hangs, which enforces the time
-    /// limits of all other requests.
+    /// limits of all other requests. Otherwise this member has stepped down by then, and the renewal waits for the next leader.
     async fn in_time_for_failover<T>(
         &self,
         work: impl Future<Output = Result<T, NodeError>>,
     ) -> Result<T, NodeError> {
-        let patience = LEADERSHIP_PROOF_ELECTIONS * self.shared.settings.election_timeout;
+        let settings = &self.shared.settings;
+        let patience =
+            LEADERSHIP_PROOF_ELECTIONS * (settings.election_timeout + settings.heartbeat_interval);
         let outcome = tokio::time::timeout(patience, work).await;
         outcome.unwrap_or(Err(NodeError::LeaderChanged))
     }

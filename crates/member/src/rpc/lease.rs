@@ -117,7 +117,7 @@ impl Server {
     where
         B: Body<Data = Bytes> + Unpin + Send,
     {
-        self.admit_stream(context, false)?;
+        self.admit_renewals(context)?;
         let start = Some((self.clone(), Credentials::of(context), requests));
         let replies = futures_util::stream::unfold(start, |state| async move {
             let (server, credentials, mut requests) = state?;

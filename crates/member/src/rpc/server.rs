@@ -78,6 +78,8 @@ pub(super) struct Server {
 
 /// The usual ratio of election timeout and heartbeat interval.
 const HEARTBEATS_PER_ELECTION: u32 = 10;
+/// After how many election timeouts without a leader etcd closes streams that require one.
+const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 
 const CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
@@ -137,7 +139,10 @@ impl Server {
         headers: &HeaderMap,
     ) -> impl Future<Output = Status> + Send + 'static {
         let leader = wants_leader(headers).then(|| self.node.leader_changes());
-        leader_lost(leader, 3 * self.limits.election_timeout)
+        leader_lost(
+            leader,
+            LEADERLESS_ELECTIONS_MAX * self.limits.election_timeout,
+        )
     }
 
     /// [`Server::leader_guard`] for streams without an end, which would keep their connections open when the member
@@ -152,11 +157,35 @@ impl Server {
     /// [`Server::endless_guard`] for keep-alives, which another member should receive while the leases still live.
     pub(super) fn renewal_guard(
         &self,
-        _: &HeaderMap,
+        headers: &HeaderMap,
     ) -> impl Future<Output = Status> + Send + 'static {
-        let own = self.node.identity().member_id.0;
-        let leader = self.node.leader_changes();
-        self.or_stopped(cut_off(leader, own, self.limits.election_timeout))
+        let (own, election_timeout) = (
+            self.node.identity().member_id.0,
+            self.limits.election_timeout,
+        );
+        let leader = wants_leader(headers).then(|| self.node.leader_changes());
+        self.or_stopped(async move {
+            match leader {
+                Some(leader) => cut_off(leader, own, election_timeout).await,
+                None => std::future::pending().await,
+            }
+        })
+    }
+
+    /// [`Server::admit_stream`] for keep-alives. A client whose stream was closed early must not get `no leader` for its next one
+    /// sooner than etcd would have closed the first (ADR 25).
+    pub(super) fn admit_renewals(&self, context: &Context) -> Result<(), Status> {
+        self.admit_stream(context, false).map_err(|status| {
+            let is_early = status.message() == status::no_leader().message()
+                && self.node.has_lost_leader_within(
+                    LEADERLESS_ELECTIONS_MAX * self.limits.election_timeout,
+                );
+            if is_early {
+                NodeError::LeaderChanged.into()
+            } else {
+                status
+            }
+        })
     }
 
     fn or_stopped(

@@ -415,11 +415,12 @@ impl RaftLoop {
         let metrics = metrics::global();
         metrics.has_leader.set(i64::from(state.leader != 0));
         metrics.is_leader.set(i64::from(role == Role::Leader));
-        if status.leader.swap(state.leader, Ordering::AcqRel) != state.leader {
+        if status.leader() != state.leader {
             self.heartbeats.reset();
             metrics.leader_changes.inc();
             let now = self.shared.clock.now_milliseconds();
-            status.led_since.store(now, Ordering::Release);
+            status.led_since.store(now.max(1), Ordering::Release);
+            status.leader.store(state.leader, Ordering::Release);
             status.leader_changed.send_replace(state.leader);
         }
     }

@@ -66,7 +66,7 @@ impl RaftStatus {
         self.lease_extension_milliseconds.load(Ordering::Acquire)
     }
 
-    /// When the current leader became known, in milliseconds on the member's clock.
+    /// When the leader last changed or was lost, in milliseconds on the member's clock; 0: never.
     pub(crate) fn led_since(&self) -> u64 {
         self.led_since.load(Ordering::Acquire)
     }
