@@ -70,6 +70,17 @@ impl Listeners {
         );
         let peer_tls = peer_tls(config)?;
         let peer = bind_all(&listen.peer_urls, listen.reuse_port).map_err(Stop::Failure)?;
+        // Otherwise a stream that a firewall has cut would count as open for 15 minutes.
+        for (bound, _) in &peer {
+            bound
+                .set_write_timeout(config.raft.peer_timeout)
+                .map_err(|error| {
+                    Stop::Failure(format!(
+                        "cannot set the write timeout of {}: {error}",
+                        bound.local()
+                    ))
+                })?;
+        }
         tracing::info!(
             "listen-client-urls" = %List(&listen.client_urls),
             "configuring client listeners"
@@ -212,7 +223,7 @@ impl Serving {
                 endpoints.clone(),
                 move |remote, request| {
                     let user = remote.common_name.as_ref().filter(|_| names_users);
-                    services.call(remote.address, user.cloned(), request)
+                    services.call(remote.connection.clone(), user.cloned(), request)
                 },
             );
         }

@@ -255,7 +255,7 @@ impl Rejections {
         let listener = self.audience.listener();
         metrics::global().handshakes_failed.with(&[listener]).inc();
         let text = tls::handshake_error_text(error);
-        let address = remote.address.map(|address| address.ip());
+        let address = remote.address().map(|address| address.ip());
         let kind = format!("{listener} {address:?} {text}");
         if self.limit.allow(kind, Instant::now()).is_none() {
             return;
@@ -352,7 +352,7 @@ async fn handshake(
     rejections: &Rejections,
 ) -> Option<(TlsStream<Socket>, RemoteEnd)> {
     let mut server_name = String::new();
-    let address = remote.address;
+    let address = remote.address();
     let shaking = async {
         let start = LazyConfigAcceptor::new(Default::default(), socket).await?;
         start

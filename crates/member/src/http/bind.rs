@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::net::{TcpListener, TcpSocket, UnixListener};
@@ -171,6 +172,15 @@ impl Bound {
         &self.local
     }
 
+    /// Makes the kernel close accepted connections whose data stays unacknowledged for this long.
+    pub fn set_write_timeout(&self, timeout: Duration) -> io::Result<()> {
+        if let Listening::Tcp(socket) = &self.socket {
+            let milliseconds = timeout.as_millis().min(i32::MAX as u128) as u32;
+            setsockopt(socket, sockopt::TcpUserTimeout, &milliseconds)?;
+        }
+        Ok(())
+    }
+
     /// Waits for the next connection.
     pub async fn accept(&self) -> io::Result<Stream> {
         match &self.socket {
@@ -264,11 +274,13 @@ mod tests {
         let address = socket.local_addr().unwrap();
         let bound = Bound::inherited(InheritedListener::Tcp(socket)).unwrap();
         assert_eq!(bound.local(), address.to_string());
+        bound.set_write_timeout(Duration::from_secs(5)).unwrap();
         let _near = tokio::net::TcpStream::connect(address).await.unwrap();
         let Stream::Tcp(far) = bound.accept().await.unwrap() else {
             panic!("a TCP port");
         };
         assert!(getsockopt(&far, sockopt::KeepAlive).unwrap());
         assert_eq!(getsockopt(&far, sockopt::TcpKeepIdle).unwrap(), 30);
+        assert_eq!(getsockopt(&far, sockopt::TcpUserTimeout).unwrap(), 5000);
     }
 }

@@ -22,14 +22,14 @@ use super::authority::AnyAuthority;
 use super::rejections::{Resets, log_http2_error, log_reset};
 use super::shutdown::Shutdown;
 use super::socket::writes_to;
+use crate::node::Connection;
 use etcd_base::types::BoxError;
 use etcd_platform::net::{Stream, address_text};
 
 /// The other end of a connection.
 #[derive(Clone, Debug, Default)]
 pub struct RemoteEnd {
-    /// `None` on a Unix socket.
-    pub address: Option<SocketAddr>,
+    pub connection: Connection,
     /// Whether the connection is encrypted.
     pub secure: bool,
     /// Common name of the client's verified certificate; may be empty.
@@ -39,14 +39,19 @@ pub struct RemoteEnd {
 impl RemoteEnd {
     pub(super) fn of(stream: &Stream) -> Self {
         Self {
-            address: stream.remote(),
+            connection: Connection::new(stream.remote()),
             ..Self::default()
         }
     }
 
+    /// `None` on a Unix socket.
+    pub fn address(&self) -> Option<SocketAddr> {
+        self.connection.address()
+    }
+
     /// The address for log lines.
     pub(super) fn text(&self) -> String {
-        address_text(self.address)
+        address_text(self.address())
     }
 }
 
@@ -136,7 +141,7 @@ pub(super) async fn run_http2<S, H, F, B>(
             Ok::<_, Infallible>(reply)
         }
     });
-    let address = remote.address;
+    let address = remote.address();
     let io = AnyAuthority::new(InTurns { io, read_bytes: 0 });
     let io = Resets::new(io, move |reason| log_reset(address, reason));
     let io = TokioIo::new(io);

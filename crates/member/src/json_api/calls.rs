@@ -1,6 +1,5 @@
 //! Makes the in-process gRPC call for a JSON request.
 
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +13,16 @@ use tonic::Status;
 use super::call_limits::CallLimits;
 use super::replies::Replies;
 use super::requests::{RequestBody, Requests, many, one};
+use crate::node::Connection;
 use crate::rpc::ReplyBody;
 use etcd_base::pb::schema;
 
 pub(super) const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
-/// Makes a gRPC call for a client with this address, and with this name in its certificate if that identifies it.
+/// Makes a gRPC call for the client of this connection, with this name in its certificate if that identifies it.
 pub type GrpcCall = Box<
     dyn Fn(
-            Option<SocketAddr>,
+            Connection,
             Option<Arc<str>>,
             Request<RequestBody>,
         ) -> Pin<Box<dyn Future<Output = Response<ReplyBody>> + Send>>
@@ -40,7 +40,7 @@ pub(super) struct Calls {
 
 pub(super) struct Call {
     pub(super) method: &'static schema::Method,
-    pub(super) remote: Option<SocketAddr>,
+    pub(super) connection: Connection,
     /// Name in the client's certificate, if it identifies the caller.
     pub(super) common_name: Option<Arc<str>>,
     pub(super) metadata: HeaderMap,
@@ -57,7 +57,7 @@ impl Calls {
     {
         let Call {
             method,
-            remote,
+            connection,
             common_name,
             mut metadata,
             deadline,
@@ -74,7 +74,10 @@ impl Calls {
                 }
                 one(first?)
             };
-            let permit = self.limits.take(remote.map(|remote| remote.ip())).await;
+            let permit = self
+                .limits
+                .take(connection.address().map(|remote| remote.ip()))
+                .await;
             Ok::<_, Status>((messages, permit))
         };
         let (messages, permit) = match deadline {
@@ -94,7 +97,7 @@ impl Calls {
         *request.method_mut() = Method::POST;
         *request.uri_mut() = Uri::from_static(method.path);
         *request.headers_mut() = metadata;
-        let response = (self.call)(remote, common_name, request).await;
+        let response = (self.call)(connection, common_name, request).await;
         Ok(Replies::new(method, response, permit))
     }
 }

@@ -70,9 +70,9 @@ pub(super) async fn begin(
     {
         request.headers_mut().insert(AUTHORIZATION, token);
     }
-    let address = remote.address;
+    let address = remote.address();
     let permit = calls.limits.take(address.map(|address| address.ip())).await;
-    let response = (calls.call)(address, common_name, request).await;
+    let response = (calls.call)(remote.connection.clone(), common_name, request).await;
     if let Some(status) = failure(response.headers()) {
         return refuse(&status);
     }

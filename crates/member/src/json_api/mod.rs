@@ -141,7 +141,7 @@ impl Gateway {
         };
         let call = Call {
             method,
-            remote: remote.address,
+            connection: remote.connection.clone(),
             common_name: name,
             metadata: headers::metadata(&parts.headers),
             deadline: timeout.and_then(|timeout| Instant::now().checked_add(timeout)),

@@ -74,7 +74,7 @@ pub(super) fn upgrade(
     let accept = STANDARD.encode(Sha1::digest([key.as_bytes(), ACCEPT_SUFFIX].concat()));
     let call = method.map(|method| Call {
         method,
-        remote: remote.address,
+        connection: remote.connection.clone(),
         common_name: None,
         metadata: headers::websocket_metadata(headers),
         deadline: None,

@@ -97,7 +97,8 @@ impl Admission {
         Some(self.permit(meter, Share::Unqueued(ENTRY_COST + work)))
     }
 
-    /// Waits for the client's turn. `None`: it has too many requests waiting, or this one has waited for `patience`.
+    /// Waits for the client's turn. `None`: it has too many requests waiting, this one has waited for `patience`,
+    /// or the client may have given up meanwhile.
     pub(crate) async fn acquire(
         self: &Arc<Self>,
         meter: &Meter,
@@ -113,6 +114,9 @@ impl Admission {
         if admitted.try_recv().is_err() {
             meter.delayed(Limit::Writes);
             tokio::time::timeout(patience, admitted).await.ok()?.ok()?;
+            if meter.may_be_abandoned() {
+                return None;
+            }
         }
         Some(permit)
     }

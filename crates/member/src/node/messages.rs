@@ -32,7 +32,14 @@ pub(crate) struct Waiter {
 
 impl Proposer for Box<Waiter> {
     fn interest(&self) -> Interest {
-        match (self.is_forwarded, self.reply.is_closed()) {
+        let may_be_abandoned = self
+            .permit
+            .as_ref()
+            .is_some_and(|permit| permit.meter.may_be_abandoned());
+        match (
+            self.is_forwarded,
+            self.reply.is_closed() || may_be_abandoned,
+        ) {
             (true, _) => Interest::Remote,
             (false, true) => Interest::Abandoned,
             (false, false) => Interest::Waiting,

@@ -52,7 +52,7 @@ mod watches;
 
 pub use admission::{CHEAP_WORK_MAX, Permit};
 pub use backups::{BackupTable, RejectedReport};
-pub use clients::{ClientAddress, Clients, Meter, Reservation, UNCOUNTED_BYTES_MAX};
+pub use clients::{ClientAddress, Clients, Connection, Meter, Reservation, UNCOUNTED_BYTES_MAX};
 pub use drain::DRAIN_PATH;
 pub use error::{Failure, NodeError, StartError};
 pub use handle::NodeHandle;

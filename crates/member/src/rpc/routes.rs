@@ -1,6 +1,5 @@
 //! Maps request paths to methods.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use super::diagnose::Diagnose;
 use super::server::{Limits, Server};
 use super::slow::{self, Slow};
 use super::wire::{Call, Context, Method, ReplyBody, server_stream, stream, unary, unknown_method};
-use crate::node::{Meter, NodeHandle};
+use crate::node::{Connection, Meter, NodeHandle};
 use etcd_core::auth::Right;
 use etcd_platform::metrics;
 
@@ -309,11 +308,11 @@ impl Services {
         self.server.limits.message_bytes_max()
     }
 
-    /// Handles an HTTP/2 request from `remote` (`None` for a Unix socket). `common_name` is that of the client's
+    /// Handles an HTTP/2 request. `common_name` is that of the client's
     /// certificate, if it identifies a user.
     pub fn call<B>(
         &self,
-        remote: Option<SocketAddr>,
+        connection: Connection,
         common_name: Option<Arc<str>>,
         request: Request<B>,
     ) -> Running
@@ -322,7 +321,7 @@ impl Services {
     {
         match self.routes.methods.get(request.uri().path()).copied() {
             Some((rpc, method)) => {
-                match Call::begin(request, remote, common_name.clone(), method) {
+                match Call::begin(request, connection.address(), common_name.clone(), method) {
                     Ok(call) => {
                         let is_endless = matches!(
                             rpc,
@@ -336,7 +335,7 @@ impl Services {
                             self.server.node.clients(),
                             method.path,
                             is_endless,
-                            remote,
+                            connection,
                             common_name,
                         );
                         self.run(rpc, call.metered(meter))

@@ -69,7 +69,7 @@ fn unframed(bytes: &mut BytesMut) -> Vec<Bytes> {
 
 impl TestMember {
     async fn send(&self, request: Request<Sent>) -> Response<ReplyBody> {
-        self.services.call(None, None, request).await
+        self.services.call(Default::default(), None, request).await
     }
 
     /// Calls a method with one message; returns all responses, code and text.
@@ -147,9 +147,9 @@ impl TestMember {
         for (name, value) in headers {
             http = http.header(*name, *value);
         }
-        let reply = self
-            .services
-            .call(None, None, http.body(Sent(receiver)).unwrap());
+        let reply =
+            self.services
+                .call(Default::default(), None, http.body(Sent(receiver)).unwrap());
         async move {
             Stream {
                 requests,
@@ -238,7 +238,7 @@ fn a_call_on_its_way_takes_little_memory() {
             let http = Request::post(format!("/etcdserverpb.{method}"))
                 .header("content-type", "application/grpc");
             let http = http.body(Sent(receiver)).unwrap();
-            let bytes = size_of_val(&*world.services.call(None, None, http));
+            let bytes = size_of_val(&*world.services.call(Default::default(), None, http));
             assert!(bytes <= 2_048, "{method}: {bytes} bytes");
         }
     });
@@ -774,7 +774,9 @@ fn snapshots_that_nobody_takes_hold_up_no_other_long_read() {
         let snapshots = (0..600).map(|port| {
             let request = asked("/etcdserverpb.Maintenance/Snapshot", &SnapshotRequest {});
             let client = std::net::SocketAddr::from(([127, 0, 0, 1], port));
-            world.services.call(Some(client), None, request)
+            world
+                .services
+                .call(crate::node::Connection::new(Some(client)), None, request)
         });
         let mut unread = join_all(snapshots).await;
         let begun = unread.iter_mut().map(|reply| reply.body_mut().frame());

@@ -260,7 +260,7 @@ fn serve(
     let calls = services.clone();
     let json = Arc::new(json_api(Backend {
         message_bytes_max: services.message_bytes_max(),
-        call: Box::new(move |remote, _, request| calls.call(remote, request)),
+        call: Box::new(move |connection, _, request| calls.call(connection.address(), request)),
         calls_max: listen.http2.concurrent_streams_max,
         certificates_name_users: Box::new(|| false),
     }));
@@ -270,7 +270,7 @@ fn serve(
         let is_grpc = request.version() == Version::HTTP_2
             && content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
         let running = match is_grpc {
-            true => Either::Left(services.call(remote.address, request)),
+            true => Either::Left(services.call(remote.address(), request)),
             false => Either::Right(Box::pin(page(
                 access.check(&request, remote),
                 json.clone(),

@@ -40,9 +40,6 @@ const HEADERS_MAX: usize = 1024;
 /// Time for which input is discarded after the last response, as in Go. Closing a socket with unread input resets the
 /// connection, and the client may then lose that response.
 const LINGER: Duration = Duration::from_millis(500);
-/// How long an API call may go on without a response after the end of its client's input. That client may have given up,
-/// and its write must not be proposed again after a leader change (ADR 40).
-const EOF_GRACE: Duration = Duration::from_millis(250);
 
 /// What happens to a connection between requests.
 #[derive(Clone, Copy)]
@@ -129,7 +126,6 @@ pub(super) async fn run_http1<S, H, F, B>(
         let mut connection = pin!(connection.with_upgrades());
         let mut stopping = pin!(shutdown.stopping());
         let mut is_stopping = false;
-        let mut grace = None;
         poll_fn(|context| {
             if !is_stopping && stopping.as_mut().poll(context).is_ready() {
                 is_stopping = true;
@@ -137,7 +133,7 @@ pub(super) async fn run_http1<S, H, F, B>(
             }
             if let Poll::Ready(end) = connection.as_mut().poll(context) {
                 if let Err(error) = &end {
-                    log_http1_error(remote.address, error);
+                    log_http1_error(remote.address(), error);
                 }
                 return Poll::Ready(end.err().is_none_or(|error| error.is_parse()));
             }
@@ -145,8 +141,7 @@ pub(super) async fn run_http1<S, H, F, B>(
                 return io.poll_eof(context).map(|()| false);
             }
             if is_call_pending.load(Ordering::Relaxed) && io.poll_eof(context).is_ready() {
-                let grace = grace.get_or_insert_with(|| Box::pin(tokio::time::sleep(EOF_GRACE)));
-                return grace.as_mut().poll(context).map(|()| false);
+                remote.connection.end_input();
             }
             Poll::Pending
         })

@@ -8,22 +8,25 @@ use super::*;
 
 const GET: &[u8] = b"GET /health HTTP/1.1\r\nHost: h\r\n\r\n";
 
-/// Connects to a server that echoes bodies after 200 ms, or a second for paths that end in `slow`. It rejects `/unread` at once.
+/// Connects to a server that echoes bodies after a second. It rejects `/unread` at once.
 fn connect(idle: Idle) -> DuplexStream {
+    connect_as(idle, RemoteEnd::default())
+}
+
+fn connect_as(idle: Idle, remote: RemoteEnd) -> DuplexStream {
     let (near, far) = tokio::io::duplex(4096);
     let echo = async |request: Request<Incoming>| {
         if request.uri().path() == "/unread" {
             return Response::new(Full::from("rejected"));
         }
-        let is_slow = request.uri().path().ends_with("slow");
         let body = request.into_body().collect().await;
-        sleep(Duration::from_millis(if is_slow { 1000 } else { 200 })).await;
+        sleep(Duration::from_secs(1)).await;
         Response::new(Full::new(
             body.map_or("truncated".into(), |body| body.to_bytes()),
         ))
     };
     tokio::spawn(async move {
-        run_http1(far, idle, &Shutdown::default(), &RemoteEnd::default(), echo).await;
+        run_http1(far, idle, &Shutdown::default(), &remote, echo).await;
     });
     near
 }
@@ -56,9 +59,18 @@ async fn a_client_that_half_closes_gets_its_responses() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_call_is_cancelled_after_its_client_has_closed() {
-    assert_eq!(after_half_close(&post("/v3/slow", 4)).await, "");
-    assert!(after_half_close(&post("/slow", 4)).await.ends_with("body"));
+async fn a_pending_call_learns_that_its_client_may_have_given_up() {
+    let remote = RemoteEnd::default();
+    let mut client = connect_as(Idle::StaysOpen, remote.clone());
+    client
+        .write_all(post("/v3/kv/put", 4).as_bytes())
+        .await
+        .unwrap();
+    sleep(Duration::from_millis(100)).await;
+    assert!(!remote.connection.has_input_ended());
+    drop(client);
+    sleep(Duration::from_millis(1)).await;
+    assert!(remote.connection.has_input_ended());
 }
 
 #[tokio::test(start_paused = true)]

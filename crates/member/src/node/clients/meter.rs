@@ -8,6 +8,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 
 use super::accounts::{Account, ClientAddress, Count, Counters};
+use super::connection::Connection;
 use super::memory::{Purpose, Reservation, holder};
 use super::registry::Clients;
 use crate::node::error::NodeError;
@@ -66,7 +67,7 @@ struct Call {
     /// The path of the RPC.
     method: &'static str,
     is_endless: bool,
-    address: ClientAddress,
+    connection: Connection,
     certificate_name: Option<Arc<str>>,
     user: OnceLock<Arc<str>>,
     account: OnceLock<Arc<Account>>,
@@ -85,8 +86,11 @@ impl Call {
     }
 
     fn account(&self) -> &Arc<Account> {
-        self.account
-            .get_or_init(|| self.clients.accounts.get(self.user(), self.address))
+        self.account.get_or_init(|| {
+            self.clients
+                .accounts
+                .get(self.user(), self.connection.address())
+        })
     }
 
     fn flush(&self) {
@@ -112,7 +116,7 @@ impl Drop for Call {
         self.clients.offer(used_microseconds, || ExpensiveRequest {
             time: Timestamp::now().as_millisecond(),
             user: self.user().map(ToString::to_string).unwrap_or_default(),
-            address: address_text(self.address),
+            address: address_text(self.connection.address()),
             operation: self.operation().to_owned(),
             key,
             range_end,
@@ -127,14 +131,14 @@ impl Meter {
         clients: &Arc<Clients>,
         method: &'static str,
         is_endless: bool,
-        address: ClientAddress,
+        connection: Connection,
         certificate_name: Option<Arc<str>>,
     ) -> Self {
         Self(Some(Arc::new(Call {
             clients: clients.clone(),
             method,
             is_endless,
-            address,
+            connection,
             certificate_name,
             user: OnceLock::new(),
             account: OnceLock::new(),
@@ -163,7 +167,14 @@ impl Meter {
     }
 
     pub fn address(&self) -> ClientAddress {
-        self.0.as_ref()?.address
+        self.0.as_ref()?.connection.address()
+    }
+
+    /// See [`Connection::has_input_ended`].
+    pub(crate) fn may_be_abandoned(&self) -> bool {
+        self.0
+            .as_ref()
+            .is_some_and(|call| call.connection.has_input_ended())
     }
 
     /// The name of the RPC.
@@ -257,13 +268,14 @@ impl Meter {
         let Some(call) = &self.0 else {
             return NodeError::TooManyRequests;
         };
-        let client = call
-            .user()
-            .map_or_else(|| address_text(call.address), ToString::to_string);
+        let client = call.user().map_or_else(
+            || address_text(call.connection.address()),
+            ToString::to_string,
+        );
         if let Some(suppressed) = call.clients.rejections.allow(client, Instant::now()) {
             tracing::warn!(
                 "user-name" = call.user().map(|name| &**name),
-                "remote-addr" = address_text(call.address),
+                "remote-addr" = address_text(call.connection.address()),
                 operation = call.operation(),
                 limit = limit.name(),
                 "rejections-not-logged" = suppressed,
@@ -277,7 +289,7 @@ impl Meter {
         let Some(call) = &self.0 else {
             return Some(Reservation::default());
         };
-        let holder = holder(purpose, call.user().cloned(), call.address);
+        let holder = holder(purpose, call.user().cloned(), call.connection.address());
         Some(call.clients.memory.reserve(holder, bytes as u64, 0)?.0)
     }
 
@@ -291,7 +303,7 @@ impl Meter {
         let Some(call) = &self.0 else {
             return Some(Reservation::default());
         };
-        let holder = holder(purpose, call.user().cloned(), call.address);
+        let holder = holder(purpose, call.user().cloned(), call.connection.address());
         let (reservation, granted) = call.clients.memory.reserve(holder, bytes, waiting_max)?;
         if let Some(granted) = granted {
             self.delayed(Limit::Memory);

@@ -3,6 +3,7 @@
 //! Every call has a [`Meter`], which travels with the work done for it and charges its client's account.
 
 mod accounts;
+mod connection;
 mod memory;
 mod meter;
 mod registry;
@@ -11,6 +12,7 @@ mod report;
 mod tests;
 
 pub use accounts::ClientAddress;
+pub use connection::Connection;
 pub use memory::{Reservation, UNCOUNTED_BYTES_MAX};
 pub use meter::Meter;
 pub(crate) use meter::{Limit, Tenant};

@@ -19,7 +19,7 @@ fn meter(clients: &Arc<Clients>, user: &str, host: u32, port: u16) -> Meter {
         clients,
         "/etcdserverpb.KV/Range",
         false,
-        Some(address),
+        Connection::new(Some(address)),
         None,
     );
     meter.identify(user);

@@ -274,7 +274,7 @@ mod tests {
             &crate::node::Clients::new(0),
             "",
             false,
-            address,
+            crate::node::Connection::new(address),
             None,
         )))
     }

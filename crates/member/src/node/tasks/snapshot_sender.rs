@@ -15,7 +15,7 @@ use hashbrown::HashMap;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::node::clients::{ClientAddress, Meter};
+use crate::node::clients::{ClientAddress, Connection, Meter};
 use crate::node::handle::NodeHandle;
 use crate::node::messages::RaftInput;
 use crate::node::reads::frozen_views::FrozenView;
@@ -128,7 +128,7 @@ pub(crate) async fn prepare(node: &NodeHandle) -> Result<Prepared, BoxError> {
         node.clients(),
         "SendSnapshot",
         true,
-        MEMBERS,
+        Connection::new(MEMBERS),
         Some("(peers)".into()),
     );
     let read = node.begin_read(&meter).await?;

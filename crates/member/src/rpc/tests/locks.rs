@@ -35,9 +35,11 @@ fn start<R: Message + Default + 'static>(
     path: &str,
     request: &impl Message,
 ) -> Call<R> {
-    let reply = world
-        .services
-        .call(None, None, with_token(user, asked(path, request)));
+    let reply = world.services.call(
+        Default::default(),
+        None,
+        with_token(user, asked(path, request)),
+    );
     tokio::spawn(async move {
         let (parts, body) = reply.await.into_parts();
         if let Some(text) = parts.headers.get("grpc-message") {

@@ -391,7 +391,10 @@ fn a_certificate_identifies_its_user_unless_there_is_a_token() {
             sender.send(request).unwrap();
             drop(sender);
             let http = http.body(Sent(receiver)).unwrap();
-            let reply = world.services.call(None, Some(name.into()), http).await;
+            let reply = world
+                .services
+                .call(Default::default(), Some(name.into()), http)
+                .await;
             let (parts, body) = reply.into_parts();
             let trailers = body.collect().await.unwrap().trailers().cloned();
             let trailers = trailers.unwrap_or(parts.headers);
@@ -438,7 +441,10 @@ fn a_signed_token_gives_access_until_users_or_roles_change() {
             sender.send(request).unwrap();
             drop(sender);
             let http = http.body(Sent(receiver)).unwrap();
-            let (parts, body) = signed.call(None, None, http).await.into_parts();
+            let (parts, body) = signed
+                .call(Default::default(), None, http)
+                .await
+                .into_parts();
             let body = body.collect().await.unwrap();
             let trailers = body.trailers().cloned().unwrap_or(parts.headers);
             let mut bytes = BytesMut::from(&body.to_bytes()[..]);
