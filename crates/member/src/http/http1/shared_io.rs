@@ -71,7 +71,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for SharedIo<S> {
         let mut inner = self.0.lock();
         let before = buffer.filled().len();
         match inner.peeked.take_if(|_| buffer.remaining() > 0) {
-            Some(byte) => buffer.put_slice(&[byte]),
+            Some(byte) => {
+                buffer.put_slice(&[byte]);
+                // Otherwise a large body would arrive byte by byte. After an error, the next read finds the end.
+                let _ = Pin::new(&mut inner.io).poll_read(context, buffer);
+            }
             None => ready!(Pin::new(&mut inner.io).poll_read(context, buffer))?,
         }
         let read = (buffer.filled().len() - before) as u64;

@@ -86,6 +86,15 @@ async fn requests_that_can_wait_indefinitely_end_with_their_client() {
     }
 }
 
+#[tokio::test]
+async fn a_peeked_byte_is_read_with_those_after_it() {
+    let (mut near, far) = tokio::io::duplex(64);
+    near.write_all(b"body").await.unwrap();
+    let mut io = SharedIo::new(far);
+    assert!(poll_fn(|context| Poll::Ready(io.poll_eof(context))).await.is_pending());
+    assert_eq!(io.read(&mut [0; 64]).await.unwrap(), 4);
+}
+
 #[tokio::test(start_paused = true)]
 async fn watching_for_the_end_of_the_input_loses_none_of_it() {
     let mut client = connect(Idle::StaysOpen);
