@@ -266,3 +266,22 @@ fn mistakes_write_nothing_and_permission_on_the_prefix_suffices() {
         ok(&member, "--user app:a del /a/1");
     }
 }
+
+#[test]
+fn a_restore_whose_result_fits_its_quota_finishes() {
+    let member = Member::start(&["--max-txn-ops=2"]);
+    ok(&member, "quota set /q/ --keys=3");
+    (0..3).for_each(|number| drop(ok(&member, &format!("put /q/a{number} v"))));
+    let target = revision(&member);
+    ok(&member, "del --prefix /q/");
+    (0..3).for_each(|number| drop(ok(&member, &format!("put /q/z{number} v"))));
+    ok(
+        &member,
+        &format!("restore --prefix=/q/ --revision={target} --delete-newer --yes"),
+    );
+    let keys = ok(&member, "get --prefix --keys-only /q/");
+    assert!(
+        keys.split_whitespace().eq(["/q/a0", "/q/a1", "/q/a2"]),
+        "{keys}"
+    );
+}

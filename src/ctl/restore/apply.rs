@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::cluster::{Writable, is_too_large, is_transient};
+use super::cluster::{Writable, exceeds_prefix_quota, is_too_large, is_transient};
 use super::plan::{Difference, Fate, Remedy, RestorePlan};
 use etcd_base::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use etcd_base::pb::etcdserverpb::request_op::Request;
@@ -35,11 +35,15 @@ pub(super) async fn apply(
     let mut pending: Vec<_> = differences.filter(|it| it.is_write()).rev().collect();
     let total = pending.len();
     let (mut keys_max, mut bytes_max) = (BATCH_KEYS_MAX, BATCH_BYTES_MAX);
-    let mut attempts = 0;
+    let (mut attempts, mut shrinks_first) = (0, false);
     while !pending.is_empty() {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let (mut batch, mut bytes) = (Vec::<&mut Difference>::new(), 0);
         while let Some(next) = pending.pop_if(|next| {
-            batch.is_empty() || (batch.len() < keys_max && bytes + size(next) <= bytes_max)
+            batch.first().is_none_or(|first| {
+                // In a prefix that is over its limit, a transaction's deletions do not make up for its puts.
+                let is_alike = !shrinks_first || first.grows == next.grows;
+                is_alike && batch.len() < keys_max && bytes + size(next) <= bytes_max
+            })
         }) {
             bytes += size(next);
             batch.push(next);
@@ -57,6 +61,12 @@ pub(super) async fn apply(
                     false if keys == 1 => batch[0].fate = Fate::TooLarge,
                     false => bytes_max = bytes / 2,
                 }
+            }
+            Err(error) if exceeds_prefix_quota(&error) && !shrinks_first => {
+                shrinks_first = true;
+                pending.extend(batch.into_iter().rev());
+                pending.sort_by_key(|difference| !difference.grows);
+                continue;
             }
             Err(error) if !is_transient(&error) || attempts >= ATTEMPTS_MAX => {
                 return Err(error.into());

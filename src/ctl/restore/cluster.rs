@@ -68,6 +68,10 @@ pub(super) fn is_too_large(error: &Error) -> bool {
         || matches!(error, Error::Rpc { code: Code::ResourceExhausted, text } if text.contains("larger than max"))
 }
 
+pub(super) fn exceeds_prefix_quota(error: &Error) -> bool {
+    matches!(error, Error::Rpc { code: Code::ResourceExhausted, text } if text.starts_with("etcdserver: quota of prefix"))
+}
+
 /// Whether the same request may succeed later. A write may have been applied nevertheless.
 pub(super) fn is_transient(error: &Error) -> bool {
     match error {

@@ -68,6 +68,8 @@ pub(super) struct Difference {
     /// Its lease in the source; 0: none.
     pub(super) lease: i64,
     pub(super) is_lease_gone: bool,
+    /// Whether it adds a key or makes a value longer.
+    pub(super) grows: bool,
     pub(super) fate: Fate,
 }
 
@@ -178,6 +180,7 @@ fn difference(
     Some(Difference {
         key: Bytes::copy_from_slice(&was.as_ref().or(is.as_ref())?.key),
         remedy,
+        grows: is.as_ref().is_none_or(|is| value.len() > is.value.len()),
         seen_revision: is.map_or(0, |is| is.mod_revision),
         value: Bytes::copy_from_slice(value),
         lease,

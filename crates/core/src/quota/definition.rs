@@ -77,3 +77,15 @@ impl Quota {
             .map(|bytes| bytes.saturating_add(self.history_bytes))
     }
 }
+
+/// The most that prefixes with these size limits can take together. They must be in order.
+pub fn allotted_bytes<'a>(limits: impl Iterator<Item = (&'a [u8], Option<u64>)>) -> u64 {
+    let (mut outer, mut sum) = (None, 0_u64);
+    for (prefix, bytes) in limits {
+        if let Some(bytes) = bytes.filter(|_| !outer.is_some_and(|outer| prefix.starts_with(outer)))
+        {
+            (outer, sum) = (Some(prefix), sum.saturating_add(bytes));
+        }
+    }
+    sum
+}

@@ -11,7 +11,7 @@ use crate::mvcc::{Growth, View};
 use etcd_base::go::{HumanBytes, quote};
 use etcd_base::pb::etcdserverpb::internal_raft_request::Command;
 use etcd_base::pb::etcdserverpb::request_op::Request;
-use etcd_base::pb::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
+use etcd_base::pb::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use etcd_base::pb::inspectpb::Usage;
 
 /// Reading this revision fails on every member, and with it the whole transaction.
@@ -56,14 +56,21 @@ impl fmt::Display for Exceeded {
 /// What a proposed write counts with; return it with [`Ledger::release`].
 #[derive(Debug, Default)]
 pub struct Charges {
+    id: u64,
     growths: Vec<(Bytes, Growth)>,
     /// Set if a branch was replaced by one that fails with "future revision". That error then stands for this one.
     pub guarded: Option<Exceeded>,
 }
 
-/// The growth of each prefix by the writes that this member has in flight.
+/// The writes that this member has in flight.
 #[derive(Debug, Default)]
-pub struct Ledger(HashMap<Bytes, Growth>);
+pub struct Ledger {
+    /// The sum of their charges by prefix. It counts a key once for each write.
+    pending: HashMap<Bytes, Growth>,
+    /// Their puts, by [`Charges::id`].
+    puts: HashMap<u64, Vec<PutRequest>>,
+    ids: u64,
+}
 
 impl Ledger {
     /// Checks a command against `view`, which must include all writes whose charges were released.
@@ -79,27 +86,43 @@ impl Ledger {
         match command {
             Command::Put(put) => {
                 for at in quotas.tallies.covering(&put.key) {
-                    charges
-                        .growths
-                        .push(self.check(quotas, at, view.put_growth(put))?);
+                    charges.growths.push(self.check(
+                        quotas,
+                        at,
+                        view,
+                        view.put_growth(put),
+                        [&*put].into_iter(),
+                    )?);
                 }
             }
             Command::Txn(txn) => charges = self.check_txn(quotas, view, txn)?,
             _ => {}
         }
         for (prefix, growth) in &charges.growths {
-            let pending = self.0.entry(prefix.clone()).or_default();
+            let pending = self.pending.entry(prefix.clone()).or_default();
             *pending = pending.plus(*growth);
+        }
+        if !charges.growths.is_empty() {
+            let mut puts = Vec::new();
+            match command {
+                Command::Put(put) => puts.push(put.clone()),
+                Command::Txn(txn) => find_puts(txn, &mut puts),
+                _ => {}
+            }
+            self.ids += 1;
+            charges.id = self.ids;
+            self.puts.insert(charges.id, puts);
         }
         Ok(charges)
     }
 
     pub fn release(&mut self, charges: &Charges) {
+        self.puts.remove(&charges.id);
         for (prefix, growth) in &charges.growths {
-            if let Some(pending) = self.0.get_mut(prefix) {
+            if let Some(pending) = self.pending.get_mut(prefix) {
                 *pending = pending.combine(*growth, i64::saturating_sub);
                 if *pending == Growth::default() {
-                    self.0.remove(prefix);
+                    self.pending.remove(prefix);
                 }
             }
         }
@@ -115,7 +138,7 @@ impl Ledger {
         let Some(condition) = txn.compare.first() else {
             return Ok(Charges {
                 growths: success?,
-                guarded: None,
+                ..Charges::default()
             });
         };
         let (growths, exceeded, branch) =
@@ -123,7 +146,7 @@ impl Ledger {
                 (Ok(success), Ok(failure)) => {
                     return Ok(Charges {
                         growths: larger(success, failure),
-                        guarded: None,
+                        ..Charges::default()
                     });
                 }
                 (Err(exceeded), Err(_)) => return Err(exceeded),
@@ -143,6 +166,7 @@ impl Ledger {
         Ok(Charges {
             growths,
             guarded: Some(exceeded),
+            ..Charges::default()
         })
     }
 
@@ -159,60 +183,134 @@ impl Ledger {
             // Concurrent transactions can each count on deleting the same key. That must not go on beyond a limit.
             let is_within = quota.keys.is_none_or(|keys| usage.keys <= keys)
                 && quota.bytes.is_none_or(|bytes| usage.live_bytes <= bytes);
-            self.check(
-                quotas,
-                at,
-                view.branch_growth(&quota.prefix, ops, is_within),
-            )
+            let puts = ops.iter().filter_map(|op| match &op.request {
+                Some(Request::RequestPut(put)) => Some(put),
+                _ => None,
+            });
+            let growth = view.branch_growth(&quota.prefix, ops, is_within);
+            self.check(quotas, at, view, growth, puts)
         };
         written.into_iter().map(check).collect()
     }
 
-    /// Returns the charge. Space that a write frees is only available once it is applied.
-    fn check(
+    /// Returns the charge of a write that is certain to run `puts`. Space that it frees is only available once it is applied.
+    fn check<'a>(
         &self,
         quotas: &Quotas,
         at: usize,
+        view: &View,
         growth: Growth,
+        puts: impl Iterator<Item = &'a PutRequest>,
     ) -> Result<(Bytes, Growth), Exceeded> {
-        let (quota, usage): (&Quota, Usage) = (&quotas.quotas[at], quotas.tallies.usage()[at]);
-        let growth = growth.combine(Growth::default(), i64::max);
-        let pending = self.0.get(&quota.prefix).copied().unwrap_or_default();
-        let stored = usage.live_bytes + usage.history_bytes;
-        for (limit, maximum, used, pending, growth) in [
-            (
-                Limit::Keys,
-                quota.keys,
-                usage.keys,
-                pending.keys,
-                growth.keys,
-            ),
-            (
-                Limit::Bytes,
-                quota.bytes,
-                usage.live_bytes,
-                pending.live_bytes,
-                growth.live_bytes,
-            ),
-            (
-                Limit::History,
-                quota.stored_bytes(),
-                stored,
-                pending.stored_bytes,
-                growth.stored_bytes,
-            ),
-        ] {
-            if let Some(maximum) =
-                maximum.filter(|maximum| growth > 0 && used + (pending + growth) as u64 > *maximum)
-            {
-                return Err(Exceeded {
-                    prefix: quota.prefix.clone(),
-                    limit,
-                    maximum,
-                });
+        let (quota, usage) = (&quotas.quotas[at], quotas.tallies.usage()[at]);
+        let growth = positive(growth);
+        let pending = self.pending.get(&quota.prefix).copied().unwrap_or_default();
+        check_limits(quota, usage, pending, growth).or_else(|exceeded| {
+            if exceeded.limit == Limit::History {
+                return Err(exceeded);
             }
-        }
+            // Counting each key once takes a pass over all writes in flight, so it is only done near a limit.
+            let by_key = self.pending_by_key(&quota.prefix, view);
+            let shared = puts.filter_map(|put| {
+                Some(
+                    by_key
+                        .get(&put.key)?
+                        .combine(positive(view.put_growth(put)), i64::min),
+                )
+            });
+            let added = growth.combine(
+                shared.fold(Growth::default(), Growth::plus),
+                i64::saturating_sub,
+            );
+            let distinct = by_key.into_values().fold(Growth::default(), Growth::plus);
+            // Every put adds to the history.
+            let pending = Growth {
+                stored_bytes: pending.stored_bytes,
+                ..pending.combine(distinct, i64::min)
+            };
+            check_limits(
+                quota,
+                usage,
+                pending,
+                Growth {
+                    stored_bytes: growth.stored_bytes,
+                    ..added
+                },
+            )
+        })?;
         Ok((quota.prefix.clone(), growth))
+    }
+
+    /// The largest growth of each key under a prefix by a put in flight.
+    fn pending_by_key(&self, prefix: &[u8], view: &View) -> HashMap<&Bytes, Growth> {
+        let mut by_key = HashMap::new();
+        for put in self
+            .puts
+            .values()
+            .flatten()
+            .filter(|put| put.key.starts_with(prefix))
+        {
+            let largest: &mut Growth = by_key.entry(&put.key).or_default();
+            *largest = largest.combine(view.put_growth(put), i64::max);
+        }
+        by_key
+    }
+}
+
+fn positive(growth: Growth) -> Growth {
+    growth.combine(Growth::default(), i64::max)
+}
+
+fn check_limits(
+    quota: &Quota,
+    usage: Usage,
+    pending: Growth,
+    growth: Growth,
+) -> Result<(), Exceeded> {
+    let stored = usage.live_bytes + usage.history_bytes;
+    for (limit, maximum, used, pending, growth) in [
+        (
+            Limit::Keys,
+            quota.keys,
+            usage.keys,
+            pending.keys,
+            growth.keys,
+        ),
+        (
+            Limit::Bytes,
+            quota.bytes,
+            usage.live_bytes,
+            pending.live_bytes,
+            growth.live_bytes,
+        ),
+        (
+            Limit::History,
+            quota.stored_bytes(),
+            stored,
+            pending.stored_bytes,
+            growth.stored_bytes,
+        ),
+    ] {
+        if let Some(maximum) =
+            maximum.filter(|maximum| growth > 0 && used + (pending + growth) as u64 > *maximum)
+        {
+            return Err(Exceeded {
+                prefix: quota.prefix.clone(),
+                limit,
+                maximum,
+            });
+        }
+    }
+    Ok(())
+}
+
+fn find_puts(txn: &TxnRequest, puts: &mut Vec<PutRequest>) {
+    for op in txn.success.iter().chain(&txn.failure) {
+        match &op.request {
+            Some(Request::RequestPut(put)) => puts.push(put.clone()),
+            Some(Request::RequestTxn(nested)) => find_puts(nested, puts),
+            _ => {}
+        }
     }
 }
 

@@ -10,7 +10,7 @@ mod tests;
 
 use std::sync::Arc;
 
-pub use definition::{Quota, ROLE_PREFIX};
+pub use definition::{Quota, ROLE_PREFIX, allotted_bytes};
 pub use ledger::{Charges, Exceeded, Ledger, Limit, is_guarded};
 
 use crate::mvcc::Tallies;

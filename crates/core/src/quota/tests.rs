@@ -145,12 +145,18 @@ proptest! {
     #[test]
     fn writes_in_flight_count(puts in prop::collection::vec((put(), 0..3_usize), 1..60)) {
         let (mut store, mut ledger, mut in_flight) = (Store::new(), Ledger::default(), VecDeque::new());
+        let mut accepted = Vec::new();
         for (mut put, applied) in puts {
             // Shrinking a value while a put of its former size is in flight would free space twice.
             put.value = vec![1; 20].into();
             let mut command = Command::Put(put);
             if let Ok(charges) = ledger.reserve(&store.quotas(), &store.mvcc.view(), &mut command) {
+                accepted.push(command.clone());
                 in_flight.push_back((command, charges));
+            } else {
+                let mut unlimited = Store::new();
+                accepted.iter().chain([&command]).for_each(|command| unlimited.apply(command).unwrap());
+                prop_assert!(!unlimited.is_within_live_limits() || unlimited.stored_bytes() > 320, "it would have fitted");
             }
             for (command, charges) in in_flight.drain(..(applied / 2 * 3).min(in_flight.len())) {
                 store.apply(&command).unwrap();
@@ -215,4 +221,23 @@ fn the_highest_generation_of_a_prefix_is_in_force() {
         .map(Quota::role)
         .collect();
     assert_eq!(names, [roles[2], roles[0]]);
+}
+
+#[test]
+fn nested_size_limits_count_once() {
+    let limits = [
+        ("a", Some(100)),
+        ("ab", Some(10)),
+        ("b", None),
+        ("bc", Some(2)),
+        ("bd", Some(3)),
+    ];
+    assert_eq!(
+        allotted_bytes(
+            limits
+                .into_iter()
+                .map(|(prefix, bytes)| (prefix.as_bytes(), bytes))
+        ),
+        105
+    );
 }
