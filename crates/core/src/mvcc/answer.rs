@@ -44,6 +44,8 @@ pub struct About {
     pub revision: i64,
     /// Whether the conditions of a transaction were met.
     pub succeeded: bool,
+    /// See [`super::nested_outcomes`].
+    pub nested: Vec<bool>,
     /// Number of pairs in each range.
     pub pairs: Vec<usize>,
     /// Number of keys in all ranges, including those omitted because of a limit.
@@ -80,6 +82,7 @@ impl StateReader<'_> {
             about: About {
                 revision: self.revision,
                 succeeded: false,
+                nested: Vec::new(),
                 pairs: vec![range.pairs],
                 count: range.count,
                 bytes: range.bytes,

@@ -101,6 +101,10 @@ impl Deferred {
         let about = About {
             revision: self.revision,
             succeeded,
+            nested: match &self.outline {
+                Outline::Txn(txn) => super::nested_outcomes(txn),
+                Outline::DeleteRange(_) => Vec::new(),
+            },
             count,
             ..About::default()
         };

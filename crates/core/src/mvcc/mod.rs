@@ -72,7 +72,7 @@ pub use operations::Operations;
 pub use range::{KeyRange, RangeEnd};
 pub use stream::RangeStream;
 pub use tally::Tallies;
-pub use txn::{is_read_only, is_serializable};
+pub use txn::{is_read_only, is_serializable, nested_outcomes};
 pub use view::View;
 pub use work::EAGER_WORK_MAX;
 

@@ -6,7 +6,8 @@ use super::compare;
 use super::range::KeyRange;
 use super::read::StateReader;
 use etcd_base::pb::etcdserverpb::request_op::Request;
-use etcd_base::pb::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
+use etcd_base::pb::etcdserverpb::response_op::Response;
+use etcd_base::pb::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse};
 
 /// Whether both branches contain only ranges, so that the transaction need not go through the log. Nested transactions
 /// count as writes, whatever they contain.
@@ -39,6 +40,18 @@ pub(super) fn read_only<'a>(
         ranges.push(range);
     }
     Ok((succeeded, ranges))
+}
+
+/// Whether the conditions were met in each nested transaction that ran, in the order of the request.
+pub fn nested_outcomes(response: &TxnResponse) -> Vec<bool> {
+    let mut outcomes = Vec::new();
+    for op in &response.responses {
+        if let Some(Response::ResponseTxn(nested)) = &op.response {
+            outcomes.push(nested.succeeded);
+            outcomes.extend(nested_outcomes(nested));
+        }
+    }
+    outcomes
 }
 
 pub(super) fn branch(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {

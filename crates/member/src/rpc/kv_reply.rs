@@ -6,6 +6,7 @@ use super::audit::Outcome;
 use super::read::ReadReply;
 use super::wire::{Outgoing, Reply};
 use etcd_base::pb::etcdserverpb::{DeleteRangeResponse, TxnResponse};
+use etcd_core::mvcc::nested_outcomes;
 
 pub(super) enum KvReply<R> {
     /// Of a read-only transaction, or of a write with large ranges.
@@ -51,11 +52,13 @@ impl Outcome for TxnReply {
         }
     }
 
-    fn succeeded(&self) -> Option<bool> {
-        Some(match self {
-            Self::Read(reply) => reply.about.succeeded,
-            Self::Written(response) => response.succeeded,
-        })
+    fn outcomes(&self) -> Vec<bool> {
+        let (succeeded, mut outcomes) = match self {
+            Self::Read(reply) => (reply.about.succeeded, reply.about.nested.clone()),
+            Self::Written(response) => (response.succeeded, nested_outcomes(response)),
+        };
+        outcomes.insert(0, succeeded);
+        outcomes
     }
 }
 

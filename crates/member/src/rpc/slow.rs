@@ -145,7 +145,7 @@ pub(super) fn txn(request: Bytes, reply: Option<&TxnReply>) -> Sizes {
     let request = TxnRequest::decode(request).unwrap_or_default();
     let (mut requests, mut request_bytes) = (0, 0);
     if let Some(reply) = reply {
-        let ops = if reply.succeeded() == Some(true) {
+        let ops = if reply.outcomes().first() == Some(&true) {
             &request.success
         } else {
             &request.failure

@@ -14,8 +14,8 @@ use etcd_base::keys::{ALL_KEYS, prefix_end};
 use etcd_core::auth::AuthError;
 use etcd_platform::logging::AuditSink;
 use record::Ending;
+use subject::{Access, Class, Subject};
 pub(super) use subject::{Audited, Outcome};
-use subject::{Class, Subject};
 
 /// Which calls are recorded.
 #[derive(Clone, Debug, Default)]
@@ -33,29 +33,33 @@ pub struct AuditFilter {
 
 impl AuditFilter {
     fn selects(&self, subject: &Subject) -> bool {
-        let touches = |prefix: &Bytes| {
-            let end = prefix_end(prefix);
+        let touches = |access: &Access, prefix: &Bytes| match &access.range_end[..] {
+            [] => access.key.starts_with(prefix),
+            range_end => {
+                let end = prefix_end(prefix);
+                (range_end == ALL_KEYS || *range_end > **prefix)
+                    && (end == ALL_KEYS || access.key < end)
+            }
+        };
+        let covers = |access: &Access| {
+            self.prefixes.is_empty() || self.prefixes.iter().any(|prefix| touches(access, prefix))
+        };
+        let is_in_scope = |counts: fn(&Access) -> bool| {
+            self.prefixes.is_empty()
+                || subject.may_touch_any_key
+                || subject.accesses.iter().any(|it| counts(it) && covers(it))
+        };
+        let has_read = || {
             subject
                 .accesses
                 .iter()
-                .any(|access| match &access.range_end[..] {
-                    [] => access.key.starts_with(prefix),
-                    range_end => {
-                        (range_end == ALL_KEYS || *range_end > **prefix)
-                            && (end == ALL_KEYS || access.key < end)
-                    }
-                })
-        };
-        let is_in_scope = || {
-            self.prefixes.is_empty()
-                || subject.may_touch_any_key
-                || self.prefixes.iter().any(touches)
+                .any(|it| it.has_run && it.is_read && covers(it))
         };
         match subject.class {
             Class::Admin => self.admin,
             Class::Login => self.logins,
-            Class::Write => self.writes && is_in_scope(),
-            Class::Read => self.reads && is_in_scope(),
+            Class::Write => self.writes && is_in_scope(|_| true) || self.reads && has_read(),
+            Class::Read => self.reads && is_in_scope(|access| access.has_run),
             Class::Routine => false,
         }
     }
@@ -104,10 +108,12 @@ impl Auditing<'_> {
         match result {
             Ok(reply) => {
                 self.subject.lease = reply.lease().unwrap_or(self.subject.lease);
+                let outcomes = reply.outcomes();
+                self.subject.resolve(&outcomes);
                 self.record(
                     &Ending::Done {
                         revision: reply.revision(),
-                        succeeded: reply.succeeded(),
+                        succeeded: outcomes.first().copied(),
                     },
                     false,
                 );

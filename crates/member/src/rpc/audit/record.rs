@@ -62,6 +62,9 @@ fn write<S: Serializer>(
         [access] if access.operation.is_empty() => keys(&mut map, access)?,
         accesses => operations(&mut map, accesses, ending)?,
     }
+    if !subject.branches.is_empty() {
+        map.serialize_entry("branches", &subject.branches)?;
+    }
     if subject.lease != 0 {
         map.serialize_entry("lease", &Text(format_args!("{:016x}", subject.lease)))?;
     }
@@ -90,23 +93,17 @@ fn write<S: Serializer>(
     map.end()
 }
 
-/// Leaves out the branch that is known not to have run.
+/// Leaves out the branches that are known not to have run.
 fn operations<M: SerializeMap>(
     map: &mut M,
     accesses: &[Access],
     ending: &Ending<'_>,
 ) -> Result<(), M::Error> {
-    let (skipped, listed_max) = match ending {
-        Ending::Done { succeeded, .. } => (
-            succeeded.map(|succeeded| if succeeded { "failure" } else { "success" }),
-            usize::MAX,
-        ),
-        Ending::Failed(_) => (None, FAILED_OPERATIONS_MAX),
-        Ending::Abandoned => (None, usize::MAX),
+    let listed_max = match ending {
+        Ending::Failed(_) => FAILED_OPERATIONS_MAX,
+        Ending::Done { .. } | Ending::Abandoned => usize::MAX,
     };
-    let listed = accesses
-        .iter()
-        .filter(|access| !skipped.is_some_and(|branch| access.branch.starts_with(branch)));
+    let listed = accesses.iter().filter(|access| access.has_run);
     map.serialize_entry("operations", &listed.take(listed_max).collect::<Vec<_>>())?;
     match accesses.len() > listed_max {
         true => map.serialize_entry("operations_truncated", &true),

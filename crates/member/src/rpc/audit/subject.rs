@@ -32,7 +32,14 @@ pub(in crate::rpc) struct Subject {
     pub(super) may_touch_any_key: bool,
     pub(super) lease: i64,
     pub(super) details: Vec<(&'static str, String)>,
+    /// The branch that contains each transaction, in the order of the request; `None` for the outer one.
+    txns: Vec<Option<Branch>>,
+    /// The branches that ran, if one of them is nested.
+    pub(super) branches: Vec<String>,
 }
+
+/// A position in [`Subject::txns`], and whether the conditions of that transaction must hold.
+type Branch = (usize, bool);
 
 pub(super) struct Access {
     /// Within a transaction, what it is and the branches that lead to it, separated by dots.
@@ -40,6 +47,11 @@ pub(super) struct Access {
     pub(super) branch: Cow<'static, str>,
     pub(super) key: Bytes,
     pub(super) range_end: Bytes,
+    /// Whether the response depends on what is stored there.
+    pub(super) is_read: bool,
+    /// `None`: it always runs.
+    within: Option<Branch>,
+    pub(super) has_run: bool,
 }
 
 impl Subject {
@@ -50,11 +62,25 @@ impl Subject {
             may_touch_any_key: false,
             lease: 0,
             details: Vec::new(),
+            txns: Vec::new(),
+            branches: Vec::new(),
         }
     }
 
     fn range(mut self, key: &Bytes, range_end: &Bytes) -> Self {
-        self.add("", "".into(), key, range_end);
+        self.add(
+            "",
+            (None, &"".into()),
+            (key, range_end),
+            self.class == Class::Read,
+        );
+        self
+    }
+
+    fn returns_previous(mut self, prev_kv: bool) -> Self {
+        self.accesses
+            .iter_mut()
+            .for_each(|access| access.is_read = prev_kv);
         self
     }
 
@@ -119,54 +145,93 @@ impl Subject {
     fn add(
         &mut self,
         operation: &'static str,
-        branch: Cow<'static, str>,
-        key: &Bytes,
-        range_end: &Bytes,
+        (within, branch): (Option<Branch>, &Cow<'static, str>),
+        (key, range_end): (&Bytes, &Bytes),
+        is_read: bool,
     ) {
         self.accesses.push(Access {
             operation,
-            branch,
+            branch: branch.clone(),
             key: key.clone(),
             range_end: range_end.clone(),
+            is_read,
+            within,
+            has_run: true,
         });
     }
 
-    fn add_txn(&mut self, txn: &TxnRequest, outer: &str) {
+    fn add_txn(&mut self, txn: &TxnRequest, outer: (Option<Branch>, &Cow<'static, str>)) {
+        let position = self.txns.len();
+        self.txns.push(outer.0);
         for compare in &txn.compare {
-            self.add(
-                "Compare",
-                outer.to_owned().into(),
-                &compare.key,
-                &compare.range_end,
-            );
+            self.add("Compare", outer, (&compare.key, &compare.range_end), true);
         }
-        for (name, ops) in [("success", &txn.success), ("failure", &txn.failure)] {
-            let branch: Cow<'static, str> = if outer.is_empty() {
-                name.into()
-            } else {
-                format!("{outer}.{name}").into()
-            };
+        for (succeeded, ops) in [(true, &txn.success), (false, &txn.failure)] {
+            let branch = (
+                Some((position, succeeded)),
+                &branch_name(outer.1, succeeded),
+            );
             for op in ops.iter().filter_map(|op| op.request.as_ref()) {
                 match op {
                     Request::RequestRange(range) => {
-                        self.add("Range", branch.clone(), &range.key, &range.range_end)
+                        self.add("Range", branch, (&range.key, &range.range_end), true)
                     }
                     Request::RequestPut(put) => {
-                        self.add("Put", branch.clone(), &put.key, &Bytes::new())
+                        self.add("Put", branch, (&put.key, &Bytes::new()), put.prev_kv)
                     }
-                    Request::RequestDeleteRange(delete) => self.add(
-                        "DeleteRange",
-                        branch.clone(),
-                        &delete.key,
-                        &delete.range_end,
-                    ),
-                    Request::RequestTxn(nested) => self.add_txn(nested, &branch),
+                    Request::RequestDeleteRange(delete) => {
+                        self.add(
+                            "DeleteRange",
+                            branch,
+                            (&delete.key, &delete.range_end),
+                            delete.prev_kv,
+                        );
+                    }
+                    Request::RequestTxn(nested) => self.add_txn(nested, branch),
                 }
                 if matches!(op, Request::RequestPut(_) | Request::RequestDeleteRange(_)) {
                     self.class = Class::Write;
                 }
             }
         }
+    }
+
+    /// Marks what has run, given the outcome of each transaction that has, in the order of the request.
+    pub(super) fn resolve(&mut self, outcomes: &[bool]) {
+        let mut outcomes = outcomes.iter().copied();
+        let mut taken: Vec<Option<(bool, Cow<'static, str>)>> = Vec::with_capacity(self.txns.len());
+        for within in &self.txns {
+            let outer = match within {
+                None => Some(""),
+                Some((at, succeeded)) => taken[*at]
+                    .as_ref()
+                    .filter(|it| it.0 == *succeeded)
+                    .map(|it| &*it.1),
+            };
+            taken.push(
+                outer.and_then(|outer| outcomes.next().map(|it| (it, branch_name(outer, it)))),
+            );
+        }
+        for access in &mut self.accesses {
+            let is_taken =
+                |(at, succeeded): Branch| taken[at].as_ref().is_some_and(|it| it.0 == succeeded);
+            access.has_run = access.within.is_none_or(is_taken);
+        }
+        if taken.iter().flatten().count() > 1 {
+            self.branches = taken
+                .into_iter()
+                .flatten()
+                .map(|it| it.1.into_owned())
+                .collect();
+        }
+    }
+}
+
+fn branch_name(outer: &str, succeeded: bool) -> Cow<'static, str> {
+    let name = if succeeded { "success" } else { "failure" };
+    match outer {
+        "" => name.into(),
+        outer => format!("{outer}.{name}").into(),
     }
 }
 
@@ -205,8 +270,8 @@ macro_rules! subjects {
 
 subjects! {
     Write {
-        PutRequest => |subject, it| subject.key(&it.key).lease(it.lease);
-        DeleteRangeRequest => |subject, it| subject.range(&it.key, &it.range_end);
+        PutRequest => |subject, it| subject.key(&it.key).lease(it.lease).returns_previous(it.prev_kv);
+        DeleteRangeRequest => |subject, it| subject.range(&it.key, &it.range_end).returns_previous(it.prev_kv);
         LeaseGrantRequest => |subject, it| subject.lease(it.id);
         LeaseRevokeRequest => |subject, it| subject.lease(it.id).any_key();
         LockRequest | CampaignRequest => |subject, it| subject.queue(&it.name).lease(it.lease);
@@ -264,7 +329,7 @@ subjects! {
 impl Audited for TxnRequest {
     fn subject(&self) -> Subject {
         let mut subject = Subject::new(Class::Read);
-        subject.add_txn(self, "");
+        subject.add_txn(self, (None, &"".into()));
         subject
     }
 }
@@ -276,9 +341,9 @@ pub(in crate::rpc) trait Outcome {
         0
     }
 
-    /// Of a transaction.
-    fn succeeded(&self) -> Option<bool> {
-        None
+    /// Whether the conditions were met, for a transaction and then for each nested one that ran.
+    fn outcomes(&self) -> Vec<bool> {
+        Vec::new()
     }
 
     /// The one that was granted.

@@ -291,6 +291,57 @@ fn writes_are_audited_by_prefix_and_keys_stay_text() {
 }
 
 #[test]
+fn a_transaction_is_audited_as_a_read_of_what_it_returns() {
+    run(async |world| {
+        let filter = AuditFilter {
+            reads: true,
+            prefixes: vec!["a/".into()],
+            ..AuditFilter::default()
+        };
+        let anyone = User::anonymous();
+        let if_missing = |key: &'static str, success, failure| TxnRequest {
+            success,
+            failure,
+            ..create_or_get(key)
+        };
+        let read = |key| vec![op(Request::RequestRange(get(key)))];
+        let records = audited(world, filter, async || {
+            anyone.must(world, "KV/Put", &put("b", 1)).await;
+            anyone.must(world, "KV/Put", &put("a/1", 1)).await;
+            anyone
+                .must(world, "KV/Txn", &if_missing("b", read("a/1"), Vec::new()))
+                .await;
+            let nested = [
+                if_missing("b", read("a/2"), read("a/1")),
+                if_missing("c", Vec::new(), read("a/3")),
+            ];
+            let nested = nested.map(|txn| op(Request::RequestTxn(txn)));
+            let write = vec![op(Request::RequestPut(put("a/4", 1)))];
+            anyone
+                .must(world, "KV/Txn", &if_missing("b", write, nested.into()))
+                .await;
+            let replace = PutRequest {
+                prev_kv: true,
+                ..put("a/1", 1)
+            };
+            anyone.must(world, "KV/Put", &replace).await;
+        });
+        let operations = json!([
+            {"operation": "Compare", "key": "b"},
+            {"operation": "Compare", "branch": "failure", "key": "b"},
+            {"operation": "Range", "branch": "failure.failure", "key": "a/1"},
+            {"operation": "Compare", "branch": "failure", "key": "c"},
+        ]);
+        let branches = ["failure", "failure.failure", "failure.success"];
+        let expected = [
+            json!({"user": "", "operation": "Txn", "operations": operations, "branches": branches, "result": "OK", "succeeded": false, "revision": 3}),
+            json!({"user": "", "operation": "Put", "key": "a/1", "result": "OK", "revision": 4}),
+        ];
+        assert_eq!(records.await, expected);
+    });
+}
+
+#[test]
 fn root_sees_each_users_requests_watchers_and_leases() {
     run(async |world| {
         let (root, user) = root_and(world, "u", &[(Readwrite, "a/", "a0")]).await;
