@@ -11,6 +11,9 @@ tests:
       - {series: 'etcd_disk_damaged_values{job="etcd", instance="n1"}', values: '0x60'}
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="etcd", instance="n1"}', values: '79x60'}
       - {series: 'etcd_prefix_quota_usage_ratio{job="etcd", instance="n1", prefix="/a/", limit="keys"}', values: '0.79x60'}
+      - {series: 'etcd_server_admission_memory_exhausted_timestamp_seconds{job="etcd", instance="n1"}', values: '0x60'}
+      - {series: 'etcd_server_admission_memory_used_bytes{job="etcd", instance="n1"}', values: '79x60'}
+      - {series: 'etcd_server_admission_memory_budget_bytes{job="etcd", instance="n1"}', values: '100x60'}
       - {series: 'etcd_server_audit_records_dropped_total{job="etcd", instance="n1"}', values: '5x60'}
       - {series: 'etcd_server_quota_backend_bytes{job="etcd", instance="n1"}', values: '100x60'}
       - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="etcd", instance="n1", le="0.064"}', values: '0+995x60'}
@@ -26,6 +29,7 @@ tests:
       - {eval_time: 50m, alertname: EtcdDamagedValues}
       - {eval_time: 50m, alertname: EtcdQuotaNearlyUsed}
       - {eval_time: 50m, alertname: EtcdPrefixQuotaNearlyUsed}
+      - {eval_time: 50m, alertname: EtcdMemoryBudgetExhausted}
       - {eval_time: 50m, alertname: EtcdAuditRecordsDropped}
       - {eval_time: 50m, alertname: EtcdSlowDisk}
       - {eval_time: 50m, alertname: EtcdLeaderChanges}
@@ -43,6 +47,9 @@ tests:
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="etcd", instance="n1"}', values: '90x60'}
       - {series: 'etcd_prefix_quota_usage_ratio{job="etcd", instance="n1", prefix="/a/", limit="keys"}', values: '0.9x60'}
       - {series: 'etcd_prefix_quota_usage_ratio{job="etcd", instance="n2", prefix="/a/", limit="keys"}', values: '0.9x60'}
+      - {series: 'etcd_server_admission_memory_exhausted_timestamp_seconds{job="etcd", instance="n1"}', values: '0+60x60'}
+      - {series: 'etcd_server_admission_memory_used_bytes{job="etcd", instance="n2"}', values: '81x60'}
+      - {series: 'etcd_server_admission_memory_budget_bytes{job="etcd", instance="n2"}', values: '100x60'}
       - {series: 'etcd_server_audit_records_dropped_total{job="etcd", instance="n1"}', values: '0+1x60'}
       - {series: 'etcd_server_quota_backend_bytes{job="etcd", instance="n1"}', values: '100x60'}
       - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="etcd", instance="n1", le="0.128"}', values: '0+900x60'}
@@ -77,6 +84,11 @@ tests:
         eval_time: 50m
         exp_samples:
           - {labels: 'ALERTS{alertname="EtcdPrefixQuotaNearlyUsed", alertstate="firing", job="etcd", severity="warning", prefix="/a/", limit="keys"}', value: 1}
+      - expr: ALERTS{alertname="EtcdMemoryBudgetExhausted", alertstate="firing"}
+        eval_time: 50m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="EtcdMemoryBudgetExhausted", alertstate="firing", job="etcd", severity="warning", instance="n1"}', value: 1}
+          - {labels: 'ALERTS{alertname="EtcdMemoryBudgetExhausted", alertstate="firing", job="etcd", severity="warning", instance="n2"}', value: 1}
       - expr: ALERTS{alertname="EtcdAuditRecordsDropped", alertstate="firing"}
         eval_time: 50m
         exp_samples:

@@ -42,6 +42,15 @@ groups:
         annotations:
           summary: "The prefix {{ $labels.prefix }} has used {{ $value | humanizePercentage }} of its quota of {{ $labels.limit }}"
           action: "Run etcdctl quota list; delete keys, compact the history or raise the quota"
+      - alert: EtcdMemoryBudgetExhausted
+        expr: >-
+          time() - etcd_server_admission_memory_exhausted_timestamp_seconds < 600
+          or etcd_server_admission_memory_used_bytes / etcd_server_admission_memory_budget_bytes > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The memory budget of {{ $labels.instance }} is exhausted, which delays clients"
+          action: "Run etcdctl top --clients to find stalled or greedy clients, or raise ETCD_MEMORY_BUDGET_BYTES"
       - alert: EtcdAuditRecordsDropped
         expr: increase(etcd_server_audit_records_dropped_total[10m]) > 0
         labels: {severity: warning}

@@ -16,7 +16,7 @@ use etcd_base::pb::inspectpb::{QuotasRequest, QuotasResponse};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_client::{Client, Deadline, Error};
-use etcd_core::quota::Quota;
+use etcd_core::quota::{Quota, allotted_bytes};
 
 /// How long other members may take to show that they enforce quotas.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -117,6 +117,9 @@ async fn set(mut invocation: Invocation) -> Result<(), Failure> {
     }
     warn_of_members(&spec, &client, deadline).await?;
     let mut response = quotas(&client, deadline).await?;
+    if quota.bytes.is_some() {
+        warn_of_settings(&prefix, &response);
+    }
     response
         .quotas
         .retain(|listed| listed.prefix == quota.prefix);
@@ -248,6 +251,30 @@ fn ignoring<T>(text: &str, result: Result<T, Error>) -> Result<(), Error> {
     match result {
         Err(error) if !error.to_string().ends_with(text) => Err(error),
         _ => Ok(()),
+    }
+}
+
+fn warn_of_settings(prefix: &str, response: &QuotasResponse) {
+    if response.auto_compaction == Some(false) {
+        complain(format!(
+            "Warning: automatic compaction is off. Unless something else compacts, the history of {prefix} will use up its quota \
+             and lock it out, even if its keys are deleted; set ETCD_AUTO_COMPACTION_RETENTION on all members"
+        ));
+    }
+    let limits = response.quotas.iter().map(|quota| {
+        let bytes = quota
+            .bytes
+            .map(|bytes| bytes.saturating_add(quota.history_bytes()));
+        (&quota.prefix[..], bytes)
+    });
+    let (allotted, storage) = (allotted_bytes(limits), response.storage_quota_bytes);
+    if storage > 0 && allotted > storage {
+        complain(format!(
+            "Warning: the quotas of prefixes allow {} including history, but the storage quota is {}; lower them or raise \
+             ETCD_QUOTA_BACKEND_BYTES",
+            HumanBytes(allotted),
+            HumanBytes(storage)
+        ));
     }
 }
 

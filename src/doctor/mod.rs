@@ -11,6 +11,7 @@ pub(crate) mod prometheus;
 mod reported;
 mod rules;
 mod setup;
+mod tenants;
 
 pub(crate) use certificate::Certificate;
 pub(crate) use facts::{EndpointFacts, Facts, is_nearly_full, named_with_size, seconds_now};

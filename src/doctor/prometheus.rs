@@ -95,7 +95,7 @@ impl Metrics {
         let lines = self.text.lines().filter_map(move |line| {
             let rest = line.strip_prefix(name)?;
             let (labels, value) = match rest.strip_prefix('{') {
-                Some(rest) => rest.split_once('}')?,
+                Some(rest) => rest.rsplit_once('}')?,
                 None => ("", rest.strip_prefix(' ')?),
             };
             Some((labels, value.split_whitespace().next()?.parse().ok()?))

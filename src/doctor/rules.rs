@@ -77,6 +77,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Vec<Finding> {
     members(facts, &mut about);
     differences(facts, &mut about);
     about.findings.extend(backups::diagnose(facts));
+    about.findings.extend(super::tenants::diagnose(facts));
     // Lost quorum is the outage itself; the other critical findings are its details.
     let rank = |finding: &Finding| (finding.severity, finding.code != "quorum-lost");
     about.findings.sort_by_key(rank);

@@ -360,6 +360,46 @@ fn faults_of_members() {
 }
 
 #[test]
+fn faults_of_tenants() {
+    let with = |codes: &[&str], text: &str| {
+        seeded(codes, |facts| {
+            facts.endpoints[1].metrics = Some(Metrics::new(text.to_owned()))
+        });
+    };
+    let memory = |used, age| {
+        format!(
+            "etcd_server_admission_memory_budget_bytes 100\netcd_server_admission_memory_used_bytes {used}\n\
+             etcd_server_admission_memory_exhausted_timestamp_seconds {}\n",
+            seconds_now() - age
+        )
+    };
+    with(&[], &memory(79, 700.0));
+    with(&["memory-budget-exhausted"], &memory(81, 700.0));
+    with(&["memory-budget-exhausted"], &memory(0, 500.0));
+    with(
+        &["audit-records-dropped"],
+        "etcd_server_audit_records_dropped_total 1\n",
+    );
+    let quotas = |allotted: u64, share, compacts| {
+        format!(
+            "etcd_prefix_quota_allotted_bytes {allotted}\netcd_server_auto_compaction_enabled {compacts}\n\
+             etcd_prefix_quota_usage_ratio{{limit=\"bytes_with_history\",prefix=\"/{{a}},b/\"}} {share}\n"
+        )
+    };
+    with(&[], &quotas(1000, 0.1, 1));
+    with(&["prefix-quota-high"], &quotas(1000, 0.9, 1));
+    with(&["prefix-quota-without-compaction"], &quotas(1000, 0.1, 0));
+    with(
+        &[],
+        &(quotas(1000, 0.1, 0) + "etcd_debugging_mvcc_compact_revision 5\n"),
+    );
+    with(
+        &["prefix-quotas-exceed-storage"],
+        &quotas(2_000_000_001, 0.1, 1),
+    );
+}
+
+#[test]
 fn faults_of_space_and_alarms() {
     seeded(&["quota-high"], |facts| {
         status(facts, 0).db_size = 1_800_000_000;

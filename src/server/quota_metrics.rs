@@ -1,7 +1,8 @@
-//! The metric `etcd_prefix_quota_usage_ratio`, with one series per prefix and limit.
+//! The metrics of prefix quotas.
 
 use etcd_base::go::escape;
 use etcd_core::machine::Published;
+use etcd_core::quota::allotted_bytes;
 use etcd_platform::metrics::Metrics;
 
 pub(super) fn gather(view: &Published, metrics: &Metrics) {
@@ -29,4 +30,9 @@ pub(super) fn gather(view: &Published, metrics: &Metrics) {
         }
     }
     metrics.prefix_quota_usage.set_all(series);
+    let quotas = view.quotas.iter().flat_map(|quotas| quotas.iter());
+    let limits = quotas.map(|(quota, _)| (&quota.prefix[..], quota.stored_bytes()));
+    metrics
+        .prefix_quotas_size
+        .set(i64::try_from(allotted_bytes(limits)).unwrap_or(i64::MAX));
 }

@@ -260,11 +260,16 @@ fn gather(node: &NodeHandle, expected: &Expected, metrics: &Metrics) {
     let view = node.view();
     backup_metrics::gather(&node.backups(), metrics);
     quota_metrics::gather(&view, metrics);
-    let (budget, used) = node.clients().memory_bytes();
+    let memory = node.clients().memory_usage();
     metrics
         .memory_budget
-        .set(i64::try_from(budget).unwrap_or(i64::MAX));
-    metrics.memory_budget_used.set(used as i64);
+        .set(i64::try_from(memory.budget_bytes).unwrap_or(i64::MAX));
+    metrics.memory_budget_used.set(memory.used_bytes as i64);
+    metrics.memory_backlog.set(memory.backlog_bytes as i64);
+    metrics.memory_exhausted.set(memory.exhausted_at);
+    metrics
+        .auto_compaction
+        .set(node.has_auto_compaction().into());
     metrics.current_revision.set(view.mvcc.revision());
     metrics.compact_revision.set(view.mvcc.compact_revision());
     metrics.auth_revision.set(view.auth.revision() as i64);

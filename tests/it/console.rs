@@ -256,6 +256,7 @@ fn a_visitor_sees_what_the_user_may_see() {
         "role grant-permission billing --prefix=true read /config/billing/",
         "user add billing:cash",
         "user grant-role billing billing",
+        "quota set /config/billing/ --keys=77",
         "auth enable",
     ] {
         etcdctl(&member, &command.split(' ').collect::<Vec<_>>());
@@ -279,6 +280,8 @@ fn a_visitor_sees_what_the_user_may_see() {
     browser.click("currency");
     browser.shows("You have read-only access to this key.");
     browser.until("!document.body.innerText.includes('shop/')");
+    browser.click("Space");
+    browser.shows("of 77");
     for page in ["Space", "Users"] {
         browser.click(page);
         browser.shows("Permission denied for user billing.");

@@ -30,6 +30,7 @@ mod rpc;
 mod secrets;
 mod setup;
 mod skip;
+mod stalled_clients;
 mod takeover;
 mod tenants;
 mod websocket;

@@ -36,16 +36,20 @@ const ABSENT: [&str; 10] = [
 ];
 
 /// Families that etcd does not have and that a member without TLS shows.
-const OURS: [&str; 12] = [
+const OURS: [&str; 16] = [
     "etcd_disk_damaged_values",
     "etcd_disk_db_physical_size_bytes",
     "etcd_disk_wal_lag_bytes",
     "etcd_disk_wal_lag_entries",
     "etcd_http_connections_closed_total",
     "etcd_log_dropped_lines_total",
+    "etcd_prefix_quota_allotted_bytes",
+    "etcd_server_admission_memory_backlog_bytes",
     "etcd_server_admission_memory_budget_bytes",
+    "etcd_server_admission_memory_exhausted_timestamp_seconds",
     "etcd_server_admission_memory_used_bytes",
     "etcd_server_audit_records_dropped_total",
+    "etcd_server_auto_compaction_enabled",
     "etcd_server_build_info",
     "etcd_server_leader_priority",
     "etcd_watch_lag_revisions",

@@ -50,10 +50,14 @@ pub enum Fault {
     RetainAcrossTimelines,
     /// A restore takes a log file that cannot be fetched for the end of the log.
     UnavailableEndsLog,
+    /// The memory budget takes nothing back from a stalled client.
+    KeepStalledMemory,
+    /// A user's share of the memory budget applies to each purpose separately.
+    SharePerPurpose,
 }
 
 impl Fault {
-    /// Those of a member; the others are for the simulation of the archive.
+    /// Those of a member; the others are for the simulation of the archive and the model of the memory budget.
     pub const ALL: [Self; 19] = [
         Self::SkipFsync,
         Self::ForgetVote,

@@ -232,7 +232,8 @@ export async function clients() {
         memory: { used: number(load.memory_used_bytes), budget: number(load.memory_budget_bytes) },
         clients: (load.clients || []).map(it => ({ user: it.user || '', address: it.address, connections: number(it.connections),
             watchers: number(it.watchers), leases: number(it.leases), time: rate(it.used_microseconds) / 1e6, requests: rate(it.requests),
-            received: rate(it.received_bytes), sent: rate(it.sent_bytes), delayed: rate(it.delayed), rejected: rate(it.rejected) })),
+            received: rate(it.received_bytes), sent: rate(it.sent_bytes), delayed: rate(it.delayed), rejected: rate(it.rejected),
+            memory: number(it.memory_bytes), stalled: number(it.stalled_milliseconds) / 1000 })),
         requests: (load.requests || []).map(it => ({ user: it.user || '', address: it.address, operation: it.operation, key: bytes(it.key),
             end: bytes(it.range_end), milliseconds: number(it.used_microseconds) / 1000, time: time(it.time) })) };
 }

@@ -18,7 +18,8 @@ export function Clients() {
             <p class="quiet">Averages of the last ${span(load.seconds)}, by processing time. Memory budget: ${bytes(load.memory.used)} of
                 ${' '}${bytes(load.memory.budget)} in use. For all members, run <${Copy} text="etcdctl top --clients" /></p>
             <table class="cards"><thead><tr><th>User</th><th title="share of one CPU">Time</th><th>Requests/s</th><th>In/s</th><th>Out/s</th>
-                <th>Watchers</th><th>Leases</th><th>Delayed/s</th><th>Rejected/s</th></tr></thead>
+                <th>Watchers</th><th>Leases</th><th>Delayed/s</th><th>Rejected/s</th><th>Memory</th>
+                <th title="time without progress">Stalled</th></tr></thead>
             <tbody>${load.clients.map(client => html`<tr>
                 <th scope="row">${name(client.user)}<small class="quiet">${client.address}${
                     client.connections > 1 && `, ${plural(client.connections, 'connection')}`}</small></th>
@@ -26,7 +27,9 @@ export function Clients() {
                 <td data-label="In/s">${bytes(client.received)}</td><td data-label="Out/s">${bytes(client.sent)}</td>
                 <td data-label="Watchers">${count(client.watchers)}</td><td data-label="Leases">${count(client.leases)}</td>
                 <td data-label="Delayed/s">${rounded(client.delayed)}</td>
-                <td data-label="Rejected/s">${client.rejected > 0 && html`<${Icon} of="warning" />`}${rounded(client.rejected)}</td></tr>`)}</tbody></table>
+                <td data-label="Rejected/s">${client.rejected > 0 && html`<${Icon} of="warning" />`}${rounded(client.rejected)}</td>
+                <td data-label="Memory">${bytes(client.memory)}</td>
+                <td data-label="Stalled">${client.stalled >= 1 ? html`<${Icon} of="warning" />${span(client.stalled)}` : '–'}</td></tr>`)}</tbody></table>
             ${load.others > 0 && html`<p class="quiet">and ${plural(load.others, 'other client')}</p>`}</section>
         <section><h2>Most expensive requests</h2>${load.requests.length ? html`<table class="cards">
             <thead><tr><th>Request</th><th>Keys</th><th>Time</th><th>User</th><th>Ended</th></tr></thead>

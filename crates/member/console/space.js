@@ -8,6 +8,8 @@ const Prefix = ({ name, text = name }) => html`<a class="name" href=${toSpace(na
 
 export function Space({ argument: prefix }) {
     const answer = useAnswer(api.space, [], 30000);
+    // A tenant may not see the whole database, but its own quotas.
+    if (answer.error?.code === 'denied') return html`<${Quotas} />${show(answer)}`;
     return show(answer, ({ largest, size, quota, live, history, keys, compacted }) => {
         const parts = [
             ['live', live, 'Keys', `${short(keys)} keys, current values only`],

@@ -98,6 +98,9 @@ pub fn put(key: &str, value: &str) -> Command {
 pub struct TestMember {
     pub(crate) running: Option<Running>,
     pub(crate) services: Services,
+    /// That of calls which name none.
+    #[cfg(test)]
+    pub(crate) connection: crate::node::Connection,
     _directory: tempfile::TempDir,
 }
 
@@ -133,6 +136,8 @@ impl TestMember {
         Self {
             running: Some(running),
             services,
+            #[cfg(test)]
+            connection: Default::default(),
             _directory: directory,
         }
     }

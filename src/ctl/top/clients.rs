@@ -48,6 +48,8 @@ struct Client {
     rejected_per_second: f64,
     watchers: u64,
     leases: u64,
+    memory_bytes: u64,
+    stalled_seconds: f64,
 }
 
 #[derive(Serialize)]
@@ -144,6 +146,8 @@ impl Load {
                 rejected_per_second: per_second(client.rejected),
                 watchers: client.watchers,
                 leases: client.leases,
+                memory_bytes: client.memory_bytes,
+                stalled_seconds: client.stalled_milliseconds as f64 / 1000.0,
             }));
         self.expensive_requests
             .extend(report.requests.into_iter().map(|request| {
@@ -195,8 +199,19 @@ impl Load {
             "LEASES",
             "DELAYED/S",
             "REJECTED/S",
+            "MEMORY",
+            "STALLED",
         ];
-        let rows = self.clients.iter().take(CLIENTS_SHOWN_MAX).map(|client| {
+        // A stalled client uses no time, so it would come last.
+        let (first, rest) = self
+            .clients
+            .split_at(self.clients.len().min(CLIENTS_SHOWN_MAX));
+        let stalled = rest.iter().filter(|client| client.stalled_seconds >= 1.0);
+        let shown: Vec<_> = first
+            .iter()
+            .chain(stalled.take(CLIENTS_SHOWN_MAX))
+            .collect();
+        let rows = shown.iter().map(|client| {
             [
                 text(&client.user),
                 match client.connections {
@@ -212,11 +227,15 @@ impl Load {
                 client.leases.to_string(),
                 rate(client.delayed_per_second),
                 rate(client.rejected_per_second),
+                size(client.memory_bytes as f64),
+                match client.stalled_seconds as u64 {
+                    0 => "-".to_owned(),
+                    seconds => format!("{seconds}s"),
+                },
             ]
         });
         let mut out = table(titles, rows);
-        let others =
-            self.clients.len().saturating_sub(CLIENTS_SHOWN_MAX) as u64 + self.clients_left_out;
+        let others = (self.clients.len() - shown.len()) as u64 + self.clients_left_out;
         if others > 0 {
             let _ = writeln!(out, "and {}", counted(others, "other client"));
         }

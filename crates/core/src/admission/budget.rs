@@ -1,16 +1,29 @@
-//! A memory budget with dynamic thresholds: a connection gets more only while it would hold no more than is free.
+//! A memory budget with dynamic thresholds, which takes memory back from stalled clients (ADR 42).
 //!
-//! A client decides how long it holds memory, for example by not reading a response. So a waiting request never blocks other
-//! connections, and the thresholds keep memory free for them: one connection can take about half of the budget, and one group
-//! of connections about seven eighths.
+//! A connection gets more only while it would hold no more than is free. So one connection can take about half of the budget,
+//! and one group of connections about seven eighths, for all purposes together. Waiting requests take turns by connection
+//! and purpose.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hash;
+use std::time::Duration;
 
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
+
+use etcd_base::fault::{Fault, is_planted};
 
 /// A group may hold this multiple of the free memory.
 const GROUP_FACTOR: u64 = 7;
+
+/// The interval of [`Budget::tick`].
+pub const TICK: Duration = Duration::from_millis(250);
+/// How long events may stay in a watch buffer while others wait.
+const RETRACT_TICKS: u32 = 4;
+/// How long a call may stall while other connections wait, and while only its own does.
+const CANCEL_TICKS: u32 = 20;
+const CANCEL_FOR_OWN_TICKS: u32 = 120;
+/// How long the transport may keep the memory of a cancelled call.
+const DISCONNECT_TICKS: u32 = 4;
 
 /// A connection `C` in a group `G`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -19,29 +32,78 @@ pub struct Holder<G, C> {
     pub connection: C,
 }
 
-/// Identifies a waiting request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Queued(u64);
-
-/// `W` is returned when a waiting request gets its memory.
-pub struct Budget<G, C, W> {
-    total: u64,
-    used: u64,
-    groups: HashMap<G, u64>,
-    holders: HashMap<Holder<G, C>, u64>,
-    waiting: HashMap<Holder<G, C>, BTreeMap<Queued, (u64, W)>>,
-    tickets: u64,
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Purpose {
+    /// Must be released before its call waits for [`Purpose::Response`], or the two could deadlock.
+    Request,
+    Response,
+    Events,
 }
 
-impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, W> Budget<G, C, W> {
+/// What has happened since the last tick.
+#[derive(Clone, Copy, Debug)]
+pub struct Progress {
+    /// The call has been waiting for its client.
+    pub is_stalled: bool,
+    /// Nothing has arrived on its connection.
+    pub is_silent: bool,
+}
+
+/// What the owner of a share must do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reclaim {
+    /// Drop the watch buffer. Its share is already free.
+    Retract,
+    Cancel,
+    Disconnect,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ShareId(u64);
+
+/// The requests of one connection for one purpose. They are granted in order.
+type Flow<G, C> = (Holder<G, C>, Purpose);
+
+struct Share<G, C, T> {
+    flow: Flow<G, C>,
+    bytes: u64,
+    is_waiting: bool,
+    owner: T,
+    held_ticks: u32,
+    stalled_ticks: u32,
+    silent_ticks: u32,
+    /// `held_ticks` when its call was cancelled.
+    cancelled: Option<u32>,
+}
+
+/// Every share has an owner `T`.
+pub struct Budget<G, C, T> {
+    total: u64,
+    used: u64,
+    shares: BTreeMap<ShareId, Share<G, C, T>>,
+    /// The bytes held by each.
+    groups: HashMap<G, u64>,
+    holders: HashMap<Holder<G, C>, u64>,
+    flows: HashMap<Flow<G, C>, u64>,
+    /// Each flow's turn, and its waiting requests.
+    waiting: HashMap<Flow<G, C>, (u64, BTreeSet<ShareId>)>,
+    turns: BTreeMap<u64, Flow<G, C>>,
+    /// The last number given to a share or a turn.
+    sequence: u64,
+}
+
+impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
     pub fn new(total: u64) -> Self {
         Self {
             total,
             used: 0,
+            shares: BTreeMap::new(),
             groups: HashMap::new(),
             holders: HashMap::new(),
+            flows: HashMap::new(),
             waiting: HashMap::new(),
-            tickets: 0,
+            turns: BTreeMap::new(),
+            sequence: 0,
         }
     }
 
@@ -49,97 +111,213 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, W> Budget<G, C, W> {
         self.used
     }
 
-    /// What a request of this size is charged, so that any request fits beside one greedy group. Pass the result to the other methods.
-    pub fn charge(&self, bytes: u64) -> u64 {
-        bytes.min(self.total / (GROUP_FACTOR + 1))
-    }
-
-    /// Takes memory if that needs no wait.
-    pub fn try_take(&mut self, holder: &Holder<G, C>, bytes: u64) -> bool {
-        let fits = !self.waiting.contains_key(holder) && self.fits(holder, bytes);
-        if fits {
-            self.take(holder, bytes);
-        }
-        fits
-    }
-
-    /// Queues a request after [`Budget::try_take`] has failed; `None` if `waiting_max` of the holder's are queued.
-    pub fn wait(
+    /// Queues a request. It is charged at most an eighth of the budget, so that it fits beside one greedy group. Call
+    /// [`Budget::grant`] after this and every other change.
+    pub fn request(
         &mut self,
-        holder: &Holder<G, C>,
+        holder: Holder<G, C>,
+        purpose: Purpose,
         bytes: u64,
-        waiting_max: usize,
-        waiter: W,
-    ) -> Option<Queued> {
-        if self.waiting.get(holder).map_or(0, BTreeMap::len) >= waiting_max {
-            return None;
-        }
-        self.tickets += 1;
-        let queue = self.waiting.entry(holder.clone()).or_default();
-        queue.insert(Queued(self.tickets), (bytes, waiter));
-        Some(Queued(self.tickets))
-    }
-
-    /// Withdraws a request; false if it has been granted. Call [`Budget::grant`] afterwards.
-    pub fn cancel(&mut self, holder: &Holder<G, C>, ticket: Queued) -> bool {
-        self.dequeue(holder, ticket).is_some()
-    }
-
-    /// Call [`Budget::grant`] afterwards.
-    pub fn release(&mut self, holder: &Holder<G, C>, bytes: u64) {
-        self.used -= bytes;
-        subtract(&mut self.groups, &holder.group, bytes);
-        subtract(&mut self.holders, holder, bytes);
-    }
-
-    /// Grants the waiting request of whoever holds least. Call it until it returns `None`.
-    pub fn grant(&mut self) -> Option<W> {
-        let candidates = self.waiting.iter().filter_map(|(holder, queue)| {
-            let (&ticket, &(bytes, _)) = queue.first_key_value()?;
-            self.fits(holder, bytes)
-                .then(|| (self.held(holder), ticket, holder))
+        owner: T,
+    ) -> ShareId {
+        self.sequence += 1;
+        let (id, flow) = (ShareId(self.sequence), (holder, purpose));
+        let (_, queue) = self.waiting.entry(flow.clone()).or_insert_with(|| {
+            self.turns.insert(id.0, flow.clone());
+            (id.0, BTreeSet::new())
         });
-        let (_, ticket, holder) = candidates.min_by_key(|(held, ticket, _)| (*held, *ticket))?;
-        let holder = holder.clone();
-        let (bytes, waiter) = self.dequeue(&holder, ticket)?;
-        self.take(&holder, bytes);
-        Some(waiter)
+        queue.insert(id);
+        let share = Share {
+            flow,
+            bytes: bytes.min(self.total / (GROUP_FACTOR + 1)),
+            is_waiting: true,
+            owner,
+            held_ticks: 0,
+            stalled_ticks: 0,
+            silent_ticks: 0,
+            cancelled: None,
+        };
+        self.shares.insert(id, share);
+        id
     }
 
-    fn dequeue(&mut self, holder: &Holder<G, C>, ticket: Queued) -> Option<(u64, W)> {
-        let queue = self.waiting.get_mut(holder)?;
-        let request = queue.remove(&ticket);
-        if queue.is_empty() {
-            self.waiting.remove(holder);
+    /// The owner of a share, and whether it still waits.
+    pub fn owner(&mut self, id: ShareId) -> Option<(&mut T, bool)> {
+        let share = self.shares.get_mut(&id)?;
+        Some((&mut share.owner, share.is_waiting))
+    }
+
+    /// The granted shares: their owners, their sizes, and how long they have stalled.
+    pub fn granted(&self) -> impl Iterator<Item = (&T, u64, Duration)> {
+        let granted = self.shares.values().filter(|share| !share.is_waiting);
+        granted.map(|share| (&share.owner, share.bytes, TICK * share.stalled_ticks))
+    }
+
+    /// Returns a part of a granted share.
+    pub fn shrink(&mut self, id: ShareId, bytes: u64) {
+        let Some(share) = self.shares.get_mut(&id).filter(|share| !share.is_waiting) else {
+            return;
+        };
+        let freed = share.bytes.saturating_sub(bytes);
+        share.bytes -= freed;
+        self.used -= freed;
+        subtract(&mut self.groups, &share.flow.0.group, freed);
+        subtract(&mut self.holders, &share.flow.0, freed);
+        subtract(&mut self.flows, &share.flow, freed);
+    }
+
+    /// Ends a share, whether it was granted or still waits.
+    pub fn release(&mut self, id: ShareId) -> Option<T> {
+        self.shrink(id, 0);
+        let share = self.shares.remove(&id)?;
+        if let Some((turn, queue)) = self.waiting.get_mut(&share.flow)
+            && queue.remove(&id)
+            && queue.is_empty()
+        {
+            self.turns.remove(turn);
+            self.waiting.remove(&share.flow);
         }
-        request
+        Some(share.owner)
     }
 
-    /// By the holder's group, and by the holder itself.
-    fn held(&self, holder: &Holder<G, C>) -> (u64, u64) {
-        let group = self.groups.get(&holder.group).copied();
-        (
-            group.unwrap_or(0),
-            self.holders.get(holder).copied().unwrap_or(0),
-        )
+    /// Grants what fits, in turns.
+    ///
+    /// A flow that holds nothing and does not fit would starve if later ones took what is released. It therefore blocks the
+    /// narrowest set that holds memory: its connection, else its group, else everybody.
+    pub fn grant(&mut self, mut granted: impl FnMut(&mut T)) {
+        let (mut blocked_holders, mut blocked_groups) = (HashSet::new(), HashSet::new());
+        let mut next = 0;
+        while let Some((&turn, flow)) = self.turns.range(next..).next() {
+            next = turn + 1;
+            let holder = &flow.0;
+            if blocked_holders.contains(holder) || blocked_groups.contains(&holder.group) {
+                continue;
+            }
+            let first = self.waiting.get(flow).and_then(|(_, queue)| queue.first());
+            let Some((&id, share)) = first.and_then(|id| self.shares.get_key_value(id)) else {
+                continue;
+            };
+            if self.fits(flow, share.bytes) {
+                self.take(id).into_iter().for_each(&mut granted);
+            } else if self.flows.contains_key(flow) {
+                continue;
+            } else if self.holders.contains_key(holder) {
+                blocked_holders.insert(holder.clone());
+            } else if self.groups.contains_key(&holder.group) {
+                blocked_groups.insert(holder.group.clone());
+            } else {
+                return;
+            }
+        }
     }
 
-    fn fits(&self, holder: &Holder<G, C>, bytes: u64) -> bool {
-        let ((by_group, by_holder), free) = (self.held(holder), self.total - self.used);
-        by_holder + bytes <= free
-            && by_group + bytes
-                <= free
-                    .saturating_sub(bytes)
-                    .saturating_mul(GROUP_FACTOR)
-                    .max(bytes)
+    fn fits(&self, (holder, purpose): &Flow<G, C>, bytes: u64) -> bool {
+        let mut by_group = self.groups.get(&holder.group).copied().unwrap_or(0);
+        if is_planted(Fault::SharePerPurpose) {
+            let flows = self.flows.iter();
+            let alike =
+                flows.filter(|(flow, _)| flow.0.group == holder.group && flow.1 == *purpose);
+            by_group = alike.map(|(_, bytes)| bytes).sum();
+        }
+        let by_holder = self.holders.get(holder).copied().unwrap_or(0);
+        let free = self.total - self.used;
+        let group_max = free.saturating_sub(bytes).saturating_mul(GROUP_FACTOR);
+        by_holder + bytes <= free && by_group + bytes <= group_max.max(bytes)
     }
 
-    fn take(&mut self, holder: &Holder<G, C>, bytes: u64) {
+    /// Grants the first request of a flow, whose next one goes to the end of the turns.
+    fn take(&mut self, id: ShareId) -> Option<&mut T> {
+        let share = self.shares.get_mut(&id)?;
+        let (flow, bytes) = (&share.flow, share.bytes);
+        let (turn, queue) = self.waiting.get_mut(flow)?;
+        queue.remove(&id);
+        self.turns.remove(turn);
+        if queue.is_empty() {
+            self.waiting.remove(flow);
+        } else {
+            self.sequence += 1;
+            *turn = self.sequence;
+            self.turns.insert(self.sequence, flow.clone());
+        }
         if bytes > 0 {
             self.used += bytes;
-            *self.groups.entry(holder.group.clone()).or_default() += bytes;
-            *self.holders.entry(holder.clone()).or_default() += bytes;
+            *self.groups.entry(flow.0.group.clone()).or_default() += bytes;
+            *self.holders.entry(flow.0.clone()).or_default() += bytes;
+            *self.flows.entry(flow.clone()).or_default() += bytes;
         }
+        share.is_waiting = false;
+        Some(&mut share.owner)
+    }
+
+    /// Signals that a [`TICK`] has passed. If requests wait, takes back the memory that makes no progress.
+    pub fn tick(
+        &mut self,
+        mut progress: impl FnMut(&mut T) -> Progress,
+        reclaim: impl FnMut(&T, Reclaim),
+    ) {
+        for share in self.shares.values_mut().filter(|share| !share.is_waiting) {
+            let Progress {
+                is_stalled,
+                is_silent,
+            } = progress(&mut share.owner);
+            let count = |ticks: u32, continues| {
+                if continues {
+                    ticks.saturating_add(1)
+                } else {
+                    0
+                }
+            };
+            share.held_ticks = count(share.held_ticks, true);
+            share.stalled_ticks = count(share.stalled_ticks, is_stalled);
+            share.silent_ticks = count(share.silent_ticks, is_silent);
+        }
+        if !self.waiting.is_empty() && !is_planted(Fault::KeepStalledMemory) {
+            self.reclaim(reclaim);
+        }
+    }
+
+    fn reclaim(&mut self, mut reclaim: impl FnMut(&T, Reclaim)) {
+        let waiting: HashSet<_> = self.waiting.keys().map(|(holder, _)| holder).collect();
+        let holds = |share: &Share<G, C, T>| !share.is_waiting && share.bytes > 0;
+        let moving = self
+            .shares
+            .values()
+            .filter(|share| holds(share) && share.stalled_ticks < DISCONNECT_TICKS);
+        let moving: HashSet<_> = moving.map(|share| share.flow.0.clone()).collect();
+        let mut retracted = Vec::new();
+        for (id, share) in self.shares.iter_mut().filter(|(_, share)| holds(share)) {
+            let (holder, purpose) = &share.flow;
+            let has_waiting = waiting.contains(holder);
+            let stalled_max = match waiting.len() > usize::from(has_waiting) {
+                true => CANCEL_TICKS,
+                false => CANCEL_FOR_OWN_TICKS,
+            };
+            if *purpose == Purpose::Events {
+                if share.held_ticks >= RETRACT_TICKS {
+                    retracted.push(*id);
+                    reclaim(&share.owner, Reclaim::Retract);
+                }
+            } else if let Some(cancelled) = share.cancelled {
+                if share.held_ticks - cancelled >= DISCONNECT_TICKS {
+                    reclaim(&share.owner, Reclaim::Disconnect);
+                }
+            } else if share.stalled_ticks >= stalled_max {
+                share.cancelled = Some(share.held_ticks);
+                // The waiting requests of a paused process would take the memory again, and stall in turn.
+                let is_paused =
+                    has_waiting && share.silent_ticks >= CANCEL_TICKS && !moving.contains(holder);
+                reclaim(
+                    &share.owner,
+                    if is_paused {
+                        Reclaim::Disconnect
+                    } else {
+                        Reclaim::Cancel
+                    },
+                );
+            }
+        }
+        drop(waiting);
+        retracted.into_iter().for_each(|id| self.shrink(id, 0));
     }
 }
 
@@ -153,123 +331,4 @@ fn subtract<K: Eq + Hash>(held: &mut HashMap<K, u64>, key: &K, bytes: u64) {
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    const TOTAL: u64 = 800;
-    const WAITING_MAX: usize = 4;
-
-    type Who = Holder<u8, u8>;
-
-    fn who(group: u8, connection: u8) -> Who {
-        Holder { group, connection }
-    }
-
-    /// The open requests: holder, charge, and the ticket while it waits.
-    struct Model {
-        budget: Budget<u8, u8, usize>,
-        open: BTreeMap<usize, (Who, u64, Option<Queued>)>,
-    }
-
-    impl Model {
-        fn waiting(&self, holder: &Who) -> Vec<usize> {
-            let waiting = self
-                .open
-                .iter()
-                .filter(|(_, it)| it.0 == *holder && it.2.is_some());
-            waiting.map(|(id, _)| *id).collect()
-        }
-
-        fn held(&self, by: impl Fn(&Who) -> bool) -> u64 {
-            self.open
-                .values()
-                .filter(|it| it.2.is_none() && by(&it.0))
-                .map(|it| it.1)
-                .sum()
-        }
-
-        fn request(&mut self, id: usize, holder: Who, bytes: u64) {
-            let (bytes, ahead) = (self.budget.charge(bytes), self.waiting(&holder).len());
-            if self.budget.try_take(&holder, bytes) {
-                assert_eq!(ahead, 0, "a connection's requests keep their order");
-                self.open.insert(id, (holder, bytes, None));
-            } else if let Some(ticket) = self.budget.wait(&holder, bytes, WAITING_MAX, id) {
-                self.open.insert(id, (holder, bytes, Some(ticket)));
-            } else {
-                assert_eq!(ahead, WAITING_MAX);
-            }
-            self.check();
-        }
-
-        fn end(&mut self, id: usize) {
-            let (holder, bytes, ticket) = self.open.remove(&id).unwrap();
-            match ticket {
-                Some(ticket) => assert!(self.budget.cancel(&holder, ticket)),
-                None => self.budget.release(&holder, bytes),
-            }
-            while let Some(id) = self.budget.grant() {
-                assert_eq!(self.waiting(&self.open[&id].0)[0], id);
-                self.open.get_mut(&id).unwrap().2 = None;
-            }
-            self.check();
-        }
-
-        fn check(&self) {
-            let used = self.held(|_| true);
-            assert_eq!(
-                self.budget.used(),
-                used,
-                "ended requests release their share"
-            );
-            assert!(used <= TOTAL);
-            for (id, (holder, bytes, ticket)) in &self.open {
-                let by_group = self.held(|it| it.group == holder.group);
-                assert!(
-                    by_group <= TOTAL * 7 / 8,
-                    "one group leaves room for any request"
-                );
-                assert!(self.held(|it| it == holder) <= TOTAL * 9 / 16);
-                if ticket.is_some() && by_group == 0 && self.waiting(holder)[0] == *id {
-                    assert!(
-                        used + bytes > TOTAL,
-                        "a group that holds nothing only waits for a full budget"
-                    );
-                }
-            }
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn bounds_hold_and_the_greedy_wait_alone(events in prop::collection::vec(
-            (prop::bool::weighted(0.7), prop_oneof![3 => Just(0), 1 => 1..4_u8], 0..6_u8, 1..150_u64, any::<prop::sample::Index>()), 0..150)
-        ) {
-            let mut model = Model { budget: Budget::new(TOTAL), open: BTreeMap::new() };
-            for (id, (is_request, group, connection, bytes, index)) in events.into_iter().enumerate() {
-                if is_request {
-                    model.request(id, who(group, connection), bytes);
-                } else if !model.open.is_empty() {
-                    model.end(*model.open.keys().nth(index.index(model.open.len())).unwrap());
-                }
-            }
-            while let Some((id, _)) = model.open.iter().find(|(_, it)| it.2.is_none()) {
-                model.end(*id);
-            }
-            let Budget { groups, holders, waiting, .. } = &model.budget;
-            prop_assert!(groups.is_empty() && holders.is_empty() && waiting.is_empty(), "everybody was served");
-        }
-    }
-
-    #[test]
-    fn a_stalled_connection_leaves_room_for_others_of_its_user() {
-        let mut budget = Budget::<u8, u8, ()>::new(TOTAL);
-        let mut fill = |connection| {
-            (0..)
-                .take_while(|_| budget.try_take(&who(0, connection), 10))
-                .count()
-        };
-        assert_eq!([fill(0), fill(1), fill(2), fill(3)], [40, 20, 10, 0]);
-    }
-}
+mod tests;

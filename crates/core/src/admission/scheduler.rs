@@ -132,6 +132,8 @@ mod tests {
         Submit(usize, u64),
         /// Cancels a waiting request, or finishes an admitted one.
         End(prop::sample::Index),
+        /// The client's connection ends. Its admitted requests are still applied.
+        Disconnect(usize),
     }
 
     struct Open {
@@ -219,8 +221,9 @@ mod tests {
     proptest! {
         #[test]
         fn bounds_hold_and_nobody_starves(events in prop::collection::vec(prop_oneof![
-            3 => (0..CLIENTS, 1..=COST_MAX).prop_map(|(client, cost)| Event::Submit(client, cost)),
-            2 => any::<prop::sample::Index>().prop_map(Event::End),
+            9 => (0..CLIENTS, 1..=COST_MAX).prop_map(|(client, cost)| Event::Submit(client, cost)),
+            5 => any::<prop::sample::Index>().prop_map(Event::End),
+            1 => (0..CLIENTS).prop_map(Event::Disconnect),
         ], 0..120)) {
             let scheduler = Scheduler::new(BUDGET, WAITING_MAX);
             let mut model = Model { scheduler, open: BTreeMap::new(), overtaken: Default::default() };
@@ -234,6 +237,11 @@ mod tests {
                     }
                     Event::End(index) if !model.open.is_empty() => model.end(*model.open.keys().nth(index.index(model.open.len())).unwrap()),
                     Event::End(_) => {}
+                    Event::Disconnect(client) => {
+                        while let Some(id) = model.waiting(client).last() {
+                            model.end(id);
+                        }
+                    }
                 }
             }
             while let Some((id, _)) = model.open.iter().find(|(_, it)| it.is_admitted) {

@@ -87,6 +87,8 @@ pub struct Part {
     pub fragment: bool,
     /// Number of its events in [`Events::shares`].
     pub events: u32,
+    /// The main revision of its first event, if it has any.
+    pub first_revision: i64,
 }
 
 impl Events {
@@ -116,6 +118,11 @@ impl Delivery {
             + size_of_val(events.parts.as_slice())
             + size_of_val(events.shares.as_slice())
             + events.fields.iter().map(Bytes::len).sum::<usize>()
+    }
+
+    /// Whether [`super::Hub::retract`] can take it back.
+    pub fn is_retractable(&self) -> bool {
+        matches!(self, Self::Events(_) | Self::Progress { .. })
     }
 
     pub fn events(&self) -> usize {

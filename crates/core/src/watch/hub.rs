@@ -255,6 +255,7 @@ impl Hub {
                     watch_id: *watch_id,
                     fragment: false,
                     events: 0,
+                    first_revision: 0,
                 });
             }
         }
@@ -282,6 +283,40 @@ impl Hub {
             self.progress(id, outbox);
         }
         self.mark_ready(id.0);
+    }
+
+    /// Takes back the last deliveries of a stream, all of which must be retractable. Their watchers catch up from history after
+    /// [`Hub::drained`].
+    pub fn retract(&mut self, id: StreamId, deliveries: &[Delivery]) {
+        let Some(stream) = self.streams.get_mut(id.0 as usize) else {
+            return;
+        };
+        stream.blocked = true;
+        for delivery in deliveries {
+            let Delivery::Events(events) = delivery else {
+                self.streams[id.0 as usize].owes_progress = true;
+                continue;
+            };
+            for part in events.parts.iter().filter(|part| part.events > 0) {
+                self.rewind(id, part.watch_id, part.first_revision);
+            }
+        }
+    }
+
+    fn rewind(&mut self, id: StreamId, watch_id: i64, revision: i64) {
+        let stream = &mut self.streams[id.0 as usize];
+        let Some(&at) = stream.watchers.get(&watch_id) else {
+            return;
+        };
+        let watcher = &self.watchers[at as usize];
+        if !watcher.synced {
+            if watcher.next <= revision {
+                return;
+            }
+            stream.unsynced.remove(&(watcher.next, at));
+            self.unsynced -= 1;
+        }
+        self.fall_behind(at, revision);
     }
 
     /// Publishes the changes of the next main revision. Changes published before are ignored; if revisions are skipped,
@@ -422,7 +457,7 @@ impl Hub {
 
     /// Adds the events of one watcher to its stream's delivery.
     fn allot(&mut self, share: &[(u32, u32)]) {
-        let Some((at, _)) = share.first().copied() else {
+        let Some((at, field)) = share.first().copied() else {
             return;
         };
         let watcher = &mut self.watchers[at as usize];
@@ -435,6 +470,7 @@ impl Hub {
             watch_id: watcher.watch_id,
             fragment: watcher.fragment,
             events: share.len() as u32,
+            first_revision: self.scratch.revisions[field as usize],
         });
         stream.shares.extend(share.iter().map(|(_, field)| *field));
         stream.recipients.push(at);

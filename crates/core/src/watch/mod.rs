@@ -9,7 +9,7 @@
 //! no third state. If a stream has no room ([`Outbox::try_send`]), the affected watchers become unsynced at the
 //! revision that did not fit; nothing is buffered for them, because history has it. The hub therefore never waits, its
 //! memory does not grow with slow readers, and each watcher receives each of its changes exactly once, which is ensured
-//! by `next` alone.
+//! by `next` alone. For the same reason, deliveries that have not been sent can be taken back ([`Hub::retract`]).
 //!
 //! Invariants:
 //! - All changes of one main revision reach a watcher in one part of one delivery, in order.

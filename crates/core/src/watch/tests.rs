@@ -321,6 +321,7 @@ enum Step {
     Progress(usize),
     Interval(usize),
     Take(usize, usize),
+    Retract(usize),
     CatchUp,
     Compact(i64),
 }
@@ -363,6 +364,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => stream().prop_map(Step::Progress),
         1 => stream().prop_map(Step::Interval),
         4 => (stream(), 0usize..6).prop_map(|(stream, count)| Step::Take(stream, count)),
+        2 => stream().prop_map(Step::Retract),
         4 => Just(Step::CatchUp),
         1 => (0i64..3).prop_map(Step::Compact),
     ]
@@ -402,6 +404,12 @@ proptest! {
                 Step::Take(stream, count) => {
                     let stream = streams[stream];
                     world.take(stream, count);
+                }
+                Step::Retract(stream) => {
+                    let queue = queues.queues.entry(streams[stream]).or_default();
+                    let kept = queue.iter().rposition(|it| !it.is_retractable()).map_or(0, |at| at + 1);
+                    hub.retract(streams[stream], &queue.drain(kept..).collect::<Vec<_>>());
+                    queues.refused.insert(streams[stream]);
                 }
                 Step::CatchUp => hub.catch_up(&past.view(), queues).unwrap(),
                 Step::Compact(back) => {

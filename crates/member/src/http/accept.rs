@@ -21,6 +21,7 @@ use super::san::verify_client_address;
 use super::shutdown::Shutdown;
 use super::sniff::{Protocol, sniff};
 use super::socket::Socket;
+use crate::node::cancellable;
 use etcd_platform::logging::RateLimit;
 use etcd_platform::metrics;
 use etcd_platform::net::Stream;
@@ -162,7 +163,7 @@ pub(super) fn serve<R, F>(
                 limit: serving.rejections.clone(),
             };
             let pki_agent = serving.pki_agent.clone();
-            serving.shutdown.tasks.spawn(async move {
+            serving.shutdown.tasks.spawn(cancellable(async move {
                 let _place = slot;
                 let opened = tokio::select! {
                     // A client that sent its first request at once is turned away like any other.
@@ -181,7 +182,7 @@ pub(super) fn serve<R, F>(
                     Some(()) = OptionFuture::from(revoked) => {}
                     () = shutdown.close.cancelled() => {}
                 }
-            });
+            }));
         }
     });
 }

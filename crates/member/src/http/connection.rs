@@ -15,14 +15,14 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::authority::AnyAuthority;
 use super::rejections::{Resets, log_http2_error, log_reset};
 use super::shutdown::Shutdown;
 use super::socket::writes_to;
-use crate::node::Connection;
+use crate::node::{Connection, cancellable};
 use etcd_base::types::BoxError;
 use etcd_platform::net::{Stream, address_text};
 
@@ -94,8 +94,8 @@ const SEND_BUFFER_BYTES: usize = 256 * 1024;
 const HEADER_LIST_BYTES_MAX: u32 = 1 << 20;
 
 impl Http2Settings {
-    fn builder(&self) -> http2::Builder<TokioExecutor> {
-        let mut builder = http2::Builder::new(TokioExecutor::new());
+    fn builder(&self) -> http2::Builder<CallExecutor> {
+        let mut builder = http2::Builder::new(CallExecutor);
         builder
             .timer(TokioTimer::new())
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -114,6 +114,16 @@ impl Http2Settings {
             max => builder.max_concurrent_streams(max),
         };
         builder
+    }
+}
+
+/// Runs each call in a task that the memory budget can cancel.
+#[derive(Clone, Copy)]
+struct CallExecutor;
+
+impl<F: Future + Send + 'static> hyper::rt::Executor<F> for CallExecutor {
+    fn execute(&self, call: F) {
+        tokio::spawn(cancellable(call));
     }
 }
 

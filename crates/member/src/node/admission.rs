@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::node::clients::{Limit, Meter, Tenant};
+use crate::node::clients::{Limit, Meter, OrderedWrite, Tenant};
 use etcd_core::admission::{Scheduler, Ticket};
 use etcd_core::quota::{Charges, Ledger};
 
@@ -67,6 +67,8 @@ pub struct Permit {
     pub(crate) meter: Meter,
     /// Its growth of prefixes that have a quota.
     pub(crate) charges: Option<Box<Charges>>,
+    /// Of a write that another member has forwarded.
+    pub(crate) unapplied: Option<Box<OrderedWrite>>,
 }
 
 enum Share {
@@ -97,7 +99,7 @@ impl Admission {
         Some(self.permit(meter, Share::Unqueued(ENTRY_COST + work)))
     }
 
-    /// Waits for the client's turn. `None`: it has too many requests waiting, this one has waited for `patience`,
+    /// Waits for the client's turn. `None`: it has too many requests waiting, it has not been served for `patience`,
     /// or the client may have given up meanwhile.
     pub(crate) async fn acquire(
         self: &Arc<Self>,
@@ -112,8 +114,7 @@ impl Admission {
             .change(|scheduler| scheduler.submit(&tenant, ENTRY_COST + work, admit))?;
         let permit = self.permit(meter, Share::Queued(queue, tenant, ticket));
         if admitted.try_recv().is_err() {
-            meter.delayed(Limit::Writes);
-            tokio::time::timeout(patience, admitted).await.ok()?.ok()?;
+            meter.wait(Limit::Writes, patience, admitted).await?.ok()?;
             if meter.may_be_abandoned() {
                 return None;
             }
@@ -127,6 +128,7 @@ impl Admission {
             share,
             meter: meter.clone(),
             charges: None,
+            unapplied: None,
         })
     }
 }

@@ -4,12 +4,13 @@ use futures_util::TryFutureExt;
 use futures_util::future::Either;
 
 use crate::node::admission::Permit;
-use crate::node::clients::{Limit, Meter, UNCOUNTED_BYTES_MAX};
+use crate::node::clients::{Limit, Meter, OrderedWrite, UNCOUNTED_BYTES_MAX};
 use crate::node::error::NodeError;
 use crate::node::handle::NodeHandle;
 use etcd_base::pb::etcdserverpb::RequestOp;
 use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::types::LeaseId;
+use etcd_core::admission::KeySet;
 use etcd_core::auth::{Caller, Right};
 use etcd_core::lease::Zones;
 use etcd_core::machine::{ApplyError, Command, KeySpaceError, Published, Response};
@@ -47,33 +48,58 @@ impl NodeHandle {
 
     /// Admits a cheap write that does not have to wait.
     pub fn try_admit(&self, meter: &Meter, work: u64) -> Option<Box<Permit>> {
+        if meter.has_waiting_writes() {
+            return None;
+        }
         self.shared.admission.try_acquire(meter, work)
     }
 
-    /// Waits for the client's turn. `request_bytes` is the size of the command.
+    /// Waits for the connection's earlier writes of the same keys, and for the client's turn. Later writes wait until the second
+    /// result is dropped, which must be after the proposal.
     pub async fn admit(
         &self,
         meter: &Meter,
         work: u64,
-        request_bytes: usize,
-    ) -> Result<Box<Permit>, NodeError> {
+        command: &Command,
+    ) -> Result<(Box<Permit>, Option<OrderedWrite>), NodeError> {
+        let ordered = meter.enter_order(KeySet::of(command));
         // Larger requests have been counted since they arrived.
-        let uncounted = Some(request_bytes).filter(|bytes| *bytes <= UNCOUNTED_BYTES_MAX);
-        let _waiting = meter.hold_request(CALL_BYTES + uncounted.unwrap_or(0))?;
-        let shared = &self.shared;
-        let permit = shared.admission.acquire(
-            meter,
-            meter.tenant(),
-            work,
-            shared.settings.request_timeout(),
-        );
-        permit
+        let uncounted = Some(command.encoded_len()).filter(|bytes| *bytes <= UNCOUNTED_BYTES_MAX);
+        let _waiting = uncounted
+            .map(|bytes| meter.hold_backlog(CALL_BYTES + bytes))
+            .transpose()?;
+        let (shared, timeout) = (&self.shared, self.shared.settings.request_timeout());
+        let permit = async {
+            if let Some(ordered) = ordered.as_ref().filter(|ordered| ordered.is_blocked()) {
+                meter
+                    .wait(Limit::Writes, timeout, ordered.unblocked())
+                    .await?;
+                if meter.may_be_abandoned() {
+                    return None;
+                }
+            }
+            match shared.admission.try_acquire(meter, work) {
+                Some(permit) => Some(permit),
+                None => {
+                    shared
+                        .admission
+                        .acquire(meter, meter.tenant(), work, timeout)
+                        .await
+                }
+            }
+        };
+        let permit = permit
             .await
             .ok_or_else(|| match shared.raft_status.leader() {
                 // Then it is not the client's load that holds up the queue.
                 0 => shared.timeout(),
                 _ => meter.rejected(Limit::Writes),
-            })
+            })?;
+        // Without a leader, a permit only means that an earlier write has timed out.
+        if shared.raft_status.leader() != 0 {
+            meter.served();
+        }
+        Ok((permit, ordered))
     }
 
     /// Like [`NodeHandle::propose`], for a client's write, which is first checked against the quotas of prefixes.

@@ -86,6 +86,10 @@ impl NodeHandle {
         &self.shared.values
     }
 
+    pub fn has_auto_compaction(&self) -> bool {
+        self.shared.settings.auto_compaction.is_some()
+    }
+
     /// Number of values known to be damaged on disk.
     pub fn damaged_values(&self) -> usize {
         self.shared.damage.count()

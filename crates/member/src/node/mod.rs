@@ -52,7 +52,11 @@ mod watches;
 
 pub use admission::{CHEAP_WORK_MAX, Permit};
 pub use backups::{BackupTable, RejectedReport};
-pub use clients::{ClientAddress, Clients, Connection, Meter, Reservation, UNCOUNTED_BYTES_MAX};
+pub(crate) use clients::cancellable;
+pub use clients::{
+    Backlog, ClientAddress, Clients, Connection, MemoryUsage, Meter, OrderedWrite, RequestMemory,
+    Reservation, UNCOUNTED_BYTES_MAX,
+};
 pub use drain::DRAIN_PATH;
 pub use error::{Failure, NodeError, StartError};
 pub use handle::NodeHandle;

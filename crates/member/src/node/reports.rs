@@ -19,10 +19,15 @@ pub const REPORT_PATH: &str = "/members/report";
 /// The quota reported if there is none.
 const NO_QUOTA: i64 = -1;
 /// The metrics in a report.
-const METRICS: [&str; 6] = [
+const METRICS: [&str; 11] = [
     "etcd_disk_backend_commit_duration_seconds",
     "etcd_disk_wal_fsync_duration_seconds",
     "etcd_network_peer_round_trip_time_seconds",
+    "etcd_prefix_quota_allotted_bytes",
+    "etcd_server_admission_memory_budget_bytes",
+    "etcd_server_admission_memory_exhausted_timestamp_seconds",
+    "etcd_server_admission_memory_used_bytes",
+    "etcd_server_audit_records_dropped_total",
     "etcd_server_contradicted_settings",
     "etcd_tls_certificate_expiry_timestamp_seconds",
     "process_start_time_seconds",

@@ -6,13 +6,13 @@
 //! history.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::node::clients::{Meter, Reservation};
+use crate::node::clients::{Meter, Reclaimer, Reservation};
 use etcd_base::pb::etcdserverpb::WatchCreateRequest;
 use etcd_core::watch::Delivery;
 use etcd_platform::metrics;
@@ -49,6 +49,8 @@ pub(crate) enum Request {
     Interval,
     /// The queue has room again.
     Drained,
+    /// The memory of the queue has been reclaimed.
+    Retract,
     Close,
 }
 
@@ -158,6 +160,8 @@ pub(crate) struct Queue {
     /// The stream's ID, set by the hub with its first request.
     id: AtomicU32,
     pub(crate) meter: Meter,
+    /// Sends [`Request::Retract`].
+    pub(crate) retract: Reclaimer,
     state: Mutex<QueueState>,
 }
 
@@ -171,12 +175,17 @@ pub(crate) enum Taken {
     End,
 }
 
+struct Queued {
+    delivery: Delivery,
+    bytes: usize,
+    memory: Option<Reservation>,
+}
+
 #[derive(Default)]
 struct QueueState {
-    deliveries: VecDeque<Delivery>,
+    deliveries: VecDeque<Queued>,
     bytes: usize,
-    /// For the queued deliveries, and for those taken last, which are being sent.
-    memory: Vec<Reservation>,
+    /// For the deliveries taken last, which are being sent.
     taken_memory: Vec<Reservation>,
     /// The size of a delivery that was rejected for lack of memory.
     needed_bytes: Option<usize>,
@@ -185,25 +194,39 @@ struct QueueState {
     waker: Option<Waker>,
     /// Whether a delivery was rejected, so that the hub is waiting for room.
     refused: bool,
+    /// Whether the hub is waiting because deliveries were taken back.
+    retracted: bool,
     closed: bool,
 }
 
 impl Queue {
-    pub(crate) fn new(meter: Meter) -> Self {
-        Self {
-            meter,
-            id: AtomicU32::new(u32::MAX),
-            state: Mutex::default(),
-        }
+    pub(crate) fn new(meter: Meter, inbox: Weak<Inbox>) -> Arc<Self> {
+        Arc::new_cyclic(|queue: &Weak<Self>| {
+            let queue = queue.clone();
+            let retract = move || {
+                if let Some((inbox, queue)) = inbox.upgrade().zip(queue.upgrade()) {
+                    inbox.request(&queue, Request::Retract);
+                }
+            };
+            Self {
+                meter,
+                retract: Arc::new(retract),
+                id: AtomicU32::new(u32::MAX),
+                state: Mutex::default(),
+            }
+        })
     }
 
-    /// Moves all deliveries to `taken`, which is empty, once there are any.
+    /// Moves deliveries to `taken`, which is empty, once there are any. They cannot be retracted then, so it gets few.
     pub(crate) fn take(&self, taken: &mut VecDeque<Delivery>, cx: &mut Context<'_>) -> Poll<Taken> {
         let mut state = self.state.lock();
         state.taken_memory.clear();
         if state.deliveries.is_empty() {
             if state.closed {
                 return Poll::Ready(Taken::End);
+            }
+            if state.retracted {
+                return Poll::Ready(Taken::Deliveries(state.drain()));
             }
             if let Some(bytes) = state.needed_bytes.take() {
                 return Poll::Ready(Taken::NeedsMemory(bytes));
@@ -214,11 +237,35 @@ impl Queue {
             }
             return Poll::Pending;
         }
-        std::mem::swap(&mut state.deliveries, taken);
-        state.bytes = 0;
-        state.taken_memory = std::mem::take(&mut state.memory);
-        state.needed_bytes = None;
-        Poll::Ready(Taken::Deliveries(std::mem::take(&mut state.refused)))
+        let mut bytes = 0;
+        while let Some(next) = state
+            .deliveries
+            .pop_front_if(|next| taken.is_empty() || bytes + next.bytes <= BYTES_UNCOUNTED_MAX)
+        {
+            bytes += next.bytes;
+            state.taken_memory.extend(next.memory);
+            taken.push_back(next.delivery);
+        }
+        state.bytes -= bytes;
+        Poll::Ready(Taken::Deliveries(
+            state.deliveries.is_empty() && state.drain(),
+        ))
+    }
+
+    /// Removes the deliveries after the last one that cannot be retracted.
+    pub(crate) fn take_back(&self) -> Vec<Delivery> {
+        let mut state = self.state.lock();
+        let last_kept = state
+            .deliveries
+            .iter()
+            .rposition(|it| !it.delivery.is_retractable());
+        let retracted = state.deliveries.split_off(last_kept.map_or(0, |at| at + 1));
+        state.bytes -= retracted.iter().map(|it| it.bytes).sum::<usize>();
+        state.retracted |= !retracted.is_empty();
+        wake(state.waker.take());
+        let events: usize = retracted.iter().map(|it| it.delivery.events()).sum();
+        metrics::global().pending_events.add(-(events as i64));
+        retracted.into_iter().map(|it| it.delivery).collect()
     }
 
     /// Returns whether the hub is waiting for room.
@@ -232,7 +279,7 @@ impl Queue {
     /// Number of events in the queue.
     pub(crate) fn events(&self) -> usize {
         let state = self.state.lock();
-        state.deliveries.iter().map(Delivery::events).sum()
+        state.deliveries.iter().map(|it| it.delivery.events()).sum()
     }
 
     pub(crate) fn id(&self) -> u32 {
@@ -254,19 +301,24 @@ impl Queue {
             return false;
         }
         let credit = state.credit.take();
+        let mut memory = None;
         if state.bytes + bytes > BYTES_UNCOUNTED_MAX {
-            let Some(memory) = credit.or_else(|| self.meter.try_reserve_events(bytes)) else {
+            memory = credit.or_else(|| self.meter.try_reserve_events(bytes, &self.retract));
+            if memory.is_none() {
                 (state.refused, state.needed_bytes) = (true, Some(bytes));
                 wake(state.waker.take());
                 return false;
-            };
-            state.memory.push(memory);
+            }
         }
         metrics::global()
             .pending_events
             .add(delivery.events() as i64);
         state.bytes += bytes;
-        state.deliveries.push_back(delivery);
+        state.deliveries.push_back(Queued {
+            delivery,
+            bytes,
+            memory,
+        });
         let waker = state.waker.take();
         drop(state);
         wake(waker);
@@ -276,7 +328,11 @@ impl Queue {
     /// Adds a delivery even if there is no room.
     pub(crate) fn push(&self, delivery: Delivery) {
         let mut state = self.state.lock();
-        state.deliveries.push_back(delivery);
+        state.deliveries.push_back(Queued {
+            delivery,
+            bytes: 0,
+            memory: None,
+        });
         let waker = state.waker.take();
         drop(state);
         wake(waker);
@@ -287,6 +343,14 @@ impl Queue {
         let mut state = self.state.lock();
         state.closed = true;
         wake(state.waker.take());
+    }
+}
+
+impl QueueState {
+    /// Returns whether the hub is waiting for room, which it now has.
+    fn drain(&mut self) -> bool {
+        self.needed_bytes = None;
+        std::mem::take(&mut self.refused) | std::mem::take(&mut self.retracted)
     }
 }
 

@@ -18,7 +18,10 @@ pub struct Watches(pub(crate) Arc<Inbox>);
 
 impl Watches {
     pub fn open(&self, client: &Meter) -> WatchStream {
-        let (inbox, queue) = (self.0.clone(), Arc::new(Queue::new(client.clone())));
+        let (inbox, queue) = (
+            self.0.clone(),
+            Queue::new(client.clone(), Arc::downgrade(&self.0)),
+        );
         inbox.request(&queue, Request::Open);
         WatchStream {
             inbox,
@@ -80,7 +83,8 @@ impl WatchStream {
                     self.inbox.request(&self.queue, Request::Drained);
                 }
                 Taken::NeedsMemory(bytes) => {
-                    self.reserving = Some(Box::pin(self.queue.meter.clone().reserve_events(bytes)))
+                    let (meter, retract) = (self.queue.meter.clone(), self.queue.retract.clone());
+                    self.reserving = Some(Box::pin(meter.reserve_events(bytes, retract)));
                 }
                 Taken::End => return Poll::Ready(None),
             }

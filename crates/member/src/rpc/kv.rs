@@ -156,6 +156,7 @@ impl Server {
     ) -> Result<TxnReply, Status> {
         let checked = check_txn(&request, self.limits.txn_ops_max);
         if is_read_only(&request) {
+            context.meter.leave_order();
             checked.map_err(status::of)?;
             let reply = self.read_only_txn(context, &request).await;
             return reply.map(TxnReply::Read);

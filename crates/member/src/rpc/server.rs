@@ -242,8 +242,10 @@ impl Server {
         }
         // Boxed, so that writes that do not wait need no memory for the command.
         Either::Right(Box::pin(async move {
-            let permit = self.node.admit(meter, work, command.encoded_len()).await?;
-            self.node.propose_admitted(permit, caller, command).await
+            let (permit, ordered) = self.node.admit(meter, work, &command).await?;
+            let applied = self.node.propose_admitted(permit, caller, command);
+            drop(ordered);
+            applied.await
         }))
     }
 

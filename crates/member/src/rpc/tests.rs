@@ -26,6 +26,7 @@ mod inspection;
 mod isolation;
 mod locks;
 mod members;
+mod order;
 mod permissions;
 mod tenants;
 mod users;
@@ -69,7 +70,9 @@ fn unframed(bytes: &mut BytesMut) -> Vec<Bytes> {
 
 impl TestMember {
     async fn send(&self, request: Request<Sent>) -> Response<ReplyBody> {
-        self.services.call(Default::default(), None, request).await
+        self.services
+            .call(self.connection.clone(), None, request)
+            .await
     }
 
     /// Calls a method with one message; returns all responses, code and text.
@@ -147,9 +150,11 @@ impl TestMember {
         for (name, value) in headers {
             http = http.header(*name, *value);
         }
-        let reply =
-            self.services
-                .call(Default::default(), None, http.body(Sent(receiver)).unwrap());
+        let reply = self.services.call(
+            self.connection.clone(),
+            None,
+            http.body(Sent(receiver)).unwrap(),
+        );
         async move {
             Stream {
                 requests,
@@ -717,7 +722,10 @@ fn a_long_answer_is_made_as_it_is_taken_and_compaction_leaves_it_whole() {
         let request = asked("/etcdserverpb.KV/Range", &prefix("l", "m"));
         let mut body = world.send(request).await.into_body();
         let head = body.frame().await.unwrap().unwrap().into_data().unwrap();
-        let first = body.frame().await.unwrap().unwrap().into_data().unwrap();
+        let mut first = Vec::new();
+        for _ in 0..2 {
+            first.extend(body.frame().await.unwrap().unwrap().into_data().unwrap());
+        }
         assert!((100_000..120_000).contains(&first.len()), "{}", first.len());
 
         let mut revision = 0;
@@ -732,7 +740,7 @@ fn a_long_answer_is_made_as_it_is_taken_and_compaction_leaves_it_whole() {
             Box::pin(world.call::<_, CompactionResponse>("/etcdserverpb.KV/Compact", &compact));
         let early = tokio::time::timeout(Duration::from_millis(300), &mut compacting).await;
         assert!(early.is_err(), "compacted under an answer");
-        let mut message = BytesMut::from(&[head, first].concat()[..]);
+        let mut message = BytesMut::from(&[&head[..], &first].concat()[..]);
         while let Ok(piece) = body.frame().await.unwrap().unwrap().into_data() {
             assert!(piece.len() < 40_000, "{}", piece.len());
             message.extend_from_slice(&piece);

@@ -175,6 +175,11 @@ families! {
     requests_rejected: Labelled<Counter> = Labelled::new(&["limit"], Counter::new), "etcd_server_admission_rejected_total", "Number of requests rejected because their client had reached a limit.";
     memory_budget: Gauge = Gauge::new(), "etcd_server_admission_memory_budget_bytes", "Memory budget for requests, responses and watch buffers.";
     memory_budget_used: Gauge = Gauge::new(), "etcd_server_admission_memory_used_bytes", "Reserved part of the memory budget.";
+    memory_backlog: Gauge = Gauge::new(), "etcd_server_admission_memory_backlog_bytes", "Memory of requests that have arrived and wait for admission or for the memory budget.";
+    memory_exhausted: Gauge = Gauge::new(), "etcd_server_admission_memory_exhausted_timestamp_seconds", "When a call last waited a second for the memory budget, or memory was reclaimed; 0 if never.";
+    memory_reclaimed: Labelled<Counter> = Labelled::new(&["action"], Counter::new), "etcd_server_admission_memory_reclaimed_total", "Number of times that memory was taken back from a stalled client.";
+    auto_compaction: Gauge = Gauge::new(), "etcd_server_auto_compaction_enabled", "Whether this member compacts the history automatically while it leads.";
+    prefix_quotas_size: Gauge = Gauge::new(), "etcd_prefix_quota_allotted_bytes", "Sum of the size limits of prefixes including history; nested ones count once.";
     prefix_quota_usage: Labelled<FloatGauge> = Labelled::new(&["limit", "prefix"], FloatGauge::new), "etcd_prefix_quota_usage_ratio", "Used share of a prefix quota; writes that would exceed 1 are rejected.";
     backup_archivers: Labelled<Gauge> = Labelled::new(&["kind"], Gauge::new), "etcd_backup_archivers", "Number of archivers that have reported to the cluster and have not been forgotten.";
     backup_failing: Labelled<Gauge> = Labelled::new(&["kind"], Gauge::new), "etcd_backup_failing_archivers", "Number of archivers whose last report has an error; etcdctl doctor shows it.";

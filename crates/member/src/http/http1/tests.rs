@@ -91,7 +91,11 @@ async fn a_peeked_byte_is_read_with_those_after_it() {
     let (mut near, far) = tokio::io::duplex(64);
     near.write_all(b"body").await.unwrap();
     let mut io = SharedIo::new(far);
-    assert!(poll_fn(|context| Poll::Ready(io.poll_eof(context))).await.is_pending());
+    assert!(
+        poll_fn(|context| Poll::Ready(io.poll_eof(context)))
+            .await
+            .is_pending()
+    );
     assert_eq!(io.read(&mut [0; 64]).await.unwrap(), 4);
 }
 

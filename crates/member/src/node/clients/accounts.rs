@@ -89,6 +89,7 @@ pub(super) struct Account {
     pub(super) counters: Counters,
     pub(super) watchers: AtomicI64,
     pub(super) leases: AtomicI64,
+    pub(super) backlog_bytes: AtomicU64,
     /// The totals at the start of each interval, oldest first.
     past: Mutex<[Totals; INTERVALS]>,
 }

@@ -2,9 +2,13 @@
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::accounts::ClientAddress;
+use super::task::TaskHandle;
+use super::write_order::WriteOrders;
 
 /// Equal only to its clones: addresses do not distinguish the clients of a Unix socket.
 #[derive(Clone, Debug, Default)]
@@ -13,19 +17,63 @@ pub struct Connection(Arc<State>);
 #[derive(Debug, Default)]
 struct State {
     address: ClientAddress,
+    task: Option<TaskHandle>,
     has_input_ended: AtomicBool,
+    /// These two wrap around; only their changes matter.
+    input: AtomicU32,
+    served: AtomicU32,
+    backlog_bytes: AtomicU64,
+    writes: Arc<WriteOrders>,
+    arrivals: Mutex<()>,
 }
 
 impl Connection {
+    /// The connection that the current task serves.
     pub fn new(address: ClientAddress) -> Self {
         Self(Arc::new(State {
             address,
+            task: TaskHandle::current(),
             ..State::default()
         }))
     }
 
     pub fn address(&self) -> ClientAddress {
         self.0.address
+    }
+
+    pub(super) fn close(&self) {
+        self.0.task.iter().for_each(TaskHandle::cancel);
+    }
+
+    pub(super) fn count_input(&self) {
+        self.0.input.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Changes whenever a message or a part of one arrives.
+    pub(super) fn input(&self) -> u32 {
+        self.0.input.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn count_served(&self) {
+        self.0.served.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Changes whenever one of its calls leaves a queue successfully.
+    pub(super) fn served(&self) -> u32 {
+        self.0.served.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn backlog_bytes(&self) -> &AtomicU64 {
+        &self.0.backlog_bytes
+    }
+
+    pub(super) fn writes(&self) -> &Arc<WriteOrders> {
+        &self.0.writes
+    }
+
+    /// Lets one large request at a time enter the queues.
+    pub(super) fn lock_arrivals(&self) -> MutexGuard<'_, ()> {
+        self.0.arrivals.lock()
     }
 
     pub(crate) fn end_input(&self) {

@@ -1,140 +1,207 @@
 //! The memory budget for requests, responses and watch buffers.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use jiff::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::accounts::{ClientAddress, Source};
-use etcd_core::admission::{self, Budget, Queued};
-
-/// Smaller requests and responses are only counted if they have to wait, which spares ordinary calls a lock.
-pub const UNCOUNTED_BYTES_MAX: usize = 16 * 1024;
-
-/// Each has its own thresholds, so that what a call holds for one cannot keep it from getting the next.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Purpose {
-    /// What has already arrived of a request; it cannot be slowed down, only rejected.
-    Received,
-    /// The rest of a large request.
-    Expected,
-    Response,
-    Watch,
-}
+use super::accounts::{Account, Source};
+use super::backlog::Backlog;
+use super::connection::Connection;
+use super::meter::Call;
+use etcd_core::admission::{Budget, Holder, Progress, Purpose, Reclaim, ShareId};
+use etcd_platform::metrics;
+use etcd_platform::net::address_text;
 
 /// A user, or else a host.
-type Owner = (Purpose, Option<Arc<str>>, Source);
-pub(super) type Holder = admission::Holder<Owner, ClientAddress>;
-type State = Budget<Owner, ClientAddress, oneshot::Sender<()>>;
+type Group = (Option<Arc<str>>, Source);
+type State = Budget<Group, Connection, Owner>;
 
-pub(super) fn holder(
-    purpose: Purpose,
-    user: Option<Arc<str>>,
-    connection: ClientAddress,
-) -> Holder {
-    let source = match user {
-        Some(_) => Source::Other,
-        None => Source::Connection(connection).host(),
-    };
-    Holder {
-        group: (purpose, user, source),
-        connection,
-    }
+/// Cancels a call, or retracts a watch buffer. It is called without a lock.
+pub(crate) type Reclaimer = Arc<dyn Fn() + Send + Sync>;
+
+struct Owner {
+    call: Arc<Call>,
+    reclaimer: Reclaimer,
+    grant: Option<oneshot::Sender<()>>,
+    /// The progress of the call and of its connection at the last tick.
+    seen: Option<(u32, u32)>,
+    /// Replaces the share of a request that waits for the memory of its response.
+    backlog: Option<Backlog>,
 }
 
-#[derive(Clone)]
-pub(super) struct Memory(Arc<Mutex<State>>);
+pub(super) struct Memory {
+    budget: Mutex<State>,
+    /// When memory was last reclaimed or waited for too long, in seconds since 1970; 0: never.
+    pub(super) exhausted_at: AtomicI64,
+}
 
 /// A share of the budget, released when it is dropped. The default one is empty.
 #[derive(Default)]
-pub struct Reservation(Option<Box<Share>>);
-
-struct Share {
-    memory: Memory,
-    holder: Holder,
-    bytes: u64,
-    /// Set if it had to wait, and may still.
-    ticket: Option<Queued>,
-}
+pub struct Reservation(pub(super) Option<(Arc<Call>, ShareId)>);
 
 impl Memory {
     pub(super) fn new(bytes: u64) -> Self {
-        Self(Arc::new(Mutex::new(Budget::new(bytes))))
+        Self {
+            budget: Mutex::new(Budget::new(bytes)),
+            exhausted_at: AtomicI64::new(0),
+        }
     }
 
     pub(super) fn used(&self) -> u64 {
-        self.0.lock().used()
+        self.budget.lock().used()
     }
 
-    /// Returns a reservation and, if it is not granted yet, a receiver that completes then. `None` if the holder would have more
-    /// than `waiting_max` waiting.
+    /// The account, size and stall time of each share.
+    pub(super) fn shares(&self) -> Vec<(Arc<Account>, u64, Duration)> {
+        let budget = self.budget.lock();
+        let shares = budget.granted();
+        shares
+            .map(|(owner, bytes, stalled)| (owner.call.account().clone(), bytes, stalled))
+            .collect()
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut budget = self.budget.lock();
+        let result = change(&mut budget);
+        budget.grant(Owner::notify);
+        result
+    }
+
+    /// Returns a reservation and, if it is not granted yet, a receiver that completes then.
     pub(super) fn reserve(
         &self,
-        holder: Holder,
+        call: &Arc<Call>,
+        purpose: Purpose,
         bytes: u64,
-        waiting_max: usize,
-    ) -> Option<(Reservation, Option<oneshot::Receiver<()>>)> {
-        let mut budget = self.0.lock();
-        let bytes = budget.charge(bytes);
-        let (mut ticket, mut granted) = (None, None);
-        if !budget.try_take(&holder, bytes) {
-            let (grant, receiver) = oneshot::channel();
-            (ticket, granted) = (
-                Some(budget.wait(&holder, bytes, waiting_max, grant)?),
-                Some(receiver),
-            );
-        }
-        drop(budget);
-        let share = Share {
-            memory: self.clone(),
-            holder,
-            bytes,
-            ticket,
+        reclaimer: Reclaimer,
+    ) -> (Reservation, Option<oneshot::Receiver<()>>) {
+        let group = match call.user() {
+            Some(user) => (Some(user.clone()), Source::Other),
+            None => (None, Source::Connection(call.connection.address()).host()),
         };
-        Some((Reservation(Some(Box::new(share))), granted))
+        let holder = Holder {
+            group,
+            connection: call.connection.clone(),
+        };
+        let owner = Owner {
+            call: call.clone(),
+            reclaimer,
+            grant: None,
+            seen: None,
+            backlog: None,
+        };
+        let mut budget = self.budget.lock();
+        let id = budget.request(holder, purpose, bytes, owner);
+        budget.grant(Owner::notify);
+        let waiting = budget.owner(id).filter(|(_, is_waiting)| *is_waiting);
+        let granted = waiting.map(|(owner, _)| {
+            let (grant, granted) = oneshot::channel();
+            owner.grant = Some(grant);
+            granted
+        });
+        (Reservation(Some((call.clone(), id))), granted)
+    }
+
+    pub(super) fn move_to_backlog(&self, id: ShareId, bytes: u64) {
+        self.change(|budget| {
+            budget.shrink(id, 0);
+            if let Some((owner, _)) = budget.owner(id) {
+                owner.backlog = Some(Backlog::of(&owner.call, bytes));
+            }
+        });
+    }
+
+    pub(super) fn record_exhaustion(&self) {
+        self.exhausted_at
+            .store(Timestamp::now().as_second(), Ordering::Relaxed);
+    }
+
+    /// See [`Budget::tick`].
+    pub(super) fn tick(&self) {
+        let mut reclaims = Vec::new();
+        self.change(|budget| {
+            budget.tick(Owner::progress, |owner, reclaim| {
+                reclaims.push((owner.call.clone(), owner.reclaimer.clone(), reclaim));
+            });
+        });
+        for (call, reclaimer, reclaim) in reclaims {
+            match reclaim {
+                Reclaim::Retract | Reclaim::Cancel => reclaimer(),
+                Reclaim::Disconnect => call.connection.close(),
+            }
+            self.record_exhaustion();
+            log_reclaim(&call, reclaim);
+        }
     }
 }
 
-impl Share {
-    fn shrink_to(&mut self, bytes: u64) {
-        let mut budget = self.memory.0.lock();
-        let was_waiting = self
-            .ticket
-            .take()
-            .is_some_and(|ticket| budget.cancel(&self.holder, ticket));
-        let kept = if was_waiting {
-            0
-        } else {
-            bytes.min(self.bytes)
-        };
-        if !was_waiting {
-            budget.release(&self.holder, self.bytes - kept);
-        }
-        self.bytes = kept;
-        while let Some(grant) = budget.grant() {
+fn log_reclaim(call: &Call, reclaim: Reclaim) {
+    let action = match reclaim {
+        Reclaim::Retract => "retract",
+        Reclaim::Cancel => "cancel",
+        Reclaim::Disconnect => "disconnect",
+    };
+    metrics::global().memory_reclaimed.with(&[action]).inc();
+    let address = call.connection.address();
+    let client = (call.user(), Source::Connection(address).host());
+    if let Some(suppressed) = call
+        .clients
+        .log_limit
+        .allow(format!("{action} {client:?}"), Instant::now())
+    {
+        tracing::warn!(
+            "user-name" = call.user().map(|name| &**name),
+            "remote-addr" = address_text(address),
+            operation = call.operation(),
+            action,
+            "reclaims-not-logged" = suppressed,
+            "reclaimed memory from a stalled client because others are waiting; see etcdctl top --clients"
+        );
+    }
+}
+
+impl Owner {
+    fn notify(&mut self) {
+        if let Some(grant) = self.grant.take() {
             // If the caller has gone, dropping its reservation releases the memory.
             let _ = grant.send(());
         }
     }
+
+    fn progress(&mut self) -> Progress {
+        let ((steps, awaits_client), input) = (self.call.progress(), self.call.connection.input());
+        let before = self.seen.replace((steps, input));
+        Progress {
+            is_stalled: awaits_client && before.is_some_and(|before| before.0 == steps),
+            is_silent: before.is_some_and(|before| before.1 == input),
+        }
+    }
 }
 
-impl Drop for Share {
+impl Drop for Reservation {
     fn drop(&mut self) {
-        self.shrink_to(0);
+        if let Some((call, id)) = &self.0 {
+            call.clients.memory.change(|budget| budget.release(*id));
+        }
     }
 }
 
 impl Reservation {
     /// Returns what an estimate had too much.
     pub fn shrink_to(&mut self, bytes: u64) {
-        if let Some(share) = &mut self.0 {
-            share.shrink_to(bytes);
+        if let Some((call, id)) = &self.0 {
+            call.clients
+                .memory
+                .change(|budget| budget.shrink(*id, bytes));
         }
     }
 
     /// Keeps the reservation until the last reference to these bytes is dropped, which is when they have been sent.
-    pub fn attach_to(self, bytes: Vec<u8>) -> Bytes {
+    pub fn attach_to(self, bytes: Vec<u8>) -> bytes::Bytes {
         struct Reserved {
             bytes: Vec<u8>,
             _reservation: Reservation,
@@ -144,7 +211,7 @@ impl Reservation {
                 &self.bytes
             }
         }
-        Bytes::from_owner(Reserved {
+        bytes::Bytes::from_owner(Reserved {
             bytes,
             _reservation: self,
         })

@@ -1,32 +1,31 @@
 //! [`Meter`]: identifies the client of a call, and charges it for time, traffic and memory.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use parking_lot::Mutex;
 
 use super::accounts::{Account, ClientAddress, Count, Counters};
 use super::connection::Connection;
-use super::memory::{Purpose, Reservation, holder};
 use super::registry::Clients;
+use super::write_order::OrderedWrite;
 use crate::node::error::NodeError;
 use etcd_base::pb::inspectpb::ExpensiveRequest;
 use etcd_base::types::LeaseId;
+use etcd_core::admission::{KeySet, ShareId};
 use etcd_platform::metrics;
 use etcd_platform::net::address_text;
 
 /// Calls that use less time are not considered for the list of expensive requests.
 const EXPENSIVE_NANOSECONDS_MIN: u64 = 1_000_000;
 const KEY_BYTES_MAX: usize = 256;
-/// What a stream may send before it is read: its HTTP/2 flow-control window.
-const WINDOW_BYTES: usize = 256 << 10;
-/// Requests of a connection that wait for memory. Their windows must not fill that of the connection, which would stall the
-/// requests that have memory.
-const REQUESTS_WAITING_MAX: usize = 768;
-/// How long a request or a response waits for memory.
-const MEMORY_PATIENCE: Duration = Duration::from_secs(60);
+/// Reading this much of a response counts as progress.
+const PROGRESS_BYTES: usize = 64 << 10;
+/// The lowest bit of [`Call::progress`].
+const AWAITS_CLIENT: u32 = 1;
 
 /// Whose requests share a turn.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -60,14 +59,14 @@ impl Limit {
 
 /// Cheap to clone. The default one is for a member's own work, which is neither counted nor limited.
 #[derive(Clone, Default)]
-pub struct Meter(Option<Arc<Call>>);
+pub struct Meter(pub(super) Option<Arc<Call>>);
 
-struct Call {
-    clients: Arc<Clients>,
+pub(super) struct Call {
+    pub(super) clients: Arc<Clients>,
     /// The path of the RPC.
     method: &'static str,
     is_endless: bool,
-    connection: Connection,
+    pub(super) connection: Connection,
     certificate_name: Option<Arc<str>>,
     user: OnceLock<Arc<str>>,
     account: OnceLock<Arc<Account>>,
@@ -75,17 +74,24 @@ struct Call {
     pending: Counters,
     used_nanoseconds: AtomicU64,
     keys: OnceLock<Box<(Bytes, Bytes)>>,
+    /// A count of steps, and [`AWAITS_CLIENT`]. Only the call's task writes it.
+    progress: AtomicU32,
+    has_response_memory: AtomicBool,
+    /// The share and the size of a large request.
+    pub(super) request: OnceLock<(ShareId, u64)>,
+    /// The position of a write that has not been received yet.
+    pub(super) early_write: Mutex<Option<OrderedWrite>>,
 }
 
 impl Call {
-    fn user(&self) -> Option<&Arc<str>> {
+    pub(super) fn user(&self) -> Option<&Arc<str>> {
         self.user
             .get()
             .or(self.certificate_name.as_ref())
             .filter(|name| !name.is_empty())
     }
 
-    fn account(&self) -> &Arc<Account> {
+    pub(super) fn account(&self) -> &Arc<Account> {
         self.account.get_or_init(|| {
             self.clients
                 .accounts
@@ -93,11 +99,26 @@ impl Call {
         })
     }
 
+    /// A number that changes with every step, and whether the call waits for its client.
+    pub(super) fn progress(&self) -> (u32, bool) {
+        let progress = self.progress.load(Ordering::Relaxed);
+        (progress, progress & AWAITS_CLIENT != 0)
+    }
+
+    /// The backlog of the member, of the connection, and of the account.
+    pub(super) fn backlog_sums(&self) -> [&AtomicU64; 3] {
+        [
+            &self.clients.backlog_bytes,
+            self.connection.backlog_bytes(),
+            &self.account().backlog_bytes,
+        ]
+    }
+
     fn flush(&self) {
         self.pending.move_to(&self.account().counters);
     }
 
-    fn operation(&self) -> &'static str {
+    pub(super) fn operation(&self) -> &'static str {
         self.method
             .rsplit_once('/')
             .map_or(self.method, |(_, name)| name)
@@ -145,6 +166,10 @@ impl Meter {
             pending: Counters::default(),
             used_nanoseconds: AtomicU64::new(0),
             keys: OnceLock::new(),
+            progress: AtomicU32::new(0),
+            has_response_memory: AtomicBool::new(false),
+            request: OnceLock::new(),
+            early_write: Mutex::new(None),
         })))
     }
 
@@ -175,6 +200,10 @@ impl Meter {
         self.0
             .as_ref()
             .is_some_and(|call| call.connection.has_input_ended())
+    }
+
+    pub(crate) fn connection(&self) -> Option<&Connection> {
+        self.0.as_ref().map(|call| &call.connection)
     }
 
     /// The name of the RPC.
@@ -272,7 +301,7 @@ impl Meter {
             || address_text(call.connection.address()),
             ToString::to_string,
         );
-        if let Some(suppressed) = call.clients.rejections.allow(client, Instant::now()) {
+        if let Some(suppressed) = call.clients.log_limit.allow(client, Instant::now()) {
             tracing::warn!(
                 "user-name" = call.user().map(|name| &**name),
                 "remote-addr" = address_text(call.connection.address()),
@@ -285,85 +314,96 @@ impl Meter {
         NodeError::TooManyRequests
     }
 
-    fn try_reserve(&self, purpose: Purpose, bytes: usize) -> Option<Reservation> {
-        let Some(call) = &self.0 else {
-            return Some(Reservation::default());
-        };
-        let holder = holder(purpose, call.user().cloned(), call.connection.address());
-        Some(call.clients.memory.reserve(holder, bytes as u64, 0)?.0)
-    }
-
-    /// `None` if the connection has `waiting_max` waiting.
-    async fn reserve(
+    /// Counts a wait, which fails once the call's connection has not been served for `timeout`. A burst is only slowed down.
+    pub(crate) async fn wait<T>(
         &self,
-        purpose: Purpose,
-        bytes: u64,
-        waiting_max: usize,
-    ) -> Option<Reservation> {
-        let Some(call) = &self.0 else {
-            return Some(Reservation::default());
-        };
-        let holder = holder(purpose, call.user().cloned(), call.connection.address());
-        let (reservation, granted) = call.clients.memory.reserve(holder, bytes, waiting_max)?;
-        if let Some(granted) = granted {
-            self.delayed(Limit::Memory);
-            granted.await.ok()?;
-        }
-        Some(reservation)
-    }
-
-    async fn reserve_in_time(
-        &self,
-        purpose: Purpose,
-        bytes: u64,
-        waiting_max: usize,
-    ) -> Result<Reservation, NodeError> {
-        let reserved =
-            tokio::time::timeout(MEMORY_PATIENCE, self.reserve(purpose, bytes, waiting_max));
-        reserved
-            .await
-            .ok()
-            .flatten()
-            .ok_or_else(|| self.rejected(Limit::Memory))
-    }
-
-    /// Reserves memory for a request that is already there.
-    pub fn hold_request(&self, bytes: usize) -> Result<Reservation, NodeError> {
-        self.try_reserve(Purpose::Received, bytes)
-            .ok_or_else(|| self.rejected(Limit::Memory))
-    }
-
-    /// Waits until a request of this size may be received. Meanwhile flow control holds back its sender.
-    pub async fn expect_request(&self, bytes: usize) -> Result<[Reservation; 2], NodeError> {
-        let window = self.hold_request(bytes.min(WINDOW_BYTES))?;
-        let rest = match bytes.saturating_sub(WINDOW_BYTES) {
-            0 => Reservation::default(),
-            rest => {
-                self.reserve_in_time(Purpose::Expected, rest as u64, REQUESTS_WAITING_MAX)
-                    .await?
+        limit: Limit,
+        timeout: Duration,
+        waiting: impl Future<Output = T>,
+    ) -> Option<T> {
+        self.delayed(limit);
+        let served = || self.0.as_ref().map(|call| call.connection.served());
+        let mut waiting = std::pin::pin!(waiting);
+        loop {
+            let before = served();
+            match tokio::time::timeout(timeout, &mut waiting).await {
+                Ok(result) => return Some(result),
+                Err(_) if served() == before => return None,
+                Err(_) => {}
             }
-        };
-        Ok([window, rest])
+        }
     }
 
-    pub fn try_reserve_response(&self, bytes: usize) -> Option<Reservation> {
-        self.try_reserve(Purpose::Response, bytes)
+    /// Notes that the call has left a queue successfully; see [`Meter::wait`].
+    pub(crate) fn served(&self) {
+        self.0
+            .iter()
+            .for_each(|call| call.connection.count_served());
     }
 
-    /// For a long read, whose number per connection is limited.
-    pub async fn reserve_response(&self, bytes: u64) -> Result<Reservation, NodeError> {
-        self.reserve_in_time(Purpose::Response, bytes, usize::MAX)
-            .await
+    /// Notes progress, after which the call waits for its client to send or to read.
+    pub fn await_client(&self) {
+        if let Some(call) = &self.0 {
+            let progress = call.progress.load(Ordering::Relaxed);
+            call.progress.store(
+                (progress | AWAITS_CLIENT).wrapping_add(2),
+                Ordering::Relaxed,
+            );
+        }
     }
 
-    pub(crate) fn try_reserve_events(&self, bytes: usize) -> Option<Reservation> {
-        self.try_reserve(Purpose::Watch, bytes)
+    /// Notes that the call waits for this member, so that it does not count as stalled.
+    pub fn await_member(&self) {
+        if let Some(call) = &self.0 {
+            let progress = call.progress.load(Ordering::Relaxed);
+            call.progress
+                .store(progress & !AWAITS_CLIENT, Ordering::Relaxed);
+        }
     }
 
-    /// Waits as long as it takes: the events stay in the history meanwhile.
-    pub(crate) async fn reserve_events(self, bytes: usize) -> Reservation {
-        self.reserve(Purpose::Watch, bytes as u64, usize::MAX)
-            .await
-            .unwrap_or_default()
+    /// Notes that a message or a part of one has arrived.
+    pub fn count_input(&self) {
+        self.0.iter().for_each(|call| call.connection.count_input());
+    }
+
+    pub(super) fn expect_stalls(&self) {
+        if let Some(call) = &self.0 {
+            call.has_response_memory.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// How much of a response may be passed to the transport at once. Small frames show that a slow client still reads.
+    pub fn frame_bytes_max(&self) -> Option<usize> {
+        let call = self.0.as_ref()?;
+        call.has_response_memory
+            .load(Ordering::Relaxed)
+            .then_some(PROGRESS_BYTES)
+    }
+
+    /// Whether a write of this connection is waiting, so that others have to check their keys.
+    pub(crate) fn has_waiting_writes(&self) -> bool {
+        self.0
+            .as_ref()
+            .is_some_and(|call| !call.connection.writes().is_empty())
+    }
+
+    /// A large write keeps the position that it took before it was received.
+    pub(crate) fn enter_order(&self, keys: KeySet) -> Option<OrderedWrite> {
+        let call = self.0.as_ref()?;
+        let early = call.early_write.lock().take();
+        Some(match early {
+            Some(write) => {
+                write.set_keys(keys);
+                write
+            }
+            None => call.connection.writes().enter(self.tenant(), keys),
+        })
+    }
+
+    /// For a large request that turns out not to write.
+    pub fn leave_order(&self) {
+        if let Some(call) = &self.0 {
+            call.early_write.lock().take();
+        }
     }
 }

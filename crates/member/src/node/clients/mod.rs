@@ -3,17 +3,27 @@
 //! Every call has a [`Meter`], which travels with the work done for it and charges its client's account.
 
 mod accounts;
+mod backlog;
 mod connection;
 mod memory;
 mod meter;
 mod registry;
 mod report;
+mod reserve;
+mod task;
 #[cfg(test)]
 mod tests;
+mod write_order;
 
 pub use accounts::ClientAddress;
+pub use backlog::Backlog;
 pub use connection::Connection;
-pub use memory::{Reservation, UNCOUNTED_BYTES_MAX};
+pub(crate) use memory::Reclaimer;
+pub use memory::Reservation;
 pub use meter::Meter;
 pub(crate) use meter::{Limit, Tenant};
-pub use registry::Clients;
+pub use registry::{Clients, MemoryUsage};
+pub use reserve::{RequestMemory, UNCOUNTED_BYTES_MAX};
+pub(crate) use task::cancellable;
+pub use write_order::OrderedWrite;
+pub(crate) use write_order::WriteOrders;

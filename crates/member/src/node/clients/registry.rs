@@ -1,7 +1,7 @@
 //! [`Clients`]: the state that all meters share.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use hashbrown::HashMap;
@@ -12,6 +12,7 @@ use super::memory::Memory;
 use super::report;
 use etcd_base::pb::inspectpb::{ClientsResponse, ExpensiveRequest};
 use etcd_base::types::LeaseId;
+use etcd_core::admission::TICK;
 use etcd_platform::logging::RateLimit;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -23,13 +24,22 @@ pub struct Clients {
     pub(super) accounts: Accounts,
     pub(super) memory: Memory,
     memory_budget_bytes: u64,
-    /// Limits the log lines about rejected requests.
-    pub(super) rejections: RateLimit<String>,
+    pub(super) backlog_bytes: AtomicU64,
+    /// Limits the log lines about rejected requests and reclaimed memory.
+    pub(super) log_limit: RateLimit<String>,
     /// When each interval of the window began, oldest first.
     starts: Mutex<[Instant; INTERVALS]>,
     /// Most time first.
     expensive: Mutex<Vec<(Instant, ExpensiveRequest)>>,
     leases: Mutex<HashMap<LeaseId, LeaseOwner>>,
+}
+
+pub struct MemoryUsage {
+    pub budget_bytes: u64,
+    pub used_bytes: u64,
+    pub backlog_bytes: u64,
+    /// When the budget was last exhausted, in seconds since 1970; 0: never.
+    pub exhausted_at: i64,
 }
 
 struct LeaseOwner(Arc<Account>);
@@ -46,17 +56,22 @@ impl Clients {
             accounts: Accounts::default(),
             memory: Memory::new(memory_budget_bytes),
             memory_budget_bytes,
-            rejections: RateLimit::default(),
+            backlog_bytes: AtomicU64::new(0),
+            log_limit: RateLimit::default(),
             starts: Mutex::new([Instant::now(); INTERVALS]),
             expensive: Mutex::default(),
             leases: Mutex::default(),
         })
     }
 
-    /// Moves the window. Never ends.
+    /// Reclaims memory, and moves the window. Never ends.
     pub(crate) async fn keep(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            // By sleeping, because the time in which this process is paused is no stall of its clients.
+            for _ in 0..INTERVAL.as_millis() / TICK.as_millis() {
+                tokio::time::sleep(TICK).await;
+                self.memory.tick();
+            }
             self.advance(Instant::now());
         }
     }
@@ -71,14 +86,24 @@ impl Clients {
             .retain(|(ended, _)| now.duration_since(*ended) < EXPENSIVE_AGE_MAX);
     }
 
-    /// The size of the memory budget, and how much of it is in use.
-    pub fn memory_bytes(&self) -> (u64, u64) {
-        (self.memory_budget_bytes, self.memory.used())
+    pub(super) fn backlog_bytes_max(&self) -> u64 {
+        self.memory_budget_bytes
+            .saturating_add(self.memory_budget_bytes / 2)
+    }
+
+    pub fn memory_usage(&self) -> MemoryUsage {
+        MemoryUsage {
+            budget_bytes: self.memory_budget_bytes,
+            used_bytes: self.memory.used(),
+            backlog_bytes: self.backlog_bytes.load(Ordering::Relaxed),
+            exhausted_at: self.memory.exhausted_at.load(Ordering::Relaxed),
+        }
     }
 
     pub fn report(&self) -> ClientsResponse {
-        let (clients, clients_left_out) = report::rows(self.accounts.all());
-        let (memory_budget_bytes, memory_used_bytes) = self.memory_bytes();
+        // First, because it may create accounts.
+        let shares = self.memory.shares();
+        let (clients, clients_left_out) = report::rows(self.accounts.all(), &shares);
         ClientsResponse {
             window_milliseconds: (self.starts.lock()[0].elapsed().as_millis() as u64).max(1),
             clients,
@@ -89,8 +114,8 @@ impl Clients {
                 .iter()
                 .map(|(_, request)| request.clone())
                 .collect(),
-            memory_budget_bytes,
-            memory_used_bytes,
+            memory_budget_bytes: self.memory_budget_bytes,
+            memory_used_bytes: self.memory.used(),
         }
     }
 

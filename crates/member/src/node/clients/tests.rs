@@ -142,5 +142,5 @@ async fn large_requests_wait_and_then_only_their_sender_is_rejected() {
     for request in waiting {
         request.await.unwrap();
     }
-    assert_eq!(clients.memory_bytes().1, 0);
+    assert_eq!(clients.memory_usage().used_bytes, 0);
 }

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use slab::Slab;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use crate::node::clients::{ClientAddress, Limit, Meter};
+use crate::node::clients::{Connection, Limit, Meter};
 use crate::node::error::NodeError;
 use crate::node::reads::run_queue::RunQueue;
 use etcd_core::mvcc::Deferred;
@@ -28,6 +28,8 @@ use etcd_core::mvcc::Deferred;
 const READS_PER_CLIENT_MAX: usize = 128;
 /// Maximum number of waiting long reads per client; further ones are rejected.
 const READS_WAITING_MAX: usize = 5_000;
+/// How long one waits while its connection is not served.
+const WAITING_TIMEOUT: Duration = Duration::from_secs(60);
 /// The first steps of a read take precedence over reads that have had more.
 const FIRST_STEPS: usize = 2;
 /// How long a compaction keeps records needed by current reads.
@@ -48,7 +50,7 @@ pub(crate) enum Lane {
 pub(crate) struct ReadPool {
     /// By [`Lane`].
     lanes: [RunQueue; 2],
-    clients: Mutex<HashMap<ClientAddress, Reads>>,
+    clients: Mutex<HashMap<Option<Connection>, Reads>>,
     /// Main revisions needed by current reads, and since when.
     needed: Mutex<Slab<(i64, Instant)>>,
     /// Responses to writes whose reads may not have begun yet.
@@ -92,7 +94,7 @@ impl ReadPool {
 
     /// Starts a long read; waits while its client has too many.
     pub(crate) async fn begin(self: &Arc<Self>, meter: &Meter) -> Result<LongRead, NodeError> {
-        let client = meter.address();
+        let client = meter.connection().cloned();
         let under_way = {
             let mut clients = self.clients.lock();
             let reads = clients.entry(client).or_insert_with(|| Reads {
@@ -111,10 +113,18 @@ impl ReadPool {
             steps: AtomicUsize::new(0),
             needed: None,
         };
-        if under_way.available_permits() == 0 {
-            meter.delayed(Limit::Reads);
-        }
-        let place = under_way.acquire_owned().await;
+        let place = match under_way.clone().try_acquire_owned() {
+            Ok(place) => Ok(place),
+            Err(_) => {
+                meter.set_request_aside();
+                let place = meter
+                    .wait(Limit::Reads, WAITING_TIMEOUT, under_way.acquire_owned())
+                    .await;
+                place
+                    .ok_or_else(|| meter.rejected(Limit::Reads))?
+                    .inspect(|_| meter.served())
+            }
+        };
         Ok(LongRead {
             _place: place.map_err(|_| NodeError::Stopped)?,
             counted,
@@ -157,11 +167,11 @@ impl Drop for Counted {
         if let Some(needed) = self.needed {
             self.pool.needed.lock().remove(needed);
         }
-        let mut clients = self.pool.clients.lock();
-        if let Some(reads) = clients.get_mut(&self.meter.address()) {
+        let (mut clients, client) = (self.pool.clients.lock(), self.meter.connection().cloned());
+        if let Some(reads) = clients.get_mut(&client) {
             reads.all -= 1;
             if reads.all == 0 {
-                clients.remove(&self.meter.address());
+                clients.remove(&client);
             }
         }
     }
@@ -295,18 +305,19 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_with_too_many_reads_waits_alone() {
+        let greedy = client(1);
         let pool = pool(1);
         let mut reads = Vec::new();
         for _ in 0..READS_PER_CLIENT_MAX {
-            reads.push(pool.begin(client(1)).await.unwrap());
+            reads.push(pool.begin(greedy).await.unwrap());
         }
-        let mut waiting: Vec<_> = std::iter::repeat_n(client(1), READS_WAITING_MAX)
+        let mut waiting: Vec<_> = std::iter::repeat_n(greedy, READS_WAITING_MAX)
             .map(|client| Box::pin(pool.begin(client)))
             .collect();
         for one in &mut waiting {
             assert!(one.now_or_never().is_none());
         }
-        let refused = pool.begin(client(1)).await;
+        let refused = pool.begin(greedy).await;
         assert!(matches!(refused, Err(NodeError::TooManyRequests)));
         drop(pool.begin(client(2)).await.unwrap());
         // Reads that end, and reads cancelled while waiting, make room immediately.

@@ -1,7 +1,8 @@
 //! Admission at the leader for very expensive writes that other members have forwarded.
 //!
 //! Each member lets one such write into the log at a time. Without this, everybody would wait for one per member. A write
-//! that is bound to a term stays bound to it (ADR 40).
+//! that is bound to a term stays bound to it (ADR 40). Later writes of the same member and keys take the same way, so that they cannot
+//! overtake it (ADR 42).
 
 use std::sync::Arc;
 
@@ -9,13 +10,14 @@ use futures_util::StreamExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::node::admission::SLOW_WORK_MIN;
-use crate::node::clients::{Meter, Tenant};
+use crate::node::clients::{Meter, OrderedWrite, Tenant, WriteOrders};
 use crate::node::handle::NodeHandle;
 use crate::node::messages::{RaftInput, Waiter};
 use crate::node::request_id::is_from;
 use crate::node::threads::apply::status::ApplyStatus;
 use etcd_base::pb::raftpb::{Entry, Message, MessageType};
 use etcd_base::types::MemberId;
+use etcd_core::admission::KeySet;
 use etcd_core::machine::Request;
 use etcd_core::raft::Proposal;
 
@@ -31,6 +33,8 @@ pub(crate) struct Write {
     entry: Entry,
     request: Request,
     work: u64,
+    waiting: OrderedWrite,
+    unapplied: OrderedWrite,
     _memory: OwnedSemaphorePermit,
 }
 
@@ -39,6 +43,10 @@ pub(crate) struct Diversion {
     /// Bounded by `memory`.
     writes: mpsc::UnboundedSender<Write>,
     memory: Arc<Semaphore>,
+    /// The diverted writes until they are proposed.
+    waiting: Arc<WriteOrders>,
+    /// The same until they are applied. A message could still overtake a proposal on its way to the log.
+    unapplied: Arc<WriteOrders>,
 }
 
 pub(crate) fn diversion(own: MemberId) -> (Diversion, mpsc::UnboundedReceiver<Write>) {
@@ -48,13 +56,15 @@ pub(crate) fn diversion(own: MemberId) -> (Diversion, mpsc::UnboundedReceiver<Wr
             own,
             writes,
             memory: Arc::new(Semaphore::new(WAITING_BYTES_MAX)),
+            waiting: Arc::default(),
+            unapplied: Arc::default(),
         },
         receiver,
     )
 }
 
 impl Diversion {
-    /// Takes the very expensive writes out of a proposal. Returns whether nothing is left of the message.
+    /// Takes the very expensive writes, and those that must follow one, out of a proposal. Returns whether nothing is left of the message.
     pub(crate) fn divert(&self, message: &mut Message, published: &ApplyStatus) -> bool {
         if message.msg_type != MessageType::MsgPropose as i32 || message.entries.is_empty() {
             return false;
@@ -68,11 +78,25 @@ impl Diversion {
     }
 
     fn write(&self, from: u64, term: u64, entry: &Entry, published: &ApplyStatus) -> Option<Write> {
-        entry.data.first().filter(|tag| RANGED_TAGS.contains(tag))?;
+        let is_ranged = entry
+            .data
+            .first()
+            .is_some_and(|tag| RANGED_TAGS.contains(tag));
+        if !is_ranged && self.unapplied.is_empty() {
+            return None;
+        }
         // This member's own write may come back from an earlier leader. It was admitted already, and has a waiter.
         let request = Request::of_entry(entry).filter(|it| !is_from(self.own, it.header.id))?;
-        let work =
-            Some(published.load().work(&request.command)).filter(|work| *work > SLOW_WORK_MIN)?;
+        let work = published.load().work(&request.command);
+        let is_slow = is_ranged && work > SLOW_WORK_MIN;
+        if !is_slow && self.unapplied.is_empty() {
+            return None;
+        }
+        let keys = KeySet::of(&request.command);
+        let unapplied = self.unapplied.enter(Tenant::Member(from), keys.clone());
+        if !is_slow && !unapplied.is_blocked() {
+            return None;
+        }
         let bytes = u32::try_from(entry.data.len() + WRITE_OVERHEAD_BYTES).ok()?;
         let _memory = self.memory.clone().try_acquire_many_owned(bytes).ok()?;
         Some(Write {
@@ -81,6 +105,8 @@ impl Diversion {
             entry: entry.clone(),
             request,
             work,
+            waiting: self.waiting.enter(Tenant::Member(from), keys),
+            unapplied,
             _memory,
         })
     }
@@ -98,15 +124,18 @@ pub(crate) async fn run(node: NodeHandle, mut writes: mpsc::UnboundedReceiver<Wr
 /// the next term, or its caller times out.
 async fn propose(node: &NodeHandle, write: Write) {
     let (shared, meter) = (&node.shared, Meter::default());
-    let turn = shared.admission.acquire(
-        &meter,
-        Tenant::Member(write.from),
-        write.work,
-        shared.settings.request_timeout(),
-    );
-    let Some(permit) = turn.await else {
+    let timeout = shared.settings.request_timeout();
+    let turn = async {
+        write.waiting.unblocked().await;
+        shared
+            .admission
+            .acquire(&meter, Tenant::Member(write.from), write.work, timeout)
+            .await
+    };
+    let Ok(Some(mut permit)) = tokio::time::timeout(timeout, turn).await else {
         return;
     };
+    permit.unapplied = Some(Box::new(write.unapplied));
     let id = write.request.header.id;
     let waiter = Box::new(Waiter {
         request: Some(write.request),

@@ -111,6 +111,21 @@ impl WatchLoop {
             Request::Progress => self.hub.progress(id, &mut self.outboxes),
             Request::Interval => self.hub.progress_interval(id, &mut self.outboxes),
             Request::Drained => self.hub.drained(id, &mut self.outboxes),
+            Request::Retract => {
+                // The stream may have been closed since, and its ID reused.
+                let is_open = self
+                    .outboxes
+                    .get(id)
+                    .is_some_and(|open| Arc::ptr_eq(open, stream));
+                let deliveries = if is_open {
+                    stream.take_back()
+                } else {
+                    Vec::new()
+                };
+                if !deliveries.is_empty() {
+                    self.hub.retract(id, &deliveries);
+                }
+            }
             Request::Close => {
                 self.hub.close(id);
                 if let Some(slot) = self.outboxes.0.get_mut(id.0 as usize) {

@@ -38,6 +38,11 @@ impl Server {
         Ok(QuotasResponse {
             header: self.header(),
             quotas: self.readable_quotas(&caller),
+            auto_compaction: Some(self.node.has_auto_compaction()),
+            storage_quota_bytes: self
+                .limits
+                .quota_bytes
+                .map_or(0, |bytes| bytes.max(0) as u64),
         })
     }
 

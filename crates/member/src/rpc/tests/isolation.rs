@@ -83,7 +83,7 @@ fn a_keep_alive_is_authorized_without_the_apply_thread() {
 }
 
 /// Exceeds the budget, and writes a key.
-fn expensive(key: &str) -> TxnRequest {
+pub(super) fn expensive(key: &str) -> TxnRequest {
     let compare = Compare {
         key: "k".into(),
         range_end: "l".into(),
@@ -262,13 +262,14 @@ fn unread_responses_and_events_stay_within_the_budget_and_resume() {
         world.fill().await;
         let (root, user) = root_and(world, "u", &[(Readwrite, "a", "z")]).await;
         let memory = || {
-            world
+            let usage = world
                 .running
                 .as_ref()
                 .unwrap()
                 .handle
                 .clients()
-                .memory_bytes()
+                .memory_usage();
+            (usage.budget_bytes, usage.used_bytes)
         };
         let range = "/etcdserverpb.KV/Range";
         let list = |who: &User| {

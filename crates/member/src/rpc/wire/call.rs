@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 use super::head::Head;
 use super::messages::{Messages, decode_reason};
 use super::reply::{MessageSource, Outgoing, Reply, ReplyBody, SourceBody};
-use crate::node::{Meter, Reservation, UNCOUNTED_BYTES_MAX};
+use crate::node::{Backlog, Meter, RequestMemory, UNCOUNTED_BYTES_MAX};
 use etcd_core::auth::Right;
 use etcd_platform::metrics::GrpcMethod;
 use etcd_platform::traces::CallSpan;
@@ -122,22 +122,28 @@ async fn receive<B: Body<Data = Bytes> + Unpin>(
     messages: &mut Messages<B>,
     context: &Context,
     identify: impl Fn(&Context),
-) -> Result<(Bytes, Vec<Reservation>), Status> {
+) -> Result<(Bytes, Option<Box<RequestMemory>>, Option<Box<Backlog>>), Status> {
     let announced = poll_fn(|cx| messages.poll_announced_bytes(cx)).await?;
-    let mut memory = Vec::new();
+    let (meter, mut memory, mut backlog) = (&context.meter, None, None);
     if announced > UNCOUNTED_BYTES_MAX {
         identify(context);
         // Boxed, so that small requests need no memory for it.
-        memory.extend(Box::pin(context.meter.expect_request(announced)).await?);
+        memory = Some(Box::new(Box::pin(meter.expect_request(announced)).await?));
     }
-    let encoded = poll_fn(|cx| messages.poll_encoded(cx)).await;
-    let encoded = encoded.unwrap_or_else(|| Err(Status::unknown("EOF")))?;
+    let encoded = poll_fn(|cx| {
+        meter.await_client();
+        messages.poll_encoded(cx)
+    });
+    let encoded = encoded
+        .await
+        .unwrap_or_else(|| Err(Status::unknown("EOF")))?;
+    meter.await_member();
     // It was compressed.
     if encoded.len() > announced.max(UNCOUNTED_BYTES_MAX) {
         identify(context);
-        memory.push(context.meter.hold_request(encoded.len() - announced)?);
+        backlog = Some(Box::new(meter.hold_backlog(encoded.len() - announced)?));
     }
-    Ok((encoded, memory))
+    Ok((encoded, memory, backlog))
 }
 
 /// The request of a server-streaming call. Anything else the client sends is discarded.
@@ -178,7 +184,7 @@ where
     let deadline = deadline(&head);
     let mut kept = Bytes::new();
     let run = async {
-        let (encoded, _memory) = receive(&mut messages, &context, identify).await?;
+        let (encoded, _memory, _backlog) = receive(&mut messages, &context, identify).await?;
         drop(messages);
         kept = encoded.clone();
         let request = Q::decode(encoded).map_err(|error| {

@@ -191,7 +191,11 @@ impl Outgoing {
 
     /// What can be sent.
     pub fn take(&mut self) -> Option<Bytes> {
-        let length = self.bytes.len().min(FRAME_BYTES_MAX);
+        self.take_up_to(FRAME_BYTES_MAX)
+    }
+
+    fn take_up_to(&mut self, bytes_max: usize) -> Option<Bytes> {
+        let length = self.bytes.len().min(bytes_max);
         (length > 0).then(|| self.bytes.split_to(length).freeze())
     }
 }
@@ -207,6 +211,7 @@ enum BodyKind {
         rest: Bytes,
         pieces: Option<Pieces>,
         trailers: Option<HeaderMap>,
+        meter: Meter,
     },
     /// Messages followed by the status.
     Stream(Pin<Box<dyn Body<Data = Bytes, Error = Infallible> + Send>>),
@@ -233,6 +238,7 @@ impl ReplyBody {
             rest: out.rest,
             pieces: out.pieces,
             trailers: Some(trailers(&Status::ok(""))),
+            meter: meter.clone(),
         }))
     }
 
@@ -268,21 +274,29 @@ impl Body for ReplyBody {
                 rest,
                 pieces,
                 trailers,
+                meter,
             } => {
-                let next = [message, rest].into_iter().find(|part| !part.is_empty());
-                let next = next.map(|part| part.split_to(part.len().min(FRAME_BYTES_MAX)));
-                let mut next = next.map(Frame::data);
-                if let Some(coming) = pieces.as_mut().filter(|_| next.is_none()) {
+                if let Some(coming) = pieces
+                    .as_mut()
+                    .filter(|_| message.is_empty() && rest.is_empty())
+                {
+                    meter.await_member();
                     match std::task::ready!(coming.as_mut().poll_next(cx)) {
-                        Some(Ok(piece)) => next = Some(Frame::data(piece)),
-                        // The message remains incomplete, and the status gives the reason.
-                        Some(Err(status)) => *trailers = Some(self::trailers(&status)),
-                        None => {}
-                    }
-                    if next.is_none() {
-                        *pieces = None;
+                        Some(Ok(piece)) => *rest = piece,
+                        end => {
+                            // The message remains incomplete, and the status gives the reason.
+                            if let Some(Err(status)) = end {
+                                *trailers = Some(self::trailers(&status));
+                            }
+                            *pieces = None;
+                        }
                     }
                 }
+                meter.await_client();
+                let bytes_max = meter.frame_bytes_max().unwrap_or(FRAME_BYTES_MAX);
+                let part = if message.is_empty() { rest } else { message };
+                let has_data = !part.is_empty() || pieces.is_some();
+                let next = has_data.then(|| Frame::data(part.split_to(part.len().min(bytes_max))));
                 Poll::Ready(
                     next.or_else(|| trailers.take().map(Frame::trailers))
                         .map(Ok),
@@ -370,12 +384,17 @@ where
                 *this.over = Some(status);
             }
         }
-        if let Some(bytes) = this.out.take() {
+        if let Some(bytes) = this
+            .out
+            .take_up_to(this.meter.frame_bytes_max().unwrap_or(FRAME_BYTES_MAX))
+        {
+            this.meter.await_client();
             this.meter
                 .sent(std::mem::take(&mut this.out.uncounted_bytes));
             return Poll::Ready(Some(Ok(Frame::data(bytes))));
         }
         let Some(status) = this.over.take() else {
+            this.meter.await_member();
             return Poll::Pending;
         };
         if let Some(ended) = this.ended.take() {

@@ -1,0 +1,320 @@
+//! Runs the budget with clients that stop, resume or disappear at any stage of a call.
+
+use proptest::prelude::*;
+use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
+
+use super::*;
+use etcd_base::fault::plant;
+
+const TOTAL: u64 = 800;
+/// Those below [`NEIGHBOURS`] are in one group, and each of the others in its own.
+const CONNECTIONS: usize = 10;
+const NEIGHBOURS: usize = 8;
+/// Each other connection may take one turn and stall.
+const WAIT_TICKS_MAX: u32 = CONNECTIONS as u32 * (CANCEL_TICKS + DISCONNECT_TICKS + 2);
+
+fn holder(connection: usize) -> Holder<usize, usize> {
+    let group = if connection < NEIGHBOURS {
+        0
+    } else {
+        connection
+    };
+    Holder { group, connection }
+}
+
+#[derive(Clone, Debug)]
+enum Event {
+    /// Several calls of a connection, with their size. A request is followed by a response.
+    Calls(usize, usize, Purpose, u64),
+    /// The client neither sends nor reads, and may never resume. With `true`, its socket is full, which pins the memory of
+    /// cancelled calls.
+    Stop(usize, bool),
+    Resume(usize),
+    GiveUp(prop::sample::Index),
+    Ticks(u32),
+}
+
+#[derive(Clone, Copy)]
+struct Call {
+    connection: usize,
+    purpose: Purpose,
+    /// For how long it has been the next of its flow while its client was running.
+    waited_ticks: u32,
+}
+
+struct Model {
+    /// The owner of a share is its connection.
+    budget: Budget<usize, usize, usize>,
+    calls: BTreeMap<ShareId, Call>,
+    stopped: [Option<bool>; CONNECTIONS],
+}
+
+type Verdict = Result<(), TestCaseError>;
+
+impl Model {
+    fn new() -> Self {
+        Self {
+            budget: Budget::new(TOTAL),
+            calls: BTreeMap::new(),
+            stopped: [None; CONNECTIONS],
+        }
+    }
+
+    fn call(&mut self, connection: usize, purpose: Purpose, bytes: u64) -> ShareId {
+        let id = self
+            .budget
+            .request(holder(connection), purpose, bytes, connection);
+        self.calls.insert(
+            id,
+            Call {
+                connection,
+                purpose,
+                waited_ticks: 0,
+            },
+        );
+        self.budget.grant(|_| {});
+        id
+    }
+
+    fn end(&mut self, id: ShareId) {
+        self.calls.remove(&id);
+        self.budget.release(id);
+        self.budget.grant(|_| {});
+    }
+
+    fn waits(&self, id: ShareId) -> bool {
+        self.budget.shares[&id].is_waiting
+    }
+
+    fn held(&self, by: impl Fn(usize) -> bool) -> u64 {
+        self.budget
+            .granted()
+            .filter(|it| by(*it.0))
+            .map(|it| it.1)
+            .sum()
+    }
+
+    fn tick(&mut self) -> Verdict {
+        let done = self
+            .calls
+            .iter()
+            .filter(|(id, call)| self.stopped[call.connection].is_none() && !self.waits(**id));
+        for (id, call) in done.map(|(id, call)| (*id, *call)).collect::<Vec<_>>() {
+            let bytes = self.budget.shares[&id].bytes;
+            self.end(id);
+            if call.purpose == Purpose::Request {
+                self.call(call.connection, Purpose::Response, bytes);
+            }
+        }
+        let (stopped, is_wanted, mut reclaims) =
+            (self.stopped, !self.budget.waiting.is_empty(), Vec::new());
+        let progress = |connection: &mut usize| Progress {
+            is_stalled: stopped[*connection].is_some(),
+            is_silent: stopped[*connection].is_some(),
+        };
+        self.budget.tick(progress, |connection, reclaim| {
+            reclaims.push((*connection, reclaim))
+        });
+        self.budget.grant(|_| {});
+        for (connection, reclaim) in reclaims {
+            prop_assert!(is_wanted, "nobody was waiting");
+            prop_assert!(
+                stopped[connection].is_some(),
+                "{reclaim:?} hits a client that reads"
+            );
+            let ends = |id: &&ShareId| match (&self.budget.shares[*id], reclaim) {
+                (share, _) if share.owner != connection => false,
+                (_, Reclaim::Retract) => false,
+                (share, Reclaim::Cancel) => {
+                    share.cancelled.is_some() && stopped[connection] == Some(false)
+                }
+                (_, Reclaim::Disconnect) => true,
+            };
+            let ended: Vec<_> = self.calls.keys().filter(ends).copied().collect();
+            ended.into_iter().for_each(|id| self.end(id));
+        }
+        let mut flows = HashSet::new();
+        for (id, call) in &mut self.calls {
+            let is_next =
+                self.budget.shares[id].is_waiting && flows.insert((call.connection, call.purpose));
+            call.waited_ticks += u32::from(is_next && stopped[call.connection].is_none());
+            prop_assert!(
+                call.waited_ticks <= WAIT_TICKS_MAX,
+                "a client that reads is not served"
+            );
+        }
+        Ok(())
+    }
+
+    fn check(&self) -> Verdict {
+        prop_assert_eq!(self.budget.used(), self.held(|_| true));
+        prop_assert!(
+            self.held(|it| it < NEIGHBOURS) <= TOTAL * 7 / 8,
+            "one group leaves no room for others"
+        );
+        for connection in 0..CONNECTIONS {
+            prop_assert!(self.held(|it| it == connection) <= TOTAL * 9 / 16);
+        }
+        let mut waiting = HashSet::new();
+        for (id, call) in &self.calls {
+            let flow = (call.connection, call.purpose);
+            prop_assert!(
+                self.waits(*id) || !waiting.contains(&flow),
+                "a flow keeps its order"
+            );
+            if self.waits(*id) {
+                waiting.insert(flow);
+                let group = holder(call.connection).group;
+                let is_alone = self.held(|it| holder(it).group == group) == 0;
+                let groups = self.budget.groups.len();
+                prop_assert!(!is_alone || groups > 1, "one group makes another wait");
+            }
+        }
+        Ok(())
+    }
+
+    fn run(mut self, events: Vec<Event>) -> Verdict {
+        for event in events {
+            match event {
+                Event::Calls(connection, count, purpose, bytes) => {
+                    // Events need no action of the client.
+                    let may_call = purpose == Purpose::Events || self.stopped[connection].is_none();
+                    for _ in (0..count).filter(|_| may_call) {
+                        self.call(connection, purpose, bytes);
+                    }
+                }
+                Event::Stop(connection, is_full) => self.stopped[connection] = Some(is_full),
+                Event::Resume(connection) => self.stopped[connection] = None,
+                Event::GiveUp(index) if !self.calls.is_empty() => {
+                    self.end(
+                        *self
+                            .calls
+                            .keys()
+                            .nth(index.index(self.calls.len()))
+                            .unwrap(),
+                    );
+                }
+                Event::GiveUp(_) => {}
+                Event::Ticks(ticks) => (0..ticks).try_for_each(|_| self.tick())?,
+            }
+            self.check()?;
+        }
+        while self
+            .calls
+            .values()
+            .any(|call| self.stopped[call.connection].is_none())
+        {
+            self.tick()?;
+            self.check()?;
+        }
+        while let Some(id) = self.calls.keys().next() {
+            self.end(*id);
+        }
+        let Budget {
+            groups,
+            holders,
+            flows,
+            waiting,
+            turns,
+            ..
+        } = &self.budget;
+        prop_assert!(
+            groups.is_empty()
+                && holders.is_empty()
+                && flows.is_empty()
+                && waiting.is_empty()
+                && turns.is_empty()
+        );
+        Ok(())
+    }
+}
+
+fn explore(purposes: &'static [Purpose], fault: Option<Fault>) -> Result<(), String> {
+    let connection = || 0..CONNECTIONS;
+    let calls = (
+        connection(),
+        1..6_usize,
+        prop::sample::select(purposes),
+        1..150_u64,
+    );
+    let event = prop_oneof![
+        10 => calls.prop_map(|(connection, count, purpose, bytes)| Event::Calls(connection, count, purpose, bytes)),
+        4 => (connection(), any::<bool>()).prop_map(|(connection, is_full)| Event::Stop(connection, is_full)),
+        1 => connection().prop_map(Event::Resume),
+        1 => any::<prop::sample::Index>().prop_map(Event::GiveUp),
+        2 => prop_oneof![1..3_u32, 1..30_u32].prop_map(Event::Ticks),
+    ];
+    let config = Config {
+        failure_persistence: None,
+        max_shrink_iters: if fault.is_some() { 0 } else { 1000 },
+        ..Config::default()
+    };
+    let mut runner =
+        TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha));
+    plant(fault);
+    let verdict = runner.run(&prop::collection::vec(event, 0..50), |events| {
+        Model::new().run(events)
+    });
+    plant(None);
+    verdict.map_err(|error| error.to_string())
+}
+
+const ALL: &[Purpose] = &[Purpose::Request, Purpose::Response, Purpose::Events];
+
+#[test]
+fn a_client_that_reads_is_served_whatever_the_others_do() {
+    assert_eq!(explore(ALL, None), Ok(()));
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn the_model_catches_stalled_watchers_that_keep_their_buffers() {
+    let error = explore(&[Purpose::Events], Some(Fault::KeepStalledMemory)).unwrap_err();
+    assert!(error.contains("is not served"), "{error}");
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn the_model_catches_a_share_for_each_purpose() {
+    let error = explore(ALL, Some(Fault::SharePerPurpose)).unwrap_err();
+    assert!(error.contains("one group"), "{error}");
+}
+
+#[test]
+fn a_stalled_connection_leaves_room_for_others_of_its_user() {
+    let mut model = Model::new();
+    let mut fill = |connection| {
+        let mut is_granted = || {
+            let id = model.call(connection, Purpose::Response, 10);
+            !model.waits(id)
+        };
+        (0..).take_while(|_| is_granted()).count()
+    };
+    assert_eq!([fill(0), fill(1), fill(2), fill(3)], [40, 20, 10, 0]);
+}
+
+#[test]
+fn a_stalled_call_is_cancelled_after_its_time_and_only_for_others() {
+    let mut model = Model::new();
+    let calls =
+        [0, 0, 0, 0, 1, 1, 2].map(|connection| model.call(connection, Purpose::Response, 100));
+    model.stopped[..3].fill(Some(false));
+    (0..1000).for_each(|_| model.tick().unwrap());
+    assert!(calls.iter().all(|id| model.calls.contains_key(id)));
+
+    model.stopped[..3].fill(None);
+    model.budget.tick(
+        |_| Progress {
+            is_stalled: false,
+            is_silent: false,
+        },
+        |_, _| {},
+    );
+    model.stopped[..3].fill(Some(false));
+    let reader = model.call(3, Purpose::Response, 100);
+    let waits = |_: &u32| {
+        model.tick().unwrap();
+        model.waits(reader)
+    };
+    assert_eq!((0..).take_while(waits).count() as u32 + 1, CANCEL_TICKS);
+}

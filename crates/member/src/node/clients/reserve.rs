@@ -1,0 +1,170 @@
+//! How a call reserves memory for its request, its response and its events.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::backlog::Backlog;
+use super::memory::{Reclaimer, Reservation};
+use super::meter::{Limit, Meter};
+use super::task::TaskHandle;
+use crate::node::error::NodeError;
+use etcd_core::admission::{KeySet, Purpose};
+
+/// Smaller requests and responses are only counted if they have to wait, which spares ordinary calls a lock.
+pub const UNCOUNTED_BYTES_MAX: usize = 16 * 1024;
+/// What a stream may send before it is read: its HTTP/2 flow-control window.
+const WINDOW_BYTES: usize = 256 << 10;
+/// The windows of waiting requests must not fill that of their connection, which would stall the requests that have memory.
+const WINDOWS_BYTES_MAX: u64 = 192 << 20;
+/// How long a call waits for memory while its connection is not served.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(60);
+/// A longer wait means that the budget is exhausted.
+const EXHAUSTION_TIME: Duration = Duration::from_secs(1);
+
+/// The memory of a large request, to be kept until its handler returns.
+pub struct RequestMemory {
+    meter: Meter,
+    reservation: Reservation,
+    backlog: Option<Backlog>,
+}
+
+impl Drop for RequestMemory {
+    fn drop(&mut self) {
+        self.meter.leave_order();
+    }
+}
+
+fn cancel_of_current_task() -> Reclaimer {
+    let task = TaskHandle::current();
+    Arc::new(move || task.iter().for_each(TaskHandle::cancel))
+}
+
+impl Meter {
+    fn reserve(
+        &self,
+        purpose: Purpose,
+        bytes: u64,
+        reclaimer: Reclaimer,
+    ) -> (Reservation, Option<oneshot::Receiver<()>>) {
+        match &self.0 {
+            Some(call) => call.clients.memory.reserve(call, purpose, bytes, reclaimer),
+            None => (Reservation::default(), None),
+        }
+    }
+
+    /// Counts a wait, and notes if it is long.
+    async fn await_memory(&self, mut granted: oneshot::Receiver<()>) -> Result<(), NodeError> {
+        let waiting = async {
+            if timeout(EXHAUSTION_TIME, &mut granted).await.is_err() {
+                self.0
+                    .iter()
+                    .for_each(|call| call.clients.memory.record_exhaustion());
+                let _ = granted.await;
+            }
+        };
+        let waited = self.wait(Limit::Memory, MEMORY_TIMEOUT, waiting).await;
+        waited
+            .ok_or(NodeError::TooManyRequests)
+            .inspect(|()| self.served())
+    }
+
+    /// Waits until a request of this size may be received. Meanwhile flow control holds back its sender.
+    pub async fn expect_request(&self, bytes: usize) -> Result<RequestMemory, NodeError> {
+        let mut memory = RequestMemory {
+            meter: self.clone(),
+            reservation: Reservation::default(),
+            backlog: None,
+        };
+        let Some(call) = &self.0 else {
+            return Ok(memory);
+        };
+        let granted = {
+            // A write must not wait for one that waits for its memory, so both queues need the same order.
+            let _arrival = call.connection.lock_arrivals();
+            let (reservation, mut granted) =
+                self.reserve(Purpose::Request, bytes as u64, cancel_of_current_task());
+            let is_crowded =
+                call.connection.backlog_bytes().load(Ordering::Relaxed) > WINDOWS_BYTES_MAX;
+            match granted.take_if(|_| is_crowded) {
+                Some(_) => memory.backlog = Some(self.hold_backlog(bytes)?),
+                None => memory.reservation = reservation,
+            }
+            if matches!(call.operation(), "Put" | "Txn" | "DeleteRange") {
+                // Its keys are unknown. As in etcd, others may overtake it while it is only being transmitted.
+                let keys = granted
+                    .as_ref()
+                    .map_or_else(KeySet::default, |_| KeySet::all());
+                let write = self.enter_order(keys);
+                *call.early_write.lock() = write;
+            }
+            granted
+        };
+        if let Some(granted) = granted {
+            let _window = self.hold_backlog(bytes.min(WINDOW_BYTES))?;
+            self.await_memory(granted)
+                .await
+                .map_err(|_| self.rejected(Limit::Memory))?;
+        }
+        if let Some((_, id)) = &memory.reservation.0 {
+            call.request.get_or_init(|| (*id, bytes as u64));
+        }
+        Ok(memory)
+    }
+
+    pub fn try_reserve_response(&self, bytes: usize) -> Option<Reservation> {
+        let (reservation, granted) =
+            self.reserve(Purpose::Response, bytes as u64, cancel_of_current_task());
+        granted
+            .is_none()
+            .then(|| self.expect_stalls())
+            .map(|()| reservation)
+    }
+
+    /// For a long read, whose number per connection is limited.
+    pub async fn reserve_response(&self, bytes: u64) -> Result<Reservation, NodeError> {
+        let (reservation, granted) =
+            self.reserve(Purpose::Response, bytes, cancel_of_current_task());
+        if let Some(granted) = granted {
+            self.set_request_aside();
+            self.await_memory(granted)
+                .await
+                .map_err(|_| self.rejected(Limit::Memory))?;
+        }
+        self.expect_stalls();
+        Ok(reservation)
+    }
+
+    /// Before a call waits for other calls' responses, moves its request from the budget to the backlog. Otherwise waiting
+    /// requests could take all the memory that those responses need.
+    pub(crate) fn set_request_aside(&self) {
+        if let Some(call) = &self.0
+            && let Some((id, bytes)) = call.request.get()
+        {
+            call.clients.memory.move_to_backlog(*id, *bytes);
+        }
+    }
+
+    pub(crate) fn try_reserve_events(
+        &self,
+        bytes: usize,
+        retract: &Reclaimer,
+    ) -> Option<Reservation> {
+        let (reservation, granted) = self.reserve(Purpose::Events, bytes as u64, retract.clone());
+        granted.is_none().then_some(reservation)
+    }
+
+    /// The events stay in the history meanwhile. After the timeout they are sent without a share, since a watch must not fail.
+    pub(crate) async fn reserve_events(self, bytes: usize, retract: Reclaimer) -> Reservation {
+        let (reservation, granted) = self.reserve(Purpose::Events, bytes as u64, retract);
+        if let Some(granted) = granted
+            && self.await_memory(granted).await.is_err()
+        {
+            return Reservation::default();
+        }
+        reservation
+    }
+}

@@ -1,0 +1,156 @@
+//! Clients that stop reading, and bursts, with the smallest memory budget.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use etcd_base::pb::etcdserverpb as pb;
+use futures_util::future::join_all;
+use pb::kv_client::KvClient;
+use pb::watch_client::WatchClient;
+use pb::watch_request::RequestUnion;
+use tokio::time::timeout;
+use tokio_stream::StreamExt;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Streaming};
+
+use crate::http;
+use crate::member::Member;
+
+const HANG: Duration = Duration::from_secs(50);
+
+fn run(test: impl AsyncFnOnce(&Member)) {
+    let member = Member::start(&["--memory-budget-bytes=16777216", "--unsafe-no-fsync"]);
+    let runtime = tokio::runtime::Runtime::new().expect("runtime");
+    runtime.block_on(async { timeout(HANG, test(&member)).await.expect("no hang") });
+}
+
+/// A connection with the smallest window, so that a stream that is not read stalls.
+async fn connect(member: &Member) -> Channel {
+    let endpoint = Endpoint::from_shared(format!("http://{}", member.endpoint)).expect("endpoint");
+    let endpoint = endpoint.initial_stream_window_size(65_535);
+    endpoint.connect().await.expect("connect")
+}
+
+async fn put(channel: &Channel, number: usize, bytes: usize) {
+    let request = pb::PutRequest {
+        key: format!("k{number}").into(),
+        value: vec![0; bytes].into(),
+        ..pb::PutRequest::default()
+    };
+    KvClient::new(channel.clone())
+        .put(request)
+        .await
+        .expect("put");
+}
+
+fn reclaimed(member: &Member, action: &str) -> bool {
+    http::get(&member.endpoint, "/metrics")
+        .contains(&format!("memory_reclaimed_total{{action=\"{action}\"}}"))
+}
+
+async fn watch(member: &Member) -> Streaming<pb::WatchResponse> {
+    let create = pb::WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
+            key: "k".into(),
+            range_end: "l".into(),
+            ..pb::WatchCreateRequest::default()
+        })),
+    };
+    let mut client = WatchClient::new(connect(member).await).max_decoding_message_size(usize::MAX);
+    let requests = tokio_stream::once(create).chain(tokio_stream::pending());
+    let mut stream = client.watch(requests).await.expect("a stream").into_inner();
+    stream.message().await.expect("created");
+    stream
+}
+
+async fn revisions(stream: &mut Streaming<pb::WatchResponse>, count: usize) -> Vec<i64> {
+    let mut revisions = Vec::new();
+    while revisions.len() < count {
+        let events = stream
+            .message()
+            .await
+            .expect("events")
+            .expect("events")
+            .events;
+        revisions.extend(
+            events
+                .iter()
+                .map(|event| event.fields().kv.expect("a pair").fields().mod_revision),
+        );
+    }
+    revisions
+}
+
+#[test]
+fn stalled_watchers_give_up_their_buffers_and_catch_up_later() {
+    run(async |member| {
+        let mut stalled = join_all((0..8).map(|_| watch(member))).await;
+        let (mut healthy, writer) = (watch(member).await, connect(member).await);
+        for number in 0..20 {
+            put(
+                &writer,
+                number,
+                if number < 19 { 200_000 } else { 1_000_000 },
+            )
+            .await;
+            assert_eq!(revisions(&mut healthy, 1).await, [number as i64 + 2]);
+        }
+        assert!(reclaimed(member, "retract"));
+        let clients = http::exchange(
+            &member.endpoint,
+            "POST /v3/inspection/clients HTTP/1.0\r\nContent-Length: 2\r\n\r\n{}",
+        )
+        .1;
+        assert!(clients.contains("stalled_milliseconds"), "{clients}");
+        for stream in &mut stalled[..2] {
+            assert_eq!(revisions(stream, 20).await, Vec::from_iter(2..22));
+        }
+    });
+}
+
+#[test]
+fn a_stalled_response_is_cancelled_for_a_client_that_reads() {
+    run(async |member| {
+        let reader = connect(member).await;
+        join_all((0..40).map(|number| put(&reader, number, 100_000))).await;
+        let list = || pb::RangeRequest {
+            key: Bytes::from("k"),
+            range_end: Bytes::from("l"),
+            ..pb::RangeRequest::default()
+        };
+        let client = |channel| KvClient::new(channel).max_decoding_message_size(usize::MAX);
+        let mut stalled = Vec::new();
+        for _ in 0..7 {
+            let mut stream = client(connect(member).await)
+                .range_stream(list())
+                .await
+                .expect("a stream")
+                .into_inner();
+            // Only the later messages have a share of the budget.
+            stream.message().await.expect("the first message");
+            stalled.push(stream);
+        }
+        while !reclaimed(member, "cancel") {
+            assert_eq!(
+                client(reader.clone())
+                    .range(list())
+                    .await
+                    .expect("a list")
+                    .into_inner()
+                    .count,
+                40
+            );
+        }
+        assert!(!reclaimed(member, "disconnect"));
+        let error = stalled.remove(0).filter_map(Result::err).next().await;
+        assert_eq!(error.map(|status| status.code()), Some(Code::Cancelled));
+    });
+}
+
+#[test]
+fn a_burst_on_one_connection_is_slowed_down_and_not_rejected() {
+    run(async |member| {
+        let channel = connect(member).await;
+        join_all((0..75).map(|number| put(&channel, number, 300_000))).await;
+    });
+}
