@@ -22,14 +22,14 @@ type connection struct {
 	maintenance pb.MaintenanceClient
 }
 
-func connect(address string) *connection {
-	c, err := grpc.NewClient("passthrough:///"+address,
+func connect(address string, options ...grpc.DialOption) *connection {
+	c, err := grpc.NewClient("passthrough:///"+address, append(options,
 		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(), grpc.WithStatsHandler(trailers{}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(256<<20)),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1, MaxDelay: time.Second},
 			MinConnectTimeout: 20 * time.Second,
-		}))
+		}))...)
 	must(err)
 	return &connection{
 		c, pb.NewKVClient(c), pb.NewLeaseClient(c), pb.NewWatchClient(c), pb.NewClusterClient(c), pb.NewMaintenanceClient(c),

@@ -58,6 +58,7 @@ var faults = []fault{
 		s.note("resume %s", m.name)
 		m.signal(syscall.SIGCONT)
 	}},
+	{"pause-clients", 1, func(s *step) { s.pauseClients(s.anyone()) }},
 	{"kill", 1, func(s *step) { s.stop(syscall.SIGKILL, s.victim()) }},
 	{"kill-all", 2, func(s *step) { s.stop(syscall.SIGKILL, s.members...) }},
 	{"drop-and-kill", 3, func(s *step) {

@@ -21,6 +21,8 @@ type member struct {
 	isOther   bool
 	disk, log string
 	priority  int
+	// Whether it has the smallest memory budget.
+	hasSmallBudget bool
 	// The flags that say how it founds or joins the cluster.
 	bootstrap []string
 	process   *exec.Cmd
@@ -53,9 +55,13 @@ func (m *member) start() {
 		// Low, so that a member needs a snapshot after a long fault.
 		"--snapshot-count=500", "--snapshot-catchup-entries=300",
 	}, m.bootstrap...)...)
+	// Servers without these settings ignore the variables, but would refuse the flags.
+	process.Env = os.Environ()
 	if m.priority != 0 {
-		// Servers without priorities ignore the variable, but would refuse the flag.
-		process.Env = append(os.Environ(), fmt.Sprint("ETCD_LEADER_PRIORITY=", m.priority))
+		process.Env = append(process.Env, fmt.Sprint("ETCD_LEADER_PRIORITY=", m.priority))
+	}
+	if m.hasSmallBudget {
+		process.Env = append(process.Env, fmt.Sprint("ETCD_MEMORY_BUDGET_BYTES=", smallBudget))
 	}
 	process.Stdout, process.Stderr = log, log
 	// Its own process group keeps a terminal's Ctrl-C away from it.

@@ -109,9 +109,13 @@ func (r *round) createCluster(directory string) {
 	if random.IntN(3) == 0 {
 		r.members[random.IntN(r.size)].priority = 1
 	}
+	hasSmallBudget := random.IntN(2) == 0
+	for _, m := range r.everyone {
+		m.hasSmallBudget = hasSmallBudget && !m.isOther
+	}
 	fmt.Printf("round with seed %d: %v for %v\n", r.seed, r.members, r.length)
 	for _, m := range r.members {
-		r.note("start %s: %s, priority %d", m, m.program, m.priority)
+		r.note("start %s: %s, priority %d, small budget %t", m, m.program, m.priority, m.hasSmallBudget)
 		m.bootstrap = []string{initialCluster(r.members)}
 		m.start()
 	}
@@ -133,7 +137,7 @@ func (r *round) play() {
 	r.startWatchers(watching, &watchers)
 	r.awaitExpiry()
 	r.readFinalStates()
-	r.awaitWatchers(r.awaitRecovery())
+	r.awaitWatchers(r.watchers, r.awaitRecovery())
 	r.isComplete = true
 }
 
@@ -149,7 +153,7 @@ func (r *round) injectFaults() {
 		drawn := s.random.IntN(len(deck))
 		s.perform(deck[drawn])
 		deck = slices.Delete(deck, drawn, drawn+1)
-		r.awaitWatchers(r.awaitRecovery())
+		r.awaitWatchers(r.watchers, r.awaitRecovery())
 	}
 }
 

@@ -32,17 +32,19 @@ func (r *round) startWatchers(ctx context.Context, running *sync.WaitGroup) {
 	for _, m := range r.members {
 		w := newWatcher(r.history, m)
 		r.watchers = append(r.watchers, w)
-		running.Go(func() {
-			for ; ctx.Err() == nil; sleep(ctx, 100*time.Millisecond) {
-				w.follow(ctx)
-			}
-		})
+		running.Go(func() { w.run(ctx) })
+	}
+}
+
+func (w *watcher) run(ctx context.Context) {
+	for ; ctx.Err() == nil; sleep(ctx, 100*time.Millisecond) {
+		w.follow(ctx)
 	}
 }
 
 // awaitWatchers follows awaitRecovery, so a silent watch is the fault of its own member, which is known to apply writes.
-func (r *round) awaitWatchers(revision int64) {
-	for _, w := range r.watchers {
+func (r *round) awaitWatchers(watchers []*watcher, revision int64) {
+	for _, w := range watchers {
 		r.await(watchLiveness, []*member{w.member}, "the watch at "+w.member.String(), func(ctx context.Context) error {
 			if last := w.last.Load(); last < revision {
 				r.restartExited()
