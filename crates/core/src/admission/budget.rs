@@ -19,9 +19,12 @@ const GROUP_FACTOR: u64 = 7;
 pub const TICK: Duration = Duration::from_millis(250);
 /// How long events may stay in a watch buffer while others wait.
 const RETRACT_TICKS: u32 = 4;
-/// How long a call may stall while other connections wait, and while only its own does.
+/// How long a call may stall while other connections wait, unless its connection is merely slow.
 const CANCEL_TICKS: u32 = 20;
-const CANCEL_FOR_OWN_TICKS: u32 = 120;
+/// How long it may stall in any case, while anybody waits.
+const STALL_TICKS_MAX: u32 = 180;
+/// A connection that transfers less in [`CANCEL_TICKS`] is idle.
+const IDLE_BYTES: u64 = 64 << 10;
 /// How long the transport may keep the memory of a cancelled call.
 const DISCONNECT_TICKS: u32 = 4;
 
@@ -41,12 +44,13 @@ pub enum Purpose {
 }
 
 /// What has happened since the last tick.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Progress {
     /// The call has been waiting for its client.
     pub is_stalled: bool,
-    /// Nothing has arrived on its connection.
-    pub is_silent: bool,
+    /// The traffic of its whole connection.
+    pub received_bytes: u64,
+    pub sent_bytes: u64,
 }
 
 /// What the owner of a share must do.
@@ -70,10 +74,53 @@ struct Share<G, C, T> {
     is_waiting: bool,
     owner: T,
     held_ticks: u32,
-    stalled_ticks: u32,
-    silent_ticks: u32,
+    stall: Stall,
     /// `held_ticks` when its call was cancelled.
     cancelled: Option<u32>,
+}
+
+/// What has happened since a call last made progress.
+#[derive(Default)]
+struct Stall {
+    ticks: u32,
+    /// The traffic of its connection.
+    transferred_bytes: u64,
+    /// Since that last grew by [`IDLE_BYTES`].
+    idle_ticks: u32,
+    /// Since anything was received.
+    silent_ticks: u32,
+}
+
+impl Stall {
+    fn tick(&mut self, progress: Progress) {
+        if !progress.is_stalled {
+            *self = Self::default();
+            return;
+        }
+        let before = self.transferred_bytes;
+        self.transferred_bytes += progress.received_bytes + progress.sent_bytes;
+        let count = |ticks: u32, continues| {
+            if continues {
+                ticks.saturating_add(1)
+            } else {
+                0
+            }
+        };
+        self.ticks = count(self.ticks, true);
+        self.idle_ticks = count(
+            self.idle_ticks,
+            before / IDLE_BYTES == self.transferred_bytes / IDLE_BYTES,
+        );
+        self.silent_ticks = count(self.silent_ticks, progress.received_bytes == 0);
+    }
+
+    /// The calls of a slow connection share its bandwidth, and each may pause for long. One that has been passed by twice the
+    /// connection's memory is not being read.
+    fn is_certain(&self, connection_bytes: u64) -> bool {
+        self.idle_ticks >= CANCEL_TICKS
+            || self.ticks >= CANCEL_TICKS
+                && self.transferred_bytes > 2 * connection_bytes.max(IDLE_BYTES)
+    }
 }
 
 /// Every share has an owner `T`.
@@ -129,16 +176,25 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
         queue.insert(id);
         let share = Share {
             flow,
-            bytes: bytes.min(self.total / (GROUP_FACTOR + 1)),
+            bytes: self.charge(bytes),
             is_waiting: true,
             owner,
             held_ticks: 0,
-            stalled_ticks: 0,
-            silent_ticks: 0,
+            stall: Stall::default(),
             cancelled: None,
         };
         self.shares.insert(id, share);
         id
+    }
+
+    /// False if a request would certainly have to wait. Unlike [`Budget::grant`], this takes constant time.
+    pub fn may_fit(&self, holder: Holder<G, C>, purpose: Purpose, bytes: u64) -> bool {
+        let flow = (holder, purpose);
+        !self.waiting.contains_key(&flow) && self.fits(&flow, self.charge(bytes))
+    }
+
+    fn charge(&self, bytes: u64) -> u64 {
+        bytes.min(self.total / (GROUP_FACTOR + 1))
     }
 
     /// The owner of a share, and whether it still waits.
@@ -150,7 +206,7 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
     /// The granted shares: their owners, their sizes, and how long they have stalled.
     pub fn granted(&self) -> impl Iterator<Item = (&T, u64, Duration)> {
         let granted = self.shares.values().filter(|share| !share.is_waiting);
-        granted.map(|share| (&share.owner, share.bytes, TICK * share.stalled_ticks))
+        granted.map(|share| (&share.owner, share.bytes, TICK * share.stall.ticks))
     }
 
     /// Returns a part of a granted share.
@@ -256,20 +312,8 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
         reclaim: impl FnMut(&T, Reclaim),
     ) {
         for share in self.shares.values_mut().filter(|share| !share.is_waiting) {
-            let Progress {
-                is_stalled,
-                is_silent,
-            } = progress(&mut share.owner);
-            let count = |ticks: u32, continues| {
-                if continues {
-                    ticks.saturating_add(1)
-                } else {
-                    0
-                }
-            };
-            share.held_ticks = count(share.held_ticks, true);
-            share.stalled_ticks = count(share.stalled_ticks, is_stalled);
-            share.silent_ticks = count(share.silent_ticks, is_silent);
+            share.held_ticks = share.held_ticks.saturating_add(1);
+            share.stall.tick(progress(&mut share.owner));
         }
         if !self.waiting.is_empty() && !is_planted(Fault::KeepStalledMemory) {
             self.reclaim(reclaim);
@@ -278,20 +322,16 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
 
     fn reclaim(&mut self, mut reclaim: impl FnMut(&T, Reclaim)) {
         let waiting: HashSet<_> = self.waiting.keys().map(|(holder, _)| holder).collect();
-        let holds = |share: &Share<G, C, T>| !share.is_waiting && share.bytes > 0;
-        let moving = self
-            .shares
-            .values()
-            .filter(|share| holds(share) && share.stalled_ticks < DISCONNECT_TICKS);
-        let moving: HashSet<_> = moving.map(|share| share.flow.0.clone()).collect();
         let mut retracted = Vec::new();
-        for (id, share) in self.shares.iter_mut().filter(|(_, share)| holds(share)) {
-            let (holder, purpose) = &share.flow;
+        for (id, share) in self
+            .shares
+            .iter_mut()
+            .filter(|(_, share)| !share.is_waiting && share.bytes > 0)
+        {
+            let ((holder, purpose), stall) = (&share.flow, &share.stall);
             let has_waiting = waiting.contains(holder);
-            let stalled_max = match waiting.len() > usize::from(has_waiting) {
-                true => CANCEL_TICKS,
-                false => CANCEL_FOR_OWN_TICKS,
-            };
+            let do_others_wait = waiting.len() > usize::from(has_waiting);
+            let connection_bytes = self.holders.get(holder).copied().unwrap_or(0);
             if *purpose == Purpose::Events {
                 if share.held_ticks >= RETRACT_TICKS {
                     retracted.push(*id);
@@ -301,11 +341,13 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
                 if share.held_ticks - cancelled >= DISCONNECT_TICKS {
                     reclaim(&share.owner, Reclaim::Disconnect);
                 }
-            } else if share.stalled_ticks >= stalled_max {
+            } else if stall.ticks >= STALL_TICKS_MAX
+                || do_others_wait && stall.is_certain(connection_bytes)
+            {
                 share.cancelled = Some(share.held_ticks);
                 // The waiting requests of a paused process would take the memory again, and stall in turn.
                 let is_paused =
-                    has_waiting && share.silent_ticks >= CANCEL_TICKS && !moving.contains(holder);
+                    has_waiting && stall.silent_ticks.min(stall.idle_ticks) >= CANCEL_TICKS;
                 reclaim(
                     &share.owner,
                     if is_paused {

@@ -205,43 +205,31 @@ impl Ledger {
         let (quota, usage) = (&quotas.quotas[at], quotas.tallies.usage()[at]);
         let growth = positive(growth);
         let pending = self.pending.get(&quota.prefix).copied().unwrap_or_default();
-        check_limits(quota, usage, pending, growth).or_else(|exceeded| {
+        if let Err(exceeded) = check_limits(quota, usage, pending, growth) {
             if exceeded.limit == Limit::History {
                 return Err(exceeded);
             }
-            // Counting each key once takes a pass over all writes in flight, so it is only done near a limit.
-            let by_key = self.pending_by_key(&quota.prefix, view);
-            let shared = puts.filter_map(|put| {
-                Some(
-                    by_key
-                        .get(&put.key)?
-                        .combine(positive(view.put_growth(put)), i64::min),
-                )
-            });
-            let added = growth.combine(
-                shared.fold(Growth::default(), Growth::plus),
-                i64::saturating_sub,
-            );
-            let distinct = by_key.into_values().fold(Growth::default(), Growth::plus);
-            // Every put adds to the history.
-            let pending = Growth {
+            // Counting each key once takes a pass over all writes in flight, so it is only done where it can help.
+            check_limits(quota, usage, Growth::default(), growth)?;
+            let mut by_key = self.pending_by_key(&quota.prefix, view);
+            for put in puts {
+                if let Some(other) = by_key.get_mut(&put.key) {
+                    *other = positive(
+                        other.combine(positive(view.put_growth(put)), i64::saturating_sub),
+                    );
+                }
+            }
+            let others = Growth {
+                // Every put adds to the history.
                 stored_bytes: pending.stored_bytes,
-                ..pending.combine(distinct, i64::min)
+                ..by_key.into_values().fold(Growth::default(), Growth::plus)
             };
-            check_limits(
-                quota,
-                usage,
-                pending,
-                Growth {
-                    stored_bytes: growth.stored_bytes,
-                    ..added
-                },
-            )
-        })?;
+            check_limits(quota, usage, others, growth)?;
+        }
         Ok((quota.prefix.clone(), growth))
     }
 
-    /// The largest growth of each key under a prefix by a put in flight.
+    /// The largest growth of each key under a prefix by a put in flight, in any branch.
     fn pending_by_key(&self, prefix: &[u8], view: &View) -> HashMap<&Bytes, Growth> {
         let mut by_key = HashMap::new();
         for put in self

@@ -167,6 +167,21 @@ proptest! {
     }
 
     #[test]
+    fn a_branch_that_does_not_run_pays_for_no_other_write(txns in prop::collection::vec((txn(), put()), 1..30)) {
+        let (mut store, mut ledger) = (Store::new(), Ledger::default());
+        for (txn, put) in txns {
+            // It stays in flight.
+            let _ = ledger.reserve(&store.quotas(), &store.mvcc.view(), &mut Command::Txn(txn));
+            let mut put = Command::Put(put);
+            if let Ok(charges) = ledger.reserve(&store.quotas(), &store.mvcc.view(), &mut put) {
+                store.apply(&put).unwrap();
+                ledger.release(&charges);
+            }
+            prop_assert!(store.is_within_live_limits());
+        }
+    }
+
+    #[test]
     fn racing_renames_exceed_a_limit_by_no_more_than_is_in_flight(rounds in prop::collection::vec((1..4_usize, any::<prop::sample::Index>()), 1..30)) {
         let (mut store, mut ledger, mut names) = (Store::new(), Ledger::default(), 0..);
         // Without a limit of history, which would end it first.

@@ -297,8 +297,11 @@ impl Hub {
                 self.streams[id.0 as usize].owes_progress = true;
                 continue;
             };
-            for part in events.parts.iter().filter(|part| part.events > 0) {
-                self.rewind(id, part.watch_id, part.first_revision);
+            for part in &events.parts {
+                match part.events {
+                    0 => self.streams[id.0 as usize].owes_interval = true,
+                    _ => self.rewind(id, part.watch_id, part.first_revision),
+                }
             }
         }
     }

@@ -313,7 +313,11 @@ async fn open(
     };
     let (protocol, unread) = sniffed.ok()?;
     let end_of_stream = unread.is_empty();
-    let socket = Socket { stream, unread };
+    let socket = Socket {
+        stream,
+        unread,
+        connection: remote.connection.clone(),
+    };
     if let (Protocol::Pki, Some(agent)) = (protocol, pki_agent) {
         Box::pin(relay(socket, agent)).await;
         return None;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri};
 use tokio::time::Instant;
@@ -74,10 +75,17 @@ impl Calls {
                 }
                 one(first?)
             };
-            let permit = self
-                .limits
-                .take(connection.address().map(|remote| remote.ip()))
-                .await;
+            let mut permit = std::pin::pin!(
+                self.limits
+                    .take(connection.address().map(|remote| remote.ip()))
+            );
+            let permit = match permit.as_mut().now_or_never() {
+                Some(permit) => permit,
+                // Its client may have given up meanwhile, and sent its next write.
+                None => Some(permit.await)
+                    .filter(|_| !connection.has_input_ended())
+                    .ok_or_else(|| Status::cancelled("context canceled"))?,
+            };
             Ok::<_, Status>((messages, permit))
         };
         let (messages, permit) = match deadline {

@@ -67,8 +67,8 @@ pub struct Permit {
     pub(crate) meter: Meter,
     /// Its growth of prefixes that have a quota.
     pub(crate) charges: Option<Box<Charges>>,
-    /// Of a write that another member has forwarded.
-    pub(crate) unapplied: Option<Box<OrderedWrite>>,
+    /// Of a forwarded write, whose successors wait until it is applied: they could overtake it on its way to the log.
+    pub(crate) ordered: Option<Box<OrderedWrite>>,
 }
 
 enum Share {
@@ -128,7 +128,7 @@ impl Admission {
             share,
             meter: meter.clone(),
             charges: None,
-            unapplied: None,
+            ordered: None,
         })
     }
 }

@@ -4,7 +4,7 @@ use futures_util::TryFutureExt;
 use futures_util::future::Either;
 
 use crate::node::admission::Permit;
-use crate::node::clients::{Limit, Meter, OrderedWrite, UNCOUNTED_BYTES_MAX};
+use crate::node::clients::{Limit, MEMORY_TIMEOUT, Meter, OrderedWrite, UNCOUNTED_BYTES_MAX};
 use crate::node::error::NodeError;
 use crate::node::handle::NodeHandle;
 use etcd_base::pb::etcdserverpb::RequestOp;
@@ -71,6 +71,12 @@ impl NodeHandle {
         let (shared, timeout) = (&self.shared, self.shared.settings.request_timeout());
         let permit = async {
             if let Some(ordered) = ordered.as_ref().filter(|ordered| ordered.is_blocked()) {
+                // An earlier write may be waiting for memory.
+                let timeout = if shared.raft_status.leader() == 0 {
+                    timeout
+                } else {
+                    MEMORY_TIMEOUT
+                };
                 meter
                     .wait(Limit::Writes, timeout, ordered.unblocked())
                     .await?;

@@ -238,9 +238,9 @@ impl Queue {
             return Poll::Pending;
         }
         let mut bytes = 0;
-        while let Some(next) = state
-            .deliveries
-            .pop_front_if(|next| taken.is_empty() || bytes + next.bytes <= BYTES_UNCOUNTED_MAX)
+        while let Some(first) = state.deliveries.front()
+            && (taken.is_empty() || bytes + first.bytes <= BYTES_UNCOUNTED_MAX)
+            && let Some(next) = state.deliveries.pop_front()
         {
             bytes += next.bytes;
             state.taken_memory.extend(next.memory);

@@ -110,7 +110,7 @@ impl Model {
             (self.stopped, !self.budget.waiting.is_empty(), Vec::new());
         let progress = |connection: &mut usize| Progress {
             is_stalled: stopped[*connection].is_some(),
-            is_silent: stopped[*connection].is_some(),
+            ..Progress::default()
         };
         self.budget.tick(progress, |connection, reclaim| {
             reclaims.push((*connection, reclaim))
@@ -303,13 +303,7 @@ fn a_stalled_call_is_cancelled_after_its_time_and_only_for_others() {
     assert!(calls.iter().all(|id| model.calls.contains_key(id)));
 
     model.stopped[..3].fill(None);
-    model.budget.tick(
-        |_| Progress {
-            is_stalled: false,
-            is_silent: false,
-        },
-        |_, _| {},
-    );
+    model.budget.tick(|_| Progress::default(), |_, _| {});
     model.stopped[..3].fill(Some(false));
     let reader = model.call(3, Purpose::Response, 100);
     let waits = |_: &u32| {
@@ -317,4 +311,33 @@ fn a_stalled_call_is_cancelled_after_its_time_and_only_for_others() {
         model.waits(reader)
     };
     assert_eq!((0..).take_while(waits).count() as u32 + 1, CANCEL_TICKS);
+}
+
+#[test]
+fn a_slow_connection_keeps_its_calls_until_it_has_passed_them() {
+    let reclaimed_after = |sent_bytes| {
+        let mut budget = Budget::new(64 << 20);
+        for connection in 0..NEIGHBOURS {
+            for _ in 0..4 {
+                budget.request(holder(connection), Purpose::Response, 8 << 20, connection);
+            }
+            budget.grant(|_| {});
+        }
+        let progress = |connection: &mut usize| Progress {
+            is_stalled: *connection == 0,
+            received_bytes: 1,
+            sent_bytes,
+        };
+        (1..).find_map(|tick| {
+            let mut first = None;
+            budget.tick(progress, |_, reclaim| first = Some((tick, reclaim)));
+            first
+        })
+    };
+    let rates = [0, 100 << 10, 1 << 20, 100 << 20];
+    let expected = [CANCEL_TICKS, STALL_TICKS_MAX, 64, CANCEL_TICKS];
+    assert_eq!(
+        rates.map(reclaimed_after),
+        expected.map(|ticks| Some((ticks, Reclaim::Cancel)))
+    );
 }

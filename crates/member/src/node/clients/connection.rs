@@ -19,8 +19,8 @@ struct State {
     address: ClientAddress,
     task: Option<TaskHandle>,
     has_input_ended: AtomicBool,
-    /// These two wrap around; only their changes matter.
-    input: AtomicU32,
+    received_bytes: AtomicU64,
+    sent_bytes: AtomicU64,
     served: AtomicU32,
     backlog_bytes: AtomicU64,
     writes: Arc<WriteOrders>,
@@ -45,13 +45,19 @@ impl Connection {
         self.0.task.iter().for_each(TaskHandle::cancel);
     }
 
-    pub(super) fn count_input(&self) {
-        self.0.input.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn count_received(&self, bytes: usize) {
+        self.0
+            .received_bytes
+            .fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Changes whenever a message or a part of one arrives.
-    pub(super) fn input(&self) -> u32 {
-        self.0.input.load(Ordering::Relaxed)
+    pub(crate) fn count_sent(&self, bytes: usize) {
+        self.0.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// The bytes that its socket has received and sent.
+    pub(super) fn traffic(&self) -> [u64; 2] {
+        [&self.0.received_bytes, &self.0.sent_bytes].map(|bytes| bytes.load(Ordering::Relaxed))
     }
 
     pub(super) fn count_served(&self) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -27,8 +28,8 @@ struct Owner {
     call: Arc<Call>,
     reclaimer: Reclaimer,
     grant: Option<oneshot::Sender<()>>,
-    /// The progress of the call and of its connection at the last tick.
-    seen: Option<(u32, u32)>,
+    /// The progress of the call and the traffic of its connection at the last tick.
+    seen: Option<(u32, [u64; 2])>,
     /// Replaces the share of a request that waits for the memory of its response.
     backlog: Option<Backlog>,
 }
@@ -71,6 +72,11 @@ impl Memory {
         result
     }
 
+    /// See [`Budget::may_fit`].
+    pub(super) fn may_fit(&self, call: &Call, purpose: Purpose, bytes: u64) -> bool {
+        self.budget.lock().may_fit(holder(call), purpose, bytes)
+    }
+
     /// Returns a reservation and, if it is not granted yet, a receiver that completes then.
     pub(super) fn reserve(
         &self,
@@ -79,14 +85,6 @@ impl Memory {
         bytes: u64,
         reclaimer: Reclaimer,
     ) -> (Reservation, Option<oneshot::Receiver<()>>) {
-        let group = match call.user() {
-            Some(user) => (Some(user.clone()), Source::Other),
-            None => (None, Source::Connection(call.connection.address()).host()),
-        };
-        let holder = Holder {
-            group,
-            connection: call.connection.clone(),
-        };
         let owner = Owner {
             call: call.clone(),
             reclaimer,
@@ -95,7 +93,7 @@ impl Memory {
             backlog: None,
         };
         let mut budget = self.budget.lock();
-        let id = budget.request(holder, purpose, bytes, owner);
+        let id = budget.request(holder(call), purpose, bytes, owner);
         budget.grant(Owner::notify);
         let waiting = budget.owner(id).filter(|(_, is_waiting)| *is_waiting);
         let granted = waiting.map(|(owner, _)| {
@@ -139,6 +137,17 @@ impl Memory {
     }
 }
 
+fn holder(call: &Call) -> Holder<Group, Connection> {
+    let group = match call.user() {
+        Some(user) => (Some(user.clone()), Source::Other),
+        None => (None, Source::Connection(call.connection.address()).host()),
+    };
+    Holder {
+        group,
+        connection: call.connection.clone(),
+    }
+}
+
 fn log_reclaim(call: &Call, reclaim: Reclaim) {
     let action = match reclaim {
         Reclaim::Retract => "retract",
@@ -173,11 +182,15 @@ impl Owner {
     }
 
     fn progress(&mut self) -> Progress {
-        let ((steps, awaits_client), input) = (self.call.progress(), self.call.connection.input());
-        let before = self.seen.replace((steps, input));
+        let ((steps, awaits_client), traffic) =
+            (self.call.progress(), self.call.connection.traffic());
+        let Some((steps_before, before)) = self.seen.replace((steps, traffic)) else {
+            return Progress::default();
+        };
         Progress {
-            is_stalled: awaits_client && before.is_some_and(|before| before.0 == steps),
-            is_silent: before.is_some_and(|before| before.1 == input),
+            is_stalled: awaits_client && steps == steps_before,
+            received_bytes: traffic[0] - before[0],
+            sent_bytes: traffic[1] - before[1],
         }
     }
 }
@@ -201,7 +214,7 @@ impl Reservation {
     }
 
     /// Keeps the reservation until the last reference to these bytes is dropped, which is when they have been sent.
-    pub fn attach_to(self, bytes: Vec<u8>) -> bytes::Bytes {
+    pub fn attach_to(self, bytes: Vec<u8>) -> Bytes {
         struct Reserved {
             bytes: Vec<u8>,
             _reservation: Reservation,
@@ -211,7 +224,7 @@ impl Reservation {
                 &self.bytes
             }
         }
-        bytes::Bytes::from_owner(Reserved {
+        Bytes::from_owner(Reserved {
             bytes,
             _reservation: self,
         })

@@ -361,11 +361,6 @@ impl Meter {
         }
     }
 
-    /// Notes that a message or a part of one has arrived.
-    pub fn count_input(&self) {
-        self.0.iter().for_each(|call| call.connection.count_input());
-    }
-
     pub(super) fn expect_stalls(&self) {
         if let Some(call) = &self.0 {
             call.has_response_memory.store(true, Ordering::Relaxed);

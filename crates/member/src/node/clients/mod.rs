@@ -23,6 +23,7 @@ pub use memory::Reservation;
 pub use meter::Meter;
 pub(crate) use meter::{Limit, Tenant};
 pub use registry::{Clients, MemoryUsage};
+pub(crate) use reserve::MEMORY_TIMEOUT;
 pub use reserve::{RequestMemory, UNCOUNTED_BYTES_MAX};
 pub(crate) use task::cancellable;
 pub use write_order::OrderedWrite;

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::backlog::Backlog;
 use super::memory::{Reclaimer, Reservation};
-use super::meter::{Limit, Meter};
+use super::meter::{Call, Limit, Meter};
 use super::task::TaskHandle;
 use crate::node::error::NodeError;
 use etcd_core::admission::{KeySet, Purpose};
@@ -20,8 +20,10 @@ pub const UNCOUNTED_BYTES_MAX: usize = 16 * 1024;
 const WINDOW_BYTES: usize = 256 << 10;
 /// The windows of waiting requests must not fill that of their connection, which would stall the requests that have memory.
 const WINDOWS_BYTES_MAX: u64 = 192 << 20;
+/// See [`receives_into_backlog`].
+const FIRST_BYTES_MAX: u64 = 2 << 20;
 /// How long a call waits for memory while its connection is not served.
-const MEMORY_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const MEMORY_TIMEOUT: Duration = Duration::from_secs(60);
 /// A longer wait means that the budget is exhausted.
 const EXHAUSTION_TIME: Duration = Duration::from_secs(1);
 
@@ -36,6 +38,15 @@ impl Drop for RequestMemory {
     fn drop(&mut self) {
         self.meter.leave_order();
     }
+}
+
+/// Whether a request that does not fit the budget is received at once. A connection's first few are, while the backlog is
+/// small: until a write has been received, all later ones wait for it.
+fn receives_into_backlog(call: &Call, bytes: u64) -> bool {
+    let [total, by_connection, _] = call.backlog_sums().map(|sum| sum.load(Ordering::Relaxed));
+    let is_among_first = by_connection + bytes <= FIRST_BYTES_MAX
+        && total + bytes <= call.clients.backlog_bytes_max() / 4;
+    is_among_first || by_connection > WINDOWS_BYTES_MAX
 }
 
 fn cancel_of_current_task() -> Reclaimer {
@@ -54,6 +65,23 @@ impl Meter {
             Some(call) => call.clients.memory.reserve(call, purpose, bytes, reclaimer),
             None => (Reservation::default(), None),
         }
+    }
+
+    fn try_reserve(
+        &self,
+        purpose: Purpose,
+        bytes: usize,
+        reclaimer: Reclaimer,
+    ) -> Option<Reservation> {
+        if self
+            .0
+            .as_ref()
+            .is_some_and(|call| !call.clients.memory.may_fit(call, purpose, bytes as u64))
+        {
+            return None;
+        }
+        let (reservation, granted) = self.reserve(purpose, bytes as u64, reclaimer);
+        granted.is_none().then_some(reservation)
     }
 
     /// Counts a wait, and notes if it is long.
@@ -82,18 +110,17 @@ impl Meter {
         let Some(call) = &self.0 else {
             return Ok(memory);
         };
+        let may_write = matches!(call.operation(), "Put" | "Txn" | "DeleteRange");
         let granted = {
             // A write must not wait for one that waits for its memory, so both queues need the same order.
             let _arrival = call.connection.lock_arrivals();
             let (reservation, mut granted) =
                 self.reserve(Purpose::Request, bytes as u64, cancel_of_current_task());
-            let is_crowded =
-                call.connection.backlog_bytes().load(Ordering::Relaxed) > WINDOWS_BYTES_MAX;
-            match granted.take_if(|_| is_crowded) {
+            match granted.take_if(|_| receives_into_backlog(call, bytes as u64)) {
                 Some(_) => memory.backlog = Some(self.hold_backlog(bytes)?),
                 None => memory.reservation = reservation,
             }
-            if matches!(call.operation(), "Put" | "Txn" | "DeleteRange") {
+            if may_write {
                 // Its keys are unknown. As in etcd, others may overtake it while it is only being transmitted.
                 let keys = granted
                     .as_ref()
@@ -108,6 +135,9 @@ impl Meter {
             self.await_memory(granted)
                 .await
                 .map_err(|_| self.rejected(Limit::Memory))?;
+            if may_write && self.may_be_abandoned() {
+                return Err(self.rejected(Limit::Memory));
+            }
         }
         if let Some((_, id)) = &memory.reservation.0 {
             call.request.get_or_init(|| (*id, bytes as u64));
@@ -116,12 +146,8 @@ impl Meter {
     }
 
     pub fn try_reserve_response(&self, bytes: usize) -> Option<Reservation> {
-        let (reservation, granted) =
-            self.reserve(Purpose::Response, bytes as u64, cancel_of_current_task());
-        granted
-            .is_none()
-            .then(|| self.expect_stalls())
-            .map(|()| reservation)
+        self.try_reserve(Purpose::Response, bytes, cancel_of_current_task())
+            .inspect(|_| self.expect_stalls())
     }
 
     /// For a long read, whose number per connection is limited.
@@ -153,8 +179,7 @@ impl Meter {
         bytes: usize,
         retract: &Reclaimer,
     ) -> Option<Reservation> {
-        let (reservation, granted) = self.reserve(Purpose::Events, bytes as u64, retract.clone());
-        granted.is_none().then_some(reservation)
+        self.try_reserve(Purpose::Events, bytes, retract.clone())
     }
 
     /// The events stay in the history meanwhile. After the timeout they are sent without a share, since a watch must not fail.

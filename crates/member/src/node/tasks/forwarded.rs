@@ -1,13 +1,14 @@
 //! Admission at the leader for very expensive writes that other members have forwarded.
 //!
 //! Each member lets one such write into the log at a time. Without this, everybody would wait for one per member. A write
-//! that is bound to a term stays bound to it (ADR 40). Later writes of the same member and keys take the same way, so that they cannot
-//! overtake it (ADR 42).
+//! that is bound to a term stays bound to it (ADR 40). Later writes of the same member and keys are held until it is
+//! applied (ADR 42).
 
 use std::sync::Arc;
 
 use futures_util::StreamExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
 
 use crate::node::admission::SLOW_WORK_MIN;
 use crate::node::clients::{Meter, OrderedWrite, Tenant, WriteOrders};
@@ -28,13 +29,11 @@ const WRITE_OVERHEAD_BYTES: usize = 4096;
 const RANGED_TAGS: [u8; 2] = [5 << 3 | 2, 6 << 3 | 2];
 
 pub(crate) struct Write {
-    from: u64,
-    only_in_term: Option<u64>,
-    entry: Entry,
-    request: Request,
-    work: u64,
-    waiting: OrderedWrite,
-    unapplied: OrderedWrite,
+    /// A proposal with this write alone.
+    message: Message,
+    /// The request and its work, if it is very expensive. Otherwise it only follows such a write.
+    slow: Option<(Request, u64)>,
+    ordered: OrderedWrite,
     _memory: OwnedSemaphorePermit,
 }
 
@@ -43,10 +42,7 @@ pub(crate) struct Diversion {
     /// Bounded by `memory`.
     writes: mpsc::UnboundedSender<Write>,
     memory: Arc<Semaphore>,
-    /// The diverted writes until they are proposed.
-    waiting: Arc<WriteOrders>,
-    /// The same until they are applied. A message could still overtake a proposal on its way to the log.
-    unapplied: Arc<WriteOrders>,
+    orders: Arc<WriteOrders>,
 }
 
 pub(crate) fn diversion(own: MemberId) -> (Diversion, mpsc::UnboundedReceiver<Write>) {
@@ -56,58 +52,66 @@ pub(crate) fn diversion(own: MemberId) -> (Diversion, mpsc::UnboundedReceiver<Wr
             own,
             writes,
             memory: Arc::new(Semaphore::new(WAITING_BYTES_MAX)),
-            waiting: Arc::default(),
-            unapplied: Arc::default(),
+            orders: Arc::default(),
         },
         receiver,
     )
 }
 
 impl Diversion {
-    /// Takes the very expensive writes, and those that must follow one, out of a proposal. Returns whether nothing is left of the message.
-    pub(crate) fn divert(&self, message: &mut Message, published: &ApplyStatus) -> bool {
-        if message.msg_type != MessageType::MsgPropose as i32 || message.entries.is_empty() {
-            return false;
+    /// Takes the very expensive writes, and those that must follow one, out of a proposal. Pass them to [`Diversion::start`] after
+    /// the rest of the message has been passed on.
+    pub(crate) fn divert(&self, message: &mut Message, published: &ApplyStatus) -> Vec<Write> {
+        let mut writes = Vec::new();
+        if message.msg_type == MessageType::MsgPropose as i32 {
+            let mut entries = std::mem::take(&mut message.entries);
+            entries.retain(|entry| {
+                self.write(message, entry, published)
+                    .map(|write| writes.push(write))
+                    .is_none()
+            });
+            message.entries = entries;
         }
-        let (from, term) = (message.from, message.term);
-        message.entries.retain(|entry| {
-            self.write(from, term, entry, published)
-                .is_none_or(|write| self.writes.send(write).is_err())
-        });
-        message.entries.is_empty()
+        writes
     }
 
-    fn write(&self, from: u64, term: u64, entry: &Entry, published: &ApplyStatus) -> Option<Write> {
+    pub(crate) fn start(&self, writes: Vec<Write>) {
+        for write in writes {
+            // Fails only when the member stops.
+            let _ = self.writes.send(write);
+        }
+    }
+
+    fn write(&self, header: &Message, entry: &Entry, published: &ApplyStatus) -> Option<Write> {
         let is_ranged = entry
             .data
             .first()
             .is_some_and(|tag| RANGED_TAGS.contains(tag));
-        if !is_ranged && self.unapplied.is_empty() {
+        if !is_ranged && self.orders.is_empty() {
             return None;
         }
         // This member's own write may come back from an earlier leader. It was admitted already, and has a waiter.
         let request = Request::of_entry(entry).filter(|it| !is_from(self.own, it.header.id))?;
         let work = published.load().work(&request.command);
         let is_slow = is_ranged && work > SLOW_WORK_MIN;
-        if !is_slow && self.unapplied.is_empty() {
+        if !is_slow && self.orders.is_empty() {
             return None;
         }
-        let keys = KeySet::of(&request.command);
-        let unapplied = self.unapplied.enter(Tenant::Member(from), keys.clone());
-        if !is_slow && !unapplied.is_blocked() {
+        let ordered = self
+            .orders
+            .enter(Tenant::Member(header.from), KeySet::of(&request.command));
+        if !is_slow && !ordered.is_blocked() {
             return None;
         }
         let bytes = u32::try_from(entry.data.len() + WRITE_OVERHEAD_BYTES).ok()?;
-        let _memory = self.memory.clone().try_acquire_many_owned(bytes).ok()?;
         Some(Write {
-            from,
-            only_in_term: (term != 0).then_some(term),
-            entry: entry.clone(),
-            request,
-            work,
-            waiting: self.waiting.enter(Tenant::Member(from), keys),
-            unapplied,
-            _memory,
+            _memory: self.memory.clone().try_acquire_many_owned(bytes).ok()?,
+            message: Message {
+                entries: vec![entry.clone()],
+                ..header.clone()
+            },
+            slow: is_slow.then_some((request, work)),
+            ordered,
         })
     }
 }
@@ -123,22 +127,32 @@ pub(crate) async fn run(node: NodeHandle, mut writes: mpsc::UnboundedReceiver<Wr
 /// The member that forwarded the write finds it in the log by its ID. If it is dropped here, that member repeats it in
 /// the next term, or its caller times out.
 async fn propose(node: &NodeHandle, write: Write) {
-    let (shared, meter) = (&node.shared, Meter::default());
-    let timeout = shared.settings.request_timeout();
-    let turn = async {
-        write.waiting.unblocked().await;
-        shared
-            .admission
-            .acquire(&meter, Tenant::Member(write.from), write.work, timeout)
-            .await
-    };
-    let Ok(Some(mut permit)) = tokio::time::timeout(timeout, turn).await else {
+    let (shared, mut message) = (&node.shared, write.message);
+    let deadline = Instant::now() + shared.settings.request_timeout();
+    if timeout_at(deadline, write.ordered.unblocked())
+        .await
+        .is_err()
+    {
+        return;
+    }
+    let Some((request, work)) = write.slow else {
+        let _ = node.send(RaftInput::Message(Box::new(message)));
         return;
     };
-    permit.unapplied = Some(Box::new(write.unapplied));
-    let id = write.request.header.id;
+    let (meter, left) = (
+        Meter::default(),
+        deadline.saturating_duration_since(Instant::now()),
+    );
+    let turn = shared
+        .admission
+        .acquire(&meter, Tenant::Member(message.from), work, left);
+    let (Some(mut permit), Some(entry)) = (turn.await, message.entries.pop()) else {
+        return;
+    };
+    permit.ordered = Some(Box::new(write.ordered));
+    let id = request.header.id;
     let waiter = Box::new(Waiter {
-        request: Some(write.request),
+        request: Some(request),
         reply: oneshot::channel().0,
         stages: None,
         permit: Some(permit),
@@ -146,8 +160,8 @@ async fn propose(node: &NodeHandle, write: Write) {
     });
     let _ = node.send(RaftInput::Propose(Proposal {
         id,
-        data: write.entry.data,
+        data: entry.data,
         waiter,
-        only_in_term: write.only_in_term,
+        only_in_term: (message.term != 0).then_some(message.term),
     }));
 }

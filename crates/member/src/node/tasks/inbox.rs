@@ -41,9 +41,12 @@ pub(crate) struct Inbox {
 impl Receiver for Inbox {
     fn message(&self, mut message: Message) {
         self.is_new.store(false, Ordering::Relaxed);
-        if self.raft_status.led_term() != 0 && self.diversion.divert(&mut message, &self.published)
-        {
-            return;
+        let diverted = match self.raft_status.led_term() {
+            0 => Vec::new(),
+            _ => self.diversion.divert(&mut message, &self.published),
+        };
+        if !diverted.is_empty() && message.entries.is_empty() {
+            return self.diversion.start(diverted);
         }
         let from = MemberId(message.from);
         let input = RaftInput::Message(Box::new(message));
@@ -56,6 +59,7 @@ impl Receiver for Inbox {
                 "dropped internal Raft message since receiving buffer is full (overloaded network)"
             );
         }
+        self.diversion.start(diverted);
     }
 
     fn unreachable(&self, member: MemberId) {

@@ -395,7 +395,7 @@ fn the_leader_lets_forwarded_expensive_writes_take_turns() {
             entries: commands.map(entry).into(),
             ..Message::default()
         };
-        assert!(!diversion.divert(&mut message, &node.shared.published));
+        diversion.start(diversion.divert(&mut message, &node.shared.published));
         assert_eq!(message.entries.len(), 1, "the cheap one goes on");
         while node.status().commit_index == before {
             tokio::time::sleep(Duration::from_millis(5)).await;

@@ -95,6 +95,8 @@ fn a_put_does_not_overtake_one_that_waits_for_memory() {
         );
         let meter = Meter::new(node.clients(), "", false, connection.clone(), None);
         let taken: Vec<_> = std::iter::from_fn(|| meter.try_reserve_response(8_000)).collect();
+        // With room in the backlog it would not wait.
+        let _backlog = meter.hold_backlog(2 << 20).unwrap();
         let large = start(
             world,
             &connection,
@@ -132,13 +134,15 @@ fn a_forwarded_put_does_not_overtake_a_write_that_the_leader_holds() {
             let mut message = Message {
                 msg_type: MessageType::MsgPropose as i32,
                 from,
+                to: node.identity().member_id.0,
                 entries: vec![Entry {
                     data: request.to_data(),
                     ..Entry::default()
                 }],
                 ..Message::default()
             };
-            diversion.divert(&mut message, &node.shared.published)
+            diversion.start(diversion.divert(&mut message, &node.shared.published));
+            message.entries.is_empty()
         };
         let held = hold_apply_thread(world).await;
         assert!(is_diverted(2, Command::Txn(expensive("first"))));

@@ -127,7 +127,6 @@ where
         match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
             Some(Ok(frame)) => {
                 if let Ok(data) = frame.into_data() {
-                    self.meter.count_input();
                     self.frames.add(data);
                 }
             }
