@@ -196,9 +196,11 @@ fn planted(fault: Fault) -> Trial {
         let find = |seed: u64| Some((seed, run(seed, Some(fault), false).err()?));
         // Few seeds show these faults, so the search starts at one that is known to.
         let first = match fault {
-            Fault::LoseSnapshotReport => 53,
+            Fault::LoseSnapshotReport => 74,
             Fault::FailEarly => 16,
-            Fault::KeepConflicts => 11,
+            Fault::KeepConflicts => 13,
+            Fault::StaleMembers => 12,
+            Fault::ShortLeaseExtension => 9,
             _ => 1,
         };
         let mut seeds = (first..=PLANTED_SEEDS_MAX).chain(1..first);
