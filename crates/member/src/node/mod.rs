@@ -54,8 +54,8 @@ pub use admission::{CHEAP_WORK_MAX, Permit};
 pub use backups::{BackupTable, RejectedReport};
 pub(crate) use clients::cancellable;
 pub use clients::{
-    Backlog, ClientAddress, Clients, Connection, MemoryUsage, Meter, OrderedWrite, RequestMemory,
-    Reservation, UNCOUNTED_BYTES_MAX,
+    BacklogShare, ClientAddress, Clients, Connection, MemoryUsage, Meter, OrderedWrite,
+    RequestMemory, Reservation, UNCOUNTED_BYTES_MAX,
 };
 pub use drain::DRAIN_PATH;
 pub use error::{Failure, NodeError, StartError};

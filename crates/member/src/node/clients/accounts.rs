@@ -20,6 +20,16 @@ pub(super) const INTERVALS: usize = 3;
 /// A connection by its remote address, or all Unix sockets.
 pub type ClientAddress = Option<SocketAddr>;
 
+/// Whose requests share a turn.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Tenant {
+    /// A user, or the name in a certificate.
+    Named(Arc<str>),
+    Connection(ClientAddress),
+    /// Another member, for the writes that it forwards.
+    Member(u64),
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Source {
     Connection(ClientAddress),

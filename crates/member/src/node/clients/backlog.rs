@@ -1,55 +1,97 @@
 //! The memory of waiting requests that has already arrived. Flow control cannot hold it back, so it has a limit of its own.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::meter::{Call, Limit, Meter};
-use crate::node::error::NodeError;
+use super::accounts::Account;
+use super::connection::Connection;
 
 /// A connection may hold this multiple of the free backlog.
 const CONNECTION_FACTOR: u64 = 7;
 /// What a connection may hold whatever the others do.
 const CONNECTION_BYTES_MIN: u64 = 1 << 20;
+/// See [`Backlog::takes_whole`].
+const FIRST_BYTES_MAX: u64 = 2 << 20;
+/// The windows of waiting requests must not fill that of their connection, which would stall the requests that have memory.
+const WINDOWS_BYTES_MAX: u64 = 192 << 20;
+
+pub(super) struct Backlog {
+    bytes: AtomicU64,
+    bytes_max: u64,
+}
 
 /// A part of the backlog, released when it is dropped.
-pub struct Backlog(Option<(Arc<Call>, u64)>);
+pub struct BacklogShare {
+    backlog: Arc<Backlog>,
+    connection: Connection,
+    account: Arc<Account>,
+    bytes: u64,
+}
 
 impl Backlog {
+    pub(super) fn new(budget_bytes: u64) -> Arc<Self> {
+        Arc::new(Self {
+            bytes: AtomicU64::new(0),
+            bytes_max: budget_bytes.saturating_add(budget_bytes / 2),
+        })
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes.load(Relaxed)
+    }
+
     /// Ignores the limit.
-    pub(super) fn of(call: &Arc<Call>, bytes: u64) -> Self {
-        for sum in call.backlog_sums() {
+    pub(super) fn add(
+        self: &Arc<Self>,
+        connection: &Connection,
+        account: &Arc<Account>,
+        bytes: u64,
+    ) -> BacklogShare {
+        let share = BacklogShare {
+            backlog: self.clone(),
+            connection: connection.clone(),
+            account: account.clone(),
+            bytes,
+        };
+        for sum in share.sums() {
             sum.fetch_add(bytes, Relaxed);
         }
-        Self(Some((call.clone(), bytes)))
+        share
     }
-}
 
-impl Drop for Backlog {
-    fn drop(&mut self) {
-        if let Some((call, bytes)) = &self.0 {
-            for sum in call.backlog_sums() {
-                sum.fetch_sub(*bytes, Relaxed);
-            }
-        }
-    }
-}
-
-impl Meter {
-    /// Counts memory of a request that is already there, or rejects the request.
-    pub fn hold_backlog(&self, bytes: usize) -> Result<Backlog, NodeError> {
-        let Some(call) = &self.0 else {
-            return Ok(Backlog(None));
-        };
-        let backlog = Backlog::of(call, bytes as u64);
-        let [total, by_connection, _] = call.backlog_sums().map(|sum| sum.load(Relaxed));
-        let free = call.clients.backlog_bytes_max().saturating_sub(total);
-        match by_connection
+    pub(super) fn is_within_limit(&self, connection: &Connection) -> bool {
+        let free = self.bytes_max.saturating_sub(self.bytes());
+        connection.backlog_bytes().load(Relaxed)
             <= free
                 .saturating_mul(CONNECTION_FACTOR)
                 .max(CONNECTION_BYTES_MIN)
-        {
-            true => Ok(backlog),
-            false => Err(self.rejected(Limit::Memory)),
+    }
+
+    /// Whether a request that does not fit the budget is received at once. A connection's first few are, while the backlog is
+    /// small: until a write has been received, all later ones wait for it.
+    pub(super) fn takes_whole(&self, connection: &Connection, bytes: u64) -> bool {
+        let by_connection = connection.backlog_bytes().load(Relaxed);
+        let is_among_first =
+            by_connection + bytes <= FIRST_BYTES_MAX && self.bytes() + bytes <= self.bytes_max / 4;
+        is_among_first || by_connection > WINDOWS_BYTES_MAX
+    }
+}
+
+impl BacklogShare {
+    fn sums(&self) -> [&AtomicU64; 3] {
+        [
+            &self.backlog.bytes,
+            self.connection.backlog_bytes(),
+            &self.account.backlog_bytes,
+        ]
+    }
+}
+
+impl Drop for BacklogShare {
+    fn drop(&mut self) {
+        for sum in self.sums() {
+            sum.fetch_sub(self.bytes, Relaxed);
         }
     }
 }

@@ -10,45 +10,56 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::accounts::{Account, Source};
-use super::backlog::Backlog;
+use super::backlog::BacklogShare;
 use super::connection::Connection;
-use super::meter::Call;
 use etcd_core::admission::{Budget, Holder, Progress, Purpose, Reclaim, ShareId};
+use etcd_platform::logging::RateLimit;
 use etcd_platform::metrics;
 use etcd_platform::net::address_text;
 
-/// A user, or else a host.
-type Group = (Option<Arc<str>>, Source);
-type State = Budget<Group, Connection, Owner>;
+type UserOrHost = (Option<Arc<str>>, Source);
+type State = Budget<UserOrHost, Connection, Owner>;
 
 /// Cancels a call, or retracts a watch buffer. It is called without a lock.
 pub(crate) type Reclaimer = Arc<dyn Fn() + Send + Sync>;
 
+/// What the budget knows of a call.
+pub(super) trait Claimant: Send + Sync {
+    fn connection(&self) -> &Connection;
+    fn user(&self) -> Option<&Arc<str>>;
+    fn account(&self) -> &Arc<Account>;
+    fn operation(&self) -> &'static str;
+    /// A number that changes with every step, and whether the call waits for its client.
+    fn progress(&self) -> (u32, bool);
+}
+
 struct Owner {
-    call: Arc<Call>,
+    call: Arc<dyn Claimant>,
     reclaimer: Reclaimer,
     grant: Option<oneshot::Sender<()>>,
     /// The progress of the call and the traffic of its connection at the last tick.
     seen: Option<(u32, [u64; 2])>,
     /// Replaces the share of a request that waits for the memory of its response.
-    backlog: Option<Backlog>,
+    backlog: Option<BacklogShare>,
 }
 
 pub(super) struct Memory {
     budget: Mutex<State>,
     /// When memory was last reclaimed or waited for too long, in seconds since 1970; 0: never.
     pub(super) exhausted_at: AtomicI64,
+    log_limit: RateLimit<String>,
 }
 
 /// A share of the budget, released when it is dropped. The default one is empty.
 #[derive(Default)]
-pub struct Reservation(pub(super) Option<(Arc<Call>, ShareId)>);
+pub struct Reservation(pub(super) Option<(Arc<Memory>, ShareId)>);
 
 impl Memory {
     pub(super) fn new(bytes: u64) -> Self {
         Self {
             budget: Mutex::new(Budget::new(bytes)),
             exhausted_at: AtomicI64::new(0),
+            log_limit: RateLimit::default(),
         }
     }
 
@@ -73,27 +84,28 @@ impl Memory {
     }
 
     /// See [`Budget::may_fit`].
-    pub(super) fn may_fit(&self, call: &Call, purpose: Purpose, bytes: u64) -> bool {
+    pub(super) fn may_fit(&self, call: &dyn Claimant, purpose: Purpose, bytes: u64) -> bool {
         self.budget.lock().may_fit(holder(call), purpose, bytes)
     }
 
     /// Returns a reservation and, if it is not granted yet, a receiver that completes then.
     pub(super) fn reserve(
-        &self,
-        call: &Arc<Call>,
+        self: &Arc<Self>,
+        call: Arc<dyn Claimant>,
         purpose: Purpose,
         bytes: u64,
         reclaimer: Reclaimer,
     ) -> (Reservation, Option<oneshot::Receiver<()>>) {
+        let holder = holder(&*call);
         let owner = Owner {
-            call: call.clone(),
+            call,
             reclaimer,
             grant: None,
             seen: None,
             backlog: None,
         };
         let mut budget = self.budget.lock();
-        let id = budget.request(holder(call), purpose, bytes, owner);
+        let id = budget.request(holder, purpose, bytes, owner);
         budget.grant(Owner::notify);
         let waiting = budget.owner(id).filter(|(_, is_waiting)| *is_waiting);
         let granted = waiting.map(|(owner, _)| {
@@ -101,14 +113,14 @@ impl Memory {
             owner.grant = Some(grant);
             granted
         });
-        (Reservation(Some((call.clone(), id))), granted)
+        (Reservation(Some((self.clone(), id))), granted)
     }
 
-    pub(super) fn move_to_backlog(&self, id: ShareId, bytes: u64) {
+    pub(super) fn move_to_backlog(&self, id: ShareId, backlog: BacklogShare) {
         self.change(|budget| {
             budget.shrink(id, 0);
             if let Some((owner, _)) = budget.owner(id) {
-                owner.backlog = Some(Backlog::of(&owner.call, bytes));
+                owner.backlog = Some(backlog);
             }
         });
     }
@@ -129,39 +141,35 @@ impl Memory {
         for (call, reclaimer, reclaim) in reclaims {
             match reclaim {
                 Reclaim::Retract | Reclaim::Cancel => reclaimer(),
-                Reclaim::Disconnect => call.connection.close(),
+                Reclaim::Disconnect => call.connection().close(),
             }
             self.record_exhaustion();
-            log_reclaim(&call, reclaim);
+            log_reclaim(&*call, reclaim, &self.log_limit);
         }
     }
 }
 
-fn holder(call: &Call) -> Holder<Group, Connection> {
+fn holder(call: &dyn Claimant) -> Holder<UserOrHost, Connection> {
     let group = match call.user() {
         Some(user) => (Some(user.clone()), Source::Other),
-        None => (None, Source::Connection(call.connection.address()).host()),
+        None => (None, Source::Connection(call.connection().address()).host()),
     };
     Holder {
         group,
-        connection: call.connection.clone(),
+        connection: call.connection().clone(),
     }
 }
 
-fn log_reclaim(call: &Call, reclaim: Reclaim) {
+fn log_reclaim(call: &dyn Claimant, reclaim: Reclaim, limit: &RateLimit<String>) {
     let action = match reclaim {
         Reclaim::Retract => "retract",
         Reclaim::Cancel => "cancel",
         Reclaim::Disconnect => "disconnect",
     };
     metrics::global().memory_reclaimed.with(&[action]).inc();
-    let address = call.connection.address();
+    let address = call.connection().address();
     let client = (call.user(), Source::Connection(address).host());
-    if let Some(suppressed) = call
-        .clients
-        .log_limit
-        .allow(format!("{action} {client:?}"), Instant::now())
-    {
+    if let Some(suppressed) = limit.allow(format!("{action} {client:?}"), Instant::now()) {
         tracing::warn!(
             "user-name" = call.user().map(|name| &**name),
             "remote-addr" = address_text(address),
@@ -183,7 +191,7 @@ impl Owner {
 
     fn progress(&mut self) -> Progress {
         let ((steps, awaits_client), traffic) =
-            (self.call.progress(), self.call.connection.traffic());
+            (self.call.progress(), self.call.connection().traffic());
         let Some((steps_before, before)) = self.seen.replace((steps, traffic)) else {
             return Progress::default();
         };
@@ -197,8 +205,8 @@ impl Owner {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        if let Some((call, id)) = &self.0 {
-            call.clients.memory.change(|budget| budget.release(*id));
+        if let Some((memory, id)) = &self.0 {
+            memory.change(|budget| budget.release(*id));
         }
     }
 }
@@ -206,10 +214,8 @@ impl Drop for Reservation {
 impl Reservation {
     /// Returns what an estimate had too much.
     pub fn shrink_to(&mut self, bytes: u64) {
-        if let Some((call, id)) = &self.0 {
-            call.clients
-                .memory
-                .change(|budget| budget.shrink(*id, bytes));
+        if let Some((memory, id)) = &self.0 {
+            memory.change(|budget| budget.shrink(*id, bytes));
         }
     }
 

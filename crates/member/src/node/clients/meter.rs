@@ -8,8 +8,9 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
-use super::accounts::{Account, ClientAddress, Count, Counters};
+use super::accounts::{Account, ClientAddress, Count, Counters, Tenant};
 use super::connection::Connection;
+use super::memory::Claimant;
 use super::registry::Clients;
 use super::write_order::OrderedWrite;
 use crate::node::error::NodeError;
@@ -26,16 +27,6 @@ const KEY_BYTES_MAX: usize = 256;
 const PROGRESS_BYTES: usize = 64 << 10;
 /// The lowest bit of [`Call::progress`].
 const AWAITS_CLIENT: u32 = 1;
-
-/// Whose requests share a turn.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Tenant {
-    /// A user, or the name in a certificate.
-    Named(Arc<str>),
-    Connection(ClientAddress),
-    /// Another member, for the writes that it forwards.
-    Member(u64),
-}
 
 /// What delayed or rejected a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,14 +75,24 @@ pub(super) struct Call {
 }
 
 impl Call {
-    pub(super) fn user(&self) -> Option<&Arc<str>> {
+    fn flush(&self) {
+        self.pending.move_to(&self.account().counters);
+    }
+}
+
+impl Claimant for Call {
+    fn connection(&self) -> &Connection {
+        &self.connection
+    }
+
+    fn user(&self) -> Option<&Arc<str>> {
         self.user
             .get()
             .or(self.certificate_name.as_ref())
             .filter(|name| !name.is_empty())
     }
 
-    pub(super) fn account(&self) -> &Arc<Account> {
+    fn account(&self) -> &Arc<Account> {
         self.account.get_or_init(|| {
             self.clients
                 .accounts
@@ -99,29 +100,15 @@ impl Call {
         })
     }
 
-    /// A number that changes with every step, and whether the call waits for its client.
-    pub(super) fn progress(&self) -> (u32, bool) {
-        let progress = self.progress.load(Ordering::Relaxed);
-        (progress, progress & AWAITS_CLIENT != 0)
-    }
-
-    /// The backlog of the member, of the connection, and of the account.
-    pub(super) fn backlog_sums(&self) -> [&AtomicU64; 3] {
-        [
-            &self.clients.backlog_bytes,
-            self.connection.backlog_bytes(),
-            &self.account().backlog_bytes,
-        ]
-    }
-
-    fn flush(&self) {
-        self.pending.move_to(&self.account().counters);
-    }
-
-    pub(super) fn operation(&self) -> &'static str {
+    fn operation(&self) -> &'static str {
         self.method
             .rsplit_once('/')
             .map_or(self.method, |(_, name)| name)
+    }
+
+    fn progress(&self) -> (u32, bool) {
+        let progress = self.progress.load(Ordering::Relaxed);
+        (progress, progress & AWAITS_CLIENT != 0)
     }
 }
 
@@ -301,7 +288,7 @@ impl Meter {
             || address_text(call.connection.address()),
             ToString::to_string,
         );
-        if let Some(suppressed) = call.clients.log_limit.allow(client, Instant::now()) {
+        if let Some(suppressed) = call.clients.rejections.allow(client, Instant::now()) {
             tracing::warn!(
                 "user-name" = call.user().map(|name| &**name),
                 "remote-addr" = address_text(call.connection.address()),

@@ -16,12 +16,13 @@ mod tests;
 mod write_order;
 
 pub use accounts::ClientAddress;
-pub use backlog::Backlog;
+pub(crate) use accounts::Tenant;
+pub use backlog::BacklogShare;
 pub use connection::Connection;
 pub(crate) use memory::Reclaimer;
 pub use memory::Reservation;
+pub(crate) use meter::Limit;
 pub use meter::Meter;
-pub(crate) use meter::{Limit, Tenant};
 pub use registry::{Clients, MemoryUsage};
 pub(crate) use reserve::MEMORY_TIMEOUT;
 pub use reserve::{RequestMemory, UNCOUNTED_BYTES_MAX};

@@ -1,13 +1,14 @@
 //! [`Clients`]: the state that all meters share.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
 use super::accounts::{Account, Accounts, INTERVALS};
+use super::backlog::Backlog;
 use super::memory::Memory;
 use super::report;
 use etcd_base::pb::inspectpb::{ClientsResponse, ExpensiveRequest};
@@ -22,11 +23,11 @@ const EXPENSIVE_AGE_MAX: Duration = Duration::from_secs(300);
 
 pub struct Clients {
     pub(super) accounts: Accounts,
-    pub(super) memory: Memory,
+    pub(super) memory: Arc<Memory>,
     memory_budget_bytes: u64,
-    pub(super) backlog_bytes: AtomicU64,
-    /// Limits the log lines about rejected requests and reclaimed memory.
-    pub(super) log_limit: RateLimit<String>,
+    pub(super) backlog: Arc<Backlog>,
+    /// Limits the log lines about rejected requests.
+    pub(super) rejections: RateLimit<String>,
     /// When each interval of the window began, oldest first.
     starts: Mutex<[Instant; INTERVALS]>,
     /// Most time first.
@@ -54,10 +55,10 @@ impl Clients {
     pub(crate) fn new(memory_budget_bytes: u64) -> Arc<Self> {
         Arc::new(Self {
             accounts: Accounts::default(),
-            memory: Memory::new(memory_budget_bytes),
+            memory: Arc::new(Memory::new(memory_budget_bytes)),
             memory_budget_bytes,
-            backlog_bytes: AtomicU64::new(0),
-            log_limit: RateLimit::default(),
+            backlog: Backlog::new(memory_budget_bytes),
+            rejections: RateLimit::default(),
             starts: Mutex::new([Instant::now(); INTERVALS]),
             expensive: Mutex::default(),
             leases: Mutex::default(),
@@ -86,16 +87,11 @@ impl Clients {
             .retain(|(ended, _)| now.duration_since(*ended) < EXPENSIVE_AGE_MAX);
     }
 
-    pub(super) fn backlog_bytes_max(&self) -> u64 {
-        self.memory_budget_bytes
-            .saturating_add(self.memory_budget_bytes / 2)
-    }
-
     pub fn memory_usage(&self) -> MemoryUsage {
         MemoryUsage {
             budget_bytes: self.memory_budget_bytes,
             used_bytes: self.memory.used(),
-            backlog_bytes: self.backlog_bytes.load(Ordering::Relaxed),
+            backlog_bytes: self.backlog.bytes(),
             exhausted_at: self.memory.exhausted_at.load(Ordering::Relaxed),
         }
     }

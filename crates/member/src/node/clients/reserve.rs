@@ -1,15 +1,14 @@
 //! How a call reserves memory for its request, its response and its events.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::backlog::Backlog;
-use super::memory::{Reclaimer, Reservation};
-use super::meter::{Call, Limit, Meter};
+use super::backlog::BacklogShare;
+use super::memory::{Claimant, Reclaimer, Reservation};
+use super::meter::{Limit, Meter};
 use super::task::TaskHandle;
 use crate::node::error::NodeError;
 use etcd_core::admission::{KeySet, Purpose};
@@ -18,10 +17,6 @@ use etcd_core::admission::{KeySet, Purpose};
 pub const UNCOUNTED_BYTES_MAX: usize = 16 * 1024;
 /// What a stream may send before it is read: its HTTP/2 flow-control window.
 const WINDOW_BYTES: usize = 256 << 10;
-/// The windows of waiting requests must not fill that of their connection, which would stall the requests that have memory.
-const WINDOWS_BYTES_MAX: u64 = 192 << 20;
-/// See [`receives_into_backlog`].
-const FIRST_BYTES_MAX: u64 = 2 << 20;
 /// How long a call waits for memory while its connection is not served.
 pub(crate) const MEMORY_TIMEOUT: Duration = Duration::from_secs(60);
 /// A longer wait means that the budget is exhausted.
@@ -31,22 +26,13 @@ const EXHAUSTION_TIME: Duration = Duration::from_secs(1);
 pub struct RequestMemory {
     meter: Meter,
     reservation: Reservation,
-    backlog: Option<Backlog>,
+    backlog: Option<BacklogShare>,
 }
 
 impl Drop for RequestMemory {
     fn drop(&mut self) {
         self.meter.leave_order();
     }
-}
-
-/// Whether a request that does not fit the budget is received at once. A connection's first few are, while the backlog is
-/// small: until a write has been received, all later ones wait for it.
-fn receives_into_backlog(call: &Call, bytes: u64) -> bool {
-    let [total, by_connection, _] = call.backlog_sums().map(|sum| sum.load(Ordering::Relaxed));
-    let is_among_first = by_connection + bytes <= FIRST_BYTES_MAX
-        && total + bytes <= call.clients.backlog_bytes_max() / 4;
-    is_among_first || by_connection > WINDOWS_BYTES_MAX
 }
 
 fn cancel_of_current_task() -> Reclaimer {
@@ -62,7 +48,10 @@ impl Meter {
         reclaimer: Reclaimer,
     ) -> (Reservation, Option<oneshot::Receiver<()>>) {
         match &self.0 {
-            Some(call) => call.clients.memory.reserve(call, purpose, bytes, reclaimer),
+            Some(call) => call
+                .clients
+                .memory
+                .reserve(call.clone(), purpose, bytes, reclaimer),
             None => (Reservation::default(), None),
         }
     }
@@ -76,7 +65,7 @@ impl Meter {
         if self
             .0
             .as_ref()
-            .is_some_and(|call| !call.clients.memory.may_fit(call, purpose, bytes as u64))
+            .is_some_and(|call| !call.clients.memory.may_fit(&**call, purpose, bytes as u64))
         {
             return None;
         }
@@ -100,6 +89,21 @@ impl Meter {
             .inspect(|()| self.served())
     }
 
+    /// Counts memory of a request that is already there, or rejects the request.
+    pub fn hold_backlog(&self, bytes: usize) -> Result<Option<BacklogShare>, NodeError> {
+        let Some(call) = &self.0 else {
+            return Ok(None);
+        };
+        let share = call
+            .clients
+            .backlog
+            .add(&call.connection, call.account(), bytes as u64);
+        match call.clients.backlog.is_within_limit(&call.connection) {
+            true => Ok(Some(share)),
+            false => Err(self.rejected(Limit::Memory)),
+        }
+    }
+
     /// Waits until a request of this size may be received. Meanwhile flow control holds back its sender.
     pub async fn expect_request(&self, bytes: usize) -> Result<RequestMemory, NodeError> {
         let mut memory = RequestMemory {
@@ -116,8 +120,12 @@ impl Meter {
             let _arrival = call.connection.lock_arrivals();
             let (reservation, mut granted) =
                 self.reserve(Purpose::Request, bytes as u64, cancel_of_current_task());
-            match granted.take_if(|_| receives_into_backlog(call, bytes as u64)) {
-                Some(_) => memory.backlog = Some(self.hold_backlog(bytes)?),
+            match granted.take_if(|_| {
+                call.clients
+                    .backlog
+                    .takes_whole(&call.connection, bytes as u64)
+            }) {
+                Some(_) => memory.backlog = self.hold_backlog(bytes)?,
                 None => memory.reservation = reservation,
             }
             if may_write {
@@ -170,7 +178,11 @@ impl Meter {
         if let Some(call) = &self.0
             && let Some((id, bytes)) = call.request.get()
         {
-            call.clients.memory.move_to_backlog(*id, *bytes);
+            let backlog = call
+                .clients
+                .backlog
+                .add(&call.connection, call.account(), *bytes);
+            call.clients.memory.move_to_backlog(*id, backlog);
         }
     }
 

@@ -7,7 +7,7 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::meter::Tenant;
+use super::accounts::Tenant;
 use etcd_core::admission::{KeySet, Order, Position};
 
 /// A waiting write is woken by dropping its sender.

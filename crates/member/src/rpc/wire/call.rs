@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 use super::head::Head;
 use super::messages::{Messages, decode_reason};
 use super::reply::{MessageSource, Outgoing, Reply, ReplyBody, SourceBody};
-use crate::node::{Backlog, Meter, RequestMemory, UNCOUNTED_BYTES_MAX};
+use crate::node::{BacklogShare, Meter, RequestMemory, UNCOUNTED_BYTES_MAX};
 use etcd_core::auth::Right;
 use etcd_platform::metrics::GrpcMethod;
 use etcd_platform::traces::CallSpan;
@@ -122,7 +122,7 @@ async fn receive<B: Body<Data = Bytes> + Unpin>(
     messages: &mut Messages<B>,
     context: &Context,
     identify: impl Fn(&Context),
-) -> Result<(Bytes, Option<Box<RequestMemory>>, Option<Box<Backlog>>), Status> {
+) -> Result<(Bytes, Option<Box<RequestMemory>>, Option<Box<BacklogShare>>), Status> {
     let announced = poll_fn(|cx| messages.poll_announced_bytes(cx)).await?;
     let (meter, mut memory, mut backlog) = (&context.meter, None, None);
     if announced > UNCOUNTED_BYTES_MAX {
@@ -141,7 +141,7 @@ async fn receive<B: Body<Data = Bytes> + Unpin>(
     // It was compressed.
     if encoded.len() > announced.max(UNCOUNTED_BYTES_MAX) {
         identify(context);
-        backlog = Some(Box::new(meter.hold_backlog(encoded.len() - announced)?));
+        backlog = meter.hold_backlog(encoded.len() - announced)?.map(Box::new);
     }
     Ok((encoded, memory, backlog))
 }
