@@ -15,6 +15,7 @@ mod apply;
 mod cluster;
 mod options;
 mod plan;
+mod quotas;
 mod report;
 mod selection;
 mod source;
@@ -93,6 +94,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     }
 
     let writing = async {
+        quotas::check(&cluster, &plan).await?;
         if options.is_dry_run {
             return Ok(());
         }
@@ -110,7 +112,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         false => emit(&report::result(&plan))?,
     }
     if options.is_dry_run {
-        return Ok(());
+        return written.unwrap_or(Ok(()));
     }
     verdict(
         &plan,
@@ -149,6 +151,9 @@ fn verdict(
                     }
                     NO_SPACE => {
                         "free space until `etcdctl alarm list` is empty, then repeat the command"
+                    }
+                    quota if quota.contains("etcdserver: quota of prefix") => {
+                        "raise the quota, then repeat the command; a compaction would remove the history that it reads"
                     }
                     _ => "repeat the command to finish it",
                 };

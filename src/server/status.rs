@@ -265,6 +265,7 @@ fn gather(node: &NodeHandle, expected: &Expected, metrics: &Metrics) {
         .memory_budget
         .set(i64::try_from(memory.budget_bytes).unwrap_or(i64::MAX));
     metrics.memory_budget_used.set(memory.used_bytes as i64);
+    metrics.memory_overflow.set(memory.overflow_bytes as i64);
     metrics.memory_backlog.set(memory.backlog_bytes as i64);
     metrics.memory_exhausted.set(memory.exhausted_at);
     metrics

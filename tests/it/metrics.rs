@@ -36,7 +36,7 @@ const ABSENT: [&str; 10] = [
 ];
 
 /// Families that etcd does not have and that a member without TLS shows.
-const OURS: [&str; 16] = [
+const OURS: [&str; 17] = [
     "etcd_disk_damaged_values",
     "etcd_disk_db_physical_size_bytes",
     "etcd_disk_wal_lag_bytes",
@@ -47,6 +47,7 @@ const OURS: [&str; 16] = [
     "etcd_server_admission_memory_backlog_bytes",
     "etcd_server_admission_memory_budget_bytes",
     "etcd_server_admission_memory_exhausted_timestamp_seconds",
+    "etcd_server_admission_memory_overflow_bytes",
     "etcd_server_admission_memory_used_bytes",
     "etcd_server_audit_records_dropped_total",
     "etcd_server_auto_compaction_enabled",

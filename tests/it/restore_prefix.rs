@@ -275,10 +275,18 @@ fn a_restore_whose_result_fits_its_quota_finishes() {
     let target = revision(&member);
     ok(&member, "del --prefix /q/");
     (0..3).for_each(|number| drop(ok(&member, &format!("put /q/z{number} v"))));
+    let restore = format!("restore --prefix=/q/ --revision={target} --delete-newer --yes");
     ok(
         &member,
-        &format!("restore --prefix=/q/ --revision={target} --delete-newer --yes"),
+        "quota set /q/ --keys=3 --bytes=60 --history-bytes=60",
     );
+    fails(
+        &member,
+        &restore,
+        "nothing was written: the prefix \"/q/\" would need",
+    );
+    ok(&member, "quota set /q/ --keys=3");
+    ok(&member, &restore);
     let keys = ok(&member, "get --prefix --keys-only /q/");
     assert!(
         keys.split_whitespace().eq(["/q/a0", "/q/a1", "/q/a2"]),

@@ -120,17 +120,12 @@ fn a_stalled_response_is_cancelled_for_a_client_that_reads() {
         };
         let client = |channel| KvClient::new(channel).max_decoding_message_size(usize::MAX);
         let mut stalled = Vec::new();
-        for _ in 0..7 {
-            let mut stream = client(connect(member).await)
-                .range_stream(list())
-                .await
-                .expect("a stream")
-                .into_inner();
-            // Only the later messages have a share of the budget.
-            stream.message().await.expect("the first message");
-            stalled.push(stream);
+        for _ in 0..24 {
+            let stream = client(connect(member).await).range_stream(list()).await;
+            stalled.push(stream.expect("a stream").into_inner());
         }
         while !reclaimed(member, "cancel") {
+            tokio::time::sleep(Duration::from_millis(500)).await;
             assert_eq!(
                 client(reader.clone())
                     .range(list())

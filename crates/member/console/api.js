@@ -223,7 +223,7 @@ export async function quotas() {
 
 /** @returns {Promise<{ seconds: number, others: number, memory: { used: number, budget: number },
  *      clients: ({ user: string, address: string } & Record<'connections' | 'watchers' | 'leases' | 'time' | 'requests' | 'received' | 'sent'
- *          | 'delayed' | 'rejected', number>)[],
+ *          | 'delayed' | 'rejected' | 'memory' | 'stalled', number>)[],
  *      requests: { user: string, address: string, operation: string, key: string, end: string, milliseconds: number, time: number | null }[] }>}
  *  Counters are per second, and time is the share of one CPU. */
 export async function clients() {

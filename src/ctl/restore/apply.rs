@@ -41,7 +41,7 @@ pub(super) async fn apply(
         while let Some(next) = pending.pop_if(|next| {
             batch.first().is_none_or(|first| {
                 // In a prefix that is over its limit, a transaction's deletions do not make up for its puts.
-                let is_alike = !shrinks_first || first.grows == next.grows;
+                let is_alike = !shrinks_first || first.grows() == next.grows();
                 is_alike && batch.len() < keys_max && bytes + size(next) <= bytes_max
             })
         }) {
@@ -65,7 +65,7 @@ pub(super) async fn apply(
             Err(error) if exceeds_prefix_quota(&error) && !shrinks_first => {
                 shrinks_first = true;
                 pending.extend(batch.into_iter().rev());
-                pending.sort_by_key(|difference| !difference.grows);
+                pending.sort_by_key(|difference| !difference.grows());
                 continue;
             }
             Err(error) if !is_transient(&error) || attempts >= ATTEMPTS_MAX => {

@@ -68,14 +68,19 @@ pub(super) struct Difference {
     /// Its lease in the source; 0: none.
     pub(super) lease: i64,
     pub(super) is_lease_gone: bool,
-    /// Whether it adds a key or makes a value longer.
-    pub(super) grows: bool,
+    /// The length of its value in the cluster.
+    pub(super) seen_value_bytes: Option<usize>,
     pub(super) fate: Fate,
 }
 
 impl Difference {
     pub(super) fn is_write(&self) -> bool {
         !matches!(self.remedy, Remedy::Keep | Remedy::Skip)
+    }
+
+    pub(super) fn grows(&self) -> bool {
+        self.seen_value_bytes
+            .is_none_or(|seen| self.value.len() > seen)
     }
 
     pub(super) fn lease_to_write(&self) -> i64 {
@@ -180,7 +185,7 @@ fn difference(
     Some(Difference {
         key: Bytes::copy_from_slice(&was.as_ref().or(is.as_ref())?.key),
         remedy,
-        grows: is.as_ref().is_none_or(|is| value.len() > is.value.len()),
+        seen_value_bytes: is.as_ref().map(|is| is.value.len()),
         seen_revision: is.map_or(0, |is| is.mod_revision),
         value: Bytes::copy_from_slice(value),
         lease,

@@ -2,8 +2,12 @@
 
 mod budget;
 mod order;
+mod pool;
 mod scheduler;
+mod stall;
 
-pub use budget::{Budget, Holder, Progress, Purpose, Reclaim, ShareId, TICK};
+pub use budget::{Budget, Reclaim, ShareId, TICK};
 pub use order::{KeySet, Order, Position};
+pub use pool::{Holder, Purpose};
 pub use scheduler::{Scheduler, Ticket};
+pub use stall::Progress;

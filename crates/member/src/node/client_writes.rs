@@ -4,7 +4,9 @@ use futures_util::TryFutureExt;
 use futures_util::future::Either;
 
 use crate::node::admission::Permit;
-use crate::node::clients::{Limit, MEMORY_TIMEOUT, Meter, OrderedWrite, UNCOUNTED_BYTES_MAX};
+use crate::node::clients::{
+    CALL_BYTES, Limit, MEMORY_TIMEOUT, Meter, OrderedWrite, UNCOUNTED_BYTES_MAX,
+};
 use crate::node::error::NodeError;
 use crate::node::handle::NodeHandle;
 use etcd_base::pb::etcdserverpb::RequestOp;
@@ -16,8 +18,6 @@ use etcd_core::lease::Zones;
 use etcd_core::machine::{ApplyError, Command, KeySpaceError, Published, Response};
 use etcd_core::quota::{Charges, Exceeded};
 
-/// The memory of a waiting call besides its request.
-const CALL_BYTES: usize = 4096;
 /// Checking the permission for this many keys takes about as long as visiting one in the index.
 const CHECKS_PER_KEY: u64 = 16;
 

@@ -66,11 +66,12 @@ const UNRECORDED: [&str; 12] = [
 ];
 
 /// Families that etcd does not have.
-const OURS: [&str; 25] = [
+const OURS: [&str; 26] = [
     "etcd_prefix_quota_allotted_bytes",
     "etcd_server_admission_memory_backlog_bytes",
     "etcd_server_admission_memory_budget_bytes",
     "etcd_server_admission_memory_exhausted_timestamp_seconds",
+    "etcd_server_admission_memory_overflow_bytes",
     "etcd_server_admission_memory_used_bytes",
     "etcd_server_audit_records_dropped_total",
     "etcd_server_auto_compaction_enabled",

@@ -4,14 +4,15 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
 use super::*;
+use crate::admission::stall::STALL_TICKS_MIN;
 use etcd_base::fault::plant;
 
 const TOTAL: u64 = 800;
 /// Those below [`NEIGHBOURS`] are in one group, and each of the others in its own.
 const CONNECTIONS: usize = 10;
 const NEIGHBOURS: usize = 8;
-/// Each other connection may take one turn and stall.
-const WAIT_TICKS_MAX: u32 = CONNECTIONS as u32 * (CANCEL_TICKS + DISCONNECT_TICKS + 2);
+/// Paused watchers may each take a turn before they are retracted.
+const WAIT_TICKS_MAX: u32 = CONNECTIONS as u32 * RETRACT_TICKS;
 
 fn holder(connection: usize) -> Holder<usize, usize> {
     let group = if connection < NEIGHBOURS {
@@ -29,6 +30,8 @@ enum Event {
     /// The client neither sends nor reads, and may never resume. With `true`, its socket is full, which pins the memory of
     /// cancelled calls.
     Stop(usize, bool),
+    /// It makes progress, but never finishes.
+    SlowDown(usize),
     Resume(usize),
     GiveUp(prop::sample::Index),
     Ticks(u32),
@@ -47,6 +50,7 @@ struct Model {
     budget: Budget<usize, usize, usize>,
     calls: BTreeMap<ShareId, Call>,
     stopped: [Option<bool>; CONNECTIONS],
+    is_slow: [bool; CONNECTIONS],
 }
 
 type Verdict = Result<(), TestCaseError>;
@@ -57,6 +61,7 @@ impl Model {
             budget: Budget::new(TOTAL),
             calls: BTreeMap::new(),
             stopped: [None; CONNECTIONS],
+            is_slow: [false; CONNECTIONS],
         }
     }
 
@@ -83,22 +88,30 @@ impl Model {
     }
 
     fn waits(&self, id: ShareId) -> bool {
-        self.budget.shares[&id].is_waiting
+        self.budget.shares[&id].stage == Stage::Waiting
+    }
+
+    fn held_in(&self, stage: Stage, by: impl Fn(usize) -> bool) -> u64 {
+        let shares = self.budget.shares.values();
+        shares
+            .filter(|it| it.stage == stage && by(it.owner))
+            .map(|it| it.bytes)
+            .sum()
     }
 
     fn held(&self, by: impl Fn(usize) -> bool) -> u64 {
-        self.budget
-            .granted()
-            .filter(|it| by(*it.0))
-            .map(|it| it.1)
-            .sum()
+        self.held_in(Stage::InBudget, by)
+    }
+
+    fn is_healthy(&self, connection: usize) -> bool {
+        self.stopped[connection].is_none() && !self.is_slow[connection]
     }
 
     fn tick(&mut self) -> Verdict {
         let done = self
             .calls
             .iter()
-            .filter(|(id, call)| self.stopped[call.connection].is_none() && !self.waits(**id));
+            .filter(|(id, call)| self.is_healthy(call.connection) && !self.waits(**id));
         for (id, call) in done.map(|(id, call)| (*id, *call)).collect::<Vec<_>>() {
             let bytes = self.budget.shares[&id].bytes;
             self.end(id);
@@ -106,20 +119,25 @@ impl Model {
                 self.call(call.connection, Purpose::Response, bytes);
             }
         }
+        let healthy: [bool; CONNECTIONS] =
+            std::array::from_fn(|connection| self.is_healthy(connection));
         let (stopped, is_wanted, mut reclaims) =
             (self.stopped, !self.budget.waiting.is_empty(), Vec::new());
         let progress = |connection: &mut usize| Progress {
-            is_stalled: stopped[*connection].is_some(),
+            awaits_client: !healthy[*connection],
+            has_moved: stopped[*connection].is_none(),
             ..Progress::default()
         };
-        self.budget.tick(progress, |connection, reclaim| {
-            reclaims.push((*connection, reclaim))
-        });
-        self.budget.grant(|_| {});
+        self.budget.tick(
+            progress,
+            |_| {},
+            |connection, reclaim| reclaims.push((*connection, reclaim)),
+        );
         for (connection, reclaim) in reclaims {
             prop_assert!(is_wanted, "nobody was waiting");
             prop_assert!(
-                stopped[connection].is_some(),
+                stopped[connection].is_some()
+                    || reclaim == Reclaim::Retract && !healthy[connection],
                 "{reclaim:?} hits a client that reads"
             );
             let ends = |id: &&ShareId| match (&self.budget.shares[*id], reclaim) {
@@ -135,9 +153,9 @@ impl Model {
         }
         let mut flows = HashSet::new();
         for (id, call) in &mut self.calls {
-            let is_next =
-                self.budget.shares[id].is_waiting && flows.insert((call.connection, call.purpose));
-            call.waited_ticks += u32::from(is_next && stopped[call.connection].is_none());
+            let is_next = self.budget.shares[id].stage == Stage::Waiting
+                && flows.insert((call.connection, call.purpose));
+            call.waited_ticks += u32::from(is_next && healthy[call.connection]);
             prop_assert!(
                 call.waited_ticks <= WAIT_TICKS_MAX,
                 "a client that reads is not served"
@@ -152,6 +170,11 @@ impl Model {
             self.held(|it| it < NEIGHBOURS) <= TOTAL * 7 / 8,
             "one group leaves no room for others"
         );
+        prop_assert_eq!(
+            self.budget.overflow(),
+            self.held_in(Stage::InOverflow, |_| true)
+        );
+        prop_assert!(self.budget.overflow() <= TOTAL * 3 / 2 + CONNECTIONS as u64 * 3 * TOTAL / 8);
         for connection in 0..CONNECTIONS {
             prop_assert!(self.held(|it| it == connection) <= TOTAL * 9 / 16);
         }
@@ -166,7 +189,7 @@ impl Model {
                 waiting.insert(flow);
                 let group = holder(call.connection).group;
                 let is_alone = self.held(|it| holder(it).group == group) == 0;
-                let groups = self.budget.groups.len();
+                let groups = self.budget.pool.groups.len();
                 prop_assert!(!is_alone || groups > 1, "one group makes another wait");
             }
         }
@@ -184,7 +207,10 @@ impl Model {
                     }
                 }
                 Event::Stop(connection, is_full) => self.stopped[connection] = Some(is_full),
-                Event::Resume(connection) => self.stopped[connection] = None,
+                Event::SlowDown(connection) => self.is_slow[connection] = true,
+                Event::Resume(connection) => {
+                    (self.stopped[connection], self.is_slow[connection]) = (None, false)
+                }
                 Event::GiveUp(index) if !self.calls.is_empty() => {
                     self.end(
                         *self
@@ -202,7 +228,7 @@ impl Model {
         while self
             .calls
             .values()
-            .any(|call| self.stopped[call.connection].is_none())
+            .any(|call| self.is_healthy(call.connection))
         {
             self.tick()?;
             self.check()?;
@@ -211,20 +237,18 @@ impl Model {
             self.end(*id);
         }
         let Budget {
-            groups,
-            holders,
-            flows,
+            pool,
+            overflow,
             waiting,
             turns,
             ..
         } = &self.budget;
-        prop_assert!(
-            groups.is_empty()
-                && holders.is_empty()
-                && flows.is_empty()
-                && waiting.is_empty()
-                && turns.is_empty()
-        );
+        prop_assert!(waiting.is_empty() && turns.is_empty());
+        for pool in [pool, overflow] {
+            prop_assert!(
+                pool.groups.is_empty() && pool.holders.is_empty() && pool.flows.is_empty()
+            );
+        }
         Ok(())
     }
 }
@@ -240,6 +264,7 @@ fn explore(purposes: &'static [Purpose], fault: Option<Fault>) -> Result<(), Str
     let event = prop_oneof![
         10 => calls.prop_map(|(connection, count, purpose, bytes)| Event::Calls(connection, count, purpose, bytes)),
         4 => (connection(), any::<bool>()).prop_map(|(connection, is_full)| Event::Stop(connection, is_full)),
+        2 => connection().prop_map(Event::SlowDown),
         1 => connection().prop_map(Event::Resume),
         1 => any::<prop::sample::Index>().prop_map(Event::GiveUp),
         2 => prop_oneof![1..3_u32, 1..30_u32].prop_map(Event::Ticks),
@@ -294,23 +319,16 @@ fn a_stalled_connection_leaves_room_for_others_of_its_user() {
 }
 
 #[test]
-fn a_stalled_call_is_cancelled_after_its_time_and_only_for_others() {
+fn a_stalled_call_is_kept_while_others_can_be_served() {
     let mut model = Model::new();
     let calls =
         [0, 0, 0, 0, 1, 1, 2].map(|connection| model.call(connection, Purpose::Response, 100));
     model.stopped[..3].fill(Some(false));
     (0..1000).for_each(|_| model.tick().unwrap());
-    assert!(calls.iter().all(|id| model.calls.contains_key(id)));
-
-    model.stopped[..3].fill(None);
-    model.budget.tick(|_| Progress::default(), |_, _| {});
-    model.stopped[..3].fill(Some(false));
     let reader = model.call(3, Purpose::Response, 100);
-    let waits = |_: &u32| {
-        model.tick().unwrap();
-        model.waits(reader)
-    };
-    assert_eq!((0..).take_while(waits).count() as u32 + 1, CANCEL_TICKS);
+    assert!(model.waits(reader));
+    model.tick().unwrap();
+    assert!(!model.waits(reader) && calls.iter().all(|id| model.calls.contains_key(id)));
 }
 
 #[test]
@@ -324,18 +342,19 @@ fn a_slow_connection_keeps_its_calls_until_it_has_passed_them() {
             budget.grant(|_| {});
         }
         let progress = |connection: &mut usize| Progress {
-            is_stalled: *connection == 0,
+            awaits_client: true,
+            has_moved: *connection != 0,
             received_bytes: 1,
             sent_bytes,
         };
-        (1..).find_map(|tick| {
+        (1..1000).find_map(|tick| {
             let mut first = None;
-            budget.tick(progress, |_, reclaim| first = Some((tick, reclaim)));
+            budget.tick(progress, |_| {}, |_, reclaim| first = Some((tick, reclaim)));
             first
         })
     };
     let rates = [0, 100 << 10, 1 << 20, 100 << 20];
-    let expected = [CANCEL_TICKS, STALL_TICKS_MAX, 64, CANCEL_TICKS];
+    let expected = [STALL_TICKS_MIN, STALL_TICKS_MAX, 64, STALL_TICKS_MIN];
     assert_eq!(
         rates.map(reclaimed_after),
         expected.map(|ticks| Some((ticks, Reclaim::Cancel)))

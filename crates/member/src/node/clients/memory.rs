@@ -45,7 +45,7 @@ struct Owner {
 
 pub(super) struct Memory {
     budget: Mutex<State>,
-    /// When memory was last reclaimed or waited for too long, in seconds since 1970; 0: never.
+    /// When memory last overflowed, was reclaimed or was waited for too long, in seconds since 1970; 0: never.
     pub(super) exhausted_at: AtomicI64,
     log_limit: RateLimit<String>,
 }
@@ -63,8 +63,10 @@ impl Memory {
         }
     }
 
-    pub(super) fn used(&self) -> u64 {
-        self.budget.lock().used()
+    /// The bytes in the budget, and in its overflow.
+    pub(super) fn used(&self) -> (u64, u64) {
+        let budget = self.budget.lock();
+        (budget.used(), budget.overflow())
     }
 
     /// The account, size and stall time of each share.
@@ -133,11 +135,12 @@ impl Memory {
     /// See [`Budget::tick`].
     pub(super) fn tick(&self) {
         let mut reclaims = Vec::new();
-        self.change(|budget| {
-            budget.tick(Owner::progress, |owner, reclaim| {
-                reclaims.push((owner.call.clone(), owner.reclaimer.clone(), reclaim));
-            });
-        });
+        let reclaim = |owner: &Owner, reclaim| {
+            reclaims.push((owner.call.clone(), owner.reclaimer.clone(), reclaim))
+        };
+        if self.change(|budget| budget.tick(Owner::progress, Owner::notify, reclaim)) {
+            self.record_exhaustion();
+        }
         for (call, reclaimer, reclaim) in reclaims {
             match reclaim {
                 Reclaim::Retract | Reclaim::Cancel => reclaimer(),
@@ -192,11 +195,11 @@ impl Owner {
     fn progress(&mut self) -> Progress {
         let ((steps, awaits_client), traffic) =
             (self.call.progress(), self.call.connection().traffic());
-        let Some((steps_before, before)) = self.seen.replace((steps, traffic)) else {
-            return Progress::default();
-        };
+        let seen = self.seen.replace((steps, traffic));
+        let before = seen.map_or(traffic, |(_, before)| before);
         Progress {
-            is_stalled: awaits_client && steps == steps_before,
+            awaits_client,
+            has_moved: seen.is_none_or(|(before, _)| steps != before),
             received_bytes: traffic[0] - before[0],
             sent_bytes: traffic[1] - before[1],
         }

@@ -24,7 +24,7 @@ pub use memory::Reservation;
 pub(crate) use meter::Limit;
 pub use meter::Meter;
 pub use registry::{Clients, MemoryUsage};
-pub(crate) use reserve::MEMORY_TIMEOUT;
+pub(crate) use reserve::{CALL_BYTES, MEMORY_TIMEOUT};
 pub use reserve::{RequestMemory, UNCOUNTED_BYTES_MAX};
 pub(crate) use task::cancellable;
 pub use write_order::OrderedWrite;

@@ -38,6 +38,7 @@ pub struct Clients {
 pub struct MemoryUsage {
     pub budget_bytes: u64,
     pub used_bytes: u64,
+    pub overflow_bytes: u64,
     pub backlog_bytes: u64,
     /// When the budget was last exhausted, in seconds since 1970; 0: never.
     pub exhausted_at: i64,
@@ -88,9 +89,11 @@ impl Clients {
     }
 
     pub fn memory_usage(&self) -> MemoryUsage {
+        let (used_bytes, overflow_bytes) = self.memory.used();
         MemoryUsage {
             budget_bytes: self.memory_budget_bytes,
-            used_bytes: self.memory.used(),
+            used_bytes,
+            overflow_bytes,
             backlog_bytes: self.backlog.bytes(),
             exhausted_at: self.memory.exhausted_at.load(Ordering::Relaxed),
         }
@@ -111,7 +114,7 @@ impl Clients {
                 .map(|(_, request)| request.clone())
                 .collect(),
             memory_budget_bytes: self.memory_budget_bytes,
-            memory_used_bytes: self.memory.used(),
+            memory_used_bytes: self.memory.used().0,
         }
     }
 

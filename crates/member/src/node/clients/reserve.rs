@@ -15,6 +15,8 @@ use etcd_core::admission::{KeySet, Purpose};
 
 /// Smaller requests and responses are only counted if they have to wait, which spares ordinary calls a lock.
 pub const UNCOUNTED_BYTES_MAX: usize = 16 * 1024;
+/// The memory of a waiting call besides its request.
+pub(crate) const CALL_BYTES: usize = 4096;
 /// What a stream may send before it is read: its HTTP/2 flow-control window.
 const WINDOW_BYTES: usize = 256 << 10;
 /// How long a call waits for memory while its connection is not served.

@@ -19,15 +19,15 @@ use parking_lot::Mutex;
 use slab::Slab;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use crate::node::clients::{Connection, Limit, Meter};
+use crate::node::clients::{CALL_BYTES, Connection, Limit, Meter};
 use crate::node::error::NodeError;
 use crate::node::reads::run_queue::RunQueue;
 use etcd_core::mvcc::Deferred;
 
 /// Maximum number of concurrent long reads per client, because each that is not received can keep 2 MiB in memory.
 const READS_PER_CLIENT_MAX: usize = 128;
-/// Maximum number of waiting long reads per client; further ones are rejected.
-const READS_WAITING_MAX: usize = 5_000;
+/// Maximum number of waiting long reads per client; the backlog usually limits them first.
+const READS_WAITING_MAX: usize = 65_536;
 /// How long one waits while its connection is not served.
 const WAITING_TIMEOUT: Duration = Duration::from_secs(60);
 /// The first steps of a read take precedence over reads that have had more.
@@ -116,6 +116,7 @@ impl ReadPool {
         let place = match under_way.clone().try_acquire_owned() {
             Ok(place) => Ok(place),
             Err(_) => {
+                let _waiting = meter.hold_backlog(CALL_BYTES)?;
                 meter.set_request_aside();
                 let place = meter
                     .wait(Limit::Reads, WAITING_TIMEOUT, under_way.acquire_owned())
@@ -281,7 +282,7 @@ mod tests {
     fn client(port: u16) -> &'static Meter {
         let address = Some(([127, 0, 0, 1], port).into());
         Box::leak(Box::new(Meter::new(
-            &crate::node::Clients::new(0),
+            &crate::node::Clients::new(1 << 30),
             "",
             false,
             crate::node::Connection::new(address),
