@@ -112,7 +112,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         false => emit(&report::result(&plan))?,
     }
     if options.is_dry_run {
-        return written.unwrap_or(Ok(()));
+        return written.unwrap_or_else(|| Err(interruption()));
     }
     verdict(
         &plan,

@@ -9,8 +9,9 @@ use etcd_base::pb::inspectpb::{Quota, QuotasRequest};
 use etcd_cli::exit::Failure;
 use etcd_client::Error;
 
-/// What a record adds to its key and value, at least. Errors are therefore certain.
+/// Bounds for what a record adds to its key and value. Growth is underestimated, so that no restore that fits is rejected.
 const RECORD_BYTES_MIN: u64 = 8;
+const RECORD_BYTES_MAX: u64 = 56;
 
 pub(super) async fn check(cluster: &Connected, plan: &RestorePlan) -> Result<(), Failure> {
     let quotas = match cluster
@@ -46,9 +47,16 @@ fn shortage(quota: &Quota, plan: &RestorePlan) -> Option<String> {
         .iter()
         .filter(|it| it.is_write() && it.key.starts_with(&quota.prefix));
     for write in writes {
-        let record = |value_bytes: usize| (write.key.len() + value_bytes) as u64 + RECORD_BYTES_MIN;
-        let after = (write.remedy != Remedy::Delete).then(|| record(write.value.len()));
-        let before = write.seen_value_bytes.map(record);
+        let record =
+            |value_bytes: usize, overhead: u64| (write.key.len() + value_bytes) as u64 + overhead;
+        let is_deletion = write.remedy == Remedy::Delete;
+        let after = (!is_deletion).then(|| record(write.value.len(), RECORD_BYTES_MIN));
+        let overhead = if is_deletion {
+            RECORD_BYTES_MAX
+        } else {
+            RECORD_BYTES_MIN
+        };
+        let before = write.seen_value_bytes.map(|bytes| record(bytes, overhead));
         keys += i64::from(after.is_some()) - i64::from(before.is_some());
         live += after.unwrap_or(0) as i64 - before.unwrap_or(0) as i64;
         written += after.unwrap_or(0);
@@ -72,4 +80,44 @@ fn shortage(quota: &Quota, plan: &RestorePlan) -> Option<String> {
     );
     keys.or(live)
         .or(stored.map(|bytes| format!("{} including history", HumanBytes(bytes))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::plan::{Difference, Fate};
+    use super::*;
+    use etcd_base::pb::inspectpb::Usage;
+
+    #[test]
+    fn deletions_of_small_keys_make_room_for_their_whole_records() {
+        let write = |remedy, value_bytes, seen_value_bytes| Difference {
+            key: "a".into(),
+            remedy,
+            seen_revision: 0,
+            value: vec![0; value_bytes].into(),
+            lease: 0,
+            is_lease_gone: false,
+            seen_value_bytes,
+            fate: Fate::Pending,
+        };
+        // A hundred leased records of 25 bytes each.
+        let quota = Quota {
+            bytes: Some(2500),
+            history_bytes: Some(1 << 20),
+            usage: Some(Usage {
+                keys: 100,
+                live_bytes: 2500,
+                ..Usage::default()
+            }),
+            ..Quota::default()
+        };
+        let fits = |value_bytes| {
+            let mut plan = RestorePlan::default();
+            plan.differences = vec![write(Remedy::Delete, 0, Some(0)); 100];
+            plan.differences
+                .push(write(Remedy::Create, value_bytes, None));
+            shortage(&quota, &plan).is_none()
+        };
+        assert_eq!([2400, 10_000].map(fits), [true, false]);
+    }
 }

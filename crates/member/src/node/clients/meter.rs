@@ -348,7 +348,7 @@ impl Meter {
         }
     }
 
-    pub(super) fn expect_stalls(&self) {
+    pub(super) fn note_response_memory(&self) {
         if let Some(call) = &self.0 {
             call.has_response_memory.store(true, Ordering::Relaxed);
         }

@@ -157,7 +157,7 @@ impl Meter {
 
     pub fn try_reserve_response(&self, bytes: usize) -> Option<Reservation> {
         self.try_reserve(Purpose::Response, bytes, cancel_of_current_task())
-            .inspect(|_| self.expect_stalls())
+            .inspect(|_| self.note_response_memory())
     }
 
     /// For a long read, whose number per connection is limited.
@@ -170,7 +170,7 @@ impl Meter {
                 .await
                 .map_err(|_| self.rejected(Limit::Memory))?;
         }
-        self.expect_stalls();
+        self.note_response_memory();
         Ok(reservation)
     }
 
