@@ -6,6 +6,7 @@ mod backup_metrics;
 mod bootstrap;
 mod check;
 mod contradictions;
+mod disk_findings;
 mod downgrade;
 mod exit;
 mod listeners;
@@ -17,6 +18,7 @@ mod pitfalls;
 mod quota_metrics;
 mod quota_warning;
 mod recovery;
+mod repair;
 mod running_cluster;
 mod settings;
 mod status;
@@ -168,8 +170,19 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     let token_kind = TokenKind::from_option(&config.auth_token).map_err(Stop::Configuration)?;
     *audit = settings::audit(config)?;
     let places = listeners::places().map_err(Stop::Configuration)?;
+    let repairer = repair::repairer(config, &settings, &notifier);
+    // Before the ports are open, so that clients and members do not wait for this one.
+    tokio::select! {
+        () = waiting(&notifier, Duration::MAX, || 0, Box::pin(repairer.wait_for_space())) => {}
+        () = signals.stop() => return Ok(None),
+    }
     let listeners = Listeners::bind(config, places)?;
-    if !has_begun {
+    let resumed = Box::pin(repair::resume(&repairer, &settings));
+    settings.bootstrap = tokio::select! {
+        resumed = waiting(&notifier, repair::PATIENCE, etcd_base::disk::operations, resumed) => resumed?,
+        () = signals.stop() => return Ok(None),
+    };
+    if !has_begun && settings.bootstrap.is_none() {
         notifier.status("discovering the other members");
         let http = HttpClient::new(peer_client::options(config)?);
         let bootstrap = async {
@@ -186,13 +199,10 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
         logging::emit(config.settings.startup_line(true, ""));
         announce::initial_cluster_ignored(config);
     }
-    notifier.status("replaying the log");
-    let opening = tokio::task::spawn_blocking(move || etcd_member::node::start(settings));
+    let opening = Box::pin(repair::start(&repairer, settings, &notifier));
     let mut running = tokio::select! {
-        started = waiting(&notifier, Duration::ZERO, etcd_base::disk::operations, opening) => {
-            started.map_err(|error| Stop::Failure(error.to_string()))??
-        }
-        // Replay cannot be interrupted; it only reads the log.
+        started = waiting(&notifier, Duration::ZERO, etcd_base::disk::operations, opening) => started?,
+        // Neither replay nor a repair is affected by an exit in the middle.
         () = signals.stop() => return Ok(None),
     };
     announce::starting(config, &running.handle);
@@ -230,23 +240,27 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     tokio::spawn(pitfalls::keep(config.clone(), node.clone()));
     tokio::spawn(line.keep(notifier.clone()));
     tokio::spawn(watchdog(notifier.clone(), node.clone()));
-    let is_removed = loop {
+    // The error to end with after an orderly stop.
+    let cause = loop {
         tokio::select! {
             // Nothing is flushed after an error: a restart can trust only what is on disk.
             failure = running.failures.recv() => {
+                if failure.as_ref().is_some_and(|failure| failure.is_orderly) {
+                    break Some(Stop::ended(failure));
+                }
                 // The others would only miss this member after an election timeout.
                 transfer_leadership(&running.handle).await;
                 return Err(Stop::ended(failure));
             }
             Ok(_) = running.removed.wait_for(|removed| *removed) => {
                 announce::removed();
-                break true;
+                break Some(Stop::Removed(config.member.member_dir()));
             }
             Some(done) = running.drains.recv() => {
                 tokio::spawn(drain(serving.clients(), done));
             }
             asked = signals.next() => match asked {
-                Asked::Stop => break false,
+                Asked::Stop => break None,
                 Asked::Reload => {
                     let _notice = notifier.reloading();
                     report_reload(&serving.reload_certificates());
@@ -255,10 +269,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
         }
     };
     let older_version = stop(running, &serving, &notifier, config).await?;
-    match is_removed {
-        true => Err(Stop::Removed(config.member.member_dir())),
-        false => Ok(older_version),
-    }
+    cause.map_or(Ok(older_version), Err)
 }
 
 /// Waits for a part of the startup and asks the service manager for more time as long as `progress` increases, or for

@@ -63,6 +63,12 @@ pub(super) enum ClusterCommand {
     },
     /// After the permanent loss of quorum, continue with this member alone, and print a join token
     Recover,
+    /// Repair this member's damaged database from another member, or rejoin under a new ID if its WAL is damaged
+    Repair {
+        /// Rejoin under a new ID in any case: for a member whose data is lost, rolled back or inconsistent
+        #[arg(long)]
+        replace: bool,
+    },
     /// Replace this member's data with a recovery point of an archive, or with a snapshot
     Restore(Restore),
     /// Move a running plaintext cluster to TLS without losing quorum

@@ -21,6 +21,7 @@ mod join;
 mod leave;
 mod network;
 mod recover;
+mod repair;
 mod report;
 mod restore;
 mod rotate;
@@ -79,6 +80,7 @@ fn run(host: &Host, command: Command) -> Pin<Box<dyn Future<Output = Outcome> + 
             ClusterCommand::Invite(options) => Box::pin(invite::run(host, options)),
             ClusterCommand::Leave { force } => Box::pin(leave::run(host, force)),
             ClusterCommand::Recover => Box::pin(recover::run(host)),
+            ClusterCommand::Repair { replace } => Box::pin(repair::run(host, replace)),
             ClusterCommand::Restore(options) => Box::pin(restore::run(host, options)),
             ClusterCommand::Secure(options) => Box::pin(secure::run(host, options)),
         },

@@ -14,7 +14,7 @@ use super::audit::Audit;
 use super::gates::FeatureGates;
 use super::settings::Settings;
 use etcd_client::TlsOptions;
-use etcd_member::node::AutoCompaction;
+use etcd_member::node::{AutoCompaction, AutoRepair};
 use etcd_platform::logging;
 use etcd_platform::net::{Url, url};
 use etcd_platform::traces::TraceOptions;
@@ -130,6 +130,9 @@ pub struct Storage {
     pub compacts_early: bool,
     /// Whether data of upstream etcd is taken over although it has keys of the v2 API.
     pub drops_v2_keys: bool,
+    pub auto_repair: AutoRepair,
+    /// Zero: no background scrubs.
+    pub scrub_interval: Duration,
 }
 
 #[derive(Clone, Debug)]

@@ -15,7 +15,7 @@ use super::value::Value;
 use super::{legacy, protection};
 use etcd_base::go::parse_duration;
 use etcd_client::TlsOptions;
-use etcd_member::node::AutoCompaction;
+use etcd_member::node::{AutoCompaction, AutoRepair};
 use etcd_platform::logging::Line;
 use etcd_platform::net::Url;
 use etcd_platform::traces::{self, TraceOptions};
@@ -291,6 +291,12 @@ fn storage(s: &Settings) -> Storage {
         bootstrap_defrag_threshold_mib: s.uint("bootstrap-defrag-threshold-megabytes"),
         compaction_pause: s.duration("compaction-sleep-interval"),
         compacts_early: s.bool("auto-compaction-early"),
+        auto_repair: match &*s.text("auto-repair") {
+            "off" => AutoRepair::Off,
+            "member" => AutoRepair::Member,
+            _ => AutoRepair::Data,
+        },
+        scrub_interval: s.duration("scrub-interval"),
         // With the other stages, the operator has told etcd 3.6 the same.
         drops_v2_keys: s.bool("drop-v2-keys")
             || s.texts("v2-deprecation")

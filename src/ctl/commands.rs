@@ -2,7 +2,7 @@
 
 use super::{
     alarm, auth, check, compaction, completion, defrag, del, doctor, downgrade, elect, endpoint,
-    get, global, lease, lock, man, member, mirror, move_leader, put, quota, restore, role,
+    get, global, lease, lock, man, member, mirror, move_leader, put, quota, restore, role, scrub,
     snapshot, top, txn, usage, user, version, watch,
 };
 use etcd_cli::Command;
@@ -44,6 +44,7 @@ pub(super) static ROOT: Command = Command {
         &usage::COMMAND,
         &quota::COMMAND,
         &restore::COMMAND,
+        &scrub::COMMAND,
         &man::COMMAND,
     ],
     ..Command::NEW

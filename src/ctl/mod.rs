@@ -45,6 +45,7 @@ mod put;
 mod quota;
 mod restore;
 mod role;
+mod scrub;
 mod signals;
 mod snapshot;
 mod top;

@@ -28,6 +28,24 @@ pub(crate) struct Facts {
 }
 
 impl Facts {
+    /// The metrics of each member that has any, once.
+    pub(super) fn member_metrics(&self) -> Vec<(&EndpointFacts, &Metrics)> {
+        let mut members: Vec<(&EndpointFacts, &Metrics)> = Vec::new();
+        for endpoint in &self.endpoints {
+            let is_new = members
+                .iter()
+                .all(|(known, _)| known.member_id() != endpoint.member_id());
+            members.extend(
+                endpoint
+                    .metrics
+                    .as_ref()
+                    .filter(|_| is_new)
+                    .map(|metrics| (endpoint, metrics)),
+            );
+        }
+        members
+    }
+
     /// Whether a member responds at any endpoint.
     pub(crate) fn answers(&self, id: u64) -> bool {
         self.endpoints.iter().any(|it| it.member_id() == Some(id))

@@ -5,6 +5,7 @@
 
 mod backups;
 mod certificate;
+mod disks;
 mod facts;
 mod finding;
 pub(crate) mod prometheus;

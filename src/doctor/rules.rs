@@ -77,6 +77,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Vec<Finding> {
     members(facts, &mut about);
     differences(facts, &mut about);
     about.findings.extend(backups::diagnose(facts));
+    about.findings.extend(super::disks::diagnose(facts));
     about.findings.extend(super::tenants::diagnose(facts));
     // Lost quorum is the outage itself; the other critical findings are its details.
     let rank = |finding: &Finding| (finding.severity, finding.code != "quorum-lost");
@@ -533,6 +534,11 @@ fn alarms(facts: &Facts, about: &mut About) {
     for alarm in &facts.alarms {
         about.subject = member_name(facts, alarm.member_id);
         match alarm.alarm() {
+            pb::AlarmType::Nospace if super::disks::is_full(facts, alarm.member_id) => about.critical(
+                "alarm-nospace",
+                "no quorum of members has free disk space: the cluster refuses writes",
+                "free disk space, or delete keys and run `etcdctl compaction REVISION`; the alarm then clears by itself",
+            ),
             pb::AlarmType::Nospace => about.critical(
                 "alarm-nospace",
                 format!("the storage quota is exceeded: the cluster refuses writes{largest}"),

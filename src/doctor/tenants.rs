@@ -10,19 +10,7 @@ const USED_SHARE_MAX: f64 = 0.8;
 const EXHAUSTION_SECONDS: f64 = 600.0;
 
 pub(super) fn diagnose(facts: &Facts) -> Vec<Finding> {
-    let mut members: Vec<(&EndpointFacts, &Metrics)> = Vec::new();
-    for endpoint in &facts.endpoints {
-        let is_new = members
-            .iter()
-            .all(|(known, _)| known.member_id() != endpoint.member_id());
-        members.extend(
-            endpoint
-                .metrics
-                .as_ref()
-                .filter(|_| is_new)
-                .map(|metrics| (endpoint, metrics)),
-        );
-    }
+    let members = facts.member_metrics();
     let of_members = members
         .iter()
         .flat_map(|(endpoint, metrics)| [memory(endpoint, metrics), audit(endpoint, metrics)]);

@@ -50,6 +50,7 @@ impl From<StartError> for Stop {
     fn from(error: StartError) -> Self {
         match error {
             StartError::Refused(text) => Self::Configuration(text),
+            StartError::Damaged(_) => Self::Failure(error.to_string()),
             StartError::Failed(failure) => failure.into(),
         }
     }

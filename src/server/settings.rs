@@ -66,6 +66,8 @@ pub(super) fn node(config: &Config) -> Result<node::Settings, Stop> {
             .unwrap_or_else(memory_budget::derive),
         learners_max: config.learners_max(),
         corruption_checks: corruption_checks(config),
+        auto_repair: config.storage.auto_repair,
+        scrub_interval: Some(config.storage.scrub_interval).filter(|it| !it.is_zero()),
         auto_compaction,
         compacts_early: config.storage.compacts_early,
         drops_v2_keys: config.storage.drops_v2_keys,
@@ -143,7 +145,8 @@ pub(super) fn check_data_dir(config: &Config) -> Result<(), Stop> {
 pub(super) fn unusable(directory: &Path, error: &io::Error) -> Stop {
     let hint = match error.kind() {
         ErrorKind::ReadOnlyFilesystem => format!(
-            "; under systemd add a drop-in with ReadWritePaths={} to the unit",
+            "; if the kernel has remounted it after an error (see dmesg), check the disk and mount it read-write; otherwise, under \
+             systemd, add a drop-in with ReadWritePaths={} to the unit",
             directory.display()
         ),
         ErrorKind::PermissionDenied => {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::backup_metrics;
 use super::contradictions::Expected;
+use super::disk_findings;
 use super::quota_metrics;
 use super::quota_warning::QuotaWarning;
 use crate::config::Config;
@@ -126,7 +127,9 @@ impl Line {
             .chain(handshakes)
             .chain(refused)
             .chain(contradictions);
-        findings.chain(quota_warning)
+        findings
+            .chain(quota_warning)
+            .chain(disk_findings::findings(&self.node))
     }
 
     /// The number of reachable members, the number of all, and the state of each other member.

@@ -34,6 +34,7 @@ mod restore_id;
 mod restore_source;
 mod save;
 mod status;
+mod stopped_member;
 mod take_over;
 #[cfg(test)]
 mod tests;

@@ -39,6 +39,7 @@ use super::bump::{self, Bump, Raised};
 use super::log::log;
 use super::member::{TERM, compacted_until};
 use super::restore_source::RestoreSource;
+use super::stopped_member::{self, OMIT_DAMAGED};
 use super::{diagnosis, go_member, other_members, restore_id};
 
 pub(super) static COMMAND: Command = Command {
@@ -90,6 +91,7 @@ pub(super) static COMMAND: Command = Command {
             "disable authentication: anyone can then read and write the data",
         )
         .beyond(),
+        OMIT_DAMAGED,
         archived::FROM,
         archived::AT,
         archived::REVISION,
@@ -152,10 +154,26 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
         // With a wrong file name, no restore is attempted.
         OsFile::open(&path).map_err(|error| Failure::error(path_error("open", &path, &error)))?;
         if flags.bool("skip-hash-check") && store::is_native(&RealDisk, &path) {
-            copy = Some(open_copy(&path).map_err(Failure::error)?);
+            let files = stopped_member::Files::beside(&path, flags.bool(OMIT_DAMAGED.name));
+            // The data directory is not created before the source is known to be usable.
+            let scratch = std::path::absolute(&directories.data)?;
+            let scratch = scratch
+                .ancestors()
+                .find(|it| it.is_dir())
+                .unwrap_or(&scratch);
+            copy = Some(
+                files
+                    .and_then(|it| it.read(scratch))
+                    .map_err(Failure::error)?,
+            );
         } else {
             diagnosis::check(&path, !flags.bool("skip-hash-check")).map_err(Failure::error)?;
         }
+    }
+    if flags.bool(OMIT_DAMAGED.name) && copy.is_none() {
+        return Err(Failure::args(
+            "--omit-damaged requires a member's database, and --skip-hash-check",
+        ));
     }
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let member_dir = directories.member_dir().map_err(Failure::error)?;
@@ -170,7 +188,7 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
         let located = located.map_err(|failure| failure.message.unwrap_or_default())?;
         let content = match (located.replay, copy) {
             (Some(replay), _) => Content::Archive(Box::new(replay)),
-            (None, Some(copy)) => Content::Snapshot(as_snapshot(&copy.frozen()?, &scratch)?),
+            (None, Some(copy)) => Content::Snapshot(as_snapshot(&copy.frozen, &scratch)?),
             (None, None) => {
                 if go {
                     verify(&progress::bytes(path.metadata()?.len()))?;
@@ -253,17 +271,6 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
         true => other_members::print(invocation, &founding, &state, amount),
         false => Ok(()),
     }
-}
-
-/// Opens a copy of a member's database.
-fn open_copy(path: &Path) -> Result<Store, BoxError> {
-    let (copy, loaded) = Store::open_copy(&RealDisk, path)?;
-    log(Line::warn(
-        "restoring a database without its WAL: unless its member was stopped cleanly, the last seconds of changes are \
-         missing. etcdutl snapshot save --data-dir includes them",
-    )
-    .with("revision", loaded.current_revision()));
-    Ok(copy)
 }
 
 fn as_snapshot(state: &Frozen, scratch: &Path) -> Result<File, BoxError> {

@@ -20,6 +20,8 @@
 //! in one direction, disks stall and tear what was not synced, members crash, freeze, join, leave and lag. Then the
 //! world heals, and the cluster must agree and serve within a time limit. The checks in `checks/` watch throughout.
 //!
+//! In every fourth run, a minority of the disks also lose data and fill up (`world/damage.rs`).
+//!
 //! Which kinds of failure a run has, and how often, is drawn from its seed too: a run with all of them at
 //! once rarely gets far enough to break anything interesting.
 
@@ -115,7 +117,7 @@ fn main() -> ExitCode {
     } else {
         // The longest first, so that all threads finish at about the same time.
         (Fault::ALL.into_iter().map(planted))
-            .chain([away(), twice(7)])
+            .chain([away(), twice(7), every_copy_damaged()])
             .chain(STOPS_SEEDS.map(|seed| stops(seed, false)))
             .chain((1..=FAILOVER_SEEDS).map(failovers))
             .chain((1..=SMOKE_SEEDS).map(random_failures))
@@ -175,6 +177,12 @@ fn twice(seed: u64) -> Trial {
 fn away() -> Trial {
     Trial::test("follower_was_away", || {
         World::follower_was_away().map_err(Failed::from)
+    })
+}
+
+fn every_copy_damaged() -> Trial {
+    Trial::test("every_copy_damaged", || {
+        World::every_copy_damaged().map_err(Failed::from)
     })
 }
 

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::error::Error;
+use std::io::Cursor;
 use std::rc::Weak;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,9 @@ use etcd_core::watch::{Delivery, Hub, Outbox, StreamId};
 use etcd_member::node::{self, Bootstrap, CorruptionChecks, Logins, Received, Settings};
 use etcd_platform::net::HttpOptions;
 use etcd_storage::bbolt;
-use etcd_storage::store::{self, Change, Checkpoint, Store, Values};
+use etcd_storage::store::{
+    self, Change, Checkpoint, STREAM_MAGIC, Source, Store, StreamReader, StreamWriter, Values,
+};
 use etcd_storage::wal::{self, Wal};
 
 use crate::random::{MILLISECOND, Micros, Random};
@@ -86,7 +89,7 @@ pub(crate) struct Member {
     /// Counts starts; events of an earlier one are void.
     pub(crate) incarnation: u64,
     pub(crate) disk: SimulatedDisk,
-    settings: Settings,
+    pub(crate) settings: Settings,
     pub(crate) tick_every: Micros,
     pub(crate) frozen_until: Micros,
     pub(crate) disk_stalled_until: Micros,
@@ -94,6 +97,12 @@ pub(crate) struct Member {
     pub(crate) is_to_crash_writing: bool,
     /// A call of its disk is going to fail, or has failed.
     pub(crate) has_failing_disk: bool,
+    pub(crate) has_bad_disk: bool,
+    pub(crate) is_full: bool,
+    /// It has met damage while it ran.
+    pub(crate) needs_rebuild: bool,
+    /// An earlier content of its database, for stale sectors.
+    pub(crate) earlier_database: Vec<u8>,
     /// Takes no requests of clients, because it is about to stop or has yet to catch up.
     pub(crate) is_closed: bool,
     /// Left the cluster and stopped for good.
@@ -206,6 +215,8 @@ impl Member {
             quota_bytes: None,
             learners_max: usize::MAX,
             corruption_checks: CorruptionChecks::default(),
+            auto_repair: Default::default(),
+            scrub_interval: None,
             auto_compaction: None,
             compaction_pause: Duration::ZERO,
             lease_checkpoint_interval: None,
@@ -229,6 +240,10 @@ impl Member {
             disk_stalled_until: 0,
             is_to_crash_writing: false,
             has_failing_disk: false,
+            has_bad_disk: id <= swarm.bad_disks,
+            is_full: false,
+            needs_rebuild: false,
+            earlier_database: Vec::new(),
             is_closed: false,
             is_gone: false,
         }
@@ -312,10 +327,19 @@ impl Member {
     /// Builds a database from a received snapshot, before raft is told of it.
     pub(crate) fn receive(&self, snapshot: &Snapshot, body: &Bytes) -> Result<Received, String> {
         let up = self.up.as_ref().ok_or("it is down")?;
-        let file = bbolt::File::from_bytes("snapshot", body.clone());
-        let file = file.map_err(|error| error.to_string())?;
+        let file;
+        let source = match body.starts_with(&STREAM_MAGIC) {
+            true => Source::Stream(
+                StreamReader::open(Cursor::new(body.clone())).map_err(|error| error.to_string())?,
+            ),
+            false => {
+                file = bbolt::File::from_bytes("snapshot", body.clone())
+                    .map_err(|error| error.to_string())?;
+                Source::File(&file)
+            }
+        };
         let importer = up.store.importer();
-        Received::import(&importer, &file, snapshot, &self.settings, &up.values)
+        Received::import(&importer, source, snapshot, &self.settings, &up.values)
             .map_err(|error| error.to_string())
     }
 }
@@ -343,7 +367,10 @@ impl Up {
     }
 
     /// The state of now as a database file, and the checkpoint that it equals.
-    pub(crate) fn snapshot(&mut self) -> Result<(Checkpoint, Bytes), Box<dyn Error>> {
+    pub(crate) fn snapshot(
+        &mut self,
+        is_native: bool,
+    ) -> Result<(Checkpoint, Bytes), Box<dyn Error>> {
         if let Some((before, _)) = self.checkpoint.take() {
             self.store.write(&before)?;
         }
@@ -351,10 +378,14 @@ impl Up {
         self.store.write(&checkpoint)?;
         let frozen = self.store.frozen()?;
         let mut snapshot = store::Snapshot::default();
-        while snapshot.plan(&frozen)?.is_none() {}
+        let mut stream = StreamWriter::default();
+        while !is_native && snapshot.plan(&frozen)?.is_none() {}
         let mut body = Vec::new();
         loop {
-            let piece = snapshot.write(&frozen)?;
+            let piece = match is_native {
+                true => stream.write(&frozen)?,
+                false => snapshot.write(&frozen)?,
+            };
             if piece.is_empty() {
                 return Ok((checkpoint, body.into()));
             }

@@ -25,6 +25,10 @@ pub(crate) enum Trouble {
     ChangeMembers,
     /// Nobody can open connections to a member, whose own connections still carry raft's messages.
     BlockPeerPort,
+    /// These three only hit bad disks.
+    DamageDatabase,
+    DamageLog,
+    FillDisk,
 }
 
 /// What a member runs; see `world/implementations.rs`.
@@ -43,6 +47,8 @@ pub(crate) struct Swarm {
     /// What the members run whose bits are set in `others`.
     pub(crate) other: Implementation,
     pub(crate) others: u64,
+    /// The first so many members have disks that lose data.
+    pub(crate) bad_disks: u64,
     pub(crate) clients: u64,
     /// How long clients wait for an answer, at least and at most.
     pub(crate) patience: (Micros, Micros),
@@ -78,6 +84,7 @@ impl Swarm {
             voters: 3,
             other: Implementation::Current,
             others: 0,
+            bad_disks: 0,
             clients: 0,
             patience: (SECOND, 2 * SECOND),
             lease_holders: 0,
@@ -101,6 +108,14 @@ impl Swarm {
             inflight_messages_max: limits.inflight_messages_max,
             fetch_bytes_max: FETCH_BYTES_MAX,
         }
+    }
+
+    /// Gives a minority bad disks. Other changes of members could make that a majority.
+    pub(crate) fn add_damage(&mut self, damage: &[Trouble]) {
+        self.voters = self.voters.max(3);
+        self.bad_disks = self.voters / 2;
+        self.troubles.retain(|it| *it != Trouble::ChangeMembers);
+        self.troubles.extend(damage);
     }
 
     pub(crate) fn priority(&self, id: u64) -> i64 {
@@ -156,6 +171,7 @@ impl Swarm {
             voters,
             other,
             others: random.number(),
+            bad_disks: 0,
             lease_seconds: if lease_checkpoints { 5 } else { 2 },
             lease_checkpoints,
             clients: random.between(1, 11),

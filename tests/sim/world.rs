@@ -1,6 +1,7 @@
 //! The world: one queue of events in virtual time, the members, the network, those who use the cluster.
 
 mod clients;
+mod damage;
 mod drive;
 mod implementations;
 mod leases;
@@ -11,6 +12,7 @@ mod watchers;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use etcd_base::fault::Fault;
@@ -64,6 +66,10 @@ enum Event {
     ClientGivesUp(u64, u64),
     LeaseHolderCalls(u64),
     WatcherLooks(u64),
+    Scrub(u64, u64),
+    FreeSpace(u64),
+    /// Takes the next step of all replacements.
+    Replace,
     Compact,
     Trouble,
     Mend,
@@ -112,6 +118,10 @@ pub(crate) struct Summary {
     /// Watchers that were told that what they need is compacted.
     pub(crate) compacted_watchers: u64,
     pub(crate) expired_leases: u64,
+    pub(crate) repaired_values: u64,
+    pub(crate) retired_segments: u64,
+    pub(crate) rebuilds: u64,
+    pub(crate) replacements: u64,
     /// Equal for equal runs.
     pub(crate) trace: u64,
 }
@@ -129,6 +139,10 @@ impl Summary {
         self.watched_events += other.watched_events;
         self.compacted_watchers += other.compacted_watchers;
         self.expired_leases += other.expired_leases;
+        self.repaired_values += other.repaired_values;
+        self.retired_segments += other.retired_segments;
+        self.rebuilds += other.rebuilds;
+        self.replacements += other.replacements;
         self.trace ^= other.trace;
     }
 }
@@ -147,6 +161,9 @@ pub(crate) struct World {
     watchers: BTreeMap<u64, Watcher>,
     /// By the entry that asks for it.
     member_changes: BTreeMap<Bytes, MemberChange>,
+    /// The new ID of each member that is being replaced.
+    replacements: BTreeMap<u64, u64>,
+    replicas: Arc<damage::Replicas>,
     next_operation: u64,
     /// Operations without a result.
     given_up: u64,
@@ -199,6 +216,25 @@ impl World {
             ) = (true, 5, 3);
             swarm.troubles = vec![Trouble::Transfer];
         }
+        use Trouble::{DamageDatabase, DamageLog, FillDisk};
+        match fault {
+            None if seed % 4 == 3 => {
+                swarm.add_damage(&[
+                    DamageDatabase,
+                    DamageDatabase,
+                    DamageDatabase,
+                    DamageLog,
+                    FillDisk,
+                ]);
+            }
+            Some(Fault::ZerosForDamage | Fault::RebuildDropsLog) => {
+                swarm.add_damage(&[DamageDatabase; 5])
+            }
+            Some(Fault::IgnoreSyncMarker | Fault::KeepIdAfterLogDamage) => {
+                swarm.add_damage(&[DamageLog; 5])
+            }
+            _ => {}
+        }
         Self::of(swarm, random, is_verbose, seed)
     }
 
@@ -223,6 +259,8 @@ impl World {
                 .collect(),
             watchers: (0..swarm.watchers).map(|id| (id, watcher())).collect(),
             member_changes: BTreeMap::new(),
+            replacements: BTreeMap::new(),
+            replicas: Arc::default(),
             next_member: swarm.voters + 1,
             swarm,
             members,
@@ -304,6 +342,7 @@ impl World {
             | Event::CheckpointDone(id, incarnation)
             | Event::Fetched(id, incarnation, _)
             | Event::Crash(id, incarnation)
+            | Event::Scrub(id, incarnation)
             | Event::DeathNotice(id, incarnation, _)
             | Event::OfferSnapshot(id, incarnation, _)
             | Event::ReportSnapshot {
@@ -354,6 +393,9 @@ impl World {
             Event::ClientGivesUp(id, operation) => self.client_gives_up(id, operation),
             Event::LeaseHolderCalls(id) => self.lease_holder_calls(id),
             Event::WatcherLooks(id) => self.watcher_looks(id),
+            Event::Scrub(id, _) => self.scrub(id),
+            Event::FreeSpace(id) => self.free_space(id),
+            Event::Replace => self.replace(),
             Event::Compact => self.compact(),
             Event::Trouble => self.trouble(),
             Event::Mend => self.net.mend(),
@@ -381,6 +423,7 @@ impl World {
         self.is_healed = true;
         self.net.heal();
         self.blocked = None;
+        self.replicas.set_reachable(true);
         self.swarm.sync_max = 2 * MILLISECOND;
         self.swarm.apply_max = 2 * MILLISECOND;
         for id in self.members.keys().copied().collect::<Vec<_>>() {
@@ -405,7 +448,7 @@ impl World {
                 && client.writes_since_heal >= OPERATIONS_AFTER_HEAL
                 && client.waits_for.is_none()
         };
-        if !self.clients.values().all(is_served) {
+        if !self.clients.values().all(is_served) || !self.replacements.is_empty() {
             return false;
         }
         let leads = |id: &&u64| self.role(**id) == Role::Leader;
@@ -439,7 +482,7 @@ impl World {
             .iter()
             .all(|other| other.applied_index == state.applied_index);
         let expected = hash(&state);
-        is_as_far && others.iter().all(|other| hash(other) == expected)
+        is_as_far && expected.is_some() && others.iter().all(|other| hash(other) == expected)
     }
 
     fn describe(&self) -> String {

@@ -165,6 +165,11 @@ impl Replay {
         Ok(())
     }
 
+    /// The hash of the current state.
+    pub fn hash(&self) -> Result<KvHash, MvccError> {
+        self.machine.publish().mvcc.hash_kv(0)?.finish()
+    }
+
     /// Whether the state has this hash; `None` if it cannot be compared, because it has not come as far, or is compacted further.
     pub fn compare(&self, known: &KnownHash) -> Result<Option<bool>, MvccError> {
         let view = self.machine.publish().mvcc;

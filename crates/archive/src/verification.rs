@@ -29,7 +29,8 @@ pub struct Verified {
     pub hashes: usize,
 }
 
-/// Begins at the snapshot before the latest, so that the log that leads from one to the other is verified, too.
+/// Begins at the snapshot before the latest, so that the log that leads from one to the other is verified, too. The latest, which
+/// a restore uses, must equal the state that the log leads to.
 pub async fn verify(
     archive: &Archive,
     chain: Option<String>,
@@ -57,14 +58,29 @@ pub async fn verify(
     let snapshots: Vec<_> = snapshots
         .filter(|it| it.index >= stretch.first.index)
         .collect();
-    let mut loaded = None;
+    let (mut loaded, mut latest_hash) = (None, None);
     for name in &snapshots {
         // There is room for one at a time.
         drop(loaded.take());
-        loaded = Some((*name, archive.load::<Replay>(name, scratch).await??));
+        let replay = archive.load::<Replay>(name, scratch).await??;
+        if latest_hash.is_none() && snapshots.len() > 1 {
+            latest_hash = Some(replay.hash()?.hash);
+        }
+        loaded = Some((*name, replay));
     }
     let (first, mut replay) = loaded.ok_or("there is no snapshot")?;
 
+    let check_latest = |replay: &Replay| -> Result<(), BoxError> {
+        let latest = snapshots[0];
+        match latest_hash.filter(|_| replay.position().0 == latest.index) {
+            Some(hash) if hash != replay.hash()?.hash => Err(format!(
+                "{latest} differs from the state that the log leads to: move it away, or a restore uses it"
+            )
+            .into()),
+            _ => Ok(()),
+        }
+    };
+    check_latest(&replay)?;
     let mut unknown = hashes_beside_path(archive, timeline, first).await?;
     let mut hashes = compare(&replay, &mut unknown)?;
     let pieces = read(archive.storage.clone(), timeline.clone(), first)?;
@@ -89,6 +105,7 @@ pub async fn verify(
                 )
                 .into());
             }
+            check_latest(&replay)?;
         }
     }
     let (index, revision) = replay.position();

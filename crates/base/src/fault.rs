@@ -44,6 +44,14 @@ pub enum Fault {
     SkipRevision,
     /// A watcher that needs compacted history is moved past it without being told.
     DropCompacted,
+    /// A snapshot has zeros in place of a damaged value.
+    ZerosForDamage,
+    /// A hole in the log counts as a torn write although a sync marker follows it.
+    IgnoreSyncMarker,
+    /// A member truncates a damaged log and keeps its ID.
+    KeepIdAfterLogDamage,
+    /// A database rebuild discards the log.
+    RebuildDropsLog,
     /// An archiver continues a timeline because cluster and restore have the same IDs.
     AssumeContinuity,
     /// Retention lets the snapshots of one timeline stand for those of another.
@@ -58,7 +66,7 @@ pub enum Fault {
 
 impl Fault {
     /// Those of a member; the others are for the simulation of the archive and the model of the memory budget.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 23] = [
         Self::SkipFsync,
         Self::ForgetVote,
         Self::SendBeforeSync,
@@ -78,6 +86,10 @@ impl Fault {
         Self::LocalLeaseClock,
         Self::SkipRevision,
         Self::DropCompacted,
+        Self::ZerosForDamage,
+        Self::IgnoreSyncMarker,
+        Self::KeepIdAfterLogDamage,
+        Self::RebuildDropsLog,
     ];
 }
 

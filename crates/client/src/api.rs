@@ -10,8 +10,8 @@ use etcd_base::pb::archivepb::{
 use etcd_base::pb::etcdserverpb::*;
 use etcd_base::pb::inspectpb::{
     BackupsRequest, BackupsResponse, ClientsRequest, ClientsResponse, LevelRequest, LevelResponse,
-    QuotasRequest, QuotasResponse, SamplesRequest, SamplesResponse, SpaceRequest, SpaceResponse,
-    UsageRequest, UsageResponse,
+    QuotasRequest, QuotasResponse, SamplesRequest, SamplesResponse, ScrubRequest, ScrubResponse,
+    SpaceRequest, SpaceResponse, UsageRequest, UsageResponse,
 };
 use etcd_base::pb::inspectpb::{RevisionAtRequest, RevisionAtResponse};
 use tonic::{Status, Streaming};
@@ -102,6 +102,7 @@ calls! {
     backups Safe "Inspection/Backups" BackupsRequest => BackupsResponse;
     clients Safe "Inspection/Clients" ClientsRequest => ClientsResponse;
     quotas Safe "Inspection/Quotas" QuotasRequest => QuotasResponse;
+    scrub Safe "Inspection/Scrub" ScrubRequest => ScrubResponse;
 }
 
 calls! {

@@ -54,6 +54,8 @@ pub fn settings(directory: &std::path::Path) -> Settings {
         memory_budget_bytes: 256 << 20,
         learners_max: 1,
         corruption_checks: CorruptionChecks::default(),
+        auto_repair: Default::default(),
+        scrub_interval: None,
         auto_compaction: None,
         compaction_pause: Duration::ZERO,
         lease_checkpoint_interval: None,

@@ -50,6 +50,17 @@ impl Durable {
         }
     }
 
+    /// A rebuild has replaced the database by one that ends with this entry. Entries that conflict with it are dropped.
+    pub(crate) fn rebuilds(&mut self, member: u64, (index, term): (u64, u64)) {
+        let log = self.members.entry(member).or_default();
+        if index > log.base.0 && log.terms.get(&index) != Some(&term) {
+            // The rebuild may be interrupted before or after the log has changed.
+            log.base = (index, term).min((log.last().1, log.last().0));
+            log.base.1 = log.base.1.min(term);
+            log.terms.clear();
+        }
+    }
+
     /// A member starts from what its disk holds.
     pub(crate) fn restarts(&mut self, member: u64, found: &Restored) -> Verdict {
         let terms = found.entries.iter().map(|entry| (entry.index, entry.term));

@@ -10,6 +10,7 @@ mod linearizable;
 mod log_matching;
 mod monotone;
 mod one_leader;
+mod records;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -27,6 +28,7 @@ pub(crate) struct Checks {
     pub(crate) log_matching: log_matching::LogMatching,
     pub(crate) monotone: monotone::Monotone,
     pub(crate) one_leader: one_leader::OneLeader,
+    pub(crate) records: records::Records,
     pub(crate) durable: durable::Durable,
     violation: Option<String>,
 }

@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::fmt::Display;
 
+use etcd_base::disk::REBUILD;
 use etcd_core::machine::{Effect, Request};
 use etcd_core::raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
 use etcd_core::raft::{
@@ -38,7 +39,13 @@ impl World {
         if may_fail && self.random.one_in(4) {
             member.fail_disk(&mut self.random);
         }
-        let started = member.start(&self.swarm, seed, self.now);
+        let started = match member.needs_rebuild {
+            true => Err(format!("a rebuild was requested: {REBUILD}")),
+            false => member.start(&self.swarm, seed, self.now),
+        };
+        if member.has_bad_disk && started.as_ref().is_err_and(|why| why.contains(REBUILD)) {
+            return self.repair(id);
+        }
         let is_removal =
             |change: &MemberChange| matches!(change, MemberChange::Remove(out) if *out == id);
         if let Err(why) = &started
@@ -64,6 +71,7 @@ impl World {
             checks.monotone.restarts(&status)
         });
         self.after(0, tick_every, Event::Tick(id, incarnation));
+        self.connect_replicas(id);
         self.pump(id);
     }
 
@@ -106,8 +114,18 @@ impl World {
             Err(error) => error,
         };
         self.note("failed", &[id], format_args!("{id} {does}: {error}"));
-        match self.members.get(&id) {
+        let text = error.to_string();
+        match self.members.get_mut(&id) {
             Some(member) if member.has_failing_disk => self.crash(id),
+            Some(member) if member.is_full && text.to_lowercase().contains("no space") => {
+                self.crash(id)
+            }
+            // Only the request fails.
+            Some(member) if member.has_bad_disk && text.contains("is damaged on disk") => {}
+            Some(member) if member.has_bad_disk && text.contains(REBUILD) => {
+                member.needs_rebuild = true;
+                self.crash(id);
+            }
             _ => self
                 .checks
                 .judge(|_| Err(format!("{id} fails when it {does}: {error}"))),
@@ -375,10 +393,12 @@ impl World {
     }
 
     pub(super) fn offer_snapshot(&mut self, id: u64, to: u64) {
+        let is_current = |id| self.swarm.implementation(id) == Implementation::Current;
+        let is_native = is_current(id) && is_current(to);
         let Some(up) = self.up(id) else { return };
-        let made = up.snapshot();
+        let made = up.snapshot(is_native);
         let Some((checkpoint, body)) = self.unless_failed(id, "makes a snapshot", made) else {
-            return;
+            return self.with(id, |up| assert!(!up.driver.core.offer_snapshot(to, None)));
         };
         let Some(up) = self.up(id) else { return };
         let index = checkpoint.applied_index;
@@ -487,7 +507,11 @@ impl World {
         let bytes_max = self.swarm.fetch_bytes_max;
         let Some(up) = self.up(id) else { return };
         let Fetch { first, last, term } = *fetch;
-        let read = up.log_reader.read(first, last, term, bytes_max);
+        let read = match up.log_reader.read(first, last, term, bytes_max) {
+            // The member gets a snapshot instead.
+            Err(error) if error.is_damage() && self.members[&id].has_bad_disk => Ok(Vec::new()),
+            read => read,
+        };
         let Some(entries) = self.unless_failed(id, "reads old entries", read) else {
             return;
         };
@@ -510,6 +534,7 @@ impl World {
                     let Some(up) = self.up(id) else { return };
                     let installed = up.install(*received);
                     self.unless_failed(id, "installs a snapshot", installed);
+                    self.check_records(id);
                 }
                 None => break,
             }
@@ -581,6 +606,9 @@ impl World {
         let honours_unconfirmed = revoker.is_some_and(|leader| self.honours_unconfirmed(*leader));
         self.checks.judge(|checks| {
             configured?;
+            checks
+                .records
+                .applies(applied.changes.as_deref().unwrap_or_default());
             checks
                 .failed_writes
                 .applies(request_id, entry.index, entry.term)?;

@@ -1,10 +1,12 @@
 //! Scenarios in which nothing goes wrong by chance, and what must come of them.
 
+use bytes::Bytes;
 use etcd_core::raft::{Config, FETCH_BYTES_MAX};
 
 use super::{Event, World};
 use crate::member::Writer;
 use crate::random::{MILLISECOND, Random, SECOND};
+use crate::request::{put, read};
 use crate::swarm::Swarm;
 
 /// What is written while a follower is away.
@@ -158,6 +160,52 @@ impl World {
             0 => Ok(()),
             failed => Err(format!("{failed} writes failed")),
         }
+    }
+
+    /// With the same value damaged on every member, reads and snapshots fail.
+    pub(crate) fn every_copy_damaged() -> Result<(), String> {
+        let swarm = Swarm {
+            bad_disks: 3,
+            ..Swarm::calm()
+        };
+        let (mut world, leader) = Self::calm(swarm, 1, false)?;
+        let (key, value) = (
+            Bytes::from("key"),
+            Bytes::from("a value that is easy to find"),
+        );
+        let id = world.next_id();
+        world.propose(
+            leader,
+            id,
+            put(id, key.clone(), value.clone(), 0),
+            Writer::Nobody,
+        );
+        world.run_until(world.now + SECOND, |_| false)?;
+        for id in 1..=3 {
+            world
+                .up(id)
+                .ok_or("it is down")?
+                .snapshot(true)
+                .map_err(|error| error.to_string())?;
+            world.crash(id);
+            world.damage_value(id, &value);
+        }
+        world.run_until(world.now + 2 * RESTART_MAX, |_| false)?;
+        for id in 1..=3 {
+            let up = world.up(id).ok_or("it is down")?;
+            let read = read(&up.machine.publish(), &key)
+                .err()
+                .map(|error| error.to_string());
+            let [native, bbolt] =
+                [true, false].map(|it| up.snapshot(it).err().map(|error| error.to_string()));
+            if let Some(other) = [read, native, bbolt]
+                .iter()
+                .find(|it| it.as_ref().is_none_or(|it| !it.contains("key \"key\"")))
+            {
+                return Err(format!("{id} does not name the damaged key: {other:?}"));
+            }
+        }
+        Ok(())
     }
 
     fn set_closed(&mut self, id: u64, is_closed: bool) {

@@ -89,6 +89,9 @@ impl World {
             }
             Trouble::ChangeMembers => self.change_members(victim),
             Trouble::BlockPeerPort => self.blocked = self.blocked.or(Some(victim)),
+            Trouble::DamageDatabase | Trouble::DamageLog | Trouble::FillDisk => {
+                self.damage(trouble)
+            }
         }
     }
 
@@ -96,6 +99,7 @@ impl World {
         let Some(member) = self.members.get_mut(&id) else {
             return;
         };
+        self.replicas.remove(id);
         member.crash(self.random.number());
         self.note("crash", &[id], format_args!("{id}"));
         self.checks.failed_writes.crashes(id);
@@ -210,6 +214,10 @@ impl World {
                 MemberChange::Remove(one)
             }
         };
+        self.propose_change(at, change);
+    }
+
+    pub(super) fn propose_change(&mut self, at: u64, change: MemberChange) {
         self.note("propose", &[at], format_args!("{change:?} at {at}"));
         let id = self.next_id();
         let data = change.encode(id);

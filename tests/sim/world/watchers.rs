@@ -30,7 +30,12 @@ impl World {
             return;
         };
         let deliveries = up.deliveries.0.remove(&stream).unwrap_or_default();
-        let has_ended = |delivery: &Delivery| matches!(delivery, Delivery::Compacted { .. });
+        let has_ended = |delivery: &Delivery| {
+            matches!(
+                delivery,
+                Delivery::Compacted { .. } | Delivery::Damaged { .. }
+            )
+        };
         if moves || deliveries.iter().any(has_ended) {
             up.hub.close(stream);
             watcher.at = None;

@@ -135,7 +135,11 @@ impl<'a> LogSession<'a> {
                 Some(order) = orders.recv(), if self.binding.is_none() => download = Some(self.download(order)),
                 fetched = async { download.as_mut()?.await.into() }, if download.is_some() => {
                     download = None;
-                    self.fetched(fetched);
+                    let failure = self.fetched(fetched);
+                    // Another member may have what is damaged on this one.
+                    if let Some(cause) = failure.filter(|_| context.environment.endpoints() > 1) {
+                        return Err(cause.into());
+                    }
                 }
                 response = entries.next() => self.add(response)?,
             }
@@ -268,7 +272,9 @@ impl<'a> LogSession<'a> {
         })
     }
 
-    fn fetched(&mut self, fetched: Option<Result<Fetched, String>>) {
+    /// Returns why the download has failed.
+    fn fetched(&mut self, fetched: Option<Result<Fetched, String>>) -> Option<String> {
+        let failure = fetched.as_ref().and_then(|it| it.as_ref().err().cloned());
         match (fetched, self.binding.take()) {
             (Some(Ok(fetched)), Some(binding)) => {
                 let fetched = Some(fetched);
@@ -277,6 +283,7 @@ impl<'a> LogSession<'a> {
             (Some(Err(cause)), Some(binding)) => drop(binding.order.send(Err(cause))),
             _ => {}
         }
+        failure
     }
 
     /// Hands the snapshot over once the log has reached it.

@@ -16,17 +16,19 @@ mod links;
 mod overlay;
 mod owner;
 mod real;
+mod reserve;
 mod scratch;
 mod simulated;
 
 use std::fmt::Debug;
 use std::io::{self, IoSlice};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub use links::follow_links;
 pub use overlay::Overlay;
 pub use owner::{hand_over_directory, open_or_create, resemble};
 pub use real::{RealDisk, open_file, operations};
+pub use reserve::{RESERVE_FILE, ReserveDisk};
 pub use scratch::ScratchDisk;
 pub use simulated::{Fault, SimulatedDisk};
 
@@ -41,7 +43,8 @@ pub const PARTS_MAX: usize = 1024;
 
 /// What to do about a member whose files are damaged or incomplete. A snapshot restored on one of several members would
 /// found a second cluster beside that of the others.
-pub const REBUILD: &str = "replace this member with etcdctl member replace, or restore a snapshot if it is the only member";
+pub const REBUILD: &str = "run etcd cluster repair on this host, replace this member with etcdctl member replace, or restore a \
+                           snapshot if it is the only member";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
@@ -104,11 +107,44 @@ pub fn create_dir_all(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     }
 }
 
+/// Appends to the name of a file.
+pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut path = path.as_os_str().to_owned();
+    path.push(suffix);
+    path.into()
+}
+
+/// The content of a small file; `None` if it does not exist.
+pub fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
+    let file = match disk.open(path, Access::Read) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        file => file?,
+    };
+    let mut content = vec![0; file.size()? as usize];
+    let read = file.read_at(&mut content, 0)?;
+    content.truncate(read);
+    Ok(Some(content))
+}
+
+/// Durably and atomically replaces the content of a small file.
+pub fn replace_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
+    let temporary = with_suffix(path, ".tmp");
+    let file = disk.open(&temporary, Access::Replace)?;
+    file.write_at(content, 0)?;
+    file.sync_data()?;
+    disk.rename(&temporary, path)?;
+    disk.sync_dir(parent_of(path))
+}
+
 /// An open file. Dropping it closes it and releases its lock.
 pub trait DiskFile: Debug + Send + Sync {
     fn size(&self) -> io::Result<u64>;
     /// Reads into `buffer` from `offset` up to the end of the file; returns the number of bytes read.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
+    /// Like [`DiskFile::read_at`], but bypasses the page cache if the file system can.
+    fn read_uncached(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.read_at(buffer, offset)
+    }
     /// Writes all of `bytes` at `offset`, growing the file if needed.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// The same for bytes from several places, at most [`PARTS_MAX`].

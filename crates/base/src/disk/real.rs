@@ -148,6 +148,26 @@ impl DiskFile for RealFile {
         Ok(filled)
     }
 
+    fn read_uncached(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        // Direct I/O needs whole blocks, aligned in the file and in memory.
+        let skipped = offset as usize % BLOCK_BYTES;
+        let length = (skipped + buffer.len()).next_multiple_of(BLOCK_BYTES);
+        let mut space = vec![0; length + BLOCK_BYTES];
+        let start = space.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
+        let blocks = &mut space[start..start + length];
+        let direct = OpenOptions::new()
+            .read(true)
+            .custom_flags(libc::O_DIRECT)
+            .open(format!("/proc/self/fd/{}", self.file.as_raw_fd()));
+        let read = match direct.map(|file| file.read_at(blocks, offset - skipped as u64)) {
+            Ok(Ok(read)) => read.saturating_sub(skipped).min(buffer.len()),
+            Ok(Err(error)) if error.raw_os_error() == Some(libc::EIO) => return Err(error),
+            _ => 0,
+        };
+        buffer[..read].copy_from_slice(&blocks[skipped..][..read]);
+        Ok(read + self.read_at(&mut buffer[read..], offset + read as u64)?)
+    }
+
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.file.write_all_at(bytes, offset)?;
         count();
@@ -359,6 +379,8 @@ mod tests {
             let mut found = vec![0; expected.len()];
             file.read_at(&mut found, 0).unwrap();
             assert!(found == expected, "turn {turn}");
+            let read = file.read_uncached(&mut found, turn as u64).unwrap();
+            assert!(found[..read] == expected[turn..], "turn {turn}");
         }
     }
 

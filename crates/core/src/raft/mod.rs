@@ -77,5 +77,5 @@ pub use output::{CoreStatus, FETCH_BYTES_MAX, Fetch, Role, SoftState, Write};
 pub use proposal::{Interest, Proposal, Proposer};
 pub use raft_proto::eraftpb;
 pub use refused::Refused;
-pub use restore::Restored;
+pub use restore::{CoreError, Restored};
 pub use validate::Rejected;

@@ -1,5 +1,7 @@
 //! The interface between HTTP endpoints and the member.
 
+use bytes::Bytes;
+use http::Request;
 use serde_json::Value;
 
 use crate::node::{LeaseLeft, Meter, NodeError, NodeHandle, Role};
@@ -8,6 +10,7 @@ use etcd_base::pb::inspectpb::MemberReport;
 use etcd_base::types::{ClusterId, LeaseId, MemberId};
 use etcd_core::membership::ConfigurationChange;
 use etcd_core::mvcc::{KvHash, MvccError};
+use etcd_platform::net::reply::{Reply, not_found};
 
 /// The member as seen by the HTTP endpoints. Implemented by the node, and by a stub in tests.
 pub trait ServedMember: Clone + Send + Sync + 'static {
@@ -35,6 +38,10 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
     fn is_downgrading(&self) -> bool;
     /// What other members need to know to judge the cluster.
     fn report(&self) -> MemberReport;
+    /// Serves a request of a damaged member.
+    fn serve_repair(&self, _: Request<Bytes>) -> impl Future<Output = Reply> + Send {
+        async { not_found() }
+    }
     /// Raft's state, in the format of `/debug/vars`.
     fn raft_status(&self) -> Value;
     /// The hash of the history up to `revision` (0: all), and the current revision. Errors have etcd's texts.
@@ -108,6 +115,10 @@ impl ServedMember for NodeHandle {
 
     fn report(&self) -> MemberReport {
         NodeHandle::report(self)
+    }
+
+    async fn serve_repair(&self, request: Request<Bytes>) -> Reply {
+        NodeHandle::serve_repair(self, request).await
     }
 
     fn raft_status(&self) -> Value {

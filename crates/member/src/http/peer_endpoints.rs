@@ -13,7 +13,7 @@ use super::accept::{Audience, Serving, serve_http};
 use super::bind::Bound;
 use super::client_endpoints::version;
 use super::member::ServedMember;
-use crate::node::{DRAIN_PATH, NodeError, REPORT_PATH};
+use crate::node::{DRAIN_PATH, NodeError, REPAIR_PATH, REPORT_PATH};
 use crate::peer::{Peers, RESTORE_ID};
 use etcd_base::pb::Renewals;
 use etcd_base::pb::etcdserverpb::{
@@ -75,6 +75,11 @@ where
             }
             "/members/hashkv" => hash_kv(member, request).await?,
             path if path.starts_with(DRAIN_PATH) => drain(member, &request).await?,
+            path if path.starts_with(REPAIR_PATH) => {
+                let (head, body) = request.into_parts();
+                let body = read(Request::new(body)).await?;
+                Box::pin(member.serve_repair(Request::from_parts(head, body))).await
+            }
             REPORT_PATH => ok(PROTOBUF, member.report().encode_to_vec()),
             "/downgrade/enabled" => downgrade_enabled(member, &request).await?,
             "/leases" => keep_alive(member, decode(request).await?).await?,

@@ -71,6 +71,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("inspection/backups", "Inspection/Backups"),
     ("inspection/clients", "Inspection/Clients"),
     ("inspection/quotas", "Inspection/Quotas"),
+    ("inspection/scrub", "Inspection/Scrub"),
     ("archive/barrier", "Archive/Barrier"),
     ("archive/report", "Archive/Report"),
 ];

@@ -6,6 +6,7 @@ use etcd_core::membership::ChangeRefused;
 use etcd_core::mvcc::MvccError;
 use etcd_core::quota::Exceeded;
 use etcd_storage::store::StoreError;
+use etcd_storage::wal::WalError;
 
 /// Why a request failed. `rpc::status` maps each to its gRPC code and etcd's text.
 #[derive(Debug, thiserror::Error)]
@@ -72,9 +73,31 @@ pub enum StartError {
     /// The data cannot be used as it is. A restart does not help; the text says what does.
     #[error("{0}")]
     Refused(String),
+    /// The database or the log has lost some of what was written to it.
+    #[error("start: {0}")]
+    Damaged(String),
     /// Any other failure.
     #[error(transparent)]
     Failed(#[from] Failure),
+}
+
+impl From<StoreError> for StartError {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::Damaged { .. } => Self::Damaged(error.to_string()),
+            StoreError::Format { .. } => Self::Refused(error.to_string()),
+            other => failed(other),
+        }
+    }
+}
+
+impl From<WalError> for StartError {
+    fn from(error: WalError) -> Self {
+        match error.is_damage() {
+            true => Self::Damaged(error.to_string()),
+            false => failed(error),
+        }
+    }
 }
 
 /// A failure that stops the process. The text says what happened and what to do.
@@ -84,6 +107,8 @@ pub struct Failure {
     text: String,
     /// Whether a restart cannot help unless something is changed.
     pub is_final: bool,
+    /// Whether the member still works, so that it can drain its clients first.
+    pub is_orderly: bool,
 }
 
 impl Failure {
@@ -92,6 +117,16 @@ impl Failure {
         Self {
             text: format!("{thread}: {reason}"),
             is_final: false,
+            is_orderly: false,
+        }
+    }
+
+    /// The member has decided to stop, and is to be restarted.
+    pub(crate) fn orderly(text: String) -> Self {
+        Self {
+            text,
+            is_final: false,
+            is_orderly: true,
         }
     }
 
@@ -100,6 +135,7 @@ impl Failure {
         Self {
             text,
             is_final: true,
+            is_orderly: false,
         }
     }
 }

@@ -11,7 +11,7 @@ use tokio::sync::{oneshot, watch};
 use crate::node::admission::Permit;
 use crate::node::clients::{ClientAddress, Clients, Meter};
 use crate::node::error::{NodeError, StartError, failed};
-use crate::node::messages::{ApplyInput, RaftInput, Then, Waiter};
+use crate::node::messages::{ApplyInput, RaftInput, Then, Waiter, WalTask};
 use crate::node::passwords::Passwords;
 use crate::node::proposal_meter::ProposalMeter;
 use crate::node::proposal_trace::{ProposalTrace, Stages};
@@ -36,9 +36,8 @@ use etcd_core::raft::Proposal;
 use etcd_platform::metrics;
 use etcd_platform::systemd::Progress;
 use etcd_platform::traces::Waiting;
-use etcd_storage::bbolt;
-use etcd_storage::store::Values;
-use etcd_storage::wal::LogTailer;
+use etcd_storage::store::{Source, Store, Values};
+use etcd_storage::wal::{LogTailer, Wal, WalError};
 
 /// Leases whose keys are checked in one step; writes wait meanwhile.
 const LEASES_PER_STEP_MAX: usize = 1_000;
@@ -51,11 +50,16 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 pub struct NodeHandle {
     pub(crate) shared: Arc<Shared>,
     apply: Sender<ApplyInput>,
+    wal: Sender<WalTask>,
 }
 
 impl NodeHandle {
-    pub(crate) fn new(shared: Arc<Shared>, apply: Sender<ApplyInput>) -> Self {
-        Self { shared, apply }
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        apply: Sender<ApplyInput>,
+        wal: Sender<WalTask>,
+    ) -> Self {
+        Self { shared, apply, wal }
     }
 
     /// IDs and names, which never change while the process runs.
@@ -421,6 +425,28 @@ impl NodeHandle {
         Ok(self.shared.frozen_views.hold(frozen, client))
     }
 
+    /// Runs on the checkpoint thread, once everything applied so far is durable.
+    pub(crate) async fn with_store<R: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Store) -> R + Send + 'static,
+    ) -> Result<R, NodeError> {
+        let (reply, answer) = oneshot::channel();
+        let run = move |store: &mut Store| drop(reply.send(work(store)));
+        self.send_apply(ApplyInput::Checkpoint(Then::Run(Box::new(run))))?;
+        answer.await.map_err(|_| NodeError::Stopped)
+    }
+
+    /// Runs on the log's thread. An error stops the member.
+    pub(crate) async fn with_wal<R: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Wal) -> Result<R, WalError> + Send + 'static,
+    ) -> Result<R, NodeError> {
+        let (reply, answer) = oneshot::channel();
+        let run = move |wal: &mut Wal| work(wal).map(|result| drop(reply.send(result)));
+        self.wal.try_send(WalTask::Run(Box::new(run)))?;
+        answer.await.map_err(|_| NodeError::Stopped)
+    }
+
     /// Bytes that the current defragmentation has copied, and their total.
     pub fn defragmentation_progress(&self) -> Option<(u64, u64)> {
         self.shared.checkpoint_status.defragmentation_progress()
@@ -485,10 +511,10 @@ impl NodeHandle {
 
     /// Replaces this member's state by the leader's, received as a database file with `message`. Blocks until raft has
     /// accepted it, or found that this member is not behind it.
-    pub fn take_snapshot(
+    pub fn take_snapshot<'a>(
         &self,
         message: Message,
-        database: &bbolt::File,
+        database: impl Into<Source<'a>>,
     ) -> Result<(), StartError> {
         let shared = &self.shared;
         let received = Received::import(

@@ -15,7 +15,8 @@ use etcd_core::machine::{Machine, Request, Response};
 use etcd_core::membership::Membership;
 use etcd_core::mvcc::KvHash;
 use etcd_core::raft::{CoreStatus, Driver, Fetch, Interest, Proposal, Proposer, Write};
-use etcd_storage::store::{Checkpoint, Frozen, Retained};
+use etcd_storage::store::{Checkpoint, Frozen, Retained, Store};
+use etcd_storage::wal::{Wal, WalError};
 
 /// A caller waiting until its request is applied.
 pub(crate) struct Waiter {
@@ -143,6 +144,8 @@ pub(crate) enum WalTask {
         conf_state: ConfState,
         kept_behind: u64,
     },
+    /// Maintenance between two writes.
+    Run(Box<dyn FnOnce(&mut Wal) -> Result<(), WalError> + Send>),
     /// No more input follows.
     Stop,
 }
@@ -201,6 +204,10 @@ pub(crate) enum Then {
     Retain(oneshot::Sender<Arc<Retained>>),
     /// Replace the database by a copy without its unused space.
     Defragment(DefragmentReply),
+    /// Record the checkpoint in the log, whether or not that is due.
+    Mark,
+    /// Maintenance between two checkpoints.
+    Run(Box<dyn FnOnce(&mut Store) + Send>),
     /// Respond to a request whose effects must also be durable in the database.
     Answer(Reply, Box<Result<Response, NodeError>>),
 }

@@ -16,7 +16,7 @@
 //! for, and rejects new proposals in the meantime.
 //!
 //! `messages` (between threads) and `settings` are the lowest layer. Above them are `threads`, `reads` (long reads and
-//! their views), `tasks` (background tasks) and `startup`.
+//! their views), `tasks` (background tasks), `repair` and `startup`.
 //!
 //! A thread that cannot continue (after an I/O error, or if state contradicts the log) reports a [`Failure`], and the
 //! process stops: nothing is retried after an unknown outcome.
@@ -27,6 +27,7 @@ mod backups;
 mod client_writes;
 mod clients;
 mod clock;
+mod disk_space;
 mod drain;
 mod error;
 mod handle;
@@ -38,6 +39,7 @@ mod proposal_meter;
 mod proposal_trace;
 mod queue;
 mod reads;
+mod repair;
 mod reports;
 mod request_id;
 mod settings;
@@ -57,15 +59,21 @@ pub use clients::{
     BacklogShare, ClientAddress, Clients, Connection, MemoryUsage, Meter, OrderedWrite,
     RequestMemory, Reservation, UNCOUNTED_BYTES_MAX,
 };
+pub use disk_space::SpaceState;
 pub use drain::DRAIN_PATH;
 pub use error::{Failure, NodeError, StartError};
 pub use handle::NodeHandle;
 pub use leases::LeaseLeft;
 pub use reads::frozen_views::FrozenView;
 pub use reads::read_pool::LongRead;
+pub use repair::offline::{Repairer, diagnose};
+pub use repair::protocol::REPAIR_PATH;
+pub use repair::rebuild::{Rebuild, set_member_aside};
+pub use repair::state::{RepairKind, RepairRequest, RepairState};
 pub use reports::REPORT_PATH;
 pub use settings::{
-    AutoCompaction, CorruptionChecks, Identity, Logins, MEMORY_BUDGET_BYTES_MIN, Settings,
+    AutoCompaction, AutoRepair, CorruptionChecks, Identity, Logins, MEMORY_BUDGET_BYTES_MIN,
+    Settings,
 };
 pub use startup::bootstrap::Bootstrap;
 pub use startup::foreign_data::refuse_others_data;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::node::startup::bootstrap::Bootstrap;
 use etcd_base::types::{ClusterId, MemberId, Origin, RestoreId};
 use etcd_platform::net::HttpOptions;
+use etcd_storage::wal;
 
 /// With a smaller memory budget, ordinary requests would have to take turns.
 pub const MEMORY_BUDGET_BYTES_MIN: u64 = 16 << 20;
@@ -31,6 +32,17 @@ pub enum AutoCompaction {
     Periodic(Duration),
     /// Keep this many revisions.
     Revisions(i64),
+}
+
+/// Which damage a member repairs by itself. Each level includes the one before.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AutoRepair {
+    Off,
+    /// Whatever lets it keep its ID.
+    #[default]
+    Data,
+    /// With a damaged log, it rejoins under a new ID.
+    Member,
 }
 
 /// The node's settings.
@@ -85,6 +97,9 @@ pub struct Settings {
     /// Maximum number of learners in the cluster.
     pub learners_max: usize,
     pub corruption_checks: CorruptionChecks,
+    pub auto_repair: AutoRepair,
+    /// `None`: scrubs only run on request.
+    pub scrub_interval: Option<Duration>,
     pub auto_compaction: Option<AutoCompaction>,
     /// Whether automatic compaction may remove history early to avert the NOSPACE alarm.
     pub compacts_early: bool,
@@ -125,6 +140,13 @@ impl Default for Logins {
 }
 
 impl Settings {
+    pub(crate) fn wal_options(&self) -> wal::Options {
+        wal::Options {
+            segment_bytes: self.wal_segment_bytes,
+            sync: !self.unsafe_no_fsync,
+        }
+    }
+
     /// Election timeout in ticks.
     pub(crate) fn election_ticks(&self) -> usize {
         let heartbeat = self.heartbeat_interval.as_millis().max(1);

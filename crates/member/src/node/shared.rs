@@ -11,12 +11,14 @@ use crate::node::admission::Admission;
 use crate::node::backups::Backups;
 use crate::node::clients::Clients;
 use crate::node::clock::{Clock, Timed};
+use crate::node::disk_space::DiskSpace;
 use crate::node::error::NodeError;
 use crate::node::messages::RaftInput;
 use crate::node::passwords::Passwords;
 use crate::node::queue::Sender;
 use crate::node::reads::frozen_views::FrozenViews;
 use crate::node::reads::read_pool::ReadPool;
+use crate::node::repair::state::Repairs;
 use crate::node::request_id::RequestIds;
 use crate::node::settings::{Identity, Settings};
 use crate::node::threads::apply::status::ApplyStatus;
@@ -29,7 +31,7 @@ use etcd_base::types::MemberId;
 use etcd_core::auth::Tokens;
 use etcd_core::lease::{Expiry, Zones};
 use etcd_platform::net::HttpClient;
-use etcd_storage::store::{Damage, Importer, Values};
+use etcd_storage::store::{Damage, Importer, Reader, Values};
 
 /// The member's status in cluster and log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,6 +60,10 @@ pub(crate) struct Shared {
     pub(crate) importer: Importer,
     /// Records damaged on disk.
     pub(crate) damage: Arc<Damage>,
+    /// Reads the last checkpoint.
+    pub(crate) reader: Reader,
+    pub(crate) repairs: Arc<Repairs>,
+    pub(crate) disk_space: DiskSpace,
     pub(crate) raft: Sender<RaftInput>,
     /// The way to the other members.
     pub(crate) peers: Peers,

@@ -47,3 +47,4 @@ pub use local::Settings;
 pub use peers::Peers;
 pub use receiver::{Receiver, SnapshotBody, SnapshotRefused};
 pub use restore_id::{RESTORE_ID, has_other_data, known_restore_id, question};
+pub(crate) use restore_id::{has_same_data, header as restore_id_header};

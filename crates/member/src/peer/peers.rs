@@ -128,9 +128,35 @@ impl Peers {
         message: Message,
         database: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
     ) {
+        self.post_snapshot(snapshot_sender::PATH, message, database);
+    }
+
+    /// Whether a member takes snapshots in the native format.
+    pub async fn accepts_native_snapshots(&self, member: MemberId) -> bool {
+        match self.remote(member) {
+            Some(remote) => snapshot_sender::accepts_native(&remote).await,
+            None => false,
+        }
+    }
+
+    /// Like [`Peers::send_snapshot`], in the native format.
+    pub fn send_native_snapshot(
+        &self,
+        message: Message,
+        database: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
+    ) {
+        self.post_snapshot(snapshot_sender::NATIVE_PATH, message, database);
+    }
+
+    fn post_snapshot(
+        &self,
+        path: &'static str,
+        message: Message,
+        database: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
+    ) {
         let id = MemberId(message.to);
         match self.remote(id) {
-            Some(remote) => snapshot_sender::send(&remote, message, database),
+            Some(remote) => snapshot_sender::send(&remote, path, message, database),
             None => self.local().receiver.snapshot_sent(id, false),
         }
     }

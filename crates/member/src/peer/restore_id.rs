@@ -19,7 +19,7 @@ pub const RESTORE_ID: HeaderName = HeaderName::from_static("x-etcd-restore-id");
 const UNKNOWN: HeaderValue = HeaderValue::from_static("unknown");
 
 /// The header of a member with this restore ID.
-pub(super) fn header(restore_id: Option<RestoreId>) -> HeaderValue {
+pub(crate) fn header(restore_id: Option<RestoreId>) -> HeaderValue {
     let known = restore_id.and_then(|id| HeaderValue::try_from(id.to_string()).ok());
     known.unwrap_or(UNKNOWN)
 }
@@ -61,6 +61,15 @@ pub(super) fn compare(own: Option<RestoreId>, sender: &HeaderMap, is_published: 
         (None, None) => Data::Same,
         (None, Some(_)) => Data::Unknown,
     }
+}
+
+/// Whether a sender is known to have the same history as this member.
+pub(crate) fn has_same_data(
+    own: Option<RestoreId>,
+    sender: &HeaderMap,
+    is_published: bool,
+) -> bool {
+    compare(own, sender, is_published) == Data::Same
 }
 
 /// Whether a member that has responded goes on from other data than this one, which has never run.

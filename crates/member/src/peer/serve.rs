@@ -22,7 +22,7 @@ use super::rejection::{self, Rejection};
 use super::restore_id::{self, Data, RESTORE_ID};
 use super::stream_kind::StreamKind;
 use super::writer::Writer;
-use super::{probe, snapshot_receiver};
+use super::{probe, snapshot_receiver, snapshot_sender};
 use etcd_base::types::{BoxError, MemberId};
 use etcd_core::raft::eraftpb::{Message, MessageType};
 use etcd_platform::metrics;
@@ -39,7 +39,7 @@ impl Peers {
         let stream = path.strip_prefix("/raft/stream/");
         let method = match (path, stream) {
             ("/raft/probing", _) => return reply::ok(PLAIN_TEXT, probe::health()),
-            ("/raft" | "/raft/snapshot", _) => Method::POST,
+            ("/raft" | snapshot_sender::PATH | snapshot_sender::NATIVE_PATH, _) => Method::POST,
             (_, Some(_)) => Method::GET,
             _ => return reply::not_found(),
         };

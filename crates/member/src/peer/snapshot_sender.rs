@@ -13,12 +13,24 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 
 use super::codec;
-use super::handshake::PeerError;
+use super::handshake::{ANSWER_BYTES_MAX, PeerError};
 use super::post::request;
 use super::remote::Remote;
 use etcd_base::go::HumanBytes;
 use etcd_core::raft::eraftpb::Message;
 use etcd_platform::metrics::{self, GaugeGuard};
+
+pub(super) const PATH: &str = "/raft/snapshot";
+/// For the native format. etcd must never be sent that: it would install it without a check.
+pub(super) const NATIVE_PATH: &str = "/raft/snapshot/native";
+
+/// Members that know the path reject the method, others the path.
+pub(super) async fn accepts_native(remote: &Remote) -> bool {
+    let url = remote.url();
+    let answer = remote.local.posts.get(&url, NATIVE_PATH, ANSWER_BYTES_MAX);
+    let status = answer.await.map(|answer| answer.status());
+    status.is_ok_and(|status| status == StatusCode::METHOD_NOT_ALLOWED)
+}
 
 /// Reports the outcome of a transfer to raft in any case, which sends nothing else to this member until then.
 struct DeliveryReport {
@@ -35,6 +47,7 @@ impl Drop for DeliveryReport {
 
 pub(super) fn send(
     remote: &Arc<Remote>,
+    path: &'static str,
     message: Message,
     database: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
 ) {
@@ -45,12 +58,13 @@ pub(super) fn send(
     };
     remote.spawn(async move {
         let mut outcome = outcome;
-        outcome.is_delivered = transfer(&outcome.remote, &message, database).await;
+        outcome.is_delivered = transfer(&outcome.remote, path, &message, database).await;
     });
 }
 
 async fn transfer(
     remote: &Remote,
+    path: &'static str,
     message: &Message,
     database: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
 ) -> bool {
@@ -65,7 +79,7 @@ async fn transfer(
     );
     let begun = Instant::now();
     let sent_bytes = Arc::new(AtomicU64::new(0));
-    let outcome = post(remote, message, database, sent_bytes.clone()).await;
+    let outcome = post(remote, path, message, database, sent_bytes.clone()).await;
     let bytes = sent_bytes.load(Ordering::Relaxed);
     match &outcome {
         Ok(()) => {
@@ -101,6 +115,7 @@ async fn transfer(
 
 async fn post(
     remote: &Remote,
+    path: &'static str,
     message: &Message,
     database: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
     sent_bytes: Arc<AtomicU64>,
@@ -114,7 +129,7 @@ async fn post(
         Frame::data(piece)
     });
     let body = StreamBody::new(pieces);
-    let request = request(remote, "/raft/snapshot", "application/octet-stream", body);
+    let request = request(remote, path, "application/octet-stream", body);
     let sent = remote.local.snapshots.send(&url, request).await;
     let outcome = match sent {
         Ok(answer) if answer.status() == StatusCode::NO_CONTENT => return Ok(()),

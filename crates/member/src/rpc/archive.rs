@@ -4,6 +4,7 @@
 //! The member never waits for an archiver: one that is too slow gets an error once the log no longer has its next
 //! entry.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -171,13 +172,25 @@ impl Following {
             if applied.0 < first_index {
                 continue;
             }
+            let repairs = self.node.shared.repairs.clone();
+            if first_index <= repairs.unreadable_index.load(Ordering::Relaxed) {
+                return Err(not_in_log(first_index));
+            }
             let mut log = self.log;
             let step = self
                 .read
                 .step(move |_| (log.read(applied, BATCH_BYTES), log));
             let read;
             (read, self.log) = step.await?;
-            let entries = read.map_err(|error| status::failed(&error))?;
+            let entries = match read {
+                // The archiver then uses another member, or a new snapshot.
+                Err(error) if error.is_damage() => {
+                    tracing::warn!(%error, "failed to read entries for an archiver");
+                    repairs.suspect_log(applied.0);
+                    None
+                }
+                read => read.map_err(|error| status::failed(&error))?,
+            };
             let entries = entries.ok_or_else(|| not_in_log(first_index))?;
             if entries.is_empty() {
                 // Not in the files yet.

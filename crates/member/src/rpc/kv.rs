@@ -17,7 +17,7 @@ use super::status;
 use super::wire::Context;
 use crate::node::{LongRead, Meter, Reservation};
 use etcd_base::pb::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, PutRequest, PutResponse,
+    AlarmType, CompactionRequest, CompactionResponse, DeleteRangeRequest, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest,
 };
 use etcd_base::pb::text::Redacted;
@@ -210,12 +210,28 @@ impl Server {
 
     /// Rejects requests that would exceed the quota, and raises the corresponding alarm.
     pub(super) async fn check_quota(&self, command: &Command) -> Result<(), Status> {
-        let Some(quota_bytes) = self.limits.quota_bytes else {
-            return Ok(());
-        };
         let cost_bytes = cost_bytes(command);
-        if cost_bytes == 0 || self.node.view().size_bytes + cost_bytes < quota_bytes {
+        if cost_bytes == 0 {
             return Ok(());
+        }
+        let state = || {
+            let view = self.node.view();
+            (view.size_bytes, view.alarms.is_raised(AlarmType::Nospace))
+        };
+        let (size_bytes, has_alarm) = state();
+        if self
+            .limits
+            .quota_bytes
+            .is_none_or(|quota| size_bytes + cost_bytes < quota)
+        {
+            // Rejected entries would fill the log of a full disk. The alarm may just have been disarmed at another member.
+            let is_rejected =
+                has_alarm && Box::pin(self.node.read_index()).await.is_ok() && state().1;
+            return if is_rejected {
+                Err(status::no_space())
+            } else {
+                Ok(())
+            };
         }
         // The request is rejected even if the alarm cannot be raised.
         self.node.raise_no_space().await;

@@ -16,6 +16,7 @@ use etcd_base::pb::etcdserverpb::{
     DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
     MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
 };
+use etcd_base::pb::inspectpb::{ScrubRequest, ScrubResponse};
 use etcd_base::pb::membershippb::DowngradeInfoSetRequest;
 use etcd_base::types::MemberId;
 use etcd_core::auth::Right;
@@ -89,6 +90,20 @@ impl Server {
         });
         work.await.unwrap_or(Err(NodeError::Stopped))?;
         Ok(DefragmentResponse { header: None })
+    }
+
+    pub(super) async fn scrub(
+        &self,
+        context: &Context,
+        _: ScrubRequest,
+    ) -> Result<ScrubResponse, Status> {
+        self.admit_learner(context)?;
+        self.caller(context).await?;
+        let scrubbed = self.node.scrub().await;
+        Ok(ScrubResponse {
+            header: self.header(),
+            ..scrubbed.map_err(|error| status::failed(&*error))?
+        })
     }
 
     pub(super) async fn hash(

@@ -236,6 +236,7 @@ rpcs! {
         Backups User admitting(backups, slow::other);
         Clients Root admitting(clients, slow::other);
         Quotas Named admitting(quotas, slow::other);
+        Scrub Root admitting(scrub, slow::other);
     }
     "archivepb.Archive" {
         Follow Root server_stream(follow, endless_guard);

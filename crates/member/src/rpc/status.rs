@@ -249,6 +249,8 @@ impl IntoStatus for MvccError {
 fn store(error: &StoreError) -> Status {
     match error {
         StoreError::DamagedRecord { .. } => damaged(error),
+        // The member is about to stop, and clients retry reads at another one.
+        StoreError::Damaged { .. } => Status::unavailable(error.to_string()),
         other => failed(other),
     }
 }

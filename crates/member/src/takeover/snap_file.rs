@@ -87,6 +87,17 @@ pub(super) fn read(disk: &dyn Disk, snap_dir: &Path, index: u64, term: u64) -> O
     decode(content.into(), index, term)
 }
 
+/// The members in the newest readable file.
+pub(crate) fn newest_members(disk: &dyn Disk, snap_dir: &Path) -> Vec<Member> {
+    let names = disk.names(snap_dir).unwrap_or_default();
+    let newest = names.iter().rev().find_map(|name| {
+        let (term, index) = name.strip_suffix(SUFFIX)?.split_once('-')?;
+        let number = |digits| u64::from_str_radix(digits, 16).ok();
+        read(disk, snap_dir, number(index)?, number(term)?)
+    });
+    newest.unwrap_or_default().members
+}
+
 fn decode(content: Bytes, index: u64, term: u64) -> Option<SnapFile> {
     let checked = Checked::decode(content).ok()?;
     if checked.data.is_empty() || crc32c::crc32c(&checked.data) != checked.crc {

@@ -115,13 +115,14 @@ pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Writ
     create_dir_all(&*disk, &snap_dir)?;
     let frozen = store.frozen()?;
     let state = ForGo::new(&frozen, &loaded, &membership, target);
-    let database = write_beside(&state, &snap_dir.join(NEW_FILE))?;
+    let database = write_beside(&state, &snap_dir.join(NEW_FILE));
     if let Some((revision, key)) = store.damage().records().first() {
         return Err(Obstacle::Damaged {
             key: String::from_utf8_lossy(key).into_owned(),
             revision: revision.main,
         });
     }
+    let database = database?;
     let (at_end, members) = ((index, term), membership.to_tree());
     snap_file::write(&*disk, &snap_dir, at_end, conf_state.clone(), members)?;
 

@@ -189,7 +189,14 @@ families! {
     build_info: Labelled<Gauge> = Labelled::new(&["release"], Gauge::new), "etcd_server_build_info", "1 for this implementation's release, which is in the label.";
     db_physical_size: Gauge = Gauge::new(), "etcd_disk_db_physical_size_bytes", "Size of the database file.";
     contradicted_settings: Labelled<Gauge> = Labelled::new(&["option"], Gauge::new), "etcd_server_contradicted_settings", "1 if the setting conflicts with the member's stored data; see the log for the fix.";
-    damaged_values: Gauge = Gauge::new(), "etcd_disk_damaged_values", "Number of values found damaged on disk; the log names each key.";
+    damaged_files: Labelled<Gauge> = Labelled::new(&["file"], Gauge::new), "etcd_disk_damaged_files", "1 if the database (apart from its values) or the WAL has unrepaired damage.";
+    damaged_values: Gauge = Gauge::new(), "etcd_disk_damaged_values", "Number of values that are damaged on disk and not yet repaired; the log names each key.";
+    disk_free: Gauge = Gauge::new(), "etcd_disk_free_bytes", "Free space on the fullest file system of the database and the WAL, without the reserve.";
+    disk_full: Gauge = Gauge::new(), "etcd_disk_full", "1 if further growth would draw on the disk reserve.";
+    disk_low: Gauge = Gauge::new(), "etcd_disk_space_low", "1 if a file system of the database or the WAL is low on space.";
+    last_repair: Labelled<Gauge> = Labelled::new(&["kind"], Gauge::new), "etcd_disk_last_repair_timestamp_seconds", "Time of the last repair of disk damage, across restarts; 0 if there was none.";
+    last_scrub: Gauge = Gauge::new(), "etcd_disk_last_scrub_timestamp_seconds", "Time at which the last scrub finished, across restarts; 0 if there was none.";
+    repairs: Labelled<Counter> = Labelled::new(&["kind"], Counter::new), "etcd_disk_repairs_total", "Number of repairs of disk damage.";
     checkpoint_lag_entries: Gauge = Gauge::new(), "etcd_disk_wal_lag_entries", "Number of applied entries not yet checkpointed to the database; a restart replays them.";
     checkpoint_lag_bytes: Gauge = Gauge::new(), "etcd_disk_wal_lag_bytes", "Size of the part of the write-ahead log that a restart replays.";
     connections_closed: Counter = Counter::new(), "etcd_http_connections_closed_total", "Number of connections closed because their client exceeded an HTTP/2 limit.";

@@ -1,4 +1,4 @@
-//! The revisions in a bbolt file, encoded for the database in batches, so that the next can be prepared while one is written.
+//! Revisions encoded for the database in batches, so that the next can be prepared while one is written.
 
 use prost::Message;
 
@@ -9,7 +9,7 @@ use etcd_base::pb::KeyValueFields;
 use etcd_base::types::Revision;
 
 /// Size of a batch, which is written in a transaction. Small in tests, so that there are several.
-const BATCH_BYTES: usize = if cfg!(test) { 2_000 } else { 4 << 20 };
+pub(super) const BATCH_BYTES: usize = if cfg!(test) { 2_000 } else { 4 << 20 };
 
 #[derive(Default)]
 pub(super) struct Batch {
@@ -36,6 +36,13 @@ impl Batch {
             batch.ends.push((key, row_end, batch.encoded.len()));
         }
         Ok((!batch.ends.is_empty()).then_some(batch))
+    }
+
+    /// A batch whose rows and records lie one after the other in `encoded`; `None` if they do not.
+    pub(super) fn of(encoded: Vec<u8>, ends: Vec<(RevisionKey, usize, usize)>) -> Option<Self> {
+        let offsets = ends.iter().flat_map(|(_, row_end, end)| [*row_end, *end]);
+        let is_valid = offsets.chain([encoded.len()]).is_sorted();
+        is_valid.then_some(Self { encoded, ends })
     }
 
     /// The row of each revision.

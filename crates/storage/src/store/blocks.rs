@@ -135,6 +135,9 @@ pub(super) struct BlockFile {
     /// sync or a read of them.
     buffered: RwLock<WriteBuffer>,
     is_draft: Arc<AtomicBool>,
+    is_detached: Arc<AtomicBool>,
+    /// Set when a block does not match its checksum.
+    pub(super) has_damage: Arc<AtomicBool>,
     traffic: Arc<Traffic>,
 }
 
@@ -193,6 +196,8 @@ impl BlockFile {
             groups: RwLock::default(),
             buffered: RwLock::default(),
             is_draft: Arc::default(),
+            is_detached: Arc::default(),
+            has_damage: Arc::default(),
             traffic: Arc::default(),
         };
         this.resize_groups(blocks);
@@ -207,6 +212,11 @@ impl BlockFile {
     /// Whether what is written now is worthless after a crash.
     pub(super) fn is_draft(&self) -> Arc<AtomicBool> {
         self.is_draft.clone()
+    }
+
+    /// Whether reads fail.
+    pub(super) fn is_detached(&self) -> Arc<AtomicBool> {
+        self.is_detached.clone()
     }
 
     fn resize_groups(&self, blocks: u64) {
@@ -343,6 +353,9 @@ impl StorageBackend for BlockFile {
             out.copy_from_slice(content.ok_or_else(|| unaligned(offset, out.len()))?);
             return Ok(());
         }
+        if self.is_detached.load(Ordering::Relaxed) {
+            return Err(io::Error::other("the file is detached"));
+        }
         let mut damage = None;
         for run in runs(offset, out.len())? {
             let part = &mut out[run.buffer_offset..run.buffer_offset + run.blocks * BLOCK_BYTES];
@@ -356,6 +369,9 @@ impl StorageBackend for BlockFile {
                 Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
                 checked => damage = damage.or(checked.err()),
             }
+        }
+        if damage.is_some() {
+            self.has_damage.store(true, Ordering::Relaxed);
         }
         // redb reads whole pages.
         match damage {
@@ -515,8 +531,23 @@ fn decode_sums(block: &[u8; BLOCK_BYTES]) -> Result<Box<[u32; GROUP_BLOCKS]>, us
     Ok(sums)
 }
 
+/// Whether each block of a group, as read from the file and starting with its checksums, is intact or was never written.
+pub(super) fn check_group(group: usize, content: &[u8]) -> Vec<bool> {
+    let blocks = content.as_chunks::<BLOCK_BYTES>().0;
+    let Some(sums) = blocks.first().and_then(|block| decode_sums(block).ok()) else {
+        return vec![false; blocks.len()];
+    };
+    let numbers = (group * GROUP_BLOCKS) as u64..;
+    let data = numbers.zip(&blocks[1..]).zip(sums.iter());
+    let data = data.map(|((number, block), sum)| match sum {
+        0 => *block == [0; BLOCK_BYTES],
+        sum => *sum == block_sum(number, block),
+    });
+    std::iter::once(true).chain(data).collect()
+}
+
 /// Offset of a group's checksums in the file.
-fn group_offset(group: usize) -> u64 {
+pub(super) fn group_offset(group: usize) -> u64 {
     ((1 + group * (1 + GROUP_BLOCKS)) * BLOCK_BYTES) as u64
 }
 

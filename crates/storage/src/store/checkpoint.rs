@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use redb::{CursorMut, Table, TableDefinition, WriteTransaction};
+use bytes::Bytes;
+use redb::{CursorMut, ReadableTable, Table, TableDefinition, WriteTransaction};
 
 use super::StoreError;
 use super::batch::Batch;
@@ -140,6 +141,21 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
+    /// Overwrites the records of those revisions that still have a row.
+    pub(super) fn repair(&mut self, records: &[(Revision, Bytes)]) -> Result<(), StoreError> {
+        for (revision, record) in records {
+            let (key, mut stored) = (revision_key(*revision), Vec::new());
+            encode_record(&key, record, &mut stored);
+            self.database.check(|| {
+                if self.txn.open_table(ROWS)?.get(&key)?.is_some() {
+                    self.txn.open_table(RECORDS)?.insert(&key, &*stored)?;
+                }
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
     /// Removes the given sorted revisions; missing ones are ignored.
     pub(super) fn remove(&mut self, removed: &[Revision]) -> Result<(), StoreError> {
         if removed.is_empty() {
@@ -233,7 +249,11 @@ impl Appender<'_> {
         Ok(())
     }
 
-    fn push_row(&mut self, row: &super::RevisionRow, record: &[u8]) -> Result<(), StoreError> {
+    pub(super) fn push_row(
+        &mut self,
+        row: &super::RevisionRow,
+        record: &[u8],
+    ) -> Result<(), StoreError> {
         let key = revision_key(row.revision);
         let mut encoded = (
             std::mem::take(&mut self.row),

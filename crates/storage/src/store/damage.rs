@@ -1,10 +1,15 @@
-//! Keeps track of damaged records, so that each is logged once and counted.
+//! Keeps track of damaged records, and of intact copies until a checkpoint has written them (ADR 43).
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use prost::Message;
 
+use super::{RevisionRow, RowRef};
+use etcd_base::pb::KeyValueFields;
 use etcd_base::types::Revision;
 
 /// Maximum number of damaged records remembered and logged. With more, the disk needs replacing.
@@ -12,57 +17,153 @@ const KNOWN_MAX: usize = 1000;
 /// Maximum number of bytes of a key in messages.
 const SHOWN_BYTES_MAX: usize = 200;
 
-/// The damaged records of a database with their keys, until compaction removes them.
-#[derive(Debug, Default)]
-pub struct Damage(Mutex<BTreeMap<Revision, Bytes>>);
+/// Is told of damage by the thread that meets it.
+pub trait DamageHandler: Send + Sync {
+    /// Fetches the record of a row from other members. May block.
+    fn fetch(&self, row: &RevisionRow) -> Option<Bytes>;
+    /// [`Damage`] has changed, or a database has failed.
+    fn notify(&self) {}
+}
+
+/// The damaged records of a database, until they are repaired or compacted.
+#[derive(Default)]
+pub struct Damage {
+    records: Mutex<BTreeMap<Revision, Damaged>>,
+    handler: OnceLock<Arc<dyn DamageHandler>>,
+    /// Set when a block does not match its checksum.
+    pub(super) has_damaged_blocks: Arc<AtomicBool>,
+    /// Repaired since the last [`Damage::take_repaired`].
+    repaired: Mutex<Vec<(Revision, Bytes)>>,
+}
+
+struct Damaged {
+    key: Bytes,
+    /// An intact copy of the record.
+    copy: Option<Bytes>,
+}
+
+impl std::fmt::Debug for Damage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Damage").field(&self.count()).finish()
+    }
+}
 
 impl Damage {
-    /// Registers a damaged record.
-    pub(super) fn found(&self, revision: Revision, key: &[u8]) {
-        let mut known = self.0.lock();
-        if known.len() >= KNOWN_MAX || known.contains_key(&revision) {
-            return;
+    /// Only the first call has an effect.
+    pub fn set_handler(&self, handler: Arc<dyn DamageHandler>) {
+        let _ = self.handler.set(handler);
+    }
+
+    pub(super) fn notify(&self) {
+        self.handler.get().inspect(|handler| handler.notify());
+    }
+
+    /// Registers a damaged record, and returns an intact copy if there is one to be had.
+    pub(super) fn recover(&self, row: &RowRef<'_>) -> Option<Bytes> {
+        if let Some(copy) = self.found(row) {
+            return Some(copy);
         }
-        known.insert(revision, Bytes::copy_from_slice(key));
-        tracing::error!(
-            key = shown(key),
-            revision = revision.main,
-            "a value is damaged on disk; delete the key or put it again, then compact the history up to that revision"
-        );
+        let handler = self.handler.get()?;
+        let copy = handler.fetch(&row.to_row());
+        let copy = copy.filter(|copy| is_record_of(row, copy));
+        if let Some(copy) = &copy {
+            self.offer(row.revision, copy.clone());
+        }
+        handler.notify();
+        copy
+    }
+
+    fn found(&self, row: &RowRef<'_>) -> Option<Bytes> {
+        let mut records = self.records.lock();
+        if let Some(damaged) = records.get(&row.revision) {
+            return damaged.copy.clone();
+        }
+        if records.len() < KNOWN_MAX {
+            let key = Bytes::copy_from_slice(row.key);
+            records.insert(row.revision, Damaged { key, copy: None });
+            tracing::error!(
+                key = shown_key(row.key),
+                revision = row.revision.main,
+                "a value is damaged on disk"
+            );
+        }
+        None
+    }
+
+    /// Provides an intact copy of a damaged record.
+    pub fn offer(&self, revision: Revision, copy: Bytes) {
+        if let Some(damaged) = self.records.lock().get_mut(&revision) {
+            damaged.copy.get_or_insert(copy);
+        }
+    }
+
+    /// The copies that the next checkpoint writes.
+    pub(super) fn copies(&self) -> Vec<(Revision, Bytes)> {
+        let records = self.records.lock();
+        let copies = records.iter();
+        let copies = copies.filter_map(|(revision, it)| Some((*revision, it.copy.clone()?)));
+        copies.collect()
+    }
+
+    /// Whether a checkpoint would repair a record.
+    pub fn has_copies(&self) -> bool {
+        self.records.lock().values().any(|it| it.copy.is_some())
+    }
+
+    /// Records that these copies are durable.
+    pub(super) fn written(&self, copies: &[(Revision, Bytes)]) {
+        let (mut records, mut repaired) = (self.records.lock(), self.repaired.lock());
+        for (revision, _) in copies {
+            repaired.extend(records.remove(revision).map(|it| (*revision, it.key)));
+        }
+    }
+
+    /// The revisions and keys that were repaired since the last call.
+    pub fn take_repaired(&self) -> Vec<(Revision, Bytes)> {
+        std::mem::take(&mut self.repaired.lock())
     }
 
     /// Forgets removed revisions.
-    pub(super) fn forget(&self, removed: &[Revision]) {
-        let mut known = self.0.lock();
-        if !known.is_empty() {
+    pub fn forget(&self, removed: &[Revision]) {
+        let mut records = self.records.lock();
+        if !records.is_empty() {
             removed
                 .iter()
-                .for_each(|revision| drop(known.remove(revision)));
+                .for_each(|revision| drop(records.remove(revision)));
         }
     }
 
     /// Forgets all damaged values, because their database was replaced.
     pub(super) fn clear(&self) {
-        self.0.lock().clear();
+        self.records.lock().clear();
     }
 
     /// Number of known damaged records.
     pub fn count(&self) -> usize {
-        self.0.lock().len()
+        self.records.lock().len()
     }
 
-    /// The known damaged records, sorted by revision.
+    /// The known damaged records with their keys, sorted by revision.
     pub fn records(&self) -> Vec<(Revision, Bytes)> {
-        let known = self.0.lock();
-        known
-            .iter()
-            .map(|(revision, key)| (*revision, key.clone()))
+        let records = self.records.lock();
+        let keys = records.iter();
+        keys.map(|(revision, it)| (*revision, it.key.clone()))
             .collect()
     }
 }
 
+/// Whether a record agrees with everything that the row of a put says about it.
+pub fn is_record_of(row: &RowRef<'_>, record: &Bytes) -> bool {
+    KeyValueFields::decode(record.clone()).is_ok_and(|fields| {
+        let found = (fields.mod_revision, fields.create_revision, fields.version);
+        found == (row.revision.main, row.create_revision, row.version)
+            && (fields.lease, record.len()) == (row.lease, row.record_bytes as usize)
+            && fields.key == row.key
+    })
+}
+
 /// Formats a key for messages.
-pub(super) fn shown(key: &[u8]) -> String {
+pub fn shown_key(key: &[u8]) -> String {
     let text = String::from_utf8_lossy(&key[..key.len().min(SHOWN_BYTES_MAX)]);
     match key.len() > SHOWN_BYTES_MAX {
         true => format!("{text}…"),

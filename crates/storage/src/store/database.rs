@@ -24,6 +24,7 @@ pub const PAGE_CACHE_BYTES: usize = 16 << 20;
 pub(super) struct Database {
     redb: redb::Database,
     is_draft: Arc<AtomicBool>,
+    is_detached: Arc<AtomicBool>,
     traffic: Arc<Traffic>,
     path: PathBuf,
     damage: Arc<Damage>,
@@ -111,8 +112,10 @@ impl Database {
     ) -> Result<Self, StoreError> {
         let path = paths.path();
         let failed = |error| StoreError::io(&path, error);
-        let file = BlockFile::open(file).map_err(failed)?;
+        let mut file = BlockFile::open(file).map_err(failed)?;
+        file.has_damage = paths.damage().has_damaged_blocks.clone();
         let (traffic, is_draft) = (file.traffic(), file.is_draft());
+        let is_detached = file.is_detached();
         let mut builder = redb::Builder::new();
         builder.set_cache_size(cache_bytes);
         builder.set_check_integrity_on_open(opening == Opening::Verifying);
@@ -124,6 +127,7 @@ impl Database {
         Ok(Self {
             redb,
             is_draft,
+            is_detached,
             traffic,
             path,
             damage: paths.damage().clone(),
@@ -184,9 +188,14 @@ impl Database {
         &self.damage
     }
 
-    /// Whether it has failed.
-    pub(super) fn has_failed(&self) -> bool {
-        self.first_error.get().is_some()
+    /// Its first error.
+    pub(super) fn failure(&self) -> Option<StoreError> {
+        self.first_error.get().cloned()
+    }
+
+    /// Makes all further reads of the file fail. Closing the database reads pages that another writer may have reused.
+    pub(super) fn detach(&self) {
+        self.is_detached.store(true, Ordering::Relaxed);
     }
 
     /// What the disk has done for the file since it was opened.
@@ -237,7 +246,9 @@ impl Database {
     ) -> Result<R, StoreError> {
         with().map_err(|error| {
             let error = StoreError::redb(&self.path, error);
-            self.first_error.get_or_init(|| error).clone()
+            let error = self.first_error.get_or_init(|| error).clone();
+            self.damage.notify();
+            error
         })
     }
 }

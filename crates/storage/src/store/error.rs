@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::blocks::DamagedBlock;
-use super::damage::shown;
+use super::damage::shown_key;
 use crate::bbolt::BboltError;
 use etcd_base::disk::REBUILD;
 use etcd_base::go::HumanBytes;
@@ -47,7 +47,12 @@ pub enum StoreError {
         "{} is torn or damaged ({reason}): it may have been copied while its member wrote to it. Use another copy, or a \
          snapshot from etcdctl snapshot save", .path.display()
     )]
-    Torn { path: PathBuf, reason: String },
+    Torn {
+        path: PathBuf,
+        reason: String,
+        /// Whether blocks do not match their checksums. Otherwise they are intact, but of different commits.
+        has_damaged_blocks: bool,
+    },
     /// A defragmentation would take the disk space that the member needs.
     #[error(
         "not enough disk space to copy the database and keep a reserve for the log: {} needed, {} free",
@@ -57,7 +62,7 @@ pub enum StoreError {
     /// A record is missing, or its checksum does not match. Everything else can still be read and written.
     #[error(
         "the value of key {:?} at revision {} is damaged on disk: delete the key or put it again, then compact the \
-         history up to that revision", shown(key), revision.main
+         history up to that revision", shown_key(key), revision.main
     )]
     DamagedRecord { revision: Revision, key: Bytes },
     /// The file was written by a newer version.
@@ -78,6 +83,9 @@ pub enum StoreError {
     /// A file to import has an invalid row.
     #[error("row {0} of bucket key cannot be imported")]
     ImportRow(String),
+    /// A database that another member sends is incomplete or invalid.
+    #[error("failed to receive the database: {0}")]
+    Stream(String),
     /// The data to write contradicts the stored data.
     #[error("refused to write state: {0}")]
     Refused(String),
@@ -118,6 +126,8 @@ impl StoreError {
             other @ (redb::Error::ValueTooLarge(_) | redb::Error::TransactionPoisoned) => {
                 Self::Refused(other.to_string())
             }
+            // Another thread has the cause, which need not be damage.
+            other @ redb::Error::PreviousIo => Self::io(path, io::Error::other(other.to_string())),
             other => Self::damaged(path, None, other.to_string()),
         }
     }

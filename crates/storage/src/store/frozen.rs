@@ -1,27 +1,20 @@
 //! The complete state as of one checkpoint, for hashes and snapshots.
 //!
-//! A snapshot is created even if a record is damaged: a backup that lacks one value is better than none. The value is
-//! then replaced by zero bytes of the same length, because the planned file size includes it. Its key and metadata are
-//! known from its row. The remains of the value are not used, since they could not be told from correct data; the log
-//! names the key.
+//! Both are exact, or fail at a damaged record that cannot be fetched from another member.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use prost::Message;
-use prost::encoding::encoded_len_varint;
-use redb::ReadOnlyTable;
-
 use super::database::Database;
-use super::revisions::{Revisions, damaged_record, row_of};
+use super::loaded::BucketTable;
+use super::revisions::{Revisions, damaged_record, record_of_row, row_of};
 use super::schema::{
     BUCKETS, META_CONF_STATE, META_INDEX, META_STORAGE_VERSION, META_TERM, bucket_key,
     revision_key, revision_of,
 };
 use super::{Bucket, RowRef, StoreError};
 use crate::bbolt::{Builder, Layout, RowSource, RowVisitor, SizeVisitor, WriteError};
-use etcd_base::pb::KeyValueFields;
 use etcd_base::pb::raftpb::ConfState;
 use etcd_base::types::Revision;
 
@@ -39,9 +32,11 @@ const TOMBSTONE_MARK: u8 = b't';
 /// Space freed by later checkpoints is not reused while this exists, so do not keep it for long.
 pub struct Frozen {
     revisions: Revisions,
-    buckets: ReadOnlyTable<&'static [u8], &'static [u8]>,
+    buckets: BucketTable,
     applied_index: u64,
     applied_term: u64,
+    /// Puts that appear as deletions.
+    omitted: BTreeSet<Revision>,
     /// Declared last, so that it is dropped after the tables.
     database: Arc<Database>,
 }
@@ -54,6 +49,7 @@ impl Frozen {
             buckets: database.check(|| Ok(txn.open_table(BUCKETS)?))?,
             applied_index: 0,
             applied_term: 0,
+            omitted: BTreeSet::new(),
             database,
         };
         let number = |stored: &[u8]| stored.try_into().map_or(0, u64::from_be_bytes);
@@ -68,6 +64,37 @@ impl Frozen {
             .database
             .check(|| Ok(self.buckets.get(key.as_slice())?))?;
         Ok(stored.map_or_else(T::default, |stored| decode(stored.value())))
+    }
+
+    /// Shows these revisions as deletions of their keys. Without their rows, earlier values would reappear.
+    pub fn omitting(self, omitted: BTreeSet<Revision>) -> Self {
+        Self { omitted, ..self }
+    }
+
+    /// A row as it appears, and its record if it is omitted.
+    fn shown<'a>(&self, row: RowRef<'a>) -> (RowRef<'a>, Option<bytes::Bytes>) {
+        if !self.omitted.contains(&row.revision) {
+            return (row, None);
+        }
+        let mut row = RowRef {
+            tombstone: true,
+            ..row
+        };
+        let record = record_of_row(&row);
+        row.record_bytes = record.as_ref().map_or(0, |it| it.len() as u32);
+        (row, record)
+    }
+
+    pub(super) fn database(&self) -> &Database {
+        &self.database
+    }
+
+    pub(super) fn bucket_table(&self) -> &BucketTable {
+        &self.buckets
+    }
+
+    pub(super) fn tables(&self) -> &Revisions {
+        &self.revisions
     }
 
     /// Voters and learners in this state.
@@ -98,13 +125,11 @@ impl Frozen {
     }
 
     /// Calls `row` with the rows of a bucket from key `from` on, until it returns false; that row is then where to
-    /// continue. Returns whether the end of the bucket was reached. `instead` supplies a replacement for damaged
-    /// records.
+    /// continue. Returns whether the end of the bucket was reached.
     fn rows_from(
         &self,
         bucket: &str,
         from: &mut Vec<u8>,
-        instead: Instead,
         row: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<bool, StoreError> {
         let begin = std::mem::take(from);
@@ -117,7 +142,7 @@ impl Frozen {
         };
         match Bucket::ALL.into_iter().find(|known| known.name() == bucket) {
             Some(bucket) => self.visit_bucket(bucket, &begin, &mut visit)?,
-            None => self.visit_revisions(&begin, instead, &mut visit)?,
+            None => self.visit_revisions(&begin, &mut visit)?,
         }
         Ok(from.is_empty())
     }
@@ -140,13 +165,12 @@ impl Frozen {
         row: &mut dyn FnMut(&[u8], usize) -> bool,
     ) -> Result<bool, StoreError> {
         if bucket != KEY_BUCKET {
-            return self.rows_from(bucket, from, Self::refuse, &mut |key, value| {
-                row(key, value.len())
-            });
+            return self.rows_from(bucket, from, &mut |key, value| row(key, value.len()));
         }
         let begin = first_revision(&std::mem::take(from));
         self.revisions
             .scan_rows(&self.database, begin, &mut |stored| {
+                let (stored, _) = self.shown(stored);
                 let key = bucket_row_key(&stored);
                 let goes_on = row(key.as_bytes(), stored.record_bytes as usize);
                 if !goes_on {
@@ -179,54 +203,17 @@ impl Frozen {
     fn visit_revisions(
         &self,
         from: &[u8],
-        instead: Instead,
         row: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreError> {
         let begin = revision_key(first_revision(from));
         self.revisions.scan(&self.database, begin, &mut |stored| {
             let revision = revision_of(&stored.key);
-            let decoded = row_of(&self.database, revision, stored.row)?;
-            let key = bucket_row_key(&decoded);
-            Ok(match stored.record() {
-                Some(record) => row(key.as_bytes(), record),
-                None => row(key.as_bytes(), &instead(self, &decoded)?),
-            })
+            let (decoded, deletion) = self.shown(row_of(&self.database, revision, stored.row)?);
+            let record = deletion.as_deref().or(stored.record());
+            let record = record.ok_or_else(|| damaged_record(&decoded))?;
+            Ok(row(bucket_row_key(&decoded).as_bytes(), record))
         })
     }
-
-    /// Reports a damaged record as an error.
-    fn refuse(&self, row: &RowRef<'_>) -> Result<Vec<u8>, StoreError> {
-        Err(damaged_record(&self.database, row))
-    }
-
-    /// Replaces a damaged record by one with zeros.
-    fn replace(&self, row: &RowRef<'_>) -> Result<Vec<u8>, StoreError> {
-        let error = damaged_record(&self.database, row);
-        zeroed_record(row).ok_or(error)
-    }
-}
-
-/// Supplies a replacement for a damaged record.
-type Instead = fn(&Frozen, &RowRef<'_>) -> Result<Vec<u8>, StoreError>;
-
-/// A record of the same length as the damaged one, with zeros as its value.
-fn zeroed_record(row: &RowRef<'_>) -> Option<Vec<u8>> {
-    const VALUE_TAG_BYTES: usize = 1;
-    let mut record = KeyValueFields {
-        key: Bytes::copy_from_slice(row.key),
-        create_revision: row.create_revision,
-        mod_revision: row.revision.main,
-        version: row.version,
-        lease: row.lease,
-        value: Bytes::new(),
-    };
-    let left = (row.record_bytes as usize).checked_sub(record.encoded_len())?;
-    if left > 0 {
-        let mut sizes = (0..left).rev().take(VALUE_TAG_BYTES + 5);
-        let fits = |size: &usize| VALUE_TAG_BYTES + encoded_len_varint(*size as u64) + size == left;
-        record.value = vec![0; sizes.find(fits)?].into();
-    }
-    Some(record.encode_to_vec())
 }
 
 /// The revision in a key of the `key` bucket; the first one for an empty key.
@@ -280,7 +267,7 @@ impl RowSource for Frozen {
 
     fn rows(&self, bucket: &str, row: &mut RowVisitor<'_>) -> Result<io::Result<()>, StoreError> {
         let mut stopped = Ok(());
-        self.rows_from(bucket, &mut Vec::new(), Self::replace, &mut |key, value| {
+        self.rows_from(bucket, &mut Vec::new(), &mut |key, value| {
             stopped = row(key, value);
             stopped.is_ok()
         })?;
@@ -326,7 +313,7 @@ impl Hashing {
                 hash = crc32c::crc32c_append(hash, bucket.as_bytes());
             }
             let from = &mut self.position.from;
-            let ended = frozen.rows_from(bucket, from, Frozen::refuse, &mut |key, value| {
+            let ended = frozen.rows_from(bucket, from, &mut |key, value| {
                 if bytes >= STEP_BYTES {
                     return false;
                 }
@@ -403,7 +390,7 @@ impl Snapshot {
         while let Some(bucket) = self.position.bucket(frozen) {
             let (file, mut refused) = (&mut self.file, Ok(()));
             let from = &mut self.position.from;
-            let ended = frozen.rows_from(bucket, from, Frozen::replace, &mut |key, value| {
+            let ended = frozen.rows_from(bucket, from, &mut |key, value| {
                 if file.written().len() >= STEP_BYTES {
                     return false;
                 }

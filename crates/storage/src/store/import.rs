@@ -1,4 +1,4 @@
-//! Builds a database from a bbolt file: a snapshot, or the database of a stopped etcd.
+//! Builds a database from a snapshot, or from the database of a stopped etcd.
 //!
 //! It is built beside the current database, if there is one, on any thread. The caller decides when it becomes the current
 //! one: immediately when restoring a member, and once the raft log has recorded it for a snapshot from the leader. Until
@@ -15,6 +15,7 @@ use super::frozen::KEY_BUCKET;
 use super::loaded::load;
 use super::paths::DatabasePaths;
 use super::schema::{META_INDEX, bucket_key};
+use super::stream::{BucketRows, StreamReader};
 use super::successor::{Finished, Successor};
 use super::{Bucket, Checkpoint, DiskUse, Loaded, Reader, StoreError};
 use crate::bbolt;
@@ -34,13 +35,41 @@ pub struct Edit {
     pub then: Option<Checkpoint>,
 }
 
-/// Builds databases from bbolt files. Cheap to clone.
+/// What a database is built from.
+pub enum Source<'a> {
+    File(&'a bbolt::File),
+    Stream(StreamReader),
+}
+
+impl<'a> From<&'a bbolt::File> for Source<'a> {
+    fn from(file: &'a bbolt::File) -> Self {
+        Self::File(file)
+    }
+}
+
+impl From<StreamReader> for Source<'_> {
+    fn from(stream: StreamReader) -> Self {
+        Self::Stream(stream)
+    }
+}
+
+impl Source<'_> {
+    /// The last entry that its state has applied; 0 for none.
+    pub fn applied_index(&self) -> Result<u64, StoreError> {
+        match self {
+            Self::File(file) => applied_index(file),
+            Self::Stream(stream) => Ok(stream.applied.0),
+        }
+    }
+}
+
+/// Builds databases from snapshots. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Importer {
     pub(super) paths: DatabasePaths,
     pub(super) cache_bytes: usize,
-    /// Whether the processors have nobody else to serve, so that threads can read, insert and write at the same time.
-    pub(super) is_alone: bool,
+    /// Whether separate threads read, insert and write.
+    pub(super) is_parallel: bool,
 }
 
 impl Importer {
@@ -55,8 +84,25 @@ impl Importer {
         Ok(Self {
             paths,
             cache_bytes,
-            is_alone: true,
+            is_parallel: true,
         })
+    }
+
+    /// For a directory whose database is damaged or missing. It must be set aside before the new one is installed.
+    pub fn replacing(disk: Arc<dyn Disk>, directory: &Path, cache_bytes: usize) -> Self {
+        Self {
+            paths: DatabasePaths::new(disk, directory),
+            cache_bytes,
+            is_parallel: false,
+        }
+    }
+
+    /// Uses threads to read, insert and write at the same time.
+    pub fn in_parallel(self) -> Self {
+        Self {
+            is_parallel: true,
+            ..self
+        }
     }
 
     /// For a directory whose database is in use.
@@ -64,15 +110,28 @@ impl Importer {
         Self {
             paths: paths.of_received(),
             cache_bytes,
-            is_alone: false,
+            is_parallel: false,
         }
     }
 
     /// Builds a database. Its file remains until it is installed or discarded, even if the process ends.
-    pub fn import(&self, file: &bbolt::File, edit: &Edit) -> Result<Imported, StoreError> {
-        let mut finished = self.fill(file, edit)?;
+    pub fn import<'a>(
+        &self,
+        source: impl Into<Source<'a>>,
+        edit: &Edit,
+    ) -> Result<Imported, StoreError> {
+        let mut finished = self.fill(source.into(), edit)?;
         finished.keep()?;
-        self.imported(finished)
+        let disk_use = finished.database().disk_use();
+        if self.is_parallel {
+            // Its readers would wait for the thread that writes behind.
+            drop(finished);
+            finished = Finished::open(&self.paths, self.cache_bytes)?;
+        }
+        Ok(Imported {
+            disk_use,
+            ..self.imported(finished)?
+        })
     }
 
     /// Whether a previous process left a database, complete or not.
@@ -91,23 +150,24 @@ impl Importer {
     }
 
     /// Fills a database from `source`.
-    fn fill(&self, source: &bbolt::File, edit: &Edit) -> Result<Finished, StoreError> {
-        let mut successor = Successor::begin(&self.paths, self.cache_bytes, self.is_alone)?;
-        self.write_batches(source, |batch| {
-            successor.step(|transaction| transaction.append_batch(batch))
-        })?;
-        let mut writes = Vec::new();
-        for bucket in Bucket::ALL {
-            if edit.without.contains(&bucket) {
-                continue;
+    fn fill(&self, source: Source<'_>, edit: &Edit) -> Result<Finished, StoreError> {
+        let mut successor = Successor::begin(&self.paths, self.cache_bytes, self.is_parallel)?;
+        let append = |batch: &Batch| successor.step(|transaction| transaction.append_batch(batch));
+        let mut writes = match source {
+            Source::File(file) => {
+                if let Some(bucket) = file.find_bucket(KEY_BUCKET)? {
+                    let mut rows = file.rows(&bucket);
+                    self.write_batches(|| Batch::read(&mut rows), append)?;
+                }
+                bucket_rows(file)?
             }
-            let Some(found) = source.find_bucket(bucket.name())? else {
-                continue;
-            };
-            let mut rows = source.rows(&found);
-            while let Some((key, value)) = rows.next()? {
-                writes.push((bucket_key(bucket, key), Some(value.to_vec())));
+            Source::Stream(mut stream) => {
+                self.write_batches(|| stream.next_batch(), append)?;
+                stream.buckets
             }
+        };
+        for bucket in &edit.without {
+            writes.retain(|(key, _)| key.first() != Some(&(*bucket as u8)));
         }
         successor.finish(|transaction| {
             transaction.write_buckets(writes)?;
@@ -118,18 +178,14 @@ impl Importer {
         })
     }
 
-    /// Passes all batches of a file to `write`.
+    /// Passes all batches from `next` to `write`.
     fn write_batches(
         &self,
-        file: &bbolt::File,
+        mut next: impl FnMut() -> Result<Option<Batch>, StoreError> + Send,
         mut write: impl FnMut(&Batch) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        let Some(bucket) = file.find_bucket(KEY_BUCKET)? else {
-            return Ok(());
-        };
-        let mut rows = file.rows(&bucket);
-        if !self.is_alone {
-            while let Some(batch) = Batch::read(&mut rows)? {
+        if !self.is_parallel {
+            while let Some(batch) = next()? {
                 write(&batch)?;
             }
             return Ok(());
@@ -138,8 +194,9 @@ impl Importer {
             let (batches, received) = sync_channel(BATCHES_WAITING_MAX);
             // Ends early if nobody takes any more.
             let read = move || {
-                while let Some(batch) = Batch::read(&mut rows).transpose() {
-                    if batches.send(batch).is_err() {
+                while let Some(batch) = next().transpose() {
+                    let has_failed = batch.is_err();
+                    if batches.send(batch).is_err() || has_failed {
                         break;
                     }
                 }
@@ -154,6 +211,7 @@ impl Importer {
         Ok(Imported {
             importer: self.clone(),
             loaded: load(finished.database())?,
+            disk_use: DiskUse::default(),
             finished,
         })
     }
@@ -164,6 +222,7 @@ pub struct Imported {
     pub(super) importer: Importer,
     pub(super) finished: Finished,
     pub(super) loaded: Loaded,
+    disk_use: DiskUse,
 }
 
 impl Imported {
@@ -184,13 +243,27 @@ impl Imported {
 
     /// What the disk has done for it.
     pub fn disk_use(&self) -> DiskUse {
-        self.finished.database().disk_use()
+        self.disk_use
     }
 
     /// Removes it.
     pub fn discard(self) {
         self.finished.discard();
     }
+}
+
+fn bucket_rows(file: &bbolt::File) -> Result<BucketRows, StoreError> {
+    let mut writes = Vec::new();
+    for bucket in Bucket::ALL {
+        let Some(found) = file.find_bucket(bucket.name())? else {
+            continue;
+        };
+        let mut rows = file.rows(&found);
+        while let Some((key, value)) = rows.next()? {
+            writes.push((bucket_key(bucket, key), Some(value.to_vec())));
+        }
+    }
+    Ok(writes)
 }
 
 /// The last entry that the state in a file has applied; 0 for none.

@@ -1,7 +1,7 @@
 //! The state read from the database at startup: everything except the revisions.
 
 use bytes::Bytes;
-use redb::ReadableTable;
+use redb::{ReadOnlyTable, ReadableTable};
 
 use super::database::Database;
 use super::schema::{
@@ -67,7 +67,7 @@ pub(super) fn load(database: &Database) -> Result<Loaded, StoreError> {
         Ok(last.map(|(key, _)| revision_of(key.value())))
     })?;
     loaded.restore_id = database.restore_id()?;
-    loaded.buckets = bucket_rows(database)?;
+    loaded.buckets = latest_bucket_rows(database)?;
     let malformed = |key: &[u8]| {
         let reason = format!("meta row {} is malformed", String::from_utf8_lossy(key));
         StoreError::damaged(database.path(), None, reason)
@@ -100,10 +100,22 @@ pub(super) fn load(database: &Database) -> Result<Loaded, StoreError> {
     Ok(loaded)
 }
 
+pub(super) type BucketTable = ReadOnlyTable<&'static [u8], &'static [u8]>;
+
+/// [`bucket_rows`] as of the last commit.
+pub(super) fn latest_bucket_rows(database: &Database) -> Result<Vec<BucketRow>, StoreError> {
+    bucket_rows(
+        database,
+        &database.read(|txn| Ok(txn.open_table(BUCKETS)?))?,
+    )
+}
+
 /// All rows of all buckets except `key`.
-pub(super) fn bucket_rows(database: &Database) -> Result<Vec<BucketRow>, StoreError> {
-    let txn = database.begin_read()?;
-    let entries = database.check(|| Ok(txn.open_table(BUCKETS)?.range::<&[u8]>(..)?))?;
+pub(super) fn bucket_rows(
+    database: &Database,
+    table: &BucketTable,
+) -> Result<Vec<BucketRow>, StoreError> {
+    let entries = database.check(|| Ok(table.range::<&[u8]>(..)?))?;
     let mut rows = Vec::new();
     for entry in entries {
         let (key, value) = database.check(|| Ok(entry?))?;

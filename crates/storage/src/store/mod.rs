@@ -15,6 +15,7 @@
 //! - [`Frozen`]: the complete state as of one checkpoint, for hashes and snapshots.
 //! - `location`: where in a member's directory the file is.
 //! - `successor`: a database that replaces the current one after defragmentation or `import`.
+//! - `damage`, `scrub`, `rescue`: damaged records are repaired from other members, searched for, or omitted (ADR 43).
 //!
 //! # Invariants
 //! - Applied index and effects are one transaction.
@@ -23,7 +24,7 @@
 //! - A row without a record means that the record is damaged: `rows` and `records` get and lose theirs together.
 //! - The database file is complete at any time: a database is built under another name, then renamed.
 //!
-//! Deliberately absent: retries, repair, redb's `compact` and savepoints.
+//! Deliberately absent: retries, redb's `compact` and savepoints.
 
 mod batch;
 mod blocks;
@@ -39,11 +40,14 @@ mod loaded;
 mod location;
 mod paths;
 mod reader;
+mod rescue;
 mod revisions;
 mod salvage;
 mod schema;
+mod scrub;
 #[allow(clippy::module_inception)]
 mod store;
+mod stream;
 mod successor;
 #[cfg(test)]
 mod tests;
@@ -54,20 +58,23 @@ mod write_buffer;
 
 pub use blocks::DiskUse;
 pub use change::{Bucket, BucketWrite, Change, Checkpoint, RevisionRow, RowRef};
-pub use damage::Damage;
+pub use damage::{Damage, DamageHandler, is_record_of, shown_key};
 pub use database::PAGE_CACHE_BYTES;
 pub use database::Retained;
 pub use error::StoreError;
 pub use foreign::ForeignRevisions;
 pub use frozen::{Frozen, Hashing, Snapshot};
-pub use import::{Edit, Imported, Importer, applied_index};
+pub use import::{Edit, Imported, Importer, Source, applied_index};
 pub use loaded::{BucketRow, Loaded};
 pub use location::{
     database_path, is_native, locate, move_into_place, move_out_of_place, remove_link, staged_path,
 };
 pub use paths::received_path;
 pub use reader::Reader;
+pub use rescue::Rescue;
+pub use scrub::{BlockScrub, ScrubView, TreeScrub};
 pub use store::{Defragmented, Size, Store};
+pub use stream::{STREAM_MAGIC, StreamReader, StreamWriter};
 pub use successor::DEFRAGMENT_STEP_BYTES;
 pub use unfinished::{Mark, Unfinished};
 pub use values::{Lookup, RevisionSource, Values};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::{Damage, StoreError, location};
-use etcd_base::disk::{Access, Disk, DiskFile, RealDisk};
+use etcd_base::disk::{Access, Disk, DiskFile, Overlay, RealDisk, with_suffix};
 use etcd_base::types::RestoreId;
 
 /// Added to the name of a database being built to replace the current one.
@@ -71,7 +71,7 @@ impl DatabasePaths {
 
     /// Space left on its file system; `None` if unknown.
     pub(super) fn free_bytes(&self) -> Option<u64> {
-        self.disk.free_bytes(&self.path)
+        self.disk.free_bytes(self.directory())
     }
 
     /// The same place, whose databases belong to a restore.
@@ -153,6 +153,25 @@ impl DatabasePaths {
         Ok(file)
     }
 
+    /// Opens the database file once more, without locking it.
+    pub(super) fn open_unlocked(&self, access: Access) -> Result<Box<dyn DiskFile>, StoreError> {
+        let file = self.disk.open(&self.path, access);
+        file.map_err(|error| StoreError::io(&self.path, error))
+    }
+
+    /// Durably adds a suffix to the name of the database, if there is one. Returns the new path.
+    pub(super) fn set_aside(&self, suffix: &str) -> Result<Option<PathBuf>, StoreError> {
+        if !self.exists()? {
+            return Ok(None);
+        }
+        let _lock = self.locked(&self.path, Access::Write)?;
+        let aside = with_suffix(&self.path, suffix);
+        let renamed = self.disk.rename(&self.path, &aside);
+        let renamed = renamed.and_then(|()| self.disk.sync_dir(self.directory()));
+        renamed.map_err(|error| StoreError::io(&self.path, error))?;
+        Ok(Some(aside))
+    }
+
     /// Creates an empty, locked file for a successor or the first database.
     pub(super) fn create_new(&self) -> Result<Box<dyn DiskFile>, StoreError> {
         // Truncated only after locking, because it may belong to another process.
@@ -201,13 +220,23 @@ impl DatabasePaths {
     }
 }
 
+/// Opens a database that must not be in use, so that writes stay in memory.
+pub(super) fn open_read_only(
+    disk: &dyn Disk,
+    path: &Path,
+) -> Result<Box<dyn DiskFile>, StoreError> {
+    // Only a file that is open for writing can be locked.
+    let file = match disk.open(path, Access::Write) {
+        Ok(file) if file.try_lock().is_ok_and(|locked| !locked) => {
+            return Err(StoreError::InUse(path.to_owned()));
+        }
+        opened => opened.or_else(|_| disk.open(path, Access::Read)),
+    };
+    let file = file.and_then(Overlay::new);
+    Ok(Box::new(file.map_err(|error| StoreError::io(path, error))?))
+}
+
 /// Where a snapshot from the leader is until it replaces the database at `path`.
 pub fn received_path(path: &Path) -> PathBuf {
     with_suffix(path, RECEIVED)
-}
-
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut path = path.as_os_str().to_owned();
-    path.push(suffix);
-    path.into()
 }

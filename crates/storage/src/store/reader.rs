@@ -6,7 +6,7 @@ use bytes::Bytes;
 use redb::{ReadTransaction, TableDefinition};
 
 use super::database::{CurrentDatabase, Database};
-use super::revisions::{RevisionTable, damaged_record, record_of_row, row_of, scan_rows};
+use super::revisions::{RevisionTable, damaged_record, recover, row_of, scan_rows};
 use super::schema::{RECORDS, ROWS, RevisionKey, StoredKey, decode_record, revision_key};
 use super::{RevisionRow, RevisionSource, RowRef, StoreError};
 use etcd_base::types::Revision;
@@ -37,6 +37,20 @@ impl Reader {
             let txn = database.begin_read()?;
             scan_rows(database, &open(database, &txn, ROWS)?, from, below, visit)
         })
+    }
+
+    /// The record of a revision, if it is there and intact. Never asks other members.
+    pub fn intact_record(&self, revision: Revision) -> Result<Option<Bytes>, StoreError> {
+        self.with(|database| {
+            let txn = database.begin_read()?;
+            stored_record(database, &open(database, &txn, RECORDS)?, revision)
+        })
+    }
+
+    /// The error that has made the database unusable, if any.
+    pub fn failure(&self) -> Option<StoreError> {
+        let failure = self.shared.current.load().failure();
+        failure.or_else(|| self.shared.check().err())
     }
 
     /// Like [`missing`], but a removed record may still be retained.
@@ -154,7 +168,7 @@ pub(super) fn cut_to_whole_revisions(rows: &mut Vec<RevisionRow>, limit_rows: us
     }
 }
 
-fn open(
+pub(super) fn open(
     database: &Database,
     txn: &ReadTransaction,
     table: TableDefinition<'static, StoredKey, &'static [u8]>,
@@ -198,7 +212,7 @@ fn records_nearby(
 }
 
 /// The record of a revision; `None` unless there is one with a correct checksum.
-fn stored_record(
+pub(super) fn stored_record(
     database: &Database,
     table: &RevisionTable,
     revision: Revision,
@@ -224,6 +238,6 @@ fn missing(
         return Ok(None);
     };
     let row = row_of(database, revision, row.value())?;
-    let record = record_of_row(&row).ok_or_else(|| damaged_record(database, &row))?;
+    let record = recover(database, &row).ok_or_else(|| damaged_record(&row))?;
     Ok(Some(record))
 }

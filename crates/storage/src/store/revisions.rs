@@ -10,6 +10,7 @@ use super::schema::{
     encode_record, revision_key, revision_of,
 };
 use super::{RowRef, StoreError};
+use etcd_base::fault::{Fault, is_planted};
 use etcd_base::pb::KeyValueFields;
 use etcd_base::types::Revision;
 
@@ -77,7 +78,7 @@ impl Revisions {
             let mut stored_record = found.filter(|stored| decode_record(&key, stored).is_some());
             if stored_record.is_none() {
                 let row = row_of(database, revision_of(&key), row.value())?;
-                if let Some(record) = record_of_row(&row) {
+                if let Some(record) = zeros_if_planted(&row).or_else(|| recover(database, &row)) {
                     restored.clear();
                     encode_record(&key, &record, &mut restored);
                     stored_record = Some(&restored);
@@ -152,9 +153,32 @@ pub(super) fn record_of_row(row: &RowRef<'_>) -> Option<Bytes> {
     row.tombstone.then(|| deleted.encode_to_vec().into())
 }
 
-/// The error for a missing or corrupted record.
-pub(super) fn damaged_record(database: &Database, row: &RowRef<'_>) -> StoreError {
-    database.damage().found(row.revision, row.key);
+/// The record of a row whose own is missing or corrupted, if it can be derived or fetched.
+pub(super) fn recover(database: &Database, row: &RowRef<'_>) -> Option<Bytes> {
+    record_of_row(row).or_else(|| database.damage().recover(row))
+}
+
+fn zeros_if_planted(row: &RowRef<'_>) -> Option<Bytes> {
+    if !is_planted(Fault::ZerosForDamage) || row.tombstone {
+        return None;
+    }
+    let mut record = KeyValueFields {
+        key: Bytes::copy_from_slice(row.key),
+        create_revision: row.create_revision,
+        mod_revision: row.revision.main,
+        version: row.version,
+        lease: row.lease,
+        value: Bytes::new(),
+    };
+    let bytes = row.record_bytes as usize;
+    (0..bytes).rev().find_map(|length| {
+        record.value = vec![0; length].into();
+        (record.encoded_len() == bytes).then(|| record.encode_to_vec().into())
+    })
+}
+
+/// The error for a record that cannot be recovered.
+pub(super) fn damaged_record(row: &RowRef<'_>) -> StoreError {
     StoreError::DamagedRecord {
         revision: row.revision,
         key: Bytes::copy_from_slice(row.key),

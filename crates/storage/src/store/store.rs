@@ -2,16 +2,18 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::checkpoint::Transaction;
 use super::database::{CurrentDatabase, Database, PAGE_CACHE_BYTES, Retained};
 use super::loaded::load;
 use super::location;
-use super::paths::DatabasePaths;
+use super::paths::{DatabasePaths, open_read_only};
+use super::scrub::{BlockScrub, ScrubView};
 use super::successor::{Defragmentation, Finished, Successor};
 use super::{Checkpoint, Damage, DiskUse, Frozen, Imported, Importer, Loaded, Reader, StoreError};
-use etcd_base::disk::{Access, Disk, Overlay};
+use etcd_base::disk::Disk;
 use etcd_base::failpoint;
 use etcd_base::types::RestoreId;
 
@@ -95,20 +97,17 @@ impl Store {
 
     /// Opens a file of any name, such as a copy, after verifying all of it. The file never changes: writes stay in memory.
     pub fn open_copy(disk: &dyn Disk, path: &Path) -> Result<(Self, Loaded), StoreError> {
-        let failed = |error| StoreError::io(path, error);
-        // Only a file that is open for writing can be locked.
-        let file = match disk.open(path, Access::Write) {
-            Ok(file) if file.try_lock().is_ok_and(|locked| !locked) => {
-                return Err(StoreError::InUse(path.to_owned()));
-            }
-            opened => opened.or_else(|_| disk.open(path, Access::Read)),
-        };
-        let file = Box::new(file.and_then(Overlay::new).map_err(failed)?);
+        let file = open_read_only(disk, path)?;
         let paths = DatabasePaths::of_file(path);
+        let damage = paths.damage().clone();
         let opened = Database::open_verified(file, &paths, PAGE_CACHE_BYTES)
             .and_then(|database| Self::loaded(database, paths, PAGE_CACHE_BYTES));
         opened.map_err(|error| match error {
-            StoreError::Damaged { path, reason, .. } => StoreError::Torn { path, reason },
+            StoreError::Damaged { path, reason, .. } => StoreError::Torn {
+                path,
+                reason,
+                has_damaged_blocks: damage.has_damaged_blocks.load(Ordering::Relaxed),
+            },
             other => other,
         })
     }
@@ -174,6 +173,27 @@ impl Store {
         Ok(retained)
     }
 
+    /// The last checkpoint, for a scrub. Fails, without affecting the store, if the file could not be opened again.
+    pub fn scrub_view(&self) -> Result<ScrubView, StoreError> {
+        ScrubView::new(&self.paths, self.frozen()?)
+    }
+
+    /// Begins to compare the disk with the page cache.
+    pub fn scrub_blocks(&self) -> Result<BlockScrub, StoreError> {
+        BlockScrub::new(&self.paths)
+    }
+
+    /// Adds a suffix to the name of the database in a directory, which must not be in use. Returns the new path, if there was one.
+    pub fn set_aside(
+        disk: Arc<dyn Disk>,
+        directory: &Path,
+        suffix: &str,
+    ) -> Result<Option<PathBuf>, StoreError> {
+        let paths = DatabasePaths::new(disk, directory);
+        paths.of_received().discard_new();
+        paths.set_aside(suffix)
+    }
+
     /// Index of the last checkpoint.
     pub fn applied_index(&self) -> u64 {
         self.applied_index
@@ -202,6 +222,8 @@ impl Store {
         failpoint::hit("afterStartDBTxn");
         failpoint::hit("commitBeforePreCommitHook");
         transaction.write(checkpoint)?;
+        let copies = self.paths.damage().copies();
+        transaction.repair(&copies)?;
         failpoint::hit("commitAfterPreCommitHook");
         let filled = database.disk_use();
         failpoint::hit("beforeCommit");
@@ -210,6 +232,7 @@ impl Store {
         let committed = database.disk_use();
         let took = began.elapsed();
         self.applied_index = checkpoint.applied_index;
+        self.paths.damage().written(&copies);
         self.paths.damage().forget(&checkpoint.removed);
         if let Some(defragmentation) = &mut self.defragmentation {
             defragmentation.note_removed(&checkpoint.removed);
@@ -252,7 +275,7 @@ impl Store {
         let finished = match self.copy_step(&current) {
             Ok(None) => return Ok(Defragmented::Partly),
             Ok(Some(finished)) => finished,
-            Err(error) if current.has_failed() => return self.shared.attempt(|| Err(error)),
+            Err(error) if current.failure().is_some() => return self.shared.attempt(|| Err(error)),
             Err(error) => return Ok(Defragmented::GivenUp(error)),
         };
         failpoint::hit("defragBeforeRename");

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use super::StoreError;
 use super::checkpoint::{Appender, Transaction};
 use super::database::Database;
-use super::loaded::bucket_rows;
+use super::loaded::latest_bucket_rows;
 use super::paths::DatabasePaths;
-use super::revisions::{Revisions, row_of};
-use super::schema::{RevisionKey, bucket_key, revision_key, revision_of};
+use super::revisions::Revisions;
+use super::schema::{RevisionKey, bucket_key, revision_key};
 use etcd_base::types::Revision;
 
 /// Amount of data copied per defragmentation step. A step takes about 12 ms plus one sync, during which others may have
@@ -182,7 +182,7 @@ impl Defragmentation {
 
     /// Copies the small remainder.
     pub(super) fn finish(self, current: &Database) -> Result<Finished, StoreError> {
-        let rows = bucket_rows(current)?.into_iter();
+        let rows = latest_bucket_rows(current)?.into_iter();
         let writes = rows.map(|row| (bucket_key(row.bucket, &row.key), Some(row.value)));
         self.successor
             .finish(|transaction| transaction.write_buckets(writes))
@@ -202,11 +202,7 @@ fn copy_revisions(
             next = Some(stored.key);
             return Ok(false);
         }
-        if stored.stored_record.is_none() {
-            // Copying only its row keeps it marked as damaged.
-            let row = row_of(current, revision_of(&stored.key), stored.row)?;
-            current.damage().found(row.revision, row.key);
-        }
+        // Copying only its row keeps a record marked as damaged.
         appender.push(stored.key, stored.row, stored.stored_record)?;
         Ok(true)
     })?;

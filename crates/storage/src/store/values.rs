@@ -325,7 +325,7 @@ impl Values {
     }
 
     /// A record, if it is in memory.
-    fn remembered(&self, revision: Revision) -> Option<Bytes> {
+    pub fn remembered(&self, revision: Revision) -> Option<Bytes> {
         let recent = self.recent.read().get(revision).cloned();
         recent.or_else(|| self.cached(revision))
     }

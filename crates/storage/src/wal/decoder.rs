@@ -6,6 +6,10 @@ use super::error::{WalError, io_error};
 use super::record::{FRAME_BYTES, Length, Record, RecordKind};
 use super::segment_reader::SegmentReader;
 use super::tail::{self, Mend, Tail};
+use etcd_base::fault::{Fault, is_planted};
+
+/// How far the zeros after the last complete record are searched for a sync marker. Searching all would slow every start.
+const ZEROS_SEARCHED_BYTES: u64 = 4 << 20;
 
 /// Reads a single segment.
 pub(super) struct Decoder<'a> {
@@ -92,6 +96,44 @@ impl<'a> Decoder<'a> {
         }
     }
 
+    /// Fails if the apparent end of the last segment is a hole in durable records. Call this after [`Decoder::next`] has
+    /// returned `None`.
+    pub(super) fn check_end(&mut self) -> Result<(), WalError> {
+        if !self.last || is_planted(Fault::IgnoreSyncMarker) {
+            return Ok(());
+        }
+        let zeros_max = match self.torn {
+            true => u64::MAX,
+            false => ZEROS_SEARCHED_BYTES,
+        };
+        let found = tail::has_sync_marker(&mut self.source, self.at, zeros_max);
+        if !found.map_err(io_error("read", &self.path))? {
+            return Ok(());
+        }
+        // A running member may have written both in the meantime.
+        self.source.forget();
+        match self.frame(self.at).map_err(io_error("read", &self.path))? {
+            Frame::Record(..) => Ok(()),
+            _ => self
+                .damage(
+                    self.at,
+                    "a record is missing, although later ones were written after it was synced",
+                )
+                .map(drop),
+        }
+    }
+
+    fn damage(
+        &self,
+        at: u64,
+        what: impl Into<String>,
+    ) -> Result<Option<(Record, Length)>, WalError> {
+        match is_planted(Fault::KeepIdAfterLogDamage) {
+            true => Ok(None),
+            false => Err(self.corrupt(at, what)),
+        }
+    }
+
     /// The state at the end. Call this after [`Decoder::next`] has returned `None`.
     pub(super) fn ending(self) -> Result<Ending, WalError> {
         match self.crc {
@@ -137,7 +179,7 @@ impl<'a> Decoder<'a> {
                 self.mends.push(mend);
                 Ok(Some((record, length)))
             }
-            Tail::Damaged => Err(self.corrupt(at, what)),
+            Tail::Damaged => self.damage(at, what),
         }
     }
 

@@ -87,6 +87,13 @@ pub enum WalError {
     Poisoned,
 }
 
+impl WalError {
+    /// Whether the files have lost some of what was written to them.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Corrupt { .. } | Self::MissingSegment { .. })
+    }
+}
+
 /// Advice on an I/O error.
 fn advice(error: &io::Error) -> &'static str {
     match error.kind() {

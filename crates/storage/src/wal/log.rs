@@ -11,9 +11,10 @@ use super::last_block::LastBlock;
 use super::record::{self, Encoder};
 use super::repair;
 use super::replay::{Keep, Recovered, Replay};
+use super::scrub::{DamagedSegment, LogScrub};
 use super::segment::{self, Name, Segment, open_all};
 use super::{Metadata, Options, WalSnapshot};
-use etcd_base::disk::{Access, BLOCK_BYTES, Disk};
+use etcd_base::disk::{Access, BLOCK_BYTES, Disk, with_suffix};
 use etcd_base::fault::{Fault, is_planted};
 use etcd_base::pb::raftpb::{ConfState, Entry, HardState};
 
@@ -39,6 +40,7 @@ pub struct Wal {
     hard_state: HardState,
     /// Index of the last entry or snapshot written; determines the name of the next segment.
     last_index: u64,
+    snapshot_index: u64,
     /// Segments still needed, in sequence. The last one always exists and is the one written to.
     segments: Vec<Segment>,
     /// Offset of the next record in the last segment. Records that are not written yet are in `encoder`.
@@ -77,6 +79,7 @@ impl Wal {
             metadata: record::encode_metadata(metadata),
             hard_state: HardState::default(),
             last_index: 0,
+            snapshot_index: 0,
             segments: Vec::new(),
             offset: 0,
             synced_offset: 0,
@@ -135,6 +138,7 @@ impl Wal {
             metadata,
             hard_state: recovered.hard_state.clone(),
             last_index,
+            snapshot_index: 0,
             segments,
             offset: ending.offset,
             synced_offset: ending.offset,
@@ -166,6 +170,9 @@ impl Wal {
             return Err(WalError::Refused { what });
         }
         let last = self.check_entries(entries)?;
+        if entries.is_empty() && hard_state.is_none() {
+            return self.unless_poisoned(|_| Ok(0));
+        }
         let appended = self.encode(|encoder| {
             entries.iter().for_each(|entry| encoder.entry(entry));
             hard_state
@@ -188,7 +195,64 @@ impl Wal {
     ) -> Result<(), WalError> {
         self.encode(|encoder| encoder.snapshot(index, term, Some(conf_state)))?;
         self.last_index = self.last_index.max(index);
+        self.snapshot_index = self.snapshot_index.max(index);
         self.sync().map(drop)
+    }
+
+    /// Index of the last snapshot record written since the log was opened.
+    pub fn snapshot_index(&self) -> u64 {
+        self.snapshot_index
+    }
+
+    /// Changes [`Options::segment_bytes`].
+    pub fn set_segment_bytes(&mut self, bytes: u64) {
+        self.options.segment_bytes = bytes;
+    }
+
+    /// Starts a new segment, so that all earlier ones can be retired after the next entry is in a snapshot.
+    pub fn rotate(&mut self) -> Result<(), WalError> {
+        match self.sync()? {
+            Some(_) => Ok(()),
+            None => self.unless_poisoned(Self::cut).map(drop),
+        }
+    }
+
+    /// Removes the segments up to a damaged one, which gets this suffix instead. Without one, removes all that the last
+    /// snapshot record makes unnecessary. Returns false, having done nothing, while the damaged one is needed.
+    pub fn retire(&mut self, damaged: Option<(&DamagedSegment, &str)>) -> Result<bool, WalError> {
+        let mut names = self.segments.iter().map(|segment| segment.name);
+        let Some(kept) = names.rfind(|name| name.first_index <= self.snapshot_index) else {
+            return Ok(false);
+        };
+        let last = damaged.map(|(damaged, _)| damaged.name);
+        if last.is_some_and(|last| last >= kept) {
+            return Ok(false);
+        }
+        let is_retired = |name: &Name| last.map_or(*name < kept, |last| *name <= last);
+        self.segments.retain(|segment| !is_retired(&segment.name));
+        for name in segment::list(&*self.disk, &self.dir)?
+            .into_iter()
+            .filter(is_retired)
+        {
+            let path = name.path(&self.dir);
+            let retired = match damaged.filter(|_| Some(name) == last) {
+                Some((_, suffix)) => self.disk.rename(&path, &with_suffix(&path, suffix)),
+                None => self.disk.remove_file(&path),
+            };
+            match retired {
+                // It may have been surplus.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                retired => retired.map_err(io_error("remove", &path))?,
+            }
+        }
+        sync_dir(&*self.disk, &self.dir)?;
+        Ok(true)
+    }
+
+    /// Begins to verify everything that is durable now.
+    pub fn scrub(&self) -> Result<LogScrub, WalError> {
+        let held = self.segments.iter().map(|segment| segment.name).collect();
+        LogScrub::new(self.disk.clone(), &self.dir, held, self.synced_offset)
     }
 
     /// Writes what was appended, unless that is a single step with making it durable. [`Wal::sync`] does so, too; this is for
@@ -272,6 +336,10 @@ impl Wal {
     fn encode(&mut self, encode: impl FnOnce(&mut Encoder)) -> Result<usize, WalError> {
         self.unless_poisoned(|wal| {
             let before = wal.encoder.bytes().len();
+            if wal.offset == wal.synced_offset && wal.options.sync {
+                // The sync marker.
+                wal.encoder.crc();
+            }
             encode(&mut wal.encoder);
             let appended = wal.encoder.bytes().len() - before;
             wal.offset += appended as u64;

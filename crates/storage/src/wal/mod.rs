@@ -13,6 +13,7 @@
 //! Invariants:
 //! - Everything confirmed by [`Wal::sync`] is found by every later [`Wal::open`], whatever happens to the machine;
 //!   otherwise `open` fails and names file and offset. `tail` explains how the two cases are distinguished.
+//! - The first write after a sync starts with a *sync marker*, a checksum record, which proves that all before it was durable.
 //! - Records are never modified in place. Entries are replaced by later entries with the same index.
 //! - A name only appears once its content is complete: segments are written under a temporary name, synced and renamed. A new
 //!   log is its first segment, so that its directory may exist, also as a mount point.
@@ -30,6 +31,7 @@ mod reader;
 mod record;
 mod repair;
 mod replay;
+mod scrub;
 mod segment;
 mod segment_reader;
 mod tail;
@@ -41,9 +43,11 @@ pub use error::WalError;
 pub use log::Wal;
 pub use reader::LogReader;
 pub use replay::{
-    Decoded, Recovered, decode_segment, exists, metadata, newest_snapshot, read, read_with_end,
-    valid_snapshots,
+    Decoded, Recovered, decode_segment, exists, last_snapshot, metadata, newest_snapshot, read,
+    read_until_damage, read_with_end, valid_snapshots,
 };
+pub use scrub::{DamagedSegment, LogScrub};
+pub use segment::set_aside;
 pub use tailer::LogTailer;
 
 use etcd_base::pb::raftpb::ConfState;

@@ -186,7 +186,7 @@ impl Encoder {
         self.buffer.shrink_to(BUFFER_BYTES_KEPT);
     }
 
-    /// The first record of every segment, which repeats the value of the chain.
+    /// Repeats the value of the chain: the first record of a segment, or a sync marker.
     pub(super) fn crc(&mut self) {
         self.record(RecordKind::Crc, &[], &[]);
     }

@@ -8,7 +8,7 @@ use super::decoder::{Decoder, Ending};
 use super::error::{WalError, io_error};
 use super::record::{self, Record, RecordKind};
 use super::repair::Repair;
-use super::segment::{self, Segment, open_all};
+use super::segment::{self, Name, Segment, open_all};
 use super::segment_reader::SegmentReader;
 use super::{Metadata, WalSnapshot};
 use etcd_base::disk::{Access, Disk};
@@ -45,12 +45,20 @@ pub fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, WalError> {
 
 /// Whose log this is.
 pub fn metadata(disk: &dyn Disk, dir: &Path) -> Result<Metadata, WalError> {
-    let names = segment::list(disk, dir)?;
-    // Every segment repeats it.
-    let last = names.last().ok_or_else(|| WalError::NotFound {
+    let mut found = Err(WalError::NotFound {
         dir: dir.to_owned(),
-    })?;
-    let path = last.path(dir);
+    });
+    // Every segment repeats it.
+    for name in segment::list(disk, dir)?.iter().rev() {
+        found = segment_metadata(disk, name.path(dir));
+        if !found.as_ref().is_err_and(WalError::is_damage) {
+            break;
+        }
+    }
+    found
+}
+
+fn segment_metadata(disk: &dyn Disk, path: PathBuf) -> Result<Metadata, WalError> {
     let file = disk
         .open(&path, Access::Read)
         .map_err(io_error("open", &path))?;
@@ -102,20 +110,50 @@ pub fn newest_snapshot(
     applied: u64,
 ) -> Result<Option<WalSnapshot>, WalError> {
     let names = segment::list(disk, dir)?;
-    let names = segment::contiguous(&names);
-    let mut count = 1;
-    loop {
-        let last = &names[names.len().saturating_sub(count)..];
-        let segments = open_all(disk, dir, last, Access::Read)?;
-        let (replay, _) = Replay::run(dir, &segments, Keep::Nothing)?;
-        let marks = replay.snapshots.into_iter();
-        let newest = marks
-            .filter(|mark| mark.index <= applied)
-            .max_by_key(|mark| mark.index);
-        if newest.is_some() || count >= names.len() {
-            return Ok(newest);
+    if names.is_empty() {
+        return Err(WalError::NotFound {
+            dir: dir.to_owned(),
+        });
+    }
+    for name in segment::contiguous(&names).iter().rev() {
+        let marks = marks_of(disk, dir, *name, names.last() == Some(name))?.snapshots;
+        let marks = marks.into_iter().filter(|mark| mark.index <= applied);
+        if let Some(newest) = marks.max_by_key(|mark| mark.index) {
+            return Ok(Some(newest));
         }
-        count *= 2;
+    }
+    Ok(None)
+}
+
+/// The latest of [`valid_snapshots`]. Damage to older segments does not affect it.
+pub fn last_snapshot(disk: &dyn Disk, dir: &Path) -> Result<Option<WalSnapshot>, WalError> {
+    let commit = match segment::list(disk, dir)?.last() {
+        Some(name) => marks_of(disk, dir, *name, true)?.hard_state.commit,
+        None => 0,
+    };
+    newest_snapshot(disk, dir, commit)
+}
+
+/// Reads a single segment, except for its entries.
+fn marks_of(disk: &dyn Disk, dir: &Path, name: Name, is_last: bool) -> Result<Replay, WalError> {
+    let mut replay = Replay::new(Keep::Nothing);
+    replay.segments(dir, &open_all(disk, dir, &[name], Access::Read)?, is_last)?;
+    Ok(replay)
+}
+
+/// The entries after `applied` that precede the first damage. For rescuing data, never for starting a member.
+pub fn read_until_damage(
+    disk: &dyn Disk,
+    dir: &Path,
+    applied: u64,
+) -> Result<Vec<Entry>, WalError> {
+    let names = segment::list(disk, dir)?;
+    let start = names.iter().rposition(|name| name.first_index <= applied);
+    let segments = open_all(disk, dir, &names[start.unwrap_or(0)..], Access::Read)?;
+    let mut replay = Replay::new(Keep::Behind(applied));
+    match replay.segments(dir, &segments, true) {
+        Err(error) if !error.is_damage() => Err(error),
+        _ => Ok(replay.entries),
     }
 }
 
@@ -176,24 +214,38 @@ impl Replay {
         keep: Keep,
     ) -> Result<(Self, Ending), WalError> {
         let mut replay = Self::new(keep);
+        let ending = replay.segments(dir, segments, true)?;
+        Ok((replay, ending))
+    }
+
+    /// `has_last`: they include the last segment of the log.
+    fn segments(
+        &mut self,
+        dir: &Path,
+        segments: &[Segment],
+        has_last: bool,
+    ) -> Result<Ending, WalError> {
         let mut ending = None::<Ending>;
         for (i, segment) in segments.iter().enumerate() {
             let path = segment.name.path(dir);
             let source = SegmentReader::of_file(&*segment.file).map_err(io_error("read", &path))?;
             let crc = ending.map(|ending| ending.crc);
-            let last = i + 1 == segments.len();
-            ending = Some(replay.segment(Decoder::new(source, path, crc, last))?);
+            let last = has_last && i + 1 == segments.len();
+            ending = Some(self.segment(Decoder::new(source, path, crc, last))?);
         }
-        let ending = ending.ok_or_else(|| WalError::NotFound {
+        ending.ok_or_else(|| WalError::NotFound {
             dir: dir.to_owned(),
-        })?;
-        Ok((replay, ending))
+        })
     }
 
     fn segment(&mut self, mut decoder: Decoder<'_>) -> Result<Ending, WalError> {
         while let Some((at, record)) = decoder.next()? {
             self.record(record)
                 .map_err(|what| decoder.corrupt(at, what))?;
+        }
+        // Whoever needs the entries checks this.
+        if self.keep != Keep::Nothing {
+            decoder.check_end()?;
         }
         decoder.ending()
     }

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::error::{WalError, io_error};
-use etcd_base::disk::{Access, Disk, DiskFile};
+use etcd_base::disk::{Access, Disk, DiskFile, with_suffix};
 
 /// The name of a segment: its sequence number, and the lowest index that its entries may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,6 +52,17 @@ pub(super) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<Name>, WalError> {
         .collect::<Vec<_>>();
     segments.sort_unstable();
     Ok(segments)
+}
+
+/// Durably adds a suffix to the names of all segments, oldest first, so that what remains is never a complete log.
+pub fn set_aside(disk: &dyn Disk, dir: &Path, suffix: &str) -> Result<(), WalError> {
+    for name in list(disk, dir)? {
+        let path = name.path(dir);
+        let renamed = disk.rename(&path, &with_suffix(&path, suffix));
+        renamed.map_err(io_error("rename", &path))?;
+        disk.sync_dir(dir).map_err(io_error("sync", dir))?;
+    }
+    Ok(())
 }
 
 #[derive(Debug)]

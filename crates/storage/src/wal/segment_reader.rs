@@ -13,6 +13,8 @@ const WINDOW_BYTES: u64 = 256 << 10;
 /// Random access to a segment.
 pub(super) struct SegmentReader<'a> {
     file: Option<&'a dyn DiskFile>,
+    /// Whether reads bypass the page cache.
+    is_uncached: bool,
     size: u64,
     window: Bytes,
     window_at: u64,
@@ -23,6 +25,7 @@ impl<'a> SegmentReader<'a> {
         let size = file.size()?;
         Ok(Self {
             file: Some(file),
+            is_uncached: false,
             size,
             window: Bytes::new(),
             window_at: 0,
@@ -33,9 +36,26 @@ impl<'a> SegmentReader<'a> {
     pub(super) fn of_bytes(bytes: Bytes) -> Self {
         Self {
             file: None,
+            is_uncached: false,
             size: bytes.len() as u64,
             window: bytes,
             window_at: 0,
+        }
+    }
+
+    /// Reads what is on the disk itself, up to `end`.
+    pub(super) fn uncached(self, end: u64) -> Self {
+        Self {
+            is_uncached: true,
+            size: self.size.min(end),
+            ..self
+        }
+    }
+
+    /// Has the next read go to the file.
+    pub(super) fn forget(&mut self) {
+        if self.file.is_some() {
+            self.window = Bytes::new();
         }
     }
 
@@ -63,7 +83,10 @@ impl<'a> SegmentReader<'a> {
         let Some(file) = self.file else { return Ok(()) };
         let end = end.max(at + WINDOW_BYTES).min(self.size);
         let mut window = BytesMut::zeroed((end - at) as usize);
-        let read = file.read_at(&mut window, at)?;
+        let read = match self.is_uncached {
+            true => file.read_uncached(&mut window, at)?,
+            false => file.read_at(&mut window, at)?,
+        };
         window.truncate(read);
         self.window = window.freeze();
         self.window_at = at;

@@ -11,6 +11,7 @@
 //!   proves what the record was, it is kept, and the bytes are repaired.
 //! - Any other record that lacks a whole sector or extends beyond the file was never synced: the log ends before it.
 //! - The log also ends before a stray bit among the zeros.
+//! - Neither applies if a sync marker follows: then the record was durable, and its loss is damage ([`has_sync_marker`]).
 //!
 //! This is stricter than etcd, which treats every unreadable record with a run of zeros as an interrupted write and
 //! every zero length as the end, and may therefore drop acknowledged entries because of a single flipped bit.
@@ -20,7 +21,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::record::{FRAME_BYTES, Length, Record, RecordHeader};
+use super::record::{FRAME_BYTES, Length, Record, RecordHeader, RecordKind};
 use super::segment_reader::SegmentReader;
 use etcd_base::disk::SECTOR_BYTES;
 
@@ -66,6 +67,38 @@ pub(super) fn judge(source: &mut SegmentReader<'_>, at: u64, crc: u32) -> io::Re
         _ if !beside.is_empty() && is_zero(&beside) => Ok(Tail::End),
         _ => broken_record(source, at, field, crc),
     }
+}
+
+/// Whether a sync marker follows the unreadable frame at `at`. The search ends after `zeros_max` consecutive zeros.
+///
+/// Frames with an intact header are skipped as a whole, so a value that contains a marker is only mistaken for one if the start
+/// of its frame is lost.
+pub(super) fn has_sync_marker(
+    source: &mut SegmentReader<'_>,
+    mut at: u64,
+    zeros_max: u64,
+) -> io::Result<bool> {
+    let (first, mut last_data) = (at, at);
+    while at < source.size() && at - last_data < zeros_max {
+        let chunk = source.bytes(at, at + 8 * SECTOR_BYTES)?;
+        let mut fields = chunk.as_chunks().0.iter().map(|it| u64::from_le_bytes(*it));
+        let Some((skipped, field)) = (0..).zip(&mut fields).find(|(_, field)| *field != 0) else {
+            at += 8 * SECTOR_BYTES;
+            continue;
+        };
+        let head = at + (skipped + 1) * FRAME_BYTES;
+        let header = RecordHeader::parse(&source.bytes(head, head + RecordHeader::BYTES_MAX)?);
+        let frame = Length::from_field(field).zip(header.ok());
+        at = match frame.filter(|(length, header)| length.record == header.record()) {
+            Some((_, header)) if header.kind == RecordKind::Crc && head > first + FRAME_BYTES => {
+                return Ok(true);
+            }
+            Some((length, _)) => head.saturating_add(length.body()),
+            None => head,
+        };
+        last_data = at;
+    }
+    Ok(false)
 }
 
 /// Handles a zero length at the end of a sector: the record is kept if the next sector starts with a record that must

@@ -156,6 +156,9 @@ impl LogTailer {
                     .sum::<usize>();
                 is_enough = bytes >= bytes_max || self.next_index > applied.0;
             }
+            if !is_enough && batch.is_empty() {
+                decoder.check_end()?;
+            }
             let (offset, crc) = decoder.position();
             self.position = Some(Position {
                 segment: *name,

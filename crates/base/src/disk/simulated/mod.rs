@@ -48,6 +48,8 @@ struct Machine {
     calls: u64,
     fault: Option<(u64, Fault)>,
     off: bool,
+    /// The total size of all files beyond which writes fail.
+    capacity_bytes: Option<u64>,
     /// Number of crashes; files opened before the last one are unusable.
     boot: u64,
 }
@@ -72,6 +74,12 @@ impl SimulatedDisk {
     pub fn fail_after(&self, calls: u64, fault: Fault) {
         let mut machine = self.0.lock();
         machine.fault = Some((machine.calls + calls + 1, fault));
+    }
+
+    /// Makes writes fail that grow the files by more than this from now on; `None`: no limit.
+    pub fn limit_space(&self, free_bytes: Option<u64>) {
+        let mut machine = self.0.lock();
+        machine.capacity_bytes = free_bytes.map(|free| machine.tree.used_bytes() + free);
     }
 
     /// Cancels [`SimulatedDisk::fail_after`].
@@ -209,6 +217,20 @@ struct SimulatedFile {
 }
 
 impl SimulatedFile {
+    /// Fails if the disk has no room for the file to grow to this size.
+    fn require_space(&self, size: u64) -> io::Result<()> {
+        let machine = &mut *self.disk.0.lock();
+        let Some(capacity_bytes) = machine.capacity_bytes.filter(|_| machine.boot == self.boot)
+        else {
+            return Ok(());
+        };
+        let now = machine.tree.file(self.inode)?.content().len() as u64;
+        match size > now && machine.tree.used_bytes() + size - now > capacity_bytes {
+            true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
+            false => Ok(()),
+        }
+    }
+
     fn call<T>(&self, work: impl FnOnce(&mut Tree) -> io::Result<T>) -> io::Result<T> {
         self.disk.call(Some(self.boot), work, |_, _| {})
     }
@@ -230,6 +252,7 @@ impl DiskFile for SimulatedFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.require_space(offset + bytes.len() as u64)?;
         self.disk.call(
             Some(self.boot),
             |tree| Ok(tree.file(self.inode)?.write(offset, bytes)),
@@ -242,10 +265,12 @@ impl DiskFile for SimulatedFile {
     }
 
     fn set_size(&self, size: u64) -> io::Result<()> {
+        self.require_space(size)?;
         self.call(|tree| Ok(tree.file(self.inode)?.set_size(size)))
     }
 
     fn allocate(&self, size: u64) -> io::Result<()> {
+        self.require_space(size)?;
         self.call(|tree| {
             let file = tree.file(self.inode)?;
             let now = file.content().len() as u64;

@@ -41,6 +41,15 @@ fn errno(number: i32) -> io::Error {
 }
 
 impl Tree {
+    /// The total size of all files.
+    pub(super) fn used_bytes(&self) -> u64 {
+        let sizes = self.inodes.values().map(|inode| match inode {
+            Inode::File(file) => file.content().len() as u64,
+            Inode::Directory(_) => 0,
+        });
+        sizes.sum()
+    }
+
     pub(super) fn find(&self, path: &Path) -> io::Result<u64> {
         let mut at = ROOT;
         for component in path.components() {

@@ -22,7 +22,7 @@ pub(super) fn load(
     let threads = rayon::ThreadPoolBuilder::new().thread_name(|_| "load".to_owned());
     let threads = threads.build().map_err(failed)?;
     threads.install(|| {
-        let rows = collect(reader, Revision::default(), end).map_err(failed)?;
+        let rows = collect(reader, Revision::default(), end)?;
         let values = Arc::clone(values);
         rows.finish_on(&Cores, marks, values).map_err(failed)
     })

@@ -20,7 +20,7 @@ use crate::node::threads::defragmentation::Defragmentation;
 use etcd_base::disk::{Disk, REBUILD, create_dir_all};
 use etcd_base::types::RestoreId;
 use etcd_core::membership::Membership;
-use etcd_core::raft::Restored;
+use etcd_core::raft::{CoreError, Restored};
 use etcd_platform::logging::HumanBytes;
 use etcd_storage::store::{Defragmented, Loaded, Store, StoreError, Values, database_path};
 use etcd_storage::wal::{self, Metadata, Recovered, Wal, WalSnapshot};
@@ -59,7 +59,7 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
         finish_install(disk, settings, found)?;
         let (store, loaded) = found;
         move_into_place(store)?;
-        defragment(store, settings.bootstrap_defrag_threshold_bytes).map_err(failed)?;
+        defragment(store, settings.bootstrap_defrag_threshold_bytes)?;
         lines::database_opened(&settings.member_dir, began.elapsed(), loaded.applied_index);
     }
     let database = found.as_ref().map(|(_, loaded)| loaded);
@@ -176,16 +176,13 @@ fn open_store(
     take_over(disk, settings)?;
     match Store::open(disk.clone(), member_dir, settings.page_cache_bytes_max) {
         Err(StoreError::Missing(_)) => {}
-        Err(error @ StoreError::Format { .. }) => {
-            return Err(StartError::Refused(error.to_string()));
-        }
-        opened => return opened.map(Some).map_err(failed),
+        opened => return Ok(Some(opened?)),
     }
     refuse_others_data(&**disk, member_dir)?;
     if wal::exists(&**disk, &settings.wal_dir).map_err(failed)? {
-        let marks = wal::valid_snapshots(&**disk, &settings.wal_dir).map_err(failed)?;
-        if marks.iter().any(|mark| mark.index > 0) {
-            return Err(failed(format!(
+        let mark = wal::last_snapshot(&**disk, &settings.wal_dir)?;
+        if mark.is_none_or(|mark| mark.index > 0) {
+            return Err(StartError::Damaged(format!(
                 "{} is missing, but the log in {} continues from a snapshot: restore the file, or {REBUILD}",
                 database_path(member_dir).display(),
                 settings.wal_dir.display()
@@ -254,10 +251,6 @@ fn open_log(
     database: Option<&Loaded>,
 ) -> Result<(Wal, Recovered, WalSnapshot), StartError> {
     let dir = &settings.wal_dir;
-    let options = wal::Options {
-        segment_bytes: settings.wal_segment_bytes,
-        sync: !settings.unsafe_no_fsync,
-    };
     if !wal::exists(&**disk, dir).map_err(failed)? {
         if database.is_some() {
             return Err(failed(format!(
@@ -273,7 +266,8 @@ fn open_log(
             Some(bootstrap) => bootstrap.metadata(),
             None => return Err(failed(format!("there is no log in {}", dir.display()))),
         };
-        let wal = Wal::create(disk.clone(), dir, metadata, options).map_err(failed)?;
+        let wal =
+            Wal::create(disk.clone(), dir, metadata, settings.wal_options()).map_err(failed)?;
         let recovered = Recovered {
             metadata,
             ..Recovered::default()
@@ -282,20 +276,21 @@ fn open_log(
     }
     let restore_id = database.and_then(|database| database.restore_id);
     if restore_id.is_some() {
-        let log = wal::metadata(&**disk, dir).map_err(failed)?;
+        let log = wal::metadata(&**disk, dir)?;
         if log.restore_id != restore_id {
             return Err(do_not_match(settings));
         }
     }
     let applied_index = database.map_or(0, |database| database.applied_index);
-    let newest = wal::newest_snapshot(&**disk, dir, applied_index).map_err(failed)?;
+    let newest = wal::newest_snapshot(&**disk, dir, applied_index)?;
     let at = newest.ok_or_else(|| {
-        failed(format!(
-            "the log in {} starts after entry {applied_index}, the last one applied: log files are missing",
+        StartError::Damaged(format!(
+            "the log in {} starts after entry {applied_index}, the last one applied: log files are missing; restore them, \
+             or {REBUILD}",
             dir.display(),
         ))
     })?;
-    let (wal, recovered) = Wal::open(disk.clone(), dir, &at, options).map_err(failed)?;
+    let (wal, recovered) = Wal::open(disk.clone(), dir, &at, settings.wal_options())?;
     let is_of_restore = recovered
         .metadata
         .restore_id
@@ -306,8 +301,40 @@ fn open_log(
     if database.is_some() && restore_id.is_none() && is_of_restore && is_unused {
         return Err(do_not_match(settings));
     }
+    check_log(&recovered, &at, applied_index)?;
     if let Some(repair) = &recovered.repair {
         tracing::warn!(repair = ?repair, "truncated an incomplete write at the end of the write-ahead log");
     }
     Ok((wal, recovered, at))
+}
+
+/// Fails unless a log that was read from `at` has everything that is known to be committed after the entry `applied`.
+pub(crate) fn check_log(log: &Recovered, at: &WalSnapshot, applied: u64) -> Result<(), StartError> {
+    let last_index = log.entries.last().map_or(at.index, |entry| entry.index);
+    let commit = log.hard_state.commit;
+    let is_unapplied = |mark: &&WalSnapshot| mark.index > applied && mark.index <= commit;
+    let mut marks = log.snapshots.iter().filter(is_unapplied);
+    // A snapshot from the leader has replaced the entries before it.
+    let replaced = marks.find(|mark| term_at(log, at, mark.index) != Some(mark.term));
+    let error = match replaced {
+        _ if applied > last_index => CoreError::AppliedBeyondLog {
+            applied,
+            last_index,
+        },
+        Some(mark) => CoreError::AppliedBelowLog {
+            applied,
+            snapshot_index: mark.index,
+        },
+        None if commit > last_index => CoreError::CommitBeyondLog { commit, last_index },
+        None => return Ok(()),
+    };
+    Err(StartError::Damaged(error.to_string()))
+}
+
+/// The term of an entry in a log that was read from `at`.
+pub(crate) fn term_at(log: &Recovered, at: &WalSnapshot, index: u64) -> Option<u64> {
+    match index.checked_sub(at.index)? {
+        0 => Some(at.term),
+        distance => Some(log.entries.get(distance as usize - 1)?.term),
+    }
 }

@@ -1,7 +1,7 @@
 //! Starts the member's threads from a data directory, and stops them.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
 use futures_util::future::BoxFuture;
@@ -11,6 +11,7 @@ use crate::node::answers::answers;
 use crate::node::backups::Backups;
 use crate::node::clients::Clients;
 use crate::node::clock::{Clock, Timed};
+use crate::node::disk_space::DiskSpace;
 use crate::node::error::{Failure, StartError, failed};
 use crate::node::handle::NodeHandle;
 use crate::node::messages::RaftInput;
@@ -18,6 +19,9 @@ use crate::node::passwords::Passwords;
 use crate::node::queue::queue;
 use crate::node::reads::frozen_views::FrozenViews;
 use crate::node::reads::read_pool::{Lane, ReadPool};
+use crate::node::repair::online;
+use crate::node::repair::state::Repairs;
+use crate::node::repair::values::ValueFetcher;
 use crate::node::request_id::RequestIds;
 use crate::node::settings::{Identity, Settings};
 use crate::node::shared::Shared;
@@ -25,8 +29,8 @@ use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
 use crate::node::startup::{first_run, open};
 use crate::node::tasks::inbox::Inbox;
 use crate::node::tasks::{
-    background, backup_reports, corruption, forwarded, lease_clock, promotion, snapshot_receiver,
-    snapshot_sender, space, versions,
+    background, backup_reports, corruption, forwarded, full_disk, lease_clock, promotion,
+    snapshot_receiver, snapshot_sender, space, versions,
 };
 use crate::node::threads::apply::ApplyLoop;
 use crate::node::threads::apply::status::ApplyStatus;
@@ -42,7 +46,7 @@ use crate::node::threads::watch::WatchLoop;
 use crate::node::watch_inbox;
 use crate::node::watches::Watches;
 use crate::peer::{self, Peers};
-use etcd_base::disk::{Disk, RealDisk};
+use etcd_base::disk::{Disk, RealDisk, ReserveDisk};
 use etcd_base::types::BoxError;
 use etcd_core::auth::Tokens;
 use etcd_core::lease::Expiry;
@@ -73,7 +77,8 @@ pub struct Running {
 /// Opens or creates the data directory and starts the threads. Background tasks are started separately by
 /// [`Running::spawn_tasks`].
 pub fn start(settings: Settings) -> Result<Running, StartError> {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let reserve_disk = ReserveDisk::new(Arc::new(RealDisk), &settings.member_dir);
+    let disk: Arc<dyn Disk> = Arc::new(reserve_disk.clone());
     let opened = open::open(&disk, &settings)?;
     let rejoin_advice = rejoin_advice(&settings);
     first_run::check(&opened, &settings, &rejoin_advice)?;
@@ -118,6 +123,9 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let clock = Clock::start();
     let token_ttl_milliseconds = settings.logins.token_ttl.as_millis() as u64;
+    let repairs = Arc::new(Repairs::open(disk.clone(), &settings.member_dir));
+    let fetcher = ValueFetcher::new(&settings, &identity, &published, &repairs);
+    opened.store.damage().set_handler(Arc::new(fetcher));
     let shared = Arc::new(Shared {
         watches: Watches(Arc::new(watch_inbox::Inbox::new(state.mvcc.revision()))),
         read_pool: Arc::new(ReadPool::new(cores)),
@@ -128,7 +136,10 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         clock,
         values: opened.values,
         damage: opened.store.damage(),
-        importer: opened.store.importer(),
+        reader: opened.store.reader(),
+        repairs: repairs.clone(),
+        disk_space: DiskSpace::new(settings.wal_segment_bytes),
+        importer: opened.store.importer().in_parallel(),
         raft: raft_sender.clone(),
         peers,
         http: HttpClient::new(settings.http.clone()),
@@ -157,6 +168,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         shared.clone(),
     );
     let (wal, writes) = WalLoop::new(opened.wal, apply_sender.clone(), shared.clone());
+    let wal_sender = writes.0.clone();
     let raft = RaftLoop::new(
         driver,
         raft_inbox,
@@ -167,14 +179,15 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         shared.clone(),
     );
     let watch_loop = WatchLoop::new(shared.clone());
+    let reporter = (failure_sender.clone(), Arc::downgrade(&shared));
     let mut threads = vec![
-        spawn("raft", &failure_sender, move || raft.run())?,
-        spawn("wal", &failure_sender, move || wal.run())?,
-        spawn("apply", &failure_sender, move || apply.run())?,
-        spawn("checkpoint", &failure_sender, move || checkpoint.run())?,
-        spawn("watch", &failure_sender, move || watch_loop.run())?,
-        spawn("fetch", &failure_sender, move || {
-            Ok(fetch::run(reader, &fetches, &raft_sender))
+        spawn("raft", &reporter, move || raft.run())?,
+        spawn("wal", &reporter, move || wal.run())?,
+        spawn("apply", &reporter, move || apply.run())?,
+        spawn("checkpoint", &reporter, move || checkpoint.run())?,
+        spawn("watch", &reporter, move || watch_loop.run())?,
+        spawn("fetch", &reporter, move || {
+            Ok(fetch::run(reader, &fetches, &raft_sender, &repairs))
         })?,
     ];
     for _ in 0..cores {
@@ -184,12 +197,10 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
             ("scan", Lane::Scans),
         ] {
             let read_pool = shared.read_pool.clone();
-            threads.push(spawn(name, &failure_sender, move || {
-                Ok(read_pool.run(lane))
-            })?);
+            threads.push(spawn(name, &reporter, move || Ok(read_pool.run(lane)))?);
         }
     }
-    let node = NodeHandle::new(shared, apply_sender);
+    let node = NodeHandle::new(shared, apply_sender, wal_sender);
     let mut tasks: Vec<BoxFuture<'static, ()>> = vec![
         Box::pin(answers.deliver()),
         Box::pin(background::follow_effects(
@@ -205,6 +216,13 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         Box::pin(versions::keep(node.clone())),
         Box::pin(promotion::keep(node.clone())),
         Box::pin(backup_reports::keep(node.clone())),
+        Box::pin(space::keep(node.clone())),
+        Box::pin(full_disk::keep(
+            node.clone(),
+            reserve_disk,
+            failure_sender.clone(),
+        )),
+        Box::pin(online::keep(node.clone(), failure_sender)),
     ];
     tasks.extend(chosen_tasks(&node));
     Ok(Running {
@@ -235,8 +253,8 @@ fn chosen_tasks(node: &NodeHandle) -> Vec<BoxFuture<'static, ()>> {
     if shared.settings.hurries_first_election {
         tasks.push(Box::pin(background::hurry_first_election(shared.clone())));
     }
-    if let Some(quota_bytes) = shared.settings.quota_bytes {
-        tasks.push(Box::pin(space::keep(node.clone(), quota_bytes)));
+    if let Some(interval) = shared.settings.scrub_interval {
+        tasks.push(Box::pin(online::scrub_periodically(node.clone(), interval)));
     }
     let checks = shared.settings.corruption_checks;
     if let Some(interval) = checks.periodic {
@@ -305,18 +323,22 @@ impl Running {
 
 fn spawn(
     name: &'static str,
-    failures: &mpsc::UnboundedSender<Failure>,
+    reporter: &(mpsc::UnboundedSender<Failure>, Weak<Shared>),
     run: impl FnOnce() -> Result<(), BoxError> + Send + 'static,
 ) -> Result<JoinHandle<()>, Failure> {
-    let failures = failures.clone();
+    let (failures, shared) = reporter.clone();
     let thread = std::thread::Builder::new().name(name.to_owned());
     let spawned = thread.spawn(move || {
         if let Err(error) = run() {
             // After enough restarts there is another leader, which does not know what this member has lost.
             let is_final = matches!(error.downcast_ref(), Some(Rejected::LostData { .. }));
-            let _ = failures.send(match is_final {
-                true => Failure::refused(error.to_string()),
-                false => Failure::new(name, error),
+            let damage = shared
+                .upgrade()
+                .and_then(|it| online::fatal_damage(&it, Some(&error)));
+            let _ = failures.send(match damage {
+                _ if is_final => Failure::refused(error.to_string()),
+                Some(damage) => Failure::new(name, damage),
+                None => Failure::new(name, error),
             });
         }
     });

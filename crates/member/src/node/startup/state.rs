@@ -23,10 +23,8 @@ use etcd_core::machine::{self, Machine};
 use etcd_core::membership::Membership;
 use etcd_core::mvcc::CompactMarks;
 use etcd_platform::metrics;
-use etcd_storage::bbolt;
 use etcd_storage::store::{
-    Bucket, Checkpoint, Edit, Imported, Importer, Loaded, Reader, Store, StoreError, Values,
-    applied_index,
+    Bucket, Checkpoint, Edit, Imported, Importer, Loaded, Reader, Source, Store, StoreError, Values,
 };
 use etcd_storage::wal;
 
@@ -125,17 +123,18 @@ pub struct Received {
 }
 
 impl Received {
-    /// Builds a database from a received file and loads its state. Fails if the file does not match the message. This may
+    /// Builds a database from a snapshot and loads its state. Fails if the snapshot does not match the message. This may
     /// take minutes, during which the member keeps serving.
-    pub fn import(
+    pub fn import<'a>(
         importer: &Importer,
-        file: &bbolt::File,
+        source: impl Into<Source<'a>>,
         snapshot: &Snapshot,
         settings: &Settings,
         values: &Arc<Values>,
     ) -> Result<Self, StartError> {
         let metadata = snapshot.get_metadata();
-        let found = applied_index(file).map_err(failed)?;
+        let source = source.into();
+        let found = source.applied_index().map_err(failed)?;
         if found != metadata.index {
             return Err(failed(format!(
                 "the database ends at entry {found}, but the message says {}",
@@ -151,7 +150,7 @@ impl Received {
             }),
             ..Edit::default()
         };
-        let imported = importer.import(file, &edit).map_err(failed)?;
+        let imported = importer.import(source, &edit).map_err(failed)?;
         metrics::global()
             .snap_db_fsync
             .observe_duration(imported.disk_use().sync);
@@ -205,11 +204,11 @@ pub(crate) fn finish_install(
         return Ok(());
     }
     let wal_dir = &settings.wal_dir;
-    let marks = match wal::exists(&**disk, wal_dir).map_err(failed)? {
-        true => wal::valid_snapshots(&**disk, wal_dir).map_err(failed)?,
-        false => Vec::new(),
+    let mark = match wal::exists(&**disk, wal_dir)? {
+        true => wal::last_snapshot(&**disk, wal_dir)?,
+        false => None,
     };
-    let newest_index = marks.iter().map(|mark| mark.index).max().unwrap_or(0);
+    let newest_index = mark.map_or(0, |mark| mark.index);
     if newest_index <= loaded.applied_index {
         importer.discard();
         return Ok(());
@@ -219,7 +218,12 @@ pub(crate) fn finish_install(
         "snapshot-index" = newest_index,
         "Recovering from snapshot backend"
     );
-    let imported = importer.reopen().map_err(failed)?;
+    let imported = importer.reopen()?;
+    // A rebuilt database may be behind the log's snapshot records, so the file may be incomplete.
+    if imported.loaded().applied_index != newest_index {
+        imported.discard();
+        return Ok(());
+    }
     *loaded = store.install(imported).map_err(failed)?;
     Ok(())
 }
@@ -228,6 +232,7 @@ pub(crate) fn finish_install(
 mod tests {
     use std::io::{self, Read as _};
     use std::path::Path;
+    use std::sync::atomic::{AtomicBool, Ordering};
     use std::time::Duration;
 
     use futures_util::{StreamExt, stream};
@@ -250,6 +255,8 @@ mod tests {
     use etcd_core::mvcc::{MvccError, View};
     use etcd_core::raft::Config;
     use etcd_core::watch::Delivery;
+    use etcd_storage::bbolt;
+    use etcd_storage::store::applied_index;
 
     fn snapshot(index: u64, term: u64, voters: Vec<u64>) -> Snapshot {
         let conf_state = ConfState {
@@ -269,7 +276,11 @@ mod tests {
 
     /// The message for the state of `leader`, as the leader of the cluster of `follower` would send it.
     async fn prepare(leader: &Running, follower: &Running) -> (Message, SnapshotBody) {
-        let prepared = snapshot_sender::prepare(&leader.handle).await.unwrap();
+        // Both formats in turn.
+        static IS_NATIVE: AtomicBool = AtomicBool::new(false);
+        let is_native = IS_NATIVE.fetch_not(Ordering::Relaxed);
+        let prepared = snapshot_sender::prepare(&leader.handle, is_native);
+        let prepared = prepared.await.unwrap();
         let shared = &follower.handle.shared;
         let members = &shared.settings.bootstrap.as_ref().unwrap().members;
         let voters: Vec<_> = members.iter().map(|member| member.id).collect();

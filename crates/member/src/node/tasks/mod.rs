@@ -4,6 +4,7 @@ pub(crate) mod background;
 pub(crate) mod backup_reports;
 pub(crate) mod corruption;
 pub(crate) mod forwarded;
+pub(crate) mod full_disk;
 pub(crate) mod inbox;
 pub(crate) mod lease_clock;
 pub(crate) mod member_requests;

@@ -3,26 +3,29 @@
 //! The sender and the index are checked before anything is written to disk. The sender gets its response once raft has
 //! accepted the snapshot, so that the entries it sends next fit. `state` describes how the snapshot is installed.
 
-use std::io;
+use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
 use std::time::Instant;
 
-use bytes::Bytes;
-use futures_util::StreamExt;
+use bytes::{Buf, Bytes};
+use futures_util::{Stream, StreamExt};
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinError;
 
 use crate::node::handle::NodeHandle;
 use crate::peer::{SnapshotBody, SnapshotRefused};
-use etcd_base::disk::{Access, Disk, RealDisk};
+use etcd_base::disk::{Access, Disk, RealDisk, open_file};
 use etcd_base::pb::raftpb::Message;
 use etcd_base::types::BoxError;
 use etcd_platform::metrics;
 use etcd_storage::bbolt;
+use etcd_storage::store::{STREAM_MAGIC, StreamReader};
 
 /// Name of the file being received, in `member/snap`. etcd also removes files with this prefix.
 const FILE: &str = "tmp-received";
 /// Maximum number of pieces waiting to be written.
-const PIECES_MAX: usize = 4;
+const PIECES_MAX: usize = 16;
+const BUFFER_BYTES: usize = 1 << 20;
 
 /// A snapshot offered to this member.
 pub(crate) struct Incoming {
@@ -42,7 +45,7 @@ pub(crate) async fn run(node: NodeHandle, mut incoming: mpsc::Receiver<Incoming>
 pub(crate) async fn receive(
     node: &NodeHandle,
     message: Message,
-    mut database: SnapshotBody,
+    database: SnapshotBody,
 ) -> Result<(), SnapshotRefused> {
     let status = node.status();
     if message.from != status.leader {
@@ -54,48 +57,72 @@ pub(crate) async fn receive(
         return Ok(());
     }
     let path = node.shared.settings.member_dir.join("snap").join(FILE);
-    let (sender, pieces) = mpsc::channel(PIECES_MAX);
     let node = node.clone();
-    let taking = tokio::task::spawn_blocking(move || {
+    let taken = read_blocking(database, move |mut input| {
         let began = Instant::now();
-        let database = save(&path, pieces)?;
-        node.take_snapshot(message, &database)?;
+        let mut magic = [0; STREAM_MAGIC.len()];
+        input.read_exact(&mut magic)?;
+        let input = Read::chain(io::Cursor::new(magic), input);
+        match magic == STREAM_MAGIC {
+            true => node.take_snapshot(message, StreamReader::open(input)?)?,
+            false => node.take_snapshot(message, &save(&path, input)?)?,
+        }
         let saved = &metrics::global().snap_db_save;
         saved.observe_duration(began.elapsed());
         Ok::<_, BoxError>(())
     });
+    let taken = taken.await.unwrap_or_else(|error| Err(error.into()));
+    taken.map_err(|error| SnapshotRefused::NotSaved(error.to_string()))
+}
+
+/// Writes a bbolt file and opens it. Its name is removed at once, so that its space is freed when it is closed.
+fn save(path: &Path, mut input: impl Read) -> io::Result<bbolt::File> {
+    let mut file = BufWriter::with_capacity(BUFFER_BYTES, open_file(path, Access::Replace)?);
+    let received = io::copy(&mut input, &mut file)
+        .and_then(|_| file.flush())
+        .and_then(|()| bbolt::File::open(&RealDisk, path).map_err(io::Error::other));
+    RealDisk.remove_file(path)?;
+    received
+}
+
+/// Runs `read` on a blocking thread, with a body as its input.
+pub(crate) async fn read_blocking<R: Send + 'static>(
+    mut body: impl Stream<Item = io::Result<Bytes>> + Unpin,
+    read: impl FnOnce(BodyReader) -> R + Send + 'static,
+) -> Result<R, JoinError> {
+    let (sender, pieces) = mpsc::channel(PIECES_MAX);
+    let reader = BodyReader {
+        pieces,
+        piece: Some(Bytes::new()),
+    };
+    let reading = tokio::task::spawn_blocking(move || read(reader));
     loop {
-        let piece = match database.next().await {
-            Some(Ok(piece)) if piece.is_empty() => continue,
-            piece => piece,
+        let piece = tokio::select! {
+            piece = body.next() => piece.transpose(),
+            () = sender.closed() => break,
         };
-        // An empty piece marks the end of the file. A closed channel does not: this task may be cancelled.
-        let is_last = !matches!(piece, Some(Ok(_)));
-        let piece = piece.unwrap_or_else(|| Ok(Bytes::new()));
+        let is_last = !matches!(piece, Ok(Some(_)));
         if sender.send(piece).await.is_err() || is_last {
             break;
         }
     }
-    let taken = taking.await.unwrap_or_else(|error| Err(error.into()));
-    taken.map_err(|error| SnapshotRefused::NotSaved(error.to_string()))
+    drop(sender);
+    reading.await
 }
 
-/// Writes the file and opens it. Its name is removed at once, so that its space is freed when it is closed.
-fn save(path: &Path, mut pieces: mpsc::Receiver<io::Result<Bytes>>) -> io::Result<bbolt::File> {
-    let file = RealDisk.open(path, Access::Replace)?;
-    let mut receive = || {
-        let mut offset = 0;
-        loop {
-            let piece = pieces.blocking_recv();
-            let piece = piece.unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))?;
-            if piece.is_empty() {
-                return bbolt::File::open(&RealDisk, path).map_err(io::Error::other);
-            }
-            file.write_at(&piece, offset)?;
-            offset += piece.len() as u64;
+pub(crate) struct BodyReader {
+    /// `None` marks the end. A closed channel does not: the sending task may have been cancelled.
+    pieces: mpsc::Receiver<io::Result<Option<Bytes>>>,
+    piece: Option<Bytes>,
+}
+
+impl Read for BodyReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.piece.as_ref().is_some_and(Bytes::is_empty) {
+            let next = self.pieces.blocking_recv();
+            self.piece = next.unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))?;
         }
-    };
-    let received = receive();
-    RealDisk.remove_file(path)?;
-    received
+        let piece = self.piece.as_mut();
+        piece.map_or(Ok(0), |piece| piece.reader().read(buffer))
+    }
 }

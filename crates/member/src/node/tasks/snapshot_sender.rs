@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt};
+use futures_util::{Stream, StreamExt, TryStreamExt};
 use hashbrown::HashMap;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -26,7 +26,7 @@ use etcd_base::types::{BoxError, MemberId};
 use etcd_core::membership::Membership;
 use etcd_platform::logging::HumanBytes;
 use etcd_storage::bbolt::RowSource as _;
-use etcd_storage::store::{self, Bucket, Frozen};
+use etcd_storage::store::{self, Bucket, Frozen, StreamWriter};
 
 /// Counts reads for other members separately from those of clients. No client has this address.
 const MEMBERS: ClientAddress = Some(SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0));
@@ -63,10 +63,16 @@ impl Pace {
     }
 }
 
+enum Writer {
+    Bbolt(Box<store::Snapshot>),
+    Native(StreamWriter),
+}
+
 /// A snapshot ready to be sent.
 pub(crate) struct Prepared {
     pub(crate) snapshot: Snapshot,
-    file: store::Snapshot,
+    writer: Writer,
+    /// An estimate for the native format.
     file_bytes: u64,
     view: Arc<FrozenView>,
     read: LongRead,
@@ -97,7 +103,8 @@ pub(crate) async fn run(node: NodeHandle, mut wanted: mpsc::UnboundedReceiver<u6
 
 async fn send(node: &NodeHandle, to: u64) {
     let shared = &node.shared;
-    let prepared = prepare(node).await.inspect_err(|error| {
+    let is_native = shared.peers.accepts_native_snapshots(MemberId(to)).await;
+    let prepared = prepare(node, is_native).await.inspect_err(|error| {
         tracing::warn!(to = %MemberId(to), %error, "failed to create a snapshot for a member");
     });
     let prepared = prepared.ok();
@@ -119,11 +126,21 @@ async fn send(node: &NodeHandle, to: u64) {
             size = %HumanBytes(prepared.file_bytes),
             "sending merged snapshot"
         );
-        shared.peers.send_snapshot(message, prepared.into_stream());
+        let node = node.clone();
+        let pieces = prepared.into_stream().inspect_err(move |_| {
+            // Another leader may have all values.
+            if node.damaged_values() > 0 {
+                let _ = node.send(RaftInput::RelieveLeader);
+            }
+        });
+        match is_native {
+            true => shared.peers.send_native_snapshot(message, pieces),
+            false => shared.peers.send_snapshot(message, pieces),
+        }
     }
 }
 
-pub(crate) async fn prepare(node: &NodeHandle) -> Result<Prepared, BoxError> {
+pub(crate) async fn prepare(node: &NodeHandle, is_native: bool) -> Result<Prepared, BoxError> {
     let meter = Meter::new(
         node.clients(),
         "SendSnapshot",
@@ -135,6 +152,15 @@ pub(crate) async fn prepare(node: &NodeHandle) -> Result<Prepared, BoxError> {
     let view = node.freeze(MEMBERS).await?;
     let frozen = view.get().ok_or("the view was released")?;
     let snapshot = read.step(move |_| describe(&frozen)).await??;
+    if is_native {
+        return Ok(Prepared {
+            snapshot,
+            writer: Writer::Native(StreamWriter::default()),
+            file_bytes: node.view().size_bytes.unsigned_abs(),
+            view,
+            read,
+        });
+    }
     // The layout is computed first: the receiver waits at most 5 s for the next byte.
     let mut file = store::Snapshot::default();
     let file_bytes = loop {
@@ -148,7 +174,7 @@ pub(crate) async fn prepare(node: &NodeHandle) -> Result<Prepared, BoxError> {
     };
     Ok(Prepared {
         snapshot,
-        file,
+        writer: Writer::Bbolt(Box::new(file)),
         file_bytes,
         view,
         read,
@@ -179,7 +205,7 @@ impl Prepared {
     /// The database file in pieces, each read when the previous one is taken.
     pub(crate) fn into_stream(self) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
         let Self {
-            mut file,
+            mut writer,
             view,
             read,
             ..
@@ -189,9 +215,14 @@ impl Prepared {
             if is_over {
                 return None;
             }
-            let piece = match view.get() {
-                Some(frozen) => file.write(&frozen).map_err(io::Error::other),
-                None => Err(io::Error::other("the receiver is too slow")),
+            let piece = match (view.get(), &mut writer) {
+                (Some(frozen), Writer::Bbolt(file)) => {
+                    file.write(&frozen).map_err(io::Error::other)
+                }
+                (Some(frozen), Writer::Native(stream)) => {
+                    stream.write(&frozen).map_err(io::Error::other)
+                }
+                (None, _) => Err(io::Error::other("the receiver is too slow")),
             };
             is_over = piece.is_err();
             let is_end = piece.as_ref().is_ok_and(Vec::is_empty);

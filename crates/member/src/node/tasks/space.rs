@@ -22,7 +22,8 @@ const EARLY_INTERVALS: i64 = 10;
 const HISTORY_PERCENT_MIN: i64 = 1;
 
 /// Never ends.
-pub(crate) async fn keep(node: NodeHandle, quota_bytes: i64) {
+pub(crate) async fn keep(node: NodeHandle) {
+    let quota_bytes = node.shared.settings.quota_bytes.unwrap_or(i64::MAX);
     let mut earlier_bytes = None;
     loop {
         tokio::time::sleep(INTERVAL).await;
@@ -110,7 +111,7 @@ async fn end_alarms(node: &NodeHandle, quota_bytes: i64) {
     let view = node.view();
     for alarm in view.alarms.list(AlarmType::Nospace as i32) {
         let member = MemberId(alarm.member_id);
-        if is_judged_here(node, member) {
+        if is_judged_here(node, member) && !node.shared.disk_space.blocks_writes() {
             tracing::info!(
                 "member-id" = %member,
                 "current-db-size-bytes" = view.size_bytes,

@@ -113,6 +113,9 @@ impl CheckpointLoop {
         let index = checkpoint.applied_index;
         status.index.store(index, Ordering::Release);
         self.unmarked_log_bytes += log_bytes;
+        if task.then.iter().any(|then| matches!(then, Then::Mark)) {
+            self.unmarked_log_bytes = UNMARKED_LOG_BYTES_MAX;
+        }
         self.mark_in_log(checkpoint, task.snapshot, &task.membership);
         self.follow_up(task.then);
         self.outpace(written.bytes)
@@ -158,6 +161,8 @@ impl CheckpointLoop {
                 }
                 // After an error, the next checkpoint fails as well.
                 Then::Retain(reply) => drop(self.store.retain().map(|it| reply.send(it))),
+                Then::Mark => {}
+                Then::Run(run) => run(&mut self.store),
                 Then::Defragment(reply) => self.next_defragmentation.push(reply),
             }
         }
@@ -193,9 +198,11 @@ impl CheckpointLoop {
         }
     }
 
-    fn admit_defragmentation(&self) -> Result<(), StoreError> {
-        self.shrink
-            .admit(self.store.size()?, self.store.free_bytes())
+    fn admit_defragmentation(&mut self) -> Result<(), StoreError> {
+        let free_bytes = self.store.free_bytes();
+        let is_tight = self.shared.disk_space.state().is_tight;
+        self.shrink.limit_reserve(free_bytes.filter(|_| is_tight));
+        self.shrink.admit(self.store.size()?, free_bytes)
     }
 
     /// Runs a database operation and signals the watchdog, as the apply thread may be waiting for it.
@@ -257,7 +264,9 @@ impl CheckpointLoop {
     fn mark_in_log(&mut self, checkpoint: Checkpoint, snapshot: Option<u64>, members: &Membership) {
         let (index, term) = (checkpoint.applied_index, checkpoint.applied_term);
         let is_due = snapshot.is_some();
-        if !is_due && self.unmarked_log_bytes < UNMARKED_LOG_BYTES_MAX {
+        let bytes_max = self.shared.disk_space.small_segment_bytes();
+        let bytes_max = bytes_max.map_or(UNMARKED_LOG_BYTES_MAX, |bytes| bytes as usize);
+        if !is_due && self.unmarked_log_bytes < bytes_max {
             return;
         }
         if let Some(former_index) = snapshot {

@@ -22,6 +22,7 @@ const FIXED_BYTES: u64 = 8 << 20;
 pub(super) struct ShrinkPolicy {
     /// Disk space that a copy leaves for the log and for checkpoints.
     reserve_bytes: u64,
+    wal_segment_bytes: u64,
     /// Size of a fresh file per byte of content, as of the last copy. It depends on how records fit into pages.
     overhead: f64,
     not_before: Instant,
@@ -32,9 +33,16 @@ impl ShrinkPolicy {
     pub(super) fn new(wal_segment_bytes: u64, now: Instant) -> Self {
         Self {
             reserve_bytes: 2 * wal_segment_bytes,
+            wal_segment_bytes,
             overhead: 1.0,
             not_before: now,
         }
+    }
+
+    /// On a nearly full disk with this much free space, the log needs little, and a copy is the only way to get more.
+    pub(super) fn limit_reserve(&mut self, free_bytes: Option<u64>) {
+        let limit = free_bytes.map_or(u64::MAX, |free_bytes| free_bytes / 2);
+        self.reserve_bytes = limit.min(2 * self.wal_segment_bytes);
     }
 
     fn copy_bytes(&self, size: Size) -> f64 {

@@ -26,6 +26,8 @@ const TASKS_MAX: usize = 256;
 const GROUP_WRITES_MAX: usize = 1024;
 /// Maximum time between iterations without work, so that a watchdog sees that the thread is alive.
 const IDLE_ROUND: Duration = Duration::from_secs(1);
+/// Number of segments kept on a nearly full disk.
+const TIGHT_SEGMENTS_MAX: usize = 3;
 /// Slower fsyncs are logged.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 
@@ -116,10 +118,17 @@ impl WalLoop {
                     let began = Instant::now();
                     self.wal.append_snapshot(index, term, &conf_state)?;
                     metrics.snap_fsync.observe_duration(began.elapsed());
+                    // On a nearly full disk, a lagging member gets a snapshot instead.
+                    let (kept_behind, segments_max) = match self.shared.disk_space.state().is_tight
+                    {
+                        true => (index, TIGHT_SEGMENTS_MAX),
+                        false => (kept_behind, self.shared.settings.wal_segments_max),
+                    };
                     self.wal.release_to(kept_behind);
-                    self.purge()?;
+                    self.purge(segments_max)?;
                     metrics.snap_save.observe_duration(began.elapsed());
                 }
+                WalTask::Run(run) => run(&mut self.wal)?,
                 WalTask::Stop => {
                     go_on = false;
                     break;
@@ -169,12 +178,12 @@ impl WalLoop {
     }
 
     /// Deletes surplus segments on a separate thread, as writes would have to wait for a second if there are many.
-    fn purge(&mut self) -> Result<(), WalError> {
+    fn purge(&mut self, segments_max: usize) -> Result<(), WalError> {
         let is_running = |purge: &JoinHandle<()>| !purge.is_finished();
         if self.purge.as_ref().is_some_and(is_running) {
             return Ok(());
         }
-        let surplus = self.wal.surplus(self.shared.settings.wal_segments_max)?;
+        let surplus = self.wal.surplus(segments_max)?;
         if surplus.is_empty() {
             return Ok(());
         }

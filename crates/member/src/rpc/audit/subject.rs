@@ -291,7 +291,7 @@ subjects! {
         AuthRoleGetRequest => |subject, it| subject.with("role", &it.role);
         ExplainRequest => |subject, it| subject.key(&it.key).with("target_user", &it.user);
         LeaseLeasesRequest | MemberListRequest | HashRequest | HashKvRequest | AuthStatusRequest | AuthUserListRequest | AuthRoleListRequest
-            | ClientsRequest | QuotasRequest;
+            | ClientsRequest | QuotasRequest | ScrubRequest;
     }
     Admin {
         CompactionRequest => |subject, it| subject.at(it.revision);
@@ -373,7 +373,7 @@ outcomes! {
     without (), MemberListResponse, StatusResponse, DefragmentResponse, HashResponse, HashKvResponse, MoveLeaderResponse, DowngradeResponse,
         AuthStatusResponse, AuthUserGetResponse, AuthUserListResponse, AuthRoleGetResponse, AuthRoleListResponse, RevisionAtResponse,
         SpaceResponse, SessionResponse, ExplainResponse, LeasesResponse, OverviewResponse, SamplesResponse, BackupsResponse, ClientsResponse,
-        QuotasResponse, BarrierResponse, ReportResponse, HealthCheckResponse, HealthListResponse
+        QuotasResponse, ScrubResponse, BarrierResponse, ReportResponse, HealthCheckResponse, HealthListResponse
 }
 
 impl Outcome for LeaseGrantResponse {

@@ -1,15 +1,16 @@
 //! Flipped bits never cause a wrong result or a panic. A damaged record only affects those who read it.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use prost::Message;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::sample::{Model, put, state};
-use super::snapshots::write_snapshot;
-use crate::bbolt;
+use crate::bbolt::RowSource;
 use crate::store::paths::DatabasePaths;
 use crate::store::*;
 use etcd_base::disk::SimulatedDisk;
@@ -253,23 +254,168 @@ fn a_damaged_value_costs_neither_its_neighbours_nor_the_store() {
     }
 }
 
+/// Serves the records of `with_damaged_values`, changed by a function.
+struct Peer(fn(&mut KeyValueFields));
+
+impl DamageHandler for Peer {
+    fn fetch(&self, row: &RevisionRow) -> Option<Bytes> {
+        let mut pair = pair(row.revision.main, 300);
+        self.0(&mut pair);
+        Some(pair.encode_to_vec().into())
+    }
+}
+
+fn records(state: &Frozen) -> Result<Vec<KeyValueFields>, StoreError> {
+    let mut records = Vec::new();
+    let read = state.rows("key", &mut |_, record| {
+        Ok(records.push(KeyValueFields::decode(record).unwrap()))
+    });
+    read.map(|_| records)
+}
+
 #[test]
-fn a_snapshot_has_zeros_for_a_damaged_value_and_all_else() {
-    let sizes: [fn(i64) -> usize; 4] = [|_| 40, |_| 127, |_| 128, |_| 20_000];
-    for value_bytes in sizes {
-        let (_, store) = with_damaged_values(value_bytes, &[20]);
-        let file = bbolt::File::from_bytes("snapshot", write_snapshot(&store)).unwrap();
-        let keys = file.find_bucket("key").unwrap().unwrap();
-        let mut rows = file.rows(&keys);
-        for main in 2..=60 {
-            let (_, record) = rows.next().unwrap().unwrap();
-            let mut expected = pair(main, value_bytes(main));
-            if main == 20 {
-                expected.value = vec![0; value_bytes(main)].into();
-            }
-            assert_eq!(KeyValueFields::decode(record).unwrap(), expected);
+fn a_snapshot_fails_at_a_damaged_value_and_names_its_key() {
+    let (_, store) = with_damaged_values(|_| 300, &[20]);
+    let frozen = store.frozen().unwrap();
+    let (mut bbolt, mut native) = (Snapshot::default(), StreamWriter::default());
+    while bbolt.plan(&frozen).unwrap().is_none() {}
+    let bbolt = (0..100).find_map(|_| Some(bbolt.write(&frozen).err()?.to_string()));
+    let native = (0..100).find_map(|_| Some(native.write(&frozen).err()?.to_string()));
+    for error in [bbolt, native] {
+        assert!(error.unwrap().contains("key \"key 20\" at revision 20"));
+    }
+}
+
+#[test]
+fn a_fetched_value_is_served_at_once_and_written_by_the_next_checkpoint() {
+    let (disk, mut store) = with_damaged_values(|_| 300, &[20, 33]);
+    store.damage().set_handler(Arc::new(Peer(|_| {})));
+    let expected: Vec<_> = (2..=60).map(|main| pair(main, 300)).collect();
+    assert_eq!(records(&store.frozen().unwrap()).unwrap(), expected);
+    assert_eq!(store.damage().count(), 2);
+    let checkpoint = Checkpoint {
+        applied_index: 2,
+        ..Checkpoint::default()
+    };
+    store.write(&checkpoint).unwrap();
+    assert_eq!(
+        (store.damage().count(), store.damage().take_repaired().len()),
+        (0, 2)
+    );
+    drop(store);
+    let (store, _) = Store::open_copy(&disk, Path::new(FILE)).unwrap();
+    assert_eq!(records(&store.frozen().unwrap()).unwrap(), expected);
+}
+
+#[test]
+fn a_fetched_value_must_match_its_row() {
+    let changes: [fn(&mut KeyValueFields); 5] = [
+        |pair| pair.key = "key 21".into(),
+        |pair| pair.mod_revision += 1,
+        |pair| pair.version += 1,
+        |pair| pair.create_revision += 1,
+        |pair| pair.value.truncate(299),
+    ];
+    for change in changes {
+        let (_, store) = with_damaged_values(|_| 300, &[20]);
+        store.damage().set_handler(Arc::new(Peer(change)));
+        let read = store.reader().record(Revision::new(20, 0));
+        assert!(
+            matches!(read, Err(StoreError::DamagedRecord { .. })),
+            "{read:?}"
+        );
+    }
+}
+
+/// Zeros the page that has the value of revision 20, under the open store.
+fn with_lost_page() -> (SimulatedDisk, Store) {
+    let (disk, store) = with_damaged_values(|_| 300, &[]);
+    let mut content = disk.content(Path::new(FILE)).unwrap();
+    let at = content.windows(40).rposition(|it| it == [20; 40]).unwrap();
+    content[at - at % 4096..][..4096].fill(0);
+    disk.put(Path::new(FILE), &content).unwrap();
+    (disk, store)
+}
+
+#[test]
+fn a_scrub_finds_a_lost_page_and_leaves_the_store_usable() {
+    let (_, mut store) = with_lost_page();
+    let (view, mut scrub) = (store.scrub_view().unwrap(), TreeScrub::default());
+    let error = (0..100).find_map(|_| scrub.step(&view).err());
+    assert!(
+        matches!(error, Some(StoreError::Damaged { .. })),
+        "{error:?}"
+    );
+    drop(view);
+    assert!(
+        store
+            .reader()
+            .record(Revision::new(60, 0))
+            .unwrap()
+            .is_some()
+    );
+    let checkpoint = Checkpoint {
+        applied_index: 2,
+        ..Checkpoint::default()
+    };
+    store.write(&checkpoint).unwrap();
+}
+
+#[test]
+fn a_rescue_omits_the_values_of_a_lost_page_and_nothing_else() {
+    let (disk, _) = with_lost_page();
+    let rescue = Rescue::open(Arc::new(disk.clone()), Path::new(FILE)).unwrap();
+    let lost: BTreeSet<_> = rescue
+        .damaged()
+        .unwrap()
+        .iter()
+        .map(|row| row.revision)
+        .collect();
+    assert!(
+        lost.contains(&Revision::new(20, 0)) && lost.len() < 14,
+        "{lost:?}"
+    );
+    let copy = rescue.copy_to(Arc::new(disk), Path::new("/")).unwrap();
+    assert!(records(&copy.frozen().unwrap()).is_err());
+    let found = records(&copy.frozen().unwrap().omitting(lost.clone())).unwrap();
+    let expected = (2..=60).map(|main| match lost.contains(&Revision::new(main, 0)) {
+        true => KeyValueFields {
+            key: pair(main, 0).key,
+            ..KeyValueFields::default()
+        },
+        false => pair(main, 300),
+    });
+    assert_eq!(found, expected.collect::<Vec<_>>());
+}
+
+#[test]
+fn a_stream_is_imported_exactly_or_not_at_all() {
+    let (disk, store) = with_damaged_values(|_| 300, &[]);
+    let (frozen, mut writer) = (store.frozen().unwrap(), StreamWriter::default());
+    let pieces = std::iter::repeat_with(|| writer.write(&frozen).unwrap());
+    let stream: Vec<u8> = pieces
+        .take_while(|piece| !piece.is_empty())
+        .flatten()
+        .collect();
+    let import = |stream: Vec<u8>| {
+        let importer = Importer::vacant(Arc::new(disk.fork()), Path::new("/"), 1 << 20)?;
+        let stream = StreamReader::open(std::io::Cursor::new(stream))?;
+        importer
+            .import(stream, &Edit::default())?
+            .install()?
+            .frozen()?
+            .hash()
+    };
+    assert_eq!(import(stream.clone()).unwrap(), frozen.hash().unwrap());
+    for at in (0..stream.len()).rev().step_by(499).chain(0..60) {
+        let mut flipped = stream.clone();
+        flipped[at] ^= 0x40;
+        for damaged in [flipped, stream[..at].to_vec()] {
+            assert!(
+                matches!(import(damaged), Err(StoreError::Stream(_))),
+                "byte {at}"
+            );
         }
-        assert_eq!(store.damage().count(), 1);
     }
 }
 

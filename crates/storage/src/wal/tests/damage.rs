@@ -262,3 +262,117 @@ proptest::proptest! {
         let _ = decode_segment(&noise);
     }
 }
+
+/// A log of 40 entries, each synced by itself.
+fn synced_one_by_one(disk: &SimulatedDisk, segment_bytes: u64) -> Wal {
+    let options = Options {
+        segment_bytes,
+        ..SMALL
+    };
+    let mut wal = Wal::create(shared(disk), dir(), METADATA, options).unwrap();
+    for index in 1..=40 {
+        let data = vec![6; 13 * index as usize];
+        wal.append(Some(&state(1, index - 1)), &[entry(1, index, data)])
+            .unwrap();
+        wal.sync().unwrap();
+    }
+    wal
+}
+
+#[test]
+fn a_hole_before_a_later_write_is_damage_and_changes_nothing() {
+    let disk = disk();
+    drop(synced_one_by_one(&disk, 1 << 20));
+    let path = last_segment(&disk);
+    let whole = disk.content(&path).unwrap();
+    let starts = record_starts(&whole);
+    let last_write = starts[starts.len() - 4];
+    // Whole sectors, and those that have kept an earlier content.
+    let sectors = (512..last_write - 511).step_by(512).map(|at| at..at + 512);
+    let stale = starts[2..]
+        .iter()
+        .map(|at| *at..(at + 1).next_multiple_of(512));
+    for hole in sectors.chain(stale.filter(|hole| hole.end <= last_write)) {
+        let (disk, mut damaged) = (disk.fork(), whole.clone());
+        damaged[hole.clone()].fill(0);
+        disk.put(&path, &damaged).unwrap();
+        assert!(
+            open(&disk).is_err_and(|error| error.is_damage()),
+            "{hole:?}"
+        );
+        assert!(disk.content(&path).unwrap() == damaged, "{hole:?}");
+        let mut tailer = LogTailer::new(shared(&disk), dir(), 1);
+        assert!(
+            (0..3).any(|_| tailer.read((40, 1), usize::MAX).is_err()),
+            "{hole:?}"
+        );
+    }
+}
+
+#[test]
+fn a_torn_value_that_contains_a_log_is_no_damage() {
+    let other = disk();
+    drop(synced_one_by_one(&other, 1 << 20));
+    let log = other.content(&last_segment(&other)).unwrap();
+    for alignment in 0..8 {
+        let (disk, entries) = ending_in([&vec![6; 1200 + alignment], &log[..1500]].concat());
+        let path = last_segment(&disk);
+        let mut torn = disk.content(&path).unwrap();
+        torn[1024..1536].fill(0);
+        disk.put(&path, &torn).unwrap();
+        assert_eq!(open(&disk).unwrap().1.entries, entries[..2]);
+    }
+}
+
+fn scrub(wal: &Wal) -> Option<DamagedSegment> {
+    let mut scrub = wal.scrub().unwrap();
+    (0..1000).find_map(|_| scrub.step().unwrap())
+}
+
+#[test]
+fn an_open_log_finds_any_lost_sector_and_retires_its_segment() {
+    let count = {
+        let disk = disk();
+        assert_eq!(scrub(&synced_one_by_one(&disk, 4096)), None);
+        segments(&disk).len()
+    };
+    for (number, sector) in (0..count).flat_map(|number| (0..10).map(move |it| (number, it))) {
+        let disk = disk();
+        let mut wal = synced_one_by_one(&disk, 4096);
+        let path = segments(&disk).remove(number);
+        let mut content = disk.content(&path).unwrap();
+        let Some(lost) = content
+            .chunks_mut(512)
+            .nth(sector)
+            .filter(|it| it.iter().any(|it| *it != 0))
+        else {
+            continue;
+        };
+        lost.fill(0);
+        disk.put(&path, &content).unwrap();
+        let damaged = scrub(&wal).unwrap();
+        assert!(
+            damaged.reason.contains(path.to_str().unwrap()),
+            "{damaged:?}"
+        );
+        wal.rotate().unwrap();
+        assert!(
+            !wal.retire(Some((&damaged, ".aside"))).unwrap(),
+            "it is still needed"
+        );
+        let entries = [entry(1, 41, ""), entry(1, 42, "kept")];
+        wal.append(None, &entries).unwrap();
+        wal.append_snapshot(41, 1, &conf_state()).unwrap();
+        assert!(wal.retire(Some((&damaged, ".aside"))).unwrap());
+        assert_eq!(scrub(&wal), None);
+        drop(wal);
+        disk.crash(0);
+        let at = newest_snapshot(&disk, dir(), 41).unwrap().unwrap();
+        let (_, log) = Wal::open(shared(&disk), dir(), &at, SMALL).unwrap();
+        assert_eq!(
+            (log.hard_state, &log.entries[..]),
+            (state(1, 39), &entries[1..])
+        );
+        assert!(disk.content(&path.with_extension("wal.aside")).unwrap() == content);
+    }
+}

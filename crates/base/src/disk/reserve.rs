@@ -1,0 +1,265 @@
+//! A disk that falls back on a reserve file when its file system is full (ADR 44).
+//!
+//! A write that fails for lack of space truncates the reserve by a little and is repeated. Releasing it in small steps keeps it from
+//! other programs that are filling the same file system. Databases under construction do not get any of it.
+
+use std::collections::HashMap;
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+
+use super::{Access, Disk, DiskFile, parent_of};
+
+/// The name of a reserve file. etcd removes files with this extension from its WAL directory.
+pub const RESERVE_FILE: &str = "reserve.tmp";
+/// How much of a reserve is released at a time.
+const STEP_BYTES: u64 = 1 << 20;
+/// Extensions of databases under construction.
+const DRAFTS: [&str; 2] = ["new", "received"];
+
+/// See the module documentation. The caller creates and refills the reserve files.
+#[derive(Clone, Debug)]
+pub struct ReserveDisk(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    disk: Arc<dyn Disk>,
+    /// Has the reserve for files whose own directory has none.
+    member_dir: PathBuf,
+    /// Locked while a reserve changes its size.
+    resizing: Mutex<()>,
+    /// Cleared when the file is renamed.
+    drafts: Mutex<HashMap<PathBuf, Arc<AtomicBool>>>,
+}
+
+impl ReserveDisk {
+    pub fn new(disk: Arc<dyn Disk>, member_dir: &Path) -> Self {
+        Self(Arc::new(Inner {
+            disk,
+            member_dir: member_dir.to_owned(),
+            resizing: Mutex::default(),
+            drafts: Mutex::default(),
+        }))
+    }
+
+    /// Creates the reserve in a directory, or grows it to this size.
+    pub fn refill(&self, directory: &Path, bytes: u64) -> io::Result<()> {
+        let _resizing = self.0.resizing.lock();
+        let path = directory.join(RESERVE_FILE);
+        self.0.disk.open(&path, Access::Create)?.allocate(bytes)
+    }
+
+    /// Releases a step of the reserve for a file. Returns whether there was any.
+    fn release(&self, path: &Path) -> bool {
+        let _resizing = self.0.resizing.lock();
+        let open = |directory: &Path| {
+            let reserve = directory.join(RESERVE_FILE);
+            self.0.disk.open(&reserve, Access::Write)
+        };
+        let reserve = open(parent_of(path)).or_else(|_| open(&self.0.member_dir));
+        reserve.is_ok_and(|reserve| match reserve.size() {
+            Ok(0) | Err(_) => false,
+            Ok(bytes) => reserve.set_size(bytes.saturating_sub(STEP_BYTES)).is_ok(),
+        })
+    }
+
+    /// Repeats an idempotent call for as long as it lacks space that the reserve has.
+    fn retry<T>(&self, path: &Path, mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        loop {
+            match call() {
+                Err(error) if is_full(&error) && self.release(path) => {}
+                result => return result,
+            }
+        }
+    }
+}
+
+fn is_full(error: &io::Error) -> bool {
+    use io::ErrorKind::{QuotaExceeded, StorageFull};
+    matches!(error.kind(), StorageFull | QuotaExceeded)
+}
+
+impl Disk for ReserveDisk {
+    fn open(&self, path: &Path, access: Access) -> io::Result<Box<dyn DiskFile>> {
+        let file = self.retry(path, || self.0.disk.open(path, access))?;
+        let is_draft = DRAFTS
+            .map(|it| Some(it.as_ref()))
+            .contains(&path.extension());
+        let is_draft = match is_draft {
+            true => {
+                let mut drafts = self.0.drafts.lock();
+                let flag = drafts.entry(path.to_owned());
+                flag.or_insert_with(|| Arc::new(true.into())).clone()
+            }
+            false => Arc::default(),
+        };
+        Ok(Box::new(ReserveFile {
+            disk: self.clone(),
+            path: path.to_owned(),
+            file,
+            is_draft,
+        }))
+    }
+
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
+        self.0.disk.create_dir(path)
+    }
+
+    fn names(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.0.disk.names(dir)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.retry(to, || self.0.disk.rename(from, to))?;
+        if let Some(is_draft) = self.0.drafts.lock().remove(from) {
+            is_draft.store(false, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        self.0.disk.remove_file(path)
+    }
+
+    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.0.disk.remove_dir_all(path)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.0.disk.sync_dir(dir)
+    }
+
+    fn symlink(&self, target: &Path, link: &Path) -> io::Result<()> {
+        self.0.disk.symlink(target, link)
+    }
+
+    fn free_bytes(&self, path: &Path) -> Option<u64> {
+        self.0.disk.free_bytes(path)
+    }
+}
+
+#[derive(Debug)]
+struct ReserveFile {
+    disk: ReserveDisk,
+    path: PathBuf,
+    file: Box<dyn DiskFile>,
+    is_draft: Arc<AtomicBool>,
+}
+
+impl ReserveFile {
+    fn retry<T>(&self, mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        match self.is_draft.load(Ordering::Relaxed) {
+            true => call(),
+            false => self.disk.retry(&self.path, call),
+        }
+    }
+
+    /// Preallocates if that leaves as much again, and otherwise makes the file sparse from `offset` on.
+    fn preallocate(
+        &self,
+        (offset, size): (u64, u64),
+        allocate: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
+        let free_bytes = self.disk.free_bytes(parent_of(&self.path));
+        if free_bytes.is_none_or(|free| free / 2 >= size.saturating_sub(offset)) {
+            match allocate() {
+                Err(error) if is_full(&error) => {}
+                result => return result,
+            }
+        }
+        self.set_size(offset)?;
+        self.set_size(size)
+    }
+}
+
+impl DiskFile for ReserveFile {
+    fn size(&self) -> io::Result<u64> {
+        self.file.size()
+    }
+
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.file.read_at(buffer, offset)
+    }
+
+    fn read_uncached(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.file.read_uncached(buffer, offset)
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.retry(|| self.file.write_at(bytes, offset))
+    }
+
+    fn write_parts_at(&self, parts: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
+        self.retry(|| self.file.write_parts_at(parts, offset))
+    }
+
+    fn set_size(&self, size: u64) -> io::Result<()> {
+        self.retry(|| self.file.set_size(size))
+    }
+
+    fn allocate(&self, size: u64) -> io::Result<()> {
+        let now = self.size()?;
+        self.preallocate((now, size.max(now)), || self.file.allocate(size))
+    }
+
+    fn clear_from(&self, offset: u64, size: u64) -> io::Result<()> {
+        self.preallocate((offset, size), || self.file.clear_from(offset, size))
+    }
+
+    fn prepare(&self, offset: u64, bytes: usize) -> io::Result<bool> {
+        self.retry(|| self.file.prepare(offset, bytes))
+    }
+
+    fn begin_sync(&self) -> io::Result<()> {
+        self.file.begin_sync()
+    }
+
+    fn write_durably(&self, blocks: &[u8], offset: u64) -> io::Result<bool> {
+        match self.file.write_durably(blocks, offset) {
+            // The caller then writes them through the page cache.
+            Err(error) if is_full(&error) => Ok(false),
+            result => result,
+        }
+    }
+
+    /// Never repeated: after a failed sync, the kernel may have dropped the data.
+    fn sync_data(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
+    fn try_lock(&self) -> io::Result<bool> {
+        self.file.try_lock()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::SimulatedDisk;
+
+    #[test]
+    fn only_files_in_use_draw_on_the_reserve() {
+        let (simulated, dir) = (SimulatedDisk::new(), Path::new("/m"));
+        simulated.create_dir_all(dir).unwrap();
+        let disk = ReserveDisk::new(Arc::new(simulated.clone()), dir);
+        disk.refill(dir, 3 * STEP_BYTES).unwrap();
+        simulated.limit_space(Some(0));
+        let reserve = || simulated.content(&dir.join(RESERVE_FILE)).unwrap().len() as u64;
+        let data = vec![7; STEP_BYTES as usize + 1];
+
+        let file = disk.open(&dir.join("db.new"), Access::Create).unwrap();
+        assert!(is_full(&file.write_at(&data, 0).unwrap_err()));
+        assert_eq!(reserve(), 3 * STEP_BYTES);
+
+        disk.rename(&dir.join("db.new"), &dir.join("db")).unwrap();
+        file.write_at(&data, 0).unwrap();
+        assert_eq!(reserve(), STEP_BYTES);
+        assert!(simulated.content(&dir.join("db")).unwrap() == data);
+
+        assert!(is_full(&file.write_at(&data, 9 * STEP_BYTES).unwrap_err()));
+        assert_eq!(reserve(), 0);
+    }
+}

@@ -1,0 +1,629 @@
+//! Repairs that a member makes before it starts: rebuilding its database, and having itself replaced.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use http::{Response, StatusCode};
+use http_body_util::BodyDataStream;
+
+use crate::node::disk_space::{Volume, is_exhausted};
+use crate::node::error::{StartError, failed};
+use crate::node::repair::online::without_remedy;
+use crate::node::repair::protocol::{self, RepairClient, collect, number};
+use crate::node::repair::rebuild::{Rebuild, log_start, set_member_aside};
+use crate::node::repair::state::{
+    RepairKind, RepairRequest, RepairState, Repairs, Replacement, suffix,
+};
+use crate::node::settings::{AutoRepair, Settings};
+use crate::node::startup::bootstrap::Bootstrap;
+use crate::node::startup::open::check_log;
+use crate::node::tasks::snapshot_receiver::read_blocking;
+use crate::peer::{known_restore_id, question};
+use crate::takeover::{snap_file, summarize};
+use etcd_base::disk::{Disk, RealDisk, ReserveDisk, create_dir_all, parent_of};
+use etcd_base::types::{ClusterId, MemberId};
+use etcd_core::membership::{Member, member_id};
+use etcd_platform::logging::{HumanBytes, message_id};
+use etcd_platform::net::{HttpClient, HttpOptions, Url};
+use etcd_storage::store::{
+    self, Bucket, Importer, Rescue, Store, StoreError, StreamReader, shown_key,
+};
+use etcd_storage::wal;
+
+/// How long the other members are tried. The service manager's restart tries again.
+const ATTEMPTS_MAX: Duration = Duration::from_secs(20);
+const RETRY: Duration = Duration::from_secs(1);
+/// Longest pause in a response. A replacement takes several consensus rounds.
+const PAUSE_MAX: Duration = Duration::from_secs(15);
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(3);
+const MEMBERS_BYTES_MAX: usize = 1 << 20;
+
+/// Why a repair was not made.
+enum Obstacle {
+    /// A rebuild needs an intact log.
+    Log(String),
+    Alone,
+    /// The other members run etcd or an earlier release.
+    Unsupported,
+    /// The last error of each.
+    Peers(String),
+    Other(StartError),
+}
+
+impl From<StartError> for Obstacle {
+    fn from(error: StartError) -> Self {
+        Self::Other(error)
+    }
+}
+
+/// Why one member has not helped.
+enum Unhelpful {
+    Unsupported,
+    Failed(String),
+}
+
+impl<E: std::error::Error> From<E> for Unhelpful {
+    fn from(error: E) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
+/// See the module documentation.
+#[derive(Clone)]
+pub struct Repairer {
+    disk: Arc<dyn Disk>,
+    settings: Arc<Settings>,
+    /// The peer URLs in the configuration, for when the data no longer lists the other members.
+    configured_urls: Vec<String>,
+    /// Shows what is being done.
+    status: Arc<dyn Fn(&str) + Send + Sync>,
+}
+
+impl Repairer {
+    pub fn new(
+        settings: &Settings,
+        configured_urls: Vec<String>,
+        status: impl Fn(&str) + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            disk: Arc::new(ReserveDisk::new(Arc::new(RealDisk), &settings.member_dir)),
+            settings: Arc::new(settings.clone()),
+            configured_urls,
+            status: Arc::new(status),
+        }
+    }
+
+    /// Waits while the disk is full and the cluster does not need this member, which could only use up its reserve.
+    pub async fn wait_for_space(&self) {
+        let settings = &*self.settings;
+        let is_short = |share: u64| {
+            let mut volumes = Volume::of_member(settings)
+                .into_iter()
+                .filter_map(|it| it.measure());
+            volumes.any(|it| is_exhausted(it.available_bytes() / share, settings.wal_segment_bytes))
+        };
+        if settings.force_new_cluster || !is_short(2) {
+            return;
+        }
+        let (disk, wal_dir) = (&*self.disk, &settings.wal_dir);
+        let stored = summarize(disk, &settings.member_dir, wal_dir, settings.learners_max);
+        let (Ok(Some(stored)), Ok(metadata)) = (stored, wal::metadata(disk, wal_dir)) else {
+            return;
+        };
+        let client = self.client((metadata.cluster_id, metadata.node_id), metadata.restore_id);
+        let mut is_told = false;
+        while is_short(2) {
+            let others = client.others_have_quorum(&stored.membership, |_| true, |it| !it.is_full);
+            if !others.await.0 {
+                return;
+            }
+            let needed = HumanBytes(settings.wal_segment_bytes);
+            let text = format!(
+                "DISK FULL: waiting for {needed} of free space; the other members have a quorum"
+            );
+            if !std::mem::replace(&mut is_told, true) {
+                tracing::error!(message_id = message_id::DISK_FULL, path = %settings.member_dir.display(), "{text}");
+            }
+            (self.status)(&text);
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    /// Makes the repair that was requested or interrupted, if any. Returns the cluster to join if the member is being replaced.
+    pub async fn resume(&self) -> Result<Option<Bootstrap>, StartError> {
+        let request = RepairRequest::load(&*self.disk, &self.settings.member_dir);
+        let outcome = match request.map_err(StartError::Refused)? {
+            None => return Ok(None),
+            Some(RepairRequest::Replacement(replacement)) => {
+                let resumed = self.continue_replacement(replacement).await;
+                return resumed.map_err(|it| self.explain("this member is being replaced", it));
+            }
+            Some(RepairRequest::Database { reason }) => {
+                // If there is no rebuild, the member runs for as long as it does not meet the damage.
+                let is_wanted = self.settings.auto_repair >= AutoRepair::Data;
+                if is_wanted && let Err(obstacle) = self.rebuild_automatically(&reason).await {
+                    let error = self.explain(&reason, obstacle);
+                    tracing::warn!(%error, "failed to rebuild the database");
+                }
+                Ok(None)
+            }
+            Some(RepairRequest::Manual { replace }) => {
+                let reason = "etcd cluster repair was run";
+                let rebuilt = match replace {
+                    true => Err(Obstacle::Log(reason.to_owned())),
+                    false => self.rebuild(reason).await,
+                };
+                let outcome = match rebuilt {
+                    Err(Obstacle::Log(reason)) => self.replace(&reason).await,
+                    rebuilt => rebuilt.map(|()| None),
+                };
+                // The command learns the outcome from the exit status.
+                let refused =
+                    |it| StartError::Refused(self.explain("the repair failed", it).to_string());
+                outcome.map_err(refused)
+            }
+        };
+        let request = RepairRequest::load(&*self.disk, &self.settings.member_dir);
+        if !matches!(request, Ok(Some(RepairRequest::Replacement(_)))) {
+            self.remove_request()?;
+        }
+        outcome
+    }
+
+    /// Repairs what a start has failed with, as far as the settings permit. Returns like [`Repairer::resume`].
+    pub async fn repair(&self, damage: String) -> Result<Option<Bootstrap>, StartError> {
+        if self.settings.auto_repair == AutoRepair::Off {
+            return Err(StartError::Damaged(damage));
+        }
+        let (reason, outcome) = match self.rebuild_automatically(&damage).await {
+            Err(Obstacle::Log(reason)) if self.settings.auto_repair == AutoRepair::Member => {
+                let replaced = self.replace(&reason).await;
+                (reason, replaced)
+            }
+            rebuilt => (damage, rebuilt.map(|()| None)),
+        };
+        outcome.map_err(|obstacle| self.explain(&reason, obstacle))
+    }
+
+    /// Ends a replacement, if any, once the member has started.
+    pub fn finish(&self) -> Result<(), StartError> {
+        match RepairRequest::load(&*self.disk, &self.settings.member_dir) {
+            // The running member may have made it already.
+            Ok(None | Some(RepairRequest::Database { .. })) => Ok(()),
+            _ => self.remove_request(),
+        }
+    }
+
+    fn remove_request(&self) -> Result<(), StartError> {
+        let member_dir = &self.settings.member_dir;
+        let removed = RepairRequest::remove(&*self.disk, member_dir);
+        removed.map_err(|error| {
+            failed(format!(
+                "remove a file in {}: {error}",
+                member_dir.display()
+            ))
+        })
+    }
+
+    /// The error for damage that remains, with the remedy that fits.
+    fn explain(&self, damage: &str, obstacle: Obstacle) -> StartError {
+        let data_dir = parent_of(&self.settings.member_dir).display();
+        let (name, urls) = (&self.settings.name, self.settings.peer_urls.join(","));
+        let rescue = format!(
+            "restore a backup, or save what is readable with etcdutl snapshot save FILE --data-dir {data_dir} --omit-damaged and \
+             restore that"
+        );
+        let replace = format!(
+            "move {} away, run etcdctl member replace {name} {name} --peer-urls={urls}, and start this member with the settings \
+             that it prints",
+            self.settings.member_dir.display()
+        );
+        let (cause, remedy) = match &obstacle {
+            Obstacle::Log(reason) if self.others().is_empty() => {
+                (&**reason, format!("There is no other member: {rescue}"))
+            }
+            Obstacle::Log(reason) => (
+                &**reason,
+                format!(
+                    "This member must not vote again: run etcd cluster repair on this host, or {replace}"
+                ),
+            ),
+            Obstacle::Alone => (damage, format!("There is no other member: {rescue}")),
+            Obstacle::Unsupported => (
+                damage,
+                format!("The other members do not support repairs: {replace}"),
+            ),
+            Obstacle::Peers(errors) => (
+                damage,
+                format!(
+                    "No other member could help ({errors}). Start the others; if they are lost, run etcd cluster recover on a \
+                     survivor, or {rescue}"
+                ),
+            ),
+            Obstacle::Other(StartError::Refused(text)) => {
+                return StartError::Refused(format!("{}. {text}", without_remedy(damage)));
+            }
+            Obstacle::Other(error) => (damage, format!("The repair failed: {error}")),
+        };
+        StartError::Damaged(format!("{}. {remedy}", without_remedy(cause)))
+    }
+
+    async fn rebuild_automatically(&self, reason: &str) -> Result<(), Obstacle> {
+        let member_dir = &self.settings.member_dir;
+        let names = self
+            .disk
+            .names(&member_dir.join("snap"))
+            .unwrap_or_default();
+        let is_mounted =
+            names.iter().any(|it| it.ends_with(".snap")) && !names.iter().any(|it| it == "db");
+        if !Store::exists(&*self.disk, member_dir) && !is_mounted {
+            let hint =
+                "a file system may not be mounted; if the files are lost, run etcd cluster repair";
+            return Err(failed(hint).into());
+        }
+        if RepairState::load(&*self.disk, member_dir).is_recent(RepairKind::Database) {
+            self.begin().await?;
+            return Err(Obstacle::Other(StartError::Refused(format!(
+                "The database was already rebuilt within the last 24 hours: replace the disk of {}, then run etcd cluster repair",
+                member_dir.display()
+            ))));
+        }
+        self.rebuild(reason).await
+    }
+
+    async fn begin(&self) -> Result<Rebuild, Obstacle> {
+        let this = self.clone();
+        match blocking(move || Rebuild::begin(&this.disk, &this.settings)).await {
+            Err(StartError::Damaged(reason)) => Err(Obstacle::Log(reason)),
+            begun => Ok(begun?),
+        }
+    }
+
+    async fn rebuild(&self, reason: &str) -> Result<(), Obstacle> {
+        let rebuild = self.begin().await?;
+        let error = without_remedy(reason);
+        tracing::error!(
+            message_id = message_id::DISK_DAMAGED,
+            error,
+            "rebuilding the database"
+        );
+        let (source, aside) = if rebuild.is_log_complete() {
+            ("the log".to_owned(), rebuild.set_aside(&suffix())?)
+        } else {
+            let metadata = rebuild.metadata();
+            let client = self.client((metadata.cluster_id, metadata.node_id), metadata.restore_id);
+            let rebuild = Arc::new(parking_lot::Mutex::new(rebuild));
+            let download = |url: String| self.download(&client, url, &rebuild);
+            self.try_each(&self.others(), download).await?
+        };
+        let kept = aside.map(|path| format!("; the damaged file is {}", path.display()));
+        self.record(
+            RepairKind::Database,
+            &format!(
+                "rebuilt the database from {source}{}",
+                kept.unwrap_or_default()
+            ),
+        );
+        Ok(())
+    }
+
+    async fn download(
+        &self,
+        client: &RepairClient,
+        url: String,
+        rebuild: &Arc<parking_lot::Mutex<Rebuild>>,
+    ) -> Result<(String, Option<PathBuf>), Unhelpful> {
+        (self.status)(&format!("REPAIRING: rebuilding the database from {url}"));
+        let reply = client.send(std::slice::from_ref(&url), protocol::DATABASE, Bytes::new());
+        let reply = reply.await?;
+        if reply.status() != StatusCode::OK {
+            return Err(refusal(&collect(reply).await?));
+        }
+        let header = |name| number(reply.headers(), &name, 10).unwrap_or(0);
+        let (term, needed_bytes) = (header(protocol::TERM), header(protocol::DATABASE_BYTES));
+        self.require_space(needed_bytes)?;
+        let (settings, rebuild) = (&self.settings, rebuild.clone());
+        let importer = Importer::replacing(
+            self.disk.clone(),
+            &settings.member_dir,
+            settings.page_cache_bytes_max,
+        );
+        let installed = read_blocking(BodyDataStream::new(reply.into_body()), move |input| {
+            let snapshot = StreamReader::open(input).map_err(failed)?;
+            rebuild
+                .lock()
+                .install(snapshot, term, &importer.in_parallel(), &suffix())
+        });
+        Ok((url, installed.await??))
+    }
+
+    /// Old files are kept, so new ones need space of their own.
+    fn require_space(&self, needed_bytes: u64) -> Result<(), StartError> {
+        let member_dir = &self.settings.member_dir;
+        let database = store::locate(&*self.disk, member_dir);
+        match self
+            .disk
+            .free_bytes(parent_of(&database))
+            .filter(|free| *free < needed_bytes)
+        {
+            None => Ok(()),
+            Some(free) => Err(failed(format!(
+                "no space left for a second database in {}: {} needed, {} free",
+                member_dir.display(),
+                HumanBytes(needed_bytes),
+                HumanBytes(free)
+            ))),
+        }
+    }
+
+    async fn replace(&self, reason: &str) -> Result<Option<Bootstrap>, Obstacle> {
+        let (settings, others) = (&self.settings, self.others());
+        let metadata = wal::metadata(&*self.disk, &settings.wal_dir).ok();
+        let http = self.http();
+        let find = async |url: String| {
+            let url = Url::parse(&url).map_err(Unhelpful::Failed)?;
+            let asking = http.ask(&url, question("/members"), MEMBERS_BYTES_MAX);
+            let reply = tokio::time::timeout(MEMBERS_TIMEOUT, asking).await??;
+            let cluster_id = number(reply.headers(), &protocol::CLUSTER_ID, 16).unwrap_or(0);
+            let members: Vec<Member> = serde_json::from_slice(reply.body())?;
+            let is_own = |member: &Member| {
+                let urls = BTreeSet::from_iter(&member.peer_urls);
+                let ids = (ClusterId(cluster_id), MemberId(member.id));
+                urls == BTreeSet::from_iter(&settings.peer_urls)
+                    && metadata.is_none_or(|it| (it.cluster_id, it.node_id) == ids)
+            };
+            let own = members.iter().find(|it| is_own(it)).cloned();
+            let own = own.ok_or_else(|| {
+                Unhelpful::Failed("it does not list this member with its peer URLs".to_owned())
+            })?;
+            // Nothing is begun that cannot be finished.
+            let restore_id = known_restore_id(reply.headers());
+            let client = self.client((ClusterId(cluster_id), MemberId(own.id)), restore_id);
+            match client
+                .ask(&[url.to_string()], protocol::HEALTH, Bytes::new())
+                .await?
+            {
+                reply if reply.status() == StatusCode::OK => Ok((cluster_id, own, members)),
+                reply => Err(refusal(&reply)),
+            }
+        };
+        let (cluster_id, own, members) = self.try_each(&others, find).await?;
+        let urls = members
+            .iter()
+            .filter(|it| it.id != own.id)
+            .flat_map(|it| it.peer_urls.clone());
+        let voters = members.iter().filter(|it| !it.is_learner).count();
+        if !own.is_learner && voters < 3 {
+            let text = "Its removal needs its own vote: run etcd cluster recover on the other member, then add this one again";
+            return Err(StartError::Refused(text.to_owned()).into());
+        }
+        let database = store::locate(&*self.disk, &settings.member_dir);
+        let used_bytes =
+            Rescue::open(self.disk.clone(), &database).and_then(|it| it.content_bytes());
+        self.require_space(used_bytes.unwrap_or(0))?;
+        let replacement = Replacement {
+            cluster_id,
+            old_id: own.id,
+            new_id: member_id(&own.peer_urls, &jiff::Timestamp::now().to_string()).0,
+            is_voter: !own.is_learner || own.awaits_promotion,
+            peer_urls: own.peer_urls.clone(),
+            others: urls.collect(),
+        };
+        let saved =
+            RepairRequest::Replacement(replacement.clone()).save(&*self.disk, &settings.member_dir);
+        saved.map_err(|error| {
+            failed(format!(
+                "write to {}: {error}",
+                settings.member_dir.display()
+            ))
+        })?;
+        tracing::error!(
+            message_id = message_id::DISK_DAMAGED,
+            error = without_remedy(reason),
+            "replacing this member"
+        );
+        self.continue_replacement(replacement).await
+    }
+
+    async fn continue_replacement(
+        &self,
+        replacement: Replacement,
+    ) -> Result<Option<Bootstrap>, Obstacle> {
+        let (old, new) = (MemberId(replacement.old_id), MemberId(replacement.new_id));
+        let (cluster_id, settings) = (ClusterId(replacement.cluster_id), &self.settings);
+        let is_set_aside =
+            wal::metadata(&*self.disk, &settings.wal_dir).is_ok_and(|it| it.node_id == new);
+        if is_set_aside && Store::exists(&*self.disk, &settings.member_dir) {
+            self.finish()?;
+            return Ok(None);
+        }
+        (self.status)(&format!("REPAIRING: replacing member {old} by {new}"));
+        let client = self.client((cluster_id, old), None);
+        let body = Bytes::from(serde_json::to_vec(&replacement).map_err(failed)?);
+        let ask =
+            async |url: String| match client.ask(&[url], protocol::REPLACE, body.clone()).await? {
+                reply if reply.status() == StatusCode::OK => Ok((
+                    serde_json::from_slice(reply.body())?,
+                    known_restore_id(reply.headers()),
+                )),
+                reply => Err(refusal(&reply)),
+            };
+        let (members, restore_id) = self.try_each(&replacement.others, ask).await?;
+        if !is_set_aside {
+            let suffix = suffix();
+            create_dir_all(&*self.disk, &settings.member_dir.join("snap")).map_err(failed)?;
+            set_member_aside(&self.disk, settings, &suffix)?;
+            let details =
+                format!("replaced member {old} by {new}; the names of its files end with {suffix}");
+            self.record(RepairKind::Member, &details);
+        }
+        Ok(Some(Bootstrap {
+            cluster_id,
+            member_id: new,
+            restore_id,
+            members,
+            is_new_cluster: false,
+        }))
+    }
+
+    fn record(&self, kind: RepairKind, details: &str) {
+        let repairs = Repairs::open(self.disk.clone(), &self.settings.member_dir);
+        repairs.repaired(kind, details);
+        repairs.update(|state| (state.database_damage, state.has_damaged_values) = (None, false));
+        repairs.save();
+    }
+
+    /// Tries the URLs in turn, again and again, until one helps.
+    async fn try_each<T, F: Future<Output = Result<T, Unhelpful>>>(
+        &self,
+        urls: &[String],
+        attempt: impl Fn(String) -> F,
+    ) -> Result<T, Obstacle> {
+        if urls.is_empty() {
+            return Err(Obstacle::Alone);
+        }
+        let began = Instant::now();
+        loop {
+            let mut errors = Vec::new();
+            for url in urls {
+                match attempt(url.clone()).await {
+                    Ok(result) => return Ok(result),
+                    Err(Unhelpful::Unsupported) => {}
+                    Err(Unhelpful::Failed(error)) => errors.push(format!("{url}: {error}")),
+                }
+            }
+            if errors.is_empty() {
+                return Err(Obstacle::Unsupported);
+            }
+            let errors = errors.join("; ");
+            if began.elapsed() >= ATTEMPTS_MAX {
+                return Err(Obstacle::Peers(errors));
+            }
+            (self.status)(&format!("REPAIRING: waiting for another member ({errors})"));
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    /// The peer URLs of the other members, from whatever is still readable.
+    fn others(&self) -> Vec<String> {
+        let (disk, settings) = (&*self.disk, &self.settings);
+        let mut members = snap_file::newest_members(disk, &settings.member_dir.join("snap"));
+        if let Ok(Some(stored)) = summarize(
+            disk,
+            &settings.member_dir,
+            &settings.wal_dir,
+            settings.learners_max,
+        ) {
+            members = stored.membership.members().cloned().collect();
+        } else if let Ok(database) = Rescue::open(
+            self.disk.clone(),
+            &store::locate(disk, &settings.member_dir),
+        ) {
+            let rows = database
+                .loaded
+                .buckets
+                .iter()
+                .filter(|row| row.bucket == Bucket::Members);
+            members.extend(rows.filter_map(|row| serde_json::from_slice(&row.value).ok()));
+        }
+        let own = wal::metadata(disk, &settings.wal_dir)
+            .map(|it| it.node_id.0)
+            .ok();
+        let configured = self.configured_urls.iter().filter(|_| members.is_empty());
+        let others = members.iter().filter(|it| Some(it.id) != own);
+        let urls: BTreeSet<_> = others
+            .flat_map(|it| &it.peer_urls)
+            .chain(configured)
+            .collect();
+        urls.into_iter()
+            .filter(|url| !settings.peer_urls.contains(url))
+            .cloned()
+            .collect()
+    }
+
+    fn http(&self) -> HttpClient {
+        HttpClient::new(HttpOptions {
+            pause_max: PAUSE_MAX,
+            ..self.settings.http.clone()
+        })
+    }
+
+    fn client(
+        &self,
+        ids: (ClusterId, MemberId),
+        restore_id: Option<etcd_base::types::RestoreId>,
+    ) -> RepairClient {
+        RepairClient::new(self.http(), ids, restore_id)
+    }
+}
+
+fn refusal(reply: &Response<Bytes>) -> Unhelpful {
+    match reply.status() {
+        StatusCode::NOT_FOUND => Unhelpful::Unsupported,
+        _ => Unhelpful::Failed(String::from_utf8_lossy(reply.body()).trim().to_owned()),
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, StartError> + Send + 'static,
+) -> Result<T, StartError> {
+    tokio::task::spawn_blocking(work).await.map_err(failed)?
+}
+
+/// Finds the damage of a member, which may be running, without changing anything. Returns the repair that it needs, and why.
+pub fn diagnose(
+    member_dir: &Path,
+    wal_dir: &Path,
+) -> Result<Option<(RepairKind, String)>, StartError> {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let path = store::locate(&*disk, member_dir);
+    let database = match Store::exists(&*disk, member_dir) {
+        true => Rescue::open(disk.clone(), &path),
+        false => Err(StoreError::Missing(store::database_path(member_dir))),
+    };
+    let applied = database.as_ref().map_or(0, |it| it.loaded.applied_index);
+    let read = || {
+        let at = log_start(&*disk, wal_dir)?;
+        check_log(
+            &wal::read(&*disk, wal_dir, &at)?,
+            &at,
+            applied.max(at.index),
+        )?;
+        Ok(at.index)
+    };
+    // A running member may delete a file while it is being read.
+    let marked = match read().or_else(|_| read()) {
+        Err(StartError::Damaged(reason)) => {
+            return Ok(Some((
+                RepairKind::Member,
+                without_remedy(&reason).to_owned(),
+            )));
+        }
+        marked => marked?,
+    };
+    let known = RepairState::load(&*disk, member_dir);
+    let damage = match database.and_then(|it| it.damaged()) {
+        Ok(rows) => match rows.first() {
+            Some(row) => Some(format!(
+                "damaged values: {}; the first is that of key {:?} at revision {}",
+                rows.len(),
+                shown_key(&row.key),
+                row.revision.main
+            )),
+            None if known.database_damage.is_some() => known.database_damage,
+            None => (applied < marked && !store::received_path(&path).exists())
+                .then(|| "the database is older than the log".to_owned()),
+        },
+        Err(StoreError::InUse(_)) => known.database_damage.or(known
+            .has_damaged_values
+            .then(|| "values are damaged".to_owned())),
+        Err(error @ (StoreError::Damaged { .. } | StoreError::Missing(_))) => {
+            Some(error.to_string())
+        }
+        Err(error) => return Err(failed(error)),
+    };
+    Ok(damage.map(|reason| (RepairKind::Database, without_remedy(&reason).to_owned())))
+}

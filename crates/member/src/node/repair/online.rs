@@ -1,0 +1,352 @@
+//! Repairs while the member runs, and stops it for those that need a restart.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+
+use crate::node::error::{Failure, NodeError};
+use crate::node::handle::NodeHandle;
+use crate::node::messages::{ApplyInput, Then};
+use crate::node::repair::protocol::RepairClient;
+use crate::node::repair::scrub;
+use crate::node::repair::state::{RepairKind, RepairState, now, suffix};
+use crate::node::settings::AutoRepair;
+use crate::node::shared::Shared;
+use etcd_base::disk::REBUILD;
+use etcd_base::pb::etcdserverpb::AlarmRequest;
+use etcd_base::pb::inspectpb::ScrubResponse;
+use etcd_base::types::BoxError;
+use etcd_core::auth::Caller;
+use etcd_core::machine::{Command, Fatal};
+use etcd_core::mvcc::MvccError;
+use etcd_platform::logging::{GoDuration, message_id};
+use etcd_storage::store::{StoreError, shown_key};
+use etcd_storage::wal::{DamagedSegment, Wal};
+
+/// Pauses between attempts to repair what is still damaged.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(60);
+/// Pause after a failed scrub, and between two stops for a rebuild.
+const FAILURE_PAUSE: Duration = Duration::from_secs(3600);
+/// Minimum time between the start and a scrub.
+const START_PAUSE: Duration = Duration::from_secs(10);
+/// How often, and at which interval, a retirement of segments waits for its snapshot record.
+const RETIRE_ATTEMPTS: u32 = 100;
+const RETIRE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Ends when it has stopped the member.
+pub(crate) async fn keep(node: NodeHandle, failures: mpsc::UnboundedSender<Failure>) {
+    let (shared, repairs) = (&node.shared, &node.shared.repairs);
+    let (mut retry_at, mut pause) = (Instant::now(), RETRY_MIN);
+    loop {
+        let _ = timeout(pause, repairs.changed.notified()).await;
+        if let Some(damage) = fatal_damage(shared, None) {
+            return drop(failures.send(Failure::new("database", damage)));
+        }
+        let is_due = Instant::now() >= retry_at;
+        // Errors mean that the member is stopping or overloaded.
+        let _ = repair_values(&node, is_due).await;
+        let has_log_damage = repairs.state().log_damage.is_some() && is_enabled(shared);
+        if is_due && (repairs.is_log_suspect.swap(false, Ordering::Relaxed) || has_log_damage) {
+            // A running scrub checks the log as well.
+            match repairs.scrubbing.try_lock() {
+                Ok(_scrubbing) => drop(awaited(&node, repair_log(&node)).await),
+                Err(_) => repairs.is_log_suspect.store(true, Ordering::Relaxed),
+            }
+        }
+        if is_due && let Some(failure) = stop_for_rebuild(&node).await {
+            return drop(failures.send(failure));
+        }
+        save(&node).await;
+        let state = repairs.state();
+        let is_damaged =
+            state.has_damaged_values || state.database_damage.or(state.log_damage).is_some();
+        if !is_damaged {
+            pause = RETRY_MIN;
+            retry_at = Instant::now();
+        } else if is_due {
+            retry_at = Instant::now() + pause;
+            pause = RETRY_MAX.min(2 * pause);
+        }
+    }
+}
+
+/// Has scrubs run at their higher pace until `work` ends.
+async fn awaited<R>(node: &NodeHandle, work: impl Future<Output = R>) -> R {
+    let waiting = &node.shared.repairs.waiting;
+    waiting.fetch_add(1, Ordering::Relaxed);
+    let result = work.await;
+    waiting.fetch_sub(1, Ordering::Relaxed);
+    result
+}
+
+fn is_enabled(shared: &Shared) -> bool {
+    shared.settings.auto_repair >= AutoRepair::Data
+}
+
+/// If the database is unusable because of damage, or a thread has failed with `error` because of that, requests a rebuild and
+/// returns the message. Blocks.
+pub(crate) fn fatal_damage(shared: &Shared, error: Option<&BoxError>) -> Option<String> {
+    let reason = match (
+        shared.reader.failure(),
+        error.and_then(|it| it.downcast_ref()),
+    ) {
+        (Some(error @ StoreError::Damaged { .. }), _) => error.to_string(),
+        (_, Some(Fatal(MvccError::Store(StoreError::DamagedRecord { revision, key })))) => format!(
+            "a write depends on the value of key {:?} at revision {}, which is damaged on disk: {REBUILD}",
+            shown_key(key),
+            revision.main
+        ),
+        _ => return None,
+    };
+    shared
+        .repairs
+        .update(|state| state.database_damage = Some(reason.clone()));
+    shared.repairs.save();
+    if let Err(error) = shared.repairs.request_rebuild(&reason) {
+        tracing::warn!(%error, "failed to request a rebuild of the database");
+    }
+    Some(reason)
+}
+
+/// Writes the copies of damaged values. `retry`: first looks for those that are missing.
+async fn repair_values(node: &NodeHandle, retry: bool) -> Result<(), NodeError> {
+    let shared = &node.shared;
+    if retry && is_enabled(shared) && shared.damage.count() > 0 {
+        let (values, damage) = (shared.values.clone(), shared.damage.clone());
+        let (done, ended) = oneshot::channel::<()>();
+        // Not on a thread of the runtime, which would not wait for slow members.
+        let _ = std::thread::Builder::new()
+            .name("repair".to_owned())
+            .spawn(move || {
+                for (revision, _) in damage.records() {
+                    match values.record(revision) {
+                        Ok(Some(record)) => damage.offer(revision, record),
+                        Ok(None) => damage.forget(&[revision]),
+                        Err(_) => {}
+                    }
+                }
+                drop((values, done));
+            });
+        let _ = ended.await;
+    }
+    if shared.damage.has_copies() {
+        node.with_store(|_| {}).await?;
+    }
+    for (revision, key) in shared.damage.take_repaired() {
+        let details = format!(
+            "rewrote key {:?} at revision {}",
+            shown_key(&key),
+            revision.main
+        );
+        shared.repairs.repaired(RepairKind::Value, &details);
+    }
+    let has_damaged_values = shared.damage.count() > 0;
+    shared.repairs.update(|state| {
+        // What an earlier run has found is only known again after a scrub.
+        let is_unknown = state.has_damaged_values && !shared.repairs.is_current();
+        state.has_damaged_values = has_damaged_values || is_unknown;
+    });
+    Ok(())
+}
+
+/// Verifies the log, and retires damaged segments: a running member has in memory what it needs of them. Returns the number of
+/// bytes verified.
+async fn repair_log(node: &NodeHandle) -> Result<u64, BoxError> {
+    let repairs = &node.shared.repairs;
+    loop {
+        let (bytes, damaged) = scrub::log(node).await?;
+        let reason = damaged.as_ref().map(|damaged| damaged.reason.clone());
+        let is_new = repairs.state().log_damage != reason;
+        repairs.update(|state| state.log_damage = reason);
+        let Some(damaged) = damaged else {
+            return Ok(bytes);
+        };
+        if is_new {
+            tracing::error!(
+                message_id = message_id::DISK_DAMAGED,
+                error = damaged.reason,
+                "the write-ahead log is damaged"
+            );
+            // Also without repairs, so that archivers can read what follows.
+            node.with_wal(Wal::rotate).await?;
+        }
+        if !is_enabled(&node.shared) || !retire(node, Some(damaged.clone())).await? {
+            return Ok(bytes);
+        }
+        repairs.repaired(
+            RepairKind::Wal,
+            &format!("{}; it is no longer needed", damaged.reason),
+        );
+    }
+}
+
+/// Makes the segments before the current one unnecessary, and removes them as [`Wal::retire`] does. Needs a quorum.
+pub(crate) async fn retire(
+    node: &NodeHandle,
+    damaged: Option<DamagedSegment>,
+) -> Result<bool, NodeError> {
+    // Any entry will do: the snapshot record must be for one in the current segment.
+    let entry = Command::Alarm(AlarmRequest::default());
+    if node.propose(Caller::Member, entry).await.is_err() {
+        return Ok(false);
+    }
+    let index = node.status().applied_index;
+    node.send_apply(ApplyInput::Checkpoint(Then::Mark))?;
+    for _ in 0..RETIRE_ATTEMPTS {
+        sleep(RETIRE_INTERVAL).await;
+        let damaged = damaged.clone();
+        let retired = node.with_wal(move |wal| match wal.snapshot_index() >= index {
+            true => wal.retire(damaged.as_ref().zip(Some(&*suffix()))).map(Some),
+            false => Ok(None),
+        });
+        if let Some(is_retired) = retired.await? {
+            return Ok(is_retired);
+        }
+    }
+    Ok(false)
+}
+
+/// Stops a member whose database is damaged but still usable, if the cluster can spare it and can help.
+async fn stop_for_rebuild(node: &NodeHandle) -> Option<Failure> {
+    let (shared, state) = (node.shared.clone(), node.shared.repairs.state());
+    let reason = state
+        .database_damage
+        .clone()
+        .filter(|_| is_enabled(&shared))?;
+    let has_tried = state
+        .stopped_at
+        .is_some_and(|at| now().abs_diff(at) < FAILURE_PAUSE.as_secs());
+    if has_tried || state.is_recent(RepairKind::Database) || !shared.repairs.is_current() {
+        return None;
+    }
+    let (client, membership) = (node.repair_client(), node.view().membership.clone());
+    let is_connected = |id| shared.peers.connected_since(id).is_some();
+    let others = client.others_have_quorum(&membership, is_connected, |it| {
+        !it.is_damaged && !it.is_full
+    });
+    if others.await != (true, true) {
+        return None;
+    }
+    shared
+        .repairs
+        .update(|state| state.stopped_at = Some(now()));
+    save(node).await;
+    let text = format!(
+        "{}; restarting to rebuild the database from another member",
+        without_remedy(&reason)
+    );
+    let requested = tokio::task::spawn_blocking(move || shared.repairs.request_rebuild(&reason));
+    requested.await.ok()?.ok()?;
+    Some(Failure::orderly(text))
+}
+
+/// The cause in a message that ends with [`REBUILD`].
+pub(crate) fn without_remedy(message: &str) -> &str {
+    let cause = message.strip_suffix(REBUILD).unwrap_or(message);
+    let cause = cause.strip_suffix("check the disk, then ").unwrap_or(cause);
+    cause
+        .strip_suffix("or ")
+        .unwrap_or(cause)
+        .trim_end_matches([' ', ',', ';', ':'])
+}
+
+async fn save(node: &NodeHandle) {
+    let repairs = node.shared.repairs.clone();
+    if repairs.needs_saving() {
+        let _ = tokio::task::spawn_blocking(move || repairs.save()).await;
+    }
+}
+
+/// Never ends.
+pub(crate) async fn scrub_periodically(node: NodeHandle, interval: Duration) {
+    let state = node.shared.repairs.state();
+    // Members that start together should not scrub together.
+    let share = (node.identity().member_id.0 % 1000) as f64 / 1000.0;
+    let first = interval.min(FAILURE_PAUSE).mul_f64(0.1 + 0.9 * share);
+    let age = state
+        .scrubbed_at
+        .map(|at| Duration::from_secs(now().abs_diff(at)));
+    let mut pause = match state.has_damaged_values || state.database_damage.is_some() {
+        true => START_PAUSE.min(interval),
+        false => age.map_or(first, |age| interval.saturating_sub(age).max(first)),
+    };
+    loop {
+        sleep(pause).await;
+        pause = match scrub(&node).await {
+            Ok(_) => interval,
+            Err(_) => interval.min(FAILURE_PAUSE),
+        };
+    }
+}
+
+async fn scrub(node: &NodeHandle) -> Result<ScrubResponse, BoxError> {
+    let repairs = &node.shared.repairs;
+    let _scrubbing = repairs.scrubbing.lock().await;
+    let (began, repairs_before) = (Instant::now(), repairs.count.load(Ordering::Relaxed));
+    let scrubbed = async {
+        let wal_bytes = repair_log(node).await?;
+        let (database_bytes, damage) = scrub::database(node).await?;
+        if let Some(error) = damage.as_deref() {
+            tracing::error!(
+                message_id = message_id::DISK_DAMAGED,
+                error,
+                "the database is damaged"
+            );
+        }
+        repairs.scrubbed(damage);
+        repair_values(node, true).await?;
+        Ok::<_, BoxError>((database_bytes, wal_bytes))
+    };
+    let scrubbed = scrubbed.await;
+    let (database_bytes, wal_bytes) =
+        scrubbed.inspect_err(|error| tracing::warn!(%error, "failed to scrub"))?;
+    save(node).await;
+    repairs.changed.notify_one();
+    let state = repairs.state();
+    let values = node.shared.damage.records().into_iter();
+    let values =
+        values.map(|(revision, key)| StoreError::DamagedRecord { revision, key }.to_string());
+    let response = ScrubResponse {
+        header: None,
+        database_bytes,
+        wal_bytes,
+        repairs: repairs.count.load(Ordering::Relaxed) - repairs_before,
+        damage: [state.database_damage, state.log_damage]
+            .into_iter()
+            .flatten()
+            .chain(values)
+            .collect(),
+    };
+    tracing::info!(
+        "database-bytes" = database_bytes,
+        "wal-bytes" = wal_bytes,
+        repairs = response.repairs,
+        unrepaired = response.damage.len(),
+        took = %GoDuration::from(began.elapsed()),
+        "finished scrub"
+    );
+    Ok(response)
+}
+
+impl NodeHandle {
+    /// Verifies the database and the log, after a scrub that is running, and repairs what it can. The response has no header.
+    pub async fn scrub(&self) -> Result<ScrubResponse, BoxError> {
+        let node = self.clone();
+        // A task of its own does not stop in the middle of a repair if the client gives up.
+        tokio::spawn(async move { awaited(&node, Box::pin(scrub(&node))).await }).await?
+    }
+
+    /// Known damage and past repairs.
+    pub fn repair_state(&self) -> RepairState {
+        self.shared.repairs.state()
+    }
+
+    pub(crate) fn repair_client(&self) -> RepairClient {
+        let identity = self.identity();
+        let ids = (identity.cluster_id, identity.member_id);
+        RepairClient::new(self.shared.http.clone(), ids, identity.restore_id)
+    }
+}

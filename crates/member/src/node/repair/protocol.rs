@@ -1,0 +1,160 @@
+//! The requests of a damaged member to the others, on their peer ports. etcd and earlier releases respond with 404.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http::header::{HeaderMap, HeaderName, HeaderValue};
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt, Full, Limited};
+use serde::{Deserialize, Serialize};
+
+use crate::peer::{RESTORE_ID, restore_id_header};
+use etcd_base::types::{ClusterId, MemberId, RestoreId};
+use etcd_core::membership::Membership;
+use etcd_platform::net::{HttpClient, ResponseBody, Url};
+
+pub const REPAIR_PATH: &str = "/members/repair/";
+/// `record/MAIN/SUB` returns a record, preceded by its CRC32C.
+pub(crate) const RECORD: &str = "record/";
+/// Returns a snapshot in the native format.
+pub(crate) const DATABASE: &str = "database";
+/// Returns a [`DiskHealth`].
+pub(crate) const HEALTH: &str = "health";
+/// Takes a `Replacement`, and returns the members. Can be repeated.
+pub(crate) const REPLACE: &str = "replace";
+
+pub(crate) const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
+pub(crate) const FROM: HeaderName = HeaderName::from_static("x-server-from");
+/// With a database: raft's term at its sender, and a lower bound of its size.
+pub(crate) const TERM: HeaderName = HeaderName::from_static("x-etcd-raft-term");
+pub(crate) const DATABASE_BYTES: HeaderName = HeaderName::from_static("x-etcd-database-bytes");
+
+/// More than any record takes.
+const RESPONSE_BYTES_MAX: usize = 2 << 30;
+/// A member that takes longer to report its health counts as unreachable.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What others need to know before they leave the cluster for a while.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct DiskHealth {
+    pub(crate) is_full: bool,
+    pub(crate) is_damaged: bool,
+    /// False for members that know none of these requests.
+    pub(crate) can_repair: bool,
+}
+
+pub(crate) fn number(headers: &HeaderMap, name: &HeaderName, radix: u32) -> Option<u64> {
+    u64::from_str_radix(headers.get(name)?.to_str().ok()?, radix).ok()
+}
+
+/// Sends requests in the name of a member.
+#[derive(Clone)]
+pub(crate) struct RepairClient {
+    http: HttpClient,
+    member_id: MemberId,
+    headers: HeaderMap,
+}
+
+impl RepairClient {
+    pub(crate) fn new(
+        http: HttpClient,
+        (cluster_id, member_id): (ClusterId, MemberId),
+        restore_id: Option<RestoreId>,
+    ) -> Self {
+        let ids = [
+            (CLUSTER_ID, cluster_id.to_string()),
+            (FROM, member_id.to_string()),
+        ];
+        let value = |(name, text)| Some((name, HeaderValue::try_from(text).ok()?));
+        let ids = ids.into_iter().filter_map(value);
+        Self {
+            http,
+            member_id,
+            headers: ids
+                .chain([(RESTORE_ID, restore_id_header(restore_id))])
+                .collect(),
+        }
+    }
+
+    /// Tries the URLs of one member in turn. A request with a body is a POST.
+    pub(crate) async fn send(
+        &self,
+        urls: &[String],
+        path: &str,
+        body: Bytes,
+    ) -> io::Result<Response<ResponseBody>> {
+        let mut outcome = Err(io::Error::other("it has no peer URL"));
+        for url in urls {
+            let method = if body.is_empty() {
+                Method::GET
+            } else {
+                Method::POST
+            };
+            let request = Request::builder()
+                .method(method)
+                .uri(format!("{REPAIR_PATH}{path}"));
+            let mut request = request
+                .body(Full::new(body.clone()))
+                .map_err(io::Error::other)?;
+            request.headers_mut().clone_from(&self.headers);
+            outcome = self
+                .http
+                .send(&Url::parse(url).map_err(io::Error::other)?, request)
+                .await;
+            if outcome.is_ok() {
+                break;
+            }
+        }
+        outcome
+    }
+
+    /// The same with the whole response.
+    pub(crate) async fn ask(
+        &self,
+        urls: &[String],
+        path: &str,
+        body: Bytes,
+    ) -> io::Result<Response<Bytes>> {
+        collect(self.send(urls, path, body).await?).await
+    }
+
+    /// Whether the other voters have a quorum of members that are `wanted` and report a health that is `accepted`. Also returns
+    /// whether one of those can help with a repair.
+    pub(crate) async fn others_have_quorum(
+        &self,
+        membership: &Membership,
+        wanted: impl Fn(MemberId) -> bool,
+        accepted: impl Fn(DiskHealth) -> bool,
+    ) -> (bool, bool) {
+        let others = membership.voters().filter(|it| it.id != self.member_id.0);
+        let asked = others
+            .filter(|it| wanted(MemberId(it.id)))
+            .map(async |member| {
+                let asking = self.ask(&member.peer_urls, HEALTH, Bytes::new());
+                let reply = tokio::time::timeout(HEALTH_TIMEOUT, asking)
+                    .await
+                    .ok()?
+                    .ok()?;
+                match reply.status() {
+                    StatusCode::NOT_FOUND => Some(DiskHealth::default()),
+                    _ => serde_json::from_slice(reply.body()).ok(),
+                }
+            });
+        let mut healths: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+        healths.retain(|health| accepted(*health));
+        let has_quorum = healths.len() > membership.voters().count() / 2;
+        (has_quorum, healths.iter().any(|health| health.can_repair))
+    }
+}
+
+pub(crate) async fn collect(response: Response<ResponseBody>) -> io::Result<Response<Bytes>> {
+    let (head, body) = response.into_parts();
+    let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
+    Ok(Response::from_parts(
+        head,
+        body.map_err(io::Error::other)?.to_bytes(),
+    ))
+}

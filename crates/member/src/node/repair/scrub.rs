@@ -1,0 +1,113 @@
+//! Reads all of the database and the log, at a limited share of one thread's time.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use crate::node::handle::NodeHandle;
+use crate::node::repair::state::RepairKind;
+use crate::node::settings::AutoRepair;
+use etcd_base::types::BoxError;
+use etcd_storage::store::{StoreError, TreeScrub};
+use etcd_storage::wal::DamagedSegment;
+
+/// How long a view of the database is kept: the file grows meanwhile.
+const VIEW_MAX: Duration = Duration::from_secs(2);
+
+/// The pause after a step, as a multiple of its duration: in the background, and while somebody waits.
+const BACKGROUND_PAUSES: u32 = 19;
+const AWAITED_PAUSES: u32 = 1;
+
+#[derive(Clone, Copy)]
+struct Pace<'a>(&'a NodeHandle);
+
+impl Pace<'_> {
+    /// Runs a step on a blocking thread, and pauses.
+    async fn step<S: Send + 'static, R: Send + 'static>(
+        self,
+        mut state: S,
+        step: impl FnOnce(&mut S) -> R + Send + 'static,
+    ) -> Result<(S, R), BoxError> {
+        let (result, state, took) = tokio::task::spawn_blocking(move || {
+            let began = Instant::now();
+            (step(&mut state), state, began.elapsed())
+        })
+        .await?;
+        let pauses = match self.0.shared.repairs.waiting.load(Ordering::Relaxed) {
+            0 => BACKGROUND_PAUSES,
+            _ => AWAITED_PAUSES,
+        };
+        tokio::time::sleep(VIEW_MAX.min(took * pauses)).await;
+        Ok((state, result))
+    }
+}
+
+/// Returns the number of bytes verified, and damage to anything but values.
+pub(super) async fn database(node: &NodeHandle) -> Result<(u64, Option<String>), BoxError> {
+    if node.shared.settings.auto_repair >= AutoRepair::Data {
+        blocks(node).await?;
+    }
+    let (mut scrub, mut failures) = (TreeScrub::default(), 0);
+    loop {
+        let mut outcome = Ok(false);
+        match node.with_store(|store| store.scrub_view()).await? {
+            Err(error) => outcome = Err(error),
+            Ok(view) => {
+                let (began, mut state) = (Instant::now(), (scrub, view));
+                while matches!(outcome, Ok(false)) && began.elapsed() < VIEW_MAX {
+                    (state, outcome) = Pace(node)
+                        .step(state, |(scrub, view)| scrub.step(view))
+                        .await?;
+                    failures *= u32::from(outcome.is_err());
+                }
+                scrub = state.0;
+            }
+        }
+        match outcome {
+            Ok(false) => {}
+            Ok(true) => return Ok((scrub.bytes, None)),
+            // It may have read checksums while a checkpoint wrote them.
+            Err(StoreError::Damaged { .. }) if failures == 0 => failures += 1,
+            Err(error @ StoreError::Damaged { .. }) => {
+                return Ok((scrub.bytes, Some(error.to_string())));
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+async fn blocks(node: &NodeHandle) -> Result<(), BoxError> {
+    let mut scrub = node.with_store(|store| store.scrub_blocks()).await??;
+    loop {
+        let (is_suspect, rewritten);
+        (scrub, is_suspect) = Pace(node).step(scrub, |scrub| scrub.step()).await?;
+        match is_suspect? {
+            None => return Ok(()),
+            Some(false) => continue,
+            Some(true) => {}
+        }
+        (rewritten, scrub) = node
+            .with_store(|store| (scrub.rewrite(store), scrub))
+            .await?;
+        if let count @ 1.. = rewritten? {
+            let details = format!("rewrote {count} blocks of the database from the page cache");
+            node.shared.repairs.repaired(RepairKind::Block, &details);
+        }
+    }
+}
+
+/// Returns the number of bytes verified, and the first damaged segment.
+pub(super) async fn log(node: &NodeHandle) -> Result<(u64, Option<DamagedSegment>), BoxError> {
+    let mut suspected = None;
+    loop {
+        let (mut scrub, mut damaged) = (node.with_wal(|wal| Ok(wal.scrub())).await??, Ok(None));
+        while !scrub.is_finished() && damaged.is_ok() {
+            (scrub, damaged) = Pace(node).step(scrub, |scrub| scrub.step()).await?;
+        }
+        // A segment may have been purged in the meantime, so only damage that is found twice counts.
+        let damaged = damaged?;
+        if damaged.is_none() || damaged == suspected {
+            return Ok((scrub.bytes, damaged));
+        }
+        suspected = damaged;
+    }
+}

@@ -1,0 +1,135 @@
+//! Serves the requests of a damaged member; see `protocol`.
+
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use http::{HeaderValue, Method, Request, StatusCode};
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+
+use crate::node::handle::NodeHandle;
+use crate::node::repair::protocol::{self, DiskHealth, REPAIR_PATH, number};
+use crate::node::repair::state::Replacement;
+use crate::node::tasks::snapshot_sender;
+use crate::peer::{RESTORE_ID, has_same_data, restore_id_header};
+use etcd_base::pb::etcdserverpb::AlarmType;
+use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
+use etcd_base::types::{BoxError, MemberId, Revision};
+use etcd_core::membership::{ConfigurationChange, Member};
+use etcd_platform::net::reply::{JSON, Reply, error, not_found, ok};
+
+const BINARY: HeaderValue = HeaderValue::from_static("application/octet-stream");
+
+impl NodeHandle {
+    pub(crate) async fn serve_repair(&self, request: Request<Bytes>) -> Reply {
+        let (identity, headers) = (self.identity(), request.headers());
+        if number(headers, &protocol::CLUSTER_ID, 16) != Some(identity.cluster_id.0) {
+            return error(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch");
+        }
+        let membership = self.view().membership.clone();
+        let from = number(headers, &protocol::FROM, 16);
+        let sender = from.and_then(|id| membership.member(MemberId(id)));
+        let is_same = |it: &Member| has_same_data(identity.restore_id, headers, it.is_published());
+        let path = request.uri().path().strip_prefix(REPAIR_PATH);
+        let served = match (request.method(), path.unwrap_or_default()) {
+            // Its sender is no member any more if it repeats the request.
+            (&Method::POST, protocol::REPLACE) => self.replace(request.body()).await,
+            _ if !sender.is_some_and(is_same) => {
+                let reason = "the sender is not a member of this cluster, or has other data";
+                return error(StatusCode::FORBIDDEN, reason);
+            }
+            (&Method::GET, protocol::HEALTH) => self.disk_health(),
+            (&Method::GET, protocol::DATABASE) => self.database().await,
+            (&Method::GET, path) => match revision(path) {
+                Some(revision) => self.record(revision).await,
+                None => return not_found(),
+            },
+            _ => return not_found(),
+        };
+        served.unwrap_or_else(|reason| error(StatusCode::SERVICE_UNAVAILABLE, reason))
+    }
+
+    fn disk_health(&self) -> Result<Reply, BoxError> {
+        let health = DiskHealth {
+            is_full: self.shared.disk_space.state().is_full,
+            is_damaged: self.shared.repairs.state().database_damage.is_some(),
+            can_repair: true,
+        };
+        Ok(ok(JSON, serde_json::to_vec(&health)?))
+    }
+
+    async fn record(&self, revision: Revision) -> Result<Reply, BoxError> {
+        let shared = self.shared.clone();
+        let read = move || match shared.values.remembered(revision) {
+            Some(record) => Ok(Some(record)),
+            None => shared.reader.intact_record(revision),
+        };
+        let record = tokio::task::spawn_blocking(read).await??;
+        let record = record.ok_or("this member has no intact copy")?;
+        let crc = crc32c::crc32c(&record).to_le_bytes();
+        Ok(ok(BINARY, [&crc[..], &record].concat()))
+    }
+
+    async fn database(&self) -> Result<Reply, BoxError> {
+        let prepared = snapshot_sender::prepare(self, true).await?;
+        // Afterwards, so that it is at least the term in which the snapshot was committed.
+        let term = self.replication().await?.term;
+        let body = StreamBody::new(prepared.into_stream().map_ok(Frame::data));
+        let mut reply = ok(BINARY, "").map(|_| body.boxed_unsync());
+        let headers = reply.headers_mut();
+        headers.insert(protocol::TERM, term.into());
+        headers.insert(protocol::DATABASE_BYTES, self.view().size_bytes.into());
+        Ok(reply)
+    }
+
+    async fn replace(&self, body: &[u8]) -> Result<Reply, BoxError> {
+        let asked: Replacement = serde_json::from_slice(body)?;
+        let (old, new) = (MemberId(asked.old_id), MemberId(asked.new_id));
+        let confirmed = self.read_index_from_raft().await;
+        confirmed.map_err(|error| format!("the other members have no quorum ({error})"))?;
+        let membership = self.view().membership.clone();
+        if membership.member(old).is_some() {
+            if old == self.identity().member_id || self.peers().connected_since(old).is_some() {
+                return Err(format!("member {old} is still running").into());
+            }
+            let learners = membership
+                .members()
+                .filter(|it| it.is_learner && it.id != old.0);
+            if learners.count() >= self.shared.settings.learners_max {
+                return Err("there is no room for another learner: wait for its promotion, or raise --max-learners".into());
+            }
+            tracing::warn!("member-id" = %old, "new-member-id" = %new, "replacing a member at its request");
+            self.change_members(ConfigurationChange::Remove(old))
+                .await?;
+        } else if !membership.is_removed(old) {
+            return Err(format!("member {old} is unknown").into());
+        }
+        if membership.member(new).is_none() {
+            let learner = Member {
+                id: new.0,
+                peer_urls: asked.peer_urls,
+                is_learner: true,
+                awaits_promotion: asked.is_voter,
+                ..Member::default()
+            };
+            self.change_members(ConfigurationChange::Add(learner))
+                .await?;
+        }
+        // They would outlast their member.
+        let alarms = self.view().alarms.list(AlarmType::None as i32);
+        for alarm in alarms.iter().filter(|alarm| alarm.member_id == old.0) {
+            self.set_alarm(AlarmAction::Deactivate, alarm.alarm(), old)
+                .await;
+        }
+        let members: Vec<_> = self.view().membership.members().cloned().collect();
+        let mut reply = ok(JSON, serde_json::to_vec(&members)?);
+        let restore_id = restore_id_header(self.identity().restore_id);
+        reply.headers_mut().insert(RESTORE_ID, restore_id);
+        Ok(reply)
+    }
+}
+
+fn revision(path: &str) -> Option<Revision> {
+    let (main, sub) = path.strip_prefix(protocol::RECORD)?.split_once('/')?;
+    let number = |text: &str| text.parse().ok().filter(|number| *number >= 0);
+    Some(Revision::new(number(main)?, number(sub)?))
+}

@@ -1,0 +1,154 @@
+//! Fetches a damaged value from the other members, while the thread that has met it waits.
+//!
+//! That thread may be the runtime's only one, so each fetch has a thread and a runtime of its own.
+
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use http::StatusCode;
+use parking_lot::Mutex;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::Semaphore;
+use tokio::time::timeout_at;
+
+use crate::node::repair::protocol::{RECORD, RepairClient};
+use crate::node::repair::state::Repairs;
+use crate::node::settings::{AutoRepair, Identity, Settings};
+use crate::node::threads::apply::status::ApplyStatus;
+use etcd_base::types::Revision;
+use etcd_platform::net::{HttpClient, HttpOptions};
+use etcd_storage::store::{DamageHandler, RevisionRow, is_record_of, shown_key};
+
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// The runtime also carries raft's messages, so its threads wait much less than an election timeout.
+const RUNTIME_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long the other members are waited for after the first copy.
+const OTHERS_TIMEOUT: Duration = Duration::from_millis(50);
+/// After a fetch that no member has served, further ones fail at once for this long.
+const BACKOFF: Duration = Duration::from_secs(1);
+const FETCHES_MAX: usize = 32;
+
+pub(crate) struct ValueFetcher {
+    is_enabled: bool,
+    own: u64,
+    client: RepairClient,
+    /// Weak, because the state refers to the database, and that to this.
+    published: Weak<ApplyStatus>,
+    repairs: Arc<Repairs>,
+    fetches: Arc<Semaphore>,
+    /// Until when the runtime's threads, and others, do not fetch.
+    backoff: Mutex<[Option<Instant>; 2]>,
+}
+
+/// No member has responded in time.
+struct Unreachable;
+
+impl ValueFetcher {
+    pub(crate) fn new(
+        settings: &Settings,
+        identity: &Identity,
+        published: &Arc<ApplyStatus>,
+        repairs: &Arc<Repairs>,
+    ) -> Self {
+        // A connection does not outlast the runtime that has opened it.
+        let http = HttpClient::new(HttpOptions {
+            idle_connections_max: 0,
+            ..settings.http.clone()
+        });
+        let ids = (identity.cluster_id, identity.member_id);
+        Self {
+            is_enabled: settings.auto_repair >= AutoRepair::Data,
+            own: identity.member_id.0,
+            client: RepairClient::new(http, ids, identity.restore_id),
+            published: Arc::downgrade(published),
+            repairs: repairs.clone(),
+            fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
+            backoff: Mutex::default(),
+        }
+    }
+}
+
+impl DamageHandler for ValueFetcher {
+    fn fetch(&self, row: &RevisionRow) -> Option<Bytes> {
+        let membership = self.published.upgrade()?.load().membership.clone();
+        let others = membership.members().filter(|member| member.id != self.own);
+        let others: Vec<_> = others.map(|member| member.peer_urls.clone()).collect();
+        let (class, timeout) = match Handle::try_current() {
+            Ok(_) => (0, RUNTIME_TIMEOUT),
+            Err(_) => (1, TIMEOUT),
+        };
+        let is_backing_off = self.backoff.lock()[class].is_some_and(|it| Instant::now() < it);
+        if !self.is_enabled || others.is_empty() || is_backing_off {
+            return None;
+        }
+        let permit = self.fetches.clone().try_acquire_owned().ok()?;
+        let (client, row) = (self.client.clone(), row.clone());
+        let (sender, result) = flume::bounded(1);
+        let fetch = move || {
+            if let Ok(runtime) = Builder::new_current_thread().enable_all().build() {
+                let _ = sender.send(runtime.block_on(ask(&client, &others, &row, timeout)));
+            }
+            drop(permit);
+        };
+        let thread = std::thread::Builder::new().name("repair".to_owned());
+        thread.spawn(fetch).ok()?;
+        result.recv().ok()?.unwrap_or_else(|Unreachable| {
+            self.backoff.lock()[class] = Some(Instant::now() + BACKOFF);
+            None
+        })
+    }
+
+    fn notify(&self) {
+        self.repairs.changed.notify_one();
+    }
+}
+
+/// The record, if all members that have one agree on it.
+async fn ask(
+    client: &RepairClient,
+    others: &[Vec<String>],
+    row: &RevisionRow,
+    timeout: Duration,
+) -> Result<Option<Bytes>, Unreachable> {
+    let Revision { main, sub } = row.revision;
+    let path = format!("{RECORD}{main}/{sub}");
+    let asked = others
+        .iter()
+        .map(|urls| client.ask(urls, &path, Bytes::new()));
+    let mut asked: FuturesUnordered<_> = asked.collect();
+    let mut deadline = tokio::time::Instant::now() + timeout;
+    let (mut copies, mut is_served) = (Vec::new(), false);
+    while let Ok(Some(reply)) = timeout_at(deadline, asked.next()).await {
+        let Ok(reply) = reply else { continue };
+        is_served |= reply.status() != StatusCode::NOT_FOUND;
+        let is_ok = reply.status() == StatusCode::OK;
+        if let Some(copy) = verified(reply.into_body()).filter(|_| is_ok) {
+            copies.push(copy);
+            deadline = deadline.min(tokio::time::Instant::now() + OTHERS_TIMEOUT);
+        }
+    }
+    let Some(copy) = copies.first() else {
+        return match is_served && asked.is_empty() {
+            true => Ok(None),
+            false => Err(Unreachable),
+        };
+    };
+    if copies.iter().any(|other| other != copy) || !is_record_of(&row.into(), copy) {
+        tracing::error!(
+            key = shown_key(&row.key),
+            revision = main,
+            fix = "compare the members with etcdctl endpoint hashkv --cluster",
+            "the members disagree on a damaged value"
+        );
+        return Ok(None);
+    }
+    Ok(Some(copy.clone()))
+}
+
+fn verified(body: Bytes) -> Option<Bytes> {
+    let (crc, record) = body.split_first_chunk()?;
+    (crc32c::crc32c(record).to_le_bytes() == *crc).then(|| body.slice_ref(record))
+}

@@ -1,0 +1,146 @@
+//! Reads what is left of a damaged database that is not in use, without changing it.
+//!
+//! Unlike the store, this survives the loss of whole pages of records: the engine that has met one is replaced. The rows and the
+//! other buckets must be intact.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::database::{Database, PAGE_CACHE_BYTES};
+use super::loaded::load;
+use super::paths::{DatabasePaths, open_read_only};
+use super::reader::{open, stored_record};
+use super::revisions::{RevisionTable, record_of_row, scan_rows};
+use super::schema::{RECORDS, ROWS, bucket_key, encode_row, revision_key};
+use super::successor::Successor;
+use super::{Loaded, RevisionRow, Store, StoreError};
+use etcd_base::disk::{Access, Disk, Overlay};
+use etcd_base::types::Revision;
+
+/// Size of the records that are copied in one transaction.
+const BATCH_BYTES: usize = 4 << 20;
+
+type Records = [(RevisionRow, Option<Bytes>)];
+
+/// See the module documentation.
+pub struct Rescue {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    /// Has the lock. Never reads records.
+    database: Database,
+    /// Everything except the revisions.
+    pub loaded: Loaded,
+}
+
+impl Rescue {
+    pub fn open(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, StoreError> {
+        let (file, paths) = (open_read_only(&*disk, path)?, DatabasePaths::of_file(path));
+        let database = Database::open(file, &paths, PAGE_CACHE_BYTES)?;
+        Ok(Self {
+            disk,
+            path: path.to_owned(),
+            loaded: load(&database)?,
+            database,
+        })
+    }
+
+    /// Total size of all keys and values.
+    pub fn content_bytes(&self) -> Result<u64, StoreError> {
+        self.database.content_bytes()
+    }
+
+    /// The rows whose records are damaged.
+    pub fn damaged(&self) -> Result<Vec<RevisionRow>, StoreError> {
+        self.scan(|_| Ok(()))
+    }
+
+    /// Copies it to a directory without a database. Damaged records stay damaged.
+    pub fn copy_to(&self, disk: Arc<dyn Disk>, directory: &Path) -> Result<Store, StoreError> {
+        let paths = DatabasePaths::new(disk, directory);
+        paths.require_vacant()?;
+        let mut successor = Successor::begin(&paths, PAGE_CACHE_BYTES, false)?;
+        self.scan(|records| {
+            successor.step(|transaction| {
+                transaction.append(|appender| {
+                    records.iter().try_for_each(|(row, record)| match record {
+                        Some(record) => appender.push_row(row, record),
+                        None => {
+                            let mut encoded = Vec::new();
+                            encode_row(row, row.record_bytes as usize, &mut encoded);
+                            appender.push(revision_key(row.revision), &encoded, None)
+                        }
+                    })
+                })
+            })
+        })?;
+        let rows = self.loaded.buckets.iter();
+        let writes = rows.map(|row| (bucket_key(row.bucket, &row.key), Some(&row.value)));
+        let finished = successor.finish(|transaction| transaction.write_buckets(writes))?;
+        let applied_index = self.loaded.applied_index;
+        Ok(Store::new(
+            paths,
+            PAGE_CACHE_BYTES,
+            finished.install()?,
+            applied_index,
+        ))
+    }
+
+    /// Passes all rows with their records to `take`, in batches. Returns those without one.
+    fn scan(
+        &self,
+        mut take: impl FnMut(&Records) -> Result<(), StoreError>,
+    ) -> Result<Vec<RevisionRow>, StoreError> {
+        let rows = open(&self.database, &self.database.begin_read()?, ROWS)?;
+        let (mut records, mut damaged) = (None, Vec::new());
+        let mut next = Some(Revision::default());
+        while let Some(from) = next.take() {
+            let (mut batch, mut bytes) = (Vec::new(), 0);
+            scan_rows(&self.database, &rows, from, i64::MAX, &mut |row| {
+                match bytes < BATCH_BYTES {
+                    true => batch.push((row.to_row(), record_of_row(&row))),
+                    false => next = Some(row.revision),
+                }
+                bytes += row.record_bytes as usize;
+                next.is_none()
+            })?;
+            for (row, record) in batch.iter_mut().filter(|(_, record)| record.is_none()) {
+                *record = self.record(&mut records, row.revision)?;
+                if record.is_none() {
+                    damaged.push(row.clone());
+                }
+            }
+            take(&batch)?;
+        }
+        Ok(damaged)
+    }
+
+    fn record(
+        &self,
+        records: &mut Option<(RevisionTable, Database)>,
+        revision: Revision,
+    ) -> Result<Option<Bytes>, StoreError> {
+        let (table, database) = match records {
+            Some(records) => records,
+            None => records.insert(self.open_records()?),
+        };
+        match stored_record(database, table, revision) {
+            Err(StoreError::Damaged { .. }) => {
+                *records = None;
+                Ok(None)
+            }
+            record => record,
+        }
+    }
+
+    fn open_records(&self) -> Result<(RevisionTable, Database), StoreError> {
+        let file = self
+            .disk
+            .open(&self.path, Access::Read)
+            .and_then(Overlay::new);
+        let file = Box::new(file.map_err(|error| StoreError::io(&self.path, error))?);
+        let database = Database::open(file, &DatabasePaths::of_file(&self.path), PAGE_CACHE_BYTES)?;
+        Ok((open(&database, &database.begin_read()?, RECORDS)?, database))
+    }
+}

@@ -1,0 +1,52 @@
+//! Starts the node, with the repairs that it needs first.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Stop;
+use crate::config::{Config, InitialCluster};
+use etcd_member::node::{self, Bootstrap, Repairer, Running, Settings, StartError};
+use etcd_platform::systemd::Notifier;
+
+/// How long a repair may wait for other members without using the disk.
+pub(super) const PATIENCE: Duration = Duration::from_secs(120);
+
+pub(super) fn repairer(config: &Config, settings: &Settings, notifier: &Arc<Notifier>) -> Repairer {
+    let cluster = InitialCluster::parse(&config.cluster.initial_cluster);
+    let members = cluster.iter().flat_map(InitialCluster::members);
+    let urls = members.flat_map(|(_, urls)| urls).map(ToString::to_string);
+    let notifier = notifier.clone();
+    Repairer::new(settings, urls.collect(), move |text| notifier.status(text))
+}
+
+/// See [`Repairer::resume`]. A member that is to found a new cluster has no others to ask.
+pub(super) async fn resume(
+    repairer: &Repairer,
+    settings: &Settings,
+) -> Result<Option<Bootstrap>, Stop> {
+    match settings.force_new_cluster {
+        true => Ok(None),
+        false => Ok(repairer.resume().await?),
+    }
+}
+
+pub(super) async fn start(
+    repairer: &Repairer,
+    mut settings: Settings,
+    notifier: &Notifier,
+) -> Result<Running, Stop> {
+    let attempt = async |settings: Settings| {
+        notifier.status("replaying the log");
+        let started = tokio::task::spawn_blocking(move || node::start(settings)).await;
+        started.map_err(|error| Stop::Failure(error.to_string()))
+    };
+    let running = match attempt(settings.clone()).await? {
+        Err(StartError::Damaged(damage)) if !settings.force_new_cluster => {
+            settings.bootstrap = Box::pin(repairer.repair(damage)).await?;
+            attempt(settings).await??
+        }
+        started => started?,
+    };
+    repairer.finish()?;
+    Ok(running)
+}

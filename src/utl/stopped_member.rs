@@ -1,0 +1,291 @@
+//! Reads the state of a member that is stopped or dead, without changing its files.
+//!
+//! The database is only a checkpoint, so the log is replayed on it. As with `--force-new-cluster`, every entry counts as
+//! committed: the commit index in the log lags behind what was acknowledged.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use tempfile::TempDir;
+
+use super::log::log;
+use etcd_archive::Replay;
+use etcd_base::disk::{RealDisk, ScratchDisk, follow_links};
+use etcd_base::pb::raftpb::Entry;
+use etcd_base::types::BoxError;
+use etcd_cli::Flag;
+use etcd_core::machine::{ApplyError, Fatal, Request};
+use etcd_core::mvcc::MvccError;
+use etcd_platform::logging::Line;
+use etcd_storage::store::{
+    self, Frozen, Loaded, Rescue, RevisionRow, Store, StoreError, shown_key,
+};
+use etcd_storage::wal::{self, WalError};
+
+pub(super) const OMIT_DAMAGED: Flag = Flag::bool(
+    "omit-damaged",
+    "rescue a damaged member: omit and list damaged values, and replay its WAL only up to the first damage",
+)
+.beyond();
+
+/// Number of keys that an error names.
+const NAMED_KEYS_MAX: usize = 20;
+
+pub(super) struct Files {
+    pub(super) database: PathBuf,
+    pub(super) wal_dir: Option<PathBuf>,
+    pub(super) omit_damaged: bool,
+    /// Otherwise a log that ends before the database, as in a copy of a running member, is ignored.
+    pub(super) needs_log: bool,
+}
+
+pub(super) struct State {
+    pub(super) frozen: Frozen,
+    pub(super) revision: i64,
+    /// Has the copy of a damaged database.
+    _scratch: Option<TempDir>,
+}
+
+impl Files {
+    /// A database, with the log beside it if it is in a member's directory.
+    pub(super) fn beside(database: &Path, omit_damaged: bool) -> Result<Self, BoxError> {
+        let path = std::path::absolute(database)?;
+        let is_own = |member_dir: &&Path| {
+            [
+                store::database_path(member_dir),
+                store::staged_path(member_dir),
+            ]
+            .contains(&path)
+        };
+        let wal_dir = path.ancestors().find(is_own).map(|it| it.join("wal"));
+        let has_log = wal_dir.as_ref().map(|dir| wal::exists(&RealDisk, dir));
+        Ok(Self {
+            database: database.to_owned(),
+            wal_dir: has_log.transpose()?.filter(|it| *it).and(wal_dir),
+            omit_damaged,
+            needs_log: false,
+        })
+    }
+
+    /// A damaged database is first copied to a temporary directory in `scratch`.
+    pub(super) fn read(&self, scratch: &Path) -> Result<State, BoxError> {
+        let mut opened = self.open(&self.database, scratch)?;
+        let received = store::received_path(&follow_links(&self.database));
+        let marked = self
+            .wal_dir
+            .as_ref()
+            .and_then(|dir| wal::last_snapshot(&RealDisk, dir).ok()?);
+        let marked = marked.map_or(0, |mark| mark.index);
+        // The member ended while it installed a snapshot from the leader.
+        if marked > opened.1.applied_index && received.exists() {
+            opened = self.open(&received, scratch)?;
+        }
+        let (store, loaded, damaged, scratch) = opened;
+        let entries = match &self.wal_dir {
+            Some(wal_dir) => self.entries(wal_dir, &loaded)?,
+            None => {
+                let line = Line::warn(
+                    "restoring a database without its WAL: unless its member was stopped cleanly, the last seconds of changes are \
+                     missing. etcdutl snapshot save --data-dir includes them",
+                );
+                log(line.with("revision", loaded.current_revision()));
+                Vec::new()
+            }
+        };
+        let (store, revision) = match entries.is_empty() {
+            true => (store, loaded.current_revision()),
+            false => replay(store, &loaded, &entries)?,
+        };
+        for row in &damaged {
+            log(
+                Line::warn("omitted a damaged value: its key is deleted as of that revision")
+                    .with("key", shown_key(&row.key))
+                    .with("revision", row.revision.main),
+            );
+        }
+        let omitted: BTreeSet<_> = damaged.iter().map(|row| row.revision).collect();
+        Ok(State {
+            frozen: store.frozen()?.omitting(omitted),
+            revision,
+            _scratch: scratch,
+        })
+    }
+
+    fn open(
+        &self,
+        path: &Path,
+        scratch: &Path,
+    ) -> Result<(Store, Loaded, Vec<RevisionRow>, Option<TempDir>), BoxError> {
+        let failure: BoxError = match Store::open_copy(&RealDisk, path) {
+            // A defragmentation leaves no trace of a damaged value but its row.
+            Ok((store, loaded)) => match store.frozen()?.hash() {
+                Ok(_) => return Ok((store, loaded, Vec::new(), None)),
+                Err(error) => error.into(),
+            },
+            Err(
+                error @ StoreError::Torn {
+                    has_damaged_blocks: true,
+                    ..
+                },
+            ) => error.into(),
+            Err(error) => return Err(error.into()),
+        };
+        let rescue = Rescue::open(Arc::new(RealDisk), path);
+        let found = rescue.and_then(|rescue| Ok((rescue.damaged()?, rescue)));
+        let (damaged, rescue) = match found {
+            Ok((damaged, rescue)) if self.omit_damaged || !damaged.is_empty() => (damaged, rescue),
+            Err(error) if self.omit_damaged => {
+                return Err(format!("nothing can be rescued: {error}").into());
+            }
+            _ => return Err(failure),
+        };
+        if !self.omit_damaged {
+            return Err(name_keys(path, &damaged).into());
+        }
+        let directory = tempfile::tempdir_in(scratch)?;
+        let store = rescue.copy_to(Arc::new(ScratchDisk), directory.path())?;
+        Ok((store, rescue.loaded.clone(), damaged, Some(directory)))
+    }
+
+    /// The entries that the database has not applied.
+    fn entries(&self, wal_dir: &Path, loaded: &Loaded) -> Result<Vec<Entry>, BoxError> {
+        let applied = loaded.applied_index;
+        let mismatch = |reason: &dyn std::fmt::Display| {
+            format!(
+                "the log in {} does not continue the database: {reason}. Check --wal-dir, or add --omit-damaged to do without the \
+                 latest changes",
+                wal_dir.display(),
+            )
+        };
+        let restore_id = wal::metadata(&RealDisk, wal_dir).map(|it| it.restore_id);
+        if loaded.restore_id.is_some() && restore_id.is_ok_and(|it| it != loaded.restore_id) {
+            return Err(format!(
+                "the log in {} belongs to another restore: check --wal-dir",
+                wal_dir.display()
+            )
+            .into());
+        }
+        let reason = match self.read_log(wal_dir, applied) {
+            Ok(Ok(entries)) => return Ok(entries),
+            Ok(Err(reason)) => reason,
+            Err(WalError::Corrupt { path, offset, what }) => {
+                format!("{} is damaged at offset {offset}: {what}", path.display())
+            }
+            Err(WalError::MissingSegment { missing, .. }) => {
+                format!("the segment {missing} is missing")
+            }
+            Err(error @ WalError::NotFound { .. }) => error.to_string(),
+            Err(error) => return Err(error.into()),
+        };
+        if !self.omit_damaged {
+            return Err(mismatch(&reason).into());
+        }
+        let entries =
+            wal::read_until_damage(&RealDisk, wal_dir, applied).or_else(|error| match error {
+                WalError::NotFound { .. } => Ok(Vec::new()),
+                error => Err(error),
+            })?;
+        let last = entries.last().map_or(applied, |entry| entry.index);
+        log(Line::warn("omitted the damaged part of the WAL: later changes are lost, even if they were acknowledged")
+            .with("last-entry", last)
+            .with("error", reason));
+        Ok(entries)
+    }
+
+    /// The inner error says which entries are missing.
+    fn read_log(
+        &self,
+        wal_dir: &Path,
+        applied: u64,
+    ) -> Result<Result<Vec<Entry>, String>, WalError> {
+        let Some(start) = wal::newest_snapshot(&RealDisk, wal_dir, applied)? else {
+            return Ok(Err(format!("it starts after entry {applied}")));
+        };
+        let (mut recovered, is_torn) = wal::read_with_end(&RealDisk, wal_dir, &start)?;
+        let last = recovered.entries.last().map_or(start.index, |it| it.index);
+        let commit = recovered.hard_state.commit;
+        let required = if self.needs_log {
+            applied.max(commit)
+        } else {
+            commit
+        };
+        if last < required {
+            return Ok(Err(format!(
+                "it ends at entry {last}, before entry {required}"
+            )));
+        }
+        let is_replaced = |mark: &&wal::WalSnapshot| {
+            let has_it = |entry: &Entry| (entry.index, entry.term) == (mark.index, mark.term);
+            (applied + 1..=commit).contains(&mark.index) && !recovered.entries.iter().any(has_it)
+        };
+        if let Some(mark) = recovered.snapshots.iter().find(is_replaced) {
+            return Ok(Err(format!("it starts after entry {}", mark.index)));
+        }
+        if is_torn {
+            log(Line::warn(
+                "the WAL ends with an incomplete write. After a crash, that write was never acknowledged; if the directory is a \
+                 copy, the copy may have been interrupted and the snapshot lacks the later changes",
+            ));
+        }
+        recovered.entries.retain(|entry| entry.index > applied);
+        Ok(Ok(recovered.entries))
+    }
+}
+
+/// Returns the database and its revision.
+fn replay(store: Store, loaded: &Loaded, entries: &[Entry]) -> Result<(Store, i64), BoxError> {
+    let mut replay = Replay::resume(store, loaded)?;
+    let mut replayed = 0;
+    for entry in entries {
+        // Only a rescue has damaged values. A guess at this write's outcome could make all later ones wrong.
+        let depends_on_damage = match replay.apply_entry(entry, Request::of_entry(entry)) {
+            Ok(applied) => {
+                applied.changes.is_none() && matches!(applied.result, Err(ApplyError::Damaged(_)))
+            }
+            Err(error)
+                if matches!(
+                    error.downcast_ref(),
+                    Some(Fatal(MvccError::Store(StoreError::DamagedRecord { .. })))
+                ) =>
+            {
+                true
+            }
+            Err(error) => return Err(error),
+        };
+        if depends_on_damage {
+            log(Line::warn("omitted the end of the WAL, which depends on a damaged value: later changes are lost")
+                .with("last-entry", entry.index - 1));
+            break;
+        }
+        replayed += 1_u64;
+    }
+    let revision = replay.revision();
+    log(Line::info("replayed the log on the database")
+        .with("database-revision", loaded.current_revision())
+        .with("revision", revision)
+        .with("entries", replayed));
+    Ok((replay.finish()?.0, revision))
+}
+
+fn name_keys(path: &Path, damaged: &[RevisionRow]) -> String {
+    let named = damaged.iter().take(NAMED_KEYS_MAX);
+    let mut named: Vec<_> = named
+        .map(|row| {
+            format!(
+                "{:?} at revision {}",
+                shown_key(&row.key),
+                row.revision.main
+            )
+        })
+        .collect();
+    if damaged.len() > NAMED_KEYS_MAX {
+        named.push(format!("and {} more", damaged.len() - NAMED_KEYS_MAX));
+    }
+    format!(
+        "{} has damaged values: {}. Use another member or a backup, or add --omit-damaged to rescue everything else. If the file \
+         was copied while its member ran, use another copy",
+        path.display(),
+        named.join(", ")
+    )
+}
