@@ -9,6 +9,10 @@ tests:
       - {series: 'etcd_server_has_leader{job="etcd", instance="n1"}', values: '1x60'}
       - {series: 'etcd_debugging_server_alarms{job="etcd", instance="n1", alarm_type="NOSPACE"}', values: '0x60'}
       - {series: 'etcd_disk_damaged_values{job="etcd", instance="n1"}', values: '0x60'}
+      - {series: 'etcd_disk_damaged_files{job="etcd", instance="n1", file="wal"}', values: '0x60'}
+      - {series: 'etcd_disk_last_repair_timestamp_seconds{job="etcd", instance="n1", kind="value"}', values: '0x60'}
+      - {series: 'etcd_disk_space_low{job="etcd", instance="n1"}', values: '0x60'}
+      - {series: 'etcd_disk_full{job="etcd", instance="n1"}', values: '0x60'}
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="etcd", instance="n1"}', values: '79x60'}
       - {series: 'etcd_prefix_quota_usage_ratio{job="etcd", instance="n1", prefix="/a/", limit="keys"}', values: '0.79x60'}
       - {series: 'etcd_server_admission_memory_exhausted_timestamp_seconds{job="etcd", instance="n1"}', values: '0x60'}
@@ -27,6 +31,10 @@ tests:
       - {eval_time: 50m, alertname: EtcdNoLeader}
       - {eval_time: 50m, alertname: EtcdAlarm}
       - {eval_time: 50m, alertname: EtcdDamagedValues}
+      - {eval_time: 50m, alertname: EtcdDamagedFiles}
+      - {eval_time: 50m, alertname: EtcdDiskRepaired}
+      - {eval_time: 50m, alertname: EtcdDiskFilling}
+      - {eval_time: 50m, alertname: EtcdDiskFull}
       - {eval_time: 50m, alertname: EtcdQuotaNearlyUsed}
       - {eval_time: 50m, alertname: EtcdPrefixQuotaNearlyUsed}
       - {eval_time: 50m, alertname: EtcdMemoryBudgetExhausted}
@@ -44,6 +52,10 @@ tests:
       - {series: 'etcd_debugging_server_alarms{job="etcd", instance="n1", alarm_type="NOSPACE", server_id="1"}', values: '1x60'}
       - {series: 'etcd_debugging_server_alarms{job="etcd", instance="n2", alarm_type="NOSPACE", server_id="1"}', values: '1x60'}
       - {series: 'etcd_disk_damaged_values{job="etcd", instance="n1"}', values: '2x60'}
+      - {series: 'etcd_disk_damaged_files{job="etcd", instance="n1", file="wal"}', values: '1x60'}
+      - {series: 'etcd_disk_last_repair_timestamp_seconds{job="etcd", instance="n1", kind="value"}', values: '60x60'}
+      - {series: 'etcd_disk_space_low{job="etcd", instance="n1"}', values: '1x60'}
+      - {series: 'etcd_disk_full{job="etcd", instance="n1"}', values: '1x60'}
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="etcd", instance="n1"}', values: '90x60'}
       - {series: 'etcd_prefix_quota_usage_ratio{job="etcd", instance="n1", prefix="/a/", limit="keys"}', values: '0.9x60'}
       - {series: 'etcd_prefix_quota_usage_ratio{job="etcd", instance="n2", prefix="/a/", limit="keys"}', values: '0.9x60'}
@@ -76,6 +88,22 @@ tests:
         eval_time: 50m
         exp_samples:
           - {labels: 'ALERTS{alertname="EtcdDamagedValues", alertstate="firing", job="etcd", severity="critical", instance="n1"}', value: 1}
+      - expr: ALERTS{alertname="EtcdDamagedFiles", alertstate="firing"}
+        eval_time: 50m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="EtcdDamagedFiles", alertstate="firing", job="etcd", severity="critical", instance="n1", file="wal"}', value: 1}
+      - expr: ALERTS{alertname="EtcdDiskRepaired", alertstate="firing"}
+        eval_time: 50m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="EtcdDiskRepaired", alertstate="firing", job="etcd", severity="warning", instance="n1", kind="value"}', value: 1}
+      - expr: ALERTS{alertname="EtcdDiskFilling", alertstate="firing"}
+        eval_time: 50m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="EtcdDiskFilling", alertstate="firing", job="etcd", severity="warning", instance="n1"}', value: 1}
+      - expr: ALERTS{alertname="EtcdDiskFull", alertstate="firing"}
+        eval_time: 50m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="EtcdDiskFull", alertstate="firing", job="etcd", severity="critical", instance="n1"}', value: 1}
       - expr: ALERTS{alertname="EtcdQuotaNearlyUsed", alertstate="firing"}
         eval_time: 50m
         exp_samples:

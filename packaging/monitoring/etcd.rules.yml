@@ -27,7 +27,32 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} found {{ $value }} damaged values on its disk"
-          action: "journalctl -u etcd lists the keys; see Damaged values on the Troubleshooting page of the manual"
+          action: "etcdctl scrub lists the keys; see the manual's page on damaged and full disks"
+      - alert: EtcdDamagedFiles
+        expr: etcd_disk_damaged_files > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The {{ $labels.file }} of {{ $labels.instance }} is damaged on disk"
+          action: "Run etcd cluster repair on that host, and check its disk"
+      - alert: EtcdDiskRepaired
+        expr: etcd_disk_last_repair_timestamp_seconds > 0 and time() - etcd_disk_last_repair_timestamp_seconds < 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has repaired disk damage ({{ $labels.kind }}) in the last 24 hours"
+          action: "Check the disk and the kernel log"
+      - alert: EtcdDiskFilling
+        expr: etcd_disk_space_low > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is filling up"
+          action: "Free space or enlarge the file system"
+      - alert: EtcdDiskFull
+        expr: etcd_disk_full > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full"
+          action: "Free space or enlarge the file system; or delete keys, compact and defragment"
       - alert: EtcdQuotaNearlyUsed
         expr: etcd_mvcc_db_total_size_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
         for: 10m

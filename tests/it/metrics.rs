@@ -36,9 +36,16 @@ const ABSENT: [&str; 10] = [
 ];
 
 /// Families that etcd does not have and that a member without TLS shows.
-const OURS: [&str; 17] = [
+const OURS: [&str; 24] = [
+    "etcd_disk_damaged_files",
     "etcd_disk_damaged_values",
     "etcd_disk_db_physical_size_bytes",
+    "etcd_disk_free_bytes",
+    "etcd_disk_full",
+    "etcd_disk_last_repair_timestamp_seconds",
+    "etcd_disk_last_scrub_timestamp_seconds",
+    "etcd_disk_repairs_total",
+    "etcd_disk_space_low",
     "etcd_disk_wal_lag_bytes",
     "etcd_disk_wal_lag_entries",
     "etcd_http_connections_closed_total",
