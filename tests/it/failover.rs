@@ -9,16 +9,16 @@ use crate::member::Member;
 /// Detects a hang; no test measures speed with it.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-fn start(flags: &[&str]) -> Vec<Member> {
+pub fn start(flags: &[&str]) -> Vec<Member> {
     Member::start_cluster(&[Path::new(env!("CARGO_BIN_EXE_etcd")); 3], flags)
 }
 
-fn leads(member: &Member) -> bool {
+pub fn leads(member: &Member) -> bool {
     let metrics = http::get(&member.endpoint, "/metrics");
     metrics.contains("\netcd_server_is_leader 1\n")
 }
 
-fn wait_for<T>(what: &str, find: impl Fn() -> Option<T>) -> T {
+pub fn wait_for<T>(what: &str, find: impl Fn() -> Option<T>) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
         match find() {

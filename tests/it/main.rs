@@ -11,6 +11,7 @@ mod compatibility;
 mod configuration;
 mod console;
 mod diagnostics;
+mod disks;
 mod durability;
 mod failover;
 mod files;

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::disks;
+use crate::failover::wait_for;
 use host::{Host, text};
 
 const INIT: &str = "cluster init --address 127.0.0.1";
@@ -400,4 +402,35 @@ fn tls_that_is_enabled_by_hand_without_member_update_is_reported() {
         status.contains("handshake with b FAILED") && status.contains("unknown authority")
     });
     assert!(is_reported);
+}
+
+#[test]
+fn repair_rebuilds_a_database_and_replaces_a_member() {
+    let [a, b, c] = ["a", "b", "c"].map(Host::installed);
+    a.set("ETCD_AUTO_REPAIR=off");
+    let join = format!("cluster join {}", token(&a.etcd(INIT)));
+    b.etcd(&join);
+    c.etcd(&join);
+    a.etcdctl(&format!("put k {}", disks::precious()));
+    a.etcdctl("put after 1");
+    assert_eq!(a.etcd("cluster repair")["changed"], false);
+    let member_dir = a.path("var/lib/etcd/member");
+    let repair = |damage: &dyn Fn(), kind: &str| {
+        a.systemctl("stop etcd.service");
+        damage();
+        assert_eq!(a.etcd("cluster repair --dry-run")["repair"], kind);
+        assert_eq!(a.etcd("cluster repair")["repair"], kind);
+        wait_for("promotion", || (voters(&b) == "a b c").then_some(()));
+        let value = a.etcdctl("get k --print-value-only");
+        assert!(value == disks::precious() + "\n", "{value}");
+        b.etcdctl("member list")
+    };
+    let members = b.etcdctl("member list");
+    assert_ne!(
+        repair(&|| disks::punch_hole(&member_dir), "member"),
+        members
+    );
+    let members = b.etcdctl("member list");
+    let damage = || disks::damage_value(&member_dir.join("snap/db"));
+    assert_eq!(repair(&damage, "database"), members);
 }

@@ -65,6 +65,8 @@ pub struct RepairState {
     /// Unrepaired damage to the database, other than to values.
     pub database_damage: Option<String>,
     pub has_damaged_values: bool,
+    /// A NOSPACE alarm is active because of this member's disk.
+    pub has_disk_alarm: bool,
     /// Unrepaired damage to the log. Each start checks the log anew.
     #[serde(skip)]
     pub log_damage: Option<String>,

@@ -148,6 +148,8 @@ async fn raise_alarm(node: &NodeHandle) {
             "no quorum of members has free disk space; raising alarm"
         );
         node.raise(AlarmType::Nospace, own).await;
+        let repairs = &node.shared.repairs;
+        repairs.update(|state| state.has_disk_alarm = true);
     }
 }
 

@@ -46,7 +46,13 @@ pub(crate) async fn keep(node: NodeHandle) {
             // Writers may refill within one interval what this has freed.
             earlier_bytes = Some(size_bytes - fill.history_bytes / 2);
         }
-        if size_bytes < fill.percent(ROOM_PERCENT) {
+        // Without a quota, an alarm that no full disk has caused is the operator's.
+        let (has_quota, repairs) = (quota_bytes < i64::MAX, &node.shared.repairs);
+        if !fill.has_alarm && !node.shared.disk_space.blocks_writes() {
+            repairs.update(|state| state.has_disk_alarm = false);
+        } else if size_bytes < fill.percent(ROOM_PERCENT)
+            && (has_quota || repairs.state().has_disk_alarm)
+        {
             end_alarms(&node, quota_bytes).await;
         }
     }

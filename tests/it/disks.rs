@@ -1,0 +1,297 @@
+//! Damaged and full disks, with real processes and files.
+
+use std::fs;
+use std::io::Write;
+use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use serde_json::Value;
+
+use crate::failover::{leads, start, wait_for};
+use crate::member::Member;
+use crate::restore::run;
+use crate::skip::skip;
+
+const ETCDUTL: &str = env!("CARGO_BIN_EXE_etcdutl");
+
+/// Long enough for a page of its own.
+pub fn precious() -> String {
+    "precious".repeat(1_000)
+}
+
+/// Overwrites four bytes of every copy of [`precious`] in a file.
+pub fn damage_value(path: &Path) {
+    let (content, value) = (fs::read(path).unwrap(), precious());
+    let file = fs::OpenOptions::new().write(true).open(path).unwrap();
+    let copies = content.windows(value.len()).enumerate();
+    let copies = copies.filter(|(_, it)| it[0] == b'p' && *it == value.as_bytes());
+    let damaged = copies.map(|(at, _)| file.write_all_at(b"XXXX", at as u64 + 5_000).unwrap());
+    assert!(damaged.count() > 0, "{} lacks the value", path.display());
+}
+
+/// Zeroes a sector of [`precious`] in the first segment of a log.
+pub fn punch_hole(member_dir: &Path) {
+    let path = member_dir.join("wal/0000000000000000-0000000000000000.wal");
+    let file = fs::OpenOptions::new().read(true).write(true).open(path);
+    let (file, mut content) = (file.unwrap(), vec![0; 1 << 20]);
+    let length = file.read_at(&mut content, 0).unwrap();
+    let at = content[..length]
+        .windows(8)
+        .position(|it| it == b"precious");
+    let sector = (at.expect("the value") as u64).next_multiple_of(512);
+    file.write_all_at(&[0; 512], sector).unwrap();
+}
+
+fn member_dir(member: &Member) -> PathBuf {
+    member.data_dir().join("member")
+}
+
+fn database(member: &Member) -> PathBuf {
+    member_dir(member).join("snap/db")
+}
+
+/// Standard output, or all output if the program fails.
+fn attempt(program: &str, arguments: &str, input: &[u8]) -> Result<String, String> {
+    let mut command = Command::new(program);
+    command.args(arguments.split(' ')).stdin(Stdio::piped());
+    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = child.spawn().unwrap();
+    child.stdin.take().unwrap().write_all(input).unwrap();
+    let output = child.wait_with_output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    match output.status.success() {
+        true => Ok(text),
+        false => Err(text + &String::from_utf8_lossy(&output.stderr)),
+    }
+}
+
+fn ctl_with(member: &Member, arguments: &str, input: &[u8]) -> Result<String, String> {
+    let endpoint = &member.endpoint;
+    let arguments = format!("--endpoints={endpoint} --command-timeout=60s {arguments}");
+    attempt(env!("CARGO_BIN_EXE_etcdctl"), &arguments, input)
+}
+
+fn ctl(member: &Member, arguments: &str) -> Result<String, String> {
+    ctl_with(member, arguments, b"")
+}
+
+fn utl(arguments: &str) -> Result<String, String> {
+    attempt(ETCDUTL, arguments, b"")
+}
+
+/// Writes `before`, `k` and `after`.
+fn fill(member: &Member) {
+    ctl(member, "put before 1").unwrap();
+    ctl(member, &format!("put k {}", precious())).unwrap();
+    ctl(member, "put after 1").unwrap();
+}
+
+fn assert_intact(member: &Member) {
+    let values = ctl(member, "get a z --print-value-only").unwrap();
+    assert!(values == format!("1\n1\n{}\n", precious()), "{values}");
+}
+
+fn status(member: &Member) -> Value {
+    let listed = ctl(member, "endpoint status -w json").unwrap();
+    serde_json::from_str::<Value>(&listed).unwrap()[0]["Status"].take()
+}
+
+fn id(member: &Member) -> Value {
+    status(member)["header"]["member_id"].take()
+}
+
+/// Starts a member that has to end by itself, and returns its exit status and log.
+fn fails_to_start(member: &mut Member) -> (Option<i32>, String) {
+    member.start_again();
+    (member.wait().code(), member.log())
+}
+
+/// Three members with the keys of [`fill`]. The first is a follower.
+fn filled_cluster(flags: &[&str]) -> Vec<Member> {
+    let mut members = start(flags);
+    members.sort_by_key(leads);
+    fill(&members[0]);
+    members
+}
+
+#[test]
+fn a_damaged_value_is_fetched_by_whatever_meets_it() {
+    let mut members = filled_cluster(&[]);
+    let snapshot = members[0].data_dir().join("snapshot");
+    let comparison = format!("value(\"k\") = \"{}\"\n\nget after\n\n\n", precious());
+    let uses = [
+        ("get k".to_owned(), "", precious()),
+        ("txn".to_owned(), &comparison, "SUCCESS".to_owned()),
+        (
+            format!("snapshot save {}", snapshot.display()),
+            "",
+            "saved".to_owned(),
+        ),
+        ("scrub".to_owned(), "", "1 repaired, 0 damaged".to_owned()),
+    ];
+    let member = &mut members[0];
+    for (command, input, expected) in uses {
+        member.terminate();
+        damage_value(&database(member));
+        member.restart();
+        let output = ctl_with(member, &command, input.as_bytes()).unwrap();
+        assert!(output.contains(&expected), "{command}: {output}");
+        wait_for("repair", || member.log().find("repaired disk damage"));
+    }
+    assert!(String::from_utf8_lossy(&fs::read(snapshot).unwrap()).contains(&precious()));
+    let findings = ctl(member, "doctor -w json").unwrap_or_else(|text| text);
+    assert!(findings.contains("disk-repaired"), "{findings}");
+
+    member.terminate();
+    member.add_flag("--auto-repair=off");
+    member.restart();
+    assert_intact(member);
+    member.terminate();
+    damage_value(&database(member));
+    member.restart();
+    assert!(ctl(member, "scrub").unwrap_err().contains("1 damaged"));
+    assert!(ctl(member, "get k").unwrap_err().contains("damaged"));
+    let findings = ctl(member, "doctor -w json").unwrap_err();
+    assert!(findings.contains("disk-damaged"), "{findings}");
+}
+
+#[test]
+fn a_database_is_rebuilt_without_a_quorum_but_only_once_a_day() {
+    let mut members = filled_cluster(&["--snapshot-count=2"]);
+    let own = id(&members[0]);
+    members[0].terminate();
+    members[1].kill();
+    let member = &mut members[0];
+    let destroy = |member: &Member| fs::write(database(member), [7; 100_000]).unwrap();
+    destroy(member);
+    member.restart();
+    assert_intact(member);
+    assert_eq!(id(member), own);
+    assert!(member.log().contains("rebuilt the database from http"));
+    let kept = fs::read_dir(member_dir(member).join("snap")).unwrap();
+    let mut kept = kept.map(|it| it.unwrap().file_name().into_string().unwrap());
+    assert!(kept.any(|name| name.starts_with("db.damaged-")));
+
+    member.terminate();
+    destroy(member);
+    let (code, log) = fails_to_start(member);
+    assert!(
+        code == Some(78) && log.contains("replace the disk"),
+        "{log}"
+    );
+}
+
+#[test]
+fn a_member_with_a_damaged_log_only_returns_under_a_new_id() {
+    let mut members = filled_cluster(&[]);
+    let member = &mut members[0];
+    let own = id(member);
+    member.kill();
+    punch_hole(&member_dir(member));
+    let (code, log) = fails_to_start(member);
+    assert!(
+        code == Some(1) && log.contains("must not vote again"),
+        "{log}"
+    );
+    member.add_flag("--auto-repair=member");
+    member.restart();
+    wait_for("promotion", || {
+        (status(member)["isLearner"] != true).then_some(())
+    });
+    assert_ne!(id(member), own);
+    assert_intact(member);
+    assert_eq!(ctl(member, "member list").unwrap().lines().count(), 3);
+}
+
+#[test]
+fn a_running_member_retires_a_damaged_log() {
+    let mut member = Member::start(&[]);
+    fill(&member);
+    punch_hole(&member_dir(&member));
+    let output = ctl(&member, "scrub").unwrap();
+    assert!(output.contains("1 repaired, 0 damaged"), "{output}");
+    member.kill();
+    member.restart();
+    assert_intact(&member);
+}
+
+#[test]
+fn a_single_member_yields_no_inexact_snapshot_unless_asked() {
+    let mut member = Member::start(&[]);
+    fill(&member);
+    member.terminate();
+    damage_value(&database(&member));
+    let (directory, file) = (member.data_dir(), member.data_dir().join("snapshot"));
+    let (directory, file) = (directory.display(), file.display());
+    member.restart();
+    let refused = ctl(&member, &format!("snapshot save {file}")).unwrap_err();
+    assert!(refused.contains("key \"k\""), "{refused}");
+    member.terminate();
+    let save = format!("snapshot save {file} --data-dir={directory}");
+    let refused = utl(&save).unwrap_err();
+    assert!(
+        refused.contains("\"k\"") && refused.contains("--omit-damaged"),
+        "{refused}"
+    );
+    utl(&format!("{save} --omit-damaged")).unwrap();
+    let rescued = start_restored(&mut member, &file.to_string(), &[]);
+    assert_eq!(rescued, "after\n\nbefore\n\n");
+}
+
+#[test]
+fn a_restore_of_a_database_replays_the_log_beside_it() {
+    let mut member = Member::start(&[]);
+    fill(&member);
+    member.kill();
+    let path = database(&member).display().to_string();
+    let keys = start_restored(&mut member, &path, &["--skip-hash-check"]);
+    assert_eq!(keys, "after\n\nbefore\n\nk\n\n");
+}
+
+/// Restarts a stopped member with the restored content of a file, and returns its keys.
+fn start_restored(member: &mut Member, file: &str, flags: &[&str]) -> String {
+    let directory = format!("--data-dir={}/restored", member.data_dir().display());
+    run(
+        ETCDUTL,
+        &[&["snapshot", "restore", file, &directory], flags].concat(),
+    );
+    member.add_flag(&directory);
+    member.restart();
+    ctl(member, "get a z --keys-only").unwrap()
+}
+
+#[test]
+fn a_full_disk_stops_only_growth() {
+    let directory = tempfile::tempdir().unwrap();
+    let (script, volume) = (directory.path().join("etcd"), directory.path().display());
+    let in_volume = format!(
+        "unshare --map-root-user --mount sh -c 'mount -t tmpfs -o size=200m,mode=700 tmpfs {volume} && exec \"$@\"' sh"
+    );
+    let probe = Command::new("sh")
+        .args(["-c", &format!("{in_volume} true")])
+        .output();
+    if !probe.is_ok_and(|it| it.status.success()) {
+        return skip("a full disk", "enable user namespaces");
+    }
+    let etcd = env!("CARGO_BIN_EXE_etcd");
+    let content = format!("#!/bin/sh\nexec {in_volume} {etcd} \"$@\"\n");
+    // A file that this process has open for writing cannot be executed, and other tests fork.
+    attempt("tee", &script.display().to_string(), content.as_bytes()).unwrap();
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+    let flags = [&*format!("--data-dir={volume}"), "--quota-backend-bytes=-1"];
+    let member = Member::start_binary(&script, &flags);
+
+    let put = |key: usize| ctl_with(&member, &format!("put large/{key}"), &[b'v'; 1_400_000]);
+    let refused = (0..200)
+        .find_map(|key| put(key).err())
+        .expect("a full disk");
+    assert!(refused.contains("database space exceeded"), "{refused}");
+    let findings = ctl(&member, "doctor -w json").unwrap_err();
+    assert!(findings.contains("disk-full"), "{findings}");
+    assert!(ctl(&member, "get large/0").unwrap().len() > 1_400_000);
+    ctl(&member, "del --prefix large/").unwrap();
+    let revision = status(&member)["header"]["revision"].take();
+    ctl(&member, &format!("compaction {revision} --physical")).unwrap();
+    wait_for("room", || put(0).ok());
+}
