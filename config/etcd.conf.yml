@@ -201,6 +201,12 @@
 # Let automatic compaction remove history within the retention period when the database is about to exceed its quota.
 #auto-compaction-early: true
 
+# Disk damage to repair automatically: data whatever keeps the member ID; member also a damaged WAL, by rejoining under a new ID.
+#auto-repair: "data"
+
+# Interval between background checks of the database and the WAL (0: only with etcdctl scrub).
+#scrub-interval: 86400000000000 # 24h
+
 # Migrate an upstream etcd data directory even if it contains v2 keys, which are discarded.
 #drop-v2-keys: false
 

@@ -49,6 +49,8 @@ use etcd_platform::traces;
 use etcd_proxy as proxy;
 use exit::Stop;
 use listeners::Listeners;
+pub(crate) use peer_client::peer_http;
+pub(crate) use recovery::RECOVERY_MARKER;
 
 /// Number of threads for blocking calls: starting and stopping the member, and name resolution. Long reads have their
 /// own threads. A failpoint can delay any number of tasks.

@@ -36,7 +36,6 @@ use clap::{CommandFactory, Parser};
 
 use arguments::{CertCommand, ClusterCommand, Command, Common};
 use host::{Host, Outcome};
-pub(crate) use recover::RECOVERY_MARKER;
 
 pub(crate) fn is_command(word: &str) -> bool {
     matches!(word, "cluster" | "cert")

@@ -13,12 +13,11 @@ use super::network::reach;
 use super::service::{self, MEMBER};
 use super::settings::{initial_cluster, membership_settings};
 use crate::config::Config;
+use crate::server::RECOVERY_MARKER;
 use etcd_member::takeover::StoredMember;
 use etcd_pki::files::{self, FileAccess};
 use etcd_pki::{ClusterMember, PkiState};
 
-/// In the member's directory: makes its next start remove all other members. See `server::recovery`.
-pub(crate) const RECOVERY_MARKER: &str = "force-new-cluster";
 const JOURNAL: &str = "recover";
 /// How long the others must stay unreachable. Longer than systemd takes to restart a member.
 const OBSERVATION: Duration = Duration::from_secs(5);

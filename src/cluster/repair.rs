@@ -2,10 +2,14 @@
 //!
 //! The member makes the repair with its own peer credentials, so this works on any cluster, with or without the PKI.
 
+use super::data;
 use super::host::{Host, Outcome};
 use super::service::{self, MEMBER};
+use crate::config::Config;
+use crate::server::peer_http;
 use etcd_base::disk::{RealDisk, create_dir_all};
-use etcd_member::node::{RepairKind, RepairRequest, diagnose};
+use etcd_member::node::{RepairKind, RepairRequest, diagnose, others_can_repair};
+use etcd_storage::wal;
 
 pub(super) async fn run(host: &Host, replace: bool) -> Outcome {
     host.begin()?;
@@ -33,6 +37,9 @@ pub(super) async fn run(host: &Host, replace: bool) -> Outcome {
     };
     host.report.field("reason", &*reason);
     host.report.line(format!("Needs repair: {reason}."));
+    if !is_resumed && service::is_ready(MEMBER).await? {
+        require_help(&config, kind == RepairKind::Member && !replace).await?;
+    }
     host.stop_member().await?;
     let replace = kind == RepairKind::Member;
     let step = match replace {
@@ -60,4 +67,27 @@ pub(super) async fn run(host: &Host, replace: bool) -> Outcome {
     host.report
         .note("check the disk, then remove the files named *.damaged-*");
     Ok(())
+}
+
+/// Fails unless a member that serves clients gains from being stopped.
+async fn require_help(config: &Config, is_log_damaged: bool) -> Outcome {
+    if is_log_damaged {
+        let text = "a running member repairs its WAL without a restart, unless ETCD_AUTO_REPAIR is off: run etcdctl scrub, or pass --replace";
+        return Err(text.into());
+    }
+    let metadata = wal::metadata(&RealDisk, &config.member.wal_dir())?;
+    // With a damaged log, the members are unknown. The replacement makes its own checks.
+    let Ok(Some(stored)) = data::stored(config) else {
+        return Ok(());
+    };
+    let problem = match others_can_repair(peer_http(config)?, &stored, metadata).await {
+        (true, true) => return Ok(()),
+        (false, true) => {
+            "the other members have no quorum without this one. To repair it anyway, run systemctl stop etcd first"
+        }
+        (_, false) => {
+            "no other member can help. If only values are damaged, write or delete their keys and compact; otherwise see \"When no member can help\" in /usr/share/doc/etcd-server/disks.md"
+        }
+    };
+    Err(format!("the member keeps running, because {problem}").into())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{Stop, listeners};
 use crate::config::Config;
-use etcd_platform::net::HttpOptions;
+use etcd_platform::net::{HttpClient, HttpOptions};
 use etcd_platform::tls;
 
 /// Time to connect, in addition to an election timeout.
@@ -45,6 +45,15 @@ pub(super) fn options(config: &Config) -> Result<HttpOptions, Stop> {
         idle_connections_max: IDLE_CONNECTIONS_MAX,
         local_address: local_address(config),
     })
+}
+
+/// For commands that ask other members in the name of this one.
+pub(crate) fn peer_http(config: &Config) -> Result<HttpClient, String> {
+    match options(config) {
+        Ok(options) => Ok(HttpClient::new(options)),
+        Err(Stop::Failure(text)) => Err(text),
+        Err(other) => Err(format!("{other:?}")),
+    }
 }
 
 /// The advertised address, if feature gate `SetMemberLocalAddr` demands that connections come from it.

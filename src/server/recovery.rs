@@ -5,8 +5,9 @@
 use std::path::Path;
 
 use super::Stop;
-use crate::cluster::RECOVERY_MARKER;
 use etcd_pki::files;
+
+pub(crate) const RECOVERY_MARKER: &str = "force-new-cluster";
 
 pub(super) fn is_requested(member_dir: &Path) -> bool {
     member_dir.join(RECOVERY_MARKER).exists()

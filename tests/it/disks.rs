@@ -6,6 +6,8 @@ use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use etcd_base::disk::RealDisk;
+use etcd_member::takeover::summarize;
 use serde_json::Value;
 
 use crate::failover::{leads, start, wait_for};
@@ -161,6 +163,8 @@ fn a_database_is_rebuilt_without_a_quorum_but_only_once_a_day() {
     let mut members = filled_cluster(&["--snapshot-count=2"]);
     let own = id(&members[0]);
     members[0].terminate();
+    ctl(&members[1], "put missed 1").unwrap();
+    ctl(&members[1], "del missed").unwrap();
     members[1].kill();
     let member = &mut members[0];
     let destroy = |member: &Member| fs::write(database(member), [7; 100_000]).unwrap();
@@ -174,6 +178,9 @@ fn a_database_is_rebuilt_without_a_quorum_but_only_once_a_day() {
     assert!(kept.any(|name| name.starts_with("db.damaged-")));
 
     member.terminate();
+    let (directory, wal) = (member_dir(member), member_dir(member).join("wal"));
+    let stored = summarize(&RealDisk, &directory, &wal, 1).unwrap().unwrap();
+    assert_eq!(stored.membership.members().count(), 3);
     destroy(member);
     let (code, log) = fails_to_start(member);
     assert!(
@@ -227,6 +234,10 @@ fn a_single_member_yields_no_inexact_snapshot_unless_asked() {
     member.restart();
     let refused = ctl(&member, &format!("snapshot save {file}")).unwrap_err();
     assert!(refused.contains("key \"k\""), "{refused}");
+    let index = status(&member)["raftIndex"].take();
+    let refused = ctl(&member, "put k --ignore-value").unwrap_err();
+    assert!(refused.contains("damaged"), "{refused}");
+    assert_eq!(status(&member)["raftIndex"], index, "it is not in the log");
     member.terminate();
     let save = format!("snapshot save {file} --data-dir={directory}");
     let refused = utl(&save).unwrap_err();

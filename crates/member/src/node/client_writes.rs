@@ -9,14 +9,17 @@ use crate::node::clients::{
 };
 use crate::node::error::NodeError;
 use crate::node::handle::NodeHandle;
-use etcd_base::pb::etcdserverpb::RequestOp;
+use etcd_base::pb::etcdserverpb::compare::CompareTarget;
 use etcd_base::pb::etcdserverpb::request_op::Request;
+use etcd_base::pb::etcdserverpb::{RequestOp, TxnRequest};
 use etcd_base::types::LeaseId;
 use etcd_core::admission::KeySet;
 use etcd_core::auth::{Caller, Right};
 use etcd_core::lease::Zones;
 use etcd_core::machine::{ApplyError, Command, KeySpaceError, Published, Response};
+use etcd_core::mvcc::{KeyRange, MvccError};
 use etcd_core::quota::{Charges, Exceeded};
+use etcd_storage::store::StoreError;
 
 /// Checking the permission for this many keys takes about as long as visiting one in the index.
 const CHECKS_PER_KEY: u64 = 16;
@@ -115,10 +118,12 @@ impl NodeHandle {
         caller: Caller,
         mut command: Command,
     ) -> impl Future<Output = Result<Response, NodeError>> + Send + use<> {
-        let guarded = match self.check_quotas(&mut permit, &caller, &mut command) {
-            Ok(guarded) => guarded.map(|exceeded| (permit.meter.clone(), exceeded)),
-            Err(error) => return Either::Left(std::future::ready(Err(error))),
-        };
+        let checked = self.check_values(&caller, &command);
+        let guarded =
+            match checked.and_then(|()| self.check_quotas(&mut permit, &caller, &mut command)) {
+                Ok(guarded) => guarded.map(|exceeded| (permit.meter.clone(), exceeded)),
+                Err(error) => return Either::Left(std::future::ready(Err(error))),
+            };
         let applied = self.propose_with(None, Some(permit), caller, command);
         Either::Right(applied.map_err(|error| match (error, guarded) {
             (
@@ -127,6 +132,43 @@ impl NodeHandle {
             ) => over_quota(&meter, exceeded),
             (error, _) => error,
         }))
+    }
+
+    /// Keeps a write that depends on a damaged value out of a single member's log. It would be rejected when it is applied, but
+    /// succeed wherever the log is replayed with the value intact (ADR 17).
+    fn check_values(&self, caller: &Caller, command: &Command) -> Result<(), NodeError> {
+        let mut needed = Vec::new();
+        match command {
+            Command::Put(put) if put.ignore_value => needed.push(KeyRange::new(&put.key, &[])),
+            Command::Txn(txn) => needed_values(txn, &mut needed),
+            _ => {}
+        }
+        if needed.is_empty() {
+            return Ok(());
+        }
+        let view = self.shared.published.load();
+        if view.membership.members().count() > 1 {
+            return Ok(());
+        }
+        let points = needed.iter().filter(|it| it.is_point()).map(|it| it.start);
+        // Reading a whole range twice would cost too much.
+        let known = self.shared.damage.records();
+        let known = known.iter().map(|(_, key)| &**key);
+        let mut keys = points.chain(known.filter(|key| needed.iter().any(|it| it.contains(key))));
+        let Some(MvccError::Store(error @ StoreError::DamagedRecord { .. })) =
+            keys.find_map(|key| view.mvcc.get(key, 0).err())
+        else {
+            return Ok(());
+        };
+        // The error names a key.
+        let any_lease = &|_| Ok(());
+        let permitted = match command {
+            Command::Put(put) => view.auth.check_put(caller, put, any_lease),
+            Command::Txn(txn) => view.auth.check_txn(caller, txn, any_lease),
+            _ => Ok(()),
+        };
+        permitted.map_err(ApplyError::Auth)?;
+        Err(ApplyError::Damaged(error.to_string()).into())
     }
 
     /// Returns [`Charges::guarded`].
@@ -165,6 +207,22 @@ impl NodeHandle {
             permitted.map_err(ApplyError::Auth)?;
         }
         guarded.map_err(|exceeded| over_quota(&permit.meter, Box::new(exceeded)))
+    }
+}
+
+/// Adds the keys whose values decide what a transaction writes.
+fn needed_values<'a>(txn: &'a TxnRequest, needed: &mut Vec<KeyRange<'a>>) {
+    let compared = txn.compare.iter();
+    let compared = compared.filter(|it| it.target == CompareTarget::Value as i32);
+    needed.extend(compared.map(|it| KeyRange::new(&it.key, &it.range_end)));
+    for op in txn.success.iter().chain(&txn.failure) {
+        match &op.request {
+            Some(Request::RequestPut(put)) if put.ignore_value => {
+                needed.push(KeyRange::new(&put.key, &[]));
+            }
+            Some(Request::RequestTxn(nested)) => needed_values(nested, needed),
+            _ => {}
+        }
     }
 }
 

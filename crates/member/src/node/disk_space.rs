@@ -1,6 +1,7 @@
 //! Measures the free space of a member's file systems, and decides what it means (ADR 44).
 //!
-//! All limits are multiples of the size of a log segment, the *unit*. The reserve file has one unit.
+//! All limits are multiples of the size of a log segment, the *unit*, or of an eighth of a small file system. The reserve file
+//! has one unit.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -112,6 +113,10 @@ pub(crate) struct Measurement {
 }
 
 impl Measurement {
+    pub(crate) fn unit(self, segment_bytes: u64) -> u64 {
+        segment_bytes.min(self.total_bytes / 8)
+    }
+
     pub(crate) fn available_bytes(self) -> u64 {
         self.free_bytes + self.reserve_bytes
     }
@@ -151,8 +156,14 @@ impl Volume {
                 .map_or((0, 0), |it| (it.blocks() * 512, it.len()))
         };
         let (reserve_bytes, reserve_size) = sizes(&self.directory.join(RESERVE_FILE));
+        // File systems keep blocks for root.
+        let free_blocks = if nix::unistd::geteuid().is_root() {
+            stat.blocks_free()
+        } else {
+            stat.blocks_available()
+        };
         Some(Measurement {
-            free_bytes: stat.blocks_available().saturating_mul(stat.fragment_size()),
+            free_bytes: free_blocks.saturating_mul(stat.fragment_size()),
             total_bytes: stat.blocks().saturating_mul(stat.fragment_size()),
             reserve_bytes,
             reserve_size,

@@ -66,7 +66,7 @@ pub use handle::NodeHandle;
 pub use leases::LeaseLeft;
 pub use reads::frozen_views::FrozenView;
 pub use reads::read_pool::LongRead;
-pub use repair::offline::{Repairer, diagnose};
+pub use repair::offline::{Repairer, diagnose, others_can_repair};
 pub use repair::protocol::REPAIR_PATH;
 pub use repair::rebuild::{Rebuild, set_member_aside};
 pub use repair::state::{RepairKind, RepairRequest, RepairState};

@@ -22,7 +22,7 @@ use crate::node::startup::bootstrap::Bootstrap;
 use crate::node::startup::open::check_log;
 use crate::node::tasks::snapshot_receiver::read_blocking;
 use crate::peer::{known_restore_id, question};
-use crate::takeover::{snap_file, summarize};
+use crate::takeover::{StoredMember, snap_file, summarize};
 use etcd_base::disk::{Disk, RealDisk, ReserveDisk, create_dir_all, parent_of};
 use etcd_base::types::{ClusterId, MemberId};
 use etcd_core::membership::{Member, member_id};
@@ -31,7 +31,7 @@ use etcd_platform::net::{HttpClient, HttpOptions, Url};
 use etcd_storage::store::{
     self, Bucket, Importer, Rescue, Store, StoreError, StreamReader, shown_key,
 };
-use etcd_storage::wal;
+use etcd_storage::wal::{self, Metadata};
 
 /// How long the other members are tried. The service manager's restart tries again.
 const ATTEMPTS_MAX: Duration = Duration::from_secs(20);
@@ -63,6 +63,8 @@ impl From<StartError> for Obstacle {
 enum Unhelpful {
     Unsupported,
     Failed(String),
+    /// No other member would fare better.
+    Local(StartError),
 }
 
 impl<E: std::error::Error> From<E> for Unhelpful {
@@ -99,13 +101,18 @@ impl Repairer {
     /// Waits while the disk is full and the cluster does not need this member, which could only use up its reserve.
     pub async fn wait_for_space(&self) {
         let settings = &*self.settings;
-        let is_short = |share: u64| {
-            let mut volumes = Volume::of_member(settings)
-                .into_iter()
-                .filter_map(|it| it.measure());
-            volumes.any(|it| is_exhausted(it.available_bytes() / share, settings.wal_segment_bytes))
+        // With a margin, so that it does not stop again at once.
+        let is_short = || {
+            let volumes = Volume::of_member(settings).into_iter();
+            let mut measured = volumes.filter_map(|it| it.measure());
+            measured.any(|it| {
+                is_exhausted(
+                    it.available_bytes() / 2,
+                    it.unit(settings.wal_segment_bytes),
+                )
+            })
         };
-        if settings.force_new_cluster || !is_short(2) {
+        if settings.force_new_cluster || !is_short() {
             return;
         }
         let (disk, wal_dir) = (&*self.disk, &settings.wal_dir);
@@ -115,19 +122,16 @@ impl Repairer {
         };
         let client = self.client((metadata.cluster_id, metadata.node_id), metadata.restore_id);
         let mut is_told = false;
-        while is_short(2) {
+        while is_short() {
             let others = client.others_have_quorum(&stored.membership, |_| true, |it| !it.is_full);
             if !others.await.0 {
                 return;
             }
-            let needed = HumanBytes(settings.wal_segment_bytes);
-            let text = format!(
-                "DISK FULL: waiting for {needed} of free space; the other members have a quorum"
-            );
+            let text = "DISK FULL: waiting for free space; the other members have a quorum";
             if !std::mem::replace(&mut is_told, true) {
                 tracing::error!(message_id = message_id::DISK_FULL, path = %settings.member_dir.display(), "{text}");
             }
-            (self.status)(&text);
+            (self.status)(text);
             tokio::time::sleep(RETRY).await;
         }
     }
@@ -253,12 +257,10 @@ impl Repairer {
 
     async fn rebuild_automatically(&self, reason: &str) -> Result<(), Obstacle> {
         let member_dir = &self.settings.member_dir;
-        let names = self
-            .disk
-            .names(&member_dir.join("snap"))
-            .unwrap_or_default();
-        let is_mounted =
-            names.iter().any(|it| it.ends_with(".snap")) && !names.iter().any(|it| it == "db");
+        let database = store::locate(&*self.disk, member_dir);
+        let names = self.disk.names(parent_of(&database)).unwrap_or_default();
+        let is_known = |it: &String| it.ends_with(".snap") || it.contains(".damaged-");
+        let is_mounted = names.iter().any(is_known) && !names.iter().any(|it| it == "db");
         if !Store::exists(&*self.disk, member_dir) && !is_mounted {
             let hint =
                 "a file system may not be mounted; if the files are lost, run etcd cluster repair";
@@ -275,6 +277,7 @@ impl Repairer {
     }
 
     async fn begin(&self) -> Result<Rebuild, Obstacle> {
+        require_log(&*self.disk, &self.settings.wal_dir)?;
         let this = self.clone();
         match blocking(move || Rebuild::begin(&this.disk, &this.settings)).await {
             Err(StartError::Damaged(reason)) => Err(Obstacle::Log(reason)),
@@ -324,7 +327,7 @@ impl Repairer {
         }
         let header = |name| number(reply.headers(), &name, 10).unwrap_or(0);
         let (term, needed_bytes) = (header(protocol::TERM), header(protocol::DATABASE_BYTES));
-        self.require_space(needed_bytes)?;
+        self.require_space(needed_bytes).map_err(Unhelpful::Local)?;
         let (settings, rebuild) = (&self.settings, rebuild.clone());
         let importer = Importer::replacing(
             self.disk.clone(),
@@ -492,6 +495,7 @@ impl Repairer {
                 match attempt(url.clone()).await {
                     Ok(result) => return Ok(result),
                     Err(Unhelpful::Unsupported) => {}
+                    Err(Unhelpful::Local(error)) => return Err(error.into()),
                     Err(Unhelpful::Failed(error)) => errors.push(format!("{url}: {error}")),
                 }
             }
@@ -560,6 +564,16 @@ impl Repairer {
     }
 }
 
+fn require_log(disk: &dyn Disk, wal_dir: &Path) -> Result<(), StartError> {
+    if wal::exists(disk, wal_dir)? {
+        return Ok(());
+    }
+    Err(failed(format!(
+        "{} has no log: its file system may not be mounted; if the files are lost, run etcd cluster repair --replace",
+        wal_dir.display()
+    )))
+}
+
 fn refusal(reply: &Response<Bytes>) -> Unhelpful {
     match reply.status() {
         StatusCode::NOT_FOUND => Unhelpful::Unsupported,
@@ -579,6 +593,7 @@ pub fn diagnose(
     wal_dir: &Path,
 ) -> Result<Option<(RepairKind, String)>, StartError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    require_log(&*disk, wal_dir)?;
     let path = store::locate(&*disk, member_dir);
     let database = match Store::exists(&*disk, member_dir) {
         true => Rescue::open(disk.clone(), &path),
@@ -626,4 +641,19 @@ pub fn diagnose(
         Err(error) => return Err(failed(error)),
     };
     Ok(damage.map(|reason| (RepairKind::Database, without_remedy(&reason).to_owned())))
+}
+
+/// Whether the others have a quorum without a member, and whether one of them can help with its repair.
+pub async fn others_can_repair(
+    http: HttpClient,
+    stored: &StoredMember,
+    metadata: Metadata,
+) -> (bool, bool) {
+    let client = RepairClient::new(
+        http,
+        (metadata.cluster_id, metadata.node_id),
+        metadata.restore_id,
+    );
+    let others = client.others_have_quorum(&stored.membership, |_| true, |it| !it.is_damaged);
+    others.await
 }

@@ -8,10 +8,12 @@ use std::sync::Arc;
 use crate::node::error::{StartError, failed};
 use crate::node::settings::Settings;
 use crate::node::startup::open::{check_log, term_at};
+use crate::takeover::snap_file;
 use etcd_base::disk::{Disk, REBUILD, with_suffix};
 use etcd_base::fault::{Fault, is_planted};
 use etcd_base::pb::raftpb::HardState;
-use etcd_storage::store::{self, Edit, Importer, Rescue, Store, StoreError, StreamReader};
+use etcd_core::membership::Membership;
+use etcd_storage::store::{self, Edit, Importer, Loaded, Rescue, Store, StoreError, StreamReader};
 use etcd_storage::wal::{self, Metadata, Recovered, Wal, WalSnapshot};
 
 /// The rebuild of a database. Term, vote and log stay, so the member keeps its ID.
@@ -114,6 +116,8 @@ impl Rebuild {
             (state.term, state.vote) = (term_min, 0);
         }
         if !keeps_log {
+            // Tools that read the log begin at the newest snapshot record that has such a file.
+            self.write_snap_file(imported.loaded(), (index, index_term))?;
             let commit = self.log.hard_state.commit;
             self.wal.append(
                 Some(&HardState {
@@ -133,6 +137,22 @@ impl Rebuild {
         self.wal.sync()?;
         imported.install().and_then(Store::close).map_err(failed)?;
         Ok(aside)
+    }
+
+    fn write_snap_file(&self, loaded: &Loaded, at: (u64, u64)) -> Result<(), StartError> {
+        let mut membership = Membership::default();
+        for row in &loaded.buckets {
+            membership.restore(row.bucket, &row.key, &row.value);
+        }
+        let (dir, conf_state) = (self.settings.member_dir.join("snap"), &loaded.conf_state);
+        snap_file::write(
+            &*self.disk,
+            &dir,
+            at,
+            conf_state.clone(),
+            membership.to_tree(),
+        )
+        .map_err(|error| failed(format!("write to {}: {error}", dir.display())))
     }
 
     /// Whether the log has the last entry of a snapshot. Fails if the snapshot cannot be used.

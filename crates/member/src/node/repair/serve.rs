@@ -87,7 +87,10 @@ impl NodeHandle {
         let confirmed = self.read_index_from_raft().await;
         confirmed.map_err(|error| format!("the other members have no quorum ({error})"))?;
         let membership = self.view().membership.clone();
-        if membership.member(old).is_some() {
+        if let Some(member) = membership.member(old) {
+            if member.peer_urls != asked.peer_urls {
+                return Err(format!("member {old} has other peer URLs").into());
+            }
             if old == self.identity().member_id || self.peers().connected_since(old).is_some() {
                 return Err(format!("member {old} is still running").into());
             }

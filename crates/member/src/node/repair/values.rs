@@ -2,6 +2,7 @@
 //!
 //! That thread may be the runtime's only one, so each fetch has a thread and a runtime of its own.
 
+use std::cell::Cell;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -31,6 +32,11 @@ const OTHERS_TIMEOUT: Duration = Duration::from_millis(50);
 const BACKOFF: Duration = Duration::from_secs(1);
 const FETCHES_MAX: usize = 32;
 
+thread_local! {
+    /// Set on the apply thread, which stops the member if it gets no copy: limits that reads have reached do not affect it.
+    pub(crate) static IS_APPLYING: Cell<bool> = const { Cell::new(false) };
+}
+
 pub(crate) struct ValueFetcher {
     is_enabled: bool,
     own: u64,
@@ -39,8 +45,8 @@ pub(crate) struct ValueFetcher {
     published: Weak<ApplyStatus>,
     repairs: Arc<Repairs>,
     fetches: Arc<Semaphore>,
-    /// Until when the runtime's threads, and others, do not fetch.
-    backoff: Mutex<[Option<Instant>; 2]>,
+    /// Until when the runtime's threads, the apply thread and others do not fetch.
+    backoff: Mutex<[Option<Instant>; 3]>,
 }
 
 /// No member has responded in time.
@@ -78,13 +84,17 @@ impl DamageHandler for ValueFetcher {
         let others: Vec<_> = others.map(|member| member.peer_urls.clone()).collect();
         let (class, timeout) = match Handle::try_current() {
             Ok(_) => (0, RUNTIME_TIMEOUT),
-            Err(_) => (1, TIMEOUT),
+            Err(_) if IS_APPLYING.get() => (1, TIMEOUT),
+            Err(_) => (2, TIMEOUT),
         };
         let is_backing_off = self.backoff.lock()[class].is_some_and(|it| Instant::now() < it);
         if !self.is_enabled || others.is_empty() || is_backing_off {
             return None;
         }
-        let permit = self.fetches.clone().try_acquire_owned().ok()?;
+        let permit = self.fetches.clone().try_acquire_owned().ok();
+        if permit.is_none() && !IS_APPLYING.get() {
+            return None;
+        }
         let (client, row) = (self.client.clone(), row.clone());
         let (sender, result) = flume::bounded(1);
         let fetch = move || {

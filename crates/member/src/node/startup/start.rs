@@ -21,7 +21,7 @@ use crate::node::reads::frozen_views::FrozenViews;
 use crate::node::reads::read_pool::{Lane, ReadPool};
 use crate::node::repair::online;
 use crate::node::repair::state::Repairs;
-use crate::node::repair::values::ValueFetcher;
+use crate::node::repair::values::{IS_APPLYING, ValueFetcher};
 use crate::node::request_id::RequestIds;
 use crate::node::settings::{Identity, Settings};
 use crate::node::shared::Shared;
@@ -183,7 +183,10 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     let mut threads = vec![
         spawn("raft", &reporter, move || raft.run())?,
         spawn("wal", &reporter, move || wal.run())?,
-        spawn("apply", &reporter, move || apply.run())?,
+        spawn("apply", &reporter, move || {
+            IS_APPLYING.set(true);
+            apply.run()
+        })?,
         spawn("checkpoint", &reporter, move || checkpoint.run())?,
         spawn("watch", &reporter, move || watch_loop.run())?,
         spawn("fetch", &reporter, move || {

@@ -13,6 +13,7 @@ use crate::node::handle::NodeHandle;
 use crate::node::repair::online::retire;
 use etcd_base::disk::ReserveDisk;
 use etcd_base::pb::etcdserverpb::AlarmType;
+use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_platform::logging::{HumanBytes, message_id};
 use etcd_platform::metrics;
 
@@ -43,7 +44,7 @@ pub(crate) async fn keep(
         let pending_bytes = metrics.checkpoint_lag_bytes.get().max(0).unsigned_abs();
         let judged = policies.iter_mut().zip(&measurements);
         let states = judged.filter_map(|(policy, now)| {
-            Some(policy.judge(unit, (*now)?, content_bytes, pending_bytes))
+            now.map(|now| policy.judge(now.unit(unit), now, content_bytes, pending_bytes))
         });
         let (before, state) = (
             shared.disk_space.state(),
@@ -69,6 +70,12 @@ pub(crate) async fn keep(
             && !is_trimming
             && trimming.as_ref().is_none_or(|it| it.is_finished())
         {
+            // A leader that runs etcd would never disarm it.
+            let own = node.identity().member_id;
+            if has_own_alarm(&node) {
+                node.set_alarm(AlarmAction::Deactivate, AlarmType::Nospace, own)
+                    .await;
+            }
             let text = format!(
                 "no space left on the file system of {}: this member stops until there is, or until the others need it",
                 shared.settings.member_dir.display()
@@ -83,6 +90,7 @@ pub(crate) async fn keep(
 /// Also refills the reserve, unless that would take the last free space from other programs.
 fn measure(volume: &Volume, disk: &ReserveDisk, unit: u64) -> Option<Measurement> {
     let now = volume.measure()?;
+    let unit = now.unit(unit);
     let missing_bytes = unit.saturating_sub(now.reserve_size);
     if missing_bytes == 0 || now.free_bytes < missing_bytes + unit / 8 {
         return Some(now);
@@ -133,16 +141,17 @@ async fn is_needed(node: &NodeHandle) -> bool {
     !others.await.0
 }
 
+fn has_own_alarm(node: &NodeHandle) -> bool {
+    let alarms = node.view().alarms.list(AlarmType::Nospace as i32);
+    let own = node.identity().member_id;
+    alarms.iter().any(|it| it.member_id == own.0)
+}
+
 async fn raise_alarm(node: &NodeHandle) {
     let (own, view) = (node.identity().member_id, node.view());
-    let is_raised = view
-        .alarms
-        .list(AlarmType::Nospace as i32)
-        .iter()
-        .any(|it| it.member_id == own.0);
     let is_voter = view.membership.voters().any(|voter| voter.id == own.0);
     drop(view);
-    if is_voter && !is_raised && node.status().leader != 0 {
+    if is_voter && !has_own_alarm(node) && node.status().leader != 0 {
         tracing::warn!(
             message_id = message_id::DISK_FULL,
             "no quorum of members has free disk space; raising alarm"
