@@ -64,6 +64,13 @@ func checkDurability(h *history) {
 	}
 }
 
+// checkHashes: the members have the same history, including the revisions that no client has read.
+func checkHashes(h *history) {
+	if len(h.hashes) > 1 {
+		h.violate(equalHashes, nil, "the hashes differ: %v", h.hashes)
+	}
+}
+
 // checkRevisionOrder: revisions follow real time across keys, which Porcupine sees one at a time.
 func checkRevisionOrder(h *history) {
 	bySending := slices.DeleteFunc(slices.Clone(h.operations), func(o operation) bool { return o.outcome != acknowledged })

@@ -11,6 +11,7 @@ const (
 	linearizability   = "linearizability"
 	revisionOrder     = "revision order"
 	durability        = "durability"
+	equalHashes       = "equal hashes"
 	clientOrder       = "client order"
 	atMostOnce        = "at most once"
 	lockExclusion     = "lock exclusion"
@@ -18,6 +19,8 @@ const (
 	watchCompleteness = "watch completeness"
 	watchLiveness     = "watch liveness"
 	recovery          = "recovery"
+	repair            = "repair"
+	fullDisks         = "full disks"
 	crashes           = "no crash"
 	harness           = "harness"
 )
@@ -32,6 +35,7 @@ var checks = []struct {
 	{linearizability, checkLinearizability, true},
 	{revisionOrder, checkRevisionOrder, false},
 	{durability, checkDurability, true},
+	{equalHashes, checkHashes, false},
 	{clientOrder, checkClientOrder, false},
 	{atMostOnce, checkAtMostOnce, false},
 	{lockExclusion, checkLockExclusion, false},
@@ -39,6 +43,8 @@ var checks = []struct {
 	{name: watchCompleteness},
 	{name: watchLiveness},
 	{name: recovery},
+	{repair, checkRepairs, false},
+	{name: fullDisks},
 	{name: crashes},
 	{name: harness},
 }

@@ -169,3 +169,24 @@ func TestWatchCompleteness(t *testing.T) {
 	expect(t, "gap at the other server", watch(other, "a", 3), synthetic(nil), "excused")
 	expect(t, "disagreement", watch(other, "b", 2), synthetic(nil, "a"), "failed")
 }
+
+func TestHashes(t *testing.T) {
+	h := synthetic(nil)
+	h.hashes[1] = []*member{ours, other}
+	expect(t, "equal", checkHashes, h, "")
+	h.hashes[2] = []*member{other2}
+	expect(t, "different", checkHashes, h, "failed")
+}
+
+func TestRepairs(t *testing.T) {
+	with := func(repairs []string, damages ...*damage) *history {
+		h := synthetic(nil)
+		h.repairs[ours], h.damages = repairs, damages
+		return h
+	}
+	wal := []string{"wal"}
+	expect(t, "repaired", checkRepairs, with(wal, &damage{member: ours, isCertain: true, repairs: wal}), "")
+	expect(t, "perhaps in a free page", checkRepairs, with(nil, &damage{member: ours}), "")
+	expect(t, "unnoticed", checkRepairs, with(nil, &damage{member: ours, isCertain: true}), "failed")
+	expect(t, "without damage", checkRepairs, with(wal), "failed")
+}

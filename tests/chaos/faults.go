@@ -14,7 +14,7 @@ type fault struct {
 	inject     func(s *step)
 }
 
-var faults = []fault{
+var faults = append([]fault{
 	{"drop", 2, func(s *step) { m := s.victim(); s.cut(m, s.peers(m), drop) }},
 	{"reject", 2, func(s *step) { m := s.victim(); s.cut(m, s.peers(m), reject) }},
 	{"drop-incoming", 2, func(s *step) { m := s.victim(); s.filter(m, from(s.peers(m), drop)) }},
@@ -95,7 +95,8 @@ var faults = []fault{
 	}},
 	{"freeze-disk", 1, func(s *step) { s.freezeDisk(s.victim()) }},
 	{"fill-disk", 1, func(s *step) { s.fillDisk(s.victim()) }},
-}
+	{"fill-all-disks", 1, (*step).fillAllDisks},
+}, damageFaults...)
 
 // selectFaults returns the faults with these names, or all if there are none.
 func selectFaults(names []string) (selected []fault, err error) {

@@ -16,7 +16,12 @@ type history struct {
 	leaders     map[uint64][]*member
 	stalls      []stall
 	finalStates []finalState
-	injected    map[string]int
+	// The members by the hash of their history.
+	hashes   map[uint32][]*member
+	injected map[string]int
+	damages  []*damage
+	// The kinds of all repairs.
+	repairs map[*member][]string
 	// Whether the round reached its end, so that commits has every write that was applied.
 	isComplete bool
 
@@ -102,7 +107,10 @@ type finalState struct {
 }
 
 func newHistory() *history {
-	return &history{began: time.Now(), leaders: map[uint64][]*member{}, injected: map[string]int{}, commits: map[int64]commit{}}
+	return &history{
+		began: time.Now(), leaders: map[uint64][]*member{}, hashes: map[uint32][]*member{}, injected: map[string]int{},
+		repairs: map[*member][]string{}, commits: map[int64]commit{},
+	}
 }
 
 func (h *history) now() time.Duration { return time.Since(h.began) }

@@ -20,7 +20,11 @@ type member struct {
 	// Whether it runs a program other than the one under test.
 	isOther   bool
 	disk, log string
-	priority  int
+	// What is below the file system on the disk.
+	image    *os.File
+	priority int
+	// Whether it scrubs all the time, and makes every repair by itself.
+	repairsItself bool
 	// Whether it has the smallest memory budget.
 	hasSmallBudget bool
 	// The flags that say how it founds or joins the cluster.
@@ -29,6 +33,8 @@ type member struct {
 	ended     chan struct{}
 	// Whether the current fault is a reason to exit.
 	mayExit bool
+	// Whether it must then do so with exitFailure.
+	exitsCleanly bool
 	*connection
 }
 
@@ -62,6 +68,9 @@ func (m *member) start() {
 	}
 	if m.hasSmallBudget {
 		process.Env = append(process.Env, fmt.Sprint("ETCD_MEMORY_BUDGET_BYTES=", smallBudget))
+	}
+	if m.repairsItself {
+		process.Env = append(process.Env, "ETCD_AUTO_REPAIR=member", "ETCD_SCRUB_INTERVAL=1s")
 	}
 	process.Stdout, process.Stderr = log, log
 	// Its own process group keeps a terminal's Ctrl-C away from it.

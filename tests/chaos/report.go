@@ -15,10 +15,17 @@ type report struct {
 	// Violations, and rounds that ended too early, by check.
 	failed, excused, skipped map[string]int
 	injected                 map[string]int
+	// By kind of damage: how often it was done, and how often a repair followed.
+	damaged, noticed map[string]int
+	// By kind of repair.
+	repairs map[string]int
 }
 
 func newReport() *report {
-	return &report{nil, map[string]int{}, map[string]int{}, map[string]int{}, map[string]int{}}
+	return &report{
+		failed: map[string]int{}, excused: map[string]int{}, skipped: map[string]int{}, injected: map[string]int{},
+		damaged: map[string]int{}, noticed: map[string]int{}, repairs: map[string]int{},
+	}
 }
 
 // add checks a round and prints the result. It keeps the directory only if there are violations.
@@ -32,6 +39,15 @@ func (r *report) add(p plan, h *history, directory string) {
 	}
 	for name, count := range h.injected {
 		r.injected[name] += count
+	}
+	for _, d := range h.damages {
+		r.damaged[d.String()]++
+		r.noticed[d.String()] += min(1, len(d.repairs))
+	}
+	for _, kinds := range h.repairs {
+		for _, kind := range kinds {
+			r.repairs[kind]++
+		}
 	}
 	outcomes := map[outcome]int{}
 	for _, o := range h.operations {
@@ -90,6 +106,12 @@ func save[T any](directory, name string, lines []T) {
 
 func (r *report) print() {
 	fmt.Printf("\nfaults: %v\n\n", r.injected)
+	if len(r.damaged) > 0 {
+		for _, kind := range sortedKeys(r.damaged) {
+			fmt.Printf("%-34s%d of %d noticed\n", kind, r.noticed[kind], r.damaged[kind])
+		}
+		fmt.Printf("repairs: %v\n\n", r.repairs)
+	}
 	for _, check := range checks {
 		result := "passed"
 		if count := r.failed[check.name]; count > 0 {

@@ -74,6 +74,7 @@ func playRound(ctx context.Context, p plan, directory string) *history {
 		r.violate(harness, nil, "%v", err)
 	}
 	for _, m := range r.everyone {
+		r.repairs[m] = m.repairs()
 		for _, term := range m.termsLed() {
 			r.leaders[term] = append(r.leaders[term], m)
 		}
@@ -112,6 +113,7 @@ func (r *round) createCluster(directory string) {
 	hasSmallBudget := random.IntN(2) == 0
 	for _, m := range r.everyone {
 		m.hasSmallBudget = hasSmallBudget && !m.isOther
+		m.repairsItself = r.hasDamage() && !m.isOther
 	}
 	fmt.Printf("round with seed %d: %v for %v\n", r.seed, r.members, r.length)
 	for _, m := range r.members {
@@ -137,6 +139,7 @@ func (r *round) play() {
 	r.startWatchers(watching, &watchers)
 	r.awaitExpiry()
 	r.readFinalStates()
+	r.readHashes()
 	r.awaitWatchers(r.watchers, r.awaitRecovery())
 	r.isComplete = true
 }
@@ -195,7 +198,8 @@ func (r *round) restartExited() {
 		if !m.hasEnded() {
 			continue
 		}
-		if !m.mayExit {
+		// The server under test must not panic at a full disk.
+		if !m.mayExit || m.exitsCleanly && m.process.ProcessState.ExitCode() != exitFailure {
 			// Anyone is a suspect: a peer's message can crash a member.
 			r.violate(crashes, nil, "%s has ended: %v", m, m.process.ProcessState)
 			must(errRecorded)
@@ -225,6 +229,20 @@ func (r *round) readFinalStates() {
 					state.keys[string(kv.Key)] = changeOf(kv, false)
 				}
 				r.finalStates = append(r.finalStates, state)
+			}
+			return err
+		})
+	}
+}
+
+// readHashes has every member hash its history up to the same revision.
+func (r *round) readHashes() {
+	revision := r.awaitRecovery()
+	for _, m := range r.members {
+		r.await(recovery, nil, "a hash at "+m.String(), func(ctx context.Context) error {
+			reply, err := m.maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: revision})
+			if err == nil {
+				r.hashes[reply.Hash] = append(r.hashes[reply.Hash], m)
 			}
 			return err
 		})

@@ -16,6 +16,8 @@ type step struct {
 	*round
 	random *rand.Rand
 	undo   deferred
+	// Set by a fault that is not possible in this cluster.
+	isSkipped bool
 }
 
 func (s *step) perform(f fault) {
@@ -30,7 +32,11 @@ func (s *step) perform(f fault) {
 	s.sleep(500*time.Millisecond, 2*time.Second)
 	s.note("fault %s", f.name)
 	s.injected[f.name]++
-	f.inject(s)
+	if f.inject(s); s.isSkipped {
+		s.note("skipped")
+		s.injected[f.name]--
+		return
+	}
 	// In tenths of an election timeout: around one, between one and the request timeout, and beyond that.
 	lengths := [][2]time.Duration{{2, 15}, {15, 30}, {15, 30}, {30, 60}, {60, 90}}
 	length := lengths[s.random.IntN(len(lengths))]
