@@ -47,21 +47,25 @@ func (s *step) withRepairable(inject func(*member)) {
 }
 
 func (s *step) damageValue(m *member) {
-	value := fmt.Append(nil, "marked at ", s.now(), strings.Repeat(".", 200))
-	// One attempt for each value, because none may be written twice.
-	s.await(recovery, nil, "a put at "+m.String(), func(ctx context.Context) error {
-		value = append(value, '!')
-		_, err := m.kv.Put(ctx, &pb.PutRequest{Key: []byte("marked"), Value: value})
-		return err
-	})
+	write := func() (value []byte) {
+		s.await(recovery, nil, "a put at "+m.String(), func(ctx context.Context) error {
+			// Most of a page, and new for each attempt.
+			value = fmt.Append(nil, "marked at ", s.now(), strings.Repeat(".", 3000))
+			_, err := m.kv.Put(ctx, &pb.PutRequest{Key: []byte("marked"), Value: value})
+			return err
+		})
+		return value
+	}
+	// The second starts a new page. The next checkpoint would replace the last page, and the damage with it.
+	value, next := write(), write()
 	s.await(recovery, []*member{m}, "a checkpoint at "+m.String(), func(context.Context) error {
-		if content, err := os.ReadFile(m.database()); err != nil || !bytes.Contains(content, value) {
+		if content, err := os.ReadFile(m.database()); err != nil || !bytes.Contains(content, next) {
 			return errors.Join(err, errors.New("the value is not in the database"))
 		}
 		return nil
 	})
 	s.damage(m, "value", func(d *damage) {
-		file := d.open(m.database())
+		file := d.open(m.database(), os.ReadFile)
 		defer file.Close()
 		// Free pages may have copies.
 		for at := 0; bytes.Contains(file.content[at:], value); at += len(value) {
@@ -73,7 +77,7 @@ func (s *step) damageValue(m *member) {
 
 func (s *step) damageDatabase(m *member) {
 	s.damage(m, "database", func(d *damage) {
-		file := d.open(m.database())
+		file := d.open(m.database(), os.ReadFile)
 		defer file.Close()
 		// Most of the file is unused, and so are many of the sectors with content.
 		used := usedSectors(file.content)
@@ -107,7 +111,7 @@ func (s *step) damageWAL(m *member) {
 		}
 		// Usually the newest, which the member is sure to need.
 		chosen := min(s.random.IntN(3*len(segments)), len(segments)-1)
-		file := d.open(segments[chosen])
+		file := d.open(segments[chosen], readSegment)
 		defer file.Close()
 		used := usedSectors(file.content[:lastMarker(file.content)])
 		if len(used) > 0 {
@@ -138,6 +142,24 @@ func usedSectors(content []byte) (offsets []int) {
 	return offsets
 }
 
+// readSegment stops at the preallocated space, because the member is paused meanwhile.
+func readSegment(path string) (content []byte, err error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	for chunk := make([]byte, 256<<10); ; {
+		count, err := file.Read(chunk)
+		if err != nil && err != io.EOF {
+			return nil, err
+		}
+		if content = append(content, chunk[:count]...); len(usedSectors(chunk[:count])) == 0 {
+			return content, nil
+		}
+	}
+}
+
 // lastMarker returns the offset of the last complete CRC record in a WAL segment. Damage behind it looks like a torn write.
 func lastMarker(segment []byte) (offset int) {
 	// Field 1, the type.
@@ -163,10 +185,10 @@ type damagedFile struct {
 	content []byte
 }
 
-func (d *damage) open(path string) *damagedFile {
+func (d *damage) open(path string, read func(string) ([]byte, error)) *damagedFile {
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	must(err)
-	content, err := io.ReadAll(file)
+	content, err := read(path)
 	must(errors.Join(err, file.Sync()))
 	return &damagedFile{file, d, content}
 }
