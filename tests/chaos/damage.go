@@ -56,14 +56,18 @@ func (s *step) damageValue(m *member) {
 		})
 		return value
 	}
-	// The second starts a new page. The next checkpoint would replace the last page, and the damage with it.
-	value, next := write(), write()
-	s.await(recovery, []*member{m}, "a checkpoint at "+m.String(), func(context.Context) error {
-		if content, err := os.ReadFile(m.database()); err != nil || !bytes.Contains(content, next) {
-			return errors.Join(err, errors.New("the value is not in the database"))
-		}
-		return nil
-	})
+	awaitCheckpoint := func(value []byte) {
+		s.await(recovery, []*member{m}, "a checkpoint at "+m.String(), func(context.Context) error {
+			if content, err := os.ReadFile(m.database()); err != nil || !bytes.Contains(content, value) {
+				return errors.Join(err, errors.New("the value is not in the database"))
+			}
+			return nil
+		})
+	}
+	value := write()
+	awaitCheckpoint(value)
+	// The next checkpoint proves that the first has committed. It also starts a new page: the last one is replaced all the time.
+	awaitCheckpoint(write())
 	s.damage(m, "value", func(d *damage) {
 		file := d.open(m.database(), os.ReadFile)
 		defer file.Close()

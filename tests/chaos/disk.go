@@ -60,7 +60,7 @@ func (s *step) fillDisk(m *member) {
 	if s.random.IntN(2) == 0 {
 		// As if writes had used it, which would take minutes at this rate.
 		s.note("take most of the reserve of %s", m.name)
-		must(os.Truncate(filepath.Join(m.data(), "member/reserve.tmp"), 16<<20))
+		must(os.Truncate(filepath.Join(m.data(), "member/reserve.tmp"), 8<<20))
 	}
 	for range 10 {
 		s.sleep(100*time.Millisecond, 200*time.Millisecond)
