@@ -92,11 +92,17 @@ func (s *step) damageDatabase(m *member) {
 }
 
 func (s *step) deleteDatabase(m *member) {
-	// Without these files, the member cannot rule out that a file system is not mounted.
-	snapshots, _ := filepath.Glob(filepath.Join(m.data(), "member/snap/*.snap"))
-	if s.isSkipped = len(snapshots) == 0; s.isSkipped {
-		return
-	}
+	// Without such a file, the member cannot rule out that a file system is not mounted.
+	s.await(recovery, []*member{m}, "a .snap file at "+m.String(), func(ctx context.Context) error {
+		for {
+			if snapshots, _ := filepath.Glob(filepath.Join(m.data(), "member/snap/*.snap")); len(snapshots) > 0 {
+				return nil
+			}
+			if _, err := m.kv.Put(ctx, &pb.PutRequest{Key: []byte("probe")}); err != nil {
+				return err
+			}
+		}
+	})
 	s.damage(m, "deleted database", func(d *damage) {
 		d.isBelowCache, d.isCertain = false, true
 		must(os.Remove(m.database()))
