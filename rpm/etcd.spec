@@ -25,7 +25,7 @@ Source0:        %{name}-%{version}.tar.gz
 BuildRequires:  make
 BuildRequires:  systemd-rpm-macros
 %endif
-Requires:       systemd
+Requires:       systemd >= 247
 Recommends:     ca-certificates
 Provides:       etcdctl = %{version}-%{release}
 Provides:       etcdutl = %{version}-%{release}
@@ -101,11 +101,26 @@ case $1:$(%{_bindir}/etcd --version 2>/dev/null) in
 esac
 
 %postun
-%systemd_postun_with_restart etcd.service etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
+%systemd_postun_with_restart etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
+if [ $1 -eq 0 ]; then
+    for directory in %{_sysconfdir}/etcd/pki/cluster*; do
+        [ ! -d "$directory" ] || echo "etcd: the cluster's CA keys in $directory were kept: delete them unless you need them"
+    done
+fi
 
 # Not in %%postun, which is that of the package being replaced, and whose macro would wait for the store.
 %posttrans
 [ ! -d /run/systemd/system ] || systemctl daemon-reload || :
+# Earlier packages have marked the member for an unconditional restart, or have restarted it.
+[ ! -d /run/systemd/system ] || systemctl set-property etcd.service Markers=-needs-restart 2>/dev/null || :
+pid=$(systemctl show --value --property MainPID etcd.service 2>/dev/null || :)
+if [ "${pid:-0}" -gt 0 ] && [ ! "/proc/$pid/exe" -ef %{_bindir}/etcd ]; then
+    if %{_bindir}/etcd cluster ok-to-stop >/dev/null; then
+        systemctl try-restart etcd.service || :
+    else
+        echo "etcd still runs the previous release. Later, run: etcd cluster ok-to-stop && systemctl restart etcd" >&2
+    fi
+fi
 %{_libexecdir}/etcd/etcd-backup-setup restart || :
 
 %files

@@ -17,7 +17,6 @@ mod peer_client;
 mod pitfalls;
 mod quota_metrics;
 mod quota_warning;
-mod recovery;
 mod repair;
 mod running_cluster;
 mod settings;
@@ -50,7 +49,6 @@ use etcd_proxy as proxy;
 use exit::Stop;
 use listeners::Listeners;
 pub(crate) use peer_client::peer_http;
-pub(crate) use recovery::RECOVERY_MARKER;
 
 /// Number of threads for blocking calls: starting and stopping the member, and name resolution. Long reads have their
 /// own threads. A failpoint can delay any number of tasks.
@@ -148,6 +146,7 @@ fn serve(config: Config) -> ExitCode {
         }
         Err(error) => Err(Stop::Failure(format!("cannot start the runtime: {error}"))),
     };
+    let result = result.map_err(|stop| stop.for_host(&config));
     let code = result.map_or_else(Stop::report, |()| ExitCode::SUCCESS);
     logging::flush();
     code
@@ -168,7 +167,6 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     settings::check_data_dir(config)?;
     let has_begun = settings::has_begun(config)?;
     let mut settings = settings::node(config)?;
-    settings.force_new_cluster |= recovery::is_requested(&settings.member_dir);
     let token_kind = TokenKind::from_option(&config.auth_token).map_err(Stop::Configuration)?;
     *audit = settings::audit(config)?;
     let places = listeners::places().map_err(Stop::Configuration)?;
@@ -231,7 +229,6 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     if is_stopped {
         return stop(running, &serving, &notifier, config).await;
     }
-    recovery::finish(&config.member.member_dir())?;
     serving.serve_clients(config, &node, token_kind, audit.clone());
     let line = status::Line::new(node.clone(), config, serving.tls.clone());
     notifier.status(&line.text().await.to_string());

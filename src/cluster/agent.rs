@@ -81,12 +81,13 @@ pub(super) async fn run(host: &Host) -> Outcome {
         store: host.store.clone(),
     };
     let agent = Agent::new(host.store.clone(), member);
-    // Before the member starts, whose certificates may have expired while the host was off. A failure is retried and reported.
-    let _ = agent.renew();
     let socket = host.root.join(AGENT_SOCKET);
     if std::os::unix::net::UnixStream::connect(&socket).is_ok() {
         return Err("the agent is already running: see systemctl status etcd-pki".into());
     }
+    agent.announce_instance(&host.root)?;
+    // Before the member starts, whose certificates may have expired while the host was off. A failure is retried and reported.
+    let _ = agent.renew();
     files::remove(&socket)?;
     let listener = UnixListener::bind(&socket).map_err(Error::file("listen on", &socket))?;
     fs::set_permissions(&socket, Permissions::from_mode(0o660))
@@ -95,7 +96,7 @@ pub(super) async fn run(host: &Host) -> Outcome {
     notifier.ready();
     tokio::spawn(agent.clone().serve(listener));
     agent
-        .maintain(|problems| match problems {
+        .maintain(&host.root, |problems| match problems {
             [] => notifier.status("certificates are current; all hosts are in sync"),
             problems => notifier.status(&problems.join("; ")),
         })

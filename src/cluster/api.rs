@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::host::{Host, Outcome};
+use super::network::reach;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Credentials, Deadline, Error, TlsOptions, text};
@@ -162,14 +164,30 @@ impl<'a> Api<'a> {
             .await
     }
 
-    pub(super) async fn remove_member(&self, id: u64) -> Outcome {
-        self.call("for the cluster to allow the removal", async |client| {
+    /// A refusal names those of the `known` members that it waits for.
+    pub(super) async fn remove_member(&self, id: u64, known: &[ClusterMember]) -> Outcome {
+        let remove = async |client: &Client| {
             if members(client).await?.iter().any(|it| it.id == id) {
                 client
                     .member_remove(pb::MemberRemoveRequest { id }, deadline())
                     .await?;
             }
-            Ok(())
+            Ok::<_, Error>(())
+        };
+        self.call("for the cluster to allow the removal", async |client| {
+            let Err(error) = remove(client).await else {
+                return Ok(());
+            };
+            let others = known.iter().filter(|it| it.id != id && !it.is_learner);
+            let probes = others.map(async |it| reach(&it.peer_urls).await.err().map(|_| label(it)));
+            let down: Vec<_> = join_all(probes).await.into_iter().flatten().collect();
+            if down.is_empty() {
+                return Err(error);
+            }
+            Err(Error::Local(format!(
+                "{error}; start or replace {} first",
+                down.join(", ")
+            )))
         })
         .await
     }

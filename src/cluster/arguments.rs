@@ -27,6 +27,22 @@ pub(super) enum Command {
     },
 }
 
+impl Command {
+    /// Whether it may change the cluster in the name of this host. `repair` looks for clones itself.
+    pub(super) fn acts_as_member(&self) -> bool {
+        use ClusterCommand::{Leave, OkToStop, Repair, Status};
+        match self {
+            Self::Cluster { command, .. } => !matches!(
+                command,
+                Status | OkToStop | Repair(_) | Leave { force: true }
+            ),
+            Self::Cert { command, .. } => {
+                !matches!(command, CertCommand::List | CertCommand::Agent)
+            }
+        }
+    }
+}
+
 #[derive(Args, Clone, Copy)]
 #[command(next_display_order = 100)]
 pub(super) struct Common {
@@ -61,14 +77,18 @@ pub(super) enum ClusterCommand {
         #[arg(long)]
         force: bool,
     },
+    /// Show the health of all hosts, and how many failures the cluster tolerates
+    Status,
+    /// Wait until the cluster can spare this member, taking turns with other hosts; clusters of one or two never wait
+    OkToStop,
     /// After the permanent loss of quorum, continue with this member alone, and print a join token
-    Recover,
-    /// Repair this member's damaged database from another member, or rejoin under a new ID if its WAL is damaged
-    Repair {
-        /// Rejoin under a new ID in any case: for a member whose data is lost, rolled back or inconsistent
+    Recover {
+        /// Delete keys whose values are damaged on disk, and list them
         #[arg(long)]
-        replace: bool,
+        omit_damaged: bool,
     },
+    /// Repair this host's settings, certificates, address or damaged data, from its data and the other members
+    Repair(Repair),
     /// Replace this member's data with a recovery point of an archive, or with a snapshot
     Restore(Restore),
     /// Move a running plaintext cluster to TLS without losing quorum
@@ -165,6 +185,19 @@ pub(super) struct Join {
 }
 
 #[derive(Args)]
+pub(super) struct Repair {
+    /// A join token, for a host that has lost its host key
+    #[arg(long, value_name = "TOKEN")]
+    pub(super) token: Option<String>,
+    /// Move the member to this IP address or host name
+    #[arg(long, value_parser = host)]
+    pub(super) address: Option<String>,
+    /// Rejoin under a new ID in any case: for a member whose data is lost, rolled back or inconsistent
+    #[arg(long)]
+    pub(super) replace: bool,
+}
+
+#[derive(Args)]
 pub(super) struct Invite {
     /// Number of hosts that can join with the token
     #[arg(long, default_value = "1", value_parser = clap::value_parser!(u16).range(1..))]
@@ -203,6 +236,9 @@ pub(super) struct Restore {
     /// Restore a single-member cluster, because the other hosts are gone
     #[arg(long, conflicts_with = "initial_cluster")]
     pub(super) alone: bool,
+    /// Only check that this host can read the source, then stop its member: for all hosts but the one that restores first
+    #[arg(long, conflicts_with_all = ["alone", "again", "initial_cluster"])]
+    pub(super) prepare: bool,
     /// Restore although the same recovery target has been restored here before
     #[arg(long)]
     pub(super) again: bool,

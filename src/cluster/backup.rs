@@ -12,6 +12,16 @@ const LOCATION: &str = "ETCD_BACKUP_TO";
 /// The variables of each kind of object store.
 const CREDENTIALS: [(&str, &str); 3] =
     [("s3://", "AWS_"), ("gs://", "GOOGLE_"), ("az://", "AZURE_")];
+/// Variables whose values expire.
+const TEMPORARY: [&str; 7] = [
+    "AWS_SESSION_TOKEN",
+    "AWS_TOKEN",
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+    "GOOGLE_BEARER_TOKEN",
+    "AZURE_STORAGE_TOKEN",
+    "AZURE_STORAGE_SAS_KEY",
+    "AZURE_STORAGE_SAS_TOKEN",
+];
 /// `ReadWritePaths=` of the unit.
 const WRITABLE: [&str; 4] = ["/srv/", "/mnt/", "/media/", "/backup/"];
 
@@ -62,6 +72,15 @@ impl Host {
     /// Returns once the archive has a snapshot.
     pub(super) async fn archive_to(&self, location: &str) -> Outcome {
         let contents = self.plan_backup(location)?;
+        let variables = config::variables(&contents)?;
+        if let Some((name, _)) = variables
+            .iter()
+            .find(|(name, value)| TEMPORARY.contains(&&**name) && !value.is_empty())
+        {
+            self.report.note(format!(
+                "{name} is a temporary credential, and archiving stops when it expires: put permanent credentials into {SETTINGS}"
+            ));
+        }
         if files::read(&self.path(SETTINGS))?.as_ref() != Some(&contents) {
             self.stop(ARCHIVER).await?;
             let what = format!(

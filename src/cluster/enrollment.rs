@@ -11,8 +11,8 @@ use super::host::{Host, Outcome};
 use super::network::{authority, authority_of, is_loopback};
 use crate::config::Config;
 use etcd_pki::{
-    Authority, Checked, ClusterMember, Error, HostDetails, HostKey, PkiState, Token, now,
-    synchronize,
+    Authority, Checked, ClusterMember, Error, HostDetails, HostIdentity, HostKey, PkiState, Token,
+    now, synchronize,
 };
 use etcd_platform::net::Url;
 
@@ -52,12 +52,12 @@ impl Authorities {
         let (Some(peer), Some(client)) = (peer, client) else {
             return Ok(None);
         };
-        let (peer, client) = (
+        let authorities = (
             Authority::import(peer.0, peer.1, now())?,
             Authority::import(client.0, client.1, now())?,
         );
-        PkiState::check_separate(&peer, &client)?;
-        Ok(Some((peer, client)))
+        etcd_pki::rehearse(&authorities, &BTreeSet::new())?;
+        Ok(Some(authorities))
     }
 }
 
@@ -147,7 +147,7 @@ impl Identity {
             || self.address.as_ref().is_some_and(|it| it != url.host())
         {
             let (name, address) = (&details.name, url.host());
-            return Err(format!("this host is already set up as {name} at {address}; to change that, see \"Routine operations\" in /usr/share/doc/etcd-server/clusters.md").into());
+            return Err(format!("this host is already set up as {name} at {address}; to change the address, run etcd cluster repair --address").into());
         }
         Ok(())
     }
@@ -255,10 +255,9 @@ impl Host {
                 inviter.address
             ),
             async {
-                Ok(
-                    etcd_pki::enroll(&inviter.address, token, (&self.store, key), details.clone())
-                        .await?,
-                )
+                etcd_pki::enroll(&inviter.address, token, (&self.store, key), details.clone())
+                    .await?;
+                Ok(HostIdentity::save(&self.root, &self.store.state()?)?)
             },
         )
         .await

@@ -14,12 +14,18 @@ use etcd_base::pb::authpb::{Permission, permission};
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_client::{prefix_end, text};
 use etcd_pki::files::{self, FileAccess};
-use etcd_pki::{Issued, Leaf, Pair, PkiState, Role, now, random_hex, time_text};
+use etcd_pki::{Issued, Leaf, Pair, Pkcs12Cipher, PkiState, Role, now, random_hex, time_text};
 
 const CA: &str = "ca.crt";
 const CERT: &str = "client.crt";
 const KEY: &str = "client.key";
 const PKCS12: &str = "client.p12";
+const LEGACY_PKCS12: &str = "client-legacy.p12";
+const PKCS12_FILES: [(&str, Pkcs12Cipher); 2] = [
+    (PKCS12, Pkcs12Cipher::Aes256),
+    (LEGACY_PKCS12, Pkcs12Cipher::TripleDes),
+];
+const BROWSER_CA: &str = "browser-ca.crt";
 /// Of the user, or of the PKCS#12 file.
 const PASSWORD: &str = "password";
 const ENVIRONMENT: &str = "etcd.env";
@@ -108,8 +114,16 @@ pub(super) async fn run(host: &Host, options: Issue) -> Outcome {
     let mut endpoints: Vec<_> = hosts.map(|(_, it)| it.client_url.clone()).collect();
     endpoints.sort_unstable();
     endpoints.dedup();
-    let companions = companions(&state, &output, &options, &endpoints)?;
-    let lacks_pkcs12 = *kind == ClientKind::Browser && !output.0.join(PKCS12).exists();
+    let mut companions = companions(&state, &output, &options, &endpoints)?;
+    let is_browser = *kind == ClientKind::Browser;
+    if let Some((_, leaf)) = issued.as_ref().filter(|_| is_browser) {
+        let existing = output.text(BROWSER_CA)?.unwrap_or_default();
+        companions.push((BROWSER_CA, state.browser_trust(leaf, &existing)?));
+    }
+    let lacks_pkcs12 = is_browser
+        && PKCS12_FILES
+            .iter()
+            .any(|(file, _)| !output.0.join(file).exists());
     let is_stale = |(name, contents): &(&str, String)| {
         output.text(name).ok().flatten().as_ref() != Some(contents)
     };
@@ -118,7 +132,12 @@ pub(super) async fn run(host: &Host, options: Issue) -> Outcome {
             format!("write the client's settings to {}", output.0.display()),
             async {
                 if let (true, Some((pair, _))) = (lacks_pkcs12, &issued) {
-                    output.write(PKCS12, pair.to_pkcs12(name, &password(&output, false)?)?)?;
+                    for (file, cipher) in PKCS12_FILES {
+                        output.write(
+                            file,
+                            pair.to_pkcs12(name, &password(&output, false)?, cipher)?,
+                        )?;
+                    }
                 }
                 companions
                     .iter()
@@ -379,7 +398,9 @@ async fn issue(
                 .or_insert(record);
             Ok(())
         })?;
-        files::remove(&output.0.join(PKCS12))?;
+        for (file, _) in PKCS12_FILES {
+            files::remove(&output.0.join(file))?;
+        }
         output.write(KEY, &pair.key)?;
         output.write(CERT, &pair.chain)?;
         issued = Some((pair, leaf));
@@ -459,7 +480,8 @@ fn describe(
         ClientKind::Pem => format!("Copy the directory to the same path on the application's host. {ENVIRONMENT} has the endpoints and the files."),
         ClientKind::Browser => {
             let url = endpoints.first().map_or("", |it| it);
-            format!("Import {CA} as an authority and {PKCS12} with the password in the file {PASSWORD}, then open {url}/")
+            format!("Import {BROWSER_CA} as an authority, and {PKCS12} ({LEGACY_PKCS12} on macOS 14 and older) with the password in the file \
+                 {PASSWORD}, then open {url}/. Never import {CA}: its key could sign for any website.")
         }
         ClientKind::Json => "Copy the directory to the same path on the application's host. patroni.yml has Patroni's etcd3 section.".to_owned(),
         ClientKind::Kubernetes => "Copy the directory to the same path on the control plane, and pass kubeadm.yaml to kubeadm init --config.".to_owned(),

@@ -105,7 +105,13 @@ pub(super) async fn run(host: &Host, options: Join) -> Outcome {
         require_unused(&service.config, stored.as_ref())?;
         become_learner(host, &service.config, &details, &members, replace).await?;
     }
-    host.start_member(false).await?;
+    // Its settings may have been overwritten since.
+    let mut is_changed = false;
+    if has_joined && !host.is_configured(&service.config) {
+        let plan = host.plan(&settings(host, &service.config, &details, &members, &[])?)?;
+        is_changed = host.configure(plan, true).await?;
+    }
+    host.start_member(is_changed).await?;
     if !has_joined || own.is_some_and(|it| it.is_learner) {
         host.step(
             "catch up and become a voting member",
@@ -120,6 +126,12 @@ pub(super) async fn run(host: &Host, options: Join) -> Outcome {
         host.archive_to(location).await?;
     }
     host.describe_member(&details);
+    if !host.is_dry_run() {
+        let members = Api::new(host, &host.store.state()?).members().await?;
+        if members.iter().filter(|it| !it.is_learner).count() == 2 {
+            host.report.note("two members tolerate no failure: if either is down, so is the cluster. Add a third");
+        }
+    }
     Ok(())
 }
 
@@ -200,6 +212,7 @@ async fn preflight(
         )
         .into());
     }
+    check_client_port(&inviter, token, key, own).await?;
     match (replaced, replace) {
         (Some(member), _) => require_dead(member, own).await?,
         (None, Some(name)) => {
@@ -246,6 +259,26 @@ async fn preflight(
     Ok(inviter)
 }
 
+/// Other hosts run their commands against this member's client port.
+async fn check_client_port(
+    inviter: &Inviter,
+    token: &Token,
+    key: &HostKey,
+    own: &HostDetails,
+) -> Outcome {
+    let address = authority_of(&own.client_url);
+    let _listener = listen(address, &token.addresses);
+    let checked = Box::pin(etcd_pki::check(&inviter.address, token, key, address)).await?;
+    match checked.callback_error {
+        None => Ok(()),
+        Some(error) => Err(format!(
+            "{} cannot connect to this host's client port at {address} ({error}): open that port",
+            inviter.address
+        )
+        .into()),
+    }
+}
+
 /// The cluster's settings that this host does not set itself.
 fn inherit(service: &ServiceConfig, inviter: &Inviter, own: &HostDetails) -> Vec<(String, String)> {
     let host_of = |address: &str| format!("//{}:", address.rsplit_once(':').unwrap_or_default().0);
@@ -263,7 +296,7 @@ fn inherit(service: &ServiceConfig, inviter: &Inviter, own: &HostDetails) -> Vec
     adapted.collect()
 }
 
-fn settings(
+pub(super) fn settings(
     host: &Host,
     config: &Config,
     own: &HostDetails,
@@ -326,7 +359,7 @@ async fn become_learner(
         )
         .await?;
         host.step(format!("remove member {}", label(dead)), async {
-            api()?.remove_member(dead.id).await
+            api()?.remove_member(dead.id, members).await
         })
         .await?;
         host.report.note("the replaced host had the CA keys. If others can get at its disk, run etcd cert rotate-ca");

@@ -26,7 +26,10 @@ pub(super) async fn run(host: &Host, force: bool) -> Outcome {
     };
     let plan = host.plan(&changes)?;
     if force {
-        host.report.note("the cluster was not contacted. If it still lists this member, run etcdctl member remove there");
+        host.report.note(match host.original().await {
+            Some(address) => format!("the cluster was not contacted, and the member at {address} is not affected"),
+            None => "the cluster was not contacted. If it still lists this member, use etcd cluster join TOKEN --replace NAME, or etcdctl member remove there".to_owned(),
+        });
     } else if let Some(state) = host.store.load()? {
         resign(host, &state).await?;
     } else if data::stored(&config)?.is_some_and(|it| !it.is_unused) {
@@ -131,7 +134,7 @@ async fn resign(host: &Host, state: &PkiState) -> Outcome {
         {
             host.step(
                 format!("remove member {} from the cluster", label(member)),
-                api.remove_member(member.id),
+                api.remove_member(member.id, &members),
             )
             .await?;
         }

@@ -11,6 +11,7 @@ mod api;
 mod arguments;
 mod backup;
 mod certificates;
+mod clone;
 mod data;
 mod enrollment;
 mod host;
@@ -20,14 +21,19 @@ mod issue;
 mod join;
 mod leave;
 mod network;
+mod peers;
 mod recover;
 mod repair;
+mod repair_host;
 mod report;
 mod restore;
 mod rotate;
 mod secure;
 mod service;
 mod settings;
+mod staging;
+mod status;
+mod stop_check;
 
 use std::pin::Pin;
 use std::process::ExitCode;
@@ -65,7 +71,12 @@ pub(crate) fn main() -> ExitCode {
         timeout,
     } = *common;
     let host = Host::new(report::Report::new(write_out, dry_run), timeout);
-    let outcome = runtime.block_on(run(&host, command));
+    let outcome = runtime.block_on(async {
+        if command.acts_as_member() {
+            Box::pin(host.refuse_clone()).await?;
+        }
+        run(&host, command).await
+    });
     // A name lookup that hangs must not delay the exit.
     runtime.shutdown_background();
     host.report.finish(outcome)
@@ -78,8 +89,10 @@ fn run(host: &Host, command: Command) -> Pin<Box<dyn Future<Output = Outcome> + 
             ClusterCommand::Join(options) => Box::pin(join::run(host, options)),
             ClusterCommand::Invite(options) => Box::pin(invite::run(host, options)),
             ClusterCommand::Leave { force } => Box::pin(leave::run(host, force)),
-            ClusterCommand::Recover => Box::pin(recover::run(host)),
-            ClusterCommand::Repair { replace } => Box::pin(repair::run(host, replace)),
+            ClusterCommand::Status => Box::pin(status::run(host)),
+            ClusterCommand::OkToStop => Box::pin(stop_check::run(host)),
+            ClusterCommand::Recover { omit_damaged } => Box::pin(recover::run(host, omit_damaged)),
+            ClusterCommand::Repair(options) => Box::pin(repair::run(host, options)),
             ClusterCommand::Restore(options) => Box::pin(restore::run(host, options)),
             ClusterCommand::Secure(options) => Box::pin(secure::run(host, options)),
         },

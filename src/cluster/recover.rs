@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
-use tokio::process::Command;
 
 use super::api::{self, label};
 use super::data;
@@ -12,86 +11,79 @@ use super::host::{Host, Outcome};
 use super::network::reach;
 use super::service::{self, MEMBER};
 use super::settings::{initial_cluster, membership_settings};
+use super::staging::{clear, install, staging};
 use crate::config::Config;
-use crate::server::RECOVERY_MARKER;
+use crate::utl::Recovery;
 use etcd_member::takeover::StoredMember;
-use etcd_pki::files::{self, FileAccess};
+use etcd_pki::files;
 use etcd_pki::{ClusterMember, PkiState};
 
 const JOURNAL: &str = "recover";
 /// How long the others must stay unreachable. Longer than systemd takes to restart a member.
 const OBSERVATION: Duration = Duration::from_secs(5);
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+enum Phase {
+    #[default]
+    Begun,
+    /// The new data is complete, next to the old.
+    Staged,
+    /// The old data has been set aside.
+    Vacated,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
 struct Progress {
     /// The members that are being removed.
     lost: Vec<u64>,
-    /// Of the copy of the data.
-    suffix: String,
+    peer_urls: Vec<String>,
+    phase: Phase,
+    /// Index and term of the last entry that the new data includes.
+    last_entry: (u64, u64),
 }
 
-pub(super) async fn run(host: &Host) -> Outcome {
+pub(super) async fn run(host: &Host, omit_damaged: bool) -> Outcome {
     host.begin()?;
     service::require(&[MEMBER]).await?;
     let config = host.service_config()?.config;
-    let stored = data::stored(&config)?.ok_or(
-        "this host's member has no data: recover on another one, or run etcd cluster restore",
-    )?;
-    let own = stored.membership.member(stored.member_id);
-    let own = own
-        .ok_or("this member has been removed, or never finished joining: recover on another one")?;
-    let others = others(&stored);
-    // An entry from a recovery that was abandoned says nothing about today's members.
-    let unfinished = host
-        .recall::<Progress>(JOURNAL)?
-        .filter(|it| others.iter().all(|other| it.lost.contains(&other.id)));
     let is_managed = host.store.load()?.is_some();
-    if others.is_empty() && unfinished.is_none() {
-        host.report
-            .line("This is the only member, so it needs no other for a quorum.");
-        return if is_managed {
-            host.offer_token("join", 0).await
-        } else {
-            Ok(())
-        };
-    }
-    let observation = if unfinished.is_some() {
-        Duration::ZERO
-    } else {
-        OBSERVATION
-    };
-    let progress = unfinished.unwrap_or_else(|| Progress {
-        lost: others.iter().map(|it| it.id).collect(),
-        suffix: data::suffix("recover"),
-    });
-    if !others.is_empty() {
-        prove_loss(host, &others, !own.is_learner, observation).await?;
-        host.remember(JOURNAL, &progress)?;
-        let marker = config.member.member_dir().join(RECOVERY_MARKER);
-        if !marker.exists() {
-            host.stop_member().await?;
-            copy(host, &config, &progress.suffix).await?;
-            let names: Vec<_> = others.iter().map(label).collect();
-            host.step(
-                format!("have the next start remove {}", names.join(", ")),
-                async {
-                    let access = FileAccess::of(&config.member.member_dir())?.with_mode(0o600);
-                    Ok(files::write(&marker, "", access).map(drop)?)
-                },
-            )
-            .await?;
+    let stored = data::stored(&config);
+    let has_others = matches!(&stored, Ok(Some(stored)) if !others(stored).is_empty());
+    let earlier = host.recall::<Progress>(JOURNAL)?;
+    let mut progress = match earlier {
+        // While the old data is in place, its member may have run again.
+        Some(progress) if progress.phase != Phase::Begun && !has_others => progress,
+        earlier => {
+            let stored = stored?.ok_or("this host's member has no data: recover on another one, or run etcd cluster restore")?;
+            if !has_others {
+                host.report
+                    .line("This is the only member, so it needs no other for a quorum.");
+                return if is_managed {
+                    host.offer_token("join", 0).await
+                } else {
+                    Ok(())
+                };
+            }
+            stage(host, &config, &stored, earlier, omit_damaged).await?
         }
+    };
+    if progress.phase == Phase::Staged {
+        host.set_aside(&config, "recover").await?;
+        progress.phase = Phase::Vacated;
+        host.remember(JOURNAL, &progress)?;
     }
-    let cluster = initial_cluster([(&*config.member.name, &own.peer_urls[..])]);
-    host.record_membership(&own.peer_urls, cluster).await?;
+    install(host, &config).await?;
+    let cluster = initial_cluster([(&*config.member.name, &progress.peer_urls[..])]);
+    host.record_membership(&progress.peer_urls, cluster).await?;
     if is_managed {
         host.continue_alone().await?;
     }
     host.start_member(false).await?;
     host.wait_for(MEMBER).await?;
     host.report.note(
-        "writes that had not reached this member are lost. The old members must never run with their data again, or they form a \
-         second cluster: run etcd cluster leave --force on any that returns",
+        "writes that had not reached this member are lost, so the revision is raised and watchers reload. The old members must never \
+         run with their data again, or they form a second cluster: run etcd cluster leave --force on any that returns",
     );
     match is_managed {
         true => host.offer_token("join", progress.lost.len()).await?,
@@ -100,6 +92,91 @@ pub(super) async fn run(host: &Host) -> Outcome {
             .line("Add members with etcdctl member add --promote."),
     }
     host.forget(JOURNAL)
+}
+
+/// Stops the member, and creates its new data unless an interrupted run has done so and the member has not run since.
+async fn stage(
+    host: &Host,
+    config: &Config,
+    stored: &StoredMember,
+    earlier: Option<Progress>,
+    omit_damaged: bool,
+) -> Outcome<Progress> {
+    let own = stored.membership.member(stored.member_id);
+    let own = own
+        .ok_or("this member has been removed, or never finished joining: recover on another one")?;
+    let others = others(stored);
+    data::check_movable(config)?;
+    // An entry from a recovery that was abandoned says nothing about today's members.
+    let earlier = earlier.filter(|it| others.iter().all(|other| it.lost.contains(&other.id)));
+    let observation = if earlier.is_some() {
+        Duration::ZERO
+    } else {
+        OBSERVATION
+    };
+    prove_loss(host, &others, !own.is_learner, observation).await?;
+    let mut progress = Progress {
+        lost: others.iter().map(|it| it.id).collect(),
+        peer_urls: own.peer_urls.clone(),
+        phase: Phase::Begun,
+        last_entry: stored.last_entry,
+    };
+    if earlier.is_some_and(|it| it.phase == Phase::Staged && it.last_entry == stored.last_entry)
+        && service::is_down(MEMBER).await?
+    {
+        return Ok(Progress {
+            phase: Phase::Staged,
+            ..progress
+        });
+    }
+    host.remember(JOURNAL, &progress)?;
+    host.stop_member().await?;
+    let names: Vec<_> = others.iter().map(label).collect();
+    let create = async {
+        // Its log may have grown until it stopped.
+        let stored = data::stored(config)?.ok_or("this host's member has no data")?;
+        clear(config)?;
+        let staged: Vec<_> = staging(config).into_iter().map(|(_, data)| data).collect();
+        let (member_dir, wal_dir) = match &staged[..] {
+            [wal_dir, member_dir] => (member_dir.clone(), wal_dir.clone()),
+            _ => {
+                let inner = config
+                    .member
+                    .wal_dir()
+                    .strip_prefix(config.member.member_dir())?
+                    .to_owned();
+                (staged[0].clone(), staged[0].join(inner))
+            }
+        };
+        let recovery = Recovery {
+            stored: &stored,
+            source: (&config.member.member_dir(), &config.member.wal_dir()),
+            target: (&member_dir, &wal_dir),
+            omit_damaged,
+        };
+        host.report.field("revision", recovery.run()?);
+        (progress.phase, progress.last_entry) = (Phase::Staged, stored.last_entry);
+        host.remember(JOURNAL, &progress)
+    };
+    if let Err(error) = host
+        .step(
+            format!(
+                "copy the data without {}, and raise the revision",
+                names.join(", ")
+            ),
+            create,
+        )
+        .await
+    {
+        staging(config)
+            .iter()
+            .try_for_each(|(directory, _)| files::remove(directory))?;
+        return Err(format!("{error}\nThe data is unchanged, and the member is stopped").into());
+    }
+    Ok(Progress {
+        phase: Phase::Staged,
+        ..progress
+    })
 }
 
 pub(super) fn others(stored: &StoredMember) -> Vec<ClusterMember> {
@@ -160,39 +237,6 @@ async fn prove_loss(
         ));
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
-}
-
-async fn copy(host: &Host, config: &Config, suffix: &str) -> Outcome {
-    for directory in data::directories(config) {
-        let (copy, partial) = (
-            files::with_suffix(&directory, suffix),
-            files::with_suffix(&directory, ".partial-copy"),
-        );
-        if copy.exists() {
-            continue;
-        }
-        host.step(
-            format!("copy {} to {}", directory.display(), copy.display()),
-            async {
-                files::remove(&partial)?;
-                let mut command = Command::new("cp");
-                let output = command
-                    .args(["-a", "--reflink=auto", "-T", "--"])
-                    .arg(&directory)
-                    .arg(&partial)
-                    .output()
-                    .await?;
-                if !output.status.success() {
-                    files::remove(&partial)?;
-                    return Err(String::from_utf8_lossy(&output.stderr).trim().into());
-                }
-                nix::unistd::syncfs(std::fs::File::open(&partial)?)?;
-                Ok(files::rename(&partial, &copy)?)
-            },
-        )
-        .await?;
-    }
-    Ok(())
 }
 
 impl Host {

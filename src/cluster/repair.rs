@@ -1,19 +1,31 @@
-//! `etcd cluster repair`: finds the damage, and has the member's next start repair it.
+//! `etcd cluster repair`: puts the host right (`repair_host`), then has the member's next start repair damaged data.
 //!
-//! The member makes the repair with its own peer credentials, so this works on any cluster, with or without the PKI.
+//! The member does the latter with its own peer credentials, so it works on any cluster, with or without the PKI.
 
-use super::data;
+use super::arguments::Repair;
 use super::host::{Host, Outcome};
 use super::service::{self, MEMBER};
+use super::{data, leave, repair_host};
 use crate::config::Config;
 use crate::server::peer_http;
 use etcd_base::disk::{RealDisk, create_dir_all};
 use etcd_member::node::{RepairKind, RepairRequest, diagnose, others_can_repair};
 use etcd_storage::wal;
 
-pub(super) async fn run(host: &Host, replace: bool) -> Outcome {
+pub(super) async fn run(host: &Host, options: Repair) -> Outcome {
+    if let Some(address) = host.original().await {
+        host.report.field("repair", "clone");
+        host.report.line(format_args!("This host is a clone of the member at {address}. To add it to the cluster, run etcd cluster join afterwards."));
+        return leave::run(host, true).await;
+    }
     host.begin()?;
     service::require(&[MEMBER]).await?;
+    let moved = Box::pin(repair_host::prepare(host, &options)).await?;
+    repair_data(host, options.replace).await?;
+    Box::pin(repair_host::finish(host, moved)).await
+}
+
+async fn repair_data(host: &Host, replace: bool) -> Outcome {
     let config = host.service_config()?.config;
     let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
     let request = RepairRequest::load(&RealDisk, &member_dir);
@@ -30,8 +42,8 @@ pub(super) async fn run(host: &Host, replace: bool) -> Outcome {
         .field("repair", found.as_ref().map(|(kind, _)| kind.name()));
     let Some((kind, reason)) = found else {
         host.report.line(match service::is_ready(MEMBER).await? {
-            true => "No damage is known. etcdctl scrub checks a running member thoroughly.",
-            false => "No damage was found. For other problems, see journalctl -u etcd.",
+            true => "No disk damage is known. etcdctl scrub checks a running member thoroughly.",
+            false => "No disk damage was found.",
         });
         return Ok(());
     };

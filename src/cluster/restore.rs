@@ -1,6 +1,5 @@
 //! `etcd cluster restore`: runs `etcdutl snapshot restore` next to the data, then swaps the directories.
 
-use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Instant;
 
@@ -17,6 +16,7 @@ use super::network::reach;
 use super::recover::running;
 use super::service::{self, MEMBER};
 use super::settings::{initial_cluster, peer_url};
+use super::staging::{clear, install, staging};
 use crate::config::{Config, InitialCluster};
 use etcd_pki::{ClusterMember, files, now, random_hex, time_text};
 
@@ -71,6 +71,9 @@ pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
     let config = host.service_config()?.config;
     let source = source(host, &options)?;
     let sha256 = checksum(&options)?;
+    if options.prepare {
+        return prepare(host, &config, &source).await;
+    }
     let earlier = host.recall::<Progress>(JOURNAL)?;
     let mut tokens: Vec<String> = host.recall(TOKENS)?.unwrap_or_default();
     let given = options.initial_cluster_token.as_ref();
@@ -190,6 +193,29 @@ pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
     }
     advance(&mut progress, Phase::Done)?;
     conclude(host, &config, &progress, true).await
+}
+
+/// Fails unless this host can read the archive, and only then stops its member.
+async fn prepare(host: &Host, config: &Config, source: &[String]) -> Outcome {
+    data::check_movable(config)?;
+    check_archive(host, source).await?;
+    host.stop_member().await?;
+    host.report.line(
+        "This host can read the backup. Once all others but one are prepared, restore on that one.",
+    );
+    Ok(())
+}
+
+async fn check_archive(host: &Host, source: &[String]) -> Outcome {
+    if let Some(from) = source.iter().find(|it| it.starts_with("--from=")) {
+        let listed = etcdutl(
+            host,
+            &["backup".to_owned(), "list".to_owned(), from.clone()],
+        )
+        .await;
+        listed.map_err(|error| format!("this host cannot read the archive: {error}"))?;
+    }
+    Ok(())
 }
 
 async fn warn_if_open(host: &Host, config: &Config) -> Outcome {
@@ -347,23 +373,18 @@ async fn begin(
         .partition(|it| it.name == config.member.name);
     // The first member already runs on the restored data when the others follow.
     let is_first = options.initial_cluster_token.is_none();
+    check_archive(host, &source).await?;
     if is_first {
         let names: Vec<_> = running(&others).await.into_iter().map(label).collect();
         if !names.is_empty() {
+            let from = shlex::try_join(source.first().map(String::as_str))?;
             return Err(format!(
-                "stop all other members first: run systemctl stop etcd on {}. If one of them has been restored already, run the \
-                 command that it printed",
+                "stop all other members first. On {}, run etcd cluster restore --prepare {from}, which checks that the host can read \
+                 the backup. If one of them has been restored already, run the command that it printed",
                 names.join(", ")
             )
             .into());
         }
-    }
-    if let Some(from) = source.iter().find(|it| it.starts_with("--from=")) {
-        etcdutl(
-            host,
-            &["backup".to_owned(), "list".to_owned(), from.clone()],
-        )
-        .await?;
     }
     let mut units = abandoned.map(|it| it.units).unwrap_or_default();
     for unit in [MEMBER, TIMER, ARCHIVER] {
@@ -421,23 +442,6 @@ async fn etcdutl(host: &Host, arguments: &[String]) -> Outcome<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// The directories that `etcdutl` creates, each with the path of the data in it; in the order of [`data::directories`].
-fn staging(config: &Config) -> Vec<(PathBuf, PathBuf)> {
-    let staged = data::directories(config).into_iter().map(|target| {
-        let directory = files::with_suffix(&target, ".restoring");
-        let is_member_dir = target == config.member.member_dir();
-        (
-            directory.clone(),
-            if is_member_dir {
-                directory.join("member")
-            } else {
-                directory
-            },
-        )
-    });
-    staged.collect()
-}
-
 /// Returns the command for the other members, if there are any.
 async fn stage(
     host: &Host,
@@ -462,16 +466,13 @@ async fn stage(
             "--mark-compacted".to_owned(),
         ]),
     }
-    for ((directory, data), target) in staging(config).into_iter().zip(data::directories(config)) {
-        files::remove(&directory)?;
+    clear(config)?;
+    for (directory, data) in staging(config) {
         let flag = if directory == data {
             "wal-dir"
         } else {
             "data-dir"
         };
-        if directory == data && target.exists() {
-            files::create_directory(&directory, files::FileAccess::of(&target)?)?;
-        }
         arguments.push(format!("--{flag}={}", directory.display()));
     }
     let printed = etcdutl(host, &arguments).await?;
@@ -500,20 +501,6 @@ async fn stage(
         "etcd cluster restore {}",
         shlex::try_join(words.iter().map(String::as_str))?
     )))
-}
-
-async fn install(host: &Host, config: &Config) -> Outcome {
-    for ((directory, data), target) in staging(config).into_iter().zip(data::directories(config)) {
-        if data.exists() || host.is_dry_run() {
-            let what = format!("move the restored data to {}", target.display());
-            host.step(what, async { Ok(files::rename(&data, &target)?) })
-                .await?;
-        }
-        if !host.is_dry_run() {
-            files::remove(&directory)?;
-        }
-    }
-    Ok(())
 }
 
 /// `is_new`: whether this run has restored anything.

@@ -3,6 +3,7 @@
 //! A member is first *prepared*: it gets certificates, so that it can connect to peers with either scheme. Once all are, each
 //! one switches its peer URL to https. A run takes this host as far as the others allow, and never waits for an operator.
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -10,17 +11,18 @@ use futures_util::future::join_all;
 use super::api::{self, Api, deadline, label};
 use super::arguments::Secure;
 use super::data;
-use super::enrollment::{are_active, contact, known_names};
+use super::enrollment::{Inviter, are_active, contact, known_names};
 use super::host::{Host, Outcome};
-use super::network::authority_of;
+use super::network::{authority_of, connected_clients};
 use super::recover::others;
 use super::service::{self, AGENT, MEMBER};
 use super::settings::{Changes, initial_cluster, membership_settings, url_list, with_tls};
 use crate::config::Config;
 use etcd_base::pb::etcdserverpb as pb;
+use etcd_base::pb::inspectpb::{ClientLoad, ClientsRequest};
 use etcd_client::Client;
 use etcd_member::takeover::StoredMember;
-use etcd_pki::{Channel, ClusterMember, HostDetails, PkiState, names};
+use etcd_pki::{Channel, ClusterMember, HostDetails, HostKey, PkiState, Token, names};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
 use etcd_platform::tls;
 
@@ -43,7 +45,17 @@ pub(super) async fn run(host: &Host, options: Secure) -> Outcome {
                 .as_ref()
                 .is_some_and(|it| !it.belongs_to(&state.registry)) =>
         {
-            return Err("the token belongs to another cluster than this host's CAs".into());
+            if !others.iter().chain([&own]).all(is_plaintext) {
+                return Err("the token belongs to another cluster than this host's CAs".into());
+            }
+            adopt(
+                host,
+                token.as_ref().ok_or("the token is missing")?,
+                &state,
+                &own,
+            )
+            .await?;
+            false
         }
         Some(state)
             if supplied
@@ -56,7 +68,7 @@ pub(super) async fn run(host: &Host, options: Secure) -> Outcome {
         }
         Some(_) => host.enrolled()?.own()?.details.prepared,
         None => {
-            let details = check_plaintext(&config, &own, &others, options.close_plaintext)?;
+            let details = check_plaintext(host, &config, &own, &others, options.close_plaintext)?;
             host.plan(&prepare)?;
             let key = host.host_key()?;
             if let Some(token) = &token {
@@ -67,13 +79,7 @@ pub(super) async fn run(host: &Host, options: Secure) -> Outcome {
                     );
                 }
                 let inviter = contact(token, &key, &details).await?;
-                if !inviter
-                    .members
-                    .iter()
-                    .any(|it| it.id == own.id && it.peer_urls == own.peer_urls)
-                {
-                    return Err("the token belongs to another cluster than this member".into());
-                }
+                require_same_cluster(&inviter, &own)?;
                 host.enroll(&inviter, token, &key, &details).await?;
             } else {
                 for other in &others {
@@ -121,6 +127,7 @@ pub(super) async fn run(host: &Host, options: Secure) -> Outcome {
             return Err(format!("run etcd cluster secure TOKEN on {names} first").into());
         }
         host.report.line(format_args!("Next, run etcd cluster secure TOKEN on {names}. Then run etcd cluster secure here again."));
+        host.report.line("If a member has created CAs too, use only one of the two tokens: it replaces the other CAs.");
         let is_first = state
             .as_ref()
             .map_or(token.is_none(), |it| it.registry.hosts.len() == 1);
@@ -130,8 +137,47 @@ pub(super) async fn run(host: &Host, options: Secure) -> Outcome {
             Ok(())
         };
     }
+    let listening = config
+        .listen
+        .client_urls
+        .iter()
+        .chain(&config.listen.client_http_urls);
+    let open: Vec<_> = listening.filter(|url| !url.is_tls()).cloned().collect();
+    if options.close_plaintext && !open.is_empty() {
+        name_plaintext_clients(host, &open).await;
+    }
     switch(host, &config, &own, &others, options.close_plaintext).await?;
     say_what_remains(host, options.close_plaintext)
+}
+
+fn require_same_cluster(inviter: &Inviter, own: &ClusterMember) -> Outcome {
+    if inviter
+        .members
+        .iter()
+        .any(|it| it.id == own.id && it.peer_urls == own.peer_urls)
+    {
+        return Ok(());
+    }
+    Err("the token belongs to another cluster than this member".into())
+}
+
+/// Replaces this host's CAs with those of a host that began at the same time. No member depends on either yet.
+async fn adopt(host: &Host, token: &Token, state: &PkiState, own: &ClusterMember) -> Outcome {
+    let details = HostDetails {
+        prepared: false,
+        ..state.own()?.details.clone()
+    };
+    let key = HostKey::generate()?;
+    let inviter = contact(token, &key, &details).await?;
+    require_same_cluster(&inviter, own)?;
+    if !state.registry.certificates.is_empty() {
+        host.report.note("this host's CAs are replaced: issue the applications' credentials again, into new directories");
+    }
+    host.stop(AGENT).await?;
+    let set_aside = async { Ok(host.store.set_keys_aside(&data::suffix("secure"))?) };
+    host.step("set this host's own CAs aside", set_aside)
+        .await?;
+    host.enroll(&inviter, token, &key, &details).await
 }
 
 fn stored(config: &Config) -> Outcome<StoredMember> {
@@ -157,6 +203,7 @@ fn is_plaintext(member: &ClusterMember) -> bool {
 
 /// Checks that there is something to secure, and returns this host's details.
 fn check_plaintext(
+    host: &Host,
     config: &Config,
     own: &ClusterMember,
     others: &[ClusterMember],
@@ -171,7 +218,9 @@ fn check_plaintext(
         "this is a single member: use etcd cluster init, which keeps its data"
     } else if close {
         "run etcd cluster secure without --close-plaintext first"
-    } else if !is_plaintext(own) || config.listen.client_urls.iter().any(Url::is_tls) {
+    } else if !is_plaintext(own)
+        || config.listen.client_urls.iter().any(Url::is_tls) && !host.is_configured(config)
+    {
         "this member already uses TLS with certificates of its own, which this command would replace"
     } else if own.is_learner {
         "this member is a learner: promote or remove it first"
@@ -429,6 +478,56 @@ async fn wait_for_others(host: &Host, config: &Config) -> Outcome {
         host.report.waiting(format!("for {problems}"));
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
+}
+
+/// Both kinds of clients share the ports. Those with a certificate are known to the member by its name.
+async fn name_plaintext_clients(host: &Host, listening: &[Url]) {
+    let mut clients = connected_clients(listening);
+    let loads = async {
+        let client = api::connect(
+            &host.store,
+            &host.store.state().ok()?.own().ok()?.details.client_url,
+        )
+        .await
+        .ok()?;
+        Some(
+            client
+                .clients(ClientsRequest {}, deadline())
+                .await
+                .ok()?
+                .clients,
+        )
+    };
+    let loads = Box::pin(loads).await.unwrap_or_default();
+    let is_at = |load: &ClientLoad, address: &str| {
+        let of_one = load
+            .address
+            .parse::<SocketAddr>()
+            .map(|it| it.ip().to_canonical().to_string());
+        of_one.as_deref().unwrap_or(&load.address) == address
+    };
+    let issued = host
+        .store
+        .registry()
+        .ok()
+        .flatten()
+        .unwrap_or_default()
+        .certificates;
+    let has_certificate = |load: &ClientLoad| issued.values().any(|it| it.name == load.user);
+    clients.retain(|address| {
+        let mut own = loads.iter().filter(|it| is_at(it, address)).peekable();
+        own.peek().is_none() || !own.all(has_certificate)
+    });
+    let clients = Vec::from_iter(clients);
+    host.report.note(if clients.is_empty() {
+        "no plaintext client is connected now".to_owned()
+    } else {
+        format!(
+            "plaintext clients are cut off; those not known to have a certificate are at {}",
+            clients.join(", ")
+        )
+    });
+    host.report.field("clients", clients);
 }
 
 fn say_what_remains(host: &Host, is_closed: bool) -> Outcome {

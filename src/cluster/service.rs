@@ -10,7 +10,7 @@ use super::host::{Host, Outcome};
 pub(super) const MEMBER: &str = "etcd.service";
 pub(super) const AGENT: &str = "etcd-pki.service";
 /// Starts the member on the next connection, so it is stopped with the member.
-const SOCKET: &str = "etcd.socket";
+pub(super) const SOCKET: &str = "etcd.socket";
 /// The journal entry that says that the member runs with outdated settings.
 const RESTART: &str = "restart";
 const POLL: Duration = Duration::from_millis(200);
@@ -46,6 +46,14 @@ async fn property(unit: &str, name: &str) -> Outcome<String> {
 pub(super) async fn is_started(unit: &str) -> Outcome<bool> {
     let state = property(unit, "ActiveState").await?;
     Ok(matches!(&*state, "active" | "activating" | "reloading"))
+}
+
+/// Whether a unit has no process.
+pub(super) async fn is_down(unit: &str) -> Outcome<bool> {
+    Ok(matches!(
+        &*property(unit, "ActiveState").await?,
+        "inactive" | "failed"
+    ))
 }
 
 pub(super) async fn is_ready(unit: &str) -> Outcome<bool> {

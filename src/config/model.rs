@@ -61,6 +61,12 @@ pub struct Config {
 }
 
 impl Config {
+    /// Whether the member uses the certificates of `etcd cluster`.
+    pub fn is_enrolled(&self) -> bool {
+        let file = self.peer_tls.cert_file.as_ref();
+        file.is_some_and(|it| it.ends_with("etc/etcd/pki/cluster/peer.crt"))
+    }
+
     pub fn learners_max(&self) -> usize {
         usize::try_from(self.cluster.learners_max).unwrap_or(1)
     }

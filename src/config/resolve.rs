@@ -291,7 +291,7 @@ fn storage(s: &Settings) -> Storage {
         bootstrap_defrag_threshold_mib: s.uint("bootstrap-defrag-threshold-megabytes"),
         compaction_pause: s.duration("compaction-sleep-interval"),
         compacts_early: s.bool("auto-compaction-early"),
-        auto_repair: match &*s.text("auto-repair") {
+        auto_repair: match s.text("auto-repair") {
             "off" => AutoRepair::Off,
             "member" => AutoRepair::Member,
             _ => AutoRepair::Data,

@@ -154,7 +154,8 @@ fn startup_line_has_etcds_fields() {
 }
 
 /// Values such that every option accepts one that is not its default.
-const VALUES: [&str; 24] = [
+const VALUES: [&str; 25] = [
+    "member",
     "3.5",
     "proxy",
     "true",

@@ -26,6 +26,7 @@ pub(super) static COMMAND: Command = Command {
         &LIST,
         &PROMOTE,
         &super::member_replace::COMMAND,
+        &super::member_stop::COMMAND,
     ],
     ..Command::NEW
 };

@@ -35,6 +35,7 @@ mod member_address;
 mod member_change;
 mod member_name;
 mod member_replace;
+mod member_stop;
 mod mirror;
 mod move_leader;
 mod offline;

@@ -54,13 +54,20 @@ impl Facts {
     /// Whether a member takes part in the cluster. One that cannot be reached from here may well do.
     pub(crate) fn is_up(&self, id: u64) -> bool {
         self.answers(id)
+            || self.is_healthy_upstream(id)
             || self
                 .is_connected(id)
                 .unwrap_or_else(|| self.has_unseen_quorum())
     }
 
+    pub(super) fn is_healthy_upstream(&self, id: u64) -> bool {
+        self.endpoints
+            .iter()
+            .any(|it| it.is_upstream && it.advertised_by == Some(id))
+    }
+
     /// Whether the members that respond are connected to another one; `None`: they do not say.
-    fn is_connected(&self, id: u64) -> Option<bool> {
+    pub(super) fn is_connected(&self, id: u64) -> Option<bool> {
         let pages = self.endpoints.iter().filter_map(|it| it.metrics.as_ref());
         let id = format!("{id:x}");
         let known =
@@ -101,6 +108,8 @@ pub(crate) struct EndpointFacts {
     /// Its certificate.
     pub certificate: Option<Certificate>,
     pub status: Option<pb::StatusResponse>,
+    /// Whether it has no status because it runs upstream etcd, but has served a linearizable read on its peer port.
+    pub is_upstream: bool,
     /// Why the status could not be read.
     pub error: Option<String>,
     /// Why the login failed.

@@ -24,7 +24,7 @@ pub fn judge(
     largest: Option<&UsageEntry>,
 ) -> Vec<Finding> {
     let facts = Facts {
-        endpoints: reports.iter().map(facts).collect(),
+        endpoints: reports.iter().map(endpoint_facts).collect(),
         members: reports.iter().map(|(member, _)| member.to_wire()).collect(),
         alarms,
         client_certificate: None,
@@ -55,7 +55,9 @@ pub fn fsync_seconds(report: &MemberReport) -> Option<f64> {
     metrics.histogram(FSYNC).quantile(0.99)
 }
 
-fn facts((member, report): &(Member, Result<MemberReport, String>)) -> EndpointFacts {
+pub(crate) fn endpoint_facts(
+    (member, report): &(Member, Result<MemberReport, String>),
+) -> EndpointFacts {
     let url = member.client_urls.first().or(member.peer_urls.first());
     let url = url.cloned().unwrap_or_default();
     let uses_tls = url.starts_with("https");

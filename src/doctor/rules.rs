@@ -4,6 +4,7 @@ use super::backups;
 use super::certificate::Certificate;
 use super::facts::{EndpointFacts, Facts, seconds_now};
 use super::finding::{Finding, Severity};
+use super::quorum::LAG_ENTRIES_MAX;
 use super::setup::{self, CERTIFICATE_DAYS_MIN};
 use etcd_base::go::HumanBytes;
 use etcd_base::pb::etcdserverpb as pb;
@@ -40,9 +41,6 @@ const NEWEST_MINOR: u64 = 7;
 /// Limit for a linearizable read of one key.
 const READ_SECONDS_MAX: f64 = 0.100;
 
-/// Limit for the number of entries a member is behind.
-const LAG_ENTRIES_MAX: u64 = 1000;
-
 /// All findings, most severe first.
 pub(crate) fn diagnose(facts: &Facts) -> Vec<Finding> {
     let mut about = About::default();
@@ -77,6 +75,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Vec<Finding> {
     members(facts, &mut about);
     differences(facts, &mut about);
     about.findings.extend(backups::diagnose(facts));
+    about.findings.extend(super::hosts::diagnose(facts));
     about.findings.extend(super::disks::diagnose(facts));
     about.findings.extend(super::tenants::diagnose(facts));
     // Lost quorum is the outage itself; the other critical findings are its details.
@@ -547,9 +546,11 @@ fn alarms(facts: &Facts, about: &mut About) {
             pb::AlarmType::Corrupt => about.critical(
                 "alarm-corrupt",
                 "the member's data differs from the others'",
-                "identify the inconsistent members: `etcdctl endpoint hashkv --cluster`. Replace the members that \
-                 differ from the majority, one at a time (`etcdctl member replace NAME NAME`), then run `etcdctl \
-                 alarm disarm`",
+                format!(
+                    "identify the inconsistent members: `etcdctl endpoint hashkv --cluster`. Replace the members that \
+                     differ from the majority, one at a time (`{}`), then run `etcdctl alarm disarm`",
+                    if facts.is_enrolled() { "etcd cluster repair --replace" } else { "etcdctl member replace NAME NAME" }
+                ),
             ),
             pb::AlarmType::None => {}
         }
@@ -587,16 +588,27 @@ fn quorum(facts: &Facts, about: &mut About) {
             format!(
                 "{up} of {all} voting members respond: the cluster tolerates no further failure"
             ),
-            "start the members that are down; if a machine is permanently lost: `etcdctl member replace`",
+            format!(
+                "start the members that are down; if a machine is permanently lost: `{}`",
+                if facts.is_enrolled() {
+                    "etcd cluster join TOKEN --replace NAME"
+                } else {
+                    "etcdctl member replace"
+                }
+            ),
         );
     }
     if all.is_multiple_of(2) {
         about.notice(
             "even-members",
-            format!(
-                "{all} voting members tolerate no more failures than {}",
-                all - 1
-            ),
+            match all {
+                2 => "2 voting members tolerate no failure: if either is down, so is the cluster"
+                    .to_owned(),
+                _ => format!(
+                    "{all} voting members tolerate no more failures than {}",
+                    all - 1
+                ),
+            },
             "add a member",
         );
     } else if all == 1 {

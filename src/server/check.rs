@@ -72,7 +72,7 @@ fn found(check: &Check, config: Config) -> Vec<Problem> {
             let _ = std::env::set_current_dir(directory);
         }
     }
-    let after_start = after_start(check, &config);
+    let (after_start, host) = (after_start(check, &config), config.clone());
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -82,7 +82,7 @@ fn found(check: &Check, config: Config) -> Vec<Problem> {
         Err(error) => vec![Stop::Failure(format!("cannot start the runtime: {error}"))],
     };
     found.dedup();
-    let found = found.into_iter().map(problem);
+    let found = found.into_iter().map(|stop| problem(stop.for_host(&host)));
     found
         .chain(warnings.map(Warnings::finish).unwrap_or_default())
         .chain(after_start)
@@ -105,6 +105,14 @@ fn after_start(check: &Check, config: &Config) -> Vec<Problem> {
     });
     let stored = summary.as_ref().map(|it| (it.member_id, &it.membership));
     let own = stored.and_then(|(id, membership)| membership.member(id));
+    // Everything else would be a consequence.
+    if own.is_some_and(|own| pitfalls::has_lost_tls_settings(config, own)) {
+        return vec![Problem::error(
+            pitfalls::LOST_SETTINGS,
+            None,
+            pitfalls::REPAIR,
+        )];
+    }
     found.extend(
         own.and_then(|own| Expected::of(config).peer_urls(own))
             .map(|it| Problem {

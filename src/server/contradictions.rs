@@ -33,6 +33,7 @@ pub(super) struct Expected {
     reported_version: &'static str,
     /// Where the data is, for advice.
     member_dir: String,
+    is_enrolled: bool,
 }
 
 /// A setting that contradicts the data.
@@ -78,6 +79,7 @@ impl Expected {
             force_new_cluster: cluster.force_new,
             reported_version: cluster.reported_version,
             member_dir: config.member.member_dir().display().to_string(),
+            is_enrolled: config.is_enrolled(),
         }
     }
 
@@ -138,11 +140,15 @@ impl Expected {
             option,
             urgency: Urgency::Astray,
             problem,
-            fix: format!(
-                "to bootstrap with the other members, stop etcd, move {} away and start it; to keep the data and add \
-                 members, use etcdctl member add; if the membership is as intended, correct the setting",
-                self.member_dir
-            ),
+            fix: if self.is_enrolled {
+                "add members with etcd cluster invite and etcd cluster join; if the membership is as intended, correct the setting".to_owned()
+            } else {
+                format!(
+                    "to bootstrap with the other members, stop etcd, move {} away and start it; to keep the data and add \
+                     members, use etcdctl member add; if the membership is as intended, correct the setting",
+                    self.member_dir
+                )
+            },
         })
     }
 
@@ -227,11 +233,15 @@ impl Expected {
                 own.peer_urls.join(","),
                 given.join(",")
             ),
-            fix: format!(
-                "etcdctl member update {:x} --peer-urls={}, or correct the setting",
-                own.id,
-                given.join(",")
-            ),
+            fix: if self.is_enrolled {
+                "run etcd cluster repair, with --address if this host has moved".to_owned()
+            } else {
+                format!(
+                    "etcdctl member update {:x} --peer-urls={}, or correct the setting",
+                    own.id,
+                    given.join(",")
+                )
+            },
         })
     }
 

@@ -9,12 +9,21 @@ use std::process::ExitCode;
 use nix::errno::Errno;
 
 use super::bootstrap::StartRefusal;
-use crate::config::{EXIT_CONFIG, EXIT_FAILURE};
+use crate::config::{Config, EXIT_CONFIG, EXIT_FAILURE};
 use etcd_member::node::{Failure, StartError};
 use etcd_platform::logging::{self, Line};
 use etcd_platform::systemd::Notifier;
 
 const NOT_STARTED: &str = "the server cannot start";
+const REMOVED: &str = "the member has been permanently removed from the cluster";
+/// The beginnings of advice on replacing a member by hand, and the advice for enrolled hosts.
+const MANUAL_ADVICE: [&str; 2] = [
+    "to rejoin the cluster, move",
+    "replace it with etcdctl member",
+];
+const REPLACE: &str = "if this member's data is lost or has diverged, run etcd cluster repair --replace; to finish a join, repeat \
+                       etcd cluster join; to roll back the whole cluster, run etcd cluster restore";
+const REJOIN: &str = "to rejoin, run etcd cluster leave --force, then etcd cluster join TOKEN";
 
 /// Why a member stopped or did not start.
 #[derive(Debug, PartialEq, Eq)]
@@ -77,6 +86,38 @@ impl Stop {
         }
     }
 
+    /// On an enrolled host, replaces advice to use `etcdctl member`, which would leave the PKI behind.
+    pub(super) fn for_host(self, config: &Config) -> Self {
+        if config.is_enrolled() {
+            self.for_enrolled_host()
+        } else {
+            self
+        }
+    }
+
+    fn for_enrolled_host(self) -> Self {
+        match self {
+            Self::Removed(_) => Self::Configuration(format!("{REMOVED}: {REJOIN}")),
+            Self::Configuration(text) if text.contains(REMOVED) => {
+                Self::Configuration(format!("{REMOVED}: {REJOIN}"))
+            }
+            Self::Configuration(text) => {
+                let mut starts = MANUAL_ADVICE.iter();
+                match starts.find_map(|start| text.split_once(start)) {
+                    Some((cause, _)) => Self::Configuration(format!("{cause}{REPLACE}")),
+                    None => Self::Configuration(text),
+                }
+            }
+            Self::Refused(refusal) if refusal.fix.contains("etcdctl member") => {
+                Self::Refused(StartRefusal {
+                    fix: REPLACE,
+                    ..refusal
+                })
+            }
+            other => other,
+        }
+    }
+
     fn account(self) -> Account {
         let account = |heading, error, exit_code| Account {
             heading,
@@ -106,7 +147,7 @@ impl Stop {
                 )),
                 ..account(
                     "the server has stopped permanently",
-                    "the member has been permanently removed from the cluster".to_owned(),
+                    REMOVED.to_owned(),
                     EXIT_CONFIG,
                 )
             },
@@ -214,6 +255,30 @@ mod tests {
             let account = stop.account();
             assert_eq!(account.exit_code, exit_code, "{account:?}");
             assert!(account.status_text().contains(named), "{account:?}");
+        }
+    }
+
+    #[test]
+    fn an_enrolled_host_is_never_advised_to_change_members_by_hand() {
+        let refusal = StartRefusal {
+            text: "member 1 has already been bootstrapped".to_owned(),
+            fix: "run etcdctl member replace",
+            exit_code: EXIT_CONFIG,
+        };
+        let texts = [
+            format!("{REMOVED}: move its data away, add it again with etcdctl member add"),
+            "its data has diverged; to rejoin the cluster, move /d away, run etcdctl member replace".to_owned(),
+            "this member has lost data; replace it with etcdctl member replace".to_owned(),
+        ];
+        let stops = texts.map(Stop::Configuration).into_iter();
+        for stop in stops.chain([Stop::Removed("/d".into()), refusal.into()]) {
+            let account = stop.for_enrolled_host().account();
+            let text = account.status_text();
+            assert!(
+                text.contains("etcd cluster") && !text.contains("etcdctl"),
+                "{text}"
+            );
+            assert_eq!(account.exit_code, EXIT_CONFIG);
         }
     }
 

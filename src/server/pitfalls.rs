@@ -9,12 +9,17 @@ use crate::config::{self, Config, Problem, Tls};
 use etcd_base::types::MemberId;
 use etcd_core::membership::{Member, Membership};
 use etcd_member::node::NodeHandle;
+use etcd_pki::PkiStore;
 use etcd_platform::metrics;
 use etcd_platform::net::Url;
 use etcd_platform::tls::{self, Roots, ServerOptions};
 
 /// Interval at which a running member checks again, because certificates expire and files are replaced.
 const INTERVAL: Duration = Duration::from_secs(60);
+
+pub(super) const LOST_SETTINGS: &str = "this host was set up with etcd cluster, but the member's settings no longer have its certificates";
+pub(super) const REPAIR: &str =
+    "run etcd cluster repair, and keep configuration management from overwriting the settings";
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Pitfall {
@@ -40,6 +45,13 @@ pub(super) fn find(
     unread: &[PathBuf],
 ) -> Vec<Pitfall> {
     let own = stored.and_then(|(id, membership)| membership.member(id));
+    if own.is_some_and(|own| has_lost_tls_settings(config, own)) {
+        return vec![Pitfall {
+            code: "peer-scheme",
+            problem: LOST_SETTINGS.to_owned(),
+            fix: REPAIR.to_owned(),
+        }];
+    }
     let members = stored
         .into_iter()
         .flat_map(|(_, membership)| membership.members());
@@ -59,6 +71,14 @@ pub(super) fn find(
     found.extend(shared_client_urls(config, &others));
     found.extend(unread.iter().map(|path| unread_file(path)));
     found
+}
+
+/// Whether the settings of an enrolled host were overwritten, for example by configuration management.
+pub(super) fn has_lost_tls_settings(config: &Config, own: &Member) -> bool {
+    let has_tls = config.peer_tls.auto_tls || config.peer_tls.cert_file.is_some();
+    !has_tls
+        && urls(&own.peer_urls).iter().all(Url::is_tls)
+        && PkiStore::below(&config::host_root()).directory().exists()
 }
 
 /// Logs new pitfalls and keeps the metric up to date, forever.
@@ -223,12 +243,16 @@ fn peer_scheme(config: &Config, own: &Member) -> Option<Pitfall> {
             own.peer_urls.join(","),
             join(listening)
         ),
-        fix: format!(
-            "before the restart, run etcdctl member update {:x} --peer-urls={}; to enable TLS without losing quorum, use etcd \
-             cluster secure",
-            own.id,
-            join(&config.cluster.advertise_peer_urls)
-        ),
+        fix: if config.is_enrolled() {
+            "run etcd cluster repair; if etcd cluster secure was interrupted, repeat it".to_owned()
+        } else {
+            format!(
+                "before the restart, run etcdctl member update {:x} --peer-urls={}; to enable TLS without losing quorum, use etcd \
+                 cluster secure",
+                own.id,
+                join(&config.cluster.advertise_peer_urls)
+            )
+        },
     })
 }
 

@@ -263,6 +263,14 @@ fn gather(node: &NodeHandle, expected: &Expected, metrics: &Metrics) {
     let view = node.view();
     backup_metrics::gather(&node.backups(), metrics);
     quota_metrics::gather(&view, metrics);
+    let links = view.membership.members().flat_map(|member| {
+        let id = MemberId(member.id);
+        let links = node.peers().links(id).into_iter().zip(["out", "in"]);
+        links
+            .filter(|(works, _)| *works)
+            .map(move |(_, direction)| vec![id.to_string(), direction.to_owned()])
+    });
+    metrics.peer_links.set_ones(links);
     let memory = node.clients().memory_usage();
     metrics
         .memory_budget

@@ -25,6 +25,8 @@ pub(super) fn register(config: &Config, listeners: Vec<Arc<tls::Server>>) {
         let Some(Ok(Some(registry))) = store.as_ref().map(PkiStore::registry) else {
             return;
         };
+        let version = i64::try_from(registry.version()).unwrap_or(i64::MAX);
+        metrics.registry_version.with(&[]).set(version);
         let mut exported = exported.lock();
         for [name, kind] in exported.drain(..) {
             metrics

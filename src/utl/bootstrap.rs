@@ -7,6 +7,9 @@ use etcd_platform::net::url;
 
 use super::log::log;
 
+/// The term of the entries that found a cluster.
+pub(super) const TERM: u64 = 1;
+
 /// A cluster to be founded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Founding {
@@ -15,6 +18,10 @@ pub(super) struct Founding {
     pub(super) own: MemberId,
     /// All members, sorted by ID.
     pub(super) members: Vec<Member>,
+    /// Former members, if the cluster keeps its ID.
+    pub(super) removed: Vec<MemberId>,
+    /// The raft term to continue from.
+    pub(super) term: u64,
 }
 
 /// Parses and validates the flags that describe the cluster.
@@ -35,5 +42,7 @@ pub(super) fn found(
         cluster_id: cluster_id(members.iter().map(|member| MemberId(member.id))),
         own: MemberId(own.map_or(0, |member| member.id)),
         members,
+        removed: Vec::new(),
+        term: TERM,
     })
 }

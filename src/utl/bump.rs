@@ -65,6 +65,15 @@ impl KnownRevisions {
         }
     }
 
+    /// Of a member's own data.
+    pub(super) fn up_to(highest: i64) -> Self {
+        Self {
+            highest,
+            highest_of_any: highest,
+            restores: None,
+        }
+    }
+
     /// Of the hourly snapshots beside one, which have their revisions in their names.
     pub(super) fn beside(snapshot: &Path) -> Self {
         let revision = |path: &Path| {

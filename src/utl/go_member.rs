@@ -10,8 +10,9 @@ use etcd_storage::bbolt::{AtomicFile, File, write_beside};
 use etcd_storage::store::{Bucket, BucketWrite};
 
 use super::bootstrap::Founding;
+use super::bootstrap::TERM;
 use super::edited::Edited;
-use super::member::{TERM, compacted_until};
+use super::member::compacted_until;
 
 /// Writes `db` into an existing directory; it still has to be installed under its name.
 pub(super) fn write(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::bootstrap::Founding;
+use super::bootstrap::{Founding, TERM};
 use etcd_base::disk::Disk;
 use etcd_base::pb::raftpb::{ConfState, Entry, EntryType, HardState};
 use etcd_base::types::{Origin, RestoreId, Revision};
@@ -20,9 +20,6 @@ const SEGMENT_BYTES: u64 = if cfg!(test) {
 } else {
     etcd_storage::wal::SEGMENT_BYTES
 };
-
-/// The term of the entries that found a cluster.
-pub(super) const TERM: u64 = 1;
 
 impl Founding {
     /// Index of the last founding entry. A restored member has applied all of them.
@@ -45,6 +42,11 @@ impl Founding {
         for member in &self.members {
             let change = ConfigurationChange::Add(member.clone());
             rows.extend(membership.apply(&change, 0)?);
+        }
+        for id in &self.removed {
+            let (bucket, key) = (Bucket::MembersRemoved, id.to_string());
+            membership.restore(bucket, key.as_bytes(), &[]);
+            rows.push(BucketWrite::put(bucket, key, "removed"));
         }
         Ok((membership, rows))
     }
@@ -80,7 +82,7 @@ impl Founding {
             .collect();
         let vote = self.members.first().map_or(0, |member| member.id);
         let state = HardState {
-            term: TERM,
+            term: self.term,
             vote,
             commit: self.index(),
         };

@@ -29,6 +29,7 @@ mod member;
 mod member_log;
 mod migrate;
 mod other_members;
+mod recovery;
 mod restore;
 mod restore_id;
 mod restore_source;
@@ -39,6 +40,8 @@ mod take_over;
 #[cfg(test)]
 mod tests;
 mod wal_version;
+
+pub(crate) use recovery::Recovery;
 
 use crate::ctl::{WRITE_OUT, completion, man, version};
 use etcd_cli::{Command, Flag};

@@ -34,10 +34,10 @@ use etcd_storage::store::{
     PAGE_CACHE_BYTES, RevisionRow, Store, Unfinished,
 };
 
-use super::bootstrap::{self, Founding};
+use super::bootstrap::{self, Founding, TERM};
 use super::bump::{self, Bump, Raised};
 use super::log::log;
-use super::member::{TERM, compacted_until};
+use super::member::compacted_until;
 use super::restore_source::RestoreSource;
 use super::stopped_member::{self, OMIT_DAMAGED};
 use super::{diagnosis, go_member, other_members, restore_id};
@@ -273,7 +273,7 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
     }
 }
 
-fn as_snapshot(state: &Frozen, scratch: &Path) -> Result<File, BoxError> {
+pub(super) fn as_snapshot(state: &Frozen, scratch: &Path) -> Result<File, BoxError> {
     let path = scratch.join("snapshot.db");
     write_beside(state, &path)?.install()?;
     Ok(File::open(&RealDisk, &path)?)

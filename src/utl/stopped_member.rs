@@ -40,7 +40,7 @@ pub(super) struct Files {
     pub(super) needs_log: bool,
 }
 
-pub(super) struct State {
+pub(super) struct ReplayedState {
     pub(super) frozen: Frozen,
     pub(super) revision: i64,
     /// Has the copy of a damaged database.
@@ -69,7 +69,7 @@ impl Files {
     }
 
     /// A damaged database is first copied to a temporary directory in `scratch`.
-    pub(super) fn read(&self, scratch: &Path) -> Result<State, BoxError> {
+    pub(super) fn read(&self, scratch: &Path) -> Result<ReplayedState, BoxError> {
         let mut opened = self.open(&self.database, scratch)?;
         let received = store::received_path(&follow_links(&self.database));
         let marked = self
@@ -105,7 +105,7 @@ impl Files {
             );
         }
         let omitted: BTreeSet<_> = damaged.iter().map(|row| row.revision).collect();
-        Ok(State {
+        Ok(ReplayedState {
             frozen: store.frozen()?.omitting(omitted),
             revision,
             _scratch: scratch,
@@ -145,7 +145,7 @@ impl Files {
         }
         let directory = tempfile::tempdir_in(scratch)?;
         let store = rescue.copy_to(Arc::new(ScratchDisk), directory.path())?;
-        Ok((store, rescue.loaded.clone(), damaged, Some(directory)))
+        Ok((store, rescue.loaded, damaged, Some(directory)))
     }
 
     /// The entries that the database has not applied.

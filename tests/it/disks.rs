@@ -28,7 +28,7 @@ pub fn damage_value(path: &Path) {
     let file = fs::OpenOptions::new().write(true).open(path).unwrap();
     let copies = content.windows(value.len()).enumerate();
     let copies = copies.filter(|(_, it)| it[0] == b'p' && *it == value.as_bytes());
-    let damaged = copies.map(|(at, _)| file.write_all_at(b"XXXX", at as u64 + 5_000).unwrap());
+    let damaged = copies.map(|(at, _)| file.write_all_at(b"????", at as u64 + 5_000).unwrap());
     assert!(damaged.count() > 0, "{} lacks the value", path.display());
 }
 
@@ -294,12 +294,14 @@ fn a_full_disk_stops_only_growth() {
     let member = Member::start_binary(&script, &flags);
 
     let put = |key: usize| ctl_with(&member, &format!("put large/{key}"), &[b'v'; 1_400_000]);
-    let refused = (0..200)
-        .find_map(|key| put(key).err())
-        .expect("a full disk");
-    assert!(refused.contains("database space exceeded"), "{refused}");
-    let findings = ctl(&member, "doctor -w json").unwrap_err();
-    assert!(findings.contains("disk-full"), "{findings}");
+    // The first rejections end when the log has shrunk.
+    let is_full = (0..400).any(|key| {
+        put(key).is_err_and(|refused| {
+            assert!(refused.contains("database space exceeded"), "{refused}");
+            ctl(&member, "doctor -w json").is_err_and(|it| it.contains("disk-full"))
+        })
+    });
+    assert!(is_full);
     assert!(ctl(&member, "get large/0").unwrap().len() > 1_400_000);
     ctl(&member, "del --prefix large/").unwrap();
     let revision = status(&member)["header"]["revision"].take();

@@ -1,6 +1,7 @@
 //! `etcd cluster` and `etcd cert` on simulated hosts. Commands are killed after each of their steps; `packaging/lab` runs them
 //! under systemd.
 
+mod day_two;
 mod host;
 
 use std::fs;
@@ -22,7 +23,10 @@ fn token(output: &Value) -> &str {
 }
 
 fn voters(host: &Host) -> String {
-    let listed: Value = serde_json::from_str(&host.etcdctl("member list -w json")).unwrap();
+    let listed: Value = {
+        // A note on learners may follow.
+        serde_json::from_str(host.etcdctl("member list -w json").lines().next().unwrap()).unwrap()
+    };
     let members = listed["members"]
         .as_array()
         .unwrap()
@@ -101,11 +105,25 @@ fn a_cluster_grows_replaces_a_member_and_recovers() {
             && c.data_directories()[1].starts_with("member.before-leave-")
     );
 
+    let header = |host: &Host| {
+        serde_json::from_str::<Value>(&host.etcdctl("get kept -w json")).unwrap()["header"].take()
+    };
+    let before = header(&d);
     a.power_off();
     let recovered = d.converges("cluster recover");
+    let after = header(&d);
+    assert!(!d.settings().contains("FORCE_NEW"));
+    assert_eq!(
+        [&after["cluster_id"], &after["member_id"]],
+        [&before["cluster_id"], &before["member_id"]]
+    );
     assert!(
-        !d.settings().contains("FORCE_NEW")
-            && !d.path("var/lib/etcd/member/force-new-cluster").exists()
+        after["revision"].as_i64() > Some(1_000_000_000)
+            && after["raft_term"].as_i64() > before["raft_term"].as_i64()
+    );
+    assert!(
+        d.etcdctl(&format!("get kept --rev {}", before["revision"]))
+            .contains("compacted")
     );
     let join = format!("cluster join {}", token(&recovered));
     a.refuses(&join, "has been removed");

@@ -23,7 +23,7 @@ use etcd_member::node::{self, Bootstrap, CorruptionChecks, Logins, Received, Set
 use etcd_platform::net::HttpOptions;
 use etcd_storage::bbolt;
 use etcd_storage::store::{
-    self, Change, Checkpoint, STREAM_MAGIC, Source, Store, StreamReader, StreamWriter, Values,
+    self, Change, Checkpoint, ImportSource, STREAM_MAGIC, Store, StreamReader, StreamWriter, Values,
 };
 use etcd_storage::wal::{self, Wal};
 
@@ -329,13 +329,13 @@ impl Member {
         let up = self.up.as_ref().ok_or("it is down")?;
         let file;
         let source = match body.starts_with(&STREAM_MAGIC) {
-            true => Source::Stream(
+            true => ImportSource::Stream(
                 StreamReader::open(Cursor::new(body.clone())).map_err(|error| error.to_string())?,
             ),
             false => {
                 file = bbolt::File::from_bytes("snapshot", body.clone())
                     .map_err(|error| error.to_string())?;
-                Source::File(&file)
+                ImportSource::File(&file)
             }
         };
         let importer = up.store.importer();

@@ -1,6 +1,7 @@
 //! The agent: renews this host's certificates, replicates the registry, and answers other hosts.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,12 +10,14 @@ use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
 
 use crate::channel::{CONNECT_TIMEOUT, Channel, MESSAGE_BYTES_MAX};
+use crate::files::{self, FileAccess};
+use crate::identity::{HostIdentity, INSTANCE_FILE, Occupant, occupant};
 use crate::protocol::{Checked, Overview, Request, Response};
 use crate::registry::HostDetails;
 use crate::replication::synchronize;
 use crate::state::PkiState;
 use crate::store::PkiStore;
-use crate::{Error, now};
+use crate::{Error, now, random_hex};
 use etcd_platform::net::{Address, Stream, dial};
 
 /// Interval between renewal checks, and between synchronizations with the other hosts.
@@ -36,11 +39,33 @@ pub trait LocalMember: Send + Sync + 'static {
 pub struct Agent<M> {
     store: PkiStore,
     member: M,
+    instance: String,
 }
 
 impl<M: LocalMember> Agent<M> {
     pub fn new(store: PkiStore, member: M) -> Arc<Self> {
-        Arc::new(Self { store, member })
+        Arc::new(Self {
+            store,
+            member,
+            instance: random_hex(),
+        })
+    }
+
+    /// Lets [`occupant`] recognize this agent. `root`: where the host's file system starts.
+    pub fn announce_instance(&self, root: &Path) -> Result<(), Error> {
+        let path = root.join(INSTANCE_FILE);
+        let access = FileAccess::of(path.parent().unwrap_or(root))?;
+        files::write(&path, &self.instance, access.with_mode(0o640)).map(drop)
+    }
+
+    /// Whether another host is using this one's identity.
+    pub async fn is_clone(&self, root: &Path) -> bool {
+        match self.store.state() {
+            Ok(state) => occupant(root, &state)
+                .await
+                .is_ok_and(|it| it == Occupant::Original),
+            Err(_) => false,
+        }
     }
 
     /// Renews the certificates that are due. Needs no other host.
@@ -55,13 +80,10 @@ impl<M: LocalMember> Agent<M> {
     }
 
     /// Renews and synchronizes forever. `report` receives the current problems after each round.
-    pub async fn maintain(&self, report: impl Fn(&[String])) {
+    pub async fn maintain(&self, root: &Path, report: impl Fn(&[String])) {
         let mut known = BTreeMap::new();
         loop {
-            let mut problems = self.synchronize_all(None).await;
-            if let Err(error) = self.renew() {
-                problems.insert("this host".to_owned(), error.to_string());
-            }
+            let problems = self.round(root).await;
             for (host, error) in &problems {
                 if known.get(host) != Some(error) {
                     tracing::warn!(host, error, "PKI maintenance failed and is being retried");
@@ -72,6 +94,34 @@ impl<M: LocalMember> Agent<M> {
             report(&lines.collect::<Vec<_>>());
             tokio::time::sleep(INTERVAL).await;
         }
+    }
+
+    async fn round(&self, root: &Path) -> BTreeMap<String, String> {
+        let own = |problem: String| ("this host".to_owned(), problem);
+        // Its changes would overwrite the original's record.
+        if self.is_clone(root).await {
+            return [own(
+                "it is a clone of a running member: run etcd cluster repair".to_owned(),
+            )]
+            .into();
+        }
+        let mut problems = self.synchronize_all(None).await;
+        let saved = self.store.state().and_then(|state| {
+            let is_accepted = problems.len() + 1 < state.registry.current_hosts().count()
+                && !state.own()?.removed;
+            if is_accepted {
+                HostIdentity::save(root, &state)
+            } else {
+                Ok(())
+            }
+        });
+        problems.extend(
+            self.renew()
+                .and(saved)
+                .err()
+                .map(|error| own(error.to_string())),
+        );
+        problems
     }
 
     /// Returns the errors by member name.
@@ -152,6 +202,7 @@ impl<M: LocalMember> Agent<M> {
                     .await;
                 Ok(Response::Bundle(bundle))
             }
+            Request::Identify => Ok(Response::Instance(self.instance.clone())),
             Request::Synchronize => {
                 let authorize = |state: &PkiState| match state.registry.hosts.get(&caller) {
                     Some(host) if host.removed => Err(Error::Removed),

@@ -6,7 +6,6 @@ use std::time::{Duration, SystemTime};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use p12_keystore::{KeyStore, KeyStoreEntry, PrivateKey, PrivateKeyChain};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
     DnType, DnValue, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
@@ -19,7 +18,7 @@ use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::{DAY, Error, random_hex, sha256_hex, time_text};
-use etcd_platform::tls;
+use etcd_platform::tls::{self, is_issued_by, is_signed_by};
 
 /// The validity of a generated CA. Its expiry would need an operator, so it outlasts the cluster.
 const AUTHORITY_VALIDITY: i64 = 25 * 365 * DAY;
@@ -147,11 +146,14 @@ impl Authority {
         Ok(self.certificate()?.validity().not_after.timestamp())
     }
 
+    /// Its certificate and those above it, each followed by its issuer, whatever their order in the operator's file.
+    fn path(&self) -> Vec<&CertificateDer<'static>> {
+        linear_path(&self.chain)
+    }
+
     /// The certificates that follow a leaf in a handshake, in PEM: all but a root.
     pub(crate) fn intermediates(&self) -> String {
-        let is_root = |der: &CertificateDer<'_>| is_signed_by(der, der);
-        let sent = self.chain.iter().filter(|der| !is_root(der));
-        sent.map(|der| pem(der)).collect()
+        intermediates(&self.chain)
     }
 
     /// Whether a member that trusts this CA would accept certificates of the other one.
@@ -161,9 +163,25 @@ impl Authority {
         key(self) == key(other) || above.any(|der| is_signed_by(der, self.der()))
     }
 
-    /// Whether clients that trust this CA's chain also accept certificates of the other one.
-    pub(crate) fn shares_a_root_with(&self, other: &Self) -> bool {
-        self.chain.iter().any(|der| other.chain.contains(der))
+    /// Whether this CA may have signed a certificate that is missing from the other one's chain.
+    pub(crate) fn may_certify(&self, other: &Self) -> bool {
+        let Some(top) = other.path().pop().filter(|top| !is_issued_by(top, top)) else {
+            return false;
+        };
+        // Whoever has issued that one is also above this CA.
+        let issuer = |der| parse(der).map(|it| it.issuer().as_raw().to_vec()).ok();
+        let is_sibling = self
+            .path()
+            .into_iter()
+            .any(|der| issuer(der) == issuer(top));
+        !is_sibling && self.allows_intermediates()
+    }
+
+    fn allows_intermediates(&self) -> bool {
+        self.certificate().is_ok_and(|own| {
+            let constraints = own.basic_constraints().ok().flatten();
+            constraints.is_none_or(|it| it.value.path_len_constraint != Some(0))
+        })
     }
 
     /// Creates a key and a certificate that is valid for `validity` seconds, or until this CA expires.
@@ -223,13 +241,21 @@ impl Authority {
 
     /// Certifies a successor's name and key. `None`: this CA may not have intermediates below it.
     pub(crate) fn cross_sign(&self, successor: &Self, now: i64) -> Result<Option<String>, Error> {
-        let (own, new) = (self.certificate()?, successor.certificate()?);
-        let constraints = own.basic_constraints().ok().flatten();
-        if constraints.is_some_and(|it| it.value.path_len_constraint == Some(0)) {
+        if !self.allows_intermediates() {
             return Ok(None);
         }
-        let mut params = params(now, self.not_after()?.min(successor.not_after()?));
-        for attribute in new.subject().iter_attributes() {
+        let params = params(now, self.not_after()?.min(successor.not_after()?));
+        Ok(Some(self.certify(successor, params)?.pem()))
+    }
+
+    /// Signs another CA certificate with the name and the key of `subject`.
+    pub(crate) fn certify(
+        &self,
+        subject: &Self,
+        mut params: CertificateParams,
+    ) -> Result<rcgen::Certificate, Error> {
+        let original = subject.certificate()?;
+        for attribute in original.subject().iter_attributes() {
             let oid: Vec<u64> = attribute.attr_type().iter().into_iter().flatten().collect();
             let text = attribute.as_str().map_err(Error::invalid)?;
             let value = match attribute.attr_value().tag() {
@@ -242,10 +268,9 @@ impl Authority {
                 .push(DnType::from_oid(&oid), value);
         }
         as_authority(&mut params);
-        params.key_identifier_method = key_identifier(&new);
+        params.key_identifier_method = key_identifier(&original);
         params.use_authority_key_identifier_extension = true;
-        let signed = params.signed_by(successor.issuer.key(), &self.issuer)?;
-        Ok(Some(signed.pem()))
+        Ok(params.signed_by(subject.issuer.key(), &self.issuer)?)
     }
 
     /// A certificate revocation list (CRL) in DER, which upstream etcd reads too.
@@ -284,7 +309,7 @@ impl Authority {
     }
 
     pub fn is_intermediate(&self) -> bool {
-        !is_signed_by(self.der(), self.der())
+        !is_issued_by(self.der(), self.der())
     }
 
     /// Whether a chain in PEM starts with this CA's certificate.
@@ -317,24 +342,7 @@ impl Leaf {
     }
 }
 
-impl Pair {
-    /// The pair as PKCS#12, encrypted with AES-256.
-    pub fn to_pkcs12(&self, alias: &str, password: &str) -> Result<Vec<u8>, Error> {
-        let key = KeyPair::from_pem(&self.key)?;
-        let key = PrivateKey::from_der(key.serialized_der()).map_err(Error::invalid)?;
-        let chain = certificates(&self.chain)?;
-        let chain = chain
-            .iter()
-            .map(|der| p12_keystore::Certificate::from_der(der));
-        let chain: Vec<_> = chain.collect::<Result<_, _>>().map_err(Error::invalid)?;
-        let entry = PrivateKeyChain::new(alias, key, chain);
-        let mut store = KeyStore::new();
-        store.add_entry(alias, KeyStoreEntry::PrivateKeyChain(entry));
-        store.writer(password).write().map_err(Error::invalid)
-    }
-}
-
-fn params(now: i64, not_after: i64) -> CertificateParams {
+pub(crate) fn params(now: i64, not_after: i64) -> CertificateParams {
     let mut serial = rand::random::<[u8; 16]>();
     // Positive and without a leading zero, so that its encoding is exactly these bytes.
     serial[0] = serial[0] & 0x3f | 0x40;
@@ -346,7 +354,7 @@ fn params(now: i64, not_after: i64) -> CertificateParams {
     params
 }
 
-fn as_authority(params: &mut CertificateParams) {
+pub(crate) fn as_authority(params: &mut CertificateParams) {
     // Unconstrained, so that it can cross-sign its successor.
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -372,18 +380,29 @@ pub(crate) fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'
     parsed.map_err(|_| rcgen::Error::CouldNotParseCertificate.into())
 }
 
-pub(crate) fn is_signed_by(der: &CertificateDer<'_>, issuer: &CertificateDer<'_>) -> bool {
-    let (Ok(certificate), Ok(issuer)) = (parse(der), parse(issuer)) else {
-        return false;
-    };
-    certificate
-        .verify_signature(Some(issuer.public_key()))
-        .is_ok()
-}
-
-fn certificates(chain: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
+pub(crate) fn certificates(chain: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
     let all: Result<_, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
     all.map_err(Error::invalid)
+}
+
+fn linear_path<'a>(chain: &'a [CertificateDer<'static>]) -> Vec<&'a CertificateDer<'static>> {
+    let mut path = Vec::from_iter(chain.first());
+    while let Some(last) = path.last().filter(|last| !is_issued_by(last, last))
+        && let Some(issuer) = chain
+            .iter()
+            .find(|it| !path.contains(it) && is_issued_by(last, it))
+    {
+        path.push(issuer);
+    }
+    path
+}
+
+/// A CA's certificate and those above it, except for a root, in PEM.
+pub(crate) fn intermediates(chain: &[CertificateDer<'static>]) -> String {
+    let sent = linear_path(chain).into_iter();
+    sent.filter(|der| !is_issued_by(der, der))
+        .map(|der| pem(der))
+        .collect()
 }
 
 pub(crate) fn first_of(chain: &str) -> Result<CertificateDer<'static>, Error> {

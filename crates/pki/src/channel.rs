@@ -21,7 +21,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use crate::authority::{AGENT_NAME, Role, is_signed_by, parse};
+use crate::authority::{AGENT_NAME, Role, parse};
 use crate::host_key::HostKey;
 use crate::state::PkiState;
 use crate::{DAY, Error, sha256_hex};
@@ -133,7 +133,7 @@ impl Channel {
             return false;
         };
         sha256_hex(authority) == fingerprint
-            && is_signed_by(own, authority)
+            && tls::is_signed_by(own, authority)
             && tls::common_name(own).as_deref() == Some(AGENT_NAME)
     }
 

@@ -75,27 +75,23 @@ pub(crate) fn derive(
         Err(_) => name.clone(),
     });
     let hosts = hosts.collect();
-    let (_, active) = registry.active()?;
-    let older = registry.before(Stage::Retired);
-    let cross_signed = older.filter_map(|(id, _)| active.cross_signed.get(id).cloned());
-    let cross_signed: String = cross_signed.collect();
+    let (active, _) = registry.active()?;
     let (peer_role, server_role) = (
         Role::Peer(&own.name, &hosts),
         Role::Server(&own.name, &hosts),
     );
-    output.pair((names::PEER_CERT, names::PEER_KEY), &peer, peer_role, "")?;
-    output.pair(
+    let (peer_files, server_files, admin_files) = (
+        (names::PEER_CERT, names::PEER_KEY),
         (names::SERVER_CERT, names::SERVER_KEY),
-        &client,
-        server_role,
-        &cross_signed,
-    )?;
-    output.pair(
         (names::ADMIN_CERT, names::ADMIN_KEY),
-        &client,
-        Role::User("root"),
-        "",
-    )?;
+    );
+    output.pair(peer_files, &peer, peer_role, |_| Ok(peer.intermediates()))?;
+    output.pair(server_files, &client, server_role, |leaf| {
+        Ok(registry.server_chain(active, leaf, now)?.above)
+    })?;
+    output.pair(admin_files, &client, Role::User("root"), |_| {
+        Ok(client.intermediates())
+    })?;
 
     let path = |name| directory.join(name).display().to_string();
     let environment = format!(
@@ -144,14 +140,18 @@ impl DerivedFiles<'_> {
         }
     }
 
-    /// `extra`: certificates that are sent after the signer's own intermediates.
+    /// `above` returns the certificates that are sent after a leaf.
     fn pair(
         &mut self,
         (cert_name, key_name): (&'static str, &str),
         signer: &Authority,
         role: Role<'_>,
-        extra: &str,
+        above: impl Fn(&str) -> Result<String, Error>,
     ) -> Result<(), Error> {
+        let chain_of = |pair: &Pair| {
+            let leaf = pem(&first_of(&pair.chain)?);
+            above(&leaf).map(|above| leaf + &above)
+        };
         let (cert, key) = (
             self.directory.join(cert_name),
             self.directory.join(key_name),
@@ -165,15 +165,14 @@ impl DerivedFiles<'_> {
                 Role::Server(_, hosts) | Role::Peer(_, hosts) => leaf.names == *hosts,
                 _ => true,
             };
-            let chain = pem(&first_of(&stored.chain)?) + &signer.intermediates() + extra;
             // A certificate that ends with its CA cannot be extended.
             let is_last = leaf.not_after >= signer.not_after()? && self.now >= leaf.not_before;
-            if has_names && stored.chain == chain && (is_last || !leaf.is_due(self.now)) {
-                return Ok(());
+            if has_names && (is_last || !leaf.is_due(self.now)) {
+                return self.file(cert_name, chain_of(&stored)?);
             }
         }
         let issued = signer.issue(role, self.now, VALIDITY)?;
-        let chain = issued.chain + extra;
+        let chain = chain_of(&issued)?;
         let pair = [(&*key, issued.key.as_bytes()), (&*cert, chain.as_bytes())];
         files::write_together(&pair, self.access)?;
         self.changed.push(cert_name);

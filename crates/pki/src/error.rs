@@ -15,7 +15,9 @@ pub enum Error {
     #[error("{0}")]
     Unreachable(String),
     /// The other hosts no longer accept this one.
-    #[error("this host has been removed from the cluster: run etcd cluster leave --force here")]
+    #[error(
+        "this host has been removed from the cluster: run etcd cluster leave --force here, or etcd cluster repair if its /etc was restored from a backup"
+    )]
     Removed,
     /// An input, a stored file or a request is not acceptable.
     #[error("{0}")]

@@ -9,16 +9,20 @@
 
 mod agent;
 mod authority;
+mod browser;
 mod channel;
 mod credentials;
 mod error;
 pub mod files;
 mod host_key;
+mod identity;
 mod invitation;
 mod protocol;
 mod registry;
+mod rehearsal;
 mod replication;
 mod rotation;
+mod server_chain;
 mod state;
 mod store;
 #[cfg(test)]
@@ -26,13 +30,16 @@ mod tests;
 
 pub use agent::{Agent, LocalMember};
 pub use authority::{Authority, Leaf, Pair, Role};
+pub use browser::Pkcs12Cipher;
 pub use channel::Channel;
 pub use credentials::names;
 pub use error::Error;
 pub use host_key::HostKey;
+pub use identity::{HostIdentity, Occupant, occupant};
 pub use invitation::Token;
 pub use protocol::{Checked, ClusterMember, Overview, check, enroll};
 pub use registry::{Generation, Host, HostDetails, Invitation, Issued, Registry, Stage};
+pub use rehearsal::rehearse;
 pub use replication::synchronize;
 pub use state::PkiState;
 pub use store::PkiStore;

@@ -22,6 +22,8 @@ pub(crate) enum Request {
     },
     /// Answered with `Ready`, after which the caller sends its bundle and receives the merged one.
     Synchronize,
+    /// Answered with `Instance`.
+    Identify,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -31,6 +33,8 @@ pub(crate) enum Response {
     Bundle(Bundle),
     Refused(String),
     Removed,
+    /// Random, and different for each start of an agent.
+    Instance(String),
 }
 
 /// What a member tells an invited host.

@@ -141,6 +141,34 @@ impl Registry {
         });
     }
 
+    /// Whether it knows everything that another one does.
+    pub fn includes(&self, other: &Self) -> bool {
+        let mut merged = self.clone();
+        merged.merge(other.clone());
+        merged == *self
+    }
+
+    /// Grows with every change, and is equal on hosts that are in sync.
+    pub fn version(&self) -> u64 {
+        let hosts = self
+            .hosts
+            .values()
+            .map(|it| it.version.saturating_add(it.removed.into()));
+        let generations = self.generations.values().map(|it| it.stage as u64);
+        let certificates = self.certificates.values().map(|it| it.revoked.into());
+        let invitations = self
+            .invitations
+            .values()
+            .map(|it| it.used_by.len() as u64 + u64::from(it.revoked));
+        let records = hosts
+            .chain(generations)
+            .chain(certificates)
+            .chain(invitations);
+        records.fold(0, |sum, changes| {
+            sum.saturating_add(changes).saturating_add(1)
+        })
+    }
+
     /// The generation that signs.
     pub fn active(&self) -> Result<(&String, &Generation), Error> {
         let mut generations = self.generations.iter();

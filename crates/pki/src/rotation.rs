@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 
 use crate::Error;
-use crate::authority::Authority;
+use crate::authority::{Authority, first_of, pem};
 use crate::registry::{Generation, Issued, Registry, Stage};
+use crate::rehearsal::rehearse;
 use crate::state::{AuthorityKeys, PkiState};
 
 impl PkiState {
@@ -16,36 +17,38 @@ impl PkiState {
     /// applications could not verify the members afterwards.
     pub fn add_generation(
         &mut self,
-        (peer, client): &(Authority, Authority),
+        authorities: &(Authority, Authority),
         force: bool,
         now: i64,
     ) -> Result<String, Error> {
-        Self::check_separate(peer, client)?;
+        let names = self
+            .registry
+            .current_hosts()
+            .flat_map(|(_, it)| it.names.clone());
+        let server = rehearse(authorities, &names.collect())?;
+        let (peer, client) = authorities;
         let mut cross_signed = BTreeMap::new();
-        for (id, old) in self.registry.before(Stage::Retired) {
-            let keys = self.keys_of(id)?;
-            let old_peer = Authority::from_pem(&old.peer, &keys.peer)?;
-            let old_client = Authority::from_pem(&old.client, &keys.client)?;
-            Self::check_separate(peer, &old_client)?;
-            Self::check_separate(&old_peer, client)?;
-            if old_peer.certifies(peer) || old_client.certifies(client) {
+        for (id, _) in self.registry.before(Stage::Retired) {
+            let (old_peer, old_client) = self.authorities(id)?;
+            // Nothing can be appended to the chains of the old CAs, so only what they show counts.
+            let pairs = [
+                (&old_peer, peer),
+                (&old_client, client),
+                (&old_peer, client),
+                (&old_client, peer),
+            ];
+            let is_below = pairs.iter().any(|(old, new)| old.certifies(new));
+            if is_below || peer.certifies(&old_client) || client.certifies(&old_peer) {
                 return Err(Error::invalid(
                     "the new CAs must be independent of the current ones",
                 ));
             }
-            if old_client.shares_a_root_with(client) || old_client.not_after()? <= now {
-                continue;
-            }
-            let mut issued = self.registry.newest_certificates();
-            match old_client.cross_sign(client, now)? {
-                Some(certificate) => drop(cross_signed.insert(id.clone(), certificate)),
-                None if !force && issued.any(|it| it.generation == *id) => {
-                    return Err(Error::invalid(
-                        "the current client CA has pathlen:0 and shares no root with the new one, so applications would reject \
-                         the members until they have new credentials: pass CAs of the same root, or accept this with --force",
-                    ));
-                }
-                None => {}
+            if old_client.not_after()? > now {
+                cross_signed.extend(
+                    old_client
+                        .cross_sign(client, now)?
+                        .map(|it| (id.clone(), it)),
+                );
             }
         }
         let sequence = self.registry.generations.len() + 1;
@@ -63,20 +66,23 @@ impl PkiState {
             peer: peer.key,
             client: client.key,
         };
-        self.registry.generations.insert(id.clone(), generation);
+        let mut registry = self.registry.clone();
+        registry.generations.insert(id.clone(), generation);
+        let chain = registry.server_chain(&id, &pem(&first_of(&server.chain)?), crate::now())?;
+        let in_use = registry.generations_in_use(now);
+        if let Some((old, reason)) = chain
+            .rejected_by
+            .iter()
+            .find(|(old, _)| !force && in_use.contains(old))
+        {
+            return Err(Error::Invalid(format!(
+                "the client CA {old} cannot certify the new one ({reason}), so its applications would reject the members until they \
+                 have new credentials. Finish an earlier rotation first, pass CAs of the same root, or accept this with --force"
+            )));
+        }
+        self.registry = registry;
         self.keys.insert(id.clone(), keys);
         Ok(id)
-    }
-
-    /// Fails if the certificates of one CA would be accepted in place of the other's.
-    pub fn check_separate(peer: &Authority, client: &Authority) -> Result<(), Error> {
-        match peer.certifies(client) || client.certifies(peer) {
-            true => Err(Error::invalid(
-                "the peer CA and the client CA must be separate, and neither may have signed the other: otherwise an \
-                 application's certificate is accepted on the peer port",
-            )),
-            false => Ok(()),
-        }
     }
 
     pub(crate) fn advance(&mut self, id: &str, stage: Stage) {

@@ -60,7 +60,19 @@ impl PkiState {
         Authority::from_pem(&generation.client, &self.keys_of(id)?.client)
     }
 
-    pub(crate) fn keys_of(&self, generation: &str) -> Result<&AuthorityKeys, Error> {
+    /// The peer CA and the client CA of a generation.
+    pub(crate) fn authorities(&self, id: &str) -> Result<(Authority, Authority), Error> {
+        let keys = self.keys_of(id)?;
+        let generation = self.registry.generations.get(id);
+        let generation =
+            generation.ok_or_else(|| Error::Invalid(format!("the PKI registry has no CA {id}")))?;
+        Ok((
+            Authority::from_pem(&generation.peer, &keys.peer)?,
+            Authority::from_pem(&generation.client, &keys.client)?,
+        ))
+    }
+
+    fn keys_of(&self, generation: &str) -> Result<&AuthorityKeys, Error> {
         let missing = || {
             Error::Invalid(format!(
                 "the keys of CA generation {generation} are missing"
@@ -76,6 +88,11 @@ impl PkiState {
             registry: self.registry.clone(),
             keys: keys.collect(),
         }
+    }
+
+    /// Adds what a state from [`HostIdentity::fetch`](crate::HostIdentity::fetch) knows.
+    pub fn merge_from(&mut self, other: &Self) -> Result<(), Error> {
+        self.merge(other.bundle())
     }
 
     pub(crate) fn merge(&mut self, other: Bundle) -> Result<(), Error> {

@@ -106,6 +106,15 @@ impl PkiStore {
         .map(drop)
     }
 
+    /// Adds a suffix to the name of the directory with the keys, if any. The member's files stay until new ones are derived.
+    pub fn set_keys_aside(&self, suffix: &str) -> Result<(), Error> {
+        let private = self.path(PRIVATE);
+        if private.exists() {
+            files::rename(&private, &files::with_suffix(&private, suffix))?;
+        }
+        Ok(())
+    }
+
     /// Creates the PKI of a new cluster.
     pub fn create(
         &self,
@@ -179,7 +188,7 @@ impl PkiStore {
 
 fn damaged(path: &Path, reason: impl std::fmt::Display) -> Error {
     Error::Invalid(format!(
-        "{} is damaged ({reason}): restore it from a backup of this host, or run etcd cluster leave --force and join again",
+        "{} is damaged ({reason}): run etcd cluster repair, or restore it from a backup of this host",
         path.display()
     ))
 }

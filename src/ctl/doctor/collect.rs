@@ -18,7 +18,7 @@ use etcd_platform::tls;
 const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Queries the endpoints of a client, and those of all members they list.
-pub(super) async fn collect(spec: &Spec, timeout: Duration) -> Result<Facts, Failure> {
+pub(in crate::ctl) async fn collect(spec: &Spec, timeout: Duration) -> Result<Facts, Failure> {
     let timeout = timeout.min(ENDPOINT_TIMEOUT);
     let tls = spec.config()?.tls;
     let mut facts = Facts {

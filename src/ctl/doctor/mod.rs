@@ -1,6 +1,6 @@
 //! `doctor`: examines a cluster from the user's machine and reports problems and how to fix them.
 
-mod collect;
+pub(super) mod collect;
 
 use super::GlobalFlags;
 use super::print::json::push_value;

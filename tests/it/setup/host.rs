@@ -133,6 +133,10 @@ impl Host {
         )
     }
 
+    pub fn run(&self, arguments: &str) -> Output {
+        self.command(env!("CARGO_BIN_EXE_etcd"), arguments).output().unwrap()
+    }
+
     /// Runs a command that must succeed, and returns its JSON output.
     pub fn etcd(&self, arguments: &str) -> Value {
         let output = self

@@ -22,6 +22,8 @@ use etcd_platform::tls;
 
 /// Names the CAs that are trusted instead of the system's, for `s3://`.
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
+/// Where ECS tasks get their credentials.
+const ECS_ADDRESS: &str = "http://169.254.170.2";
 const GOOGLE_KEY_FILES: [&str; 3] = [
     "GOOGLE_SERVICE_ACCOUNT",
     "GOOGLE_SERVICE_ACCOUNT_PATH",
@@ -284,9 +286,23 @@ fn connector(
     tls: Option<Arc<tls::Client>>,
     stall: Duration,
 ) -> Connector {
-    let named = variables.get(OsStr::new(provider.remedies.metadata_variable));
-    let named = named.and_then(|address| address.to_str());
-    Connector::new(tls, stall, named.unwrap_or_default())
+    Connector::new(tls, stall, &metadata_addresses(provider, variables))
+}
+
+/// The addresses at which the variables permit asking for credentials.
+fn metadata_addresses(provider: &Provider, variables: &Variables) -> String {
+    let value = |name: &str| {
+        variables
+            .get(OsStr::new(name))?
+            .to_str()
+            .filter(|it| !it.is_empty())
+    };
+    let addresses = [
+        value(provider.remedies.metadata_variable),
+        value("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI").and(Some(ECS_ADDRESS)),
+        value("AWS_CONTAINER_CREDENTIALS_FULL_URI"),
+    ];
+    Vec::from_iter(addresses.into_iter().flatten()).join(" ")
 }
 
 /// Fails if there are no credentials. Those that were set, and the refusal to ask for others, are there at once; what takes longer
@@ -294,4 +310,26 @@ fn connector(
 fn check_credentials<T>(from: &Arc<dyn CredentialProvider<Credential = T>>) -> Result<(), Error> {
     let known = from.get_credential().now_or_never();
     known.transpose().map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn container_credentials_permit_their_own_address() {
+        let permitted = |name: &str, value: &str| {
+            metadata_addresses(
+                &AMAZON,
+                &Variables::from_iter([(name.into(), value.into())]),
+            )
+        };
+        let (relative, eks) = (
+            "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+            "http://169.254.170.23/v1/credentials",
+        );
+        assert_eq!(permitted(relative, "/v2/credentials/1"), ECS_ADDRESS);
+        assert_eq!(permitted(relative, ""), "");
+        assert_eq!(permitted("AWS_CONTAINER_CREDENTIALS_FULL_URI", eks), eks);
+    }
 }

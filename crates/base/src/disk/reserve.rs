@@ -22,10 +22,10 @@ const DRAFTS: [&str; 2] = ["new", "received"];
 
 /// See the module documentation. The caller creates and refills the reserve files.
 #[derive(Clone, Debug)]
-pub struct ReserveDisk(Arc<Inner>);
+pub struct ReserveDisk(Arc<Reserves>);
 
 #[derive(Debug)]
-struct Inner {
+struct Reserves {
     disk: Arc<dyn Disk>,
     /// Has the reserve for files whose own directory has none.
     member_dir: PathBuf,
@@ -37,7 +37,7 @@ struct Inner {
 
 impl ReserveDisk {
     pub fn new(disk: Arc<dyn Disk>, member_dir: &Path) -> Self {
-        Self(Arc::new(Inner {
+        Self(Arc::new(Reserves {
             disk,
             member_dir: member_dir.to_owned(),
             resizing: Mutex::default(),

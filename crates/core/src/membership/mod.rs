@@ -158,6 +158,10 @@ impl Membership {
         self.removed.len()
     }
 
+    pub fn removed(&self) -> impl Iterator<Item = MemberId> {
+        self.removed.iter().copied().map(MemberId)
+    }
+
     /// The cluster version, `major.minor.0`.
     pub fn version(&self) -> Option<&str> {
         self.version.as_deref()

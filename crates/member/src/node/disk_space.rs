@@ -156,9 +156,10 @@ impl Volume {
                 .map_or((0, 0), |it| (it.blocks() * 512, it.len()))
         };
         let (reserve_bytes, reserve_size) = sizes(&self.directory.join(RESERVE_FILE));
-        // File systems keep blocks for root.
+        // File systems keep blocks for root, of which ext4 keeps up to 4,096 for itself.
         let free_blocks = if nix::unistd::geteuid().is_root() {
-            stat.blocks_free()
+            stat.blocks_available()
+                .max(stat.blocks_free().saturating_sub(4096))
         } else {
             stat.blocks_available()
         };

@@ -36,7 +36,7 @@ use etcd_core::raft::Proposal;
 use etcd_platform::metrics;
 use etcd_platform::systemd::Progress;
 use etcd_platform::traces::Waiting;
-use etcd_storage::store::{Source, Store, Values};
+use etcd_storage::store::{ImportSource, Store, Values};
 use etcd_storage::wal::{LogTailer, Wal, WalError};
 
 /// Leases whose keys are checked in one step; writes wait meanwhile.
@@ -514,7 +514,7 @@ impl NodeHandle {
     pub fn take_snapshot<'a>(
         &self,
         message: Message,
-        database: impl Into<Source<'a>>,
+        database: impl Into<ImportSource<'a>>,
     ) -> Result<(), StartError> {
         let shared = &self.shared;
         let received = Received::import(

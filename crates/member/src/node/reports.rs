@@ -19,7 +19,7 @@ pub const REPORT_PATH: &str = "/members/report";
 /// The quota reported if there is none.
 const NO_QUOTA: i64 = -1;
 /// The metrics in a report.
-const METRICS: [&str; 17] = [
+const METRICS: [&str; 20] = [
     "etcd_disk_backend_commit_duration_seconds",
     "etcd_disk_damaged_files",
     "etcd_disk_damaged_values",
@@ -28,14 +28,17 @@ const METRICS: [&str; 17] = [
     "etcd_disk_last_repair_timestamp_seconds",
     "etcd_disk_space_low",
     "etcd_disk_wal_fsync_duration_seconds",
+    "etcd_network_peer_links",
     "etcd_network_peer_round_trip_time_seconds",
     "etcd_prefix_quota_allotted_bytes",
     "etcd_server_admission_memory_budget_bytes",
     "etcd_server_admission_memory_exhausted_timestamp_seconds",
     "etcd_server_admission_memory_used_bytes",
     "etcd_server_audit_records_dropped_total",
+    "etcd_server_build_info",
     "etcd_server_contradicted_settings",
     "etcd_tls_certificate_expiry_timestamp_seconds",
+    "etcd_tls_registry_version",
     "process_start_time_seconds",
 ];
 

@@ -168,9 +168,16 @@ impl Peers {
 
     /// Whether connections can be opened both to and from a member.
     pub fn works_both_ways(&self, member: MemberId) -> bool {
-        let works =
-            |it: Arc<Remote>| it.status.is_dialable() && !it.status.fails_to_dial(Instant::now());
-        self.member(member).is_some_and(works)
+        self.links(member) == [true; 2]
+    }
+
+    /// Whether connections can be opened to a member, and from it.
+    pub fn links(&self, member: MemberId) -> [bool; 2] {
+        self.member(member).map_or([false; 2], |it| {
+            let dials =
+                it.status.active_since().is_some() && !it.status.fails_to_dial(Instant::now());
+            [it.status.is_dialable(), dials]
+        })
     }
 
     pub fn connectivity(&self) -> Connectivity {

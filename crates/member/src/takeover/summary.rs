@@ -18,6 +18,8 @@ pub struct StoredMember {
     pub membership: Membership,
     /// Whether it has always been alone and no client has written to it, like the member that the package starts.
     pub is_unused: bool,
+    /// Index and term.
+    pub last_entry: (u64, u64),
 }
 
 /// `None`: there is no WAL. `learners_max` is the member's setting: the log also has the additions that it made fail.
@@ -51,6 +53,10 @@ pub fn summarize(
     Ok(Some(StoredMember {
         member_id,
         membership,
+        last_entry: log
+            .entries
+            .last()
+            .map_or((mark.index, mark.term), |it| (it.index, it.term)),
         is_unused: mark.index == 0
             && !is_restored
             && is_alone

@@ -1,5 +1,6 @@
 //! Tests with real stores and agents, which listen on loopback in place of the member's relay.
 
+mod clients;
 mod model;
 
 use std::fs;
@@ -331,11 +332,18 @@ async fn an_operators_cas_must_be_fit_and_separate() {
         intermediate(params("client")).unwrap(),
     );
     let above = import(root.pem(), root.key()).unwrap();
-    assert!(
-        PkiState::check_separate(&above, &authorities.1).is_err()
-            && PkiState::check_separate(&authorities.0, &above).is_err()
-    );
-    assert!(PkiState::check_separate(&authorities.0, &authorities.0).is_err());
+    let copy =
+        |it: &Authority| Authority::from_pem(&it.to_pair().chain, &it.to_pair().key).unwrap();
+    for (peer, client) in [
+        (&above, &authorities.1),
+        (&authorities.0, &above),
+        (&authorities.0, &authorities.0),
+    ] {
+        let error = rehearse(&(copy(peer), copy(client)), &[].into())
+            .err()
+            .unwrap();
+        assert!(error.to_string().contains("must be separate"), "{error}");
+    }
     let host = TestHost::founder(&authorities, now()).await;
     let (admin, peer) = (
         host.store.path(names::ADMIN_CERT),

@@ -309,16 +309,20 @@ async fn run(seed: u64) {
     );
 }
 
-#[tokio::test]
-async fn members_stay_connected_and_removed_hosts_stay_out() {
+pub(super) fn seeds(count: u64) -> std::ops::Range<u64> {
     let number = |name| {
         std::env::var(name)
             .ok()
             .map(|it| it.parse::<u64>().unwrap())
     };
-    for seed in number("PKI_SEED").map_or(0..number("PKI_SEEDS").unwrap_or(SEEDS), |seed| {
+    number("PKI_SEED").map_or(0..number("PKI_SEEDS").unwrap_or(count), |seed| {
         seed..seed + 1
-    }) {
+    })
+}
+
+#[tokio::test]
+async fn members_stay_connected_and_removed_hosts_stay_out() {
+    for seed in seeds(SEEDS) {
         Box::pin(run(seed)).await;
     }
 }

@@ -117,6 +117,7 @@ families! {
     puts: Counter = Counter::new(), "etcd_mvcc_put_total", "Puts.";
     ranges: Counter = Counter::new(), "etcd_mvcc_range_total", "Number of range reads.";
     txns: Counter = Counter::new(), "etcd_mvcc_txn_total", "Transactions.";
+    peer_links: Labelled<Gauge> = Labelled::new(&["Remote", "direction"], Gauge::new), "etcd_network_peer_links", "1 if this member can open connections to a peer (out), or the peer to this member (in).";
     active_peers: Labelled<Gauge> = Labelled::new(&["Local", "Remote"], Gauge::new), "etcd_network_active_peers", "Number of peers with an open stream.";
     disconnected_peers: Labelled<Counter> = Labelled::new(&["Local", "Remote"], Counter::new), "etcd_network_disconnected_peers_total", "Number of lost connections to peers.";
     known_peers: Labelled<Gauge> = Labelled::new(&["Local", "Remote"], Gauge::new), "etcd_network_known_peers", "1 for each known member, including this one.";
@@ -206,6 +207,7 @@ families! {
     certificate_expiry: Labelled<Gauge> = Labelled::new(&["file", "subject", "usage"], Gauge::new), "etcd_tls_certificate_expiry_timestamp_seconds", "Unix time at which a certificate expires.";
     tls_reloads: Labelled<Counter> = Labelled::new(&["result", "usage"], Counter::new), "etcd_tls_reloads_total", "Number of TLS file reloads by result; after a failure the previous files remain in use.";
     tls_files_rejected: Labelled<Gauge> = Labelled::new(&["usage"], Gauge::new), "etcd_tls_files_rejected", "1 while the TLS files on disk cannot be loaded and the previous ones remain in use.";
+    registry_version: Labelled<Gauge> = Labelled::new(&[], Gauge::new), "etcd_tls_registry_version", "Number of changes in this host's PKI registry; equal on hosts that are in sync.";
     application_certificate_expiry: Labelled<Gauge> = Labelled::new(&["kind", "name"], Gauge::new), "etcd_tls_application_certificate_expiry_timestamp_seconds", "Unix time at which the newest certificate of an application expires.";
     configuration_problems: Labelled<Gauge> = Labelled::new(&["code"], Gauge::new), "etcd_server_configuration_problems", "1 for each kind of problem that etcd config check would report.";
     watcher_lag: Gauge = Gauge::new(), "etcd_watch_lag_revisions", "Lag of the slowest watcher in revisions.";

@@ -29,6 +29,7 @@ mod fuzz;
 mod hosts;
 mod names;
 mod pem;
+mod rehearsal;
 mod rsa;
 mod self_signed;
 mod server;
@@ -49,6 +50,7 @@ pub use flaw::Malformed;
 #[cfg(feature = "fuzz")]
 pub use fuzz::verify_chain;
 pub use pem::{certificate, private_key, public_key};
+pub use rehearsal::{Party, handshake, is_issued_by, is_signed_by, verify_without_backtracking};
 pub use self_signed::self_signed;
 pub use server::{Server, ServerOptions};
 pub use verify::common_name;

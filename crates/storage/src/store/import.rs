@@ -36,24 +36,24 @@ pub struct Edit {
 }
 
 /// What a database is built from.
-pub enum Source<'a> {
+pub enum ImportSource<'a> {
     File(&'a bbolt::File),
     Stream(StreamReader),
 }
 
-impl<'a> From<&'a bbolt::File> for Source<'a> {
+impl<'a> From<&'a bbolt::File> for ImportSource<'a> {
     fn from(file: &'a bbolt::File) -> Self {
         Self::File(file)
     }
 }
 
-impl From<StreamReader> for Source<'_> {
+impl From<StreamReader> for ImportSource<'_> {
     fn from(stream: StreamReader) -> Self {
         Self::Stream(stream)
     }
 }
 
-impl Source<'_> {
+impl ImportSource<'_> {
     /// The last entry that its state has applied; 0 for none.
     pub fn applied_index(&self) -> Result<u64, StoreError> {
         match self {
@@ -117,7 +117,7 @@ impl Importer {
     /// Builds a database. Its file remains until it is installed or discarded, even if the process ends.
     pub fn import<'a>(
         &self,
-        source: impl Into<Source<'a>>,
+        source: impl Into<ImportSource<'a>>,
         edit: &Edit,
     ) -> Result<Imported, StoreError> {
         let mut finished = self.fill(source.into(), edit)?;
@@ -150,18 +150,18 @@ impl Importer {
     }
 
     /// Fills a database from `source`.
-    fn fill(&self, source: Source<'_>, edit: &Edit) -> Result<Finished, StoreError> {
+    fn fill(&self, source: ImportSource<'_>, edit: &Edit) -> Result<Finished, StoreError> {
         let mut successor = Successor::begin(&self.paths, self.cache_bytes, self.is_parallel)?;
         let append = |batch: &Batch| successor.step(|transaction| transaction.append_batch(batch));
         let mut writes = match source {
-            Source::File(file) => {
+            ImportSource::File(file) => {
                 if let Some(bucket) = file.find_bucket(KEY_BUCKET)? {
                     let mut rows = file.rows(&bucket);
                     self.write_batches(|| Batch::read(&mut rows), append)?;
                 }
                 bucket_rows(file)?
             }
-            Source::Stream(mut stream) => {
+            ImportSource::Stream(mut stream) => {
                 self.write_batches(|| stream.next_batch(), append)?;
                 stream.buckets
             }

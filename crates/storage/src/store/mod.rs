@@ -64,7 +64,7 @@ pub use database::Retained;
 pub use error::StoreError;
 pub use foreign::ForeignRevisions;
 pub use frozen::{Frozen, Hashing, Snapshot};
-pub use import::{Edit, Imported, Importer, Source, applied_index};
+pub use import::{Edit, ImportSource, Imported, Importer, applied_index};
 pub use loaded::{BucketRow, Loaded};
 pub use location::{
     database_path, is_native, locate, move_into_place, move_out_of_place, remove_link, staged_path,

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use crate::node::handle::NodeHandle;
 use crate::node::repair::state::RepairKind;
 use crate::node::settings::AutoRepair;
+use etcd_base::disk::RealDisk;
 use etcd_base::types::BoxError;
-use etcd_storage::store::{StoreError, TreeScrub};
+use etcd_storage::store::{Store, StoreError, TreeScrub, database_path};
 use etcd_storage::wal::DamagedSegment;
 
 /// How long a view of the database is kept: the file grows meanwhile.
@@ -43,6 +44,14 @@ impl Pace<'_> {
 
 /// Returns the number of bytes verified, and damage to anything but values.
 pub(super) async fn database(node: &NodeHandle) -> Result<(u64, Option<String>), BoxError> {
+    let member_dir = node.shared.settings.member_dir.clone();
+    // Without its directory, a file system may have been unmounted.
+    let is_deleted =
+        move || member_dir.join("snap").is_dir() && !Store::exists(&RealDisk, &member_dir);
+    if tokio::task::spawn_blocking(is_deleted).await? {
+        let path = database_path(&node.shared.settings.member_dir);
+        return Ok((0, Some(format!("{} has been deleted", path.display()))));
+    }
     if node.shared.settings.auto_repair >= AutoRepair::Data {
         blocks(node).await?;
     }

@@ -165,6 +165,10 @@ pub(crate) fn force_new_cluster(
         "commit-index" = hard_state.commit,
         "forcing restart member"
     );
+    tracing::warn!(
+        fix = "restart all clients that watch or cache; etcd cluster recover avoids this",
+        "--force-new-cluster keeps the revision: if this member has missed writes, their revisions are used again"
+    );
     recovered.hard_state = hard_state;
     recovered.entries.extend(appended);
     Ok(())

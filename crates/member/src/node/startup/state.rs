@@ -24,7 +24,8 @@ use etcd_core::membership::Membership;
 use etcd_core::mvcc::CompactMarks;
 use etcd_platform::metrics;
 use etcd_storage::store::{
-    Bucket, Checkpoint, Edit, Imported, Importer, Loaded, Reader, Source, Store, StoreError, Values,
+    Bucket, Checkpoint, Edit, ImportSource, Imported, Importer, Loaded, Reader, Store, StoreError,
+    Values,
 };
 use etcd_storage::wal;
 
@@ -127,7 +128,7 @@ impl Received {
     /// take minutes, during which the member keeps serving.
     pub fn import<'a>(
         importer: &Importer,
-        source: impl Into<Source<'a>>,
+        source: impl Into<ImportSource<'a>>,
         snapshot: &Snapshot,
         settings: &Settings,
         values: &Arc<Values>,
