@@ -115,7 +115,7 @@ fi
 [ ! -d /run/systemd/system ] || systemctl set-property etcd.service Markers=-needs-restart 2>/dev/null || :
 pid=$(systemctl show --value --property MainPID etcd.service 2>/dev/null || :)
 if [ "${pid:-0}" -gt 0 ] && [ ! "/proc/$pid/exe" -ef %{_bindir}/etcd ]; then
-    if %{_bindir}/etcd cluster ok-to-stop >/dev/null; then
+    if ! %{_bindir}/etcd cluster ok-to-stop -w json | grep -q '"needed": true'; then
         systemctl try-restart etcd.service || :
     else
         echo "etcd still runs the previous release. Later, run: etcd cluster ok-to-stop && systemctl restart etcd" >&2

@@ -205,6 +205,17 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
         // Neither replay nor a repair is affected by an exit in the middle.
         () = signals.stop() => return Ok(None),
     };
+    if pitfalls::is_locked_out(
+        config,
+        running.handle.identity().member_id,
+        &running.handle.view().membership,
+    ) {
+        return Err(Stop::Configuration(format!(
+            "{}: {}",
+            pitfalls::LOST_SETTINGS,
+            pitfalls::REPAIR
+        )));
+    }
     announce::starting(config, &running.handle);
     running.spawn_tasks();
     status::register_metrics(&running.handle, config);

@@ -37,7 +37,9 @@ impl LocalMember for ConfiguredMember {
                 .find(|url| url.is_tls() && !url.is_unix())
                 .cloned()
         };
-        details.name.clone_from(&config.member.name);
+        if config.settings.is_set("name") {
+            details.name.clone_from(&config.member.name);
+        }
         details.names.extend(known_names(&config));
         if let Some(url) = secure(&config.cluster.advertise_peer_urls) {
             details.peer_address = url.authority().to_owned();

@@ -2,39 +2,39 @@
 
 use super::data;
 use super::host::{Host, Outcome};
-use super::network::reach;
+use super::peers::PeerPorts;
 use super::service::{self, MEMBER, SOCKET};
-use etcd_pki::{Occupant, occupant};
+use etcd_base::disk::RealDisk;
+use etcd_pki::is_clone;
+use etcd_storage::wal;
 
 impl Host {
     /// The peer address at which another host uses this one's identity, if any. What cannot be read is left to the command to report.
     pub(super) async fn original(&self) -> Option<String> {
-        let urls = match self.store.load().ok()? {
-            Some(state) => {
-                let address = state.own().ok()?.details.peer_address.clone();
-                match Box::pin(occupant(&self.root, &state)).await.ok()? {
-                    Occupant::Original => return Some(address),
-                    Occupant::ThisHost | Occupant::OtherHost => return None,
-                    Occupant::Unknown if state.own().ok()?.removed => return None,
-                    Occupant::Unknown => vec![format!("https://{address}")],
-                }
-            }
-            None => {
-                let stored = data::stored(&self.service_config().ok()?.config).ok()??;
-                let own = stored.membership.member(stored.member_id);
-                own.filter(|_| stored.membership.members().count() > 1)?
-                    .peer_urls
-                    .clone()
-            }
-        };
-        // Before and after, because an interrupted command may be starting or stopping it.
+        if let Ok(Some(state)) = self.store.load()
+            && Box::pin(is_clone(&self.root, &state)).await.ok()?
+        {
+            return Some(state.own().ok()?.details.peer_address.clone());
+        }
+        // Without an agent, the member itself must respond. Checked before and after, because it may be starting or stopping.
         let is_stopped = async || {
             let is_down = service::is_down(MEMBER).await.ok()?;
             (is_down && !service::is_started(SOCKET).await.ok()?).then_some(())
         };
         is_stopped().await?;
-        reach(&urls).await.ok()?;
-        is_stopped().await.map(|()| urls.join(","))
+        let config = self.service_config().ok()?.config;
+        let stored = data::stored(&config).ok()??;
+        let own = stored.membership.member(stored.member_id);
+        let own = own.filter(|_| stored.membership.members().count() > 1)?;
+        let (report, _) = PeerPorts::new(self, &config).ok()?.report(own).await.ok()?;
+        let cluster_id = wal::metadata(&RealDisk, &config.member.wal_dir())
+            .ok()?
+            .cluster_id;
+        report
+            .status?
+            .header
+            .filter(|it| (it.cluster_id, it.member_id) == (cluster_id.0, own.id))?;
+        is_stopped().await.map(|()| own.peer_urls.join(","))
     }
 
     pub(super) async fn refuse_clone(&self) -> Outcome {

@@ -1,5 +1,6 @@
 //! The member's data directory. Data is only ever renamed or copied.
 
+use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -35,10 +36,49 @@ pub(super) fn directories(config: &Config) -> Vec<PathBuf> {
     wal_dir.into_iter().chain([member_dir]).collect()
 }
 
-fn has_files(directory: &Path) -> bool {
-    directory
+/// The names in a directory, without those of the file system and of data that is staged or set aside in it.
+fn contents(directory: &Path) -> Vec<OsString> {
+    let names = directory
         .read_dir()
-        .is_ok_and(|mut entries| entries.next().is_some())
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|it| it.file_name());
+    names
+        .filter(|it| it != "lost+found" && !it.as_encoded_bytes().starts_with(b"."))
+        .collect()
+}
+
+fn has_files(directory: &Path) -> bool {
+    !contents(directory).is_empty()
+}
+
+fn is_mount_point(directory: &Path) -> bool {
+    let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
+    device(directory).is_some_and(|own| Some(own) != directory.parent().and_then(device))
+}
+
+/// A place on the same file system as a directory: next to it, or inside a mount point.
+pub(super) fn beside(directory: &Path, suffix: &str) -> PathBuf {
+    if is_mount_point(directory) {
+        directory.join(suffix)
+    } else {
+        files::with_suffix(directory, suffix)
+    }
+}
+
+/// Renames a directory, or moves its contents if either is a mount point.
+pub(super) fn move_data(from: &Path, to: &Path) -> Outcome {
+    if !is_mount_point(from) && !is_mount_point(to) {
+        return Ok(files::rename(from, to)?);
+    }
+    if !to.exists() {
+        files::create_directory(to, FileAccess::of(from)?)?;
+    }
+    for name in contents(from) {
+        files::rename(&from.join(&name), &to.join(name))?;
+    }
+    Ok(())
 }
 
 /// A suffix such as `.before-join-20261226T101530Z`.
@@ -52,8 +92,7 @@ pub(super) fn suffix(operation: &str) -> String {
 /// Fails if the data cannot be set aside.
 pub(super) fn check_movable(config: &Config) -> Outcome {
     for directory in directories(config) {
-        let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
-        if has_files(&directory) && device(&directory) != directory.parent().and_then(device) {
+        if has_files(&directory) && is_mount_point(&directory) {
             let directory = directory.display();
             return Err(format!(
                 "{directory} is a mount point, so it cannot be renamed: use a directory below it"
@@ -77,14 +116,14 @@ impl Host {
                 }
             });
             let aside = names
-                .map(|it| files::with_suffix(&directory, &it))
+                .map(|it| beside(&directory, &it))
                 .find(|it| !it.exists());
             let aside = aside.unwrap_or_default();
             self.step(
                 format!("move {} to {}", directory.display(), aside.display()),
                 async {
                     let access = FileAccess::of(&directory)?;
-                    files::rename(&directory, &aside)?;
+                    move_data(&directory, &aside)?;
                     // The service may not be allowed to create a dedicated WAL directory.
                     if directory != config.member.member_dir() {
                         files::create_directory(&directory, access)?;

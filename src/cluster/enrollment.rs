@@ -43,7 +43,7 @@ impl TokenSource {
 
 impl Authorities {
     /// The operator's peer CA and client CA, if given.
-    pub(super) fn import(&self) -> Outcome<Option<(Authority, Authority)>> {
+    pub(super) fn import(&self, host: &Host) -> Outcome<Option<(Authority, Authority)>> {
         let peer = self.peer_ca_cert.as_ref().zip(self.peer_ca_key.as_ref());
         let client = self
             .client_ca_cert
@@ -57,6 +57,13 @@ impl Authorities {
             Authority::import(client.0, client.1, now())?,
         );
         etcd_pki::rehearse(&authorities, &BTreeSet::new())?;
+        let (peer, client) = &authorities;
+        if peer.may_certify(client) || client.may_certify(peer) {
+            host.report.note(
+                "the chain of a CA is incomplete, so it is not verified that the other CA is not above it, which would open the peer \
+                 port to applications: append the certificates up to the root to each file",
+            );
+        }
         Ok(Some(authorities))
     }
 }
@@ -231,6 +238,7 @@ impl Host {
             ),
             async {
                 let authorities = supplied.map_or_else(generate_authorities, Ok)?;
+                HostIdentity::remove(&self.root)?;
                 Ok(self.store.create(details.clone(), &authorities, now())?)
             },
         )

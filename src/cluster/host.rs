@@ -164,7 +164,10 @@ impl Host {
     pub(super) fn remember(&self, name: &str, entry: &impl Serialize) -> Outcome {
         if !self.is_dry_run() {
             let (directory, access) = (self.path(JOURNAL), FileAccess::of(&self.path("/var/lib"))?);
-            files::create_directory(&directory, access.with_mode(0o700))?;
+            // systemd gives it the agent's group.
+            if !directory.exists() {
+                files::create_directory(&directory, access.with_mode(0o700))?;
+            }
             files::write(
                 &directory.join(name),
                 serde_json::to_vec(entry)?,

@@ -27,7 +27,7 @@ pub(super) async fn run(host: &Host, options: Init) -> Outcome {
     host.begin()?;
     service::require(&[MEMBER, AGENT]).await?;
     let config = host.service_config()?.config;
-    let (stored, supplied) = (data::stored(&config)?, options.authorities.import()?);
+    let (stored, supplied) = (data::stored(&config)?, options.authorities.import(host)?);
     let is_configured = host.is_configured(&config);
     let state = host.store.load()?.map(|_| host.enrolled()).transpose()?;
     let details = match &state {

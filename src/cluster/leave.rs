@@ -20,13 +20,21 @@ pub(super) async fn run(host: &Host, force: bool) -> Outcome {
         host.store.directory(),
         files::with_suffix(host.store.directory(), ".discarded"),
     );
-    let changes = match host.is_configured(&config) {
+    let mut changes = match host.is_configured(&config) {
         true => standalone_settings(host, &config),
         false => Changes::new(),
     };
+    let original = if force {
+        Box::pin(host.original()).await
+    } else {
+        None
+    };
+    if original.is_some() {
+        changes.extend(unset(&["ETCD_NAME"]));
+    }
     let plan = host.plan(&changes)?;
     if force {
-        host.report.note(match host.original().await {
+        host.report.note(match original {
             Some(address) => format!("the cluster was not contacted, and the member at {address} is not affected"),
             None => "the cluster was not contacted. If it still lists this member, use etcd cluster join TOKEN --replace NAME, or etcdctl member remove there".to_owned(),
         });

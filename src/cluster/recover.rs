@@ -9,6 +9,7 @@ use super::api::{self, label};
 use super::data;
 use super::host::{Host, Outcome};
 use super::network::reach;
+use super::peers::PeerPorts;
 use super::service::{self, MEMBER};
 use super::settings::{initial_cluster, membership_settings};
 use super::staging::{clear, install, staging};
@@ -51,7 +52,12 @@ pub(super) async fn run(host: &Host, omit_damaged: bool) -> Outcome {
     let stored = data::stored(&config);
     let has_others = matches!(&stored, Ok(Some(stored)) if !others(stored).is_empty());
     let earlier = host.recall::<Progress>(JOURNAL)?;
+    let is_staged = staging(&config).iter().any(|(_, data)| data.exists());
     let mut progress = match earlier {
+        Some(progress) if progress.phase == Phase::Vacated && is_staged => {
+            host.stop_member().await?;
+            progress
+        }
         // While the old data is in place, its member may have run again.
         Some(progress) if progress.phase != Phase::Begun && !has_others => progress,
         earlier => {
@@ -68,14 +74,16 @@ pub(super) async fn run(host: &Host, omit_damaged: bool) -> Outcome {
             stage(host, &config, &stored, earlier, omit_damaged).await?
         }
     };
+    // First, so that a start without data fails instead of founding an empty cluster.
+    let cluster = initial_cluster([(&*config.member.name, &progress.peer_urls[..])]);
+    host.record_membership(&progress.peer_urls, cluster).await?;
     if progress.phase == Phase::Staged {
+        host.stop_member().await?;
         host.set_aside(&config, "recover").await?;
         progress.phase = Phase::Vacated;
         host.remember(JOURNAL, &progress)?;
     }
     install(host, &config).await?;
-    let cluster = initial_cluster([(&*config.member.name, &progress.peer_urls[..])]);
-    host.record_membership(&progress.peer_urls, cluster).await?;
     if is_managed {
         host.continue_alone().await?;
     }
@@ -106,7 +114,6 @@ async fn stage(
     let own = own
         .ok_or("this member has been removed, or never finished joining: recover on another one")?;
     let others = others(stored);
-    data::check_movable(config)?;
     // An entry from a recovery that was abandoned says nothing about today's members.
     let earlier = earlier.filter(|it| others.iter().all(|other| it.lost.contains(&other.id)));
     let observation = if earlier.is_some() {
@@ -114,7 +121,11 @@ async fn stage(
     } else {
         OBSERVATION
     };
-    prove_loss(host, &others, !own.is_learner, observation).await?;
+    if let Err(error) = prove_loss(host, &others, !own.is_learner, observation).await {
+        // The member that runs may be the one that has recovered.
+        Box::pin(PeerPorts::new(host, config)?.require_membership(stored)).await?;
+        return Err(error);
+    }
     let mut progress = Progress {
         lost: others.iter().map(|it| it.id).collect(),
         peer_urls: own.peer_urls.clone(),

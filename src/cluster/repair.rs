@@ -4,6 +4,7 @@
 
 use super::arguments::Repair;
 use super::host::{Host, Outcome};
+use super::peers::PeerPorts;
 use super::service::{self, MEMBER};
 use super::{data, leave, repair_host};
 use crate::config::Config;
@@ -20,6 +21,34 @@ pub(super) async fn run(host: &Host, options: Repair) -> Outcome {
     }
     host.begin()?;
     service::require(&[MEMBER]).await?;
+    let config = host.service_config()?.config;
+    let has_cluster = host.store.directory().exists() || config.settings.is_set("initial-cluster");
+    if !has_cluster && !config.member.member_dir().exists() && !options.replace {
+        return Ok(host
+            .report
+            .line("This host has no data, and is not set up as a member of a cluster."));
+    }
+    let is_replacing = matches!(
+        RepairRequest::load(&RealDisk, &config.member.member_dir()),
+        Ok(Some(RepairRequest::Replacement(_)))
+    );
+    if let (Ok(Some(stored)), Ok(peers), false) = (
+        data::stored(&config),
+        PeerPorts::new(host, &config),
+        is_replacing,
+    ) {
+        Box::pin(peers.require_membership(&stored)).await?;
+        let is_needed = stored.membership.voters().count() < 3
+            && stored
+                .membership
+                .voters()
+                .any(|it| it.id == stored.member_id.0);
+        if options.replace && is_needed {
+            return Err("one of fewer than three voters cannot be replaced, because its removal needs its own vote: add a member first, \
+                        or run etcd cluster recover on the other one"
+                .into());
+        }
+    }
     let moved = Box::pin(repair_host::prepare(host, &options)).await?;
     repair_data(host, options.replace).await?;
     Box::pin(repair_host::finish(host, moved)).await
@@ -72,6 +101,9 @@ async fn repair_data(host: &Host, replace: bool) -> Outcome {
     host.step(step, request).await?;
     host.start_member(false).await?;
     host.wait_for(MEMBER).await?;
+    if !host.is_dry_run() {
+        host.report.line("The member is repaired.");
+    }
     if replace {
         host.report
             .note("a voter rejoins as a learner, and is promoted when it has caught up");

@@ -19,6 +19,8 @@ use etcd_pki::{
 };
 use etcd_platform::net::Url;
 
+const ADVERTISED: &str = "ETCD_ADVERTISE_CLIENT_URLS";
+
 /// What is left to do once the member's data is usable.
 pub(super) struct Pending {
     member: ClusterMember,
@@ -32,7 +34,7 @@ pub(super) async fn prepare(host: &Host, options: &Repair) -> Outcome<Option<Pen
     let identity = HostIdentity::load(&host.root)?;
     let is_enrolled =
         identity.is_some() || host.store.directory().exists() || options.token.is_some();
-    let stored = data::stored(&config).ok().flatten().filter(|_| is_enrolled);
+    let stored = data::stored(&config).ok().flatten();
     let members: Vec<_> = stored
         .iter()
         .flat_map(|it| it.membership.members())
@@ -57,7 +59,15 @@ pub(super) async fn prepare(host: &Host, options: &Repair) -> Outcome<Option<Pen
     let has_own_certificates = config.peer_tls.auto_tls
         || config.peer_tls.cert_file.is_some() && !host.is_configured(&config);
     if has_own_certificates {
+        if options.address.is_some() || options.token.is_some() {
+            return Err("this member has certificates of your own: run etcdctl member update, and change its settings".into());
+        }
         return Ok(None);
+    }
+    if !is_enrolled {
+        return Err("this member needs certificates, but has none. If its cluster was set up with etcd cluster, pass --token with a token \
+                    from etcd cluster invite; otherwise restore its TLS settings"
+            .into());
     }
     let details = wanted_details(&config, own, known.as_ref(), options.address.as_deref())?;
     check_address(&config, &details, options.address.is_some()).await?;
@@ -67,19 +77,31 @@ pub(super) async fn prepare(host: &Host, options: &Repair) -> Outcome<Option<Pen
         .map(|it| wanted_details(&config, own, Some(it), options.address.as_deref()));
     let details = registered.transpose()?.unwrap_or(details);
 
-    let is_misconfigured = !host.is_configured(&config) || !advertises(&config, &details);
+    let is_misconfigured = !host.is_configured(&config)
+        || config.member.name != details.name
+        || !advertises(&config, &details);
     let mut is_changed = false;
     if is_misconfigured {
-        // It would describe the host by the old settings.
-        if state
-            .as_ref()
-            .is_some_and(|it| it.own().is_ok_and(|it| it.details != details))
-        {
-            host.stop(AGENT).await?;
+        // It would describe the host by the old settings, and its sandbox may have a directory that was replaced.
+        host.stop(AGENT).await?;
+        if !host.is_configured(&config) {
+            host.report.note("other settings that were overwritten, such as compaction, quota and metrics, are not restored: compare with another host");
         }
         let moved = moved(&config, &details)?;
         let mut changes =
             join::settings(host, &moved, &details, &members_without(&members, own), &[])?;
+        if host.is_configured(&config) {
+            // The first is the old address.
+            let others = config
+                .cluster
+                .advertise_client_urls
+                .iter()
+                .skip(1)
+                .map(Url::to_string);
+            let urls = url_list([details.client_url.clone()].into_iter().chain(others));
+            changes.retain(|(name, _)| *name != ADVERTISED);
+            changes.push((ADVERTISED, urls));
+        }
         if moved.listen.metrics_urls != config.listen.metrics_urls {
             changes.push((
                 METRICS,
@@ -198,9 +220,9 @@ fn wanted_details(
     }
     details.names.insert(address.to_owned());
     // A name in intact settings is the operator's choice.
-    if config.is_enrolled() {
+    if config.is_enrolled() && config.settings.is_set("name") {
         details.name.clone_from(&config.member.name);
-    } else if !own.name.is_empty() {
+    } else if state.is_none() && !own.name.is_empty() {
         details.name.clone_from(&own.name);
     }
     Ok(HostDetails {
@@ -273,7 +295,9 @@ async fn restore_pki(
     details: &HostDetails,
 ) -> Outcome<Option<PkiState>> {
     let fetched = match &identity {
-        Some(identity) => Box::pin(identity.fetch()).await.ok(),
+        Some(identity) => Box::pin(identity.fetch(known.as_ref().map(|it| &it.registry)))
+            .await
+            .ok(),
         None => None,
     };
     let is_same = |it: &PkiState| {
@@ -285,6 +309,7 @@ async fn restore_pki(
         let mut is_refused = false;
         if let Some(fetched) = &fetched {
             if !known.registry.includes(&fetched.registry) {
+                host.stop(AGENT).await?;
                 let merge = async {
                     Ok(host
                         .store
@@ -324,8 +349,8 @@ async fn restore_pki(
         return Ok(Some(fetched));
     }
     let token = Token::parse(token.ok_or(
-        "the other hosts are unreachable, or accept no key of this one. If they run, create a token with etcd cluster invite on one of \
-         them, and pass it with --token",
+        "the other hosts are unreachable, or accept no key of this one. If etcd cluster status there still lists this member, pass --token \
+         with a token from etcd cluster invite; if not, run etcd cluster leave --force",
     )?)?;
     let key = HostKey::generate()?;
     let _listener = network::listen(&details.peer_address, &token.addresses);

@@ -199,6 +199,13 @@ pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
 async fn prepare(host: &Host, config: &Config, source: &[String]) -> Outcome {
     data::check_movable(config)?;
     check_archive(host, source).await?;
+    if let Some(file) = source.iter().find(|it| !it.starts_with("--")) {
+        etcdutl(
+            host,
+            &["snapshot".to_owned(), "status".to_owned(), file.clone()],
+        )
+        .await?;
+    }
     host.stop_member().await?;
     host.report.line(
         "This host can read the backup. Once all others but one are prepared, restore on that one.",
@@ -210,10 +217,20 @@ async fn check_archive(host: &Host, source: &[String]) -> Outcome {
     if let Some(from) = source.iter().find(|it| it.starts_with("--from=")) {
         let listed = etcdutl(
             host,
-            &["backup".to_owned(), "list".to_owned(), from.clone()],
+            &[
+                "backup".to_owned(),
+                "list".to_owned(),
+                "-w=json".to_owned(),
+                from.clone(),
+            ],
         )
         .await;
-        listed.map_err(|error| format!("this host cannot read the archive: {error}"))?;
+        let listed =
+            listed.map_err(|error| format!("this host cannot read the archive: {error}"))?;
+        let listed: serde_json::Value = serde_json::from_str(&listed)?;
+        if listed["histories"][0].is_null() {
+            return Err("this host cannot read the archive: there is none at that location. Check the path, and that it is mounted".into());
+        }
     }
     Ok(())
 }

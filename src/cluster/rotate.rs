@@ -12,7 +12,7 @@ const REPETITION_SECONDS: i64 = 3600;
 
 pub(super) async fn run(host: &Host, options: Rotate) -> Outcome {
     host.begin()?;
-    let supplied = options.authorities.import()?;
+    let supplied = options.authorities.import(host)?;
     let state = host.enrolled()?;
     let members = Api::new(host, &state).members().await?;
     let own = &state.own()?.details.peer_address;
@@ -102,7 +102,9 @@ fn needs_generation(
         .last_key_value()
         .ok_or("the PKI has no CA")?;
     if let Some(supplied) = supplied {
-        return Ok(!are_active(state, supplied)? && !supplied.0.is_first_in(&newest.peer));
+        let is_newest =
+            supplied.0.is_first_in(&newest.peer) && supplied.1.is_first_in(&newest.client);
+        return Ok(!are_active(state, supplied)? && !is_newest);
     }
     let is_recent = (0..REPETITION_SECONDS).contains(&(now() - newest.created))
         && registry.generations.len() > 1;
@@ -154,8 +156,9 @@ fn conclude(host: &Host, registry: &Registry, members: &[ClusterMember]) -> Outc
     report.field("reissue", awaiting(registry));
     if !host.is_dry_run() {
         report.line(format_args!(
-            "{} use the CAs {}.",
-            etcd_cli::counted(members.len(), "member"),
+            "{} the CAs {}.",
+            etcd_cli::counted(members.len(), "member")
+                + if members.len() == 1 { " uses" } else { " use" },
             registry.active()?.0
         ));
     }

@@ -37,7 +37,7 @@ pub(super) async fn run(host: &Host, options: Secure) -> Outcome {
     service::require(&[MEMBER, AGENT]).await?;
     let config = host.service_config()?.config;
     let (own, others) = membership(&config)?;
-    let supplied = options.authorities.import()?;
+    let supplied = options.authorities.import(host)?;
     let prepare = prepare_settings(host, &config);
     let is_prepared = match host.store.load()? {
         Some(state)
@@ -407,6 +407,9 @@ async fn acquire(client: &Client, ttl: i64) -> Result<(), etcd_client::Error> {
         .await?;
     match held.granted_ttl == ttl {
         true => client.keep_alive_once(id, deadline()).await.map(drop),
+        false if held.granted_ttl > 0 => {
+            Err(etcd_client::Error::Local("it has the turn".to_owned()))
+        }
         false => Err(refused),
     }
 }

@@ -10,7 +10,7 @@ use etcd_pki::files;
 /// The directories for new data, each with the path of the data in it; in the order of [`data::directories`].
 pub(super) fn staging(config: &Config) -> Vec<(PathBuf, PathBuf)> {
     let staged = data::directories(config).into_iter().map(|target| {
-        let directory = files::with_suffix(&target, ".restoring");
+        let directory = data::beside(&target, ".restoring");
         let is_member_dir = target == config.member.member_dir();
         (
             directory.clone(),
@@ -39,7 +39,7 @@ pub(super) async fn install(host: &Host, config: &Config) -> Outcome {
     for ((directory, data), target) in staging(config).into_iter().zip(data::directories(config)) {
         if data.exists() || host.is_dry_run() {
             let what = format!("move the restored data to {}", target.display());
-            host.step(what, async { Ok(files::rename(&data, &target)?) })
+            host.step(what, async { data::move_data(&data, &target) })
                 .await?;
         }
         if !host.is_dry_run() {

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::data;
 use super::host::{Host, Outcome};
 use super::peers::PeerPorts;
-use crate::doctor::{self, EndpointFacts, Facts, Severity, member_label};
+use crate::doctor::{self, EndpointFacts, Facts, Finding, Severity, member_label};
 use etcd_base::go::{GoDuration, HumanBytes};
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::counted;
@@ -30,7 +30,7 @@ pub(super) async fn run(host: &Host) -> Outcome {
     let config = host.service_config()?.config;
     let stored = data::stored(&config)?
         .ok_or("this host's member has no data: run this command on a member")?;
-    let peers = PeerPorts::new(&config)?;
+    let peers = PeerPorts::new(host, &config)?;
     let mut members = peers.members(&stored).await;
     members.sort_by(|one, other| one.name.cmp(&other.name));
     let facts = Facts {
@@ -54,10 +54,21 @@ pub(super) async fn run(host: &Host) -> Outcome {
         Some(0) => "\nThe cluster tolerates no failure.".to_owned(),
         Some(count) => format!("\nThe cluster tolerates {}.", counted(count, "failure")),
     });
-    for finding in doctor::diagnose(&facts)
-        .iter()
-        .filter(|it| it.severity != Severity::Notice)
-    {
+    if !members.iter().any(|it| it.id == stored.member_id.0) {
+        host.report
+            .note("this host is no longer a member: run etcd cluster leave --force");
+    } else if let Some(address) = Box::pin(host.original()).await {
+        host.report.note(format!(
+            "this host is a clone of the member at {address}: run etcd cluster repair"
+        ));
+    } else if host.store.directory().exists() && config.peer_tls.cert_file.is_none() {
+        host.report
+            .note("this host's settings do not have its certificates: run etcd cluster repair");
+    }
+    // No client port was contacted.
+    let is_relevant =
+        |it: &Finding| it.severity != Severity::Notice && it.code != "advertised-unreachable";
+    for finding in doctor::diagnose(&facts).into_iter().filter(is_relevant) {
         host.report.note(format!(
             "{}: {}; {}",
             finding.subject, finding.problem, finding.fix
@@ -90,10 +101,14 @@ fn row(facts: &Facts, member: &pb::Member) -> [String; 10] {
         .max_by_key(|it| (it.raft_term, it.leader))
         .map(|it| it.leader);
     let role = match endpoint {
+        Some(endpoint) if endpoint.probe.unreachable.is_some() && facts.is_healthy(id) => {
+            "UNREACHABLE"
+        }
         Some(endpoint) if endpoint.probe.unreachable.is_some() => "DOWN",
         _ if member.is_learner => "learner",
         _ if !facts.is_healthy(id) => "UNHEALTHY",
         _ if leader == Some(id) => "leader",
+        _ if leader.is_none() => "voter",
         _ => "follower",
     };
     let [outbound, inbound] = match facts.broken_links(id) {

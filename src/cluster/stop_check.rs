@@ -3,6 +3,7 @@
 //! Hosts that upgrade at once must not all see a healthy cluster. Running members of earlier releases offer no lock on their peer
 //! ports, so the voters take turns by the clock of one of them: each decides only at the start of its own time slot.
 
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -11,13 +12,17 @@ use super::data;
 use super::host::{Host, Outcome};
 use super::peers::PeerPorts;
 use crate::config::Config;
-use crate::doctor::{StopVerdict, judge_stop, seconds_now};
+use crate::doctor::prometheus::Metrics;
+use crate::doctor::{StopVerdict, is_cut, judge_stop, seconds_now};
 use etcd_core::membership::Member;
 use etcd_member::takeover::StoredMember;
 
 /// The rest of a slot covers the error of the clock, the probes and the time until the member stops responding.
 const SLOT_SECONDS: f64 = 8.0;
 const DECISION_SECONDS: f64 = 3.0;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Much longer than an election.
+const OUTAGE_MIN: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(host: &Host) -> Outcome {
@@ -39,28 +44,50 @@ async fn wait(host: &Host, config: &Config, stored: &StoredMember) -> Outcome {
     if is_small || !stored.membership.voters().any(|it| it.id == own) {
         return Ok(host.report.line("The cluster is too small to keep a quorum without any member, or this one does not vote."));
     }
-    let peers = PeerPorts::new(config)?;
+    let mut peers = PeerPorts::new(host, config)?;
+    peers.timeout = PROBE_TIMEOUT;
+    let mut quorum_seen = Instant::now();
     // By ID, so that all hosts agree on the slots.
     let voters: Vec<_> = stored.membership.voters().collect();
     let wire: Vec<_> = voters.iter().copied().map(Member::to_wire).collect();
     let rank = voters.iter().position(|it| it.id == own).unwrap_or(0);
     loop {
-        let probed = join_all(voters.iter().map(|it| peers.probe(it))).await;
+        let (probed, reports) = tokio::join!(
+            join_all(voters.iter().map(|it| peers.probe(it))),
+            join_all(voters.iter().map(|it| peers.report(it)))
+        );
+        let metrics = voters.iter().zip(reports);
+        let metrics: HashMap<_, _> = metrics
+            .filter_map(|(it, report)| Some((it.id, Metrics::new(report.ok()?.0.metrics))))
+            .collect();
         let ahead = probed.iter().flatten().next().copied();
         let Some(ahead) = ahead else {
-            return Ok(host.report.line("The cluster has no quorum to lose."));
+            if quorum_seen.elapsed() >= OUTAGE_MIN {
+                return Ok(host
+                    .report
+                    .line("No member serves reads, so the cluster has no quorum to lose."));
+            }
+            tokio::time::sleep(POLL).await;
+            continue;
         };
+        quorum_seen = Instant::now();
         let members = wire.iter().zip(probed.iter().map(Result::is_ok));
-        let missing = match judge_stop(members, &[own]) {
+        let missing = match judge_stop(
+            members,
+            |from, to| metrics.get(&from).is_some_and(|it| is_cut(it, to)),
+            &[own],
+        ) {
             StopVerdict::Waiting(names) => Some(names.join(", ")),
             StopVerdict::Safe | StopVerdict::Impossible => None,
         };
         match missing {
             Some(names) if began.elapsed() >= host.timeout() => {
-                return Err(format!("stopping this member would lose the quorum, because these are not healthy: {names}").into());
+                // The packages look for it. After any other error, they restart the member.
+                host.report.field("needed", true);
+                return Err(format!("stopping this member would lose the quorum, because these are partitioned or not healthy: {names}").into());
             }
             Some(names) => host.report.waiting(format!("for {names}")),
-            None if probed[rank].is_err() || is_turn(seconds_now() + ahead, rank, voters.len()) => {
+            None if is_turn(seconds_now() + ahead, rank, voters.len()) => {
                 return Ok(host
                     .report
                     .line("The cluster keeps its quorum without this member."));

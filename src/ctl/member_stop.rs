@@ -8,7 +8,7 @@ use super::GlobalFlags;
 use super::doctor::collect::collect;
 use super::print::json::push_value;
 use super::print::{Display, Out, Printable, Printed, complain};
-use crate::doctor::{Facts, StopVerdict, judge_stop, member_label};
+use crate::doctor::{Facts, StopVerdict, member_label};
 use etcd_cli::exit::{Failure, reported};
 use etcd_cli::{Command, Flag, Invocation};
 
@@ -64,6 +64,20 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
 /// Also returns whether waiting is pointless.
 fn judge(facts: &Facts, named: &[String]) -> Result<(Verdict, bool), Failure> {
     if facts.members.is_empty() {
+        let mut errors = facts
+            .endpoints
+            .iter()
+            .flat_map(|it| [&it.login_error, &it.error])
+            .flatten();
+        if let Some(error) = errors.find(|it| {
+            ["user name", "auth", "permission"]
+                .iter()
+                .any(|part| it.contains(part))
+        }) {
+            return Err(Failure::error(format!(
+                "{error}: pass the credentials of a user with the root role"
+            )));
+        }
         let reason = "no voting member responds: see etcdctl doctor".to_owned();
         return Ok((
             Verdict {
@@ -75,12 +89,11 @@ fn judge(facts: &Facts, named: &[String]) -> Result<(Verdict, bool), Failure> {
         ));
     }
     let stopped = stopped(facts, named)?;
-    let members = facts.members.iter().map(|it| (it, facts.is_healthy(it.id)));
-    let (reason, is_final) = match judge_stop(members, &stopped) {
+    let (reason, is_final) = match facts.judge_stop(&stopped) {
         StopVerdict::Safe => (String::new(), true),
         StopVerdict::Waiting(names) => (
             format!(
-                "a quorum would need {}: down or not caught up",
+                "a quorum would need {}: down, partitioned or not caught up",
                 names.join(", ")
             ),
             false,

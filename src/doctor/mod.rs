@@ -19,6 +19,6 @@ mod tenants;
 pub(crate) use certificate::Certificate;
 pub(crate) use facts::{EndpointFacts, Facts, is_nearly_full, named_with_size, seconds_now};
 pub(crate) use finding::{Finding, Severity};
-pub(crate) use quorum::{StopVerdict, judge_stop, member_label};
+pub(crate) use quorum::{StopVerdict, is_cut, judge_stop, member_label};
 pub(crate) use reported::{endpoint_facts, fsync_seconds, judge};
 pub(crate) use rules::diagnose;

@@ -1,24 +1,29 @@
 //! How many failures a cluster tolerates, and whether members can be stopped.
 
 use super::facts::Facts;
+use super::prometheus::Metrics;
 use etcd_base::pb::etcdserverpb as pb;
 
 /// Limit for the number of entries a member is behind.
 pub(super) const LAG_ENTRIES_MAX: u64 = 1000;
 
+/// Broken links between further voters are not considered.
+const VOTERS_EXAMINED_MAX: usize = 9;
+
 /// Whether the cluster keeps its quorum without some members.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum StopVerdict {
     Safe,
-    /// It would, if these voters were healthy.
+    /// It would, if these voters were healthy and connected.
     Waiting(Vec<String>),
     /// It has too few voters.
     Impossible,
 }
 
-/// `members`: each with whether it is healthy.
+/// `members`: each with whether it is healthy. `is_cut`: whether one member reports that it is not connected to another.
 pub(crate) fn judge_stop<'a>(
     members: impl IntoIterator<Item = (&'a pb::Member, bool)>,
+    is_cut: impl Fn(u64, u64) -> bool,
     stopped: &[u64],
 ) -> StopVerdict {
     let voters: Vec<_> = members
@@ -29,13 +34,30 @@ pub(crate) fn judge_stop<'a>(
         .iter()
         .filter(|(it, _)| !stopped.contains(&it.id))
         .collect();
-    let unhealthy = others.iter().filter(|(_, is_healthy)| !is_healthy);
-    let unhealthy: Vec<_> = unhealthy.map(|(it, _)| member_label(it)).collect();
+    let (healthy, unhealthy): (Vec<_>, Vec<_>) =
+        others.iter().partition(|(_, is_healthy)| *is_healthy);
+    let ids: Vec<_> = healthy
+        .iter()
+        .map(|(it, _): &&(&pb::Member, bool)| it.id)
+        .collect();
+    let links = |id: u64| {
+        ids.iter()
+            .filter(|other| !is_cut(id, **other) && !is_cut(**other, id))
+            .count()
+    };
     let majority = voters.len() / 2 + 1;
-    if others.len() == voters.len() || others.len() - unhealthy.len() >= majority {
+    // The next leader must reach a majority.
+    if others.len() == voters.len() || ids.iter().any(|id| links(*id) >= majority) {
         StopVerdict::Safe
     } else if others.len() >= majority {
-        StopVerdict::Waiting(unhealthy)
+        let partitioned = healthy.iter().filter(|(it, _)| links(it.id) < ids.len());
+        StopVerdict::Waiting(
+            unhealthy
+                .iter()
+                .chain(partitioned)
+                .map(|(it, _)| member_label(it))
+                .collect(),
+        )
     } else {
         StopVerdict::Impossible
     }
@@ -73,10 +95,43 @@ impl Facts {
 
     /// `None`: there is no quorum.
     pub(crate) fn tolerated_failures(&self) -> Option<usize> {
-        let voters = self.members.iter().filter(|it| !it.is_learner);
-        let healthy = voters.clone().filter(|it| self.is_healthy(it.id)).count();
-        healthy.checked_sub(voters.count() / 2 + 1)
+        let voters = || self.members.iter().filter(|it| !it.is_learner);
+        let healthy: Vec<_> = voters()
+            .map(|it| it.id)
+            .filter(|id| self.is_healthy(*id))
+            .collect();
+        let has_quorum = self.endpoints.iter().any(|it| it.read_seconds.is_some());
+        let spare = healthy
+            .len()
+            .checked_sub(voters().count() / 2 + 1)
+            .or(has_quorum.then_some(0))?;
+        // Each set of members that may fail is a bit mask.
+        let breaking = (1..1u32 << healthy.len().min(VOTERS_EXAMINED_MAX)).filter(|mask| {
+            let failed = (0..)
+                .zip(&healthy)
+                .filter(|(bit, _)| mask.checked_shr(*bit).is_some_and(|it| it & 1 == 1));
+            self.judge_stop(&Vec::from_iter(failed.map(|(_, id)| *id))) != StopVerdict::Safe
+        });
+        Some(
+            breaking
+                .map(|mask| mask.count_ones() as usize - 1)
+                .fold(spare, usize::min),
+        )
     }
+
+    pub(crate) fn judge_stop(&self, stopped: &[u64]) -> StopVerdict {
+        let members = self.members.iter().map(|it| (it, self.is_healthy(it.id)));
+        judge_stop(
+            members,
+            |from, to| self.metrics_of(from).is_some_and(|it| is_cut(it, to)),
+            stopped,
+        )
+    }
+}
+
+/// Whether a member's metrics say that it is not connected to another.
+pub(crate) fn is_cut(metrics: &Metrics, other: u64) -> bool {
+    metrics.value_of("etcd_network_active_peers", "Remote", &format!("{other:x}")) == Some(0.0)
 }
 
 #[cfg(test)]
@@ -107,10 +162,30 @@ mod tests {
             let members: Vec<_> = (1..).zip(states.chars()).map(member).collect();
             let members = members.iter().zip(states.chars().map(|it| it != '-'));
             assert_eq!(
-                judge_stop(members, &Vec::from_iter(1..=stopped)),
+                judge_stop(members, |_, _| false, &Vec::from_iter(1..=stopped)),
                 expected,
                 "{states}"
             );
         }
+    }
+
+    #[test]
+    fn the_remaining_voters_must_reach_each_other() {
+        let members = [1, 2, 3].map(|id| pb::Member {
+            id,
+            ..Default::default()
+        });
+        let judge = |stopped| {
+            judge_stop(
+                members.iter().map(|it| (it, true)),
+                |from, to| (from, to) == (2, 3),
+                &[stopped],
+            )
+        };
+        assert_eq!(
+            judge(1),
+            StopVerdict::Waiting(vec!["2".to_owned(), "3".to_owned()])
+        );
+        assert_eq!(judge(2), StopVerdict::Safe);
     }
 }

@@ -106,7 +106,7 @@ fn after_start(check: &Check, config: &Config) -> Vec<Problem> {
     let stored = summary.as_ref().map(|it| (it.member_id, &it.membership));
     let own = stored.and_then(|(id, membership)| membership.member(id));
     // Everything else would be a consequence.
-    if own.is_some_and(|own| pitfalls::has_lost_tls_settings(config, own)) {
+    if stored.is_some_and(|(id, membership)| pitfalls::is_locked_out(config, id, membership)) {
         return vec![Problem::error(
             pitfalls::LOST_SETTINGS,
             None,
@@ -114,7 +114,8 @@ fn after_start(check: &Check, config: &Config) -> Vec<Problem> {
         )];
     }
     found.extend(
-        own.and_then(|own| Expected::of(config).peer_urls(own))
+        own.filter(|own| !pitfalls::has_lost_tls_settings(config, own))
+            .and_then(|own| Expected::of(config).peer_urls(own))
             .map(|it| Problem {
                 fix: Some(it.fix),
                 ..Problem::warning(it.problem)

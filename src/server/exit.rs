@@ -22,7 +22,8 @@ const MANUAL_ADVICE: [&str; 2] = [
     "replace it with etcdctl member",
 ];
 const REPLACE: &str = "if this member's data is lost or has diverged, run etcd cluster repair --replace; to finish a join, repeat \
-                       etcd cluster join; to roll back the whole cluster, run etcd cluster restore";
+                       etcd cluster join; if the cluster was recovered without it, run etcd cluster leave --force; to roll \
+                       back the whole cluster, run etcd cluster restore";
 const REJOIN: &str = "to rejoin, run etcd cluster leave --force, then etcd cluster join TOKEN";
 
 /// Why a member stopped or did not start.

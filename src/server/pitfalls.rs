@@ -81,6 +81,16 @@ pub(super) fn has_lost_tls_settings(config: &Config, own: &Member) -> bool {
         && PkiStore::below(&config::host_root()).directory().exists()
 }
 
+/// Whether such a member could not reach any other.
+pub(super) fn is_locked_out(config: &Config, id: MemberId, membership: &Membership) -> bool {
+    let needs_tls = |member: &Member| urls(&member.peer_urls).iter().all(Url::is_tls);
+    membership.members().count() > 1
+        && membership.members().all(needs_tls)
+        && membership
+            .member(id)
+            .is_some_and(|own| has_lost_tls_settings(config, own))
+}
+
 /// Logs new pitfalls and keeps the metric up to date, forever.
 pub(super) async fn keep(config: Config, node: NodeHandle) {
     let (config, mut known) = (std::sync::Arc::new(config), Vec::new());

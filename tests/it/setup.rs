@@ -267,9 +267,14 @@ fn a_cluster_is_restored_from_its_configuration() {
     a.etcdctl("put key after");
     a.refuses(
         &format!("cluster restore {snapshot}"),
-        "systemctl stop etcd on b",
+        "On b, run etcd cluster restore --prepare",
     );
-    b.systemctl("stop etcd.service");
+    let elsewhere = a.path("bin").display().to_string();
+    b.refuses(
+        &format!("cluster restore --prepare --from {elsewhere}"),
+        "cannot read the archive",
+    );
+    b.converges(&format!("cluster restore --prepare {snapshot}"));
     a.refuses("cluster restore", "ETCD_BACKUP_TO is not set");
     let abandoned = a.converges(&format!("cluster restore {snapshot}"));
     // Once more, before the names have been published.

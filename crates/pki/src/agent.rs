@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 
 use crate::channel::{CONNECT_TIMEOUT, Channel, MESSAGE_BYTES_MAX};
 use crate::files::{self, FileAccess};
-use crate::identity::{HostIdentity, INSTANCE_FILE, Occupant, occupant};
+use crate::identity::{HostIdentity, INSTANCE_FILE, instance, is_clone};
 use crate::protocol::{Checked, Overview, Request, Response};
 use crate::registry::HostDetails;
 use crate::replication::synchronize;
@@ -51,21 +51,11 @@ impl<M: LocalMember> Agent<M> {
         })
     }
 
-    /// Lets [`occupant`] recognize this agent. `root`: where the host's file system starts.
+    /// Lets [`is_clone`] recognize this agent. `root`: where the host's file system starts.
     pub fn announce_instance(&self, root: &Path) -> Result<(), Error> {
         let path = root.join(INSTANCE_FILE);
         let access = FileAccess::of(path.parent().unwrap_or(root))?;
         files::write(&path, &self.instance, access.with_mode(0o640)).map(drop)
-    }
-
-    /// Whether another host is using this one's identity.
-    pub async fn is_clone(&self, root: &Path) -> bool {
-        match self.store.state() {
-            Ok(state) => occupant(root, &state)
-                .await
-                .is_ok_and(|it| it == Occupant::Original),
-            Err(_) => false,
-        }
     }
 
     /// Renews the certificates that are due. Needs no other host.
@@ -99,7 +89,9 @@ impl<M: LocalMember> Agent<M> {
     async fn round(&self, root: &Path) -> BTreeMap<String, String> {
         let own = |problem: String| ("this host".to_owned(), problem);
         // Its changes would overwrite the original's record.
-        if self.is_clone(root).await {
+        if let Ok(state) = self.store.state()
+            && is_clone(root, &state).await.unwrap_or(false)
+        {
             return [own(
                 "it is a clone of a running member: run etcd cluster repair".to_owned(),
             )]
@@ -109,7 +101,7 @@ impl<M: LocalMember> Agent<M> {
         let saved = self.store.state().and_then(|state| {
             let is_accepted = problems.len() + 1 < state.registry.current_hosts().count()
                 && !state.own()?.removed;
-            if is_accepted {
+            if is_accepted || HostIdentity::load(root)?.is_some_and(|it| it.has_key_of(&state)) {
                 HostIdentity::save(root, &state)
             } else {
                 Ok(())
@@ -203,6 +195,24 @@ impl<M: LocalMember> Agent<M> {
                 Ok(Response::Bundle(bundle))
             }
             Request::Identify => Ok(Response::Instance(self.instance.clone())),
+            Request::Locate => {
+                let state = self.store.state()?;
+                let (_, details) = state
+                    .registry
+                    .current_hosts()
+                    .find(|(id, _)| **id == caller)
+                    .ok_or(Error::Removed)?;
+                let found = instance(
+                    &details.peer_address,
+                    &state.host_key,
+                    &caller,
+                    &Request::Identify,
+                )
+                .await;
+                found
+                    .map(Response::Instance)
+                    .ok_or_else(|| Error::invalid("no agent responds there"))
+            }
             Request::Synchronize => {
                 let authorize = |state: &PkiState| match state.registry.hosts.get(&caller) {
                     Some(host) if host.removed => Err(Error::Removed),

@@ -82,7 +82,9 @@ impl Authority {
             let file = cert_file.display();
             Error::Invalid(format!("{file} cannot be used as a CA: {reason}"))
         };
-        let key = KeyPair::try_from(&key).map_err(|error| unfit(&error))?;
+        let key = KeyPair::try_from(&key).map_err(|_| {
+            unfit(&format_args!("{} must be an ECDSA key on P-256, P-384 or P-521, an Ed25519 key, or an RSA key of 2048 bits or more", key_file.display()))
+        })?;
         let authority = Self::new(chain, key).map_err(|error| unfit(&error))?;
         let own = authority.certificate()?;
         let usage = own.key_usage().ok().flatten();
@@ -116,7 +118,9 @@ impl Authority {
             .first()
             .ok_or(rcgen::Error::CouldNotParseCertificate)?;
         if parse(own)?.public_key().raw != key.subject_public_key_info() {
-            return Err(Error::invalid("the key does not match the CA certificate"));
+            return Err(Error::invalid(
+                "the key does not match the first certificate, or is not for a named curve",
+            ));
         }
         let issuer = Issuer::from_ca_cert_der(own, key)?;
         Ok(Self { chain, issuer })
@@ -156,15 +160,21 @@ impl Authority {
         intermediates(&self.chain)
     }
 
-    /// Whether a member that trusts this CA would accept certificates of the other one.
-    pub(crate) fn certifies(&self, other: &Self) -> bool {
-        let key = |it: &Self| it.issuer.key().subject_public_key_info();
-        let mut above = other.chain.iter();
-        key(self) == key(other) || above.any(|der| is_signed_by(der, self.der()))
+    pub(crate) fn chain(&self) -> &[CertificateDer<'static>] {
+        &self.chain
+    }
+
+    /// Whether a member that trusts this CA would accept certificates of the CA with this chain.
+    pub(crate) fn certifies(&self, chain: &[CertificateDer<'static>]) -> bool {
+        let key = self.issuer.key().subject_public_key_info();
+        let has_key = |der| parse(der).is_ok_and(|it| it.public_key().raw == key);
+        chain
+            .iter()
+            .any(|der| has_key(der) || is_signed_by(der, self.der()))
     }
 
     /// Whether this CA may have signed a certificate that is missing from the other one's chain.
-    pub(crate) fn may_certify(&self, other: &Self) -> bool {
+    pub fn may_certify(&self, other: &Self) -> bool {
         let Some(top) = other.path().pop().filter(|top| !is_issued_by(top, top)) else {
             return false;
         };

@@ -2,14 +2,17 @@
 //! was restored from an older backup. An agent's instance ID tells a host from its clones.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::Path;
 
+use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::channel::Channel;
 use crate::files::{self, FileAccess};
 use crate::host_key::HostKey;
 use crate::protocol::{Request, Response, call, unexpected};
+use crate::registry::Registry;
 use crate::state::{Bundle, PkiState};
 use crate::store::PkiStore;
 use crate::{Error, now};
@@ -36,7 +39,15 @@ impl HostIdentity {
         parsed.transpose().map_err(damaged)
     }
 
-    /// Must only be called with a state that another host has just accepted.
+    pub fn has_key_of(&self, state: &PkiState) -> bool {
+        self.key == state.host_key.pem()
+    }
+
+    pub fn remove(root: &Path) -> Result<(), Error> {
+        files::remove(&root.join(IDENTITY_FILE))
+    }
+
+    /// Another key may only be saved if another host has just accepted it.
     pub fn save(root: &Path, state: &PkiState) -> Result<(), Error> {
         let others = state
             .registry
@@ -58,11 +69,16 @@ impl HostIdentity {
         files::write(&path, text, FileAccess::of(directory)?.with_mode(0o600)).map(drop)
     }
 
-    /// Gets the current state from the first of the other hosts that responds. Changes nothing.
-    pub async fn fetch(&self) -> Result<PkiState, Error> {
+    /// Gets the current state from the first of the other hosts that responds, except those that `known` lists as removed. Changes nothing.
+    pub async fn fetch(&self, known: Option<&Registry>) -> Result<PkiState, Error> {
         let host_key = HostKey::from_pem(&self.key)?;
         let mut outcome = Err(Error::invalid("no other host is known"));
-        for (id, address) in &self.others {
+        let is_removed = |id: &String| {
+            known
+                .and_then(|it| it.hosts.get(id))
+                .is_some_and(|it| it.removed)
+        };
+        for (id, address) in self.others.iter().filter(|(id, _)| !is_removed(id)) {
             outcome = async {
                 let mut channel = Channel::connect(address, &host_key).await?;
                 if channel.host() != id {
@@ -99,33 +115,33 @@ impl PkiStore {
     }
 }
 
-/// Who responds at a host's registered address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Occupant {
-    ThisHost,
-    /// Another host with the same key, so this one is its clone.
-    Original,
-    OtherHost,
-    /// Nobody, or an agent of a release that does not tell.
-    Unknown,
+/// Whether another agent with this host's key responds at its registered address. `root`: where its file system starts.
+pub async fn is_clone(root: &Path, state: &PkiState) -> Result<bool, Error> {
+    let (key, address) = (&state.host_key, &state.own()?.details.peer_address);
+    let mut instances = vec![instance(address, key, key.id(), &Request::Identify).await];
+    // A host resolves its own name to itself, so the others are asked where it leads.
+    if address.parse::<SocketAddr>().is_err() {
+        let others = state
+            .registry
+            .current_hosts()
+            .filter(|(id, _)| *id != key.id());
+        let asked = others.map(|(id, it)| instance(&it.peer_address, key, id, &Request::Locate));
+        instances.extend(join_all(asked).await);
+    }
+    let own = files::read_text(&root.join(INSTANCE_FILE))?;
+    Ok(instances.iter().any(|it| it.is_some() && *it != own))
 }
 
-/// `root`: where the file system of the host with this state starts.
-pub async fn occupant(root: &Path, state: &PkiState) -> Result<Occupant, Error> {
-    let address = &state.own()?.details.peer_address;
-    let Ok(mut channel) = Channel::connect(address, &state.host_key).await else {
-        return Ok(Occupant::Unknown);
-    };
-    if channel.host() != state.host_key.id() {
-        return Ok(Occupant::OtherHost);
+/// The instance that the agent of a certain host names. `None`: it does not respond, or its release does not tell.
+pub(crate) async fn instance(
+    address: &str,
+    key: &HostKey,
+    host: &str,
+    request: &Request,
+) -> Option<String> {
+    let channel = Box::pin(Channel::connect(address, key)).await.ok();
+    match call(&mut channel.filter(|it| it.host() == host)?, request).await {
+        Ok(Response::Instance(instance)) => Some(instance),
+        _ => None,
     }
-    let Ok(Response::Instance(instance)) = call(&mut channel, &Request::Identify).await else {
-        return Ok(Occupant::Unknown);
-    };
-    let is_own = files::read_text(&root.join(INSTANCE_FILE))? == Some(instance);
-    Ok(if is_own {
-        Occupant::ThisHost
-    } else {
-        Occupant::Original
-    })
 }

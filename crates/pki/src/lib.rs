@@ -35,7 +35,7 @@ pub use channel::Channel;
 pub use credentials::names;
 pub use error::Error;
 pub use host_key::HostKey;
-pub use identity::{HostIdentity, Occupant, occupant};
+pub use identity::{HostIdentity, is_clone};
 pub use invitation::Token;
 pub use protocol::{Checked, ClusterMember, Overview, check, enroll};
 pub use registry::{Generation, Host, HostDetails, Invitation, Issued, Registry, Stage};

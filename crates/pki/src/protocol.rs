@@ -24,6 +24,8 @@ pub(crate) enum Request {
     Synchronize,
     /// Answered with `Instance`.
     Identify,
+    /// Answered with the `Instance` at the caller's registered address.
+    Locate,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -44,7 +44,8 @@ pub fn rehearse(
         );
         connected.map_err(|reason| {
             Error::Invalid(format!(
-                "{what} would fail ({reason}): use a CA whose extendedKeyUsage, if any, has both serverAuth and clientAuth"
+                "{what} would fail ({reason}): use a CA without unusual critical extensions, whose extendedKeyUsage, if any, has \
+                 serverAuth and clientAuth"
             ))
         })?;
         match authority.recognize(&listener) {
@@ -81,15 +82,10 @@ pub fn rehearse(
 
 /// Fails if the certificates of one CA might be accepted in place of the other's.
 fn check_separate(peer: &Authority, client: &Authority) -> Result<(), Error> {
-    if peer.certifies(client) || client.certifies(peer) {
+    if peer.certifies(client.chain()) || client.certifies(peer.chain()) {
         return Err(Error::invalid(
             "the peer CA and the client CA must be separate, and neither may have signed the other: otherwise an application's \
              certificate is accepted on the peer port",
-        ));
-    }
-    if peer.may_certify(client) || client.may_certify(peer) {
-        return Err(Error::invalid(
-            "the chain of a CA is incomplete, so the other CA may be above it: append the certificates up to the root to each file",
         ));
     }
     Ok(())

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::Error;
-use crate::authority::{Authority, first_of, pem};
+use crate::authority::{Authority, certificates, first_of, pem};
 use crate::registry::{Generation, Issued, Registry, Stage};
 use crate::rehearsal::rehearse;
 use crate::state::{AuthorityKeys, PkiState};
@@ -27,20 +27,31 @@ impl PkiState {
             .flat_map(|(_, it)| it.names.clone());
         let server = rehearse(authorities, &names.collect())?;
         let (peer, client) = authorities;
+        // The peer port has no revocation list, so retired CAs count for as long as their certificates last.
+        for (id, old) in &self.registry.generations {
+            let mut issued = self.registry.certificates.values();
+            let is_relevant = old.stage < Stage::Retired
+                || issued.any(|it| it.generation == *id && it.not_after > now);
+            let chain = certificates(&old.client)?;
+            if is_relevant && peer.certifies(&chain) {
+                return Err(Error::Invalid(format!(
+                    "the new CAs must be independent of the current ones: the peer CA is, or is above, the client CA {id}"
+                )));
+            }
+        }
         let mut cross_signed = BTreeMap::new();
         for (id, _) in self.registry.before(Stage::Retired) {
             let (old_peer, old_client) = self.authorities(id)?;
-            // Nothing can be appended to the chains of the old CAs, so only what they show counts.
             let pairs = [
                 (&old_peer, peer),
                 (&old_client, client),
                 (&old_peer, client),
                 (&old_client, peer),
             ];
-            let is_below = pairs.iter().any(|(old, new)| old.certifies(new));
-            if is_below || peer.certifies(&old_client) || client.certifies(&old_peer) {
+            let is_below = pairs.iter().any(|(old, new)| old.certifies(new.chain()));
+            if is_below || client.certifies(old_peer.chain()) {
                 return Err(Error::invalid(
-                    "the new CAs must be independent of the current ones",
+                    "the new CAs must be independent of the current ones: both need new keys, also to extend their validity",
                 ));
             }
             if old_client.not_after()? > now {
@@ -76,8 +87,9 @@ impl PkiState {
             .find(|(old, _)| !force && in_use.contains(old))
         {
             return Err(Error::Invalid(format!(
-                "the client CA {old} cannot certify the new one ({reason}), so its applications would reject the members until they \
-                 have new credentials. Finish an earlier rotation first, pass CAs of the same root, or accept this with --force"
+                "the client CA {old} cannot certify the new one, usually because of a path length constraint ({reason}), so its \
+                 applications would reject the members until they have new credentials. Pass CAs of the same root, finish any earlier \
+                 rotation first, or accept this with --force"
             )));
         }
         self.registry = registry;

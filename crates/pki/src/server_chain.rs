@@ -76,7 +76,21 @@ impl Registry {
                 best = Some(chain);
             }
         }
-        best.ok_or_else(|| Error::Invalid(format!("the PKI registry has no CA {signer}")))
+        let mut best =
+            best.ok_or_else(|| Error::Invalid(format!("the PKI registry has no CA {signer}")))?;
+        // After --force, or a rotation by an earlier release. Clients that backtrack, such as Go's, may still find a path.
+        let crossed = self.generations.get(signer).map(|it| &it.cross_signed);
+        for (id, _) in best
+            .rejected_by
+            .iter()
+            .filter(|(id, _)| in_use.contains(id))
+        {
+            let other = crossed
+                .and_then(|it| it.get(id))
+                .filter(|it| !best.above.contains(*it));
+            best.above += other.map_or("", |it| it);
+        }
+        Ok(best)
     }
 
     /// `None`: a cross-signed certificate is missing.

@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::Value;
 
 use super::host::{Host, text};
-use super::{INIT, assert_no_warnings, put_as, token, voters};
+use super::{INIT, assert_no_warnings, token, voters};
 use crate::failover::wait_for;
 use crate::restore::run;
 
@@ -73,8 +73,14 @@ fn overwritten_settings_a_new_address_and_a_clone_take_one_command_each() {
     );
     assert_eq!(a.etcdctl("member ok-to-stop c"), "It is safe to stop c\n");
     b.refuses("cluster ok-to-stop --timeout 1s", "not healthy: c");
-    let checked = c.run(&format!("config check --env-file {}", c.path(SETTINGS).display()));
-    assert!(!checked.status.success() && text(&checked).contains("fix: run etcd cluster repair"), "{checked:?}");
+    let checked = c.run(&format!(
+        "config check --env-file {}",
+        c.path(SETTINGS).display()
+    ));
+    assert!(
+        !checked.status.success() && text(&checked).contains("fix: run etcd cluster repair"),
+        "{checked:?}"
+    );
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| a.etcdctl("member ok-to-stop --wait"));
         c.converges("cluster repair");
@@ -115,6 +121,7 @@ fn overwritten_settings_a_new_address_and_a_clone_take_one_command_each() {
     }
     assert_eq!(clone.etcd("cluster repair")["repair"], "clone");
     assert!(!clone.path("etc/etcd/pki/cluster").exists());
+    assert_eq!(clone.etcd("cluster repair")["changed"], false);
     is_well();
 }
 
@@ -129,15 +136,14 @@ fn a_host_with_an_old_etc_gets_its_key_and_the_revocations_back() {
         token(&a.etcd("cluster invite"))
     ));
     a.etcd("cert revoke web");
+    let files = a.path("etc/etcd/clients/web").display().to_string();
+    let credentials =
+        format!("--cacert={files}/ca.crt --cert={files}/client.crt --key={files}/client.key");
     let put_at_c = || {
-        put_as(
-            &a,
-            "web",
-            &format!(
-                "--endpoints=https://127.0.0.1:{} --command-timeout=2s /web/a",
-                c.client_port
-            ),
-        )
+        a.etcdctl(&format!(
+            "{credentials} --endpoints=https://127.0.0.1:{} --command-timeout=2s put /web/a 1",
+            c.client_port
+        ))
     };
     let restore_etc = || {
         c.power_off();
@@ -146,6 +152,7 @@ fn a_host_with_an_old_etc_gets_its_key_and_the_revocations_back() {
         c.wait_ready();
         assert!(a.etcdctl("doctor").contains("registry-stale"));
         assert!(column(&a, "registry").ends_with("BEHIND"));
+        wait_for("the stale voter", || put_at_c().find("OK"));
     };
     let is_repaired = |result: Value| {
         assert_eq!(result["changed"], true);

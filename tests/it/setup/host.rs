@@ -134,7 +134,9 @@ impl Host {
     }
 
     pub fn run(&self, arguments: &str) -> Output {
-        self.command(env!("CARGO_BIN_EXE_etcd"), arguments).output().unwrap()
+        self.command(env!("CARGO_BIN_EXE_etcd"), arguments)
+            .output()
+            .unwrap()
     }
 
     /// Runs a command that must succeed, and returns its JSON output.

@@ -19,7 +19,7 @@ pub const REPORT_PATH: &str = "/members/report";
 /// The quota reported if there is none.
 const NO_QUOTA: i64 = -1;
 /// The metrics in a report.
-const METRICS: [&str; 20] = [
+const METRICS: [&str; 21] = [
     "etcd_disk_backend_commit_duration_seconds",
     "etcd_disk_damaged_files",
     "etcd_disk_damaged_values",
@@ -28,6 +28,7 @@ const METRICS: [&str; 20] = [
     "etcd_disk_last_repair_timestamp_seconds",
     "etcd_disk_space_low",
     "etcd_disk_wal_fsync_duration_seconds",
+    "etcd_network_active_peers",
     "etcd_network_peer_links",
     "etcd_network_peer_round_trip_time_seconds",
     "etcd_prefix_quota_allotted_bytes",

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use semver::Version;
 
 use super::snap_file;
-use etcd_base::disk::{Disk, RealDisk, create_dir_all};
+use etcd_base::disk::{Disk, RESERVE_FILE, RealDisk, create_dir_all};
 use etcd_base::pb::raftpb::Entry;
 use etcd_core::machine::{Command, Request};
 use etcd_core::membership::{Downgrade, Membership};
@@ -143,6 +143,8 @@ pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Writ
     store.close()?;
     let former_file = member_dir.join(FORMER_FILE);
     fs::rename(store::staged_path(member_dir), &former_file)?;
+    // etcd would never release it. It may not exist.
+    let _ = fs::remove_file(member_dir.join(RESERVE_FILE));
     sync_parent(&former_file)?;
     Ok(Written {
         former_file,

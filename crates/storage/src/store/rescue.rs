@@ -1,22 +1,28 @@
 //! Reads what is left of a damaged database that is not in use, without changing it.
 //!
-//! Unlike the store, this survives the loss of whole pages of records: the engine that has met one is replaced. The rows and the
-//! other buckets must be intact.
+//! Unlike the store, this survives the loss of whole pages of records: the engine that has met one is replaced. Lost rows are derived
+//! from their records. The other buckets must be intact.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use prost::Message;
+use redb::TableDefinition;
 
 use super::database::{Database, PAGE_CACHE_BYTES};
 use super::loaded::load;
 use super::paths::{DatabasePaths, open_read_only};
 use super::reader::{open, stored_record};
 use super::revisions::{RevisionTable, record_of_row, scan_rows};
-use super::schema::{RECORDS, ROWS, bucket_key, encode_row, revision_key};
+use super::schema::{
+    RECORDS, ROWS, RevisionKey, StoredKey, bucket_key, decode_record, encode_row, revision_key,
+    revision_of,
+};
 use super::successor::Successor;
 use super::{Loaded, RevisionRow, Store, StoreError};
 use etcd_base::disk::{Access, Disk, Overlay};
+use etcd_base::pb::KeyValueFields;
 use etcd_base::types::Revision;
 
 /// Size of the records that are copied in one transaction.
@@ -28,7 +34,7 @@ type Records = [(RevisionRow, Option<Bytes>)];
 pub struct Rescue {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    /// Has the lock. Never reads records.
+    /// Has the lock. Never reads revisions.
     database: Database,
     /// Everything except the revisions.
     pub loaded: Loaded,
@@ -53,7 +59,7 @@ impl Rescue {
 
     /// The rows whose records are damaged.
     pub fn damaged(&self) -> Result<Vec<RevisionRow>, StoreError> {
-        self.scan(|_| Ok(()))
+        Ok(self.scan(|_| Ok(()))?.0)
     }
 
     /// Copies it to a directory without a database. Damaged records stay damaged.
@@ -61,7 +67,7 @@ impl Rescue {
         let paths = DatabasePaths::new(disk, directory);
         paths.require_vacant()?;
         let mut successor = Successor::begin(&paths, PAGE_CACHE_BYTES, false)?;
-        self.scan(|records| {
+        let (_, lost_rows) = self.scan(|records| {
             successor.step(|transaction| {
                 transaction.append(|appender| {
                     records.iter().try_for_each(|(row, record)| match record {
@@ -79,32 +85,39 @@ impl Rescue {
         let writes = rows.map(|row| (bucket_key(row.bucket, &row.key), Some(&row.value)));
         let finished = successor.finish(|transaction| transaction.write_buckets(writes))?;
         let applied_index = self.loaded.applied_index;
-        Ok(Store::new(
-            paths,
-            PAGE_CACHE_BYTES,
-            finished.install()?,
-            applied_index,
-        ))
+        let copy = finished.install()?;
+        // Only the total shows whether a lost row had no record.
+        if let Some(error) = lost_rows
+            && copy.content_bytes()? != self.content_bytes()?
+        {
+            return Err(error);
+        }
+        Ok(Store::new(paths, PAGE_CACHE_BYTES, copy, applied_index))
     }
 
-    /// Passes all rows with their records to `take`, in batches. Returns those without one.
+    /// Passes all rows with their records to `take`, in batches. Returns those without one, and the error if rows were lost.
     fn scan(
         &self,
         mut take: impl FnMut(&Records) -> Result<(), StoreError>,
-    ) -> Result<Vec<RevisionRow>, StoreError> {
-        let rows = open(&self.database, &self.database.begin_read()?, ROWS)?;
+    ) -> Result<(Vec<RevisionRow>, Option<StoreError>), StoreError> {
+        let (rows, database) = self.open_table(ROWS)?;
         let (mut records, mut damaged) = (None, Vec::new());
         let mut next = Some(Revision::default());
         while let Some(from) = next.take() {
             let (mut batch, mut bytes) = (Vec::new(), 0);
-            scan_rows(&self.database, &rows, from, i64::MAX, &mut |row| {
+            let scanned = scan_rows(&database, &rows, from, i64::MAX, &mut |row| {
                 match bytes < BATCH_BYTES {
                     true => batch.push((row.to_row(), record_of_row(&row))),
                     false => next = Some(row.revision),
                 }
                 bytes += row.record_bytes as usize;
                 next.is_none()
-            })?;
+            });
+            if let Err(error @ StoreError::Damaged { .. }) = scanned {
+                self.scan_records(from, &mut take)?;
+                return Ok((damaged, Some(error)));
+            }
+            scanned?;
             for (row, record) in batch.iter_mut().filter(|(_, record)| record.is_none()) {
                 *record = self.record(&mut records, row.revision)?;
                 if record.is_none() {
@@ -113,7 +126,48 @@ impl Rescue {
             }
             take(&batch)?;
         }
-        Ok(damaged)
+        Ok((damaged, None))
+    }
+
+    /// The same from a revision on, without reading rows.
+    fn scan_records(
+        &self,
+        from: Revision,
+        take: &mut impl FnMut(&Records) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let (records, database) = self.open_table(RECORDS)?;
+        let (from, mut batch, mut bytes) = (revision_key(from), Vec::new(), 0);
+        for entry in database.check(|| Ok(records.range::<&RevisionKey>(&from..)?))? {
+            let (key, stored) = database.check(|| Ok(entry?))?;
+            let record = decode_record(key.value(), stored.value()).map(Bytes::copy_from_slice);
+            let fields = record
+                .clone()
+                .and_then(|it| KeyValueFields::decode(it).ok());
+            let invalid = || {
+                StoreError::damaged(
+                    &self.path,
+                    None,
+                    "both a row and its record are lost".to_owned(),
+                )
+            };
+            let (record, fields) = record.zip(fields).ok_or_else(invalid)?;
+            let row = RevisionRow {
+                revision: revision_of(key.value()),
+                tombstone: !record.is_empty() && fields.version == 0,
+                key: fields.key,
+                create_revision: fields.create_revision,
+                version: fields.version,
+                lease: fields.lease,
+                record_bytes: u32::try_from(record.len()).map_err(|_| invalid())?,
+            };
+            bytes += record.len();
+            batch.push((row, Some(record)));
+            if bytes >= BATCH_BYTES {
+                take(&std::mem::take(&mut batch))?;
+                bytes = 0;
+            }
+        }
+        take(&batch)
     }
 
     fn record(
@@ -123,7 +177,7 @@ impl Rescue {
     ) -> Result<Option<Bytes>, StoreError> {
         let (table, database) = match records {
             Some(records) => records,
-            None => records.insert(self.open_records()?),
+            None => records.insert(self.open_table(RECORDS)?),
         };
         match stored_record(database, table, revision) {
             Err(StoreError::Damaged { .. }) => {
@@ -134,13 +188,16 @@ impl Rescue {
         }
     }
 
-    fn open_records(&self) -> Result<(RevisionTable, Database), StoreError> {
+    fn open_table(
+        &self,
+        table: TableDefinition<'static, StoredKey, &'static [u8]>,
+    ) -> Result<(RevisionTable, Database), StoreError> {
         let file = self
             .disk
             .open(&self.path, Access::Read)
             .and_then(Overlay::new);
         let file = Box::new(file.map_err(|error| StoreError::io(&self.path, error))?);
         let database = Database::open(file, &DatabasePaths::of_file(&self.path), PAGE_CACHE_BYTES)?;
-        Ok((open(&database, &database.begin_read()?, RECORDS)?, database))
+        Ok((open(&database, &database.begin_read()?, table)?, database))
     }
 }

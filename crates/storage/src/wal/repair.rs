@@ -20,8 +20,8 @@ pub struct Repair {
     pub path: PathBuf,
     /// Offset at which the segment was truncated.
     pub offset: u64,
-    /// Copy of the original segment.
-    pub copy: PathBuf,
+    /// Copy of the original segment, if there was room for one.
+    pub copy: Option<PathBuf>,
 }
 
 /// Prepares the last segment for appending after `ending`.
@@ -54,6 +54,17 @@ pub(super) fn prepare(
 fn keep_copy(disk: &dyn Disk, dir: &Path, torn: &Segment, offset: u64) -> Result<Repair, WalError> {
     let path = torn.name.path(dir);
     let copy = dir.join(format!("{}.broken", torn.name));
+    // A full disk tears writes, and what is left of it is needed to free space.
+    if disk
+        .free_bytes(dir)
+        .is_some_and(|free| free < 2 * offset + CHUNK_BYTES as u64)
+    {
+        return Ok(Repair {
+            path,
+            offset,
+            copy: None,
+        });
+    }
     let failed = || io_error("copy the torn segment to", &copy);
     let target = disk.open(&copy, Access::Replace).map_err(failed())?;
     let size = torn.file.size().map_err(io_error("read", &path))?;
@@ -77,5 +88,9 @@ fn keep_copy(disk: &dyn Disk, dir: &Path, torn: &Segment, offset: u64) -> Result
     target.set_size(size).map_err(failed())?;
     target.sync_data().map_err(failed())?;
     disk.sync_dir(dir).map_err(io_error("sync", dir))?;
-    Ok(Repair { path, offset, copy })
+    Ok(Repair {
+        path,
+        offset,
+        copy: Some(copy),
+    })
 }

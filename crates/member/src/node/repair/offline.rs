@@ -112,7 +112,9 @@ impl Repairer {
                 )
             })
         };
-        if settings.force_new_cluster || !is_short() {
+        // Only this member may be able to disarm its alarm, which blocks the others' writes.
+        let has_alarm = || RepairState::load(&*self.disk, &settings.member_dir).has_disk_alarm;
+        if settings.force_new_cluster || !is_short() || has_alarm() {
             return;
         }
         let (disk, wal_dir) = (&*self.disk, &settings.wal_dir);
@@ -143,7 +145,9 @@ impl Repairer {
             None => return Ok(None),
             Some(RepairRequest::Replacement(replacement)) => {
                 let resumed = self.continue_replacement(replacement).await;
-                return resumed.map_err(|it| self.explain("this member is being replaced", it));
+                let cause = "this member is being replaced (if its WAL is intact again and it is still a member, remove \
+                             member/repair-request.json to cancel that)";
+                return resumed.map_err(|it| self.explain(cause, it));
             }
             Some(RepairRequest::Database { reason }) => {
                 // If there is no rebuild, the member runs for as long as it does not meet the damage.

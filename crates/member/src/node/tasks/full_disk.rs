@@ -62,13 +62,18 @@ pub(crate) async fn keep(
         if state.is_tight != before.is_tight || state.is_full && !before.is_full && !is_trimming {
             trimming = Some(tokio::spawn(trim_log(node.clone())));
         }
+        // The last checkpoint and the next start need space too, so the log's shrinking is not waited for.
+        let mut measured = measurements.iter().flatten();
+        let is_urgent = measured.any(|it| {
+            let unwritten_bytes = it.database_bytes.map_or(0, |_| 2 * pending_bytes);
+            it.available_bytes().saturating_sub(unwritten_bytes) < it.unit(unit) / 3
+        });
         let is_needed = state.is_full && is_needed(&node).await;
         shared.disk_space.set_blocks_writes(is_needed);
         if is_needed {
             raise_alarm(&node).await;
-        } else if state.is_exhausted
-            && !is_trimming
-            && trimming.as_ref().is_none_or(|it| it.is_finished())
+        } else if state.is_full && is_urgent
+            || state.is_exhausted && trimming.as_ref().is_none_or(|it| it.is_finished())
         {
             // A leader that runs etcd would never disarm it.
             let own = node.identity().member_id;
@@ -76,6 +81,9 @@ pub(crate) async fn keep(
                 node.set_alarm(AlarmAction::Deactivate, AlarmType::Nospace, own)
                     .await;
             }
+            let repairs = shared.repairs.clone();
+            repairs.update(|state| state.has_disk_alarm = has_own_alarm(&node));
+            let _ = tokio::task::spawn_blocking(move || repairs.save()).await;
             let text = format!(
                 "no space left on the file system of {}: this member stops until there is, or until the others need it",
                 shared.settings.member_dir.display()

@@ -447,3 +447,21 @@ fn a_file_of_a_newer_format_is_refused() {
         "{error}"
     );
 }
+
+#[test]
+fn a_rescue_derives_lost_rows_from_their_records() {
+    let (disk, store) = with_damaged_values(|_| 300, &[]);
+    let expected = store.frozen().unwrap().hash().unwrap();
+    drop(store);
+    let mut content = disk.content(Path::new(FILE)).unwrap();
+    let has = |page: &[u8], part: &[u8]| page.windows(part.len()).any(|it| it == part);
+    let rows = content
+        .chunks_mut(4096)
+        .filter(|page| has(page, b"key 20") && !has(page, &[20; 40]));
+    assert!(rows.map(|page| page.fill(0)).count() > 0);
+    disk.put(Path::new(FILE), &content).unwrap();
+    let rescue = Rescue::open(Arc::new(disk.clone()), Path::new(FILE)).unwrap();
+    assert!(rescue.damaged().unwrap().is_empty());
+    let copy = rescue.copy_to(Arc::new(disk), Path::new("/")).unwrap();
+    assert_eq!(copy.frozen().unwrap().hash().unwrap(), expected);
+}

@@ -56,7 +56,7 @@ fn a_file_that_ends_inside_its_last_record_loses_just_that() {
             assert_eq!(recovered.hard_state, state(1, 2));
             let repair = recovered.repair.unwrap();
             assert_eq!((&repair.path, repair.offset), (&path, start as u64));
-            assert_eq!(disk.content(&repair.copy).unwrap(), whole[..cut]);
+            assert_eq!(disk.content(&repair.copy.unwrap()).unwrap(), whole[..cut]);
             wal.append(None, &[entry(2, 3, "new")]).unwrap();
             wal.sync().unwrap();
             drop(wal);
