@@ -80,6 +80,8 @@ SYSUSERS
 %journal_catalog_update
 %{_libexecdir}/etcd/etcd-backup-setup protect || :
 %systemd_post etcd.service etcd.socket etcd-backup.timer etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
+# For %%posttrans, whose argument does not tell an upgrade from an installation in older versions of rpm.
+[ $1 -eq 1 ] || [ ! -d /run/systemd/system ] || touch /run/etcd.upgraded || :
 
 %preun
 %systemd_preun etcd.service etcd.socket etcd-backup.timer etcd-backup-boot.service etcd-backup-now.service etcd-backup.service etcd-gateway.service etcd-grpc-proxy.service etcd-pki.service
@@ -114,13 +116,15 @@ fi
 # Earlier packages have marked the member for an unconditional restart, or have restarted it.
 [ ! -d /run/systemd/system ] || systemctl set-property etcd.service Markers=-needs-restart 2>/dev/null || :
 pid=$(systemctl show --value --property MainPID etcd.service 2>/dev/null || :)
-if [ "${pid:-0}" -gt 0 ] && [ ! "/proc/$pid/exe" -ef %{_bindir}/etcd ]; then
+# A first installation leaves an etcd that was installed by hand running, because a restart converts its data.
+if [ -e /run/etcd.upgraded ] && [ "${pid:-0}" -gt 0 ] && [ ! "/proc/$pid/exe" -ef %{_bindir}/etcd ]; then
     if %{_bindir}/etcd cluster ok-to-stop >/dev/null; then
         systemctl try-restart etcd.service || :
     else
         echo "etcd still runs the previous release. Later, run: etcd cluster ok-to-stop && systemctl restart etcd" >&2
     fi
 fi
+rm -f /run/etcd.upgraded || :
 %{_libexecdir}/etcd/etcd-backup-setup restart || :
 
 %files
