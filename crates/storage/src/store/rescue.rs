@@ -88,7 +88,7 @@ impl Rescue {
         let copy = finished.install()?;
         // Only the total shows whether a lost row had no record.
         if let Some(error) = lost_rows
-            && copy.content_bytes()? != self.content_bytes()?
+            && copy.0.content_bytes()? != self.content_bytes()?
         {
             return Err(error);
         }
