@@ -32,7 +32,6 @@ use semver::Version;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
-use crate::cluster;
 use crate::config::{self, Config, Done, Start};
 use crate::discovery;
 use etcd_base::secrets::without_secrets;
@@ -79,21 +78,19 @@ const START_EXTENSION_INTERVAL: Duration = Duration::from_secs(10);
 /// unit is informed.
 const QUORUM_PATIENCE: Duration = Duration::from_secs(600);
 
-/// The server program: reads the configuration, sets up logging, runs a member.
-pub fn main() -> ExitCode {
+/// The server program: reads the configuration, sets up logging, runs a member. `other_commands` are for its man page and
+/// completions.
+pub(crate) fn main(other_commands: fn() -> Vec<clap::Command>) -> ExitCode {
     let first = std::env::args_os().nth(1).unwrap_or_default();
     if first.to_str().is_some_and(proxy::is_command) {
         return proxy::main().into();
-    }
-    if first.to_str().is_some_and(cluster::is_command) {
-        return cluster::main();
     }
     let run = match config::of_this_process() {
         Start::Run(run) => *run,
         Start::Check(check) => return end(check::run(*check)),
         Start::CheckDiscovery(config) => return end(discovery::check(&config)),
         Start::Describe(description) => {
-            return end(description.write([cluster::commands(), proxy::commands()].concat()));
+            return end(description.write([other_commands(), proxy::commands()].concat()));
         }
         Start::Done(done) => return end(done),
     };

@@ -225,8 +225,10 @@ impl Server {
             .is_none_or(|quota| size_bytes + cost_bytes < quota)
         {
             // Rejected entries would fill the log of a full disk. The alarm may just have been disarmed at another member.
-            let is_rejected =
-                has_alarm && Box::pin(self.node.read_index()).await.is_ok() && state().1;
+            let is_rejected = has_alarm
+                && self.node.disk_space().is_full
+                && Box::pin(self.node.read_index()).await.is_ok()
+                && state().1;
             return if is_rejected {
                 Err(status::no_space())
             } else {

@@ -1,12 +1,12 @@
 //! The state read from the database at startup: everything except the revisions.
 
 use bytes::Bytes;
-use redb::{ReadOnlyTable, ReadableTable};
+use redb::{ReadOnlyTable, ReadableTable, TableDefinition};
 
 use super::database::Database;
 use super::schema::{
     AUTH_ENABLED, BUCKETS, META_CONF_STATE, META_FINISHED_COMPACT, META_INDEX,
-    META_SCHEDULED_COMPACT, META_TERM, ROWS, revision_of, split_bucket_key,
+    META_SCHEDULED_COMPACT, META_TERM, ROWS, StoredKey, revision_of, split_bucket_key,
 };
 use super::{Bucket, StoreError};
 use etcd_base::pb::raftpb::ConfState;
@@ -60,9 +60,17 @@ impl BucketRow {
 
 /// Reads all buckets except `key`, and the highest revision.
 pub(super) fn load(database: &Database) -> Result<Loaded, StoreError> {
+    load_by(database, ROWS)
+}
+
+/// The same with the highest revision of either table.
+pub(super) fn load_by(
+    database: &Database,
+    table: TableDefinition<'static, StoredKey, &'static [u8]>,
+) -> Result<Loaded, StoreError> {
     let mut loaded = Loaded::default();
     loaded.last_revision = database.read(|txn| {
-        let rows = txn.open_table(ROWS)?;
+        let rows = txn.open_table(table)?;
         let last = rows.last()?;
         Ok(last.map(|(key, _)| revision_of(key.value())))
     })?;

@@ -11,7 +11,7 @@ use prost::Message;
 use redb::TableDefinition;
 
 use super::database::{Database, PAGE_CACHE_BYTES};
-use super::loaded::load;
+use super::loaded::load_by;
 use super::paths::{DatabasePaths, open_read_only};
 use super::reader::{open, stored_record};
 use super::revisions::{RevisionTable, record_of_row, scan_rows};
@@ -42,12 +42,19 @@ pub struct Rescue {
 
 impl Rescue {
     pub fn open(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, StoreError> {
-        let (file, paths) = (open_read_only(&*disk, path)?, DatabasePaths::of_file(path));
-        let database = Database::open(file, &paths, PAGE_CACHE_BYTES)?;
+        let open = |table| {
+            let file = open_read_only(&*disk, path)?;
+            let database = Database::open(file, &DatabasePaths::of_file(path), PAGE_CACHE_BYTES)?;
+            Ok((load_by(&database, table)?, database))
+        };
+        let (loaded, database) = open(ROWS).or_else(|error| match error {
+            StoreError::Damaged { .. } => open(RECORDS),
+            error => Err(error),
+        })?;
         Ok(Self {
             disk,
             path: path.to_owned(),
-            loaded: load(&database)?,
+            loaded,
             database,
         })
     }
