@@ -107,7 +107,13 @@ impl Rescue {
         &self,
         mut take: impl FnMut(&Records) -> Result<(), StoreError>,
     ) -> Result<(Vec<RevisionRow>, Option<StoreError>), StoreError> {
-        let (rows, database) = self.open_table(ROWS)?;
+        let (rows, database) = match self.open_table(ROWS) {
+            Err(error @ StoreError::Damaged { .. }) => {
+                self.scan_records(Revision::default(), &mut take)?;
+                return Ok((Vec::new(), Some(error)));
+            }
+            opened => opened?,
+        };
         let (mut records, mut damaged) = (None, Vec::new());
         let mut next = Some(Revision::default());
         while let Some(from) = next.take() {
