@@ -56,12 +56,8 @@ impl Bootstrap {
         }
     }
 
-    /// Writes the start of the log: for an initial member one committed entry per member, sorted by ID; for a joining
-    /// member nothing.
+    /// Writes the start of an initial member's log: one committed entry per member, sorted by ID.
     pub(crate) fn write(&self, wal: &mut Wal) -> Result<(HardState, Vec<Entry>), StartError> {
-        if !self.is_new_cluster {
-            return Ok(Default::default());
-        }
         let changes = self.members.iter().cloned().map(ConfigurationChange::Add);
         let hard_state = HardState {
             term: BOOTSTRAP_TERM,

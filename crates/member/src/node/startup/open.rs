@@ -78,7 +78,10 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
                 settings.wal_dir.display()
             )));
         }
-        (recovered.hard_state, recovered.entries) = bootstrap.write(&mut wal)?;
+        // A member that joins may have voted and taken entries before it lost its database.
+        if bootstrap.is_new_cluster {
+            (recovered.hard_state, recovered.entries) = bootstrap.write(&mut wal)?;
+        }
     }
     let (store, loaded) = match found {
         Some(found) => found,
