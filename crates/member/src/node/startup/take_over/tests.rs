@@ -558,7 +558,8 @@ fn no_interruption_of_a_take_over_is_more_than_a_delay() {
     let hash = |disk: &SimulatedDisk| {
         let opened = start_on(Arc::new(disk.clone()), &settings)?;
         let mvcc = opened.state.machine.publish().mvcc;
-        Ok::<_, StartError>(mvcc.hash_kv(49).unwrap().finish().unwrap().hash)
+        // The fault may also hit the reads of the hash.
+        Ok::<_, Box<dyn std::error::Error>>(mvcc.hash_kv(49)?.finish()?.hash)
     };
     for fault in [Fault::PowerCut, Fault::NoSpace] {
         let mut calls = 0;
