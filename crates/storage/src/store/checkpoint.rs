@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use redb::{CursorMut, ReadableTable, Table, TableDefinition, WriteTransaction};
+use redb::{
+    CursorMut, ReadableTable, ReadableTableMetadata, Table, TableDefinition, WriteTransaction,
+};
 
 use super::StoreError;
 use super::batch::Batch;
@@ -16,6 +18,7 @@ use super::schema::{
     REVISION_KEY_BYTES, ROWS, RevisionKey, StoredKey, bucket_key, encode_record, encode_row,
     revision_key,
 };
+use super::write_buffer::BLOCK_BYTES;
 use etcd_base::types::Revision;
 
 /// Size of a run of appended records. The database keeps a run in memory until it ends, in addition to its pages.
@@ -163,6 +166,7 @@ impl<'a> Transaction<'a> {
         }
         let mut bytes = 0;
         self.database.check(|| {
+            bytes += self.correct_record_count(removed)?;
             for table in [ROWS, RECORDS] {
                 let mut table = self.txn.open_table(table)?;
                 for revision in removed {
@@ -173,6 +177,40 @@ impl<'a> Transaction<'a> {
         })?;
         self.content_bytes = self.content_bytes.saturating_sub(bytes);
         Ok(())
+    }
+
+    /// redb still counts the records that a salvaged page has lost, and panics on that count when a removal leaves less than a
+    /// page. In that case, rewrites the table without the `removed` revisions and returns their size.
+    fn correct_record_count(&self, removed: &[Revision]) -> Result<u64, redb::Error> {
+        let table = self.txn.open_table(RECORDS)?;
+        let (mut kept, mut kept_bytes) = (Vec::new(), 0);
+        let (mut count, mut removed_bytes) = (0, 0);
+        // Newest first, which a compaction keeps, so that this usually ends after a page.
+        for entry in table.iter()?.rev() {
+            let (key, record) = entry?;
+            let (key, record) = (*key.value(), record.value());
+            let bytes = REVISION_KEY_BYTES + record.len();
+            count += 1;
+            let found = removed.binary_search_by_key(&key, |it| revision_key(*it));
+            if found.is_ok() {
+                removed_bytes += bytes as u64;
+                continue;
+            }
+            kept_bytes += bytes;
+            if kept_bytes > BLOCK_BYTES {
+                return Ok(0);
+            }
+            kept.push((key, record.to_vec()));
+        }
+        if count == table.len()? {
+            return Ok(0);
+        }
+        self.txn.delete_table(table)?;
+        let mut table = self.txn.open_table(RECORDS)?;
+        for (key, record) in &kept {
+            table.insert(key, &**record)?;
+        }
+        Ok(removed_bytes)
     }
 
     /// Writes rows of the other buckets, given by their full keys.
