@@ -1,4 +1,4 @@
-//! `etcd cluster repair`: puts the host right (`repair_host`), then has the member's next start repair damaged data.
+//! `etcd cluster repair`: repairs the host's configuration (`repair_host`), then has the member's next start repair damaged data.
 //!
 //! The member does the latter with its own peer credentials, so it works on any cluster, with or without the PKI.
 

@@ -1,4 +1,4 @@
-//! Puts an enrolled host right: its PKI after `/etc` was restored, its settings after they were overwritten, and its address.
+//! Repairs an enrolled host: its PKI after `/etc` was restored, its settings after they were overwritten, and its address.
 //!
 //! The member's data says who and where it is. What agrees with it is left as the operator has set it.
 

@@ -305,11 +305,13 @@ fn check_features(s: &Settings) -> Result<(), ConfigError> {
             text,
         ));
     }
-    if s.nanos("corrupt-check-time") < 0 {
-        // etcd panics over this value after it has started.
-        let text = GoDuration::from_nanos(s.nanos("corrupt-check-time"));
-        let text = format!("--corrupt-check-time must not be negative (set to {text})");
-        return Err(invalid("corrupt-check-time", "use 0s for never", text));
+    // etcd panics over the first after it has started.
+    for name in ["corrupt-check-time", "scrub-interval"] {
+        if s.nanos(name) < 0 {
+            let text = GoDuration::from_nanos(s.nanos(name));
+            let text = format!("--{name} must not be negative (set to {text})");
+            return Err(invalid(name, "use 0s for never", text));
+        }
     }
     Ok(())
 }

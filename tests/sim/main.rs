@@ -50,8 +50,8 @@ use world::{Summary, World};
 const SMOKE_SEEDS: u64 = 60;
 /// Seeds of leaders that stop.
 const STOPS_SEEDS: [u64; 4] = [1, 2, 3, 4];
-/// Seeds in which a compaction follows the loss of records in a damaged page.
-const SALVAGE_SEEDS: [u64; 2] = [155, 183];
+/// Seeds with rare damage: a compaction after the loss of records in a page (the first two), and a header of an earlier file.
+const DAMAGE_SEEDS: [u64; 3] = [155, 183, 3355];
 /// Seeds of leaders that crash or go silent.
 const FAILOVER_SEEDS: u64 = 4;
 /// Seeds a planted fault may take to be found. The rarest shows in one of 25.
@@ -123,7 +123,7 @@ fn main() -> ExitCode {
             .chain(STOPS_SEEDS.map(|seed| stops(seed, false)))
             .chain((1..=FAILOVER_SEEDS).map(failovers))
             .chain((1..=SMOKE_SEEDS).map(random_failures))
-            .chain(SALVAGE_SEEDS.map(random_failures))
+            .chain(DAMAGE_SEEDS.map(random_failures))
             .collect()
     };
     let print_panic = std::panic::take_hook();

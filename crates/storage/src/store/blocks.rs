@@ -148,6 +148,8 @@ struct Head {
     /// Minimum number of data blocks in the file.
     blocks: u64,
     content: [u8; HEAD_CONTENT_BYTES],
+    /// The copies in the file differed by more than an interrupted write explains.
+    is_ambiguous: bool,
 }
 
 /// Checksums of the blocks in a group; 0 for blocks never written.
@@ -202,6 +204,11 @@ impl BlockFile {
         };
         this.resize_groups(blocks);
         Ok(this)
+    }
+
+    /// Whether the header may be a stale sector of another database. Block checksums do not detect that.
+    pub(super) fn has_ambiguous_header(&self) -> bool {
+        self.head.lock().is_ambiguous
     }
 
     /// Counters of data written from now on.
@@ -433,20 +440,28 @@ impl Head {
             sequence: 0,
             blocks: 0,
             content: [0; HEAD_CONTENT_BYTES],
+            is_ambiguous: false,
         }
     }
 
     /// Decodes the latest intact copy.
     fn decode(block: &[u8; BLOCK_BYTES]) -> io::Result<Self> {
-        let copies = HEAD_COPIES
-            .iter()
-            .filter_map(|at| Self::decode_copy(&block[*at..*at + SECTOR_BYTES]));
-        let newest = copies.max_by_key(|copy| copy.sequence);
-        newest.ok_or_else(|| {
+        let copies = HEAD_COPIES.map(|at| Self::decode_copy(&block[at..at + SECTOR_BYTES]));
+        let is_ambiguous = matches!(&copies, [Some(a), Some(b)]
+            if a.sequence.abs_diff(b.sequence) != 1 && (a.sequence, a.content) != (b.sequence, b.content));
+        let newest = copies
+            .into_iter()
+            .flatten()
+            .max_by_key(|copy| copy.sequence);
+        let newest = newest.ok_or_else(|| {
             damaged(
                 0,
                 "this is not a state file, or both copies of its header are lost",
             )
+        })?;
+        Ok(Self {
+            is_ambiguous,
+            ..newest
         })
     }
 
@@ -460,6 +475,7 @@ impl Head {
             sequence: number(HEAD_SEQUENCE_AT)?,
             blocks: number(HEAD_BLOCKS_AT)?,
             content: content.try_into().ok()?,
+            is_ambiguous: false,
         })
     }
 

@@ -118,7 +118,9 @@ impl Database {
         let is_detached = file.is_detached();
         let mut builder = redb::Builder::new();
         builder.set_cache_size(cache_bytes);
-        builder.set_check_integrity_on_open(opening == Opening::Verifying);
+        builder.set_check_integrity_on_open(
+            opening == Opening::Verifying || file.has_ambiguous_header(),
+        );
         let redb = match opening == Opening::WriteBehind {
             true => builder.create_with_backend(WriteBehind::new(file).map_err(failed)?),
             false => builder.create_with_backend(file),

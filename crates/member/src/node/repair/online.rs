@@ -239,7 +239,10 @@ async fn stop_for_rebuild(node: &NodeHandle) -> Option<Failure> {
         without_remedy(&reason)
     );
     let requested = tokio::task::spawn_blocking(move || shared.repairs.request_rebuild(&reason));
-    requested.await.ok()?.ok()?;
+    let requested = requested.await.ok()?;
+    requested
+        .inspect_err(|error| tracing::warn!(%error, "failed to request a rebuild of the database"))
+        .ok()?;
     Some(Failure::orderly(text))
 }
 

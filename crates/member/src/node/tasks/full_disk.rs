@@ -123,7 +123,7 @@ fn report(before: SpaceState, state: SpaceState, free_bytes: u64) {
     } else if state.is_low && !before.is_low {
         tracing::warn!(message_id = message_id::DISK_FULL, %free, fix, "the disk is filling up");
     } else if before.is_full && !state.is_full {
-        tracing::info!(%free, "the disk has room again");
+        tracing::info!(%free, "the disk is no longer full");
     }
 }
 
