@@ -259,27 +259,51 @@ fn a_keep_alive_that_requires_no_leader_waits_for_the_next_one() {
     });
 }
 
-#[test]
-fn a_deposed_leader_does_not_report_its_stale_deadlines() {
+/// Asks for the TTL of a lease at a leader that is paused while its successor renews the lease.
+fn check_ttl_at_a_deposed_leader(is_confirmation_in_flight: bool) {
     let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
     let members = Member::start_cluster(&[binary; 3], &[]);
     let runtime = tokio::runtime::Runtime::new().expect("runtime");
     runtime.block_on(async {
         let members = leader_first(members).await;
+        let granted = Instant::now();
         let mut client = leased_at(&members[0]).await;
-        signal(&members[..1], Signal::SIGSTOP);
+        let (leader, followers) = members.split_at(1);
+        let paused_first = if is_confirmation_in_flight {
+            followers
+        } else {
+            leader
+        };
+        signal(paused_first, Signal::SIGSTOP);
+        tokio::time::sleep(Duration::from_millis(50)).await;
         let left = client.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 7, keys: false });
         let renewed_elsewhere = async {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            signal(leader, Signal::SIGSTOP);
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            signal(followers, Signal::SIGCONT);
+            let age_at_pause = granted.elapsed();
             tokio::time::sleep(Duration::from_secs(4)).await;
             let mut other = LeaseClient::new(channel(&members[1].endpoint).await);
-            let began = Instant::now();
+            let renewed = Instant::now();
             let mut renewals = other.lease_keep_alive(renewal()).await.expect("a stream");
             renewals.get_mut().message().await.expect("a response");
-            signal(&members[..1], Signal::SIGCONT);
-            began
+            signal(leader, Signal::SIGCONT);
+            (age_at_pause, renewed)
         };
-        let (left, began) = tokio::join!(left, renewed_elsewhere);
+        let (left, (age_at_pause, renewed)) = tokio::join!(left, renewed_elsewhere);
         let ttl = left.expect("a response").into_inner().ttl;
-        assert!(ttl >= 599 - began.elapsed().as_secs() as i64, "{ttl}");
+        let age = age_at_pause.max(renewed.elapsed());
+        assert!(ttl >= 599 - age.as_secs() as i64, "{ttl}");
     });
+}
+
+#[test]
+fn a_deposed_leader_does_not_report_its_stale_deadlines() {
+    check_ttl_at_a_deposed_leader(false);
+}
+
+#[test]
+fn a_confirmation_from_before_a_pause_does_not_validate_a_later_ttl() {
+    check_ttl_at_a_deposed_leader(true);
 }

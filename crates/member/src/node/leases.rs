@@ -190,17 +190,24 @@ impl NodeHandle {
         lease: LeaseId,
         with_keys: bool,
     ) -> Result<Option<LeaseLeft>, NodeError> {
-        let leads = || self.shared.raft_status.role() == Role::Leader;
-        if leads() {
+        let (seconds, granted_seconds) = loop {
+            if self.shared.raft_status.role() != Role::Leader {
+                return self.ask_for_lease_left(lease, with_keys).await;
+            }
+            let led_term = self.shared.raft_status.led_term();
+            let has_lease_clock = self.shared.published.term() == led_term;
+            // A quorum confirms only what was read before it: after a pause, a successor may have renewed the lease.
+            let left = self.time_to_live(lease).filter(|_| has_lease_clock);
             self.read_index().await?;
-        }
-        // A successor may have confirmed the read, and then the deadlines here are stale.
-        if !leads() {
-            return self.ask_for_lease_left(lease, with_keys).await;
-        }
-        let left = self.time_to_live(lease);
-        let Some((seconds, granted_seconds)) = left else {
-            return Ok(None);
+            if self.shared.raft_status.led_term() != led_term {
+                continue;
+            }
+            match (left, self.time_to_live(lease)) {
+                (_, None) => return Ok(None),
+                (Some(left), Some(_)) => break left,
+                // The grant, or the first entry of the term, has only just been applied.
+                (None, Some(_)) => tokio::task::yield_now().await,
+            }
         };
         let keys = match with_keys {
             true => self.lease(lease).await?.map(|lease| lease.keys),
