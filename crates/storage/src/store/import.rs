@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 use std::thread;
 
-use super::batch::Batch;
+use super::batch::{BATCH_BYTES, Batch};
 use super::database::CurrentDatabase;
 use super::frozen::KEY_BUCKET;
 use super::loaded::load;
@@ -24,6 +24,9 @@ use etcd_base::types::RestoreId;
 
 /// Number of batches that wait to be written.
 const BATCHES_WAITING_MAX: usize = 2;
+/// Minimum page cache of a parallel import. redb keeps dirty pages in half of it, and pages may be half empty. A page that
+/// is evicted before the commit is read back and written twice, and each read waits for the writing thread.
+const PARALLEL_CACHE_BYTES_MIN: usize = 8 * BATCH_BYTES;
 
 /// Modifications during the import.
 #[derive(Clone, Debug, Default)]
@@ -151,7 +154,12 @@ impl Importer {
 
     /// Fills a database from `source`.
     fn fill(&self, source: ImportSource<'_>, edit: &Edit) -> Result<Finished, StoreError> {
-        let mut successor = Successor::begin(&self.paths, self.cache_bytes, self.is_parallel)?;
+        let cache_bytes = if self.is_parallel {
+            self.cache_bytes.max(PARALLEL_CACHE_BYTES_MIN)
+        } else {
+            self.cache_bytes
+        };
+        let mut successor = Successor::begin(&self.paths, cache_bytes, self.is_parallel)?;
         let append = |batch: &Batch| successor.step(|transaction| transaction.append_batch(batch));
         let mut writes = match source {
             ImportSource::File(file) => {
