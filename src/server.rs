@@ -13,7 +13,6 @@ mod listeners;
 mod memory;
 mod memory_budget;
 mod overview;
-mod peer_client;
 mod pitfalls;
 mod quota_metrics;
 mod quota_warning;
@@ -32,11 +31,11 @@ use semver::Version;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
-use crate::config::{self, Config, Done, Start};
 use crate::discovery;
 use etcd_base::secrets::without_secrets;
 use etcd_base::types::MemberId;
-use etcd_member::http::Shutdown;
+use etcd_config::{self as config, Config, Done, Start};
+use etcd_http::listener::Shutdown;
 use etcd_member::node::{NodeHandle, Running};
 use etcd_member::rpc::{Audit, TokenKind};
 use etcd_platform::logging;
@@ -47,7 +46,6 @@ use etcd_platform::traces;
 use etcd_proxy as proxy;
 use exit::Stop;
 use listeners::Listeners;
-pub(crate) use peer_client::peer_http;
 
 /// Number of threads for blocking calls: starting and stopping the member, and name resolution. Long reads have their
 /// own threads. A failpoint can delay any number of tasks.
@@ -181,7 +179,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     };
     if !has_begun && settings.bootstrap.is_none() {
         notifier.status("discovering the other members");
-        let http = HttpClient::new(peer_client::options(config)?);
+        let http = HttpClient::new(etcd_config::peer_http_options(config)?);
         let bootstrap = async {
             let cluster = bootstrap::initial_cluster(config).await?;
             logging::emit(config.settings.startup_line(false, ""));

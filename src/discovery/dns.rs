@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
-use crate::config::{Config, InitialCluster};
+use etcd_config::{Config, InitialCluster};
 use etcd_platform::logging::{Line, emit};
 use etcd_platform::net::{Address, Resolver, Url};
 

@@ -14,8 +14,8 @@ pub use by_url::join as join_by_url;
 pub use dns::{Query, members_in_dns};
 pub use service::join;
 
-use crate::config::{Config, Done, EXIT_FAILURE, EXIT_USAGE};
 use etcd_base::disk::RealDisk;
+use etcd_config::{Config, Done, EXIT_FAILURE, EXIT_USAGE};
 use etcd_member::node::has_begun;
 use etcd_platform::net::Resolver;
 

@@ -9,11 +9,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::backoff::backoff;
-use crate::config::{DiscoveryService, InitialCluster};
 use etcd_base::pb::KeyValue;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::types::MemberId;
 use etcd_client::{Client, ClientConfig, Credentials, Deadline, Error, log::Logger, prefix_end};
+use etcd_config::{DiscoveryService, InitialCluster};
 use etcd_platform::logging::{GoDuration, Line, emit};
 
 /// Why a service brings no cluster about.

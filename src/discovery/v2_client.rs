@@ -8,7 +8,7 @@ use http::{Method, Request, Response, StatusCode};
 use serde::Deserialize;
 use url::form_urlencoded;
 
-use crate::config::DiscoveryUrl;
+use etcd_config::DiscoveryUrl;
 use etcd_platform::net::{ForwardProxies, HttpClient, HttpOptions, Url};
 
 /// Timeout of every request but a watch.

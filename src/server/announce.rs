@@ -1,7 +1,7 @@
 //! etcd's log lines about starting and stopping the process.
 
 use super::contradictions::Expected;
-use crate::config::Config;
+use etcd_config::Config;
 use etcd_member::node::NodeHandle;
 use etcd_platform::logging::{self, HumanBytes, Line};
 

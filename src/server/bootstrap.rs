@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use super::running_cluster::{RunningCluster, ask_members};
-use crate::config::{Config, EXIT_CONFIG, EXIT_FAILURE, InitialCluster, Mismatch, same_places};
 use crate::discovery::{self, Query, members_in_dns};
 use etcd_base::types::{MemberId, RestoreId};
+use etcd_config::{Config, EXIT_CONFIG, EXIT_FAILURE, InitialCluster, Mismatch, same_places};
 use etcd_core::membership::Member;
 use etcd_member::node::Bootstrap;
 use etcd_platform::logging;
@@ -338,8 +338,8 @@ pub(super) mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::config::{Sources, Start, start};
     use etcd_base::types::ClusterId;
+    use etcd_config::{Sources, Start, start};
     use etcd_platform::net::HttpOptions;
 
     /// The responses of a running member: the member list, the cluster version, and whether a downgrade is in progress.

@@ -16,11 +16,11 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::{Gid, Group, Uid, User, geteuid, initgroups, setgid, setuid};
 
 use super::contradictions::Expected;
-use super::{Stop, bootstrap, listeners, memory, peer_client, pitfalls, settings};
-use crate::config::{self, Check, Config, Done, Problem, Unit, exit_code_of};
+use super::{Stop, bootstrap, listeners, memory, pitfalls, settings};
 use etcd_base::disk::{Access, Disk, RealDisk};
+use etcd_config::{self as config, Check, Config, Done, Problem, Unit, exit_code_of};
+use etcd_datadir::migration::summarize;
 use etcd_member::rpc::TokenKind;
-use etcd_member::takeover::summarize;
 use etcd_platform::logging::{self, AuditOutput, Level, Line, LogError, Output};
 use etcd_platform::net::{HttpClient, Url};
 
@@ -198,7 +198,7 @@ async fn obstacles(check: &Check, mut config: Config) -> Vec<Stop> {
 
 /// Looks for the cluster that the member would found or join.
 async fn cluster(config: &Config) -> Result<(), Stop> {
-    let http = HttpClient::new(peer_client::options(config)?);
+    let http = HttpClient::new(etcd_config::peer_http_options(config)?);
     let cluster = bootstrap::initial_cluster(config).await?;
     // A discovery service would count this as the member's registration.
     match bootstrap::uses_discovery_service(config) {

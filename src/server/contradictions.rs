@@ -7,8 +7,8 @@
 //! An outdated `--initial-cluster` is not a contradiction, however much the membership has changed. It is only reported if it
 //! can never have described this cluster.
 
-use crate::config::{Config, InitialCluster};
 use etcd_base::types::MemberId;
+use etcd_config::{Config, InitialCluster};
 use etcd_core::membership::{Member, Membership, cluster_id, member_id};
 use etcd_member::node::Identity;
 use etcd_platform::systemd::{Finding, Urgency};

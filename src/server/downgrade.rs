@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use semver::Version;
 
-use crate::config::Config;
 use etcd_base::disk;
+use etcd_config::Config;
 use etcd_core::membership::Membership;
-use etcd_member::takeover;
+use etcd_datadir::migration;
 use etcd_platform::metrics;
 use etcd_platform::systemd::Notifier;
 
@@ -27,7 +27,7 @@ pub(super) fn target(members: &Membership) -> Option<Version> {
     let is_ready = downgrade.enabled && members.version() == Some(&downgrade.target_version);
     Version::parse(&downgrade.target_version)
         .ok()
-        .filter(|target| is_ready && (takeover::OLDEST..=takeover::NEWEST).contains(target))
+        .filter(|target| is_ready && (migration::OLDEST..=migration::NEWEST).contains(target))
 }
 
 /// Converts the data of the member, which has stopped. If that fails, this etcd can go on with it.
@@ -44,7 +44,7 @@ pub(super) fn write(config: &Config, target: &Version) {
             move || extend_timeout(notifier, ended)
         });
         let member = &config.member;
-        let written = takeover::write(&member.member_dir(), &member.wal_dir(), target);
+        let written = migration::write(&member.member_dir(), &member.wal_dir(), target);
         drop(end);
         written
     });

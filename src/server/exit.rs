@@ -9,10 +9,11 @@ use std::process::ExitCode;
 use nix::errno::Errno;
 
 use super::bootstrap::StartRefusal;
-use crate::config::{Config, EXIT_CONFIG, EXIT_FAILURE};
+use etcd_config::{Config, EXIT_CONFIG, EXIT_FAILURE};
 use etcd_member::node::{Failure, StartError};
 use etcd_platform::logging::{self, Line};
 use etcd_platform::systemd::Notifier;
+use etcd_platform::tls::TlsError;
 
 const NOT_STARTED: &str = "the server cannot start";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
@@ -75,6 +76,12 @@ struct Account {
     /// What to do, unless the error says it.
     fix: Option<String>,
     exit_code: u8,
+}
+
+impl From<TlsError> for Stop {
+    fn from(error: TlsError) -> Self {
+        Self::Failure(error.to_string())
+    }
 }
 
 impl Stop {

@@ -10,11 +10,11 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::{Stop, overview};
-use crate::config::{self, Config, Tls};
-use etcd_member::http::client_endpoints::{Endpoints, Traffic, serve_clients, serve_metrics};
-use etcd_member::http::peer_endpoints::{PeerEndpoints, serve_peers};
-use etcd_member::http::{self, Access, Bound, ConnectionLimits, Http2Settings};
-use etcd_member::json_api::{Backend, json_api};
+use etcd_config::{self as config, Config, Tls};
+use etcd_http::json_api::{Backend, json_api};
+use etcd_http::listener::{self, Access, Bound, ConnectionLimits, Http2Settings};
+use etcd_member::endpoints::client::{Endpoints, Traffic, serve_clients, serve_metrics};
+use etcd_member::endpoints::peer::{PeerEndpoints, serve_peers};
 use etcd_member::node::NodeHandle;
 use etcd_member::rpc;
 use etcd_platform::logging::List;
@@ -47,9 +47,9 @@ pub(super) struct Listeners {
 }
 
 pub(super) struct Serving {
-    serving: http::Serving,
+    serving: listener::Serving,
     /// Listeners for other members, which stay open until the node has stopped.
-    peers: http::Serving,
+    peers: listener::Serving,
     /// Ends watches and other streams without an end.
     streams_end: CancellationToken,
     client: Mutex<Vec<Port>>,
@@ -100,7 +100,7 @@ impl Listeners {
 
     /// Serves peers and metrics, which do not need a ready member.
     pub(super) fn serve_before_ready(self, config: &Config, node: &NodeHandle) -> Serving {
-        let serving = http::Serving::new(self.places);
+        let serving = listener::Serving::new(self.places);
         let agent = config::host_root().join(etcd_pki::AGENT_SOCKET);
         let peers = serving.apart().with_pki_agent(&agent);
         let endpoints = Arc::new(PeerEndpoints {
@@ -244,7 +244,7 @@ impl Serving {
     }
 
     /// The way to send clients to other members for a while.
-    pub(super) fn clients(&self) -> http::Shutdown {
+    pub(super) fn clients(&self) -> listener::Shutdown {
         self.serving.shutdown.clone()
     }
 
@@ -339,9 +339,8 @@ fn client_ports(config: &Config) -> Result<Vec<Port>, String> {
         let handed_over = inherited.iter().position(|bound| bound.is_at(&address));
         let bound = match handed_over {
             Some(at) => inherited.swap_remove(at),
-            None => {
-                http::bind(&address, config.listen.reuse_port).map_err(|error| error.to_string())?
-            }
+            None => listener::bind(&address, config.listen.reuse_port)
+                .map_err(|error| error.to_string())?,
         };
         ports.push(Port {
             bound,
@@ -367,7 +366,7 @@ fn bind_all(urls: &[Url], reuse_port: bool) -> Result<Vec<(Bound, bool)>, String
     urls.iter()
         .map(|url| {
             let bound =
-                http::bind(&address(url)?, reuse_port).map_err(|error| error.to_string())?;
+                listener::bind(&address(url)?, reuse_port).map_err(|error| error.to_string())?;
             Ok((bound, url.is_tls()))
         })
         .collect()
@@ -423,7 +422,7 @@ pub(super) fn server_options(
         allowed_common_names: options.allowed_cns.clone(),
         allowed_host_names: options.allowed_hostnames.clone(),
         verify_client_address: options.verify_client_address,
-        protocol: protocol(options),
+        protocol: options.protocol(),
     }
 }
 
@@ -440,18 +439,6 @@ fn no_certificate(usage: &str, url: &Url, metrics: &[Url]) -> String {
     match metrics.contains(url) {
         true => format!("client {CLIENT} metrics secure url"),
         false => format!("{CLIENT} client url {url} with HTTPS scheme"),
-    }
-}
-
-pub(super) fn protocol(options: &Tls) -> tls::Protocol {
-    tls::Protocol {
-        cipher_suites: options.cipher_suites.clone(),
-        version_min: if options.tls12 {
-            tls::Version::Tls12
-        } else {
-            tls::Version::Tls13
-        },
-        version_max: (!options.tls13).then_some(tls::Version::Tls12),
     }
 }
 

@@ -4,8 +4,8 @@ use nix::sys::mman::{MlockAllFlags, mlockall};
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
 use procfs::process::Process;
 
-use crate::config::{Config, unusable_predecessor};
 use etcd_base::go::os_error_text;
+use etcd_config::{Config, unusable_predecessor};
 use etcd_platform::logging;
 
 /// The number of `CAP_IPC_LOCK`, which lifts the limit on locked memory.

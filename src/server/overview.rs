@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Mutex;
 
-use crate::doctor;
 use etcd_base::pb::etcdserverpb::{AlarmMember, AlarmType};
 use etcd_base::pb::inspectpb::{Backup, MemberReport, MemberState, OverviewResponse, UsageEntry};
 use etcd_base::types::MemberId;
 use etcd_core::membership::Member;
+use etcd_doctor as doctor;
 use etcd_member::node::{BackupTable, NodeHandle};
 use etcd_member::rpc::Diagnose;
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::listeners;
-use crate::config::{self, Config, Problem, Tls};
 use etcd_base::types::MemberId;
+use etcd_config::{self as config, Config, Problem, Tls};
 use etcd_core::membership::{Member, Membership};
 use etcd_member::node::NodeHandle;
 use etcd_pki::PkiStore;

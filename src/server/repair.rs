@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Stop;
-use crate::config::{Config, InitialCluster};
+use etcd_config::{Config, InitialCluster};
 use etcd_member::node::{self, Bootstrap, Repairer, Running, Settings, StartError};
 use etcd_platform::systemd::Notifier;
 

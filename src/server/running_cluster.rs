@@ -13,11 +13,11 @@ use semver::Version;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::config::COMPATIBLE_VERSION;
 use etcd_base::go::quote;
 use etcd_base::types::{ClusterId, MemberId, RestoreId};
+use etcd_config::COMPATIBLE_VERSION;
 use etcd_core::membership::Member;
-use etcd_member::peer::{RESTORE_ID, known_restore_id, question};
+use etcd_peer::{RESTORE_ID, known_restore_id, question};
 use etcd_platform::net::{HttpClient, Url};
 
 /// Maximum size of a response.

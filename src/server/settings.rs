@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Stop, bootstrap, memory_budget};
-use crate::config::{Config, EXIT_CONFIG, exit_code_of};
 use etcd_base::disk::{RealDisk, create_dir_all};
+use etcd_config::{Config, EXIT_CONFIG, exit_code_of};
 use etcd_member::node;
 use etcd_member::rpc::Audit;
 use etcd_platform::logging::AuditSink;
@@ -39,7 +39,7 @@ pub(super) fn node(config: &Config) -> Result<node::Settings, Stop> {
         name: config.member.name.clone(),
         client_urls: texts(&config.cluster.advertise_client_urls),
         peer_urls: texts(&config.cluster.advertise_peer_urls),
-        http: super::peer_client::options(config)?,
+        http: etcd_config::peer_http_options(config)?,
         server_version: config.cluster.reported_version,
         hurries_first_election: config.raft.hurries_first_election,
         bootstrap: None,

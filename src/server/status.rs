@@ -8,9 +8,9 @@ use super::contradictions::Expected;
 use super::disk_findings;
 use super::quota_metrics;
 use super::quota_warning::QuotaWarning;
-use crate::config::Config;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::types::MemberId;
+use etcd_config::Config;
 use etcd_core::membership::Membership;
 use etcd_member::node::{NodeHandle, Role};
 use etcd_platform::logging;
@@ -225,7 +225,7 @@ fn tls_failure(node: &NodeHandle) -> Option<String> {
 pub(super) fn register_metrics(node: &NodeHandle, config: &Config) {
     let metrics = metrics::global();
     metrics.set_runtime(Runtime {
-        version: env!("COMPILER").to_owned(),
+        version: etcd_config::COMPILER.to_owned(),
         tasks: Some(live_tasks),
     });
     metrics.leader_priority.set(config.raft.leader_priority);
@@ -244,7 +244,7 @@ pub(super) fn register_metrics(node: &NodeHandle, config: &Config) {
     metrics
         .server_id
         .set_only(&[&node.identity().member_id.to_string()]);
-    metrics.build_info.set_only(&[crate::config::RELEASE]);
+    metrics.build_info.set_only(&[etcd_config::RELEASE]);
     metrics
         .quota
         .set(config.storage.quota_bytes.map_or(0, |bytes| bytes as i64));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::config::Config;
+use etcd_config::Config;
 use etcd_pki::{PkiStore, names};
 use etcd_platform::{metrics, tls};
 

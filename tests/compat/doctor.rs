@@ -11,7 +11,7 @@ use crate::gate::{Observations, Task};
 
 pub fn observe(task: &Task) -> Observations {
     let mut rules = String::new();
-    for file in fs::read_dir(corpus::repository().join("src/doctor")).unwrap() {
+    for file in fs::read_dir(corpus::repository().join("crates/doctor/src")).unwrap() {
         let path = file.unwrap().path();
         if path.is_file() && !path.to_string_lossy().ends_with("tests.rs") {
             let source = fs::read_to_string(path).unwrap();

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use etcd_base::disk::RealDisk;
-use etcd_member::takeover::summarize;
+use etcd_datadir::migration::summarize;
 use serde_json::Value;
 
 use crate::failover::{leads, start, wait_for};

@@ -12,7 +12,7 @@ use etcd_base::pb::raftpb::Entry;
 use etcd_base::types::BoxError;
 use etcd_core::machine::{Applied, Config, Effect, Machine, Published, Request};
 use etcd_core::mvcc::{KvHash, MvccError};
-use etcd_member::node::State;
+use etcd_datadir::state::State;
 use etcd_storage::bbolt;
 use etcd_storage::store::{Edit, Importer, Loaded, PAGE_CACHE_BYTES, Store, StoreError, Values};
 
@@ -95,7 +95,7 @@ impl Replay {
             learners_max: usize::MAX,
             quota_bytes: None,
         };
-        let state = State::assemble(
+        let state = State::load(
             (config, LEASE_TTL_SECONDS_MIN),
             (&reader, loaded),
             loaded.conf_state.clone(),

@@ -137,6 +137,8 @@ pub struct Program {
     pub hint: fn(&str) -> Option<&'static str>,
     /// Whether an error is repeated below the usage printed for it.
     pub repeats_mistakes: bool,
+    /// The program to which some of its commands delegate.
+    pub companion: Option<&'static Program>,
 }
 
 /// One invocation of a command.

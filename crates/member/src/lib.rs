@@ -1,12 +1,9 @@
-//! A running member: the threads around `etcd-core`, the peer transport and the client-facing services.
+//! A running member: the threads around `etcd-core`, and its gRPC services and HTTP endpoints.
 //!
 //! This crate owns time, concurrency and sockets. Decisions about data belong to the core, configuration to the caller.
 
-pub mod http;
-pub mod json_api;
+pub mod endpoints;
 pub mod node;
-pub mod peer;
 pub mod rpc;
-pub mod takeover;
 #[cfg(any(test, feature = "test-support"))]
 pub mod test_support;

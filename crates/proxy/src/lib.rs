@@ -21,6 +21,7 @@ static PROGRAM: Program = Program {
     footer: "",
     hint: |_| None,
     repeats_mistakes: false,
+    companion: None,
 };
 
 /// Whether the first argument of the program asks for one of these commands.

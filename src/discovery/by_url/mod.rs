@@ -14,8 +14,8 @@ use tokio::time::sleep;
 
 use super::backoff::backoff;
 use super::v2_client::{RequestError, V2Client};
-use crate::config::{Config, DiscoveryUrl, InitialCluster};
 use etcd_base::types::MemberId;
+use etcd_config::{Config, DiscoveryUrl, InitialCluster};
 use etcd_core::membership::member_id;
 use etcd_platform::logging::GoDuration;
 

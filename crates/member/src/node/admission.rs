@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::node::clients::{Limit, Meter, OrderedWrite, Tenant};
+use etcd_accounting::{Limit, Meter, OrderedWrite, Tenant};
 use etcd_core::admission::{Scheduler, Ticket};
 use etcd_core::quota::{Charges, Ledger};
 

@@ -4,11 +4,11 @@ use futures_util::TryFutureExt;
 use futures_util::future::Either;
 
 use crate::node::admission::Permit;
-use crate::node::clients::{
-    CALL_BYTES, Limit, MEMORY_TIMEOUT, Meter, OrderedWrite, UNCOUNTED_BYTES_MAX,
-};
 use crate::node::error::NodeError;
 use crate::node::handle::NodeHandle;
+use etcd_accounting::{
+    CALL_BYTES, Limit, MEMORY_TIMEOUT, Meter, OrderedWrite, UNCOUNTED_BYTES_MAX,
+};
 use etcd_base::pb::etcdserverpb::compare::CompareTarget;
 use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::{RequestOp, TxnRequest};
@@ -102,7 +102,7 @@ impl NodeHandle {
             .ok_or_else(|| match shared.raft_status.leader() {
                 // Then it is not the client's load that holds up the queue.
                 0 => shared.timeout(),
-                _ => meter.rejected(Limit::Writes),
+                _ => meter.rejected(Limit::Writes).into(),
             })?;
         // Without a leader, a permit only means that an earlier write has timed out.
         if shared.raft_status.leader() != 0 {

@@ -1,10 +1,12 @@
 //! Errors of requests, and failures that stop the process.
 
 use crate::node::queue::Refused;
+use etcd_accounting::Overloaded;
 use etcd_core::machine::ApplyError;
 use etcd_core::membership::ChangeRefused;
 use etcd_core::mvcc::MvccError;
 use etcd_core::quota::Exceeded;
+use etcd_datadir::state::LoadError;
 use etcd_storage::store::StoreError;
 use etcd_storage::wal::WalError;
 
@@ -58,6 +60,12 @@ pub enum NodeError {
     Store(#[from] StoreError),
 }
 
+impl From<Overloaded> for NodeError {
+    fn from(_: Overloaded) -> Self {
+        Self::TooManyRequests
+    }
+}
+
 impl<T> From<Refused<T>> for NodeError {
     fn from(refused: Refused<T>) -> Self {
         match refused {
@@ -86,6 +94,15 @@ impl From<StoreError> for StartError {
         match error {
             StoreError::Damaged { .. } => Self::Damaged(error.to_string()),
             StoreError::Format { .. } => Self::Refused(error.to_string()),
+            other => failed(other),
+        }
+    }
+}
+
+impl From<LoadError> for StartError {
+    fn from(error: LoadError) -> Self {
+        match error {
+            LoadError::Store(error) => error.into(),
             other => failed(other),
         }
     }

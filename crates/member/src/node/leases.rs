@@ -7,10 +7,10 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, StatusCode, Uri};
 use prost::Message;
 
-use crate::node::clients::Meter;
 use crate::node::error::NodeError;
 use crate::node::handle::NodeHandle;
 use crate::node::threads::raft::status::Role;
+use etcd_accounting::Meter;
 use etcd_base::pb::Renewals;
 use etcd_base::pb::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest,

@@ -8,13 +8,14 @@ use tokio::sync::oneshot;
 use crate::node::admission::Permit;
 use crate::node::error::NodeError;
 use crate::node::proposal_trace::Stages;
-use crate::node::startup::state::{Received, State};
+use crate::node::startup::state::Received;
 use etcd_base::pb::raftpb::{ConfChange, ConfState, Entry, Message, Snapshot};
 use etcd_base::types::MemberId;
 use etcd_core::machine::{Machine, Request, Response};
 use etcd_core::membership::Membership;
 use etcd_core::mvcc::KvHash;
 use etcd_core::raft::{CoreStatus, Driver, Fetch, Interest, Proposal, Proposer, Write};
+use etcd_datadir::state::State;
 use etcd_storage::store::{Checkpoint, Frozen, Retained, Store};
 use etcd_storage::wal::{Wal, WalError};
 

@@ -25,7 +25,6 @@ mod admission;
 mod answers;
 mod backups;
 mod client_writes;
-mod clients;
 mod clock;
 mod disk_space;
 mod drain;
@@ -54,14 +53,13 @@ mod watches;
 
 pub use admission::{CHEAP_WORK_MAX, Permit};
 pub use backups::{BackupTable, RejectedReport};
-pub(crate) use clients::cancellable;
-pub use clients::{
-    BacklogShare, ClientAddress, Clients, Connection, MemoryUsage, Meter, OrderedWrite,
-    RequestMemory, Reservation, UNCOUNTED_BYTES_MAX,
-};
 pub use disk_space::SpaceState;
 pub use drain::DRAIN_PATH;
 pub use error::{Failure, NodeError, StartError};
+pub use etcd_accounting::{
+    BacklogShare, ClientAddress, Clients, Connection, MemoryUsage, Meter, OrderedWrite,
+    RequestMemory, Reservation, UNCOUNTED_BYTES_MAX,
+};
 pub use handle::NodeHandle;
 pub use leases::LeaseLeft;
 pub use reads::frozen_views::FrozenView;
@@ -79,7 +77,7 @@ pub use startup::bootstrap::Bootstrap;
 pub use startup::foreign_data::refuse_others_data;
 pub use startup::open::{has_begun, open};
 pub use startup::start::{Running, start};
-pub use startup::state::{Received, State};
+pub use startup::state::Received;
 #[cfg(test)]
 pub(crate) use tasks::forwarded::{diversion, run as propose_diverted};
 pub use threads::raft::status::Role;

@@ -20,8 +20,8 @@ use rand::Rng;
 use sha2::{Digest, Sha256};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use crate::node::clients::Meter;
 use crate::node::error::NodeError;
+use etcd_accounting::Meter;
 
 /// Pending verifications per address and user; further ones are rejected.
 const WAITING_PER_ADDRESS_MAX: usize = 10_000;

@@ -9,7 +9,6 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::node::admission::Admission;
 use crate::node::backups::Backups;
-use crate::node::clients::Clients;
 use crate::node::clock::{Clock, Timed};
 use crate::node::disk_space::DiskSpace;
 use crate::node::error::NodeError;
@@ -26,10 +25,11 @@ use crate::node::threads::checkpoint::status::CheckpointStatus;
 use crate::node::threads::raft::status::{RaftStatus, Role};
 use crate::node::threads::wal::status::WalStatus;
 use crate::node::watches::Watches;
-use crate::peer::Peers;
+use etcd_accounting::Clients;
 use etcd_base::types::MemberId;
 use etcd_core::auth::Tokens;
 use etcd_core::lease::{Expiry, Zones};
+use etcd_peer::Peers;
 use etcd_platform::net::HttpClient;
 use etcd_storage::store::{Damage, Importer, Reader, Values};
 

@@ -12,7 +12,7 @@ use std::task::{Context, Poll, Waker};
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::node::clients::{Meter, Reclaimer, Reservation};
+use etcd_accounting::{Meter, Reclaimer, Reservation};
 use etcd_base::pb::etcdserverpb::WatchCreateRequest;
 use etcd_core::watch::Delivery;
 use etcd_platform::metrics;

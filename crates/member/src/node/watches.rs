@@ -6,8 +6,8 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::future::BoxFuture;
 
-use crate::node::clients::{Meter, Reservation};
 use crate::node::watch_inbox::{Inbox, Queue, Request, Taken};
+use etcd_accounting::{Meter, Reservation};
 use etcd_base::failpoint;
 use etcd_base::pb::etcdserverpb::WatchCreateRequest;
 use etcd_core::watch::Delivery;

@@ -16,7 +16,6 @@ use tonic::Status;
 use super::caller::Credentials;
 use super::server::Server;
 use super::status;
-use super::wire::Context;
 use crate::node::{LongRead, NodeHandle};
 use etcd_base::pb::archivepb::{
     BarrierRequest, BarrierResponse, FollowRequest, FollowResponse, Origin, ReportRequest,
@@ -24,6 +23,7 @@ use etcd_base::pb::archivepb::{
 };
 use etcd_base::pb::etcdserverpb::ResponseHeader;
 use etcd_core::auth::{Auth, AuthError, Caller, Right};
+use etcd_http::grpc::Context;
 use etcd_storage::wal::LogTailer;
 
 /// Size of the entries in one response, apart from the last.

@@ -11,10 +11,10 @@ use tonic::Status;
 use super::server::Server;
 use super::status;
 use super::tokens::TokenKind;
-use super::wire::Context;
 use etcd_base::pb::etcdserverpb::*;
 use etcd_core::auth::{Auth, AuthError, Caller, Right};
 use etcd_core::machine::{Command, Response};
+use etcd_http::grpc::Context;
 use etcd_platform::net::address_text;
 
 /// Number of random letters in a simple token.

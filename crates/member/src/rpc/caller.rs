@@ -9,9 +9,9 @@ use super::audit::{Audited, Auditing, Outcome};
 use super::server::Server;
 use super::status;
 use super::tokens::TokenKind;
-use super::wire::Context;
 use crate::node::Meter;
 use etcd_core::auth::{AuthError, Caller, Right};
+use etcd_http::grpc::Context;
 
 /// What identifies a client. The certificate's name comes from the listener, never from headers, which clients control.
 #[derive(Clone)]

@@ -5,7 +5,6 @@ use tonic::Status;
 use super::caller::Credentials;
 use super::server::Server;
 use super::status;
-use super::wire::Context;
 use etcd_base::pb::etcdserverpb::{
     Member as WireMember, MemberAddRequest, MemberAddResponse, MemberListRequest,
     MemberListResponse, MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest,
@@ -13,6 +12,7 @@ use etcd_base::pb::etcdserverpb::{
 };
 use etcd_base::types::MemberId;
 use etcd_core::membership::{ConfigurationChange, Member, member_id};
+use etcd_http::grpc::Context;
 use etcd_platform::net::Url;
 
 impl Server {

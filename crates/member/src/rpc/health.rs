@@ -9,11 +9,11 @@ use tonic::Status;
 
 use super::server::Server;
 use super::status;
-use super::wire::Context;
 use etcd_base::pb::health::health_check_response::ServingStatus;
 use etcd_base::pb::health::{
     HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse,
 };
+use etcd_http::grpc::Context;
 
 fn response(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse {

@@ -14,7 +14,6 @@ use super::read::ReadReply;
 use super::server::Server;
 use super::slow;
 use super::status;
-use super::wire::Context;
 use crate::node::{LongRead, Meter, Reservation};
 use etcd_base::pb::etcdserverpb::{
     AlarmType, CompactionRequest, CompactionResponse, DeleteRangeRequest, PutRequest, PutResponse,
@@ -26,6 +25,7 @@ use etcd_core::mvcc::{
     Operations, RangeStream, check_delete, check_put, check_range, check_range_stream, check_txn,
     is_read_only, is_serializable,
 };
+use etcd_http::grpc::Context;
 use etcd_platform::metrics::{self, Request};
 
 /// Number of keys in the first message of a stream.

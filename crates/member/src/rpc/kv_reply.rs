@@ -4,9 +4,9 @@ use prost::Message;
 
 use super::audit::Outcome;
 use super::read::ReadReply;
-use super::wire::{Outgoing, Reply};
 use etcd_base::pb::etcdserverpb::{DeleteRangeResponse, TxnResponse};
 use etcd_core::mvcc::nested_outcomes;
+use etcd_http::grpc::{Outgoing, Reply};
 
 pub(super) enum KvReply<R> {
     /// Of a read-only transaction, or of a write with large ranges.

@@ -11,7 +11,6 @@ use tonic::Status;
 use super::audit::Outcome;
 use super::caller::Credentials;
 use super::server::Server;
-use super::wire::{Context, FromStream, MessageSource, Messages, Outgoing, Reply};
 use crate::node::LeaseLeft;
 use etcd_base::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -21,6 +20,7 @@ use etcd_base::pb::etcdserverpb::{
 use etcd_base::types::LeaseId;
 use etcd_core::auth::{Access, Right};
 use etcd_core::machine::Command;
+use etcd_http::grpc::{Context, FromStream, MessageSource, Messages, Outgoing, Reply};
 use etcd_platform::metrics;
 
 /// Number of leases renewed at once. Their IDs must fit into a request to the leader.

@@ -19,7 +19,6 @@ use tonic::Status;
 use super::read::{Read, WORK_INLINE_MAX};
 use super::server::Server;
 use super::status;
-use super::wire::Context;
 use crate::node::{Meter, NodeError, WatchStream};
 use etcd_base::keys::prefix_end;
 use etcd_base::locks::{self, Observer, QueuePosition, Store};
@@ -30,6 +29,7 @@ use etcd_core::auth::{Access, Caller, Right};
 use etcd_core::machine::{ApplyError, Command, Response};
 use etcd_core::mvcc::{Operations, check_delete, check_txn};
 use etcd_core::watch::Delivery;
+use etcd_http::grpc::Context;
 
 /// TTL of leases granted to callers without one. Nobody renews them.
 const LEASE_SECONDS: i64 = 60;

@@ -7,7 +7,6 @@ use tonic::Status;
 
 use super::server::Server;
 use super::status;
-use super::wire::Context;
 use crate::node::{NodeError, Role};
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::pb::etcdserverpb::downgrade_request::DowngradeAction;
@@ -21,6 +20,7 @@ use etcd_base::pb::membershippb::DowngradeInfoSetRequest;
 use etcd_base::types::MemberId;
 use etcd_core::auth::Right;
 use etcd_core::machine::{Command, Response};
+use etcd_http::grpc::Context;
 use etcd_platform::metrics::{self, GaugeGuard};
 use etcd_storage::store::Hashing;
 

@@ -1,14 +1,14 @@
 //! The client API: gRPC services on top of a `NodeHandle`.
 //!
-//! [`Services::call`] handles an HTTP/2 request and is called by the listener (module `http`). A call passes through
-//! `routes` (finds the method) → `wire` (reads the request, applies the deadline, counts) → a handler in the file of
+//! [`Services::call`] handles an HTTP/2 request and is called by the listener. A call passes through
+//! `routes` (finds the method) → `etcd_http::grpc` (reads the request, applies the deadline, counts) → a handler in the file of
 //! its service → `status` (errors with etcd's texts). Every handler first calls `Server::admit`, then checks its
 //! arguments, then the caller (`Server::caller`), then calls the member. There are no further layers.
 //!
 //! Handlers run within the connection's own task: neither unary calls nor watches spawn tasks, except for those that wait
 //! for a lock. Reads of many keys run on separate threads, so that they do not delay others.
 //!
-//! Deliberately absent: HTTP/1 (module `http`) and JSON (`json_api`).
+//! Deliberately absent: HTTP/1 (module `endpoints`) and JSON (`etcd_http::json_api`).
 
 mod archive;
 mod audit;
@@ -36,7 +36,6 @@ mod snapshot;
 mod status;
 mod tokens;
 mod watch;
-pub mod wire;
 
 #[cfg(test)]
 mod tests;
@@ -44,10 +43,7 @@ mod tests;
 pub use audit::{Audit, AuditFilter};
 pub use diagnose::Diagnose;
 pub use routes::Services;
-#[cfg(test)]
-pub(crate) use routes::paths;
 pub use server::Limits;
 pub use tokens::TokenKind;
-pub use wire::{FRAME_HEAD_BYTES, ReplyBody};
 #[cfg(any(test, feature = "fuzz"))]
-pub use {tokens::verify_token, wire::read_messages};
+pub use tokens::verify_token;

@@ -13,7 +13,6 @@ use tonic::Status;
 use super::audit::{Audited, Outcome};
 use super::server::Server;
 use super::status;
-use super::wire::{Context, Outgoing, Pieces, Reply};
 use crate::node::{LongRead, Meter, Reservation, UNCOUNTED_BYTES_MAX};
 use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::{
@@ -21,6 +20,7 @@ use etcd_base::pb::etcdserverpb::{
 };
 use etcd_core::auth::{Access, Auth, AuthError, Caller};
 use etcd_core::mvcc::{About, Answer, Deferred, MvccError, View};
+use etcd_http::grpc::{Context, Outgoing, Pieces, Reply};
 
 /// Maximum number of keys examined, and of response bytes built, on the threads that serve connections.
 pub(super) const WORK_INLINE_MAX: u64 = 1000;

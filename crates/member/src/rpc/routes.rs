@@ -14,9 +14,11 @@ use super::audit::Audit;
 use super::diagnose::Diagnose;
 use super::server::{Limits, Server};
 use super::slow::{self, Slow};
-use super::wire::{Call, Context, Method, ReplyBody, server_stream, stream, unary, unknown_method};
 use crate::node::{Connection, Meter, NodeHandle};
 use etcd_core::auth::Right;
+use etcd_http::grpc::{
+    Call, Context, Method, ReplyBody, server_stream, stream, unary, unknown_method,
+};
 use etcd_platform::metrics;
 
 type Running = Pin<Box<dyn Future<Output = Response<ReplyBody>> + Send>>;
@@ -248,12 +250,6 @@ rpcs! {
         HealthList "List" Nothing unary(health_list);
         HealthWatch "Watch" Nothing server_stream(health_watch, endless_guard);
     }
-}
-
-/// The paths of all rpcs.
-#[cfg(test)]
-pub(crate) fn paths() -> impl Iterator<Item = &'static str> {
-    RPCS.iter().map(|(_, path, ..)| *path)
 }
 
 impl Services {

@@ -19,11 +19,11 @@ use super::sampler::Sampler;
 use super::serving::Serving;
 use super::status;
 use super::tokens::TokenKind;
-use super::wire::Context;
 use crate::node::{CHEAP_WORK_MAX, Meter, NodeError, NodeHandle, Role};
 use etcd_base::pb::etcdserverpb::ResponseHeader;
 use etcd_core::auth::Caller;
 use etcd_core::machine::{Command, Response};
+use etcd_http::grpc::Context;
 use etcd_platform::logging::RateLimit;
 use etcd_platform::metrics::{self, Counter};
 

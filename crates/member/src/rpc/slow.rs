@@ -12,11 +12,11 @@ use tonic::Status;
 use super::audit::Outcome;
 use super::kv_reply::{DeleteReply, TxnReply};
 use super::read::ReadReply;
-use super::wire::Context;
 use etcd_base::pb::etcdserverpb::{
     DeleteRangeRequest, PutRequest, PutResponse, RangeRequest, TxnRequest,
 };
 use etcd_base::pb::text::Redacted;
+use etcd_http::grpc::Context;
 use etcd_platform::logging::GoDuration;
 use etcd_platform::metrics::{self, Request};
 use etcd_platform::net::address_text;

@@ -10,9 +10,9 @@ use tonic::Status;
 
 use super::server::Server;
 use super::status;
-use super::wire::Context;
 use crate::node::FrozenView;
 use etcd_base::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use etcd_http::grpc::Context;
 use etcd_platform::logging::{GoDuration, HumanBytes};
 use etcd_platform::metrics::{self, Gauge, GaugeGuard};
 use etcd_storage::store::Snapshot;

@@ -14,11 +14,11 @@ use http_body_util::BodyExt;
 use prost::Message;
 use tokio::sync::mpsc;
 
-use super::wire::ReplyBody;
 use super::{Limits, Services, TokenKind};
 use crate::test_support::TestMember;
 use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
 use etcd_base::pb::etcdserverpb::*;
+use etcd_http::grpc::ReplyBody;
 
 mod archive;
 mod changes;

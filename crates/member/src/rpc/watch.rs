@@ -20,7 +20,6 @@ use tonic::Status;
 use super::caller::Credentials;
 use super::server::Server;
 use super::status;
-use super::wire::{Context, MessageSource, Messages, Outgoing};
 use crate::node::WatchStream;
 use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
 use etcd_base::pb::etcdserverpb::{
@@ -28,6 +27,7 @@ use etcd_base::pb::etcdserverpb::{
 };
 use etcd_core::auth::{Access, Right};
 use etcd_core::watch::{Delivery, Events, WatchRefused};
+use etcd_http::grpc::{Context, MessageSource, Messages, Outgoing};
 use etcd_platform::metrics;
 use etcd_storage::store::StoreError;
 

@@ -11,7 +11,7 @@ use prost::{DecodeError, Message};
 use tonic::{Code, Status};
 
 use etcd_base::pb::EncodedField;
-use etcd_member::rpc::wire::{FRAME_HEAD_BYTES, Frames, Messages};
+use etcd_http::grpc::{FRAME_HEAD_BYTES, Frames, Messages};
 
 /// A message in its encoding.
 #[derive(Clone, Debug, Default)]

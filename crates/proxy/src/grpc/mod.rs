@@ -40,9 +40,11 @@ use etcd_base::pb::etcdserverpb::MemberListRequest;
 use etcd_cli::Flags;
 use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Credentials, Endpoint};
-use etcd_member::http::client_endpoints::JsonApi;
-use etcd_member::http::{ConnectionLimits, CorsHeaders, RemoteEnd, Serving, bind, serve_requests};
-use etcd_member::json_api::{Backend, json_api};
+use etcd_http::json_api::JsonApi;
+use etcd_http::json_api::{Backend, json_api};
+use etcd_http::listener::{
+    ConnectionLimits, CorsHeaders, RemoteEnd, Serving, bind, serve_requests,
+};
 use etcd_platform::logging::List;
 use etcd_platform::net::reply::Reply;
 use etcd_platform::net::{Address, HttpClient, HttpOptions, Resolver};
@@ -227,7 +229,7 @@ fn pages(flags: &Flags, client: Client, endpoints: &[String]) -> Result<Pages, S
 }
 
 fn serve(
-    bound: etcd_member::http::Bound,
+    bound: etcd_http::listener::Bound,
     listen: Listen,
     services: Services,
     pages: Arc<Pages>,

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use etcd_base::pb::etcdserverpb::WatchCreateRequest;
 use etcd_client::{Client, text};
-use etcd_member::http::scrape_metrics;
+use etcd_http::listener::scrape_metrics;
 use etcd_platform::logging::List;
 use etcd_platform::metrics;
 use etcd_platform::net::reply::{self, Reply, error, method_not_allowed, not_found};
@@ -45,7 +45,7 @@ impl Pages {
             "/health" => health(request, read(&self.client)).await,
             "/proxy/health" => health(request, read_and_watch(&self.client)).await,
             path if path.starts_with("/debug/pprof/") && self.profiles => {
-                etcd_member::http::profiles(request.uri()).await
+                etcd_http::listener::profiles(request.uri()).await
             }
             _ => not_found(),
         }

@@ -21,7 +21,7 @@ use super::watch::{Hubs, Watching};
 use etcd_base::pb::etcdserverpb::*;
 use etcd_base::pb::schema::METHODS;
 use etcd_core::auth::Right;
-use etcd_member::rpc::wire::{
+use etcd_http::grpc::{
     Call, Context, FromStream, MessageSource, Messages, Method, ReplyBody, refuse, server_stream,
     stream, unary, unknown_method,
 };

@@ -10,7 +10,7 @@ use super::namespace::Namespace;
 use etcd_base::go::quote;
 use etcd_cli::Flags;
 use etcd_client::TlsOptions;
-use etcd_member::http::{Access, Http2Settings};
+use etcd_http::listener::{Access, Http2Settings};
 use etcd_platform::net::{Address, Url};
 use etcd_platform::tls::{self, Protocol, Version};
 

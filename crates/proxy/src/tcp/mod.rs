@@ -22,7 +22,7 @@ use super::endpoints::discover;
 use super::process::descriptors_max;
 use endpoints::Endpoints;
 use etcd_cli::Flags;
-use etcd_member::http::{Bound, bind};
+use etcd_http::listener::{Bound, bind};
 use etcd_platform::logging::{GoDuration, List};
 use etcd_platform::net::{Address, Resolver, ServiceRecord, Stream, dial, url};
 use etcd_platform::systemd::Notifier;

@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use crate::node::clients::ClientAddress;
+use etcd_accounting::ClientAddress;
 use etcd_platform::logging::HumanBytes;
 use etcd_platform::net::address_text;
 use etcd_storage::store::Frozen;

@@ -19,9 +19,9 @@ use parking_lot::Mutex;
 use slab::Slab;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use crate::node::clients::{CALL_BYTES, Connection, Limit, Meter};
 use crate::node::error::NodeError;
 use crate::node::reads::run_queue::RunQueue;
+use etcd_accounting::{CALL_BYTES, Connection, Limit, Meter};
 use etcd_core::mvcc::Deferred;
 
 /// Maximum number of concurrent long reads per client, because each that is not received can keep 2 MiB in memory.
@@ -102,7 +102,7 @@ impl ReadPool {
                 all: 0,
             });
             if reads.all >= READS_PER_CLIENT_MAX + READS_WAITING_MAX {
-                return Err(meter.rejected(Limit::Reads));
+                return Err(meter.rejected(Limit::Reads).into());
             }
             reads.all += 1;
             reads.under_way.clone()

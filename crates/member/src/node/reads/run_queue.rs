@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use hashbrown::HashMap;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use crate::node::clients::Tenant;
+use etcd_accounting::Tenant;
 
 /// First steps take precedence over later ones, except at every turn with this number.
 const LATER_TURN: usize = 4;

@@ -21,11 +21,11 @@ use crate::node::settings::{AutoRepair, Settings};
 use crate::node::startup::bootstrap::Bootstrap;
 use crate::node::startup::open::check_log;
 use crate::node::tasks::snapshot_receiver::read_blocking;
-use crate::peer::{known_restore_id, question};
-use crate::takeover::{StoredMember, snap_file, summarize};
 use etcd_base::disk::{Disk, RealDisk, ReserveDisk, create_dir_all, parent_of};
 use etcd_base::types::{ClusterId, MemberId};
 use etcd_core::membership::{Member, member_id};
+use etcd_datadir::migration::{StoredMember, snap_file, summarize};
+use etcd_peer::{known_restore_id, question};
 use etcd_platform::logging::{HumanBytes, message_id};
 use etcd_platform::net::{HttpClient, HttpOptions, Url};
 use etcd_storage::store::{

@@ -10,9 +10,9 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use serde::{Deserialize, Serialize};
 
-use crate::peer::{RESTORE_ID, restore_id_header};
 use etcd_base::types::{ClusterId, MemberId, RestoreId};
 use etcd_core::membership::Membership;
+use etcd_peer::{RESTORE_ID, restore_id_header};
 use etcd_platform::net::{HttpClient, ResponseBody, Url};
 
 pub const REPAIR_PATH: &str = "/members/repair/";

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use crate::node::error::{StartError, failed};
 use crate::node::settings::Settings;
 use crate::node::startup::open::{check_log, term_at};
-use crate::takeover::snap_file;
 use etcd_base::disk::{Disk, REBUILD, with_suffix};
 use etcd_base::fault::{Fault, is_planted};
 use etcd_base::pb::raftpb::HardState;
 use etcd_core::membership::Membership;
+use etcd_datadir::migration::snap_file;
 use etcd_storage::store::{self, Edit, Importer, Loaded, Rescue, Store, StoreError, StreamReader};
 use etcd_storage::wal::{self, Metadata, Recovered, Wal, WalSnapshot};
 

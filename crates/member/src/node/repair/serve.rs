@@ -10,11 +10,11 @@ use crate::node::handle::NodeHandle;
 use crate::node::repair::protocol::{self, DiskHealth, REPAIR_PATH, number};
 use crate::node::repair::state::Replacement;
 use crate::node::tasks::snapshot_sender;
-use crate::peer::{RESTORE_ID, has_same_data, restore_id_header};
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::types::{BoxError, MemberId, Revision};
 use etcd_core::membership::{ConfigurationChange, Member};
+use etcd_peer::{RESTORE_ID, has_same_data, restore_id_header};
 use etcd_platform::net::reply::{JSON, Reply, error, not_found, ok};
 
 const BINARY: HeaderValue = HeaderValue::from_static("application/octet-stream");

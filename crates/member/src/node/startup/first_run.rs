@@ -13,9 +13,9 @@ use crate::node::error::{StartError, failed};
 use crate::node::settings::{Identity, Settings};
 use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
 use crate::node::startup::open::Opened;
-use crate::peer;
 use etcd_base::types::{MemberId, RestoreId};
 use etcd_core::membership::Member;
+use etcd_peer as peer;
 use etcd_platform::net::{HttpClient, Url};
 
 /// How long the others are waited for. They may start later.

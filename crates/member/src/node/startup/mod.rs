@@ -3,7 +3,6 @@
 pub(crate) mod bootstrap;
 pub(crate) mod first_run;
 pub(crate) mod foreign_data;
-pub(crate) mod index;
 pub(crate) mod lines;
 pub(crate) mod open;
 pub(crate) mod start;

@@ -14,13 +14,14 @@ use crate::node::settings::{Identity, Settings};
 use crate::node::startup::bootstrap::{BOOTSTRAP_TERM, force_new_cluster, founders, removed};
 use crate::node::startup::foreign_data::refuse_others_data;
 use crate::node::startup::lines;
-use crate::node::startup::state::{State, finish_install};
+use crate::node::startup::state::{finish_install, load_state};
 use crate::node::startup::take_over::{refuse_without_log, take_over};
 use crate::node::threads::defragmentation::Defragmentation;
 use etcd_base::disk::{Disk, REBUILD, create_dir_all};
 use etcd_base::types::RestoreId;
 use etcd_core::membership::Membership;
 use etcd_core::raft::{CoreError, Restored};
+use etcd_datadir::state::State;
 use etcd_platform::logging::HumanBytes;
 use etcd_storage::store::{Defragmented, Loaded, Store, StoreError, Values, database_path};
 use etcd_storage::wal::{self, Metadata, Recovered, Wal, WalSnapshot};
@@ -111,7 +112,7 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
         settings.value_cache_bytes_max,
     );
     let from = (&reader, &loaded);
-    let state = State::load(settings, from, conf_state.clone(), &values)?;
+    let state = load_state(settings, from, conf_state.clone(), &values)?;
     let published = state.machine.publish();
     if published.membership.is_removed(metadata.node_id) {
         return Err(removed(metadata.node_id));

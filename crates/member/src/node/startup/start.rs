@@ -9,7 +9,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::node::answers::answers;
 use crate::node::backups::Backups;
-use crate::node::clients::Clients;
 use crate::node::clock::{Clock, Timed};
 use crate::node::disk_space::DiskSpace;
 use crate::node::error::{Failure, StartError, failed};
@@ -45,12 +44,13 @@ use crate::node::threads::wal::status::WalStatus;
 use crate::node::threads::watch::WatchLoop;
 use crate::node::watch_inbox;
 use crate::node::watches::Watches;
-use crate::peer::{self, Peers};
+use etcd_accounting::Clients;
 use etcd_base::disk::{Disk, RealDisk, ReserveDisk};
 use etcd_base::types::BoxError;
 use etcd_core::auth::Tokens;
 use etcd_core::lease::Expiry;
 use etcd_core::raft::Rejected;
+use etcd_peer::{self, Peers};
 use etcd_platform::net::HttpClient;
 use etcd_storage::wal::LogReader;
 
@@ -238,8 +238,8 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     })
 }
 
-fn peer_settings(settings: &Settings, identity: &Identity) -> peer::Settings {
-    peer::Settings {
+fn peer_settings(settings: &Settings, identity: &Identity) -> etcd_peer::Settings {
+    etcd_peer::Settings {
         cluster_id: identity.cluster_id,
         member_id: identity.member_id,
         restore_id: identity.restore_id,

@@ -13,108 +13,34 @@ use std::sync::Arc;
 
 use crate::node::error::{StartError, failed};
 use crate::node::settings::Settings;
-use crate::node::startup::index;
 use etcd_base::disk::Disk;
 use etcd_base::pb::raftpb::{ConfState, Snapshot};
-use etcd_core::alarm::Alarms;
-use etcd_core::auth::Auth;
-use etcd_core::lease::Table;
-use etcd_core::machine::{self, Machine};
-use etcd_core::membership::Membership;
-use etcd_core::mvcc::CompactMarks;
+use etcd_core::machine;
+use etcd_datadir::state::{LoadError, State};
 use etcd_platform::metrics;
 use etcd_storage::store::{
-    Bucket, Checkpoint, Edit, ImportSource, Imported, Importer, Loaded, Reader, Store, StoreError,
-    Values,
+    Checkpoint, Edit, ImportSource, Imported, Importer, Loaded, Reader, Store, StoreError, Values,
 };
 use etcd_storage::wal;
 
-/// The contents of a database, ready to be served.
-pub struct State {
-    /// As of the last applied entry.
-    pub machine: Machine,
-    /// The revision of a compaction that must be resumed.
-    pub unfinished_compaction: Option<i64>,
-}
-
-impl State {
-    /// Loads everything except the records, which are read through `values` on demand.
-    pub(crate) fn load(
-        settings: &Settings,
-        (reader, loaded): (&Reader, &Loaded),
-        conf_state: ConfState,
-        values: &Arc<Values>,
-    ) -> Result<Self, StartError> {
-        let config = machine::Config {
-            learners_max: settings.learners_max,
-            quota_bytes: settings.quota_bytes,
-        };
-        let lease_ttl_seconds_min = settings.lease_ttl_seconds_min();
-        Self::assemble(
-            (config, lease_ttl_seconds_min),
-            (reader, loaded),
-            conf_state,
-            values,
-        )
-    }
-
-    /// The same without a member: `config` also has the shortest time that leases are granted for.
-    pub fn assemble(
-        (config, lease_ttl_seconds_min): (machine::Config, i64),
-        (reader, loaded): (&Reader, &Loaded),
-        conf_state: ConfState,
-        values: &Arc<Values>,
-    ) -> Result<Self, StartError> {
-        let finished = loaded.finished_compact;
-        let scheduled = loaded.scheduled_compact.max(finished);
-        let mut leases = Table::new(lease_ttl_seconds_min);
-        let mut alarms = Alarms::default();
-        let mut membership = Membership::default();
-        let mut auth = Auth::default();
-        for row in &loaded.buckets {
-            let known = match row.bucket {
-                Bucket::Lease => leases.restore(&row.value).map(|_| ()),
-                Bucket::Alarm => alarms.restore(&row.key),
-                Bucket::Members | Bucket::MembersRemoved | Bucket::Cluster => {
-                    membership.restore(row.bucket, &row.key, &row.value)
-                }
-                Bucket::Auth | Bucket::AuthRoles | Bucket::AuthUsers => {
-                    auth.restore(row.bucket, &row.key, &row.value)
-                }
-                Bucket::Meta => Some(()),
-            };
-            if known.is_none() {
-                return Err(failed(format!(
-                    "the database: row {:?} of bucket {} cannot be read",
-                    row.key,
-                    row.bucket.name()
-                )));
-            }
-        }
-        let marks = CompactMarks {
-            scheduled,
-            finished,
-        };
-        let end = loaded.current_revision().saturating_add(1);
-        let (mvcc, leased) = index::load(reader, end, marks, values)?;
-        for (key, lease) in &leased {
-            leases.attach(*lease, key);
-        }
-        let applied = (loaded.applied_index, loaded.applied_term);
-        Ok(Self {
-            machine: Machine::new(
-                config,
-                mvcc,
-                leases,
-                alarms,
-                membership,
-                auth.restored(),
-                applied,
-                conf_state,
-            ),
-            unfinished_compaction: (scheduled > finished).then_some(scheduled).flatten(),
-        })
-    }
+/// Loads the state of a member with these settings.
+pub(crate) fn load_state(
+    settings: &Settings,
+    (reader, loaded): (&Reader, &Loaded),
+    conf_state: ConfState,
+    values: &Arc<Values>,
+) -> Result<State, LoadError> {
+    let config = machine::Config {
+        learners_max: settings.learners_max,
+        quota_bytes: settings.quota_bytes,
+    };
+    let lease_ttl_seconds_min = settings.lease_ttl_seconds_min();
+    State::load(
+        (config, lease_ttl_seconds_min),
+        (reader, loaded),
+        conf_state,
+        values,
+    )
 }
 
 /// A snapshot from the leader that is not installed yet.
@@ -157,11 +83,11 @@ impl Received {
             .observe_duration(imported.disk_use().sync);
         let loaded = (&imported.reader(), imported.loaded());
         let conf_state = loaded.1.conf_state.clone();
-        match State::load(settings, loaded, conf_state, values) {
+        match load_state(settings, loaded, conf_state, values) {
             Ok(state) => Ok(Self { imported, state }),
             Err(error) => {
                 imported.discard();
-                Err(error)
+                Err(error.into())
             }
         }
     }
@@ -242,7 +168,6 @@ mod tests {
     use crate::node::messages::RaftDriver;
     use crate::node::tasks::{snapshot_receiver, snapshot_sender};
     use crate::node::{Bootstrap, Running, WatchStream, open, start};
-    use crate::peer::{SnapshotBody, SnapshotRefused};
     use crate::test_support::{put, runtime, settings};
     use etcd_base::disk::{Fault, RealDisk, SimulatedDisk};
     use etcd_base::pb::etcdserverpb::{
@@ -256,6 +181,7 @@ mod tests {
     use etcd_core::mvcc::{MvccError, View};
     use etcd_core::raft::Config;
     use etcd_core::watch::Delivery;
+    use etcd_peer::{SnapshotBody, SnapshotRefused};
     use etcd_storage::bbolt;
     use etcd_storage::store::applied_index;
 

@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use crate::node::error::{StartError, failed};
 use crate::node::settings::Settings;
-use crate::node::startup::state::State;
-use crate::takeover::{self, Found, GoMember, Refusal};
+use crate::node::startup::state::load_state;
 use etcd_base::disk::{Disk, DiskFile, create_dir_all};
+use etcd_datadir::migration::{self, Found, GoMember, Refusal};
 use etcd_storage::store::{self, Importer, Mark, Store, StoreError, Unfinished, Values};
 
 /// The directory for etcd's database and snapshot files, beside the new database.
@@ -54,8 +54,8 @@ pub(crate) fn take_over(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<(),
     if find(&**disk, member_dir)? != Mark::Database {
         return Ok(());
     }
-    let lock = takeover::lock(&**disk, member_dir, &settings.wal_dir)?;
-    match takeover::read(&**disk, member_dir, &settings.wal_dir)? {
+    let lock = migration::lock(&**disk, member_dir, &settings.wal_dir)?;
+    match migration::read(&**disk, member_dir, &settings.wal_dir)? {
         Found::Nothing => return Ok(()),
         // The log alone is enough, and opened as if there had never been a database.
         Found::Unused => return set_aside(&**disk, member_dir).map(drop),
@@ -76,7 +76,7 @@ pub(crate) fn refuse_without_log(
     wal_dir: &Path,
 ) -> Result<(), StartError> {
     if !Store::exists(disk, member_dir) && find(disk, member_dir)? == Mark::Database {
-        takeover::read(disk, member_dir, wal_dir)?;
+        migration::read(disk, member_dir, wal_dir)?;
     }
     Ok(())
 }
@@ -106,7 +106,7 @@ fn convert(
     // What cannot be served must not replace anything.
     let (reader, loaded) = (imported.reader(), imported.loaded());
     let values = Values::new(Some(Arc::new(reader.clone())), loaded.current_revision(), 0);
-    let state = State::load(
+    let state = load_state(
         settings,
         (&reader, loaded),
         loaded.conf_state.clone(),

@@ -10,11 +10,11 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{Request, StatusCode};
 
-use crate::node::clients::Meter;
 use crate::node::error::{Failure, NodeError};
 use crate::node::handle::NodeHandle;
 use crate::node::shared::Shared;
 use crate::node::threads::raft::status::Role;
+use etcd_accounting::Meter;
 use etcd_base::disk::REBUILD;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::types::MemberId;

@@ -11,11 +11,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use crate::node::admission::SLOW_WORK_MIN;
-use crate::node::clients::{Meter, OrderedWrite, Tenant, WriteOrders};
 use crate::node::handle::NodeHandle;
 use crate::node::messages::{RaftInput, Waiter};
 use crate::node::request_id::is_from;
 use crate::node::threads::apply::status::ApplyStatus;
+use etcd_accounting::{Meter, OrderedWrite, Tenant, WriteOrders};
 use etcd_base::pb::raftpb::{Entry, Message, MessageType};
 use etcd_base::types::MemberId;
 use etcd_core::admission::KeySet;

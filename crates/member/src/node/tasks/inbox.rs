@@ -13,10 +13,10 @@ use crate::node::tasks::forwarded::Diversion;
 use crate::node::tasks::snapshot_receiver::Incoming;
 use crate::node::threads::apply::status::ApplyStatus;
 use crate::node::threads::raft::status::RaftStatus;
-use crate::peer::{Receiver, SnapshotBody, SnapshotRefused};
 use etcd_base::types::MemberId;
 use etcd_core::membership::Member;
 use etcd_core::raft::eraftpb::Message;
+use etcd_peer::{Receiver, SnapshotBody, SnapshotRefused};
 use etcd_platform::metrics;
 
 /// The receiver of the transport. Nothing here waits: if the raft thread's inbox is full, messages are dropped, and raft

@@ -13,10 +13,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinError;
 
 use crate::node::handle::NodeHandle;
-use crate::peer::{SnapshotBody, SnapshotRefused};
 use etcd_base::disk::{Access, Disk, RealDisk, open_file};
 use etcd_base::pb::raftpb::Message;
 use etcd_base::types::BoxError;
+use etcd_peer::{SnapshotBody, SnapshotRefused};
 use etcd_platform::metrics;
 use etcd_storage::bbolt;
 use etcd_storage::store::{STREAM_MAGIC, StreamReader};

@@ -15,11 +15,11 @@ use hashbrown::HashMap;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::node::clients::{ClientAddress, Connection, Meter};
 use crate::node::handle::NodeHandle;
 use crate::node::messages::RaftInput;
 use crate::node::reads::frozen_views::FrozenView;
 use crate::node::reads::read_pool::LongRead;
+use etcd_accounting::{ClientAddress, Connection, Meter};
 use etcd_base::go::GoDuration;
 use etcd_base::pb::raftpb::{Snapshot, SnapshotMetadata};
 use etcd_base::types::{BoxError, MemberId};

@@ -21,7 +21,7 @@ use crate::node::messages::{
 use crate::node::queue::{Receiver, Sender, queue};
 use crate::node::shared::Shared;
 use crate::node::startup::lines;
-use crate::node::startup::state::{Received, State};
+use crate::node::startup::state::Received;
 use crate::node::threads::apply::compaction::Compactions;
 use crate::node::threads::apply::meter::ApplyMeter;
 use etcd_base::failpoint;
@@ -32,6 +32,7 @@ use etcd_core::lease::Expiry;
 use etcd_core::machine::{
     Applied, ApplyError, Command, Effect, Fatal, KeySpaceError, Machine, Request, Response,
 };
+use etcd_datadir::state::State;
 use etcd_platform::metrics;
 use etcd_storage::store::Change;
 

@@ -13,15 +13,16 @@ use crate::node::error::NodeError;
 use crate::node::messages::{CheckpointInput, CheckpointTask, DefragmentReply, RaftInput, Then};
 use crate::node::queue::{Receiver, Sender, queue};
 use crate::node::shared::Shared;
-use crate::node::startup::state::{Received, State};
+use crate::node::startup::state::Received;
 use crate::node::threads::defragmentation::Defragmentation;
 use crate::node::threads::shrink::ShrinkPolicy;
-use crate::takeover::snap_file;
 use etcd_base::disk::Disk;
 use etcd_base::failpoint;
 use etcd_base::pb::raftpb::ConfState;
 use etcd_base::types::BoxError;
 use etcd_core::membership::Membership;
+use etcd_datadir::migration::snap_file;
+use etcd_datadir::state::State;
 use etcd_platform::metrics;
 use etcd_storage::store::{Checkpoint, DEFRAGMENT_STEP_BYTES, Defragmented, Store, StoreError};
 
@@ -298,7 +299,7 @@ impl CheckpointLoop {
         }
     }
 
-    /// etcd's tools and `takeover::summarize` need these files to read the log. A member does not, so a failure is no reason to stop.
+    /// etcd's tools and `migration::summarize` need these files to read the log. A member does not, so a failure is no reason to stop.
     fn write_snap_file(&self, at: (u64, u64), conf_state: ConfState, members: Bytes) {
         let settings = &self.shared.settings;
         let snap_dir = settings.member_dir.join("snap");

@@ -5,10 +5,10 @@ use tonic::Status;
 
 use crate::node::NodeError;
 use crate::rpc::server::Server;
-use crate::rpc::wire::Context;
 use etcd_base::pb::inspectpb::{Lease, LeasesRequest, LeasesResponse};
 use etcd_base::types::LeaseId;
 use etcd_core::auth::{Access, Caller};
+use etcd_http::grpc::Context;
 
 /// Number of leases in a response.
 const LEASES: usize = 20;

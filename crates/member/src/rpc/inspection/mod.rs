@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 use tonic::Status;
 
 use super::server::Server;
-use super::wire::Context;
 use crate::rpc::status;
 use etcd_base::keys::ALL_KEYS;
 use etcd_base::pb::inspectpb::{
@@ -24,6 +23,7 @@ use etcd_base::pb::inspectpb::{
 };
 use etcd_core::auth::{Access, Caller, Right};
 use etcd_core::mvcc::{KeyRange, Visible};
+use etcd_http::grpc::Context;
 
 /// After this time a search responds with what it has found so far.
 const SEARCH_TIME: Duration = Duration::from_millis(50);

@@ -9,10 +9,10 @@ use crate::node::LongRead;
 use crate::rpc::sampler;
 use crate::rpc::server::Server;
 use crate::rpc::status;
-use crate::rpc::wire::Context;
 use etcd_base::pb::inspectpb::{RevisionAtRequest, RevisionAtResponse};
 use etcd_core::auth::Access;
 use etcd_core::machine::Request;
+use etcd_http::grpc::Context;
 
 /// Number of spans in a request.
 const SPANS_MAX: usize = 1024;

@@ -4,12 +4,12 @@ use tonic::Status;
 
 use crate::rpc::server::Server;
 use crate::rpc::status;
-use crate::rpc::wire::Context;
 use etcd_base::keys::prefix_end;
 use etcd_base::pb::inspectpb::{
     ClientsRequest, ClientsResponse, Quota, QuotasRequest, QuotasResponse,
 };
 use etcd_core::auth::{Access, Caller};
+use etcd_http::grpc::Context;
 
 impl Server {
     pub(in crate::rpc) async fn clients(

@@ -6,7 +6,7 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, i
 
 use etcd_base::pb::etcdserverpb::WatchResponse;
 use etcd_base::pb::{Event, KeyValue};
-use etcd_member::rpc::wire::Outgoing;
+use etcd_http::grpc::Outgoing;
 
 /// Field numbers of `WatchResponse`.
 const HEADER: u32 = 1;
@@ -169,7 +169,7 @@ pub(super) mod tests {
     use super::*;
     use etcd_base::pb::etcdserverpb::ResponseHeader;
     use etcd_base::pb::{EventFields, KeyValueFields};
-    use etcd_member::rpc::wire::FRAME_HEAD_BYTES;
+    use etcd_http::grpc::FRAME_HEAD_BYTES;
     use etcd_platform::metrics;
 
     fn event(revision: i64, key: &str, value: &[u8], is_delete: bool) -> Event {

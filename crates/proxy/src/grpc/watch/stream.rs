@@ -16,7 +16,7 @@ use super::hub::Hub;
 use super::outbox::{Delivery, Inbox, queue};
 use etcd_base::pb::etcdserverpb::WatchRequest;
 use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
-use etcd_member::rpc::wire::{MessageSource, Messages, Outgoing};
+use etcd_http::grpc::{MessageSource, Messages, Outgoing};
 
 pub struct Watching<B> {
     hub: Arc<Hub>,

@@ -5,6 +5,7 @@
 
 mod downgrade;
 mod earlier_releases;
+mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -21,12 +22,12 @@ use serde_json::{Value, json};
 use super::{FORMER_FILES, Refusal, set_aside};
 use crate::node::startup::open::{Opened, open};
 use crate::node::{Settings, StartError};
-use crate::takeover::{self, Found};
 use crate::test_support::settings;
 use etcd_base::disk::{Disk, Fault, RealDisk, SimulatedDisk};
 use etcd_base::pb::etcdserverpb::RangeRequest;
 use etcd_base::pb::raftpb::ConfState;
 use etcd_core::machine::Request;
+use etcd_datadir::migration::{self, Found};
 
 /// The length without trailing zeros. Compares whole pages first, because files have megabytes of them.
 fn used_bytes(content: &[u8]) -> usize {
@@ -616,7 +617,7 @@ fn only_data_with_v2_keys_needs_the_operators_consent() {
     for state in own_directories(directory.path()) {
         let settings = member_settings(&state, "m1");
         let Ok(Found::Member(member)) =
-            takeover::read(&RealDisk, &settings.member_dir, &settings.wal_dir)
+            migration::read(&RealDisk, &settings.member_dir, &settings.wal_dir)
         else {
             continue;
         };

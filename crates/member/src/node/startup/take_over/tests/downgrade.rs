@@ -1,8 +1,8 @@
 //! Data that was taken over is written for Go etcd and taken over again.
 
 use super::{member_settings, own_directories, start};
-use crate::takeover::{NEWEST, OLDEST, write};
 use etcd_base::disk::RealDisk;
+use etcd_datadir::migration::{NEWEST, OLDEST, write};
 use etcd_storage::store::Store;
 
 /// `DOWNGRADE_TO=path` keeps the directories, so that etcd can be started on them.

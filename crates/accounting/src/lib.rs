@@ -1,0 +1,33 @@
+//! The clients of a member: what each one costs, and its share of the memory budget (ADR 35).
+//!
+//! Every call has a [`Meter`], which travels with the work done for it and charges its client's account.
+
+mod accounts;
+mod backlog;
+mod connection;
+mod error;
+mod memory;
+mod meter;
+mod registry;
+mod report;
+mod reserve;
+mod task;
+#[cfg(test)]
+mod tests;
+mod write_order;
+
+pub use accounts::ClientAddress;
+pub use accounts::Tenant;
+pub use backlog::BacklogShare;
+pub use connection::Connection;
+pub use error::Overloaded;
+pub use memory::Reclaimer;
+pub use memory::Reservation;
+pub use meter::Limit;
+pub use meter::Meter;
+pub use registry::{Clients, MemoryUsage};
+pub use reserve::{CALL_BYTES, MEMORY_TIMEOUT};
+pub use reserve::{RequestMemory, UNCOUNTED_BYTES_MAX};
+pub use task::cancellable;
+pub use write_order::OrderedWrite;
+pub use write_order::WriteOrders;

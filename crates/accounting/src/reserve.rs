@@ -1,0 +1,203 @@
+//! How a call reserves memory for its request, its response and its events.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::backlog::BacklogShare;
+use super::memory::{Claimant, Reclaimer, Reservation};
+use super::meter::{Limit, Meter};
+use super::task::TaskHandle;
+use crate::Overloaded;
+use etcd_core::admission::{KeySet, Purpose};
+
+/// Smaller requests and responses are only counted if they have to wait, which spares ordinary calls a lock.
+pub const UNCOUNTED_BYTES_MAX: usize = 16 * 1024;
+/// The memory of a waiting call besides its request.
+pub const CALL_BYTES: usize = 4096;
+/// What a stream may send before it is read: its HTTP/2 flow-control window.
+const WINDOW_BYTES: usize = 256 << 10;
+/// How long a call waits for memory while its connection is not served.
+pub const MEMORY_TIMEOUT: Duration = Duration::from_secs(60);
+/// A longer wait means that the budget is exhausted.
+const EXHAUSTION_TIME: Duration = Duration::from_secs(1);
+
+/// The memory of a large request, to be kept until its handler returns.
+pub struct RequestMemory {
+    meter: Meter,
+    reservation: Reservation,
+    backlog: Option<BacklogShare>,
+}
+
+impl Drop for RequestMemory {
+    fn drop(&mut self) {
+        self.meter.leave_order();
+    }
+}
+
+fn cancel_of_current_task() -> Reclaimer {
+    let task = TaskHandle::current();
+    Arc::new(move || task.iter().for_each(TaskHandle::cancel))
+}
+
+impl Meter {
+    fn reserve(
+        &self,
+        purpose: Purpose,
+        bytes: u64,
+        reclaimer: Reclaimer,
+    ) -> (Reservation, Option<oneshot::Receiver<()>>) {
+        match &self.0 {
+            Some(call) => call
+                .clients
+                .memory
+                .reserve(call.clone(), purpose, bytes, reclaimer),
+            None => (Reservation::default(), None),
+        }
+    }
+
+    fn try_reserve(
+        &self,
+        purpose: Purpose,
+        bytes: usize,
+        reclaimer: Reclaimer,
+    ) -> Option<Reservation> {
+        if self
+            .0
+            .as_ref()
+            .is_some_and(|call| !call.clients.memory.may_fit(&**call, purpose, bytes as u64))
+        {
+            return None;
+        }
+        let (reservation, granted) = self.reserve(purpose, bytes as u64, reclaimer);
+        granted.is_none().then_some(reservation)
+    }
+
+    /// Counts a wait, and notes if it is long.
+    async fn await_memory(&self, mut granted: oneshot::Receiver<()>) -> Result<(), Overloaded> {
+        let waiting = async {
+            if timeout(EXHAUSTION_TIME, &mut granted).await.is_err() {
+                self.0
+                    .iter()
+                    .for_each(|call| call.clients.memory.record_exhaustion());
+                let _ = granted.await;
+            }
+        };
+        let waited = self.wait(Limit::Memory, MEMORY_TIMEOUT, waiting).await;
+        waited.ok_or(Overloaded).inspect(|()| self.served())
+    }
+
+    /// Counts memory of a request that is already there, or rejects the request.
+    pub fn hold_backlog(&self, bytes: usize) -> Result<Option<BacklogShare>, Overloaded> {
+        let Some(call) = &self.0 else {
+            return Ok(None);
+        };
+        let share = call
+            .clients
+            .backlog
+            .add(&call.connection, call.account(), bytes as u64);
+        match call.clients.backlog.is_within_limit(&call.connection) {
+            true => Ok(Some(share)),
+            false => Err(self.rejected(Limit::Memory)),
+        }
+    }
+
+    /// Waits until a request of this size may be received. Meanwhile flow control holds back its sender.
+    pub async fn expect_request(&self, bytes: usize) -> Result<RequestMemory, Overloaded> {
+        let mut memory = RequestMemory {
+            meter: self.clone(),
+            reservation: Reservation::default(),
+            backlog: None,
+        };
+        let Some(call) = &self.0 else {
+            return Ok(memory);
+        };
+        let may_write = matches!(call.operation(), "Put" | "Txn" | "DeleteRange");
+        let granted = {
+            // A write must not wait for one that waits for its memory, so both queues need the same order.
+            let _arrival = call.connection.lock_arrivals();
+            let (reservation, mut granted) =
+                self.reserve(Purpose::Request, bytes as u64, cancel_of_current_task());
+            match granted.take_if(|_| {
+                call.clients
+                    .backlog
+                    .takes_whole(&call.connection, bytes as u64)
+            }) {
+                Some(_) => memory.backlog = self.hold_backlog(bytes)?,
+                None => memory.reservation = reservation,
+            }
+            if may_write {
+                // Its keys are unknown. As in etcd, others may overtake it while it is only being transmitted.
+                let keys = granted
+                    .as_ref()
+                    .map_or_else(KeySet::default, |_| KeySet::all());
+                let write = self.enter_order(keys);
+                *call.early_write.lock() = write;
+            }
+            granted
+        };
+        if let Some(granted) = granted {
+            let _window = self.hold_backlog(bytes.min(WINDOW_BYTES))?;
+            self.await_memory(granted)
+                .await
+                .map_err(|_| self.rejected(Limit::Memory))?;
+            if may_write && self.may_be_abandoned() {
+                return Err(self.rejected(Limit::Memory));
+            }
+        }
+        if let Some((_, id)) = &memory.reservation.0 {
+            call.request.get_or_init(|| (*id, bytes as u64));
+        }
+        Ok(memory)
+    }
+
+    pub fn try_reserve_response(&self, bytes: usize) -> Option<Reservation> {
+        self.try_reserve(Purpose::Response, bytes, cancel_of_current_task())
+            .inspect(|_| self.note_response_memory())
+    }
+
+    /// For a long read, whose number per connection is limited.
+    pub async fn reserve_response(&self, bytes: u64) -> Result<Reservation, Overloaded> {
+        let (reservation, granted) =
+            self.reserve(Purpose::Response, bytes, cancel_of_current_task());
+        if let Some(granted) = granted {
+            self.set_request_aside();
+            self.await_memory(granted)
+                .await
+                .map_err(|_| self.rejected(Limit::Memory))?;
+        }
+        self.note_response_memory();
+        Ok(reservation)
+    }
+
+    /// Before a call waits for other calls' responses, moves its request from the budget to the backlog. Otherwise waiting
+    /// requests could take all the memory that those responses need.
+    pub fn set_request_aside(&self) {
+        if let Some(call) = &self.0
+            && let Some((id, bytes)) = call.request.get()
+        {
+            let backlog = call
+                .clients
+                .backlog
+                .add(&call.connection, call.account(), *bytes);
+            call.clients.memory.move_to_backlog(*id, backlog);
+        }
+    }
+
+    pub fn try_reserve_events(&self, bytes: usize, retract: &Reclaimer) -> Option<Reservation> {
+        self.try_reserve(Purpose::Events, bytes, retract.clone())
+    }
+
+    /// The events stay in the history meanwhile. After the timeout they are sent without a share, since a watch must not fail.
+    pub async fn reserve_events(self, bytes: usize, retract: Reclaimer) -> Reservation {
+        let (reservation, granted) = self.reserve(Purpose::Events, bytes as u64, retract);
+        if let Some(granted) = granted
+            && self.await_memory(granted).await.is_err()
+        {
+            return Reservation::default();
+        }
+        reservation
+    }
+}

@@ -1,0 +1,151 @@
+//! The member's data directory. Data is only ever renamed or copied.
+
+use std::ffi::OsString;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use super::host::{Host, Outcome};
+use super::service::{self, MEMBER};
+use etcd_base::disk::RealDisk;
+use etcd_config::Config;
+use etcd_datadir::migration::{StoredMember, summarize};
+use etcd_pki::files::{self, FileAccess};
+
+/// Who the member is according to its data; `None`: it has none.
+pub(super) fn stored(config: &Config) -> Outcome<Option<StoredMember>> {
+    let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
+    let read = || summarize(&RealDisk, &member_dir, &wal_dir, config.learners_max());
+    // A running member may delete a file while it is being read.
+    let summary = read().or_else(|_| read());
+    Ok(summary.map_err(|error| {
+        format!(
+            "cannot read the membership in {}: {error}",
+            member_dir.display()
+        )
+    })?)
+}
+
+/// The member's directory and, if it is elsewhere, that of its WAL, which comes first.
+pub(super) fn directories(config: &Config) -> Vec<PathBuf> {
+    let member_dir = config.member.member_dir();
+    let wal_dir = config
+        .member
+        .dedicated_wal_dir
+        .clone()
+        .filter(|it| !it.starts_with(&member_dir));
+    wal_dir.into_iter().chain([member_dir]).collect()
+}
+
+/// The names in a directory, without those of the file system and of data that is staged or set aside in it.
+fn contents(directory: &Path) -> Vec<OsString> {
+    let names = directory
+        .read_dir()
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|it| it.file_name());
+    names
+        .filter(|it| it != "lost+found" && !it.as_encoded_bytes().starts_with(b"."))
+        .collect()
+}
+
+fn has_files(directory: &Path) -> bool {
+    !contents(directory).is_empty()
+}
+
+fn is_mount_point(directory: &Path) -> bool {
+    let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
+    device(directory).is_some_and(|own| Some(own) != directory.parent().and_then(device))
+}
+
+/// A place on the same file system as a directory: next to it, or inside a mount point.
+pub(super) fn beside(directory: &Path, suffix: &str) -> PathBuf {
+    if is_mount_point(directory) {
+        directory.join(suffix)
+    } else {
+        files::with_suffix(directory, suffix)
+    }
+}
+
+/// Renames a directory, or moves its contents if either is a mount point.
+pub(super) fn move_data(from: &Path, to: &Path) -> Outcome {
+    if !is_mount_point(from) && !is_mount_point(to) {
+        return Ok(files::rename(from, to)?);
+    }
+    if !to.exists() {
+        files::create_directory(to, FileAccess::of(from)?)?;
+    }
+    for name in contents(from) {
+        files::rename(&from.join(&name), &to.join(name))?;
+    }
+    Ok(())
+}
+
+/// A suffix such as `.before-join-20261226T101530Z`.
+pub(super) fn suffix(operation: &str) -> String {
+    format!(
+        ".before-{operation}-{}",
+        jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ")
+    )
+}
+
+/// Fails if the data cannot be set aside.
+pub(super) fn check_movable(config: &Config) -> Outcome {
+    for directory in directories(config) {
+        if has_files(&directory) && is_mount_point(&directory) {
+            let directory = directory.display();
+            return Err(format!(
+                "{directory} is a mount point, so it cannot be renamed: use a directory below it"
+            )
+            .into());
+        }
+    }
+    Ok(())
+}
+
+impl Host {
+    /// Renames the data of the stopped member.
+    pub(super) async fn set_aside(&self, config: &Config, operation: &str) -> Outcome {
+        let suffix = suffix(operation);
+        for directory in directories(config).into_iter().filter(|it| has_files(it)) {
+            let names = (0..).map(|count| {
+                if count == 0 {
+                    suffix.clone()
+                } else {
+                    format!("{suffix}.{count}")
+                }
+            });
+            let aside = names
+                .map(|it| beside(&directory, &it))
+                .find(|it| !it.exists());
+            let aside = aside.unwrap_or_default();
+            self.step(
+                format!("move {} to {}", directory.display(), aside.display()),
+                async {
+                    let access = FileAccess::of(&directory)?;
+                    move_data(&directory, &aside)?;
+                    // The service may not be allowed to create a dedicated WAL directory.
+                    if directory != config.member.member_dir() {
+                        files::create_directory(&directory, access)?;
+                    }
+                    Ok(())
+                },
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Stops the member and sets its data aside, provided that no client has written to it.
+    pub(super) async fn set_aside_unused(&self, config: &Config, operation: &str) -> Outcome {
+        let was_started = service::is_started(MEMBER).await?;
+        self.stop_member().await?;
+        if stored(config)?.is_some_and(|it| !it.is_unused) {
+            if was_started {
+                self.start_member(false).await?;
+            }
+            return Err("a client has just written to this host's member, so its data is kept: repeat this command".into());
+        }
+        self.set_aside(config, operation).await
+    }
+}

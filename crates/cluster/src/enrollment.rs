@@ -1,0 +1,310 @@
+//! How a host gets the PKI and keeps the other hosts informed; shared by `init`, `join` and `secure`.
+
+use std::collections::BTreeSet;
+use std::io::Read;
+
+use futures_util::future::join_all;
+
+use super::api::label;
+use super::arguments::{self, Authorities, Identity, TokenSource};
+use super::host::{Host, Outcome};
+use super::network::{authority, authority_of, is_loopback};
+use etcd_config::Config;
+use etcd_pki::{
+    Authority, Checked, ClusterMember, Error, HostDetails, HostIdentity, HostKey, PkiState, Token,
+    now, synchronize,
+};
+use etcd_platform::net::Url;
+
+/// More input is not a token.
+const TOKEN_BYTES_MAX: u64 = 64 << 10;
+/// Leases and point-in-time recovery depend on the clocks; `doctor` warns about the same difference.
+const CLOCK_SKEW_MILLISECONDS_MAX: i64 = 2000;
+
+impl TokenSource {
+    pub(super) fn read(&self) -> Outcome<Option<Token>> {
+        let input: Box<dyn Read> = match (self.token.as_deref(), &self.token_file) {
+            (None, None) => return Ok(None),
+            (Some("-"), _) => Box::new(std::io::stdin()),
+            (Some(text), _) => Box::new(text.as_bytes()),
+            (None, Some(path)) if path.as_os_str() == "-" => Box::new(std::io::stdin()),
+            (None, Some(path)) => {
+                Box::new(std::fs::File::open(path).map_err(Error::file("open", path))?)
+            }
+        };
+        let mut bytes = Vec::new();
+        input
+            .take(TOKEN_BYTES_MAX)
+            .read_to_end(&mut bytes)
+            .map_err(|error| format!("read the token: {error}"))?;
+        Ok(Some(Token::parse(&String::from_utf8_lossy(&bytes))?))
+    }
+}
+
+impl Authorities {
+    /// The operator's peer CA and client CA, if given.
+    pub(super) fn import(&self, host: &Host) -> Outcome<Option<(Authority, Authority)>> {
+        let peer = self.peer_ca_cert.as_ref().zip(self.peer_ca_key.as_ref());
+        let client = self
+            .client_ca_cert
+            .as_ref()
+            .zip(self.client_ca_key.as_ref());
+        let (Some(peer), Some(client)) = (peer, client) else {
+            return Ok(None);
+        };
+        let authorities = (
+            Authority::import(peer.0, peer.1, now())?,
+            Authority::import(client.0, client.1, now())?,
+        );
+        etcd_pki::rehearse(&authorities, &BTreeSet::new())?;
+        let (peer, client) = &authorities;
+        if peer.may_certify(client) || client.may_certify(peer) {
+            host.report.note(
+                "the chain of a CA is incomplete, so it is not verified that the other CA is not above it, which would open the peer \
+                 port to applications: append the certificates up to the root to each file",
+            );
+        }
+        Ok(Some(authorities))
+    }
+}
+
+pub(super) fn generate_authorities() -> Outcome<(Authority, Authority)> {
+    Ok((
+        Authority::generate("peer", now())?,
+        Authority::generate("client", now())?,
+    ))
+}
+
+/// Whether these are the CAs that sign.
+pub(super) fn are_active(
+    state: &PkiState,
+    (peer, client): &(Authority, Authority),
+) -> Outcome<bool> {
+    Ok(state.peer_authority()?.fingerprint() == peer.fingerprint()
+        && state.client_authority()?.fingerprint() == client.fingerprint())
+}
+
+/// The names under which clients and members may know this host.
+pub(super) fn known_names(config: &Config) -> BTreeSet<String> {
+    let (cluster, listen) = (&config.cluster, &config.listen);
+    let urls = [
+        &cluster.advertise_peer_urls,
+        &cluster.advertise_client_urls,
+        &listen.client_urls,
+        &listen.client_http_urls,
+    ];
+    let hosts = urls
+        .into_iter()
+        .flatten()
+        .filter(|url| !url.is_unix())
+        .map(Url::host);
+    let host_name = nix::unistd::gethostname().unwrap_or_default();
+    let all = hosts
+        .chain(["localhost", "127.0.0.1", "::1"])
+        .chain(host_name.to_str());
+    all.flat_map(arguments::host).collect()
+}
+
+impl Identity {
+    /// The details of a new member, with the ports of its configuration. `detect` finds the address if none is configured.
+    pub(super) fn details(
+        &self,
+        config: &Config,
+        detect: impl FnOnce() -> Result<String, String>,
+    ) -> Outcome<HostDetails> {
+        let advertised = config.cluster.advertise_peer_urls.first().map(Url::host);
+        let configured = advertised.filter(|host| {
+            config.settings.is_set("initial-advertise-peer-urls") && !is_loopback(host)
+        });
+        let address = match self
+            .address
+            .clone()
+            .or(configured.and_then(|host| arguments::host(host).ok()))
+        {
+            Some(address) => address,
+            None => detect()?,
+        };
+        let name = self.name.as_ref().unwrap_or(&config.member.name);
+        let name = arguments::name(name)
+            .map_err(|rule| format!("{name:?} cannot be a member's name ({rule}): pass --name"))?;
+        let at = |urls: &[Url], default| {
+            let port = urls
+                .iter()
+                .filter(|url| !url.is_unix())
+                .find_map(Url::host_port);
+            authority(&address, port.map_or(default, |(_, port)| port))
+        };
+        Ok(HostDetails {
+            name,
+            peer_address: at(&config.listen.peer_urls, "2380"),
+            client_url: format!("https://{}", at(&config.listen.client_urls, "2379")),
+            names: known_names(config)
+                .into_iter()
+                .chain(self.san.clone())
+                .chain([address])
+                .collect(),
+            prepared: true,
+        })
+    }
+
+    /// Fails if a repeated command asks for another identity.
+    pub(super) fn check_unchanged(&self, details: &HostDetails) -> Outcome {
+        let url = Url::parse(&details.client_url)?;
+        if self.name.as_ref().is_some_and(|it| *it != details.name)
+            || self.address.as_ref().is_some_and(|it| it != url.host())
+        {
+            let (name, address) = (&details.name, url.host());
+            return Err(format!("this host is already set up as {name} at {address}; to change the address, run etcd cluster repair --address").into());
+        }
+        Ok(())
+    }
+}
+
+/// The member that created a token, after both sides have verified each other.
+pub(super) struct Inviter {
+    pub(super) address: String,
+    pub(super) members: Vec<ClusterMember>,
+    pub(super) settings: Vec<(String, String)>,
+}
+
+/// Fails unless a member can connect to this host and has the same time.
+pub(super) fn judge(member: &str, checked: &Checked, own: &HostDetails) -> Outcome {
+    if let Some(error) = &checked.callback_error {
+        let address = &own.peer_address;
+        return Err(format!("{member} cannot connect to this host at {address} ({error}): open that port, or correct --address").into());
+    }
+    if checked.clock_milliseconds.abs() > CLOCK_SKEW_MILLISECONDS_MAX {
+        let (seconds, direction) = (
+            checked.clock_milliseconds / 1000,
+            if checked.clock_milliseconds > 0 {
+                "ahead of"
+            } else {
+                "behind"
+            },
+        );
+        let text = format!(
+            "the clock of {member} is {} s {direction} this host's: run timedatectl set-ntp true on both",
+            seconds.abs()
+        );
+        return Err(text.into());
+    }
+    Ok(())
+}
+
+/// Validates the token at the first of its addresses that responds. Changes nothing.
+pub(super) async fn contact(token: &Token, key: &HostKey, own: &HostDetails) -> Outcome<Inviter> {
+    let mut errors = Vec::new();
+    for address in &token.addresses {
+        let checked = match Box::pin(etcd_pki::check(address, token, key, &own.peer_address)).await
+        {
+            Err(Error::Unreachable(error)) => {
+                errors.push(error);
+                continue;
+            }
+            checked => checked?,
+        };
+        judge(address, &checked, own)?;
+        let overview = checked
+            .overview
+            .map_err(|error| format!("the cluster at {address} is not healthy: {error}"))?;
+        return Ok(Inviter {
+            address: address.clone(),
+            members: overview.members,
+            settings: overview.settings,
+        });
+    }
+    Err(format!(
+        "cannot reach the member that created the token: {}. Check the firewall; if that member is down, run etcd cluster invite on another one",
+        errors.join("; ")
+    )
+    .into())
+}
+
+impl Host {
+    pub(super) async fn create_pki(
+        &self,
+        details: &HostDetails,
+        supplied: Option<(Authority, Authority)>,
+    ) -> Outcome {
+        let verb = if supplied.is_some() {
+            "import"
+        } else {
+            "create"
+        };
+        self.step(
+            format!(
+                "{verb} the peer CA and the client CA in {}",
+                self.store.directory().display()
+            ),
+            async {
+                let authorities = supplied.map_or_else(generate_authorities, Ok)?;
+                HostIdentity::remove(&self.root)?;
+                Ok(self.store.create(details.clone(), &authorities, now())?)
+            },
+        )
+        .await
+    }
+
+    /// The key from an interrupted enrollment, or a new one that is not saved yet.
+    pub(super) fn host_key(&self) -> Outcome<HostKey> {
+        Ok(self.store.host_key()?.map_or_else(HostKey::generate, Ok)?)
+    }
+
+    pub(super) async fn enroll(
+        &self,
+        inviter: &Inviter,
+        token: &Token,
+        key: &HostKey,
+        details: &HostDetails,
+    ) -> Outcome {
+        self.step(
+            format!(
+                "get the CAs from {} and issue this host's certificates",
+                inviter.address
+            ),
+            async {
+                etcd_pki::enroll(&inviter.address, token, (&self.store, key), details.clone())
+                    .await?;
+                Ok(HostIdentity::save(&self.root, &self.store.state()?)?)
+            },
+        )
+        .await
+    }
+
+    /// Sends this host's PKI state to the hosts of the other members. Returns their IDs, or fails with those that lack it.
+    pub(super) async fn replicate(&self, members: &[ClusterMember]) -> Outcome<Vec<String>> {
+        let own = self.store.state()?.own()?.details.peer_address.clone();
+        let others = members
+            .iter()
+            .filter(|it| !it.peer_urls.iter().any(|url| authority_of(url) == own));
+        let attempts = others.map(async |member| {
+            let mut result = Err(Error::Invalid("it has no peer URL".to_owned()));
+            for url in &member.peer_urls {
+                if result.is_err() {
+                    result = Box::pin(synchronize(&self.store, authority_of(url))).await;
+                }
+            }
+            result.map_err(|error| format!("\n  {}: {error}", label(member)))
+        });
+        let results = join_all(attempts).await;
+        let errors: String = results.iter().filter_map(|it| it.clone().err()).collect();
+        match errors.is_empty() {
+            true => Ok(results.into_iter().flatten().collect()),
+            false => Err(format!("not all members are reachable:{errors}").into()),
+        }
+    }
+
+    /// The same for a change that may arrive later: the agents keep trying.
+    pub(super) async fn announce(&self) -> Outcome {
+        if !self.is_dry_run() {
+            let state = self.store.state()?;
+            let others = state
+                .registry
+                .current_hosts()
+                .filter(|(id, _)| *id != state.host_key.id());
+            join_all(others.map(|(_, it)| Box::pin(synchronize(&self.store, &it.peer_address))))
+                .await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,131 @@
+//! Requests to the members' peer ports, with this member's own credentials. They work on every cluster, whatever its clients need.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Response, StatusCode};
+use prost::Message;
+
+use super::host::{Host, Outcome};
+use etcd_base::pb::inspectpb::MemberReport;
+use etcd_config::Config;
+use etcd_config::peer_http_options;
+use etcd_core::membership::Member;
+use etcd_datadir::migration::StoredMember;
+use etcd_doctor::seconds_now;
+use etcd_member::node::REPORT_PATH;
+use etcd_pki::names;
+use etcd_platform::net::{HttpClient, Url};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+
+pub(super) struct PeerPorts {
+    http: HttpClient,
+    pub(super) timeout: Duration,
+}
+
+impl PeerPorts {
+    pub(super) fn new(host: &Host, config: &Config) -> Outcome<Self> {
+        let mut config = config.clone();
+        let tls = &mut config.peer_tls;
+        // The settings of an enrolled host may have been overwritten.
+        if tls.cert_file.is_none() && !tls.auto_tls && host.store.path(names::PEER_CERT).exists() {
+            [tls.cert_file, tls.key_file, tls.trusted_ca_file] =
+                [names::PEER_CERT, names::PEER_KEY, names::PEER_CA]
+                    .map(|it| Some(host.store.path(it)));
+        }
+        Ok(Self {
+            http: HttpClient::new(peer_http_options(&config)?),
+            timeout: TIMEOUT,
+        })
+    }
+
+    async fn get(&self, member: &Member, path: &str) -> Result<Response<Bytes>, String> {
+        let mut outcome = Err("it has no peer URL".to_owned());
+        for url in &member.peer_urls {
+            let url = Url::parse(url)?;
+            outcome = match tokio::time::timeout(
+                self.timeout,
+                Box::pin(self.http.get(&url, path, RESPONSE_BYTES_MAX)),
+            )
+            .await
+            {
+                Ok(Ok(response)) => return Ok(response),
+                Ok(Err(error)) => Err(error.to_string()),
+                Err(_) => Err(format!("no answer within {} s", self.timeout.as_secs())),
+            };
+        }
+        outcome
+    }
+
+    /// Has a member make a linearizable read. Returns how many seconds its clock is ahead.
+    pub(super) async fn probe(&self, member: &Member) -> Result<f64, String> {
+        let sent = seconds_now();
+        let response = self.get(member, "/downgrade/enabled").await?;
+        if response.status().is_success() {
+            return Ok(clock_ahead(&response, sent).unwrap_or(0.0));
+        }
+        Err(String::from_utf8_lossy(response.body()).trim().to_owned())
+    }
+
+    /// A member's report, which is empty for upstream etcd, and how many seconds its clock is ahead.
+    pub(super) async fn report(
+        &self,
+        member: &Member,
+    ) -> Result<(MemberReport, Option<f64>), String> {
+        let sent = seconds_now();
+        let response = self.get(member, REPORT_PATH).await?;
+        let ahead = clock_ahead(&response, sent);
+        let report = match response.status() {
+            StatusCode::OK => {
+                MemberReport::decode(response.into_body()).map_err(|error| error.to_string())?
+            }
+            _ => MemberReport::default(),
+        };
+        Ok((report, ahead))
+    }
+
+    /// Fails if this member has been removed, or the cluster was recovered without it.
+    pub(super) async fn require_membership(&self, stored: &StoredMember) -> Outcome {
+        if self
+            .members(stored)
+            .await
+            .iter()
+            .any(|it| it.id == stored.member_id.0)
+        {
+            return Ok(());
+        }
+        Err("this host's member is no longer in its cluster: run etcd cluster leave --force, then etcd cluster join TOKEN".into())
+    }
+
+    /// The members according to a quorum, or else to this member's data.
+    pub(super) async fn members(&self, stored: &StoredMember) -> Vec<Member> {
+        let asked = stored.membership.members().map(|member| {
+            Box::pin(async move {
+                self.probe(member).await?;
+                let response = self.get(member, "/members").await?;
+                serde_json::from_slice::<Vec<Member>>(response.body())
+                    .map_err(|error| error.to_string())
+            })
+        });
+        let asked: Vec<_> = asked.collect();
+        if !asked.is_empty()
+            && let Ok((members, _)) = futures_util::future::select_ok(asked).await
+        {
+            return members;
+        }
+        stored.membership.members().cloned().collect()
+    }
+}
+
+/// The smallest offset that explains the date of a response.
+fn clock_ahead(response: &Response<Bytes>, sent: f64) -> Option<f64> {
+    let date = response.headers().get(http::header::DATE)?;
+    let date = jiff::fmt::rfc2822::DateTimeParser::new()
+        .parse_timestamp(date)
+        .ok()?;
+    // The header has a resolution of one second.
+    let date = date.as_second() as f64;
+    Some((date - seconds_now()).max(0.0) + (date + 1.0 - sent).min(0.0))
+}

@@ -1,0 +1,144 @@
+//! `etcd cluster repair`: repairs the host's configuration (`repair_host`), then has the member's next start repair damaged data.
+//!
+//! The member does the latter with its own peer credentials, so it works on any cluster, with or without the PKI.
+
+use super::arguments::Repair;
+use super::host::{Host, Outcome};
+use super::peers::PeerPorts;
+use super::service::{self, MEMBER};
+use super::{data, leave, repair_host};
+use etcd_base::disk::{RealDisk, create_dir_all};
+use etcd_config::Config;
+use etcd_config::peer_http_options;
+use etcd_member::node::{RepairKind, RepairRequest, diagnose, others_can_repair};
+use etcd_platform::net::HttpClient;
+use etcd_storage::wal;
+
+pub(super) async fn run(host: &Host, options: Repair) -> Outcome {
+    if let Some(address) = host.original().await {
+        host.report.field("repair", "clone");
+        host.report.line(format_args!("This host is a clone of the member at {address}. To add it to the cluster, run etcd cluster join afterwards."));
+        return leave::run(host, true).await;
+    }
+    host.begin()?;
+    service::require(&[MEMBER]).await?;
+    let config = host.service_config()?.config;
+    let has_cluster = host.store.directory().exists() || config.settings.is_set("initial-cluster");
+    if !has_cluster && !config.member.member_dir().exists() && !options.replace {
+        return Ok(host
+            .report
+            .line("This host has no data, and is not set up as a member of a cluster."));
+    }
+    let is_replacing = matches!(
+        RepairRequest::load(&RealDisk, &config.member.member_dir()),
+        Ok(Some(RepairRequest::Replacement(_)))
+    );
+    if let (Ok(Some(stored)), Ok(peers), false) = (
+        data::stored(&config),
+        PeerPorts::new(host, &config),
+        is_replacing,
+    ) {
+        Box::pin(peers.require_membership(&stored)).await?;
+        let is_needed = stored.membership.voters().count() < 3
+            && stored
+                .membership
+                .voters()
+                .any(|it| it.id == stored.member_id.0);
+        if options.replace && is_needed {
+            return Err("one of fewer than three voters cannot be replaced, because its removal needs its own vote: add a member first, \
+                        or run etcd cluster recover on the other one"
+                .into());
+        }
+    }
+    let moved = Box::pin(repair_host::prepare(host, &options)).await?;
+    repair_data(host, options.replace).await?;
+    Box::pin(repair_host::finish(host, moved)).await
+}
+
+async fn repair_data(host: &Host, replace: bool) -> Outcome {
+    let config = host.service_config()?.config;
+    let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
+    let request = RepairRequest::load(&RealDisk, &member_dir);
+    let is_resumed = matches!(request, Ok(Some(RepairRequest::Replacement(_))));
+    let found = match (is_resumed, replace) {
+        (true, _) => Some((
+            RepairKind::Member,
+            "an earlier replacement is unfinished".to_owned(),
+        )),
+        (_, true) => Some((RepairKind::Member, "--replace was given".to_owned())),
+        _ => diagnose(&member_dir, &wal_dir)?,
+    };
+    host.report
+        .field("repair", found.as_ref().map(|(kind, _)| kind.name()));
+    let Some((kind, reason)) = found else {
+        host.report.line(match service::is_ready(MEMBER).await? {
+            true => "No disk damage is known. etcdctl scrub checks a running member thoroughly.",
+            false => "No disk damage was found.",
+        });
+        return Ok(());
+    };
+    host.report.field("reason", &*reason);
+    host.report.line(format!("Needs repair: {reason}."));
+    if !is_resumed && service::is_ready(MEMBER).await? {
+        require_help(&config, kind == RepairKind::Member && !replace).await?;
+    }
+    host.stop_member().await?;
+    let replace = kind == RepairKind::Member;
+    let step = match replace {
+        true => "have the next start set the data aside, and rejoin under a new ID",
+        false => "have the next start set the database aside, and rebuild it",
+    };
+    let request = async {
+        // The member may have begun one since the diagnosis.
+        if !matches!(
+            RepairRequest::load(&RealDisk, &member_dir),
+            Ok(Some(RepairRequest::Replacement(_)))
+        ) {
+            create_dir_all(&RealDisk, &member_dir)?;
+            RepairRequest::Manual { replace }.save(&RealDisk, &member_dir)?;
+        }
+        Ok(())
+    };
+    host.step(step, request).await?;
+    host.start_member(false).await?;
+    host.wait_for(MEMBER).await?;
+    if !host.is_dry_run() {
+        host.report.line("The member is repaired.");
+    }
+    if replace {
+        host.report
+            .note("a voter rejoins as a learner, and is promoted when it has caught up");
+    }
+    host.report
+        .note("check the disk, then remove the files named *.damaged-*");
+    Ok(())
+}
+
+/// Fails unless a member that serves clients gains from being stopped.
+async fn require_help(config: &Config, is_log_damaged: bool) -> Outcome {
+    if is_log_damaged {
+        let text = "a running member repairs its WAL without a restart, unless ETCD_AUTO_REPAIR is off: run etcdctl scrub, or pass --replace";
+        return Err(text.into());
+    }
+    let metadata = wal::metadata(&RealDisk, &config.member.wal_dir())?;
+    // With a damaged log, the members are unknown. The replacement makes its own checks.
+    let Ok(Some(stored)) = data::stored(config) else {
+        return Ok(());
+    };
+    let problem = match others_can_repair(
+        HttpClient::new(peer_http_options(config)?),
+        &stored,
+        metadata,
+    )
+    .await
+    {
+        (true, true) => return Ok(()),
+        (false, true) => {
+            "the other members have no quorum without this one. To repair it anyway, run systemctl stop etcd first"
+        }
+        (_, false) => {
+            "no other member can help. If only values are damaged, write or delete their keys and compact; otherwise see \"When no member can help\" in /usr/share/doc/etcd-server/disks.md"
+        }
+    };
+    Err(format!("the member keeps running, because {problem}").into())
+}

@@ -1,0 +1,545 @@
+//! `etcd cluster restore`: runs `etcdutl snapshot restore` next to the data, then swaps the directories.
+
+use std::process::Stdio;
+use std::time::Instant;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use tokio::process::Command;
+
+use super::api::{self, Api, label};
+use super::arguments::Restore;
+use super::backup::{ARCHIVER, TIMER};
+use super::data;
+use super::host::{Host, Outcome};
+use super::network::reach;
+use super::recover::running;
+use super::service::{self, MEMBER};
+use super::settings::{initial_cluster, peer_url};
+use super::staging::{clear, install, staging};
+use etcd_config::{Config, InitialCluster};
+use etcd_pki::{ClusterMember, files, now, random_hex, time_text};
+
+const JOURNAL: &str = "restore";
+/// The journal entry with the tokens of all restores on this host.
+const TOKENS: &str = "restored";
+/// The flags in `etcdutl`'s commands for the other members that this command does not take from their configuration.
+const SHARED_FLAGS: [&str; 7] = [
+    "--from",
+    "--chain",
+    "--at",
+    "--index",
+    "--bump-revision",
+    "--initial-cluster",
+    "--initial-cluster-token",
+];
+
+#[derive(Clone, Copy, PartialEq, PartialOrd, Serialize, Deserialize)]
+enum Phase {
+    Begun,
+    /// The restored data is complete, next to the old.
+    Staged,
+    /// The old data has been set aside.
+    Vacated,
+    Done,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Progress {
+    /// The arguments that say what is restored.
+    source: Vec<String>,
+    /// Of the snapshot file, if that is restored.
+    sha256: Option<String>,
+    alone: bool,
+    /// Unique to this restore. It determines the cluster ID, so members that missed the restore are rejected.
+    token: String,
+    /// Whether the restore began on this member.
+    is_first: bool,
+    /// `name=url,…` of the restored cluster.
+    cluster: String,
+    /// The units to start again.
+    units: Vec<String>,
+    phase: Phase,
+    /// What the other members have to run.
+    command: Option<String>,
+    time: i64,
+}
+
+pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
+    host.begin()?;
+    service::require(&[MEMBER]).await?;
+    let config = host.service_config()?.config;
+    let source = source(host, &options)?;
+    let sha256 = checksum(&options)?;
+    if options.prepare {
+        return prepare(host, &config, &source).await;
+    }
+    let earlier = host.recall::<Progress>(JOURNAL)?;
+    let mut tokens: Vec<String> = host.recall(TOKENS)?.unwrap_or_default();
+    let given = options.initial_cluster_token.as_ref();
+    let is_same = |it: &Progress| match given {
+        Some(token) => it.token == *token,
+        None => {
+            it.is_first && (&it.source, &it.sha256, it.alone) == (&source, &sha256, options.alone)
+        }
+    };
+    let is_repetition = given.is_some() || (is_fixed(&options) && !options.again);
+    let mut progress = match earlier {
+        Some(earlier) if is_same(&earlier) && earlier.phase != Phase::Done => earlier,
+        Some(earlier)
+            if is_same(&earlier)
+                && is_repetition
+                && matches!(data::stored(&config), Ok(Some(_))) =>
+        {
+            let (time, how) = (
+                time_text(earlier.time),
+                if given.is_some() {
+                    "begin a new restore"
+                } else {
+                    "pass --again"
+                },
+            );
+            host.report.line(format_args!(
+                "Nothing was changed: this was restored at {time}. To roll back once more, {how}."
+            ));
+            return conclude(host, &config, &earlier, false).await;
+        }
+        // Raft's safety depends on a member never forgetting its votes and entries.
+        _ if given.is_some_and(|token| tokens.contains(token)) => {
+            return Err("this member has already taken part in that restore, and cannot go back to its start: replace it with etcd \
+                        cluster join TOKEN --replace NAME, or begin a new restore"
+                .into());
+        }
+        earlier => {
+            begin(
+                host,
+                &config,
+                &options,
+                (source, sha256),
+                earlier.filter(|it| it.phase != Phase::Done),
+            )
+            .await?
+        }
+    };
+    let members = members_of(&progress.cluster)?;
+    let own = members.iter().find(|it| it.name == config.member.name);
+    let own = own.ok_or_else(|| {
+        format!(
+            "this member, {}, is not in {}",
+            config.member.name, progress.cluster
+        )
+    })?;
+    let advance = |progress: &mut Progress, phase| {
+        progress.phase = phase;
+        host.remember(JOURNAL, progress)
+    };
+
+    if progress.phase < Phase::Staged {
+        advance(&mut progress, Phase::Begun)?;
+    }
+    if progress.phase < Phase::Vacated {
+        // The archiver stops last, so that it uploads the member's last changes.
+        host.stop_member().await?;
+        host.stop(TIMER).await?;
+        host.stop(ARCHIVER).await?;
+    }
+    if progress.phase < Phase::Staged {
+        let what = format!("restore the data for {}", progress.cluster);
+        let staged = host.step(what, async {
+            progress.command = stage(host, &config, &options, &progress, own).await?;
+            advance(&mut progress, Phase::Staged)
+        });
+        if let Err(error) = staged.await {
+            staging(&config)
+                .iter()
+                .try_for_each(|(directory, _)| files::remove(directory))?;
+            if matches!(data::stored(&config), Ok(Some(_))) {
+                for unit in &progress.units {
+                    host.start(unit).await?;
+                }
+                host.forget(JOURNAL)?;
+            }
+            return Err(format!("{error}\nThe data is unchanged").into());
+        }
+    }
+    if progress.phase < Phase::Vacated {
+        host.set_aside(&config, "restore").await?;
+        advance(&mut progress, Phase::Vacated)?;
+    }
+    if !tokens.contains(&progress.token) {
+        tokens.push(progress.token.clone());
+        host.remember(TOKENS, &tokens)?;
+    }
+    install(host, &config).await?;
+    host.record_membership(&own.peer_urls, progress.cluster.clone())
+        .await?;
+    if members.len() == 1 && host.store.load()?.is_some() {
+        host.continue_alone().await?;
+    }
+    host.start_member(false).await?;
+    // A larger cluster is ready once a quorum has been restored.
+    let (began, mut shown) = (Instant::now(), Instant::now());
+    while members.len() > 1 && !host.is_dry_run() && reach(&own.peer_urls).await.is_err() {
+        host.check_start(MEMBER, began, &mut shown).await?;
+    }
+    let has_quorum = members.len() == 1
+        || (!progress.is_first && running(&members).await.len() > members.len() / 2);
+    if has_quorum {
+        host.wait_for(MEMBER).await?;
+        warn_if_open(host, &config).await?;
+    }
+    for unit in progress.units.iter().filter(|unit| *unit != MEMBER) {
+        host.start(unit).await?;
+    }
+    advance(&mut progress, Phase::Done)?;
+    conclude(host, &config, &progress, true).await
+}
+
+/// Fails unless this host can read the archive, and only then stops its member.
+async fn prepare(host: &Host, config: &Config, source: &[String]) -> Outcome {
+    data::check_movable(config)?;
+    check_archive(host, source).await?;
+    if let Some(file) = source.iter().find(|it| !it.starts_with("--")) {
+        etcdutl(
+            host,
+            &["snapshot".to_owned(), "status".to_owned(), file.clone()],
+        )
+        .await?;
+    }
+    host.stop_member().await?;
+    host.report.line(
+        "This host can read the backup. Once all others but one are prepared, restore on that one.",
+    );
+    Ok(())
+}
+
+async fn check_archive(host: &Host, source: &[String]) -> Outcome {
+    if let Some(from) = source.iter().find(|it| it.starts_with("--from=")) {
+        let listed = etcdutl(
+            host,
+            &[
+                "backup".to_owned(),
+                "list".to_owned(),
+                "-w=json".to_owned(),
+                from.clone(),
+            ],
+        )
+        .await;
+        let listed =
+            listed.map_err(|error| format!("this host cannot read the archive: {error}"))?;
+        let listed: serde_json::Value = serde_json::from_str(&listed)?;
+        if listed["histories"][0].is_null() {
+            return Err("this host cannot read the archive: there is none at that location. Check the path, and that it is mounted".into());
+        }
+    }
+    Ok(())
+}
+
+async fn warn_if_open(host: &Host, config: &Config) -> Outcome {
+    if let Some(state) = host
+        .store
+        .load()?
+        .filter(|it| host.is_configured(config) && it.own().is_ok() && !host.is_dry_run())
+        && !Api::new(host, &state).is_auth_enabled().await?
+    {
+        host.report.note("the restored data has authentication disabled, so every certificate has full access: enable it with etcd cluster init");
+    }
+    Ok(())
+}
+
+/// The SHA-256 of the snapshot file, which must be that of the first member's.
+fn checksum(options: &Restore) -> Outcome<Option<String>> {
+    let Some(path) = &options.snapshot else {
+        return Ok(None);
+    };
+    let mut hasher = Sha256::new();
+    let hashed =
+        std::fs::File::open(path).and_then(|mut file| std::io::copy(&mut file, &mut hasher));
+    hashed.map_err(|error| format!("read {path}: {error}"))?;
+    let found = hex::encode(hasher.finalize());
+    match &options.sha256 {
+        Some(expected) if !expected.eq_ignore_ascii_case(&found) => {
+            Err(format!("{path} is not the snapshot that the first member has restored (its SHA-256 is {found}): copy it again").into())
+        }
+        _ => Ok(Some(found)),
+    }
+}
+
+fn source(host: &Host, options: &Restore) -> Outcome<Vec<String>> {
+    if let Some(file) = &options.snapshot {
+        let path = std::fs::canonicalize(file).map_err(|error| format!("open {file}: {error}"))?;
+        return Ok(vec![
+            path.to_str()
+                .ok_or("the snapshot's path is not UTF-8")?
+                .to_owned(),
+        ]);
+    }
+    let from = options.from.clone().or(host.backup_location()?);
+    let from = from.ok_or(
+        "pass --from or a snapshot file: ETCD_BACKUP_TO is not set in /etc/etcd/backup.conf",
+    )?;
+    let number = |it: Option<u64>| it.map(|it| it.to_string());
+    let flags = [
+        ("from", Some(from)),
+        ("at", options.at.clone()),
+        ("revision", number(options.revision)),
+        ("index", number(options.index)),
+        ("chain", options.chain.clone()),
+    ];
+    Ok(flags
+        .into_iter()
+        .filter_map(|(name, value)| Some(format!("--{name}={}", value?)))
+        .collect())
+}
+
+/// Whether the arguments name the same state whenever they are used. A file is identified by its checksum.
+fn is_fixed(options: &Restore) -> bool {
+    let has_date = |at: &String| {
+        at.trim()
+            .get(..10)
+            .is_some_and(|it| it.parse::<jiff::civil::Date>().is_ok())
+    };
+    options.snapshot.is_some()
+        || options.revision.is_some()
+        || options.index.is_some()
+        || options.at.as_ref().is_some_and(has_date)
+}
+
+fn members_of(cluster: &str) -> Outcome<Vec<ClusterMember>> {
+    let parsed = InitialCluster::parse(cluster)?;
+    let members = parsed.members().iter().map(|(name, urls)| ClusterMember {
+        name: name.clone(),
+        peer_urls: urls.iter().map(ToString::to_string).collect(),
+        ..ClusterMember::default()
+    });
+    Ok(members.collect())
+}
+
+/// The current members: from the data if it is readable, otherwise from the PKI, otherwise from the settings.
+fn current_members(host: &Host, config: &Config) -> Outcome<Vec<ClusterMember>> {
+    let stored = data::stored(config).unwrap_or_else(|error| {
+        host.report.note(format!(
+            "the members are taken from the configuration: {error}"
+        ));
+        None
+    });
+    if let Some(stored) =
+        stored.filter(|it| it.membership.member(it.member_id).is_some() && !it.is_unused)
+    {
+        let members = stored
+            .membership
+            .members()
+            .filter(|it| !it.is_learner || it.id == stored.member_id.0);
+        for learner in stored
+            .membership
+            .members()
+            .filter(|it| it.is_learner && it.id != stored.member_id.0)
+        {
+            host.report.note(format!(
+                "the learner at {} is left out: let it join again",
+                learner.peer_urls.join(",")
+            ));
+        }
+        // Members publish their names once they have a quorum, which an earlier restore may not have reached.
+        let configured = members_of(&config.cluster.initial_cluster).unwrap_or_default();
+        let members = members.map(|it| {
+            let member = api::member(it.to_wire());
+            let name = match configured
+                .iter()
+                .find(|known| known.peer_urls == it.peer_urls)
+            {
+                _ if it.id == stored.member_id.0 => config.member.name.clone(),
+                Some(known) if it.name.is_empty() => known.name.clone(),
+                _ => label(&member),
+            };
+            ClusterMember { name, ..member }
+        });
+        return Ok(members.collect());
+    }
+    if let Some(state) = host.store.load()? {
+        let hosts = state
+            .registry
+            .current_hosts()
+            .map(|(_, it)| format!("{}={}", it.name, peer_url(it)));
+        return members_of(&hosts.collect::<Vec<_>>().join(","));
+    }
+    members_of(&config.cluster.initial_cluster)
+}
+
+/// Runs the checks. `abandoned`: an unfinished restore with other arguments, which may have set the data aside.
+async fn begin(
+    host: &Host,
+    config: &Config,
+    options: &Restore,
+    (source, sha256): (Vec<String>, Option<String>),
+    abandoned: Option<Progress>,
+) -> Outcome<Progress> {
+    data::check_movable(config)?;
+    let vacated = abandoned
+        .as_ref()
+        .filter(|it| it.phase == Phase::Vacated)
+        .map(|it| &it.cluster);
+    let mut members = match options.initial_cluster.as_ref().or(vacated) {
+        Some(cluster) => members_of(cluster)?,
+        None => current_members(host, config)?,
+    };
+    members.sort_by(|one, other| one.name.cmp(&other.name));
+    let (own, others): (Vec<_>, Vec<_>) = members
+        .iter()
+        .cloned()
+        .partition(|it| it.name == config.member.name);
+    // The first member already runs on the restored data when the others follow.
+    let is_first = options.initial_cluster_token.is_none();
+    check_archive(host, &source).await?;
+    if is_first {
+        let names: Vec<_> = running(&others).await.into_iter().map(label).collect();
+        if !names.is_empty() {
+            let from = shlex::try_join(source.first().map(String::as_str))?;
+            return Err(format!(
+                "stop all other members first. On {}, run etcd cluster restore --prepare {from}, which checks that the host can read \
+                 the backup. If one of them has been restored already, run the command that it printed",
+                names.join(", ")
+            )
+            .into());
+        }
+    }
+    let mut units = abandoned.map(|it| it.units).unwrap_or_default();
+    for unit in [MEMBER, TIMER, ARCHIVER] {
+        if service::is_started(unit).await? && !units.iter().any(|it| it == unit) {
+            units.push(unit.to_owned());
+        }
+    }
+    let members = if options.alone { own } else { members };
+    Ok(Progress {
+        source,
+        sha256,
+        alone: options.alone,
+        token: options
+            .initial_cluster_token
+            .clone()
+            .unwrap_or_else(|| format!("{}-{}", config.cluster.token, &random_hex()[..12])),
+        is_first,
+        cluster: initial_cluster(members.iter().map(|it| (&*it.name, &it.peer_urls[..]))),
+        units,
+        phase: Phase::Begun,
+        command: None,
+        time: now(),
+    })
+}
+
+/// Runs the `etcdutl` next to this program with the archiver's credentials, and returns its output.
+async fn etcdutl(host: &Host, arguments: &[String]) -> Outcome<String> {
+    let program = std::env::current_exe()?.with_file_name("etcdutl");
+    let variables = host
+        .backup_variables()?
+        .into_iter()
+        .filter(|(name, _)| std::env::var_os(name).is_none());
+    let mut command = Command::new(&program);
+    command.args(arguments).envs(variables).stdin(Stdio::null());
+    // SAFETY: prctl is async-signal-safe. An orphan would still write to the directory that a repeated command clears.
+    unsafe {
+        command.pre_exec(|| {
+            Ok(nix::sys::prctl::set_pdeathsig(
+                nix::sys::signal::Signal::SIGKILL,
+            )?)
+        })
+    };
+    let output = command
+        .output()
+        .await
+        .map_err(|error| format!("{}: {error}", program.display()))?;
+    if !output.status.success() {
+        let errors = String::from_utf8_lossy(&output.stderr);
+        return Err(errors
+            .rsplit_once("Error: ")
+            .map_or(&*errors, |(_, last)| last)
+            .trim()
+            .into());
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Returns the command for the other members, if there are any.
+async fn stage(
+    host: &Host,
+    config: &Config,
+    options: &Restore,
+    progress: &Progress,
+    own: &ClusterMember,
+) -> Outcome<Option<String>> {
+    let mut arguments = vec!["snapshot".to_owned(), "restore".to_owned()];
+    arguments.extend(progress.source.clone());
+    arguments.extend([
+        format!("--name={}", own.name),
+        format!("--initial-advertise-peer-urls={}", own.peer_urls.join(",")),
+        format!("--initial-cluster={}", progress.cluster),
+        format!("--initial-cluster-token={}", progress.token),
+    ]);
+    match options.bump_revision {
+        None => arguments.push("--bump-revision=auto".to_owned()),
+        Some(0) => {}
+        Some(amount) => arguments.extend([
+            format!("--bump-revision={amount}"),
+            "--mark-compacted".to_owned(),
+        ]),
+    }
+    clear(config)?;
+    for (directory, data) in staging(config) {
+        let flag = if directory == data {
+            "wal-dir"
+        } else {
+            "data-dir"
+        };
+        arguments.push(format!("--{flag}={}", directory.display()));
+    }
+    let printed = etcdutl(host, &arguments).await?;
+    let Some(line) = printed
+        .lines()
+        .find_map(|line| line.strip_prefix("etcdutl snapshot restore "))
+        .filter(|_| progress.is_first)
+    else {
+        return Ok(None);
+    };
+    let mut words = shlex::split(line).ok_or("etcdutl printed an invalid command")?;
+    words.retain(|word| {
+        !word.starts_with("--")
+            || word
+                .split_once('=')
+                .is_some_and(|(flag, _)| SHARED_FLAGS.contains(&flag))
+    });
+    if !words
+        .iter()
+        .any(|word| word.starts_with("--bump-revision="))
+    {
+        words.push("--bump-revision=0".to_owned());
+    }
+    words.extend(progress.sha256.iter().map(|it| format!("--sha256={it}")));
+    Ok(Some(format!(
+        "etcd cluster restore {}",
+        shlex::try_join(words.iter().map(String::as_str))?
+    )))
+}
+
+/// `is_new`: whether this run has restored anything.
+async fn conclude(host: &Host, config: &Config, progress: &Progress, is_new: bool) -> Outcome {
+    let members = members_of(&progress.cluster)?;
+    let others = members.iter().filter(|it| it.name != config.member.name);
+    let others: Vec<_> = others.map(label).collect();
+    host.report.field("initial_cluster", &*progress.cluster);
+    if let Some(command) = &progress.command {
+        host.report.line(format_args!(
+            "The cluster serves once a quorum is restored. Run on {}:\n\n    {command}",
+            others.join(", ")
+        ));
+        host.report.field("command", &**command);
+    } else if is_new && !host.is_dry_run() {
+        host.report.line(format_args!(
+            "Member {} runs on the restored data.",
+            config.member.name
+        ));
+    }
+    match progress.alone && host.store.load()?.is_some() {
+        true => host.offer_token("join", if is_new { 2 } else { 0 }).await,
+        false => Ok(()),
+    }
+}

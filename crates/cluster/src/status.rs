@@ -1,0 +1,198 @@
+//! `etcd cluster status`: the facts of `etcdctl doctor` as a table, from the members' peer ports.
+
+use futures_util::future::join_all;
+use serde_json::Value;
+
+use super::data;
+use super::host::{Host, Outcome};
+use super::peers::PeerPorts;
+use etcd_base::go::{GoDuration, HumanBytes};
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_cli::counted;
+use etcd_core::membership::Member;
+use etcd_doctor::{self as doctor, EndpointFacts, Facts, Finding, Severity, member_label};
+use etcd_member::node::BackupTable;
+
+const COLUMNS: [&str; 10] = [
+    "name",
+    "role",
+    "links_out",
+    "links_in",
+    "clock",
+    "release",
+    "certificates",
+    "registry",
+    "disk",
+    "backup",
+];
+
+pub(super) async fn run(host: &Host) -> Outcome {
+    let config = host.service_config()?.config;
+    let stored = data::stored(&config)?
+        .ok_or("this host's member has no data: run this command on a member")?;
+    let peers = PeerPorts::new(host, &config)?;
+    let mut members = peers.members(&stored).await;
+    members.sort_by(|one, other| one.name.cmp(&other.name));
+    let facts = Facts {
+        endpoints: join_all(members.iter().map(|it| ask(&peers, it))).await,
+        members: members.iter().map(Member::to_wire).collect(),
+        ..Facts::default()
+    };
+    let rows = facts
+        .members
+        .iter()
+        .map(|it| row(&facts, it).map(Value::from));
+    host.report.table("hosts", COLUMNS, rows.collect());
+    let (tolerated, voters) = (
+        facts.tolerated_failures(),
+        members.iter().filter(|it| !it.is_learner).count(),
+    );
+    host.report.field("tolerated_failures", tolerated);
+    host.report.line(match tolerated {
+        None => "\nThe cluster has no quorum.".to_owned(),
+        Some(0) if voters == 2 => "\nThe cluster tolerates no failure: two members need each other for a quorum. Add a third.".to_owned(),
+        Some(0) => "\nThe cluster tolerates no failure.".to_owned(),
+        Some(count) => format!("\nThe cluster tolerates {}.", counted(count, "failure")),
+    });
+    if !members.iter().any(|it| it.id == stored.member_id.0) {
+        host.report
+            .note("this host is no longer a member: run etcd cluster leave --force");
+    } else if let Some(address) = Box::pin(host.original()).await {
+        host.report.note(format!(
+            "this host is a clone of the member at {address}: run etcd cluster repair"
+        ));
+    } else if host.store.directory().exists() && config.peer_tls.cert_file.is_none() {
+        host.report
+            .note("this host's settings do not have its certificates: run etcd cluster repair");
+    }
+    // No client port was contacted.
+    let is_relevant =
+        |it: &Finding| it.severity != Severity::Notice && it.code != "advertised-unreachable";
+    for finding in doctor::diagnose(&facts).into_iter().filter(is_relevant) {
+        host.report.note(format!(
+            "{}: {}; {}",
+            finding.subject, finding.problem, finding.fix
+        ));
+    }
+    Ok(())
+}
+
+async fn ask(peers: &PeerPorts, member: &Member) -> EndpointFacts {
+    let (report, probed) = tokio::join!(peers.report(member), peers.probe(member));
+    let clock_ahead_seconds = report.as_ref().ok().and_then(|(_, ahead)| *ahead);
+    let facts = doctor::endpoint_facts(&(member.clone(), report.map(|(report, _)| report)));
+    EndpointFacts {
+        is_upstream: facts.status.is_none() && probed.is_ok(),
+        clock_ahead_seconds,
+        read_seconds: probed.is_ok().then_some(0.0),
+        ..facts
+    }
+}
+
+fn row(facts: &Facts, member: &pb::Member) -> [String; 10] {
+    let id = member.id;
+    let endpoint = facts
+        .endpoints
+        .iter()
+        .find(|it| it.advertised_by == Some(id));
+    let metrics = facts.metrics_of(id);
+    let statuses = facts.endpoints.iter().filter_map(|it| it.status.as_ref());
+    let leader = statuses
+        .max_by_key(|it| (it.raft_term, it.leader))
+        .map(|it| it.leader);
+    let role = match endpoint {
+        Some(endpoint) if endpoint.probe.unreachable.is_some() && facts.is_healthy(id) => {
+            "UNREACHABLE"
+        }
+        Some(endpoint) if endpoint.probe.unreachable.is_some() => "DOWN",
+        _ if member.is_learner => "learner",
+        _ if !facts.is_healthy(id) => "UNHEALTHY",
+        _ if leader == Some(id) => "leader",
+        _ if leader.is_none() => "voter",
+        _ => "follower",
+    };
+    let [outbound, inbound] = match facts.broken_links(id) {
+        None => [None, None],
+        Some(links) => links.map(|broken| {
+            let names: Vec<_> = broken.into_iter().map(member_label).collect();
+            Some(if names.is_empty() {
+                "ok".to_owned()
+            } else {
+                format!("NOT {}", names.join(","))
+            })
+        }),
+    };
+    // The measurement is not more precise.
+    let clock = |ahead: f64| {
+        if ahead.abs() < 1.5 {
+            "ok".to_owned()
+        } else {
+            format!("{ahead:+.0}s")
+        }
+    };
+    let release = metrics.and_then(|it| {
+        it.labels_set("etcd_server_build_info")
+            .next()?
+            .split('"')
+            .nth(1)
+    });
+    let certificate = endpoint.and_then(|it| it.certificate.as_ref());
+    let registry = |lag| {
+        if lag == 0 {
+            "current".to_owned()
+        } else {
+            format!("{lag} BEHIND")
+        }
+    };
+    let cells = [
+        Some(member_label(member)),
+        Some(role.to_owned()),
+        outbound,
+        inbound,
+        endpoint.and_then(|it| it.clock_ahead_seconds).map(clock),
+        release
+            .map(str::to_owned)
+            .or_else(|| endpoint?.is_upstream.then(|| "upstream".to_owned())),
+        certificate.map(|it| format!("{}d", it.seconds_left.div_euclid(86_400))),
+        facts.registry_lag(id).map(registry),
+        disk(facts, id),
+        backup(facts, id),
+    ];
+    cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
+}
+
+fn disk(facts: &Facts, id: u64) -> Option<String> {
+    let metrics = facts.metrics_of(id)?;
+    let is_set = |name| metrics.value(name).is_some_and(|it| it > 0.0);
+    let free = HumanBytes(metrics.value("etcd_disk_free_bytes")? as u64);
+    let problems = [
+        ("etcd_disk_damaged_values", "DAMAGED, "),
+        ("etcd_disk_damaged_files", "DAMAGED, "),
+        ("etcd_disk_full", "FULL, "),
+        ("etcd_disk_space_low", "LOW, "),
+    ];
+    let problem = problems.into_iter().find(|(name, _)| is_set(name));
+    Some(format!(
+        "{}{free} free",
+        problem.map_or("", |(_, text)| text)
+    ))
+}
+
+/// The age of the best recovery point among the archivers that report to a member.
+fn backup(facts: &Facts, id: u64) -> Option<String> {
+    let mut table = BackupTable::default();
+    table.merge(facts.endpoints.iter().flat_map(|it| it.backups.clone()));
+    let own = table.active().filter(|it| it.member_id == id);
+    let best = own.min_by_key(|it| it.recovery_point_age_milliseconds.unwrap_or(u64::MAX))?;
+    let age = best
+        .recovery_point_age_milliseconds
+        .map(|it| std::time::Duration::from_secs(it / 1000));
+    let age = age.map_or("none".to_owned(), |age| {
+        format!("{} old", GoDuration::from(age))
+    });
+    Some(if best.error.is_empty() {
+        age
+    } else {
+        format!("FAILING, {age}")
+    })
+}

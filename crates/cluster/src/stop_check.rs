@@ -1,0 +1,127 @@
+//! `etcd cluster ok-to-stop`: waits until this host's member can be restarted, for the packages.
+//!
+//! Hosts that upgrade at once must not all see a healthy cluster. Running members of earlier releases offer no lock on their peer
+//! ports, so the voters take turns by the clock of one of them: each decides only at the start of its own time slot.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+
+use super::data;
+use super::host::{Host, Outcome};
+use super::peers::PeerPorts;
+use etcd_config::Config;
+use etcd_core::membership::Member;
+use etcd_datadir::migration::StoredMember;
+use etcd_doctor::prometheus::Metrics;
+use etcd_doctor::{StopVerdict, is_cut, judge_stop, seconds_now};
+
+/// The rest of a slot covers the error of the clock, the probes and the time until the member stops responding.
+const SLOT_SECONDS: f64 = 8.0;
+const DECISION_SECONDS: f64 = 3.0;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Much longer than an election.
+const OUTAGE_MIN: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(250);
+
+pub(super) async fn run(host: &Host) -> Outcome {
+    let inputs = host
+        .service_config()
+        .and_then(|it| Ok((data::stored(&it.config)?, it.config)));
+    match inputs {
+        Ok((Some(stored), config)) => wait(host, &config, &stored).await,
+        Ok((None, _)) => Ok(host.report.line("This host's member has no data.")),
+        Err(error) => {
+            Err(format!("cannot tell whether the cluster needs this member: {error}").into())
+        }
+    }
+}
+
+async fn wait(host: &Host, config: &Config, stored: &StoredMember) -> Outcome {
+    let (own, began) = (stored.member_id.0, Instant::now());
+    let is_small = stored.membership.voters().count() < 3;
+    if is_small || !stored.membership.voters().any(|it| it.id == own) {
+        return Ok(host.report.line("The cluster is too small to keep a quorum without any member, or this one does not vote."));
+    }
+    let mut peers = PeerPorts::new(host, config)?;
+    peers.timeout = PROBE_TIMEOUT;
+    let mut quorum_seen = Instant::now();
+    // By ID, so that all hosts agree on the slots.
+    let voters: Vec<_> = stored.membership.voters().collect();
+    let wire: Vec<_> = voters.iter().copied().map(Member::to_wire).collect();
+    let rank = voters.iter().position(|it| it.id == own).unwrap_or(0);
+    loop {
+        let (probed, reports) = tokio::join!(
+            join_all(voters.iter().map(|it| peers.probe(it))),
+            join_all(voters.iter().map(|it| peers.report(it)))
+        );
+        let metrics = voters.iter().zip(reports);
+        let metrics: HashMap<_, _> = metrics
+            .filter_map(|(it, report)| Some((it.id, Metrics::new(report.ok()?.0.metrics))))
+            .collect();
+        let ahead = probed.iter().flatten().next().copied();
+        let Some(ahead) = ahead else {
+            if quorum_seen.elapsed() >= OUTAGE_MIN {
+                return Ok(host
+                    .report
+                    .line("No member serves reads, so the cluster has no quorum to lose."));
+            }
+            tokio::time::sleep(POLL).await;
+            continue;
+        };
+        quorum_seen = Instant::now();
+        let members = wire.iter().zip(probed.iter().map(Result::is_ok));
+        let missing = match judge_stop(
+            members,
+            |from, to| metrics.get(&from).is_some_and(|it| is_cut(it, to)),
+            &[own],
+        ) {
+            StopVerdict::Waiting(names) => Some(names.join(", ")),
+            StopVerdict::Safe | StopVerdict::Impossible => None,
+        };
+        match missing {
+            Some(names) if began.elapsed() >= host.timeout() => {
+                // The packages look for it. After any other error, they restart the member.
+                host.report.field("needed", true);
+                return Err(format!("stopping this member would lose the quorum, because these are partitioned or not healthy: {names}").into());
+            }
+            Some(names) => host.report.waiting(format!("for {names}")),
+            None if is_turn(seconds_now() + ahead, rank, voters.len()) => {
+                return Ok(host
+                    .report
+                    .line("The cluster keeps its quorum without this member."));
+            }
+            None => host.report.waiting("for this member's turn".to_owned()),
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+fn is_turn(time: f64, rank: usize, voters: usize) -> bool {
+    (time - rank as f64 * SLOT_SECONDS).rem_euclid(voters as f64 * SLOT_SECONDS) < DECISION_SECONDS
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_voter_gets_turns_that_are_well_apart_from_the_others() {
+        for voters in 3..=7 {
+            let times = (0..8 * 7 * 4).map(|quarter| 1.8e9 + f64::from(quarter) / 4.0);
+            let turns = times.flat_map(|time| {
+                (0..voters)
+                    .filter(move |rank| is_turn(time, *rank, voters))
+                    .map(move |rank| (time, rank))
+            });
+            let turns: Vec<_> = turns.collect();
+            assert!((0..voters).all(|rank| turns.iter().any(|it| it.1 == rank)));
+            assert!(
+                turns
+                    .windows(2)
+                    .all(|it| it[0].1 == it[1].1 || it[1].0 - it[0].0 >= 5.0)
+            );
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! Configuration: one [option table](table), three sources, one typed [`Config`]. Also implements `etcd config` and parses
+//! `etcd discovery`.
+//!
+//! ```text
+//! command_line ┐
+//! environment  ├─> gather ─> settings (value + origin of every option) ─> resolve (with validate) ─> Config
+//! file (yaml)  ┘
+//! ```
+//!
+//! Precedence is etcd's. Without a file: flag, then `ETCD_*`, then default, which `ETCD_DEFAULT_*` can replace; a flag and its
+//! variable together are fatal. With `--config-file` or `ETCD_CONFIG_FILE`: the file alone, except for the two
+//! `--raft-*-timeout` flags, which have no key in it. `legacy` maps the options of etcd 3.4 to 3.6 to their replacements.
+//!
+//! `inspect` checks and shows a configuration without starting a member. It can also read a systemd unit with its drop-ins
+//! (`unit`) and environment files (`environment_file`). `unintended` and `protection` warn about likely mistakes.
+//!
+//! Exit status: 0 for help and version, 2 for an invalid command line, [`EXIT_CONFIG`] (78) for any other configuration error,
+//! where etcd uses 1. It tells systemd that restarting will not help.
+//!
+//! Deliberately absent: includes, and variable expansion in values. Changes take effect at the next start; only the contents of
+//! certificate files are reloaded at run time.
+
+use etcd_platform::logging::Line;
+use failure::Misconfiguration;
+use gather::gather;
+
+mod announce;
+mod audit;
+mod command_line;
+mod commands;
+mod done;
+mod edit;
+mod environment;
+mod environment_file;
+mod failure;
+mod file;
+pub mod gates;
+mod gather;
+mod help;
+mod initial_cluster;
+mod inspect;
+mod legacy;
+mod model;
+pub mod options;
+mod peer_client;
+mod process;
+mod protection;
+mod report;
+mod resolve;
+mod sample;
+mod secrets;
+mod service;
+mod settings;
+mod sources;
+mod support;
+pub mod table;
+#[cfg(test)]
+mod tests;
+mod unintended;
+mod unit;
+mod validate;
+mod value;
+mod yaml;
+mod yaml_events;
+
+pub use done::{Done, EXIT_CONFIG, EXIT_FAILURE, EXIT_USAGE, exit_code_of};
+pub use edit::edit;
+pub use failure::log_refused;
+pub use help::{COMPATIBLE_VERSION, COMPILER, RELEASE, release_text, version_text};
+pub use initial_cluster::{InitialCluster, Mismatch, same_places};
+pub use inspect::Check;
+use inspect::Inspected;
+pub use legacy::unusable_predecessor;
+pub use model::{Config, DiscoveryService, DiscoveryUrl, Tls};
+pub use peer_client::peer_http_options;
+pub use process::{host_root, unread_files_of_this_process};
+pub use report::Problem;
+pub use sample::Description;
+pub use secrets::{command_line, secret, without_password};
+pub use service::{SETTINGS_FILE, ServiceConfig};
+pub use settings::Settings;
+pub use sources::Sources;
+pub use unit::Unit;
+
+/// The assignments in an `EnvironmentFile`, in order.
+pub fn variables(file: &[u8]) -> Result<Vec<(String, String)>, String> {
+    let parsed = environment_file::parse(file).map_err(|reason| reason.to_string())?;
+    Ok(parsed
+        .assignments
+        .into_iter()
+        .map(|it| (it.name, it.value))
+        .collect())
+}
+
+/// What the process is to do.
+#[derive(Debug)]
+pub enum Start {
+    Run(Box<Run>),
+    /// Report whether a member could start with a configuration, and exit.
+    Check(Box<Check>),
+    /// Show what discovery says about the members, and exit.
+    CheckDiscovery(Box<Config>),
+    /// Describe all commands of the program, and exit.
+    Describe(Description),
+    /// Print this and exit.
+    Done(Done),
+}
+
+/// A member to run.
+#[derive(Debug)]
+pub struct Run {
+    pub config: Config,
+    /// Log lines from reading the configuration, to be logged first, in this order.
+    pub notes: Vec<Line>,
+}
+
+/// Reads the configuration of this process.
+pub fn of_this_process() -> Start {
+    start(&process::sources())
+}
+
+/// Reads a configuration from the given sources.
+pub fn start(sources: &Sources<'_>) -> Start {
+    match sources.words.get(1).map(String::as_str) {
+        Some("config") => match inspect::run(sources) {
+            Inspected::Check(check) => Start::Check(check),
+            Inspected::Describe(description) => Start::Describe(description),
+            Inspected::Done(done) => Start::Done(done),
+        },
+        Some("discovery") => match inspect::discovery(sources).map(|given| start_member(&given)) {
+            Ok(Start::Run(run)) => Start::CheckDiscovery(Box::new(run.config)),
+            Ok(start) => start,
+            Err(done) => Start::Done(done),
+        },
+        _ => start_member(sources),
+    }
+}
+
+fn start_member(sources: &Sources<'_>) -> Start {
+    let mut flags = Settings::defaults();
+    let words = sources.words.get(1..).unwrap_or_default();
+    let positional = match command_line::read(words, &mut flags) {
+        Ok(command_line::Words::Flags(positional)) => positional,
+        Ok(command_line::Words::Help) => {
+            return Start::Done(Done {
+                stdout: help::flags(),
+                stderr: format!("{}\n", help::USAGE),
+                ..Done::default()
+            });
+        }
+        Err(reason) => {
+            let reason = format!("{reason}\n{}", help::USAGE);
+            return Start::Done(Done::failed(EXIT_USAGE, reason));
+        }
+    };
+    let mut notes = Vec::new();
+    if let Some(word) = positional {
+        notes.push(resolve::running(&sources.words));
+        return Start::Done(Misconfiguration::Positional(word).into_done(notes, &flags, sources));
+    }
+    if flags.bool("version") {
+        return Start::Done(Done::printed(version_text()));
+    }
+    let raw = gather(sources, flags, &mut notes);
+    match raw.resolve(sources, &mut notes) {
+        Ok(config) => Start::Run(Box::new(Run { config, notes })),
+        Err(refused) => {
+            let (failure, settings) = *refused;
+            Start::Done(failure.into_done(notes, &settings, sources))
+        }
+    }
+}

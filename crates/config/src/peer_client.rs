@@ -1,0 +1,121 @@
+//! How this member connects to other members.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use crate::model::Config;
+use etcd_platform::net::HttpOptions;
+use etcd_platform::tls;
+
+/// Time to connect, in addition to an election timeout.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Idle connections kept per member.
+const IDLE_CONNECTIONS_MAX: usize = 8;
+
+/// Options for all connections to other members. With `--peer-auto-tls`, the listeners must already have generated the
+/// certificate.
+pub fn peer_http_options(config: &Config) -> Result<HttpOptions, tls::TlsError> {
+    let options = &config.peer_tls;
+    let is_self_signed = options.auto_tls && options.cert_file.is_none();
+    let certificate = if is_self_signed {
+        let directory = config.member.data_dir.join("fixtures/peer");
+        let files = (directory.join("cert.pem"), directory.join("key.pem"));
+        Some(files).filter(|(certificate, _)| certificate.exists())
+    } else {
+        let own = options.cert_file.clone().zip(options.key_file.clone());
+        let other = options.client_cert_file.clone();
+        other.zip(options.client_key_file.clone()).or(own)
+    };
+    let tls = tls::Client::load(tls::ClientOptions {
+        trusted_ca_file: options.trusted_ca_file.clone(),
+        certificate,
+        // Without a CA of their own, members found in DNS have certificates for the domain.
+        server_name: Some(config.cluster.discovery_domain.clone())
+            .filter(|domain| !domain.is_empty() && options.trusted_ca_file.is_none()),
+        insecure_skip_verify: is_self_signed,
+        allowed_common_names: options.allowed_cns.clone(),
+        allowed_host_names: options.allowed_hostnames.clone(),
+        protocol: options.protocol(),
+    });
+    Ok(HttpOptions {
+        tls: Some(tls?),
+        dial_timeout: DIAL_TIMEOUT + config.raft.election_timeout,
+        pause_max: config.raft.peer_timeout,
+        idle_connections_max: IDLE_CONNECTIONS_MAX,
+        local_address: local_address(config),
+    })
+}
+
+/// The advertised address, if feature gate `SetMemberLocalAddr` demands that connections come from it.
+fn local_address(config: &Config) -> Option<IpAddr> {
+    if !config.feature_gates.enabled("SetMemberLocalAddr") {
+        return None;
+    }
+    let urls = &config.cluster.advertise_peer_urls;
+    let addresses = urls.iter().flat_map(|url| url.host().parse::<IpAddr>());
+    let mut suitable = addresses.filter(|ip| !ip.is_loopback() && !ip.is_unspecified());
+    let address = suitable.next();
+    match address {
+        Some(address) => tracing::info!("LocalAddr" = %address, "setting member local address"),
+        None => tracing::warn!(
+            "unable to set a member local address due to lack of suitable local addresses"
+        ),
+    }
+    address
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Sources, Start, start};
+
+    fn options_of(flags: &[&str]) -> Result<HttpOptions, String> {
+        let words = ["etcd"].iter().chain(flags);
+        let sources = Sources {
+            words: words.map(|word| (*word).to_owned()).collect(),
+            variables: Vec::new(),
+            environment_files: Vec::new(),
+            read_file: &|_| Err(std::io::ErrorKind::NotFound.into()),
+            list_directory: &|_| Vec::new(),
+            host_name: &|| "host".to_owned(),
+            default_host: &|| Err("none".to_owned()),
+        };
+        let Start::Run(run) = start(&sources) else {
+            panic!("{flags:?} are invalid");
+        };
+        peer_http_options(&run.config).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn connections_come_from_the_advertised_address_on_request() {
+        let urls = "--initial-advertise-peer-urls=http://127.0.0.1:1,http://192.0.2.7:1";
+        let initial = "--initial-cluster=default=http://127.0.0.1:1,default=http://192.0.2.7:1";
+        let local_address = |gate| {
+            let options = options_of(&[urls, initial, gate]);
+            options.unwrap().local_address
+        };
+        let advertised = Some([192, 0, 2, 7].into());
+        assert_eq!(
+            local_address("--feature-gates=SetMemberLocalAddr=true"),
+            advertised
+        );
+        assert_eq!(
+            local_address("--feature-gates=SetMemberLocalAddr=false"),
+            None
+        );
+    }
+
+    #[test]
+    fn automatic_tls_ignores_other_certificates() {
+        let missing = "--peer-trusted-ca-file=/nowhere/ca.pem";
+        let error = options_of(&[missing]).err().unwrap_or_default();
+        assert!(error.contains("/nowhere/ca.pem"), "{error}");
+        assert!(options_of(&[missing, "--peer-auto-tls"]).is_ok());
+    }
+
+    #[test]
+    fn pauses_end_after_the_longer_timeout() {
+        let options = options_of(&["--raft-read-timeout=1s", "--raft-write-timeout=9s"]);
+        assert_eq!(options.unwrap().pause_max, Duration::from_secs(9));
+    }
+}

@@ -1,0 +1,485 @@
+//! What systemd passes on to a member: the unit file, its drop-ins and its environment files.
+//!
+//! The files are read rather than `systemctl show` asked, because that needs a running systemd, shows what it read at the
+//! last reload, and keeps the arguments' variables as they are. See ADR 24.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use super::environment::lookup;
+use super::environment_file;
+use super::sources::Sources;
+
+/// Where systemd looks for units; the first file of a name wins.
+const DIRECTORIES: [&str; 9] = [
+    "/etc/systemd/system.control",
+    "/run/systemd/system.control",
+    "/run/systemd/transient",
+    "/etc/systemd/system",
+    "/run/systemd/system",
+    "/run/systemd/generator",
+    "/usr/local/lib/systemd/system",
+    "/usr/lib/systemd/system",
+    "/lib/systemd/system",
+];
+
+/// The unit of the packages, for hosts where it is not installed.
+const PACKAGED: &str = include_str!("../../../systemd/etcd.service");
+
+/// The parts of a service that matter to a member.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Unit {
+    /// The name without `.service`.
+    pub stem: String,
+    pub user: String,
+    pub group: String,
+    /// The directory from which relative paths are resolved.
+    pub working_directory: Option<PathBuf>,
+    /// Directories below `/var/lib` that systemd creates for the user.
+    pub state_directories: Vec<PathBuf>,
+    /// The same below `/var/log`.
+    pub logs_directories: Vec<PathBuf>,
+    /// Variables set by the unit itself.
+    variables: Vec<(String, String)>,
+    /// Environment files, and whether each may be missing.
+    files: Vec<(PathBuf, bool)>,
+    /// The program and its arguments, with variables.
+    command: Vec<String>,
+    /// `ProtectHome=`
+    hides_homes: bool,
+    /// `ProtectSystem=strict`
+    is_read_only: bool,
+    /// What is writable nevertheless.
+    writable: Vec<PathBuf>,
+    /// A file that systemd can read and this user cannot.
+    secret_file: Option<PathBuf>,
+}
+
+/// Directories that `ProtectHome=` hides.
+const HOMES: [&str; 3] = ["/home", "/root", "/run/user"];
+/// Directories that `ProtectSystem=strict` leaves writable.
+const ALWAYS_WRITABLE: [&str; 4] = ["/dev", "/proc", "/sys", "/tmp"];
+
+impl Unit {
+    /// Reads a unit with its drop-ins. `name` may lack `.service`.
+    pub(super) fn load(name: &str, sources: &Sources<'_>) -> Result<Self, String> {
+        let name = match name.contains('.') {
+            true => name.to_owned(),
+            false => format!("{name}.service"),
+        };
+        let names = Names::of(&name, &(sources.host_name)());
+        let mut secret_file = None;
+        let mut read = |path: PathBuf| match (sources.read_file)(&path) {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                secret_file = Some(path);
+                None
+            }
+            read => read.ok(),
+        };
+        let candidates = names.files.iter().flat_map(|file| {
+            let directories = DIRECTORIES.iter();
+            directories.map(move |directory| Path::new(directory).join(file))
+        });
+        let main = candidates.into_iter().find_map(&mut read);
+        let main = match main {
+            Some(bytes) => bytes,
+            None if name == "etcd.service" => PACKAGED.as_bytes().to_vec(),
+            None => {
+                return Err(format!(
+                    "there is no unit {name}: see systemctl list-unit-files"
+                ));
+            }
+        };
+        let mut unit = Self {
+            stem: names.expand("%N"),
+            ..Self::default()
+        };
+        unit.read(&String::from_utf8_lossy(&main), &names);
+        for path in drop_ins(&names, sources) {
+            if let Some(bytes) = read(path) {
+                unit.read(&String::from_utf8_lossy(&bytes), &names);
+            }
+        }
+        let files = unit.files.iter();
+        for path in files.flat_map(|(path, _)| matching(path, sources)) {
+            read(path);
+        }
+        unit.secret_file = secret_file;
+        Ok(unit)
+    }
+
+    /// Adds the settings of a file. An empty value removes earlier ones of a list.
+    fn read(&mut self, text: &str, names: &Names) {
+        let mut section = String::new();
+        for line in joined_lines(text) {
+            if let Some(name) = line.strip_prefix('[') {
+                section = name.trim_end_matches(']').to_owned();
+                continue;
+            }
+            let Some((key, value)) = line.split_once('=').filter(|_| section == "Service") else {
+                continue;
+            };
+            let (key, value) = (key.trim_end(), value.trim_start());
+            let words = || words(value).into_iter().map(|word| names.expand(&word));
+            match key {
+                "Environment" if value.is_empty() => self.variables.clear(),
+                "Environment" => {
+                    for word in words() {
+                        if let Some((name, value)) = word.split_once('=') {
+                            set(&mut self.variables, name, value);
+                        }
+                    }
+                }
+                "EnvironmentFile" if value.is_empty() => self.files.clear(),
+                "EnvironmentFile" => {
+                    let (is_optional, path) = match value.strip_prefix('-') {
+                        Some(path) => (true, path),
+                        None => (false, value),
+                    };
+                    self.files.push((names.expand(path).into(), is_optional));
+                }
+                "ExecStart" => self.command = words().collect(),
+                "User" => self.user = names.expand(value),
+                "Group" => self.group = names.expand(value),
+                "ProtectHome" => {
+                    self.hides_homes = !matches!(value, "no" | "false" | "0" | "read-only")
+                }
+                "ProtectSystem" => self.is_read_only = value == "strict",
+                "ReadWritePaths" | "LogsDirectory" | "RuntimeDirectory" | "CacheDirectory" => {
+                    if key == "LogsDirectory" {
+                        self.logs_directories
+                            .extend(words().map(|name| Path::new("/var/log").join(name)));
+                    }
+                    let parent = match key {
+                        "LogsDirectory" => "/var/log",
+                        "RuntimeDirectory" => "/run",
+                        "CacheDirectory" => "/var/cache",
+                        _ => "/",
+                    };
+                    // An absolute path replaces the parent.
+                    let path =
+                        |word: String| Path::new(parent).join(word.trim_start_matches(['-', '+']));
+                    self.writable.extend(words().map(path));
+                }
+                "WorkingDirectory" => {
+                    let path = names.expand(value.trim_start_matches('-'));
+                    self.working_directory = Some(path.into());
+                }
+                "StateDirectory" if value.is_empty() => self.state_directories.clear(),
+                "StateDirectory" => {
+                    let paths = words().map(|name| Path::new("/var/lib").join(name));
+                    self.state_directories.extend(paths);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Whether the service cannot see a path.
+    pub fn hides(&self, path: &Path) -> bool {
+        self.hides_homes && HOMES.iter().any(|home| path.starts_with(home))
+    }
+
+    /// Whether the service could write to a path if its user could.
+    pub fn can_write(&self, path: &Path) -> bool {
+        let mut writable = self.writable.iter().chain(&self.state_directories);
+        let always = ALWAYS_WRITABLE
+            .iter()
+            .any(|always| path.starts_with(always));
+        !self.is_read_only
+            || always
+            || path.is_relative()
+            || writable.any(|writable| path.starts_with(writable))
+    }
+
+    /// Fails if this user knows less of the unit than systemd does.
+    pub(super) fn require_whole(&self) -> Result<(), String> {
+        self.secret_file.as_ref().map_or(Ok(()), |path| {
+            let path = path.display();
+            Err(format!(
+                "read {path}: permission denied: run this command as root"
+            ))
+        })
+    }
+
+    /// The environment files that exist.
+    pub(super) fn environment_files(&self, sources: &Sources<'_>) -> Vec<PathBuf> {
+        let all = self
+            .files
+            .iter()
+            .flat_map(|(path, _)| matching(path, sources));
+        all.filter(|path| (sources.read_file)(path).is_ok())
+            .collect()
+    }
+
+    /// The files of the packaged unit that contain settings, but that this replacement of it does not read.
+    pub(super) fn unread_files(&self, sources: &Sources<'_>) -> Vec<PathBuf> {
+        let mut packaged = Self::default();
+        packaged.read(PACKAGED, &Names::of("etcd.service", ""));
+        let contents = |path: &PathBuf| (sources.read_file)(path).ok();
+        // By contents, because one file may be a link to another.
+        let read: Vec<_> = self
+            .environment_files(sources)
+            .iter()
+            .filter_map(contents)
+            .collect();
+        let is_unread = |path: &PathBuf| {
+            let bytes = contents(path).filter(|bytes| !read.contains(bytes));
+            let parsed = bytes.and_then(|bytes| environment_file::parse(&bytes).ok());
+            parsed.is_some_and(|it| it.assignments.iter().any(|it| it.name.starts_with("ETCD_")))
+        };
+        let usual = packaged.files.into_iter().map(|(path, _)| path);
+        usual
+            .filter(|path| self.stem == "etcd" && is_unread(path))
+            .collect()
+    }
+
+    /// The environment of the service; later files win.
+    pub(super) fn environment(
+        &self,
+        sources: &Sources<'_>,
+    ) -> Result<Vec<(String, String)>, String> {
+        let mut variables = self.variables.clone();
+        for (path, is_optional) in &self.files {
+            for path in matching(path, sources) {
+                match add_file(&path, &mut variables, sources) {
+                    Err(reason) if !is_optional => return Err(reason),
+                    // systemd starts the service without the file.
+                    _ => {}
+                }
+            }
+        }
+        Ok(variables)
+    }
+
+    /// The arguments after the program name, as in the service; `None` if another program starts etcd.
+    pub(super) fn flags(&self, variables: &[(String, String)]) -> Option<Vec<String>> {
+        let (program, arguments) = self.command.split_first()?;
+        let program = program.trim_start_matches(['-', '@', ':', '+', '!']);
+        let is_etcd = Path::new(program)
+            .file_name()
+            .is_some_and(|name| name == "etcd");
+        is_etcd.then(|| {
+            arguments
+                .iter()
+                .flat_map(|word| expand_variables(word, variables))
+                .collect()
+        })
+    }
+}
+
+/// The unit that runs this process, if systemd has started it.
+pub(super) fn of_this_process(sources: &Sources<'_>) -> Option<Unit> {
+    std::env::var_os("INVOCATION_ID")?;
+    let groups = procfs::process::Process::myself().ok()?.cgroups().ok()?.0;
+    let mut names = groups
+        .iter()
+        .filter_map(|group| group.pathname.rsplit('/').next());
+    let name = names.find(|name| name.ends_with(".service"))?;
+    Unit::load(name, sources).ok()
+}
+
+/// Adds the variables of an environment file.
+pub(super) fn add_file(
+    path: &Path,
+    variables: &mut Vec<(String, String)>,
+    sources: &Sources<'_>,
+) -> Result<(), String> {
+    let failed = |reason: String| format!("read {}: {reason}", path.display());
+    let bytes = (sources.read_file)(path);
+    let bytes = bytes.map_err(|error| failed(etcd_base::go::os_error_text(&error)))?;
+    let parsed = environment_file::parse(&bytes).map_err(|reason| failed(reason.to_string()))?;
+    for assignment in parsed.assignments {
+        set(variables, &assignment.name, &assignment.value);
+    }
+    Ok(())
+}
+
+fn set(variables: &mut Vec<(String, String)>, name: &str, value: &str) {
+    variables.retain(|(known, _)| known != name);
+    variables.push((name.to_owned(), value.to_owned()));
+}
+
+/// The names of a unit, and the values of its specifiers.
+struct Names {
+    /// The file of the unit, and that of its template.
+    files: Vec<String>,
+    specifiers: [(char, String); 12],
+}
+
+impl Names {
+    fn of(name: &str, host: &str) -> Self {
+        let (stem, kind) = name.rsplit_once('.').unwrap_or((name, "service"));
+        let (prefix, instance) = stem.split_once('@').unwrap_or((stem, ""));
+        let mut files = vec![name.to_owned()];
+        if !instance.is_empty() {
+            files.push(format!("{prefix}@.{kind}"));
+        }
+        let short_host = host.split('.').next().unwrap_or_default();
+        let specifiers = [
+            ('n', name),
+            ('N', stem),
+            ('p', prefix),
+            ('i', instance),
+            ('I', instance),
+            ('H', host),
+            ('l', short_host),
+            ('S', "/var/lib"),
+            ('C', "/var/cache"),
+            ('L', "/var/log"),
+            ('t', "/run"),
+            ('%', "%"),
+        ];
+        let specifiers = specifiers.map(|(letter, value)| (letter, value.to_owned()));
+        Self { files, specifiers }
+    }
+
+    /// The text with its specifiers replaced.
+    fn expand(&self, text: &str) -> String {
+        let mut expanded = String::new();
+        let mut rest = text;
+        while let Some((before, after)) = rest.split_once('%') {
+            expanded.push_str(before);
+            let letter = after.chars().next();
+            let known = self.specifiers.iter().find(|known| Some(known.0) == letter);
+            rest = match known {
+                Some((letter, value)) => {
+                    expanded.push_str(value);
+                    &after[letter.len_utf8()..]
+                }
+                None => {
+                    expanded.push('%');
+                    after
+                }
+            };
+        }
+        expanded + rest
+    }
+}
+
+/// The drop-ins of a unit in the order in which they apply: by file name, and of equal names only the first found.
+fn drop_ins(names: &Names, sources: &Sources<'_>) -> Vec<PathBuf> {
+    let mut found: Vec<(String, PathBuf)> = Vec::new();
+    let owners = names.files.iter().map(String::as_str).chain(["service"]);
+    for owner in owners {
+        for directory in DIRECTORIES {
+            let directory = Path::new(directory).join(format!("{owner}.d"));
+            for name in (sources.list_directory)(&directory) {
+                if name.ends_with(".conf") && !found.iter().any(|(known, _)| *known == name) {
+                    let path = directory.join(&name);
+                    found.push((name, path));
+                }
+            }
+        }
+    }
+    found.sort();
+    found.into_iter().map(|(_, path)| path).collect()
+}
+
+/// The files that a path with `*` or `?` in its last part stands for.
+fn matching(path: &Path, sources: &Sources<'_>) -> Vec<PathBuf> {
+    let pattern = path.file_name().unwrap_or_default().to_string_lossy();
+    if !pattern.contains(['*', '?']) {
+        return vec![path.to_owned()];
+    }
+    let directory = path.parent().unwrap_or(path);
+    let mut names = (sources.list_directory)(directory);
+    names.retain(|name| matches(&pattern, name));
+    names.sort();
+    names.into_iter().map(|name| directory.join(name)).collect()
+}
+
+fn matches(pattern: &str, name: &str) -> bool {
+    let mut letters = pattern.chars();
+    match letters.next() {
+        None => name.is_empty(),
+        Some('*') => {
+            let rest = letters.as_str();
+            let starts = name.char_indices().map(|(at, _)| at).chain([name.len()]);
+            starts.into_iter().any(|at| matches(rest, &name[at..]))
+        }
+        Some(letter) => name.chars().next().is_some_and(|c| {
+            (letter == '?' || c == letter) && matches(letters.as_str(), &name[c.len_utf8()..])
+        }),
+    }
+}
+
+/// The lines of a unit file without comments; a backslash at the end joins a line with the next.
+fn joined_lines(text: &str) -> Vec<String> {
+    let mut joined = Vec::new();
+    let mut open = String::new();
+    for line in text.lines().map(str::trim) {
+        if line.starts_with(['#', ';']) {
+            continue;
+        }
+        match line.strip_suffix('\\') {
+            Some(start) => open = format!("{open}{start} "),
+            None => joined.push(std::mem::take(&mut open) + line),
+        }
+    }
+    joined.push(open);
+    joined
+}
+
+/// Splits at blanks outside of quotes, and removes the quotes.
+fn words(text: &str) -> Vec<String> {
+    let mut words = Vec::new();
+    let mut word: Option<String> = None;
+    let mut quote = None;
+    let mut characters = text.chars();
+    while let Some(c) = characters.next() {
+        match (quote, c) {
+            (Some(open), c) if c == open => quote = None,
+            (None, '"' | '\'') => {
+                quote = Some(c);
+                word.get_or_insert_default();
+            }
+            (_, '\\') => {
+                let next = characters.next().map(|next| match next {
+                    'n' => '\n',
+                    't' => '\t',
+                    's' => ' ',
+                    other => other,
+                });
+                word.get_or_insert_default().extend(next);
+            }
+            (None, c) if c.is_ascii_whitespace() => words.extend(word.take()),
+            (_, c) => word.get_or_insert_default().push(c),
+        }
+    }
+    words.extend(word);
+    words
+}
+
+/// Replaces variables in an argument as systemd does: `$X` alone becomes any number of arguments, `${X}` is replaced in
+/// place, and anything else stays.
+fn expand_variables(word: &str, variables: &[(String, String)]) -> Vec<String> {
+    let value = |name: &str| lookup(variables, name);
+    if let Some(name) = word
+        .strip_prefix('$')
+        .filter(|name| environment_file::is_name(name))
+    {
+        return words(value(name));
+    }
+    let mut expanded = String::new();
+    let mut rest = word;
+    while let Some((before, after)) = rest.split_once('$') {
+        expanded.push_str(before);
+        rest = match (
+            after
+                .strip_prefix('{')
+                .and_then(|name| name.split_once('}')),
+            after.strip_prefix('$'),
+        ) {
+            (Some((name, after)), _) => {
+                expanded.push_str(value(name));
+                after
+            }
+            (None, after_dollar) => {
+                expanded.push('$');
+                after_dollar.unwrap_or(after)
+            }
+        };
+    }
+    vec![expanded + rest]
+}

@@ -1,0 +1,141 @@
+//! `snapshot archive`: runs the archiver until it is stopped.
+
+mod connection;
+mod host;
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::sys::statvfs::statvfs;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{Notify, watch};
+
+use self::host::ArchiverHost;
+use super::signals;
+use crate::GlobalFlags;
+use etcd_archive::{Archiver, Retention, Spool, storage};
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+
+/// Longest wait for the location at the start. A network file system that is unreachable may never answer.
+const PREPARE_MAX: Duration = Duration::from_secs(10);
+/// Errors at the start that waiting does not fix.
+const MISTAKES: [ErrorKind; 3] = [
+    ErrorKind::NotADirectory,
+    ErrorKind::PermissionDenied,
+    ErrorKind::ReadOnlyFilesystem,
+];
+
+const EXAMPLES: &str =
+    "  # Archive the local member's cluster in a directory, or in an object store
+  etcdctl snapshot archive /srv/backup
+  etcdctl snapshot archive s3://bucket/etcd
+
+  # List the recovery points, and restore one
+  etcdutl backup list --from=/srv/backup
+  etcdutl snapshot restore --from=/srv/backup --at='10 minutes ago' --bump-revision=auto --data-dir=restored.etcd";
+
+pub(super) static COMMAND: Command = Command {
+    name: "archive",
+    usage: "<directory or URL>",
+    short: "Runs continuous archiving for point-in-time recovery (PITR)",
+    examples: EXAMPLES,
+    flags: &[
+        Flag::uint("keep-hourly", "point-in-time recovery window in hours").or("24"),
+        Flag::uint("keep-daily", "number of daily snapshots to retain").or("7"),
+        Flag::uint("keep-weekly", "number of weekly snapshots to retain").or("5"),
+        Flag::bool(
+            "once",
+            "save one snapshot that is exempt from retention, delete nothing, and exit",
+        ),
+    ],
+    beyond: true,
+    run: Some(|invocation| Box::pin(run(invocation))),
+    ..Command::NEW
+};
+
+async fn run(mut invocation: Invocation) -> Result<(), Failure> {
+    let usage =
+        "snapshot archive expects one argument: a directory, or a URL such as s3://bucket/etcd";
+    invocation.takes(1..=1, usage)?;
+    let (stop, mut hang_up) = (signals::ended_by_user()?, signal(SignalKind::hangup())?);
+    let is_once = invocation.flags.bool("once");
+    let count = |flag| usize::try_from(invocation.flags.uint(flag)).unwrap_or(usize::MAX);
+    let retention = Retention {
+        hours: count("keep-hourly"),
+        days: count("keep-daily"),
+        weeks: count("keep-weekly"),
+    };
+    let (spec, _) = invocation.spec().await?;
+    // Unreadable TLS files are a mistake in the settings.
+    spec.config()?;
+    // What it writes is as secret as the database.
+    nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
+    let (retried, retries) = watch::channel(String::new());
+    let notice = Arc::new(move |cause: &str| drop(retried.send_replace(cause.to_owned())));
+    let store = storage::open(&invocation.text(0), notice).map_err(Failure::error)?;
+    if let Ok(Err(error)) = tokio::time::timeout(PREPARE_MAX, store.prepare()).await
+        && MISTAKES.contains(&error.kind())
+    {
+        return Err(Failure::error(error));
+    }
+
+    // What systemd gives a service to keep its files in.
+    let state = std::env::var_os("STATE_DIRECTORY").map(PathBuf::from);
+    let scratch = state.clone().unwrap_or_else(std::env::temp_dir);
+    let temporary;
+    let spool = match state.filter(|_| !is_once) {
+        Some(state) => spool(&state.join("queue"), true).await?,
+        None => {
+            let created = storage::scratch_in(&scratch);
+            temporary = created
+                .map_err(|error| Failure::error(format!("{}: {error}", scratch.display())))?;
+            spool(temporary.path(), false).await?
+        }
+    };
+    let host = Rc::new(ArchiverHost::new(spec, is_once.then(|| stop.clone())));
+    let archiver = Archiver {
+        environment: host.clone(),
+        store,
+        retries,
+        spool,
+        scratch,
+        retention: (!is_once).then_some(retention),
+    };
+    let keep = Notify::new();
+    if is_once {
+        keep.notify_one();
+    }
+    let reloads = async {
+        while hang_up.recv().await.is_some() {
+            keep.notify_one();
+        }
+    };
+    tokio::select! {
+        archived = Box::pin(archiver.run(stop, &keep)) => archived.map_err(Failure::error)?,
+        () = reloads => {}
+    }
+    match is_once {
+        true => host.outcome().map_err(Failure::error),
+        false => Ok(()),
+    }
+}
+
+async fn spool(path: &Path, is_durable: bool) -> Result<Spool, Failure> {
+    let storage = storage::open(&path.to_string_lossy(), Arc::new(|_| {}));
+    let storage = storage.map_err(Failure::error)?;
+    storage.prepare().await?;
+    let path = path.to_owned();
+    let free_bytes = move || {
+        let disk = statvfs(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+        Ok(disk.blocks_available() * disk.fragment_size())
+    };
+    Ok(Spool {
+        storage,
+        free_bytes: Box::new(free_bytes),
+        is_durable,
+    })
+}

@@ -1,0 +1,149 @@
+//! The archiver's connection to one member.
+
+use std::path::Path;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::{StreamExt, TryStreamExt};
+use tokio::time::{Instant, timeout};
+use tonic::{Code, Status};
+
+use crate::download::download_with;
+use crate::global::Spec;
+use etcd_archive::{Downloaded, Entries, FollowError, Source, index_and_revision};
+use etcd_base::pb::archivepb::{BarrierRequest, BarrierResponse, KnownHash, ReportRequest};
+use etcd_base::pb::etcdserverpb::{HashKvRequest, RangeRequest, StatusRequest};
+use etcd_client::log::Logger;
+use etcd_client::{Client, ClientConfig, Deadline, Error};
+
+/// Time limit for connecting and for short calls.
+const CALL_MAX: Duration = Duration::from_secs(5);
+
+pub(super) struct MemberConnection {
+    endpoint: String,
+    client: Client,
+    /// The name under which it reports; `None`: it does not.
+    archiver: Option<String>,
+}
+
+impl MemberConnection {
+    /// Reads the TLS files anew, so a renewed certificate is used.
+    pub(super) async fn open(
+        spec: &Spec,
+        endpoint: &str,
+        archiver: Option<String>,
+    ) -> Result<Self, String> {
+        let config = spec.at(endpoint).config();
+        let config = ClientConfig {
+            // The archiver reports a failure once, not with each attempt.
+            logger: Logger::silent(),
+            dial_timeout: CALL_MAX,
+            // `HTTPS_PROXY` is for the object store here.
+            proxies: None,
+            ..config.map_err(|failure| failure.message.unwrap_or_default())?
+        };
+        let client = Client::connect_once(config).await;
+        Ok(Self {
+            client: client.map_err(|error| format!("{endpoint}: {error}"))?,
+            endpoint: endpoint.to_owned(),
+            archiver,
+        })
+    }
+
+    fn failed(&self, error: impl std::fmt::Display) -> String {
+        format!("{}: {error}", self.endpoint)
+    }
+
+    /// A barrier at a member of an earlier release, which has no call for it.
+    async fn barrier_by_reads(&self) -> Result<BarrierResponse, Error> {
+        let read = |serializable| RangeRequest {
+            key: "health".into(),
+            count_only: true,
+            serializable,
+            ..RangeRequest::default()
+        };
+        self.client.range(read(false), soon()).await?;
+        let status = self.client.status(StatusRequest {}, soon()).await?;
+        Ok(BarrierResponse {
+            index: status.raft_applied_index,
+            header: self.client.range(read(true), soon()).await?.header,
+            ..BarrierResponse::default()
+        })
+    }
+}
+
+fn soon() -> Deadline {
+    Some(Instant::now() + CALL_MAX)
+}
+
+fn follow_error(endpoint: &str, status: &Status) -> FollowError {
+    FollowError::Failed(match status.code() {
+        Code::OutOfRange => return FollowError::NotInLog,
+        Code::Unimplemented => {
+            format!(
+                "{endpoint} runs upstream etcd, which does not support WAL streaming: use another endpoint"
+            )
+        }
+        Code::PermissionDenied => format!(
+            "{endpoint}: {}: the archiver's user needs the root role",
+            status.message()
+        ),
+        _ => format!("{endpoint}: {}", status.message()),
+    })
+}
+
+#[async_trait(?Send)]
+impl Source for MemberConnection {
+    async fn barrier(&self) -> Result<BarrierResponse, String> {
+        let answer = match self.client.barrier(BarrierRequest {}, soon()).await {
+            Err(Error::Rpc {
+                code: Code::Unimplemented,
+                ..
+            }) => self.barrier_by_reads().await,
+            answer => answer,
+        };
+        answer.map_err(|error| self.failed(error))
+    }
+
+    async fn follow(&self, first_index: u64) -> Result<Entries, FollowError> {
+        // A deadline would apply to the whole stream.
+        let opened = timeout(2 * CALL_MAX, self.client.follow(first_index, None)).await;
+        let opened = opened.map_err(|_| self.failed("request timed out"))?;
+        let endpoint = self.endpoint.clone();
+        let stream = opened.map_err(|status| follow_error(&endpoint, &status))?;
+        Ok(stream
+            .map_err(move |status| follow_error(&endpoint, &status))
+            .boxed_local())
+    }
+
+    async fn snapshot(&self, to: &Path) -> Result<Downloaded, String> {
+        let saved = download_with(&self.client, None, &to.to_string_lossy()).await;
+        let began = saved.map_err(|error| self.failed(error))?.began;
+        let (index, revision) = index_and_revision(to).map_err(|error| self.failed(error))?;
+        Ok(Downloaded {
+            index,
+            revision,
+            began,
+        })
+    }
+
+    async fn hash(&self) -> Result<KnownHash, String> {
+        let known = self
+            .client
+            .hash_kv(HashKvRequest { revision: 0 }, None)
+            .await;
+        let known = known.map_err(|error| self.failed(error))?;
+        Ok(KnownHash {
+            hash: known.hash,
+            revision: known.hash_revision,
+            compact_revision: known.compact_revision,
+        })
+    }
+
+    async fn report(&self, report: ReportRequest) {
+        if let Some(archiver) = self.archiver.clone() {
+            let report = ReportRequest { archiver, ..report };
+            let _ = self.client.report_backup(report, soon()).await;
+        }
+    }
+}

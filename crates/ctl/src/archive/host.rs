@@ -1,0 +1,101 @@
+//! The archiver's environment: clock, member connections, journal and systemd status line.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use async_trait::async_trait;
+use jiff::Timestamp;
+use tokio_util::sync::CancellationToken;
+
+use super::connection::MemberConnection;
+use crate::global::Spec;
+use crate::print::complain;
+use etcd_archive::{Environment, News, Source, local};
+use etcd_base::go::escape_controls;
+use etcd_platform::systemd::Notifier;
+
+pub(super) struct ArchiverHost {
+    spec: Spec,
+    notifier: Notifier,
+    /// Stops an archiver that is to save one snapshot.
+    once: Option<CancellationToken>,
+    /// How that went.
+    outcome: RefCell<Option<Result<(), String>>>,
+}
+
+impl ArchiverHost {
+    pub(super) fn new(spec: Spec, once: Option<CancellationToken>) -> Self {
+        Self {
+            spec,
+            notifier: Notifier::default(),
+            once,
+            outcome: RefCell::default(),
+        }
+    }
+
+    /// Whether the one snapshot was saved.
+    pub(super) fn outcome(&self) -> Result<(), String> {
+        let interrupted = || Err("interrupted before a snapshot was saved".to_owned());
+        self.outcome.take().unwrap_or_else(interrupted)
+    }
+
+    fn end_once(&self, outcome: Result<(), String>) {
+        if let Some(stop) = &self.once {
+            self.outcome.borrow_mut().get_or_insert(outcome);
+            stop.cancel();
+        }
+    }
+}
+
+#[async_trait(?Send)]
+impl Environment for ArchiverHost {
+    fn endpoints(&self) -> usize {
+        self.spec.client.endpoints.len()
+    }
+
+    async fn connect(&self, endpoint: usize) -> Result<Rc<dyn Source>, String> {
+        let endpoint = self.spec.client.endpoints.get(endpoint);
+        let endpoint = endpoint.ok_or("there is no endpoint")?;
+        let name = nix::unistd::gethostname().unwrap_or_default();
+        // A single snapshot says nothing about continuous archiving.
+        let name = self
+            .once
+            .is_none()
+            .then(|| name.to_string_lossy().into_owned());
+        Ok(Rc::new(
+            MemberConnection::open(&self.spec, endpoint, name).await?,
+        ))
+    }
+
+    fn now(&self) -> Timestamp {
+        Timestamp::now()
+    }
+
+    fn random(&self) -> u64 {
+        rand::random()
+    }
+
+    fn tell(&self, news: News<'_>) {
+        let text = |text: &str| escape_controls(text.as_bytes()).into_owned();
+        match news {
+            // With one snapshot to save, the service's start ends with this process.
+            News::Ready if self.once.is_some() => {}
+            News::Ready => self.notifier.ready(),
+            News::Saved(name) => {
+                complain(format_args!("saved {name}"));
+                self.end_once(Ok(()));
+            }
+            News::Archived(until) => {
+                let status = format!("every change until {} is archived", local(until));
+                self.notifier.status(&status);
+            }
+            News::Failing(cause) => {
+                complain(format_args!("etcd-backup: {}; trying again", text(cause)))
+            }
+            News::Status(cause) => self.notifier.trouble(cause.map(text)),
+            News::AttemptFailed(cause) => self.end_once(Err(text(cause))),
+            News::Notice(notice) => complain(format_args!("etcd-backup: {}", text(notice))),
+            News::Lost(what) => complain(format_args!("etcd-backup: gave up: {}", text(what))),
+        }
+    }
+}

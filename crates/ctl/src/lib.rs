@@ -1,0 +1,72 @@
+//! `etcdctl`: one file per command, with its flags in a table and its output in [`mod@print`].
+//!
+//! Everything visible to scripts is identical to etcd's, byte for byte: output, errors, exit codes and the order of
+//! events. Commands check their arguments before they create a client, and print after the request; both orders are
+//! observable.
+
+mod alarm;
+mod archive;
+pub mod archived;
+mod auth;
+mod backup_report;
+mod check;
+mod child;
+mod commands;
+mod compaction;
+pub mod completion;
+mod defrag;
+mod del;
+mod destination;
+mod doctor;
+mod downgrade;
+mod download;
+mod elect;
+mod endpoint;
+mod get;
+mod global;
+mod hints;
+mod input;
+mod lease;
+mod local_member;
+mod lock;
+pub mod man;
+mod member;
+mod member_address;
+mod member_change;
+mod member_name;
+mod member_replace;
+mod member_stop;
+mod mirror;
+mod move_leader;
+mod offline;
+pub mod print;
+pub mod progress;
+mod prompt;
+mod put;
+mod quota;
+mod restore;
+mod role;
+mod scrub;
+mod signals;
+mod snapshot;
+mod top;
+mod txn;
+mod usage;
+mod user;
+pub mod version;
+mod watch;
+mod words;
+
+pub use global::{GlobalFlags, WRITE_OUT};
+
+use etcd_cli::Program;
+
+/// `etcd-utl`, which is built on this crate, adds itself as the companion.
+pub const PROGRAM: Program = Program {
+    root: &commands::ROOT,
+    help_with_text: true,
+    footer: "Use \"etcdctl options\" for a list of global command-line options (applies to all commands).",
+    hint: hints::hint,
+    repeats_mistakes: false,
+    companion: None,
+};

@@ -1,0 +1,169 @@
+//! `restore`: point-in-time recovery of selected keys in a running cluster.
+//!
+//! ```text
+//!   options ──► source (history, snapshot file or archive) ──► plan ──► report, confirmation ──► apply
+//! ```
+//!
+//! A plan is the difference between source and cluster, with the revision of each key as it was seen. Writes are guarded by
+//! these revisions, so nothing is overwritten that the user has not been shown. No state is kept: a repeated restore finds
+//! what is left to do by comparing again.
+//!
+//! Deliberately absent: atomicity across transactions, which the server's limits rule out, and reviving leases, whose
+//! owners believe that they are gone.
+
+mod apply;
+mod cluster;
+mod options;
+mod plan;
+mod quotas;
+mod report;
+mod selection;
+mod source;
+#[cfg(test)]
+mod tests;
+
+use std::io::{IsTerminal, Write};
+
+use super::print::{Format, complain, emit};
+use super::{progress, prompt, signals};
+use crate::GlobalFlags;
+use cluster::Connected;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Invocation};
+use etcd_client::text;
+use options::RestoreOptions;
+use plan::RestorePlan;
+use source::RestoreSource;
+
+const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+
+pub(super) static COMMAND: Command = Command {
+    name: "restore",
+    usage: "--prefix <prefix> (--at <time> | --revision <revision> | --snapshot <file>) [options]",
+    group: etcd_cli::groups::KEY_VALUE,
+    short: "Restores keys of a running cluster to an earlier state",
+    long: "Restores keys of a running cluster to an earlier state, taken from the cluster's own history, from
+an archive (--from) or from a snapshot file. Shows the difference first and writes only when
+confirmed. Keys that change in the meantime are reported, not overwritten. An interrupted restore
+can be run again.",
+    examples: "  etcdctl restore --prefix /app/ --at \"2026-12-23 10:15:30\"
+  etcdctl restore --prefix /app/ --revision 4711 --from s3://backups/etcd --yes
+  etcdctl restore --exact-key /registry/namespaces/a --prefix /registry/secrets/a/ --snapshot etcd.db",
+    flags: options::FLAGS,
+    beyond: true,
+    run: Some(|invocation| Box::pin(run(invocation))),
+    ..Command::NEW
+};
+
+async fn run(mut invocation: Invocation) -> Result<(), Failure> {
+    let options = RestoreOptions::read(&invocation)?;
+    let (spec, display) = invocation.spec().await?;
+    let is_json = match display.format {
+        Format::Simple => false,
+        Format::Json => true,
+        _ => return Err(display.unsupported()),
+    };
+    // Requests that exceed the server's limits are expected, and no reason for a log line.
+    let client = spec.quiet().connect().await?;
+    client.connected().await?;
+    let cluster = Connected {
+        client,
+        timeout: invocation.duration("command-timeout"),
+    };
+    // So that the scratch database is removed, and the user learns how far it got.
+    let interrupted = signals::ended_by_user()?;
+    let interruption = || Failure::error("interrupted");
+
+    let planning = async {
+        let source = RestoreSource::open(&invocation, &options, &cluster).await?;
+        let _shown = progress::spinner("comparing");
+        let plan = plan::compare(&source, &cluster, &options.selection, options.policy).await?;
+        Ok((source.describe(), plan))
+    };
+    let planned = interrupted.run_until_cancelled(Box::pin(planning)).await;
+    let (origin, mut plan) = planned.unwrap_or_else(|| Err(interruption()))?;
+    for selector in &plan.empty {
+        complain(format_args!("Warning: the source has no {selector}"));
+    }
+    let difference = report::difference(&origin, &plan);
+    let asks = !options.is_confirmed && !options.is_dry_run && plan.writes() > 0;
+    if !is_json {
+        emit(&difference)?;
+    } else if asks && std::io::stdin().is_terminal() {
+        complain(difference.trim_end());
+    }
+
+    let writing = async {
+        quotas::check(&cluster, &plan).await?;
+        if options.is_dry_run {
+            return Ok(());
+        }
+        if asks {
+            confirm().await?;
+        }
+        let shown = progress::spinner("restoring");
+        let total = plan.writes();
+        let progress = |done| shown.say(|| format!("restoring: {done} of {total} keys"));
+        apply::apply(&cluster, &mut plan, progress).await
+    };
+    let written = interrupted.run_until_cancelled(Box::pin(writing)).await;
+    match is_json {
+        true => report::json(&origin, &plan)?,
+        false => emit(&report::result(&plan))?,
+    }
+    if options.is_dry_run {
+        return written.unwrap_or_else(|| Err(interruption()));
+    }
+    verdict(
+        &plan,
+        &options,
+        written.unwrap_or_else(|| Err(interruption())),
+    )
+}
+
+async fn confirm() -> Result<(), Failure> {
+    if !std::io::stdin().is_terminal() {
+        return Err(Failure::error(
+            "nothing was written: add --yes to confirm without a terminal",
+        ));
+    }
+    write!(std::io::stderr(), "Write these changes? [y/N] ")?;
+    let answer = tokio::task::spawn_blocking(prompt::read_line).await;
+    let answer = answer.map_err(Failure::error)??;
+    match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::error("not confirmed: nothing was written")),
+    }
+}
+
+/// Success means that every key is as the source has it, except where the user has said otherwise.
+fn verdict(
+    plan: &RestorePlan,
+    options: &RestoreOptions,
+    written: Result<(), Failure>,
+) -> Result<(), Failure> {
+    if let Err(failure) = written {
+        return Err(match (plan.was_started, &failure.message) {
+            (true, Some(message)) => {
+                let remedy = match message.as_str() {
+                    text::PERMISSION_DENIED => {
+                        "it needs write permission on these keys and on all keys that share a lease with them"
+                    }
+                    NO_SPACE => {
+                        "free space until `etcdctl alarm list` is empty, then repeat the command"
+                    }
+                    quota if quota.contains("etcdserver: quota of prefix") => {
+                        "raise the quota, then repeat the command; a compaction would remove the history that it reads"
+                    }
+                    _ => "repeat the command to finish it",
+                };
+                Failure::error(format!("{message}; the restore is incomplete: {remedy}"))
+            }
+            _ => failure,
+        });
+    }
+    match report::shortfall(plan, options.accepts_skipped) {
+        Some(shortfall) => Err(Failure::error(shortfall)),
+        None => Ok(()),
+    }
+}

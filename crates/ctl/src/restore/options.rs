@@ -1,0 +1,165 @@
+//! The flags of `restore`, checked before anything is read.
+
+use std::path::{Path, PathBuf};
+
+use jiff::{Timestamp, Zoned};
+
+use super::plan::RestorePolicy;
+use super::selection::{self, Selector};
+use crate::archived::{ACCEPT_EARLIER, AT, CHAIN, FROM, REVISION};
+use etcd_archive::parse_time;
+use etcd_base::go::quote;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Flag, Invocation};
+
+pub(super) const FLAGS: &[Flag] = &[
+    Flag::text("prefix", "restore the keys with this prefix; may be repeated"),
+    // `--key` is the global flag for the client certificate's key.
+    Flag::text("exact-key", "restore this key only; may be repeated"),
+    AT,
+    REVISION,
+    FROM,
+    CHAIN,
+    ACCEPT_EARLIER,
+    Flag::text("snapshot", "restore the keys from this snapshot file"),
+    Flag::bool("delete-newer", "delete keys that did not exist at the recovery target"),
+    Flag::text(
+        "expired-leases",
+        "keys whose lease no longer exists: skip, or detach to restore them as permanent keys (default: skip them and fail)",
+    )
+    .offering(&["skip", "detach"]),
+    Flag::bool("dry-run", "show the difference and write nothing"),
+    Flag::bool("yes", "do not prompt for confirmation"),
+];
+
+/// Where the earlier state comes from.
+pub(super) enum Wanted {
+    HistoryAt(Timestamp),
+    History(i64),
+    /// Without a revision, its last one.
+    Snapshot(PathBuf, Option<i64>),
+    /// Which point in it is up to the flags.
+    Archive,
+}
+
+pub(super) struct RestoreOptions {
+    pub(super) selection: Vec<Selector>,
+    pub(super) wanted: Wanted,
+    pub(super) policy: RestorePolicy,
+    /// Whether the user has agreed to leave out keys whose lease is gone.
+    pub(super) accepts_skipped: bool,
+    pub(super) is_dry_run: bool,
+    pub(super) is_confirmed: bool,
+}
+
+impl RestoreOptions {
+    pub(super) fn read(invocation: &Invocation) -> Result<Self, Failure> {
+        invocation.takes(
+            ..=0,
+            "restore takes no arguments: select keys with --prefix or --exact-key",
+        )?;
+        let flags = &invocation.flags;
+        for name in [AT.name, FROM.name, CHAIN.name, "snapshot"] {
+            if flags.is_given(name) && flags.bytes(name).is_empty() {
+                return Err(empty(name));
+            }
+        }
+        let leases = flags.text("expired-leases");
+        if flags.is_given("expired-leases") && !["skip", "detach"].contains(&leases.as_str()) {
+            let leases = quote(leases);
+            return Err(Failure::args(format!(
+                "--expired-leases={leases}: choose skip or detach"
+            )));
+        }
+        Ok(Self {
+            selection: selection(invocation)?,
+            wanted: wanted(invocation)?,
+            policy: RestorePolicy {
+                deletes_newer: flags.bool("delete-newer"),
+                detaches: leases == "detach",
+            },
+            accepts_skipped: leases == "skip",
+            is_dry_run: flags.bool("dry-run"),
+            is_confirmed: flags.bool("yes"),
+        })
+    }
+}
+
+fn empty(flag: &str) -> Failure {
+    Failure::args(format!("--{flag} is empty: is a shell variable not set?"))
+}
+
+/// Parses the command line again, flag by flag: list flags would split keys at commas, and text flags keep one value.
+fn selection(invocation: &Invocation) -> Result<Vec<Selector>, Failure> {
+    let mut selectors = Vec::new();
+    let mut rest = invocation.argv.get(1..).unwrap_or_default();
+    while !rest.is_empty() {
+        let mut flags = invocation.path.flags();
+        // A flag that fails alone takes the next word as its value.
+        let words = if flags.parse(&rest[..1]).is_ok() {
+            1
+        } else {
+            2
+        };
+        let (flag, others) = rest.split_at(words.min(rest.len()));
+        flags.parse(flag).map_err(Failure::args)?;
+        rest = others;
+        for (name, is_prefix) in [("prefix", true), ("exact-key", false)] {
+            match flags.bytes(name) {
+                _ if !flags.is_given(name) => {}
+                key if key.is_empty() => return Err(empty(name)),
+                key => selectors.push(Selector {
+                    key: key.into(),
+                    is_prefix,
+                }),
+            }
+        }
+    }
+    match selectors.is_empty() {
+        true => Err(Failure::args(
+            "select the keys to restore with --prefix or --exact-key",
+        )),
+        false => Ok(selection::disjoint(selectors)),
+    }
+}
+
+fn wanted(invocation: &Invocation) -> Result<Wanted, Failure> {
+    let flags = &invocation.flags;
+    let refused = |message: &str| Err(Failure::args(message));
+    let revision = match i64::try_from(flags.uint(REVISION.name)) {
+        _ if !flags.is_given(REVISION.name) => None,
+        Ok(revision @ 1..) => Some(revision),
+        _ => return refused("--revision is out of range: revisions begin at 1"),
+    };
+    let time = flags.is_given(AT.name).then(|| flags.text(AT.name));
+    let time = time.map(|text| parse_time(&text, &Zoned::now()));
+    let time = time.transpose().map_err(Failure::args)?;
+    if time.is_some() && revision.is_some() {
+        return refused("--at and --revision are mutually exclusive");
+    }
+    let has_from = flags.is_given(FROM.name);
+    let snapshot = match (flags.is_given("snapshot"), has_from) {
+        (true, true) => return refused("--from and --snapshot are mutually exclusive"),
+        (true, false) => Some(flags.text("snapshot")),
+        (false, _) => Some(flags.text(FROM.name)).filter(|from| Path::new(from).is_file()),
+    };
+    let is_archive = has_from && snapshot.is_none();
+    for name in [CHAIN.name, ACCEPT_EARLIER.name] {
+        if flags.is_given(name) && !is_archive {
+            return refused(&format!(
+                "--{name} requires an archive: specify it with --from"
+            ));
+        }
+    }
+    match (snapshot, time, revision) {
+        (Some(_), Some(_), _) => refused(
+            "a snapshot file has no timestamps: omit --at to restore its latest state, or use --revision",
+        ),
+        (Some(path), None, _) => Ok(Wanted::Snapshot(path.into(), revision)),
+        // The latest state is the one with the accident.
+        (None, None, None) => refused("specify a recovery target with --at or --revision"),
+        _ if is_archive => Ok(Wanted::Archive),
+        (None, Some(time), _) => Ok(Wanted::HistoryAt(time)),
+        (None, None, Some(revision)) => Ok(Wanted::History(revision)),
+    }
+}

@@ -1,0 +1,4 @@
+//! Interprets a data directory without running a member: loads its state, and migrates it from and to upstream etcd.
+
+pub mod migration;
+pub mod state;

@@ -1,0 +1,81 @@
+//! Reads who a member is from its WAL and `.snap` files, in both formats. The member may be running: nothing is locked.
+
+use std::path::Path;
+
+use super::members::History;
+use super::snap_file;
+use etcd_base::disk::Disk;
+use etcd_base::pb::raftpb::{Entry, EntryType};
+use etcd_base::types::{BoxError, MemberId, RestoreId};
+use etcd_core::machine::{Command, Request};
+use etcd_core::membership::Membership;
+use etcd_storage::wal::{self, WalSnapshot};
+
+#[derive(Debug)]
+pub struct StoredMember {
+    pub member_id: MemberId,
+    /// As of the last entry in the WAL.
+    pub membership: Membership,
+    /// Whether it has always been alone and no client has written to it, like the member that the package starts.
+    pub is_unused: bool,
+    /// Index and term.
+    pub last_entry: (u64, u64),
+}
+
+/// `None`: there is no WAL. `learners_max` is the member's setting: the log also has the additions that it made fail.
+pub fn summarize(
+    disk: &dyn Disk,
+    member_dir: &Path,
+    wal_dir: &Path,
+    learners_max: usize,
+) -> Result<Option<StoredMember>, BoxError> {
+    if !wal::exists(disk, wal_dir)? {
+        return Ok(None);
+    }
+    let mut marks = wal::valid_snapshots(disk, wal_dir)?;
+    marks.sort_by_key(|mark| mark.index);
+    let snap_dir = member_dir.join("snap");
+    let newest = marks.into_iter().rev().find_map(|mark| {
+        let file = snap_file::read(disk, &snap_dir, mark.index, mark.term)?;
+        Some((mark, Some(file)))
+    });
+    let (mark, file) = newest.unwrap_or((WalSnapshot::default(), None));
+    let log = wal::read(disk, wal_dir, &mark)?;
+    let mut history = History::new(file, learners_max);
+    history.follow(log.entries.iter());
+    let (member_id, membership) = (log.metadata.node_id, history.membership);
+    let is_restored = log
+        .metadata
+        .restore_id
+        .is_some_and(|id| id != RestoreId::default());
+    let is_alone =
+        membership.members().map(|it| it.id).eq([member_id.0]) && history.removed.is_empty();
+    Ok(Some(StoredMember {
+        member_id,
+        membership,
+        last_entry: log
+            .entries
+            .last()
+            .map_or((mark.index, mark.term), |it| (it.index, it.term)),
+        is_unused: mark.index == 0
+            && !is_restored
+            && is_alone
+            && log.entries.iter().all(is_housekeeping),
+    }))
+}
+
+fn is_housekeeping(entry: &Entry) -> bool {
+    if entry.entry_type() != EntryType::EntryNormal || entry.data.is_empty() {
+        return true;
+    }
+    Request::of_entry(entry).is_some_and(|request| {
+        matches!(
+            request.command,
+            Command::ClusterMemberAttrSet(_)
+                | Command::ClusterVersionSet(_)
+                | Command::Alarm(_)
+                | Command::AuthStatus(_)
+                | Command::Compaction(_)
+        )
+    })
+}

@@ -1,0 +1,211 @@
+//! The rules about backups. A cluster that has never had a backup report gets no finding.
+
+use std::time::Duration;
+
+use super::facts::Facts;
+use super::finding::{Finding, Severity};
+use etcd_base::go::GoDuration;
+use etcd_base::pb::inspectpb::Backup;
+use etcd_member::node::BackupTable;
+
+/// Limits for the age of a recovery point, as in `packaging/monitoring/etcd.rules.yml`.
+const CONTINUOUS_MILLISECONDS_MAX: u64 = 2 * 60 * 1000;
+const SNAPSHOT_MILLISECONDS_MAX: u64 = 2 * 3600 * 1000;
+/// A continuous archiver reports every 5 s.
+const SILENCE_MILLISECONDS_MAX: u64 = 30 * 1000;
+
+pub fn diagnose(facts: &Facts) -> Vec<Finding> {
+    let mut table = BackupTable::default();
+    table.merge(facts.endpoints.iter().flat_map(|it| it.backups.clone()));
+    let mut findings: Vec<_> = table.active().filter_map(|it| judge(it, &table)).collect();
+    findings.sort_by(|one, other| one.subject.cmp(&other.subject));
+    findings
+}
+
+fn judge(backup: &Backup, table: &BackupTable) -> Option<Finding> {
+    let (kind, age_max) = match backup.is_snapshot_only {
+        true => ("snapshot", SNAPSHOT_MILLISECONDS_MAX),
+        false => ("continuous", CONTINUOUS_MILLISECONDS_MAX),
+    };
+    let is_current = |it: &Backup| {
+        it.recovery_point_age_milliseconds
+            .is_some_and(|age| age <= age_max)
+    };
+    // Snapshots are no substitute for a continuous backup, however recent one happens to be.
+    let mut substitutes = table
+        .active()
+        .filter(|it| backup.is_snapshot_only || !it.is_snapshot_only);
+    let is_failing = !backup.error.is_empty();
+    let (severity, code) = if is_current(backup) {
+        is_failing.then_some((Severity::Warning, "backup-failing"))?
+    } else if !substitutes.any(is_current) {
+        (Severity::Critical, "backup-stale")
+    } else if backup.is_snapshot_only && !is_failing {
+        // Such as a host that has changed to continuous backups.
+        (Severity::Notice, "archiver-stale")
+    } else {
+        (Severity::Warning, "archiver-stale")
+    };
+    let forget =
+        "if this backup was decommissioned, run `etcdctl snapshot report --forget --archiver";
+    // The command is meant to be pasted into a shell.
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._:/@".contains(c);
+    let name = match backup.archiver.chars().all(is_plain) {
+        true => backup.archiver.as_str(),
+        false => "NAME",
+    };
+    let (subject, problem, first_step) = match backup.version {
+        0 => (
+            "the cluster".to_owned(),
+            "it was restored from an archive, and no archiver has reported since".to_owned(),
+            "start the archiver",
+        ),
+        _ => (
+            format!("{kind} backup on {}", escaped(&backup.archiver)),
+            problem(backup, code == "archiver-stale"),
+            "on that host, see `systemctl status etcd-backup` and `journalctl -u etcd-backup`",
+        ),
+    };
+    Some(Finding {
+        severity,
+        code,
+        subject,
+        problem,
+        fix: format!("{first_step}; {forget}={name}`"),
+    })
+}
+
+fn problem(backup: &Backup, has_substitute: bool) -> String {
+    let mut text = match backup.recovery_point_age_milliseconds {
+        Some(age) => format!("its newest recovery point is {} old", span(age)),
+        None => "it has no recovery point".to_owned(),
+    };
+    if has_substitute {
+        text += " (another backup is current)";
+    }
+    if !backup.is_snapshot_only && backup.report_age_milliseconds > SILENCE_MILLISECONDS_MAX {
+        let silence = span(backup.report_age_milliseconds);
+        text = format!("{text}; the archiver has not reported for {silence}");
+    }
+    if !backup.error.is_empty() {
+        text = format!("{text}; its last error: {}", escaped(&backup.error));
+    }
+    text
+}
+
+fn span(milliseconds: u64) -> GoDuration {
+    // Go's durations end at 292 years.
+    GoDuration::from(Duration::from_secs(
+        (milliseconds / 1000).min(u32::MAX.into()),
+    ))
+}
+
+/// Escapes what a terminal would interpret or hide.
+fn escaped(text: &str) -> String {
+    let characters = text.chars().map(|c| match c {
+        '"' | '\'' | '\\' => c.to_string(),
+        _ => c.escape_debug().to_string(),
+    });
+    characters.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::facts::EndpointFacts;
+    use super::*;
+
+    fn continuous(archiver: &str, seconds: u64) -> Backup {
+        Backup {
+            archiver: archiver.to_owned(),
+            version: 1,
+            report_age_milliseconds: seconds * 1000,
+            recovery_point_age_milliseconds: Some(seconds * 1000),
+            ..Backup::default()
+        }
+    }
+
+    fn hourly(archiver: &str, seconds: u64) -> Backup {
+        Backup {
+            is_snapshot_only: true,
+            ..continuous(archiver, seconds)
+        }
+    }
+
+    /// Each backup is known to another member.
+    fn found(backups: &[Backup]) -> Vec<Finding> {
+        let endpoints = backups.iter().map(|backup| EndpointFacts {
+            backups: vec![backup.clone()],
+            ..EndpointFacts::default()
+        });
+        diagnose(&Facts {
+            endpoints: endpoints.collect(),
+            ..Facts::default()
+        })
+    }
+
+    #[test]
+    fn each_kind_has_its_limit_and_the_best_archiver_counts() {
+        let (stale, fresh) = (continuous("a", 121), continuous("b", 120));
+        let failing = Backup {
+            error: "503".to_owned(),
+            ..fresh.clone()
+        };
+        let empty = Backup {
+            recovery_point_age_milliseconds: None,
+            ..fresh.clone()
+        };
+        let forgotten = Backup {
+            version: 2,
+            is_forgotten: true,
+            ..stale.clone()
+        };
+        for (backups, expected) in [
+            (vec![], ""),
+            (vec![fresh.clone(), hourly("a", 7200)], ""),
+            (vec![forgotten, stale.clone()], ""),
+            (
+                vec![failing],
+                "Warning backup-failing continuous backup on b",
+            ),
+            (vec![empty], "Critical backup-stale continuous backup on b"),
+            (
+                vec![stale.clone(), hourly("b", 0)],
+                "Critical backup-stale continuous backup on a",
+            ),
+            (
+                vec![stale, fresh.clone()],
+                "Warning archiver-stale continuous backup on a",
+            ),
+            (
+                vec![hourly("a", 7201)],
+                "Critical backup-stale snapshot backup on a",
+            ),
+            (
+                vec![hourly("b", 7201), fresh],
+                "Notice archiver-stale snapshot backup on b",
+            ),
+        ] {
+            let findings = found(&backups).into_iter();
+            let lines = findings.map(|it| format!("{:?} {} {}", it.severity, it.code, it.subject));
+            assert_eq!(lines.collect::<String>(), expected, "{backups:?}");
+        }
+    }
+
+    #[test]
+    fn the_texts_of_an_archiver_stay_text() {
+        let backup = Backup {
+            error: "PUT \"é\": \x1b[2J\n\u{202e}".to_owned(),
+            ..continuous("a`; echo `", 3723)
+        };
+        let finding = found(&[backup]).remove(0);
+        assert_eq!(
+            finding.problem,
+            r#"its newest recovery point is 1h2m3s old; the archiver has not reported for 1h2m3s; its last error: PUT "é": \u{1b}[2J\n\u{202e}"#
+        );
+        assert!(
+            finding
+                .fix
+                .ends_with("`etcdctl snapshot report --forget --archiver=NAME`")
+        );
+    }
+}

@@ -1,0 +1,24 @@
+//! Diagnosis of a cluster, for `etcdctl doctor` and the console.
+//!
+//! [`rules`] turns [`facts`] into findings without I/O, so each rule can be tested without a cluster. [`reported`]
+//! applies the rules to what members report about themselves.
+
+mod backups;
+mod certificate;
+mod disks;
+mod facts;
+mod finding;
+mod hosts;
+pub mod prometheus;
+mod quorum;
+mod reported;
+mod rules;
+mod setup;
+mod tenants;
+
+pub use certificate::Certificate;
+pub use facts::{EndpointFacts, Facts, is_nearly_full, named_with_size, seconds_now};
+pub use finding::{Finding, Severity};
+pub use quorum::{StopVerdict, is_cut, judge_stop, member_label};
+pub use reported::{endpoint_facts, fsync_seconds, judge};
+pub use rules::diagnose;

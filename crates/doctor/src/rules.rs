@@ -1,0 +1,743 @@
+//! The rules that turn facts into findings. Each checks one thing; thresholds are etcd's recommendations.
+
+use super::backups;
+use super::certificate::Certificate;
+use super::facts::{EndpointFacts, Facts, seconds_now};
+use super::finding::{Finding, Severity};
+use super::quorum::LAG_ENTRIES_MAX;
+use super::setup::{self, CERTIFICATE_DAYS_MIN};
+use etcd_base::go::HumanBytes;
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_cli::counted;
+use etcd_client::Endpoint;
+use etcd_platform::tls::Distrust;
+
+const DAY_SECONDS: i64 = 24 * 3600;
+
+/// Larger differences affect leases and certificates. Clocks are read to the second.
+const CLOCK_SKEW_SECONDS_MAX: f64 = 2.0;
+
+/// Usage of the quota that causes a critical finding.
+const QUOTA_SHARE_CRITICAL: f64 = 0.95;
+
+/// Warn if the database is full sooner than this at its current growth.
+const QUOTA_DAYS_MIN: f64 = 14.0;
+
+/// Share of free space that makes defragmentation worthwhile.
+const FREE_SHARE_MAX: f64 = 0.5;
+const FREE_BYTES_MIN: i64 = 100 * 1000 * 1000;
+
+/// Limits for the 99th percentile of disk syncs, backend commits and peer round trips.
+const FSYNC_SECONDS_MAX: f64 = 0.010;
+const COMMIT_SECONDS_MAX: f64 = 0.025;
+const ROUND_TRIP_SECONDS_MAX: f64 = 0.050;
+
+/// With fewer values, one slow sync after a start would be 1 % of them.
+const OBSERVATIONS_MIN: f64 = 100.0;
+
+/// The latest minor version of etcd 3.
+const NEWEST_MINOR: u64 = 7;
+
+/// Limit for a linearizable read of one key.
+const READ_SECONDS_MAX: f64 = 0.100;
+
+/// All findings, most severe first.
+pub fn diagnose(facts: &Facts) -> Vec<Finding> {
+    let mut about = About::default();
+    for (index, endpoint) in facts.endpoints.iter().enumerate() {
+        about.subject.clone_from(&endpoint.endpoint);
+        connection(facts, endpoint, &mut about);
+        if let Some(id) = endpoint.member_id() {
+            let mut earlier = facts.endpoints[..index].iter();
+            if let Some(first) = earlier.find(|first| first.member_id() == Some(id)) {
+                // Findings about this member have already been reported.
+                same_member(first, endpoint, &mut about);
+                continue;
+            }
+        }
+        if let Some(status) = &endpoint.status {
+            member(endpoint, status, &mut about);
+            space(facts, endpoint, status, &mut about);
+        }
+        settings(endpoint, &mut about);
+        latency(endpoint, &mut about);
+        clock(endpoint, &mut about);
+    }
+    if let Some((file, certificate)) = &facts.client_certificate {
+        about.subject.clone_from(file);
+        let fix = "get a new client certificate and pass it with --cert and --key";
+        validity(certificate, "the client certificate", fix, &mut about);
+    }
+    about.findings.extend(setup::diagnose(facts));
+    alarms(facts, &mut about);
+    only_learners(facts, &mut about);
+    quorum(facts, &mut about);
+    members(facts, &mut about);
+    differences(facts, &mut about);
+    about.findings.extend(backups::diagnose(facts));
+    about.findings.extend(super::hosts::diagnose(facts));
+    about.findings.extend(super::disks::diagnose(facts));
+    about.findings.extend(super::tenants::diagnose(facts));
+    // Lost quorum is the outage itself; the other critical findings are its details.
+    let rank = |finding: &Finding| (finding.severity, finding.code != "quorum-lost");
+    about.findings.sort_by_key(rank);
+    about.findings
+}
+
+/// Collects findings about one subject after the other.
+#[derive(Default)]
+struct About {
+    subject: String,
+    findings: Vec<Finding>,
+}
+
+impl About {
+    fn critical(&mut self, code: &'static str, problem: impl Into<String>, fix: impl Into<String>) {
+        self.found(Severity::Critical, code, problem, fix);
+    }
+
+    fn warning(&mut self, code: &'static str, problem: impl Into<String>, fix: impl Into<String>) {
+        self.found(Severity::Warning, code, problem, fix);
+    }
+
+    fn notice(&mut self, code: &'static str, problem: impl Into<String>, fix: impl Into<String>) {
+        self.found(Severity::Notice, code, problem, fix);
+    }
+
+    fn found(
+        &mut self,
+        severity: Severity,
+        code: &'static str,
+        problem: impl Into<String>,
+        fix: impl Into<String>,
+    ) {
+        self.findings.push(Finding {
+            severity,
+            code,
+            subject: self.subject.clone(),
+            problem: problem.into(),
+            fix: fix.into(),
+        });
+    }
+}
+
+/// A learner neither lists the members nor notices that the leader is gone.
+fn only_learners(facts: &Facts, about: &mut About) {
+    let mut statuses = (facts.endpoints.iter())
+        .filter_map(|it| it.status.as_ref())
+        .peekable();
+    if statuses.peek().is_some() && statuses.all(|status| status.is_learner) {
+        about.subject = "the cluster".to_owned();
+        about.warning(
+            "only-learners",
+            "only learners have responded, so leader, quorum and members were not examined",
+            "add a voting member to --endpoints",
+        );
+    }
+}
+
+fn connection(all: &Facts, facts: &EndpointFacts, about: &mut About) {
+    let endpoint = Endpoint::parse(&facts.endpoint);
+    let authority = &endpoint.authority;
+    if let Some(why) = &facts.probe.unreachable {
+        return unreachable(all, facts, why, about);
+    }
+    match facts.probe.speaks_tls {
+        Some(true) if !facts.uses_tls => {
+            return about.critical(
+                "wrong-scheme",
+                "the server requires TLS, but the endpoint does not use it",
+                format!("use https://{authority} and pass --cacert"),
+            );
+        }
+        Some(false) if facts.uses_tls => {
+            return about.critical(
+                "wrong-scheme",
+                "the server does not use TLS, but the endpoint does",
+                format!(
+                    "use http://{authority} without --cacert, --cert and --key, or configure the server with \
+                     certificates"
+                ),
+            );
+        }
+        // A member that waits for a leader accepts connections, too.
+        None if !facts.probe.is_silent => about.critical(
+            "not-etcd",
+            "the server at this address speaks neither TLS nor HTTP",
+            "correct the port: 2379 is for clients, 2380 for peers",
+        ),
+        _ => {}
+    }
+    certificate(facts, endpoint.server_name(), about);
+    answer(all, facts, about);
+    advertised_elsewhere(all, facts, about);
+}
+
+/// The reason a connection fails determines the fix.
+fn unreachable(all: &Facts, facts: &EndpointFacts, why: &str, about: &mut About) {
+    let (code, fix) = match why {
+        _ if why.contains("connection refused") => (
+            "endpoint-refused",
+            "nothing is listening: start etcd (`systemctl status etcd`), or correct the port",
+        ),
+        _ if why.contains("no answer") => (
+            "endpoint-timeout",
+            "the host does not respond: correct the address, start the host, or open the port in \
+             the firewall",
+        ),
+        _ if why.contains("lookup") => (
+            "endpoint-unknown-host",
+            "correct the host name or its DNS records",
+        ),
+        _ => (
+            "endpoint-unreachable",
+            "correct the address, or check the network between the two hosts",
+        ),
+    };
+    if facts.given {
+        let problem = format!("the endpoint cannot be reached: {why}");
+        return about.critical(code, problem, fix);
+    }
+    match facts.advertised_by.filter(|id| all.is_up(*id)) {
+        Some(id) => {
+            let name = member_name(all, id);
+            about.warning(
+                "advertised-unreachable",
+                format!("{name} advertises this address, which cannot be reached from here: {why}"),
+                "set --advertise-client-urls to an address clients can reach, or open its port in the firewall",
+            );
+        }
+        None => {
+            let problem = format!("the member cannot be reached: {why}");
+            about.critical("member-down", problem, fix);
+        }
+    }
+}
+
+/// Clients that take their endpoints from the member list would reach another member.
+fn advertised_elsewhere(all: &Facts, facts: &EndpointFacts, about: &mut About) {
+    let (Some(expected), Some(actual)) = (facts.advertised_by, facts.member_id()) else {
+        return;
+    };
+    if expected != actual {
+        let [expected, actual] = [expected, actual].map(|id| member_name(all, id));
+        about.warning(
+            "advertised-elsewhere",
+            format!("{expected} advertises this address, but {actual} responds there"),
+            "correct --advertise-client-urls of the member that does not listen there, and restart it",
+        );
+    }
+}
+
+/// Two endpoints that lead to the same member.
+fn same_member(first: &EndpointFacts, second: &EndpointFacts, about: &mut About) {
+    if first.given && second.given {
+        about.notice(
+            "same-member",
+            format!("it points to the same member as {}", first.endpoint),
+            "list each member once; otherwise the client cannot fail over when this one fails",
+        );
+    }
+}
+
+fn certificate(facts: &EndpointFacts, host: &str, about: &mut About) {
+    let before = about.findings.len();
+    if let Some(certificate) = &facts.certificate {
+        let fix = "renew the server's certificate (--cert-file); etcd reloads it without a restart. After etcd cluster init or \
+                   join, see systemctl status etcd-pki; if the CA expires, run etcd cert rotate-ca";
+        validity(certificate, "the server's certificate", fix, about);
+    }
+    let is_valid = about.findings.len() == before;
+    let Some(why) = facts.probe.distrust.as_ref().filter(|_| is_valid) else {
+        return;
+    };
+    if let Distrust::NotForHost(_) = why {
+        let certificate = facts.certificate.as_ref();
+        let names = certificate.map_or(String::new(), |it| it.names.join(", "));
+        about.critical(
+            "certificate-name",
+            format!("the server's certificate is for {names}, not for {host}"),
+            format!("add {host} to its subject alternative names, or use one of those"),
+        );
+    } else {
+        about.critical(
+            "certificate-untrusted",
+            format!("the server's certificate is not trusted: {why}"),
+            "pass the CA that signed it with --cacert",
+        );
+    }
+}
+
+fn validity(certificate: &Certificate, what: &str, fix: &str, about: &mut About) {
+    let days = certificate.seconds_left.div_euclid(DAY_SECONDS);
+    let (name, wait_seconds) = (&certificate.subject, certificate.seconds_until_valid);
+    if certificate.seconds_left < 0 {
+        let problem = format!("{what} ({name}) expired {} ago", counted(-days, "day"));
+        about.critical("certificate-expired", problem, fix);
+    } else if wait_seconds > 0 {
+        about.critical(
+            "certificate-not-yet-valid",
+            format!(
+                "{what} ({name}) only becomes valid in {}",
+                counted(wait_seconds, "second")
+            ),
+            "wait, or correct the clock of this machine or of the one that issued it",
+        );
+    } else if days < CERTIFICATE_DAYS_MIN {
+        let problem = format!("{what} ({name}) expires in {}", counted(days, "day"));
+        about.warning("certificate-expires-soon", problem, fix);
+    }
+}
+
+/// How the server responds to calls.
+fn answer(all: &Facts, facts: &EndpointFacts, about: &mut About) {
+    let error = facts.error.as_deref().unwrap_or_default();
+    let connection = facts.connection_error.as_deref().unwrap_or_default();
+    let alert = connection.split_once("remote error: tls: ");
+    if alert.is_some_and(|(_, alert)| alert.contains("certificate") || alert == "access denied") {
+        let (code, problem) = match &all.client_certificate {
+            None => (
+                "client-certificate-missing",
+                "the server requires a client certificate, but none is given".to_owned(),
+            ),
+            Some((file, _)) => (
+                "client-certificate-rejected",
+                format!("the server rejects the certificate in {file}: {connection}"),
+            ),
+        };
+        about.critical(
+            code,
+            problem,
+            "pass --cert and --key of a certificate signed by the CA in the server's \
+             --trusted-ca-file",
+        );
+    } else if let Some(refusal) = refusal(facts) {
+        about.critical(
+            "credentials-rejected",
+            format!("the server rejects this user: {refusal}"),
+            "check --user, the password, and the user's roles with `etcdctl user get NAME --detail`",
+        );
+    } else if needs_user(error) || facts.read_error.as_deref().is_some_and(needs_user) {
+        about.critical(
+            "credentials-needed",
+            "authentication is enabled, but no user is given",
+            "pass --user name[:password]",
+        );
+    } else if !error.is_empty() && facts.probe.distrust.is_none() {
+        about.critical(
+            "no-answer",
+            format!("the server accepts connections but does not respond: {error} {connection}"),
+            "check its status and log (`systemctl status etcd`, `journalctl -u etcd`): it waits for a leader until a \
+             majority of the members is up, and a hanging disk blocks all responses",
+        );
+    }
+}
+
+/// The server's error if it knows the user but refuses access. Lacking permission for some key is not a problem.
+fn refusal(facts: &EndpointFacts) -> Option<&str> {
+    let about_login = |e: &&str| e.starts_with("etcdserver: ") && e.contains("auth");
+    let error = facts.error.as_deref();
+    let error = error.filter(|e| about_login(e) || e.contains("permission denied"));
+    let read_error = facts.read_error.as_deref().filter(about_login);
+    facts.login_error.as_deref().or(error).or(read_error)
+}
+
+fn needs_user(error: &str) -> bool {
+    error.contains("user name is empty")
+}
+
+/// Read errors that say nothing about the cluster.
+fn is_about_the_user(facts: &EndpointFacts, error: &str) -> bool {
+    needs_user(error) || error.contains("permission denied") || refusal(facts).is_some()
+}
+
+fn member(facts: &EndpointFacts, status: &pb::StatusResponse, about: &mut About) {
+    if status.leader == 0 {
+        about.critical(
+            "no-leader",
+            "the member has no leader: writes and linearizable reads fail",
+            "start members until a majority is up, and check that they can reach each other's peer URLs",
+        );
+    } else if let Some(error) = &facts.read_error
+        && !is_about_the_user(facts, error)
+        // Learners serve no linearizable reads.
+        && !status.is_learner
+    {
+        about.critical(
+            "read-failed",
+            format!("a linearizable read failed: {error}"),
+            "check that a majority of the members is up, and the network between them",
+        );
+    }
+    let behind = status.raft_index.saturating_sub(status.raft_applied_index);
+    if behind > LAG_ENTRIES_MAX {
+        about.warning(
+            "apply-lag",
+            format!("{behind} committed entries have not been applied yet"),
+            "the member is overloaded: check for slow disks and expensive requests",
+        );
+    }
+    let downgrade = status.downgrade_info.clone().unwrap_or_default();
+    if downgrade.enabled {
+        about.notice(
+            "downgrade-active",
+            format!("a downgrade to {} is in progress", downgrade.target_version),
+            "finish it by starting all members with that version, or run `etcdctl downgrade cancel`",
+        );
+    }
+}
+
+fn space(all: &Facts, facts: &EndpointFacts, status: &pb::StatusResponse, about: &mut About) {
+    let (size, used, quota) = (status.db_size, status.db_size_in_use, status.db_size_quota);
+    if quota > 0 {
+        let share = size as f64 / quota as f64;
+        let severity = match share >= QUOTA_SHARE_CRITICAL {
+            true => Severity::Critical,
+            false => Severity::Warning,
+        };
+        if facts.is_nearly_full() {
+            let largest = largest_prefix(all);
+            about.found(
+                severity,
+                "quota-high",
+                format!(
+                    "the database uses {} of {} ({:.0} %); at 100 % writes are refused{}",
+                    HumanBytes(size as u64),
+                    HumanBytes(quota as u64),
+                    share * 100.0,
+                    largest
+                ),
+                "run `etcdctl compaction REVISION` and `etcdctl defrag`, delete unneeded keys, or raise \
+                 --quota-backend-bytes",
+            );
+        } else if let Some(days) = days_until_full(facts, size, quota)
+            && days < QUOTA_DAYS_MIN
+        {
+            about.warning(
+                "quota-forecast",
+                format!("at its current growth the database will be full in {days:.1} days"),
+                "set --auto-compaction-retention, or raise --quota-backend-bytes",
+            );
+        }
+    }
+    let free = size - used;
+    if free > FREE_BYTES_MIN && free as f64 > size as f64 * FREE_SHARE_MAX {
+        let [free, size] = [free, size].map(|bytes| HumanBytes(bytes as u64));
+        about.notice(
+            "fragmented",
+            format!("{free} of {size} on disk are unused"),
+            "run `etcdctl defrag` to release them, one member at a time",
+        );
+    }
+}
+
+/// What fills the database, as the end of a sentence.
+fn largest_prefix(facts: &Facts) -> String {
+    let largest = facts.largest_prefix.as_ref();
+    largest.map_or(String::new(), |prefix| {
+        format!("; most of it is in {prefix}")
+    })
+}
+
+/// Extrapolates from the current size and the time since the server started, if it has run long enough.
+fn days_until_full(facts: &EndpointFacts, size: i64, quota: i64) -> Option<f64> {
+    let metrics = facts.metrics.as_ref()?;
+    let started = metrics.value("process_start_time_seconds")?;
+    let days = (seconds_now() - started) / DAY_SECONDS as f64;
+    let growth = size as f64 / days;
+    (days > 1.0 && growth > 0.0).then(|| (quota - size) as f64 / growth)
+}
+
+/// Settings that the member itself finds to contradict its data.
+fn settings(facts: &EndpointFacts, about: &mut About) {
+    let pages = facts.metrics.iter();
+    for labels in pages.flat_map(|page| page.labels_set("etcd_server_contradicted_settings")) {
+        let option = labels.split('"').nth(1).unwrap_or_default();
+        if option == "cluster-version-max" {
+            about.warning(
+                "way-back-closed",
+                "the cluster has a newer version than its --cluster-version-max: rollback to the older version is \
+                 not possible",
+                "lower the version with `etcdctl downgrade enable`, or remove the option",
+            );
+            continue;
+        }
+        about.warning(
+            "settings-contradict-data",
+            format!("its --{option} contradicts its data: it may be a member of the wrong cluster"),
+            "`systemctl status etcd` on its machine shows the details and the fix",
+        );
+    }
+}
+
+fn latency(facts: &EndpointFacts, about: &mut About) {
+    let read_seconds = facts.read_seconds.unwrap_or_default();
+    if read_seconds > READ_SECONDS_MAX {
+        about.warning(
+            "slow-read",
+            format!("a linearizable read took {:.0} ms", read_seconds * 1000.0),
+            "check the load, and the network to and between the members",
+        );
+    }
+    let Some(metrics) = &facts.metrics else {
+        return;
+    };
+    let mut check = |metric: &str, limit: f64, code, what: &str, fix: &str| {
+        let histogram = metrics.histogram(metric);
+        let seconds = histogram.quantile(0.99);
+        let is_telling = histogram.count() >= OBSERVATIONS_MIN;
+        if let Some(seconds) = seconds.filter(|seconds| is_telling && *seconds > limit) {
+            let problem = format!("1 % of {what} take at least {:.0} ms", seconds * 1000.0);
+            about.warning(code, problem, fix);
+        }
+    };
+    let disk = "give etcd a dedicated fast disk (SSD)";
+    check(
+        "etcd_disk_wal_fsync_duration_seconds",
+        FSYNC_SECONDS_MAX,
+        "slow-fsync",
+        "WAL fsyncs",
+        disk,
+    );
+    check(
+        "etcd_disk_backend_commit_duration_seconds",
+        COMMIT_SECONDS_MAX,
+        "slow-commit",
+        "backend commits",
+        disk,
+    );
+    check(
+        "etcd_network_peer_round_trip_time_seconds",
+        ROUND_TRIP_SECONDS_MAX,
+        "slow-peers",
+        "peer round trips",
+        "reduce the network latency between the members, or raise --heartbeat-interval and --election-timeout",
+    );
+}
+
+fn clock(facts: &EndpointFacts, about: &mut About) {
+    let ahead = facts.clock_ahead_seconds.unwrap_or_default();
+    let difference = ahead.abs();
+    if difference > CLOCK_SKEW_SECONDS_MAX {
+        let direction = if ahead > 0.0 { "ahead of" } else { "behind" };
+        about.warning(
+            "clock-skew",
+            format!("its clock is {difference:.0} s {direction} this machine's"),
+            "enable time synchronisation on both (`timedatectl set-ntp true`)",
+        );
+    }
+}
+
+fn alarms(facts: &Facts, about: &mut About) {
+    let largest = largest_prefix(facts);
+    for alarm in &facts.alarms {
+        about.subject = member_name(facts, alarm.member_id);
+        match alarm.alarm() {
+            pb::AlarmType::Nospace if super::disks::is_full(facts, alarm.member_id) => about.critical(
+                "alarm-nospace",
+                "no quorum of members has free disk space: the cluster refuses writes",
+                "free disk space, or delete keys and run `etcdctl compaction REVISION`; the alarm then clears by itself",
+            ),
+            pb::AlarmType::Nospace => about.critical(
+                "alarm-nospace",
+                format!("the storage quota is exceeded: the cluster refuses writes{largest}"),
+                "run `etcdctl compaction REVISION`, `etcdctl defrag --cluster`, then `etcdctl alarm disarm`",
+            ),
+            pb::AlarmType::Corrupt => about.critical(
+                "alarm-corrupt",
+                "the member's data differs from the others'",
+                format!(
+                    "identify the inconsistent members: `etcdctl endpoint hashkv --cluster`. Replace the members that \
+                     differ from the majority, one at a time (`{}`), then run `etcdctl alarm disarm`",
+                    if facts.is_enrolled() { "etcd cluster repair --replace" } else { "etcdctl member replace NAME NAME" }
+                ),
+            ),
+            pb::AlarmType::None => {}
+        }
+    }
+}
+
+fn member_name(facts: &Facts, id: u64) -> String {
+    match facts.members.iter().find(|member| member.id == id) {
+        Some(member) if !member.name.is_empty() => format!("member {} ({id:x})", member.name),
+        _ => format!("member {id:x}"),
+    }
+}
+
+/// Compares the responding voters with the required majority.
+fn quorum(facts: &Facts, about: &mut About) {
+    let voters = facts.members.iter().filter(|member| !member.is_learner);
+    let all = voters.clone().count();
+    let up = voters.filter(|member| facts.is_up(member.id)).count();
+    let majority = all / 2 + 1;
+    if all == 0 {
+        return;
+    }
+    about.subject = "the cluster".to_owned();
+    if up < majority {
+        // Whatever goes on without the others makes a second cluster if they still run.
+        about.critical(
+            "quorum-lost",
+            format!("only {up} of {all} voting members respond; {majority} are required"),
+            "start the others, and check that the members reach each other's peer URLs. Only if their machines are \
+             permanently lost: see \"Recovering from quorum loss\" in /usr/share/doc/etcd-server/clusters.md",
+        );
+    } else if up == majority && all > 1 && up < all {
+        about.warning(
+            "quorum-at-risk",
+            format!(
+                "{up} of {all} voting members respond: the cluster tolerates no further failure"
+            ),
+            format!(
+                "start the members that are down; if a machine is permanently lost: `{}`",
+                if facts.is_enrolled() {
+                    "etcd cluster join TOKEN --replace NAME"
+                } else {
+                    "etcdctl member replace"
+                }
+            ),
+        );
+    }
+    if all.is_multiple_of(2) {
+        about.notice(
+            "even-members",
+            match all {
+                2 => "2 voting members tolerate no failure: if either is down, so is the cluster"
+                    .to_owned(),
+                _ => format!(
+                    "{all} voting members tolerate no more failures than {}",
+                    all - 1
+                ),
+            },
+            "add a member",
+        );
+    } else if all == 1 {
+        about.notice(
+            "single-member",
+            "it has a single member: if its machine fails, the cluster is down",
+            "add two members to tolerate one failure",
+        );
+    }
+}
+
+fn members(facts: &Facts, about: &mut About) {
+    let is_loopback = |url: &&String| {
+        let endpoint = Endpoint::parse(url);
+        let host = endpoint.server_name();
+        host == "localhost" || host == "::1" || host.starts_with("127.")
+    };
+    let mut urls = facts.members.iter().flat_map(|member| &member.client_ur_ls);
+    let all_local = urls.all(|url| is_loopback(&url));
+    for member in &facts.members {
+        let id = member.id;
+        about.subject = member_name(facts, id);
+        if member.name.is_empty() {
+            let urls = member.peer_ur_ls.join(", ");
+            about.warning(
+                "member-unstarted",
+                format!("it was added ({urls}) but never started"),
+                format!("start it, or run `etcdctl member remove {id:x}`"),
+            );
+        } else if member.is_learner && !member.awaits_promotion {
+            about.notice(
+                "learner",
+                "it is a learner and does not vote",
+                format!("run `etcdctl member promote {id:x}` once it has caught up"),
+            );
+        }
+        if let Some(url) = member.client_ur_ls.iter().find(is_loopback)
+            && !all_local
+        {
+            about.warning(
+                "advertised-loopback",
+                format!("it advertises {url}, which clients on other machines cannot use"),
+                "set --advertise-client-urls to an address other machines can reach",
+            );
+        }
+    }
+}
+
+/// Differences between members in values they should agree on.
+fn differences(facts: &Facts, about: &mut About) {
+    let endpoints = facts.endpoints.iter();
+    let statuses = endpoints.filter_map(|it| Some((&it.endpoint, it.status.as_ref()?)));
+    let statuses: Vec<_> = statuses.collect();
+    let distinct = |of: &dyn Fn(&pb::StatusResponse) -> String| {
+        let mut values: Vec<_> = statuses.iter().map(|(_, status)| of(status)).collect();
+        values.sort();
+        values.dedup();
+        values
+    };
+    let clusters =
+        distinct(&|status| format!("{:x}", status.header.unwrap_or_default().cluster_id));
+    if clusters.len() > 1 {
+        about.subject = "the endpoints".to_owned();
+        return about.critical(
+            "different-clusters",
+            format!("they belong to different clusters: {}", clusters.join(", ")),
+            "list endpoints of one cluster only",
+        );
+    }
+    about.subject = "the members".to_owned();
+    let versions = distinct(&|status| status.version.clone());
+    if versions.len() > 1 {
+        about.warning(
+            "version-skew",
+            format!("they run different versions: {}", versions.join(", ")),
+            "finish the upgrade: the cluster has the features of its oldest member only",
+        );
+    }
+    downgrade(&statuses, about);
+    let leaders = distinct(&|status| format!("{:x} in term {}", status.leader, status.raft_term));
+    if leaders.len() > 1 && statuses.iter().all(|(_, status)| status.leader != 0) {
+        about.warning(
+            "leader-disagreement",
+            format!("they follow different leaders: {}", leaders.join(", ")),
+            "run the check again; if this persists, check the network between the members for a partition",
+        );
+    }
+    let ahead = statuses.iter().map(|(_, status)| status.raft_index).max();
+    for (endpoint, status) in &statuses {
+        about.subject = (*endpoint).clone();
+        let behind = ahead.unwrap_or_default().saturating_sub(status.raft_index);
+        if behind > LAG_ENTRIES_MAX {
+            about.warning(
+                "member-behind",
+                format!("it is {behind} entries behind"),
+                "check its disk and network; it may still be catching up after a start",
+            );
+        }
+    }
+}
+
+/// An older cluster version is what lets members go back to that etcd.
+fn downgrade(statuses: &[(&String, &pb::StatusResponse)], about: &mut About) {
+    let minor = |text: &str| text.split('.').nth(1)?.parse::<u64>().ok();
+    let minors = |of: fn(&pb::StatusResponse) -> &str| {
+        statuses
+            .iter()
+            .filter_map(move |(_, status)| minor(of(status)))
+    };
+    // etcd 3.5 does not say which version it stores.
+    let (Some(cluster), Some(oldest)) = (
+        minors(|status| &status.storage_version).min(),
+        minors(|status| &status.version).min(),
+    ) else {
+        return;
+    };
+    if cluster >= NEWEST_MINOR || cluster < oldest {
+        return;
+    }
+    about.notice(
+        "way-back-open",
+        format!("the cluster has version 3.{cluster}: a rolling rollback to etcd 3.{cluster} is still possible"),
+        format!(
+            "to keep rollback possible, set --cluster-version-max=3.{cluster} on all upgraded members before \
+             upgrading the last one; to finalize the upgrade, remove the option"
+        ),
+    );
+}
+
+#[cfg(test)]
+#[path = "rules_tests.rs"]
+mod tests;

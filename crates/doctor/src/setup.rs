@@ -1,0 +1,210 @@
+//! Rules about how the members are set up: addresses, certificates and settings.
+
+use super::facts::{Facts, seconds_now};
+use super::finding::{Finding, Severity};
+use super::prometheus::Metrics;
+use etcd_base::pb::etcdserverpb as pb;
+use etcd_client::Endpoint;
+
+/// Certificates should be renewed before fewer days are left.
+pub(super) const CERTIFICATE_DAYS_MIN: i64 = 30;
+
+/// The problems that a member reports about itself, by code. The member list reveals the others.
+const REPORTED: [(&str, &str); 4] = [
+    (
+        "certificate-rejected",
+        "clients or other members will reject one of its certificates",
+    ),
+    (
+        "peer-port-open",
+        "its peer port accepts the certificates of applications, which bypasses all permissions",
+    ),
+    (
+        "peer-scheme",
+        "its peer TLS settings do not match the peer URLs in the membership",
+    ),
+    (
+        "settings-not-read",
+        "a file with ETCD_* settings is not an EnvironmentFile of its unit",
+    ),
+];
+
+pub fn diagnose(facts: &Facts) -> Vec<Finding> {
+    let mut findings = addresses(&facts.members);
+    let mut seen = Vec::new();
+    for endpoint in &facts.endpoints {
+        if let Some(metrics) = &endpoint.metrics
+            && !seen.contains(&endpoint.member_id())
+        {
+            seen.push(endpoint.member_id());
+            findings.extend(reported(&endpoint.endpoint, metrics));
+        }
+    }
+    // All members have the same registry.
+    let mut pages = facts.endpoints.iter().filter_map(|it| it.metrics.as_ref());
+    findings.extend(pages.next().into_iter().flat_map(application_certificates));
+    findings
+}
+
+fn warning(code: &'static str, subject: &str, problem: String, fix: &str) -> Finding {
+    Finding {
+        severity: Severity::Warning,
+        code,
+        subject: subject.to_owned(),
+        problem,
+        fix: fix.to_owned(),
+    }
+}
+
+fn addresses(members: &[pb::Member]) -> Vec<Finding> {
+    let authority = |url: &String| Endpoint::parse(url).authority;
+    let fix = "set ETCD_ADVERTISE_CLIENT_URLS to the member's own address and client port, and restart it";
+    let mut findings = Vec::new();
+    for (index, member) in members.iter().enumerate() {
+        let (name, own) = (&member.name, &member.client_ur_ls);
+        let is_peer_port = |url: &&String| {
+            member
+                .peer_ur_ls
+                .iter()
+                .any(|it| authority(it) == authority(url))
+        };
+        if let Some(url) = own.iter().find(is_peer_port) {
+            let problem = format!("member {name} advertises its peer port, {url}, to clients");
+            findings.push(warning("client-url-on-peer-port", name, problem, fix));
+        }
+        for url in own {
+            let sharing = |it: &&pb::Member| it.client_ur_ls.contains(url);
+            let names: Vec<_> = members[index..]
+                .iter()
+                .filter(sharing)
+                .map(|it| &*it.name)
+                .collect();
+            if names.len() > 1 && !members[..index].iter().any(|it| sharing(&it)) {
+                let problem = format!(
+                    "members {} all advertise this client URL, so endpoint health --cluster can report a dead member as healthy",
+                    names.join(", ")
+                );
+                findings.push(warning("shared-client-url", url, problem, fix));
+            }
+        }
+    }
+    findings
+}
+
+/// The values of a metric's only label, for the series that are not 0.
+fn values_set<'a>(metrics: &'a Metrics, name: &'a str) -> impl Iterator<Item = &'a str> {
+    metrics
+        .labels_set(name)
+        .filter_map(|labels| labels.split('"').nth(1))
+}
+
+fn reported(endpoint: &str, metrics: &Metrics) -> Vec<Finding> {
+    let fix = "run etcd config check --unit on its host for the details";
+    let codes: Vec<_> = values_set(metrics, "etcd_server_configuration_problems").collect();
+    let present = REPORTED.iter().filter(|(code, _)| codes.contains(code));
+    let problems =
+        present.map(|(code, problem)| warning(code, endpoint, (*problem).to_owned(), fix));
+    let rejected = values_set(metrics, "etcd_tls_files_rejected").map(|usage| {
+        let problem = format!(
+            "it failed to reload its {usage} certificate files and would not survive a restart"
+        );
+        let fix = "systemctl status etcd on its host names the file and the cause";
+        warning("certificate-reload-failed", endpoint, problem, fix)
+    });
+    problems.chain(rejected).collect()
+}
+
+fn application_certificates(metrics: &Metrics) -> impl Iterator<Item = Finding> {
+    let samples = metrics.samples("etcd_tls_application_certificate_expiry_timestamp_seconds");
+    samples.filter_map(|(labels, not_after)| {
+        // Neither value contains a quote.
+        let (kind, name) = (labels.split('"').nth(1)?, labels.split('"').nth(3)?);
+        let days = ((not_after - seconds_now()) / 86_400.0).floor() as i64;
+        let problem = match days {
+            CERTIFICATE_DAYS_MIN.. => return None,
+            0.. => format!("the application's certificate expires in {days} days"),
+            _ => "the application's certificate has expired".to_owned(),
+        };
+        let fix = format!("on a member: etcd cert issue {name} --for {kind} --renew, or etcd cert revoke {name} if it is unused");
+        Some(warning("application-certificate", name, problem, &fix))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::facts::EndpointFacts;
+    use super::*;
+
+    fn found(facts: &Facts) -> Vec<String> {
+        let findings = diagnose(facts).into_iter();
+        findings
+            .map(|it| format!("{} {}", it.code, it.subject))
+            .collect()
+    }
+
+    #[test]
+    fn client_urls_must_lead_to_their_own_member() {
+        let member = |name: &str, client: &str| pb::Member {
+            name: name.to_owned(),
+            peer_ur_ls: vec![format!("http://{name}:2380")],
+            client_ur_ls: vec![format!("http://{client}")],
+            ..pb::Member::default()
+        };
+        let mut facts = Facts {
+            members: vec![member("a", "a:2379"), member("b", "b:2379")],
+            ..Facts::default()
+        };
+        assert_eq!(found(&facts), [""; 0]);
+        facts.members.extend([
+            member("c", "a:2379"),
+            member("d", "a:2379"),
+            member("e", "e:2380"),
+        ]);
+        assert_eq!(
+            found(&facts),
+            [
+                "shared-client-url http://a:2379",
+                "client-url-on-peer-port e"
+            ]
+        );
+        assert!(
+            diagnose(&facts)[0]
+                .problem
+                .starts_with("members a, c, d all")
+        );
+    }
+
+    #[test]
+    fn what_members_export_becomes_findings() {
+        let expiry = |name: &str, days: f64| {
+            let at = seconds_now() + days * 86_400.0;
+            format!(
+                "etcd_tls_application_certificate_expiry_timestamp_seconds{{kind=\"pem\",name=\"{name}\"}} {at}\n"
+            )
+        };
+        let page = "etcd_server_configuration_problems{code=\"peer-port-open\"} 1\netcd_tls_files_rejected{usage=\"peer\"} 1\n";
+        let page = [
+            page,
+            &expiry("old", -1.0),
+            &expiry("soon", 29.5),
+            &expiry("new", 30.5),
+        ]
+        .concat();
+        let endpoint = EndpointFacts {
+            endpoint: "e".to_owned(),
+            metrics: Some(Metrics::new(page)),
+            ..EndpointFacts::default()
+        };
+        let facts = Facts {
+            endpoints: vec![endpoint.clone(), endpoint],
+            ..Facts::default()
+        };
+        let expected = [
+            "peer-port-open e",
+            "certificate-reload-failed e",
+            "application-certificate old",
+            "application-certificate soon",
+        ];
+        assert_eq!(found(&facts), expected);
+    }
+}

@@ -1,0 +1,353 @@
+//! Runs a call: reads the request, runs its handler, sends the response, counts.
+
+use std::future::poll_fn;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{self, Poll};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::Stream;
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, Request, Response};
+use http_body::Body;
+use prost::Message;
+use tokio::time::Sleep;
+use tonic::{Code, Status};
+
+use super::head::Head;
+use super::messages::{Messages, decode_reason};
+use super::reply::{MessageSource, Outgoing, Reply, ReplyBody, SourceBody};
+use etcd_accounting::{BacklogShare, Meter, RequestMemory, UNCOUNTED_BYTES_MAX};
+use etcd_core::auth::Right;
+use etcd_platform::metrics::GrpcMethod;
+use etcd_platform::traces::CallSpan;
+
+/// The text for an expired deadline.
+const DEADLINE_EXCEEDED: &str = "context deadline exceeded";
+
+/// Properties shared by all calls of a method.
+#[derive(Clone, Copy)]
+pub struct Method {
+    pub path: &'static str,
+    pub counters: &'static GrpcMethod,
+    /// Maximum size of a request message.
+    pub receive_bytes_max: usize,
+    /// The right that the method requires.
+    pub right: Right,
+}
+
+/// Information about a call besides its messages.
+pub struct Context {
+    pub headers: HeaderMap,
+    pub remote: Option<SocketAddr>,
+    /// The common name of the client's certificate, if it identifies a user.
+    pub common_name: Option<Arc<str>>,
+    /// The right that the method requires.
+    pub right: Right,
+    pub meter: Meter,
+}
+
+/// A call with valid headers.
+pub struct Call<B> {
+    pub context: Context,
+    pub method: Method,
+    messages: Messages<B>,
+    head: Head,
+    counted: Counted,
+}
+
+/// A started call, which is counted when it ends in any way.
+struct Counted {
+    method: &'static GrpcMethod,
+    started: Instant,
+    code: Code,
+    span: Option<CallSpan>,
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        let seconds = self.started.elapsed().as_secs_f64();
+        self.method.handled(self.code, seconds);
+        if let Some(span) = &self.span {
+            span.end(self.code);
+        }
+    }
+}
+
+impl<B: Body<Data = Bytes> + Unpin> Call<B> {
+    /// Starts a call, or returns the response to invalid headers.
+    pub fn begin(
+        request: Request<B>,
+        remote: Option<SocketAddr>,
+        common_name: Option<Arc<str>>,
+        method: Method,
+    ) -> Result<Self, Response<ReplyBody>> {
+        let (parts, body) = request.into_parts();
+        let head = Head::read(&parts)?;
+        method.counters.started.inc();
+        let span = CallSpan::begin(method.path, &parts.headers, remote);
+        Ok(Self {
+            context: Context {
+                headers: parts.headers,
+                remote,
+                common_name,
+                right: method.right,
+                meter: Meter::default(),
+            },
+            method,
+            messages: Messages::new(body, head.gzip, method.receive_bytes_max, method.counters),
+            head,
+            counted: Counted {
+                method: method.counters,
+                started: Instant::now(),
+                // Stays if the call is dropped because its client has gone.
+                code: Code::Cancelled,
+                span,
+            },
+        })
+    }
+
+    /// Has the call counted and limited.
+    pub fn metered(mut self, meter: Meter) -> Self {
+        self.messages.meter = meter.clone();
+        self.context.meter = meter;
+        self
+    }
+}
+
+/// Receives a request within the memory budget, which must stay reserved until the call ends.
+async fn receive<B: Body<Data = Bytes> + Unpin>(
+    messages: &mut Messages<B>,
+    context: &Context,
+    identify: impl Fn(&Context),
+) -> Result<(Bytes, Option<Box<RequestMemory>>, Option<Box<BacklogShare>>), Status> {
+    let announced = poll_fn(|cx| messages.poll_announced_bytes(cx)).await?;
+    let (meter, mut memory, mut backlog) = (&context.meter, None, None);
+    if announced > UNCOUNTED_BYTES_MAX {
+        identify(context);
+        // Boxed, so that small requests need no memory for it.
+        memory = Some(Box::new(Box::pin(meter.expect_request(announced)).await?));
+    }
+    let encoded = poll_fn(|cx| {
+        meter.await_client();
+        messages.poll_encoded(cx)
+    });
+    let encoded = encoded
+        .await
+        .unwrap_or_else(|| Err(Status::unknown("EOF")))?;
+    meter.await_member();
+    // It was compressed.
+    if encoded.len() > announced.max(UNCOUNTED_BYTES_MAX) {
+        identify(context);
+        backlog = meter.hold_backlog(encoded.len() - announced)?.map(Box::new);
+    }
+    Ok((encoded, memory, backlog))
+}
+
+/// The request of a server-streaming call. Anything else the client sends is discarded.
+fn only<Q>(message: Option<Result<Q, Status>>) -> Result<Q, Status> {
+    message.unwrap_or_else(|| {
+        let text =
+            "cardinality violation: received no request message from non-client-streaming RPC";
+        Err(Status::internal(text))
+    })
+}
+
+fn deadline(head: &Head) -> Option<Sleep> {
+    // Treat a deadline that overflows the clock as none.
+    tokio::time::Instant::now()
+        .checked_add(head.timeout?)
+        .map(tokio::time::sleep_until)
+}
+
+/// Runs a unary call. `identify` names the user to the meter before a large request is received. `log` receives its duration, the encoded request and the response.
+pub async fn unary<B, Q, R>(
+    call: Call<B>,
+    identify: impl Fn(&Context),
+    handler: impl AsyncFnOnce(&Context, Q) -> Result<R, Status>,
+    log: impl FnOnce(&Context, Duration, Bytes, Option<&R>),
+) -> Response<ReplyBody>
+where
+    B: Body<Data = Bytes> + Unpin,
+    Q: Message + Default,
+    R: Reply,
+{
+    let Call {
+        context,
+        mut messages,
+        head,
+        mut counted,
+        ..
+    } = call;
+    let deadline = deadline(&head);
+    let mut kept = Bytes::new();
+    let run = async {
+        let (encoded, _memory, _backlog) = receive(&mut messages, &context, identify).await?;
+        drop(messages);
+        kept = encoded.clone();
+        let request = Q::decode(encoded).map_err(|error| {
+            let reason = decode_reason(&error);
+            Status::internal(format!("grpc: error unmarshalling request: {reason}"))
+        })?;
+        handler(&context, request).await
+    };
+    let result = {
+        // Pinned in place and therefore not moved, which would double its share of the call's memory.
+        let mut run = std::pin::pin!(run);
+        let run = poll_fn(|cx| {
+            let _entered = counted.span.as_ref().map(CallSpan::enter);
+            context.meter.timed(|| run.as_mut().poll(cx))
+        });
+        match deadline {
+            None => run.await,
+            Some(deadline) => tokio::select! {
+                biased;
+                result = run => result,
+                () = deadline => Err(Status::deadline_exceeded(DEADLINE_EXCEEDED)),
+            },
+        }
+    };
+    log(
+        &context,
+        counted.started.elapsed(),
+        kept,
+        result.as_ref().ok(),
+    );
+    let out = Outgoing::new(head.gzip, counted.method);
+    match result.and_then(|reply| ReplyBody::unary(reply, out, &context.meter)) {
+        Ok(body) => {
+            counted.code = Code::Ok;
+            respond(head, body)
+        }
+        Err(status) => {
+            counted.method.sent_refusal();
+            counted.code = status.code();
+            head.refuse(status)
+        }
+    }
+}
+
+/// Runs a server-streaming call.
+pub async fn server_stream<B, Q, S, M, G>(
+    call: Call<B>,
+    guard: G,
+    handler: impl AsyncFnOnce(&Context, Q) -> Result<S, Status>,
+) -> Response<ReplyBody>
+where
+    B: Body<Data = Bytes> + Unpin,
+    Q: Message + Default,
+    S: Stream<Item = Result<M, Status>> + Send + 'static,
+    M: Message,
+    G: Future<Output = Status> + Send + 'static,
+{
+    let mut messages = call.messages;
+    let run = async {
+        let request = only(messages.next().await)?;
+        drop(messages);
+        handler(&call.context, request).await
+    };
+    let source = run.await.map(FromStream::new);
+    finish_stream(call.head, call.counted, call.context.meter, guard, source)
+}
+
+/// Runs a bidirectional streaming call. `handler` turns the requests into the source of responses.
+pub fn stream<B, S, G>(
+    call: Call<B>,
+    guard: G,
+    handler: impl FnOnce(&Context, Messages<B>) -> Result<S, Status>,
+) -> Response<ReplyBody>
+where
+    B: Body<Data = Bytes> + Unpin,
+    S: MessageSource + 'static,
+    G: Future<Output = Status> + Send + 'static,
+{
+    let source = handler(&call.context, call.messages);
+    finish_stream(call.head, call.counted, call.context.meter, guard, source)
+}
+
+fn finish_stream<S, G>(
+    head: Head,
+    mut counted: Counted,
+    meter: Meter,
+    guard: G,
+    source: Result<S, Status>,
+) -> Response<ReplyBody>
+where
+    S: MessageSource + 'static,
+    G: Future<Output = Status> + Send + 'static,
+{
+    let source = match source {
+        Ok(source) => source,
+        Err(status) => {
+            counted.code = status.code();
+            return head.refuse(status);
+        }
+    };
+    let out = Outgoing::new(head.gzip, counted.method);
+    let ended = move |code| {
+        let mut counted = counted;
+        counted.code = code;
+    };
+    let body = match deadline(&head) {
+        None => ReplyBody::stream(SourceBody::new(source, guard, out, meter, ended)),
+        Some(deadline) => {
+            let guard = async move {
+                tokio::select! {
+                    status = guard => status,
+                    () = deadline => Status::deadline_exceeded(DEADLINE_EXCEEDED),
+                }
+            };
+            ReplyBody::stream(SourceBody::new(source, guard, out, meter, ended))
+        }
+    };
+    respond(head, body)
+}
+
+fn respond(head: Head, body: ReplyBody) -> Response<ReplyBody> {
+    let mut reply = Response::new(body);
+    if head.gzip {
+        reply
+            .headers_mut()
+            .insert("grpc-encoding", HeaderValue::from_static("gzip"));
+    }
+    reply.headers_mut().insert(CONTENT_TYPE, head.content_type);
+    reply
+}
+
+pin_project_lite::pin_project! {
+    /// Adapts a stream of messages to [`MessageSource`].
+    pub struct FromStream<S> {
+        #[pin]
+        replies: S,
+    }
+}
+
+impl<S> FromStream<S> {
+    pub fn new(replies: S) -> Self {
+        Self { replies }
+    }
+}
+
+impl<S, M> MessageSource for FromStream<S>
+where
+    S: Stream<Item = Result<M, Status>> + Send,
+    M: Message,
+{
+    fn poll_messages(
+        self: Pin<&mut Self>,
+        cx: &mut task::Context<'_>,
+        out: &mut Outgoing,
+    ) -> Poll<Result<(), Status>> {
+        let mut replies = self.project().replies;
+        while !out.is_full() {
+            match std::task::ready!(replies.as_mut().poll_next(cx)) {
+                Some(Ok(message)) => out.message(&message),
+                Some(Err(status)) => return Poll::Ready(Err(status)),
+                None => return Poll::Ready(Ok(())),
+            }
+        }
+        Poll::Pending
+    }
+}

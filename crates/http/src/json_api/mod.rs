@@ -1,0 +1,201 @@
+//! The JSON API below `/v3/`, as etcd's gRPC gateway serves it.
+//!
+//! A request becomes a call of the same services that serve gRPC, within this process, so permissions, limits,
+//! metrics and log lines are the same. Flow: `Gateway::answer` → `routes` (path to rpc) → `requests` (text to
+//! messages: `decode`) → the call → `replies` (messages to text: `encode`). Texts are translated directly to
+//! and from encoded messages by the tables in `pb::schema`; no message is ever built in memory, and long responses are
+//! translated while they are sent.
+//!
+//! The token identifies the caller. Browsers add client certificates to requests that any web page can make, so these
+//! only count for requests that a browser marks as made by a page of this server: the console.
+//!
+//! Deliberately absent: descriptions of the API (Swagger), compressed responses, and headers that replace the method.
+
+mod call_limits;
+mod calls;
+mod decode;
+mod download;
+mod encode;
+mod errors;
+#[cfg(any(test, feature = "fuzz"))]
+mod fuzz;
+mod headers;
+mod replies;
+mod requests;
+mod routes;
+mod websocket;
+
+use std::borrow::Cow;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Poll, ready};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use http::header::CONTENT_TYPE;
+use http::{HeaderName, Method, Request, StatusCode, Uri};
+use http_body::Frame;
+use http_body_util::{BodyExt, Either, Full, StreamBody};
+use hyper::body::Incoming;
+use percent_encoding::percent_decode_str;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::listener::RemoteEnd;
+use call_limits::CallLimits;
+pub use calls::GrpcCall;
+use calls::{Call, Calls, GRPC};
+use errors::{error_line, not_found, refuse, refuse_with};
+use etcd_platform::net::reply::{Body, JSON, Reply, chunked, error, ok};
+#[cfg(any(test, feature = "fuzz"))]
+pub use fuzz::{read_json, read_websocket};
+use replies::Replies;
+use routes::{Routes, routes};
+
+/// The type of the response that was translated; etcd's gateway reports it.
+const METADATA_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
+/// Whose page makes a request. Scripts cannot set it.
+const MADE_BY: HeaderName = HeaderName::from_static("sec-fetch-site");
+
+/// Answers requests below `/v3/`.
+pub type JsonApi = Box<
+    dyn Fn(Arc<RemoteEnd>, Request<Incoming>) -> Pin<Box<dyn Future<Output = Reply> + Send>>
+        + Send
+        + Sync,
+>;
+
+/// What the API needs of the server.
+pub struct Backend {
+    /// Makes a gRPC call.
+    pub call: GrpcCall,
+    /// Maximum size of a request message.
+    pub message_bytes_max: usize,
+    /// Maximum number of concurrent calls of a client.
+    pub calls_max: u32,
+    /// Whether the name in a client's certificate would identify it to gRPC.
+    pub certificates_name_users: Box<dyn Fn() -> bool + Send + Sync>,
+}
+
+/// Creates the handler of requests.
+pub fn json_api(backend: Backend) -> JsonApi {
+    let gateway = Arc::new(Gateway {
+        calls: Arc::new(Calls {
+            // Base64 takes a third more, and there are names and spaces.
+            text_bytes_max: 2 * backend.message_bytes_max,
+            call: backend.call,
+            limits: CallLimits::new(backend.calls_max),
+        }),
+        routes: routes(),
+        certificates_name_users: backend.certificates_name_users,
+    });
+    Box::new(move |remote, request| Box::pin(gateway.clone().answer(remote, request)))
+}
+
+struct Gateway {
+    calls: Arc<Calls>,
+    routes: Routes,
+    certificates_name_users: Box<dyn Fn() -> bool + Send + Sync>,
+}
+
+impl Gateway {
+    /// Answers a request whose path begins with `/v3/` or, as in old versions, `/v3beta/`.
+    async fn answer(
+        self: Arc<Self>,
+        remote: Arc<RemoteEnd>,
+        mut request: Request<Incoming>,
+    ) -> Reply {
+        let name = remote.common_name.clone();
+        let name = name.filter(|name| !name.is_empty() && (self.certificates_name_users)());
+        let is_own_page = request
+            .headers()
+            .get(MADE_BY)
+            .is_some_and(|by| by == "same-origin");
+        if name.is_some() && !is_own_page {
+            return error(
+                StatusCode::BAD_REQUEST,
+                "CommonName of client sending a request against gateway will be ignored and not used as expected",
+            );
+        }
+        let name = name.filter(|_| is_own_page);
+        let method = self.routes.get(&*route(request.uri())).copied();
+        if let Some(reply) = websocket::upgrade(&self.calls, method, &remote, &mut request) {
+            return reply;
+        }
+        let Some(method) = method else {
+            return refuse(&not_found());
+        };
+        if request.method() != Method::POST {
+            return refuse(&Status::unimplemented("Method Not Allowed"));
+        }
+        let timeout = match headers::timeout(request.headers()) {
+            Ok(timeout) => timeout,
+            Err(status) => return refuse(&status),
+        };
+        let may_be_form = download::may_be_form(method, &request);
+        let (parts, body) = request.into_parts();
+        let body = if may_be_form {
+            let form = match download::read_form(body).await {
+                Ok(form) => form,
+                Err(status) => return refuse(&status),
+            };
+            if let Some(token) = download::token(&form) {
+                return download::begin(&self.calls, &remote, name, &token).await;
+            }
+            Either::Left(Full::new(form))
+        } else {
+            Either::Right(body)
+        };
+        let call = Call {
+            method,
+            connection: remote.connection.clone(),
+            common_name: name,
+            metadata: headers::metadata(&parts.headers),
+            deadline: timeout.and_then(|timeout| Instant::now().checked_add(timeout)),
+            reads_all: true,
+        };
+        match self.calls.begin(call, body).await {
+            Ok(replies) => respond(replies).await,
+            Err(status) => refuse(&status),
+        }
+    }
+}
+
+/// The path below `/v3/`, with escapes undone.
+fn route(uri: &Uri) -> Cow<'_, str> {
+    let path = uri.path();
+    let path = path.strip_prefix("/v3/").or(path.strip_prefix("/v3beta/"));
+    percent_decode_str(path.unwrap_or_default()).decode_utf8_lossy()
+}
+
+async fn respond(mut replies: Replies) -> Reply {
+    let mut reply = match replies.next().await {
+        None => return Reply::new(chunked(Bytes::new())),
+        Some(Err(status)) if replies.has_lines() => {
+            return refuse_with(&status, error_line(&status));
+        }
+        Some(Err(status)) => return refuse(&status),
+        Some(Ok(text)) if replies.is_complete() => ok(JSON, text),
+        Some(Ok(text)) => {
+            let mut reply = Reply::new(rest(text, replies));
+            reply.headers_mut().insert(CONTENT_TYPE, JSON);
+            reply
+        }
+    };
+    reply.headers_mut().insert(METADATA_CONTENT_TYPE, GRPC);
+    reply
+}
+
+/// Translates the rest of a response while it is sent.
+fn rest(first: Bytes, mut replies: Replies) -> Body {
+    let rest = stream::poll_fn(move |cx| {
+        let next = ready!(replies.poll_next(cx));
+        Poll::Ready(next.map(|next| match next {
+            Err(status) if replies.has_lines() => Ok(error_line(&status).into()),
+            // Closes the connection, because the text is incomplete.
+            next => next.map_err(io::Error::other),
+        }))
+    });
+    let texts = stream::iter([Ok(first)]).chain(rest);
+    StreamBody::new(texts.map_ok(Frame::data)).boxed_unsync()
+}

@@ -1,0 +1,171 @@
+//! Turns the response of a call to JSON while it is sent.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, Bytes, BytesMut};
+use http::Response;
+use http_body::Body;
+use tonic::{Code, Status};
+
+use super::call_limits::CallPermit;
+use super::encode::{Malformed, Object};
+use crate::grpc::{FRAME_HEAD_BYTES, ReplyBody};
+use etcd_base::pb::schema::Method;
+
+/// Text of this size is sent even if the message has more.
+const PIECE_BYTES: usize = 64 << 10;
+
+/// The text of a response: a single message in pieces, or a stream with one piece for each message. Clients such as
+/// etcd3gw rely on the latter: they take each chunk of the HTTP body for a message, as it is with etcd.
+pub(super) struct Replies {
+    method: &'static Method,
+    body: ReplyBody,
+    /// Data that has been received, and the part of it that is being translated.
+    data: Bytes,
+    encoded: BytesMut,
+    /// The current message, and the length of the rest of it.
+    object: Option<(Object, usize)>,
+    text: Vec<u8>,
+    is_over: bool,
+    /// Why the call has failed.
+    failure: Option<Status>,
+    _permit: CallPermit,
+}
+
+impl Replies {
+    pub(super) fn new(
+        method: &'static Method,
+        response: Response<ReplyBody>,
+        permit: CallPermit,
+    ) -> Self {
+        // Calls that are refused at once have their status in front.
+        let failure = failure(response.headers());
+        Self {
+            method,
+            body: response.into_body(),
+            data: Bytes::new(),
+            encoded: BytesMut::new(),
+            object: None,
+            text: Vec::new(),
+            is_over: failure.is_some(),
+            failure,
+            _permit: permit,
+        }
+    }
+
+    /// Whether this is a stream, with a line for each message.
+    pub(super) fn has_lines(&self) -> bool {
+        self.method.has_many_responses
+    }
+
+    /// Whether all text has been returned and there is no error.
+    pub(super) fn is_complete(&self) -> bool {
+        self.is_over && self.text.is_empty() && self.failure.is_none()
+    }
+
+    pub(super) async fn next(&mut self) -> Option<Result<Bytes, Status>> {
+        poll_fn(|cx| self.poll_next(cx)).await
+    }
+
+    /// Whether the text can be sent although more could be translated.
+    fn has_piece(&self) -> bool {
+        match self.has_lines() {
+            true => self.object.is_none() && !self.text.is_empty(),
+            false => self.text.len() >= PIECE_BYTES,
+        }
+    }
+
+    /// The next piece of text. An error is the last item.
+    pub(super) fn poll_next(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Bytes, Status>>> {
+        loop {
+            if let Err(Malformed) = self.translate() {
+                self.is_over = true;
+                self.failure = Some(Status::internal("etcdserver: a response is malformed"));
+            }
+            let has_piece = self.is_over || self.has_piece();
+            let frame = match has_piece {
+                true => Poll::Pending,
+                false => Pin::new(&mut self.body).poll_frame(cx),
+            };
+            let is_sendable = has_piece || !self.has_lines();
+            if frame.is_pending() && is_sendable && !self.text.is_empty() {
+                return Poll::Ready(Some(Ok(std::mem::take(&mut self.text).into())));
+            }
+            if self.is_over {
+                return Poll::Ready(self.failure.take().map(Err));
+            }
+            match ready!(frame) {
+                // It never fails.
+                None | Some(Err(_)) => self.is_over = true,
+                Some(Ok(frame)) => match frame.into_data() {
+                    Ok(data) => self.data = data,
+                    Err(frame) => {
+                        self.is_over = true;
+                        self.failure = frame.trailers_ref().and_then(failure);
+                    }
+                },
+            }
+        }
+    }
+
+    /// Translates data until there is a piece of text, or no more data.
+    fn translate(&mut self) -> Result<(), Malformed> {
+        while !self.has_piece() && !self.is_over {
+            if self.step()? {
+                continue;
+            }
+            if self.data.is_empty() {
+                break;
+            }
+            let next = self.data.split_to(self.data.len().min(PIECE_BYTES));
+            self.encoded.extend_from_slice(&next);
+        }
+        Ok(())
+    }
+
+    /// Begins a message, writes one of its fields, or ends it. Returns false if that needs more data.
+    fn step(&mut self) -> Result<bool, Malformed> {
+        let Some((mut object, rest)) = self.object.take() else {
+            let Some((head, _)) = self.encoded.split_first_chunk::<FRAME_HEAD_BYTES>() else {
+                return Ok(false);
+            };
+            // The first byte says that the message is not compressed.
+            let [_, length @ ..] = *head;
+            self.encoded.advance(FRAME_HEAD_BYTES);
+            if self.method.has_many_responses {
+                self.text.extend_from_slice(b"{\"result\":");
+            }
+            let object = Object::begin(self.method.response, &mut self.text);
+            self.object = Some((object, u32::from_be_bytes(length) as usize));
+            return Ok(true);
+        };
+        if rest == 0 {
+            object.end(&mut self.text);
+            match self.method.has_many_responses {
+                true => self.text.extend_from_slice(b"}\n"),
+                false => self.is_over = true,
+            }
+            return Ok(true);
+        }
+        let available = self.encoded.len().min(rest);
+        let mut fields = &self.encoded[..available];
+        let is_written = object.field(&mut fields, &mut self.text)?;
+        if !is_written && available == rest {
+            return Err(Malformed);
+        }
+        let taken = available - fields.len();
+        self.encoded.advance(taken);
+        self.object = Some((object, rest - taken));
+        Ok(is_written)
+    }
+}
+
+/// Why a call has failed, if these headers or trailers say so.
+pub(super) fn failure(headers: &http::HeaderMap) -> Option<Status> {
+    Status::from_header_map(headers).filter(|status| status.code() != Code::Ok)
+}

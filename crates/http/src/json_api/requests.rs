@@ -1,0 +1,185 @@
+//! Turns the JSON objects of a request body into gRPC messages.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, Bytes, BytesMut};
+use futures_util::{StreamExt, stream};
+use http_body::{Body, Frame};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full, StreamBody};
+use tonic::Status;
+
+use super::decode::decode;
+use crate::grpc::FRAME_HEAD_BYTES;
+use etcd_base::pb::schema::Message;
+
+/// The messages of a request body. Their text is kept until it is complete; everything between them and behind the last
+/// one is not.
+pub(super) struct Requests<B> {
+    body: B,
+    message: &'static Message,
+    /// Text that has been received, of which `object` has seen `seen` bytes.
+    text: BytesMut,
+    seen: usize,
+    object: Object,
+    is_over: bool,
+    /// Maximum length of the text of a message.
+    text_bytes_max: usize,
+}
+
+/// Where the object at the start of a text ends. Whether it is valid is left to the decoder.
+#[derive(Default)]
+struct Object {
+    /// Objects and arrays around the current position.
+    levels: usize,
+    is_in_string: bool,
+    is_escaped: bool,
+}
+
+impl Object {
+    /// Reads on. Returns the length of the part that belongs to the object if it ends here.
+    fn end(&mut self, text: &[u8]) -> Option<usize> {
+        for (at, byte) in text.iter().enumerate() {
+            if std::mem::take(&mut self.is_escaped) {
+                continue;
+            }
+            match (byte, self.is_in_string) {
+                (b'"', _) => self.is_in_string = !self.is_in_string,
+                (b'\\', true) => self.is_escaped = true,
+                (b'{' | b'[', false) => self.levels += 1,
+                (b'}' | b']', false) if self.levels <= 1 => return Some(at + 1),
+                (b'}' | b']', false) => self.levels -= 1,
+                _ => {}
+            }
+        }
+        None
+    }
+}
+
+impl<B: Body<Data = Bytes> + Unpin> Requests<B> {
+    pub(super) fn new(body: B, message: &'static Message, text_bytes_max: usize) -> Self {
+        Self {
+            body,
+            message,
+            text: BytesMut::new(),
+            seen: 0,
+            object: Object::default(),
+            is_over: false,
+            text_bytes_max,
+        }
+    }
+
+    /// The next message in gRPC's framing; `None` if there are no more. An error ends the requests.
+    pub(super) async fn next(&mut self) -> Option<Result<Bytes, Status>> {
+        poll_fn(|cx| self.poll_next(cx)).await
+    }
+
+    pub(super) fn poll_next(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Bytes, Status>>> {
+        loop {
+            let message = self.take().transpose();
+            if let Some(Err(_)) = message {
+                self.text.clear();
+                self.seen = 0;
+                self.is_over = true;
+            }
+            if message.is_some() || self.is_over {
+                return Poll::Ready(message);
+            }
+            match ready!(poll_data(&mut self.body, cx)) {
+                Some(data) => self.text.extend_from_slice(&data),
+                None => self.is_over = true,
+            }
+        }
+    }
+
+    /// Receives and discards everything else, so that the client sees the response.
+    pub(super) async fn discard(mut self) {
+        self.text = BytesMut::new();
+        while poll_fn(|cx| poll_data(&mut self.body, cx)).await.is_some() {}
+    }
+
+    /// Translates the next object if it is complete.
+    fn take(&mut self) -> Result<Option<Bytes>, Status> {
+        if self.seen == 0 {
+            let is_space = |byte: &&u8| matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
+            let spaces = self.text.iter().take_while(is_space).count();
+            self.text.advance(spaces);
+        }
+        let end = self.object.end(&self.text[self.seen..]);
+        let end = end.map(|more| self.seen + more);
+        if end.unwrap_or(self.text.len()) > self.text_bytes_max {
+            return Err(Status::resource_exhausted(format!(
+                "JSON text larger than max ({} bytes)",
+                self.text_bytes_max
+            )));
+        }
+        let end = match end {
+            Some(end) => end,
+            // Cut off, or not an object; the decoder says what is wrong.
+            None if self.is_over && !self.text.is_empty() => self.text.len(),
+            None => {
+                self.seen = self.text.len();
+                return Ok(None);
+            }
+        };
+        let object = self.text.split_to(end);
+        if self.text.is_empty() {
+            // Streams are idle most of the time, and need no memory for it.
+            self.text = BytesMut::new();
+        }
+        self.seen = 0;
+        self.object = Object::default();
+        frame(&object, self.message).map(Some)
+    }
+}
+
+/// Translates an object to a message in gRPC's framing.
+fn frame(text: &[u8], message: &'static Message) -> Result<Bytes, Status> {
+    let mut framed = Vec::with_capacity(FRAME_HEAD_BYTES + text.len());
+    framed.resize(FRAME_HEAD_BYTES, 0);
+    decode(text, message, &mut framed)?;
+    let length = (framed.len() - FRAME_HEAD_BYTES) as u32;
+    framed[1..FRAME_HEAD_BYTES].copy_from_slice(&length.to_be_bytes());
+    Ok(framed.into())
+}
+
+/// The request messages of a call.
+pub type RequestBody = UnsyncBoxBody<Bytes, Infallible>;
+
+pub(super) fn one(message: Option<Bytes>) -> RequestBody {
+    const EMPTY: &[u8] = &[0; FRAME_HEAD_BYTES];
+    Full::new(message.unwrap_or(Bytes::from_static(EMPTY))).boxed_unsync()
+}
+
+/// After an error there are no more messages, but the call continues, as in etcd.
+pub(super) fn many<B>(first: Option<Bytes>, mut rest: Requests<B>) -> RequestBody
+where
+    B: Body<Data = Bytes> + Unpin + Send + 'static,
+{
+    let rest = stream::poll_fn(move |cx| rest.poll_next(cx).map(|next| next?.ok()));
+    let messages = stream::iter(first).chain(rest);
+    StreamBody::new(messages.map(|message| Ok(Frame::data(message)))).boxed_unsync()
+}
+
+/// The next piece of a body; `None` at its end, also if the connection is broken.
+fn poll_data<B: Body<Data = Bytes> + Unpin>(
+    body: &mut B,
+    cx: &mut Context<'_>,
+) -> Poll<Option<Bytes>> {
+    loop {
+        match ready!(Pin::new(&mut *body).poll_frame(cx)) {
+            Some(Ok(frame)) => {
+                if let Ok(data) = frame.into_data() {
+                    return Poll::Ready(Some(data));
+                }
+            }
+            Some(Err(_)) | None => return Poll::Ready(None),
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! The API over WebSocket, for browsers: messages contain request text, and each response is a message.
+//!
+//! A session runs in the task of its connection, which it takes over from HTTP. It therefore counts as a connection and
+//! ends with the server.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures_util::stream::{SplitSink, SplitStream};
+use futures_util::{SinkExt, StreamExt};
+use http::header::{
+    CONNECTION, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL,
+    SEC_WEBSOCKET_VERSION, UPGRADE,
+};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
+use http_body::Frame;
+use http_body_util::StreamBody;
+use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
+use sha1::{Digest, Sha1};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Error;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message, Role, WebSocketConfig};
+
+use super::calls::{Call, Calls};
+use super::errors::{error_line, error_text, not_found};
+use super::headers;
+use crate::listener::{RemoteEnd, Takeover};
+use etcd_base::pb::schema;
+use etcd_platform::net::reply::{Body, Reply, error};
+
+/// The only version of the protocol.
+const VERSION: HeaderValue = HeaderValue::from_static("13");
+/// Appended to a client's key before it is hashed, to prove that the server speaks the protocol.
+const ACCEPT_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+/// Memory for received data that each connection keeps.
+const READ_BUFFER_BYTES: usize = 4 << 10;
+/// How long a client may take to confirm the end of a session.
+const CLOSE_MAX: Duration = Duration::from_secs(5);
+
+/// Returns the response if the request asks for a WebSocket. The session starts once it is sent.
+pub(super) fn upgrade(
+    calls: &Arc<Calls>,
+    method: Option<&'static schema::Method>,
+    remote: &RemoteEnd,
+    request: &mut Request<Incoming>,
+) -> Option<Reply> {
+    let headers = request.headers();
+    if !has_word(headers, CONNECTION, "upgrade") || !has_word(headers, UPGRADE, "websocket") {
+        return None;
+    }
+    let takeover = request.extensions().get::<Takeover>()?.clone();
+    let refuse = |status: StatusCode| {
+        let mut reply = error(status, status.canonical_reason().unwrap_or_default());
+        reply.headers_mut().insert(SEC_WEBSOCKET_VERSION, VERSION);
+        Some(reply)
+    };
+    if request.method() != Method::GET {
+        return refuse(StatusCode::METHOD_NOT_ALLOWED);
+    }
+    let is_known = headers.get(SEC_WEBSOCKET_VERSION) == Some(&VERSION);
+    let Some(key) = headers.get(SEC_WEBSOCKET_KEY).filter(|_| is_known) else {
+        return refuse(StatusCode::BAD_REQUEST);
+    };
+    let accept = STANDARD.encode(Sha1::digest([key.as_bytes(), ACCEPT_SUFFIX].concat()));
+    let call = method.map(|method| Call {
+        method,
+        connection: remote.connection.clone(),
+        common_name: None,
+        metadata: headers::websocket_metadata(headers),
+        deadline: None,
+        reads_all: false,
+    });
+    let mut reply = Reply::new(Body::default());
+    *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let agreed = reply.headers_mut();
+    agreed.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    agreed.insert(UPGRADE, HeaderValue::from_static("websocket"));
+    agreed.extend(HeaderValue::try_from(accept).map(|accept| (SEC_WEBSOCKET_ACCEPT, accept)));
+    agreed.extend(headers::websocket_protocol(headers).map(|own| (SEC_WEBSOCKET_PROTOCOL, own)));
+    let (calls, upgraded) = (calls.clone(), hyper::upgrade::on(request));
+    takeover.set(async move {
+        // Fails if the client has gone.
+        if let Ok(upgraded) = upgraded.await {
+            run(&calls, call, TokioIo::new(upgraded)).await;
+        }
+    });
+    Some(reply)
+}
+
+/// Whether a header has a list with this word.
+fn has_word(headers: &HeaderMap, name: HeaderName, word: &str) -> bool {
+    let lists = headers.get_all(name).into_iter();
+    let mut words = lists
+        .filter_map(|list| list.to_str().ok())
+        .flat_map(|list| list.split(','));
+    words.any(|other| other.trim().eq_ignore_ascii_case(word))
+}
+
+type Socket<S> = WebSocketStream<S>;
+
+/// Runs a session. Without a call, its path is unknown.
+pub(super) async fn run<S>(calls: &Calls, call: Option<Call>, io: S)
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let config = configuration(calls.text_bytes_max);
+    let socket = WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await;
+    let (mut responses, requests) = socket.split();
+    let (sender, receiver) = mpsc::channel(1);
+    let mut receiving = pin!(receive(requests, sender));
+    let reason = tokio::select! {
+        reason = receiving.as_mut() => match reason {
+            None => return,
+            reason => reason,
+        },
+        sent = answer(calls, call, receiver, &mut responses) => match sent {
+            Err(_) => return,
+            Ok(()) => None,
+        },
+    };
+    if responses.send(Message::Close(reason)).await.is_ok() {
+        let _ = tokio::time::timeout(CLOSE_MAX, receiving).await;
+    }
+}
+
+pub(super) fn configuration(message_bytes_max: usize) -> WebSocketConfig {
+    WebSocketConfig::default()
+        .read_buffer_size(READ_BUFFER_BYTES)
+        .max_message_size(Some(message_bytes_max))
+        .max_frame_size(Some(message_bytes_max))
+}
+
+/// Passes on request text until the client closes the session. Otherwise returns why this side has to.
+pub(super) async fn receive<S>(
+    mut socket: SplitStream<Socket<S>>,
+    texts: mpsc::Sender<Bytes>,
+) -> Option<CloseFrame>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    while let Some(message) = socket.next().await {
+        let text: Bytes = match message {
+            Ok(Message::Text(text)) => text.into(),
+            Ok(Message::Binary(text)) => text,
+            // The library answers pings and the end of the session.
+            Ok(_) => continue,
+            Err(error @ Error::Capacity(_)) => {
+                return Some(CloseFrame {
+                    code: CloseCode::Size,
+                    reason: error.to_string().into(),
+                });
+            }
+            Err(_) => return None,
+        };
+        // Ignored if the call wants no more requests.
+        let _ = texts.send([&text[..], b"\n"].concat().into()).await;
+    }
+    None
+}
+
+/// Makes the call and sends its responses.
+async fn answer<S>(
+    calls: &Calls,
+    call: Option<Call>,
+    texts: mpsc::Receiver<Bytes>,
+    socket: &mut SplitSink<Socket<S>, Message>,
+) -> Result<(), Error>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let texts = ReceiverStream::new(texts).map(|text| Ok::<_, Infallible>(Frame::data(text)));
+    let begun = match call {
+        Some(call) => calls.begin(call, StreamBody::new(texts)).await,
+        None => Err(not_found()),
+    };
+    let mut replies = match begun {
+        Ok(replies) => replies,
+        Err(status) => return socket.send(Message::text(error_text(&status))).await,
+    };
+    let mut text = Vec::new();
+    while let Some(piece) = replies.next().await {
+        match piece {
+            Ok(piece) => text.extend_from_slice(&piece),
+            Err(status) => {
+                // What there is of a single message is useless.
+                text = match replies.has_lines() {
+                    true => error_line(&status).into(),
+                    false => error_text(&status).into(),
+                };
+            }
+        }
+        if text.pop_if(|last| *last == b'\n').is_some() {
+            socket.send(message(std::mem::take(&mut text))?).await?;
+        }
+    }
+    match text.is_empty() {
+        true => Ok(()),
+        false => socket.send(message(text)?).await,
+    }
+}
+
+fn message(line: Vec<u8>) -> Result<Message, Error> {
+    Ok(Message::Text(Bytes::from(line).try_into()?))
+}

@@ -1,0 +1,7 @@
+//! Serving HTTP and gRPC, for a member and the proxies: listeners, gRPC framing and JSON transcoding.
+//!
+//! Deliberately absent: what any route or RPC does.
+
+pub mod grpc;
+pub mod json_api;
+pub mod listener;

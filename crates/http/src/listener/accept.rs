@@ -1,0 +1,393 @@
+//! Accepts connections up to a limit until the server stops.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::OptionFuture;
+use http::Request;
+use hyper::body::Incoming;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::server::TlsStream;
+use tokio_util::either::Either;
+
+use super::bind::Bound;
+use super::connection::{Http2Settings, RemoteEnd, run_http2};
+use super::http1::{Idle, run_http1};
+use super::relay::relay;
+use super::san::verify_client_address;
+use super::shutdown::Shutdown;
+use super::sniff::{Protocol, sniff};
+use super::socket::Socket;
+use etcd_accounting::cancellable;
+use etcd_platform::logging::RateLimit;
+use etcd_platform::metrics;
+use etcd_platform::net::Stream;
+use etcd_platform::net::reply::Reply;
+use etcd_platform::tls;
+
+/// Connection limits by audience. Clients that use up theirs do not affect probes, scrapes and other members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConnectionLimits {
+    /// Shared by all client listeners.
+    pub clients: usize,
+    /// Shared by all listeners for metrics and health.
+    pub metrics: usize,
+    /// Shared by all peer listeners.
+    pub peers: usize,
+}
+
+/// State shared by all listeners of a server.
+#[derive(Clone)]
+pub struct Serving {
+    pub shutdown: Shutdown,
+    /// Free places by [`Audience`].
+    slots: [Arc<Semaphore>; 3],
+    /// Limits log lines about failed handshakes.
+    rejections: Arc<RateLimit<String>>,
+    /// The socket to which listeners relay PKI connections.
+    pki_agent: Option<Arc<Path>>,
+}
+
+impl Serving {
+    /// Creates the state with these connection limits; further connections wait.
+    pub fn new(slots: ConnectionLimits) -> Self {
+        let semaphore = |slots: usize| Arc::new(Semaphore::new(slots.min(Semaphore::MAX_PERMITS)));
+        Self {
+            shutdown: Shutdown::default(),
+            slots: [slots.clients, slots.metrics, slots.peers].map(semaphore),
+            rejections: Arc::default(),
+            pki_agent: None,
+        }
+    }
+
+    /// Has its listeners relay PKI connections to a Unix socket.
+    pub fn with_pki_agent(self, socket: &Path) -> Self {
+        Self {
+            pki_agent: Some(socket.into()),
+            ..self
+        }
+    }
+
+    /// Shares the connection limits, but is shut down separately.
+    pub fn apart(&self) -> Self {
+        Self {
+            shutdown: Shutdown::default(),
+            ..self.clone()
+        }
+    }
+}
+
+/// Who a listener is for.
+#[derive(Clone, Copy, Debug)]
+pub enum Audience {
+    Clients,
+    /// Monitoring: metrics and health checks.
+    Metrics,
+    Peers,
+}
+
+impl Audience {
+    /// The kind of listener, as metrics name it.
+    fn listener(self) -> &'static str {
+        match self {
+            Self::Clients => "client",
+            Self::Metrics => "metrics",
+            Self::Peers => "peer",
+        }
+    }
+}
+
+/// A connection in plaintext, or after the TLS handshake.
+pub(super) type Io = Either<Socket, Box<TlsStream<Socket>>>;
+
+/// A connection whose protocol is known.
+pub struct Opened {
+    pub is_http2: bool,
+    pub io: Io,
+}
+
+/// How long a peer or scraper may take to send its first byte. It occupies a place in the meantime.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay after an error that persists for a while, such as too many open files.
+const ERROR_PAUSE: Duration = Duration::from_millis(100);
+/// Minimum interval between log lines about waiting connections, per listener.
+const WAITING_TOLD_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Accepts connections of a listener until shutdown, determines their protocol and passes them to `run`.
+///
+/// `plain` and `tls` determine which protocols the port accepts.
+pub fn serve<R, F>(
+    bound: Bound,
+    serving: &Serving,
+    audience: Audience,
+    plain: bool,
+    tls: Option<Arc<tls::Server>>,
+    run: R,
+) where
+    R: Fn(Opened, Arc<RemoteEnd>) -> F + Clone + Send + Sync + 'static,
+    F: Future<Output = ()> + Send + 'static,
+{
+    let serving = serving.clone();
+    let tasks = serving.shutdown.tasks.clone();
+    let mut connection_limit = ConnectionLimit {
+        audience,
+        slots: serving.slots[audience as usize].clone(),
+        last_warning: None,
+    };
+    tasks.spawn(async move {
+        loop {
+            let next = async {
+                let stream = bound.accept().await?;
+                let slot = connection_limit.slot(&stream).await;
+                Ok::<_, io::Error>((stream, slot))
+            };
+            let next = tokio::select! {
+                () = serving.shutdown.closing() => return,
+                next = next => next,
+            };
+            let (stream, slot) = match next {
+                Ok(next) => next,
+                Err(error) => {
+                    tracing::warn!(address = bound.local(), %error, "failed to accept a connection");
+                    tokio::time::sleep(ERROR_PAUSE).await;
+                    continue;
+                }
+            };
+            let (tls, run, shutdown) = (tls.clone(), run.clone(), serving.shutdown.clone());
+            let rejections = Rejections {
+                audience,
+                limit: serving.rejections.clone(),
+            };
+            let pki_agent = serving.pki_agent.clone();
+            serving.shutdown.tasks.spawn(cancellable(async move {
+                let _place = slot;
+                let opened = tokio::select! {
+                    // A client that sent its first request at once is turned away like any other.
+                    biased;
+                    // Before the first request there is nothing to finish.
+                    () = shutdown.stopping() => None,
+                    opened = open(stream, plain, tls.as_deref(), pki_agent.as_deref(), &rejections) => opened,
+                };
+                let Some((opened, remote)) = opened else { return };
+                let revoked = match (&opened.io, &tls) {
+                    (Either::Right(stream), Some(tls)) => tls.revocation(stream.get_ref().1.peer_certificates()),
+                    _ => None,
+                };
+                tokio::select! {
+                    () = run(opened, Arc::new(remote)) => {}
+                    Some(()) = OptionFuture::from(revoked) => {}
+                    () = shutdown.close.cancelled() => {}
+                }
+            }));
+        }
+    });
+}
+
+/// Serves HTTP on a listener until shutdown: with TLS if it is configured, in plaintext otherwise.
+pub fn serve_http<A, F>(
+    bound: Bound,
+    serving: &Serving,
+    audience: Audience,
+    tls: Option<Arc<tls::Server>>,
+    answer: A,
+) where
+    A: Fn(Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+    F: Future<Output = Reply> + Send + 'static,
+{
+    let shutdown = serving.shutdown.clone();
+    let plain = tls.is_none();
+    let run = move |Opened { is_http2, io }, remote: Arc<RemoteEnd>| {
+        let (answer, shutdown) = (answer.clone(), shutdown.clone());
+        async move {
+            if !is_http2 {
+                run_http1(io, Idle::TimesOut, &shutdown, &remote, answer).await;
+            } else if remote.secure {
+                run_http2(io, &Http2Settings::default(), &shutdown, &remote, answer).await;
+            }
+        }
+    };
+    serve(bound, serving, audience, plain, tls, run);
+}
+
+/// Limits the number of connections of a listener.
+struct ConnectionLimit {
+    audience: Audience,
+    slots: Arc<Semaphore>,
+    /// When the last log line about a waiting connection was written.
+    last_warning: Option<Instant>,
+}
+
+impl ConnectionLimit {
+    /// Waits for a free place.
+    async fn slot(&mut self, stream: &Stream) -> Option<OwnedSemaphorePermit> {
+        if let Ok(slot) = self.slots.clone().try_acquire_owned() {
+            return Some(slot);
+        }
+        let listener = self.audience.listener();
+        metrics::global().connections_waited.with(&[listener]).inc();
+        if self
+            .last_warning
+            .is_none_or(|last| last.elapsed() >= WAITING_TOLD_INTERVAL)
+        {
+            self.last_warning = Some(Instant::now());
+            tracing::warn!(
+                listener,
+                "remote-addr" = RemoteEnd::of(stream).text(),
+                "connection limit reached, new connections wait; close idle clients or raise LimitNOFILE"
+            );
+        }
+        // The semaphore is never closed.
+        self.slots.clone().acquire_owned().await.ok()
+    }
+}
+
+/// Counts failed handshakes and logs some of them: a member that is refused tries again ten times per second.
+struct Rejections {
+    audience: Audience,
+    limit: Arc<RateLimit<String>>,
+}
+
+impl Rejections {
+    fn log(&self, remote: &RemoteEnd, server_name: &str, error: &io::Error) {
+        let listener = self.audience.listener();
+        metrics::global().handshakes_failed.with(&[listener]).inc();
+        let text = tls::handshake_error_text(error);
+        let address = remote.address().map(|address| address.ip());
+        let kind = format!("{listener} {address:?} {text}");
+        if self.limit.allow(kind, Instant::now()).is_none() {
+            return;
+        }
+        let remote = remote.text();
+        let names = tls::rejected_names(error);
+        // One macro call per line, because the texts must be constant.
+        macro_rules! line {
+            ($level:ident, $message:literal) => {
+                match &names {
+                    Some((ips, dns)) => tracing::$level!(
+                        "remote-addr" = remote,
+                        "server-name" = server_name,
+                        "ip-addresses" = ?ips,
+                        "dns-names" = ?dns,
+                        error = text,
+                        $message
+                    ),
+                    None => tracing::$level!(
+                        "remote-addr" = remote,
+                        "server-name" = server_name,
+                        error = text,
+                        $message
+                    ),
+                }
+            };
+        }
+        match (self.audience, tls::is_end_of_stream(error)) {
+            (Audience::Peers, false) => line!(warn, "rejected connection on peer endpoint"),
+            (Audience::Peers, true) => line!(debug, "rejected connection on peer endpoint"),
+            (_, false) => line!(warn, "rejected connection on client endpoint"),
+            (_, true) => line!(debug, "rejected connection on client endpoint"),
+        }
+    }
+}
+
+/// Detects the client's protocol and performs the TLS handshake if needed. `None`: the connection is dropped.
+async fn open(
+    mut stream: Stream,
+    plain: bool,
+    tls: Option<&tls::Server>,
+    pki_agent: Option<&Path>,
+    rejections: &Rejections,
+) -> Option<(Opened, RemoteEnd)> {
+    let remote = RemoteEnd::of(&stream);
+    let sniffed = match rejections.audience {
+        // Connection pools connect long before their first request, and upstream waits for it.
+        Audience::Clients => sniff(&mut stream).await,
+        Audience::Peers | Audience::Metrics => {
+            tokio::time::timeout(SILENCE_MAX, sniff(&mut stream))
+                .await
+                .ok()?
+        }
+    };
+    let (protocol, unread) = sniffed.ok()?;
+    let end_of_stream = unread.is_empty();
+    let socket = Socket {
+        stream,
+        unread,
+        connection: remote.connection.clone(),
+    };
+    if let (Protocol::Pki, Some(agent)) = (protocol, pki_agent) {
+        Box::pin(relay(socket, agent)).await;
+        return None;
+    }
+    match (protocol, tls) {
+        (Protocol::Tls, Some(tls)) => {
+            let (stream, remote) = handshake(socket, remote, tls, rejections).await?;
+            let opened = Opened {
+                is_http2: stream.get_ref().1.alpn_protocol() == Some(b"h2"),
+                io: Either::Right(Box::new(stream)),
+            };
+            Some((opened, remote))
+        }
+        (Protocol::Http1 | Protocol::Http2, _) if plain => {
+            let opened = Opened {
+                is_http2: protocol == Protocol::Http2,
+                io: Either::Left(socket),
+            };
+            Some((opened, remote))
+        }
+        (_, Some(_)) => {
+            let error = match end_of_stream {
+                true => io::ErrorKind::UnexpectedEof.into(),
+                false => tls::not_a_handshake(),
+            };
+            rejections.log(&remote, "", &error);
+            None
+        }
+        _ => None,
+    }
+}
+
+async fn handshake(
+    socket: Socket,
+    mut remote: RemoteEnd,
+    tls: &tls::Server,
+    rejections: &Rejections,
+) -> Option<(TlsStream<Socket>, RemoteEnd)> {
+    let mut server_name = String::new();
+    let address = remote.address();
+    let shaking = async {
+        let start = LazyConfigAcceptor::new(Default::default(), socket).await?;
+        start
+            .client_hello()
+            .server_name()
+            .unwrap_or_default()
+            .clone_into(&mut server_name);
+        // Loaded as late as possible, so that recently changed files are used.
+        let stream = start.into_stream(tls.config()).await?;
+        let certificates = stream.get_ref().1.peer_certificates();
+        if let Some(certificate) = certificates.and_then(|all| all.first())
+            && let Some(address) = address.filter(|_| tls.verifies_client_address())
+        {
+            let verified = verify_client_address(certificate, address.ip()).await;
+            verified.map_err(io::Error::other)?;
+        }
+        Ok::<_, io::Error>(stream)
+    };
+    let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, shaking).await;
+    match result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+        Ok(stream) => {
+            remote.secure = true;
+            let certificates = stream.get_ref().1.peer_certificates();
+            let own = certificates.and_then(|all| all.first());
+            remote.common_name = own.map(|own| tls::common_name(own).unwrap_or_default().into());
+            Some((stream, remote))
+        }
+        Err(error) => {
+            rejections.log(&remote, &server_name, &error);
+            None
+        }
+    }
+}

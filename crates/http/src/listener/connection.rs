@@ -1,0 +1,445 @@
+//! Runs HTTP/2 on an accepted connection.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Response};
+use hyper::body::Incoming;
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::authority::AnyAuthority;
+use super::rejections::{Resets, log_http2_error, log_reset};
+use super::shutdown::Shutdown;
+use super::socket::writes_to;
+use etcd_accounting::{Connection, cancellable};
+use etcd_base::types::BoxError;
+use etcd_platform::net::{Stream, address_text};
+
+/// The other end of a connection.
+#[derive(Clone, Debug, Default)]
+pub struct RemoteEnd {
+    pub connection: Connection,
+    /// Whether the connection is encrypted.
+    pub secure: bool,
+    /// Common name of the client's verified certificate; may be empty.
+    pub common_name: Option<Arc<str>>,
+}
+
+impl RemoteEnd {
+    pub(super) fn of(stream: &Stream) -> Self {
+        Self {
+            connection: Connection::new(stream.remote()),
+            ..Self::default()
+        }
+    }
+
+    /// `None` on a Unix socket.
+    pub fn address(&self) -> Option<SocketAddr> {
+        self.connection.address()
+    }
+
+    /// The address for log lines.
+    pub(super) fn text(&self) -> String {
+        address_text(self.address())
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Http2Settings {
+    /// Maximum number of concurrent streams per connection.
+    pub concurrent_streams_max: u32,
+    /// Inactivity after which a client is pinged.
+    pub keepalive_interval: Option<Duration>,
+    /// Time the client has to answer a ping.
+    pub keepalive_timeout: Duration,
+}
+
+impl Default for Http2Settings {
+    fn default() -> Self {
+        Self {
+            concurrent_streams_max: u32::MAX,
+            keepalive_interval: Some(Duration::from_secs(2 * 3600)),
+            keepalive_timeout: Duration::from_secs(20),
+        }
+    }
+}
+
+// Overrides of library defaults; docs/adr/0016-library-limits.md lists all of them with the reasons.
+
+/// Request bytes a stream may send ahead of its handler.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+/// The same for a whole connection: large enough that streams with slow handlers do not stall the others. h2 also
+/// allows half of it for the overhead of small frames and closes the connection beyond that.
+const CONNECTION_WINDOW_BYTES: u32 = 256 << 20;
+/// Maximum number of calls cancelled before they were accepted; h2 closes the connection beyond that. A single turn of
+/// reading cannot bring that many, and after each turn all calls are accepted.
+const CANCELLED_UNSEEN_MAX: usize = 100_000;
+/// Bytes read from a connection before the calls among them are started. h2 would keep reading as long as data arrives,
+/// and a call would wait for all small messages behind it, such as the keep-alives of many leases.
+const TURN_BYTES_MAX: usize = 64 << 10;
+/// Response bytes buffered per stream before its handler has to wait.
+const SEND_BUFFER_BYTES: usize = 256 * 1024;
+/// Maximum size of a request's headers; tokens are the longest ones.
+const HEADER_LIST_BYTES_MAX: u32 = 1 << 20;
+
+impl Http2Settings {
+    fn builder(&self) -> http2::Builder<CallExecutor> {
+        let mut builder = http2::Builder::new(CallExecutor);
+        builder
+            .timer(TokioTimer::new())
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .max_pending_accept_reset_streams(CANCELLED_UNSEEN_MAX)
+            // The count covers the whole life of a connection, and connections are meant to live long.
+            .max_local_error_reset_streams(None)
+            .max_send_buf_size(SEND_BUFFER_BYTES)
+            .max_header_list_size(HEADER_LIST_BYTES_MAX)
+            // gRPC clients ignore it.
+            .auto_date_header(false)
+            .keep_alive_interval(self.keepalive_interval)
+            .keep_alive_timeout(self.keepalive_timeout);
+        match self.concurrent_streams_max {
+            u32::MAX => builder.max_concurrent_streams(None),
+            max => builder.max_concurrent_streams(max),
+        };
+        builder
+    }
+}
+
+/// Runs each call in a task that the memory budget can cancel.
+#[derive(Clone, Copy)]
+struct CallExecutor;
+
+impl<F: Future + Send + 'static> hyper::rt::Executor<F> for CallExecutor {
+    fn execute(&self, call: F) {
+        tokio::spawn(cancellable(call));
+    }
+}
+
+/// Runs HTTP/2 until the client closes or the server stops.
+pub async fn run_http2<S, H, F, B>(
+    io: S,
+    settings: &Http2Settings,
+    shutdown: &Shutdown,
+    remote: &RemoteEnd,
+    handler: H,
+) where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    H: Fn(Request<Incoming>) -> F + Send,
+    F: Future<Output = Response<B>> + Send + 'static,
+    B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    let calls = Calls::default();
+    let service = service_fn(|request| {
+        #[cfg(feature = "failpoints")]
+        etcd_base::failpoint::show_authority(request.uri());
+        let (call, reply) = (calls.clone(), handler(request));
+        async move {
+            let reply = reply.await;
+            call.end();
+            Ok::<_, Infallible>(reply)
+        }
+    });
+    let address = remote.address();
+    let io = AnyAuthority::new(InTurns { io, read_bytes: 0 });
+    let io = Resets::new(io, move |reason| log_reset(address, reason));
+    let io = TokioIo::new(io);
+    let connection = settings.builder().serve_connection(io, service);
+    let mut connection = pin!(connection);
+    let end = tokio::select! {
+        end = after_others(connection.as_mut(), &calls) => Some(end),
+        () = shutdown.stopping() => None,
+    };
+    let end = match end {
+        Some(end) => end,
+        None => {
+            connection.as_mut().graceful_shutdown();
+            after_others(connection, &calls).await
+        }
+    };
+    if let Err(error) = end {
+        log_http2_error(address, &error);
+    }
+}
+
+/// A connection that is read in turns of [`TURN_BYTES_MAX`].
+struct InTurns<S> {
+    io: S,
+    /// Bytes read in this turn.
+    read_bytes: usize,
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for InTurns<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.read_bytes >= TURN_BYTES_MAX {
+            self.read_bytes = 0;
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let before = buffer.filled().len();
+        let outcome = Pin::new(&mut self.io).poll_read(context, buffer);
+        match outcome {
+            Poll::Ready(_) => self.read_bytes += buffer.filled().len() - before,
+            Poll::Pending => self.read_bytes = 0,
+        }
+        outcome
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for InTurns<S> {
+    writes_to!(io);
+}
+
+/// The calls of a connection. Each one without a reply has a copy.
+#[derive(Clone, Default)]
+struct Calls {
+    /// Whether there was a reply since the connection last ran.
+    was_answered: Arc<AtomicBool>,
+}
+
+impl Calls {
+    fn end(self) {
+        self.was_answered.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the connection has had several since it last ran.
+    fn are_several(&self) -> bool {
+        let running = Arc::strong_count(&self.was_answered) - 1;
+        running + usize::from(self.was_answered.load(Ordering::Relaxed)) > 1
+    }
+}
+
+/// Runs a connection, but each time it is woken while there are several calls, lets all other ready tasks run first.
+///
+/// Many requests on a connection are answered at once when a batch of writes is applied. The first response wakes the
+/// connection, and tokio would run it next: each response would leave in a separate write, which costs more than all
+/// other work on the request. A lone call has nothing to wait for, and the turn would wake another thread.
+async fn after_others<F: Future>(mut connection: Pin<&mut F>, calls: &Calls) -> F::Output {
+    let mut waited = false;
+    poll_fn(|context| {
+        waited = !waited && calls.are_several();
+        if waited {
+            // A task that wakes itself goes to the end of the run queue.
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        calls.was_answered.store(false, Ordering::Relaxed);
+        connection.as_mut().poll(context)
+    })
+    .await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::task::Waker;
+
+    use http_body_util::Empty;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+    use crate::listener::frames::{END_HEADERS, HEADERS, RST_STREAM as RESET, frame};
+    use etcd_platform::metrics;
+
+    // Frame types and flags, and HPACK-encoded request headers.
+    const DATA: u8 = 0;
+    const SETTINGS: u8 = 4;
+    const GO_AWAY: u8 = 7;
+    const END_STREAM: u8 = 1;
+    const CALL: &[u8] = b"\x83\x86\x84\x01\x01h";
+    const CALL_THAT_IS_NOT_READ: &[u8] = b"\x83\x86\x85\x01\x01h";
+    /// Announces a body of one byte but ends the stream: h2 resets it.
+    const MALFORMED_CALL: &[u8] = b"\x83\x86\x84\x01\x01h\x0f\x0d\x011";
+
+    /// Sends all frames before the server reads the first, followed by a call. Returns an error if the server closed
+    /// the connection.
+    async fn call_behind(frames: impl IntoIterator<Item = Vec<u8>>) -> Result<(), String> {
+        const LAST: u32 = 1_000_001;
+        let (mut near, far) = tokio::io::duplex(16 << 20);
+        let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+        sent.extend(frame(SETTINGS, 0, 0, b""));
+        sent.extend(frames.into_iter().flatten());
+        sent.extend(frame(HEADERS, END_HEADERS | END_STREAM, LAST, CALL));
+        near.write_all(&sent).await.unwrap();
+        tokio::spawn(async move {
+            let answer = |request: Request<Incoming>| async move {
+                if request.uri().path() != "/" {
+                    std::future::pending::<()>().await;
+                }
+                Response::new(Empty::<Bytes>::new())
+            };
+            let (settings, shutdown) = (Http2Settings::default(), Shutdown::default());
+            run_http2(far, &settings, &shutdown, &RemoteEnd::default(), answer).await;
+        });
+        loop {
+            let length_and_kind = near.read_u32().await.unwrap();
+            let (length, kind) = (length_and_kind >> 8, length_and_kind as u8);
+            let _flags = near.read_u8().await.unwrap();
+            let stream = near.read_u32().await.unwrap();
+            let mut payload = vec![0; length as usize];
+            near.read_exact(&mut payload).await.unwrap();
+            match (kind, stream) {
+                (HEADERS, LAST) => return Ok(()),
+                (GO_AWAY, _) => return Err(String::from_utf8_lossy(&payload[8..]).into_owned()),
+                _ => {}
+            }
+        }
+    }
+
+    #[test]
+    fn a_lone_call_waits_for_nobody() {
+        let polls = Cell::new(0);
+        let mut connection = pin!(poll_fn(|_| {
+            polls.set(polls.get() + 1);
+            Poll::<()>::Pending
+        }));
+        let calls = Calls::default();
+        let mut running = pin!(after_others(connection.as_mut(), &calls));
+        let mut polled = || {
+            let before = polls.get();
+            let mut context = Context::from_waker(Waker::noop());
+            assert!(running.as_mut().poll(&mut context).is_pending());
+            polls.get() - before
+        };
+        let call = calls.clone();
+        assert_eq!([polled(), polled()], [1, 1]);
+        call.end();
+        assert_eq!([polled(), polled()], [1, 1]);
+        let (first, second) = (calls.clone(), calls.clone());
+        assert_eq!([polled(), polled(), polled()], [0, 1, 0]);
+        assert_eq!(polled(), 1);
+        first.end();
+        assert_eq!([polled(), polled(), polled()], [0, 1, 1]);
+        second.end();
+        assert_eq!(polled(), 1);
+    }
+
+    #[tokio::test]
+    async fn small_frames_that_wait_for_their_handler_do_not_close_the_connection() {
+        let open = frame(HEADERS, END_HEADERS, 1, CALL_THAT_IS_NOT_READ);
+        let message = frame(DATA, 0, 1, &[0; 15]);
+        let frames = std::iter::once(open).chain(std::iter::repeat_n(message, 4_000));
+        assert_eq!(call_behind(frames).await, Ok(()));
+    }
+
+    #[test]
+    fn calls_begin_before_all_that_arrived_is_read() {
+        let arrived = [0; 1 << 20];
+        let mut connection = InTurns {
+            io: &arrived[..],
+            read_bytes: 0,
+        };
+        let mut context = Context::from_waker(Waker::noop());
+        let mut turns = Vec::new();
+        while turns.iter().sum::<usize>() < arrived.len() {
+            let mut read_bytes = 0;
+            loop {
+                let mut bytes = [0; 16 << 10];
+                let mut buffer = ReadBuf::new(&mut bytes);
+                let poll = Pin::new(&mut connection).poll_read(&mut context, &mut buffer);
+                read_bytes += buffer.filled().len();
+                if poll.is_pending() || buffer.filled().is_empty() {
+                    break;
+                }
+            }
+            turns.push(read_bytes);
+        }
+        assert_eq!(turns, [TURN_BYTES_MAX; 16]);
+    }
+
+    #[tokio::test]
+    async fn calls_cancelled_while_the_server_stood_still_do_not_close_the_connection() {
+        let cancelled = (0..10_000).map(|at| {
+            let stream = 2 * at + 1;
+            let call = frame(HEADERS, END_HEADERS | END_STREAM, stream, CALL);
+            [call, frame(RESET, 0, stream, &8_u32.to_be_bytes())].concat()
+        });
+        assert_eq!(call_behind(cancelled).await, Ok(()));
+    }
+
+    /// A client that starts calls only to cancel them must not keep the server busy with them.
+    #[tokio::test]
+    async fn nothing_is_left_of_cancelled_calls() {
+        let (mut near, far) = tokio::io::duplex(1 << 20);
+        let running = Arc::new(());
+        let held = running.clone();
+        let server = tokio::spawn(async move {
+            let answer = |_: Request<Incoming>| {
+                let held = held.clone();
+                async move {
+                    std::future::pending::<()>().await;
+                    drop(held);
+                    Response::new(Empty::<Bytes>::new())
+                }
+            };
+            let (settings, shutdown) = (Http2Settings::default(), Shutdown::default());
+            run_http2(far, &settings, &shutdown, &RemoteEnd::default(), answer).await;
+        });
+        let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+        sent.extend(frame(SETTINGS, 0, 0, b""));
+        let calls = (0..1_000).map(|at| 2 * at + 1);
+        let call = |stream| frame(HEADERS, END_HEADERS | END_STREAM, stream, CALL);
+        sent.extend(calls.clone().flat_map(call));
+        near.write_all(&sent).await.unwrap();
+        let until_running = async |calls: usize| {
+            // One reference belongs to this test and one to the server.
+            while Arc::strong_count(&running) != calls + 2 {
+                tokio::task::yield_now().await;
+            }
+        };
+        let wait_max = Duration::from_secs(20);
+        let started = tokio::time::timeout(wait_max, until_running(1_000)).await;
+        assert!(started.is_ok());
+        let reset = |stream| frame(RESET, 0, stream, &8_u32.to_be_bytes());
+        let reset: Vec<_> = calls.flat_map(reset).collect();
+        near.write_all(&reset).await.unwrap();
+        let ended = tokio::time::timeout(wait_max, until_running(0)).await;
+        assert!(ended.is_ok());
+        server.abort();
+    }
+
+    #[tokio::test]
+    async fn calls_that_were_reset_are_not_counted_for_ever() {
+        let reset = (0..2_000).map(|at| {
+            frame(
+                HEADERS,
+                END_HEADERS | END_STREAM,
+                2 * at + 1,
+                MALFORMED_CALL,
+            )
+        });
+        assert_eq!(call_behind(reset).await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_is_closed_for_its_frames_is_counted() {
+        let before = metrics::global().connections_closed.get();
+        let open = frame(HEADERS, END_HEADERS, 1, CALL_THAT_IS_NOT_READ);
+        let empty = frame(DATA, 0, 1, b"");
+        let frames = std::iter::once(open).chain(std::iter::repeat_n(empty, 101));
+        assert_eq!(
+            call_behind(frames).await,
+            Err("too_many_data_frames".to_owned())
+        );
+        let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
+        while metrics::global().connections_closed.get() == before {
+            assert!(tokio::time::Instant::now() < deadline, "not counted");
+            tokio::task::yield_now().await;
+        }
+    }
+}

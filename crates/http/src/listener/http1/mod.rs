@@ -1,0 +1,161 @@
+//! Runs HTTP/1 on an accepted connection, with the behaviour of Go's `net/http` where hyper's defaults differ (ADR 16).
+
+mod head_timer;
+mod shared_io;
+#[cfg(test)]
+mod tests;
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::UPGRADE;
+use http::{Request, Response};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
+use percent_encoding::percent_decode_str;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::connection::RemoteEnd;
+use super::rejections::log_http1_error;
+use super::shutdown::Shutdown;
+use etcd_base::types::BoxError;
+use head_timer::HeadTimer;
+use shared_io::SharedIo;
+
+/// etcd's timeout for the headers of a request.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(300);
+/// Go's limit on the request line and headers.
+const HEAD_BYTES_MAX: usize = (1 << 20) + 4096;
+/// Go has no limit, but hyper allocates room for this many with every request.
+const HEADERS_MAX: usize = 1024;
+/// Time for which input is discarded after the last response, as in Go. Closing a socket with unread input resets the
+/// connection, and the client may then lose that response.
+const LINGER: Duration = Duration::from_millis(500);
+
+/// What happens to a connection between requests.
+#[derive(Clone, Copy)]
+pub enum Idle {
+    /// As on etcd's client ports.
+    StaysOpen,
+    /// It is closed after [`HEAD_TIMEOUT`]; for listeners that accept few connections.
+    TimesOut,
+}
+
+/// What a connection is used for after a response with status 101. Requests for another protocol have it among their
+/// extensions.
+#[derive(Clone, Default)]
+pub struct Takeover(Arc<Mutex<Option<Session>>>);
+
+type Session = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+impl Takeover {
+    /// Runs `session` in the task of the connection once the response is sent.
+    pub fn set(&self, session: impl Future<Output = ()> + Send + 'static) {
+        *self.0.lock() = Some(Box::pin(session));
+    }
+}
+
+/// Whether a request can wait indefinitely, so that the end of its client's input has to cancel it. A half-close cannot
+/// be told from a close, and a client that has gone must not keep a watcher or get a lock.
+fn is_cancelled_by_eof(path: &str) -> bool {
+    let path = percent_decode_str(path).decode_utf8_lossy();
+    match path.strip_prefix("/v3/").or(path.strip_prefix("/v3beta/")) {
+        Some(route) => [
+            "watch",
+            "lock/lock",
+            "election/campaign",
+            "election/observe",
+        ]
+        .contains(&route),
+        None => path.starts_with("/raft/stream/") || path == "/debug/pprof/profile",
+    }
+}
+
+/// Runs HTTP/1 until the client closes or the server stops, or another protocol takes over.
+pub async fn run_http1<S, H, F, B>(
+    io: S,
+    idle: Idle,
+    shutdown: &Shutdown,
+    remote: &RemoteEnd,
+    handler: H,
+) where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    H: Fn(Request<Incoming>) -> F + Send,
+    F: Future<Output = Response<B>> + Send,
+    B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    let io = SharedIo::new(io);
+    let takeover = Takeover::default();
+    let ends_at_eof = AtomicBool::new(false);
+    let is_call_pending = &AtomicBool::new(false);
+    let service = service_fn(|mut request| {
+        if request.headers().contains_key(UPGRADE) {
+            request.extensions_mut().insert(takeover.clone());
+        }
+        ends_at_eof.store(is_cancelled_by_eof(request.uri().path()), Ordering::Relaxed);
+        is_call_pending.store(request.uri().path().starts_with("/v3"), Ordering::Relaxed);
+        let reply = handler(request);
+        async move {
+            let reply = reply.await;
+            is_call_pending.store(false, Ordering::Relaxed);
+            Ok::<_, Infallible>(reply)
+        }
+    });
+    let mut builder = http1::Builder::new();
+    builder
+        .header_read_timeout(HEAD_TIMEOUT)
+        .max_buf_size(HEAD_BYTES_MAX)
+        .max_headers(HEADERS_MAX)
+        .half_close(true)
+        .title_case_headers(true);
+    match idle {
+        Idle::StaysOpen => builder.timer(HeadTimer::new(io.bytes_read())),
+        Idle::TimesOut => builder.timer(TokioTimer::new()),
+    };
+    let is_complete = {
+        let connection = builder.serve_connection(TokioIo::new(io.clone()), service);
+        let mut connection = pin!(connection.with_upgrades());
+        let mut stopping = pin!(shutdown.stopping());
+        let mut is_stopping = false;
+        poll_fn(|context| {
+            if !is_stopping && stopping.as_mut().poll(context).is_ready() {
+                is_stopping = true;
+                connection.as_mut().graceful_shutdown();
+            }
+            if let Poll::Ready(end) = connection.as_mut().poll(context) {
+                if let Err(error) = &end {
+                    log_http1_error(remote.address(), error);
+                }
+                return Poll::Ready(end.err().is_none_or(|error| error.is_parse()));
+            }
+            if ends_at_eof.load(Ordering::Relaxed) {
+                return io.poll_eof(context).map(|()| false);
+            }
+            if is_call_pending.load(Ordering::Relaxed) && io.poll_eof(context).is_ready() {
+                remote.connection.end_input();
+            }
+            Poll::Pending
+        })
+        .await
+    };
+    let session = takeover.0.lock().take();
+    if let Some(session) = session {
+        // The session closes the connection by dropping it.
+        drop(io);
+        session.await;
+    } else if is_complete {
+        tokio::select! {
+            _ = tokio::time::timeout(LINGER, io.discard_input()) => {}
+            () = shutdown.stopping() => {}
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! HTTP endpoints of client and metrics listeners, besides gRPC.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, HeaderValue, LOCATION};
+use http::{Method, Request, Response, StatusCode, Version};
+use http_body_util::Either;
+use hyper::body::Incoming;
+
+use super::console;
+use super::debug;
+use super::health;
+use super::member::ServedMember;
+use etcd_base::types::BoxError;
+use etcd_http::json_api::JsonApi;
+use etcd_http::listener::Access;
+use etcd_http::listener::Bound;
+use etcd_http::listener::profiles;
+use etcd_http::listener::scrape_metrics;
+use etcd_http::listener::{Audience, Opened, Serving, serve, serve_http};
+use etcd_http::listener::{Http2Settings, RemoteEnd, run_http2};
+use etcd_http::listener::{Idle, run_http1};
+use etcd_platform::net::reply::{Body, JSON, Reply, method_not_allowed, not_found, ok};
+use etcd_platform::tls;
+
+/// State of the HTTP endpoints.
+pub struct Endpoints<M> {
+    pub member: M,
+    /// `None`: there is nothing below `/v3/`.
+    pub json: Option<JsonApi>,
+    pub access: Access,
+    /// The version this server is compatible with, such as `3.7.1`.
+    pub server_version: &'static str,
+    /// The words of the command line that everyone may see.
+    pub command_line: Vec<String>,
+    /// Whether to serve `/debug/pprof/`.
+    pub profiles: bool,
+    /// Whether to serve `/console/`, to which browsers are led.
+    pub console: bool,
+    pub http2: Http2Settings,
+}
+
+/// The protocols served by a client listener.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Traffic {
+    pub grpc: bool,
+    /// The endpoints of this module.
+    pub http: bool,
+}
+
+impl Traffic {
+    /// The name used in log lines.
+    pub fn name(self) -> &'static str {
+        match (self.grpc, self.http) {
+            (true, true) => "grpc+http",
+            (true, false) => "grpc",
+            _ => "http",
+        }
+    }
+}
+
+/// Serves clients until shutdown. A port may accept plaintext, TLS, or both. `grpc` handles gRPC calls and receives the
+/// peer of the connection with each.
+pub fn serve_clients<M, G, F, B>(
+    bound: Bound,
+    serving: &Serving,
+    traffic: Traffic,
+    plain: bool,
+    tls: Option<Arc<tls::Server>>,
+    endpoints: Arc<Endpoints<M>>,
+    grpc: G,
+) where
+    M: ServedMember,
+    G: Fn(&Arc<RemoteEnd>, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+    F: Future<Output = Response<B>> + Send + 'static,
+    B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    if plain {
+        tracing::info!(
+            traffic = traffic.name(),
+            address = bound.local(),
+            "serving client traffic insecurely; this is strongly discouraged!"
+        );
+    }
+    if tls.is_some() {
+        tracing::info!(
+            traffic = traffic.name(),
+            address = bound.local(),
+            "serving client traffic securely"
+        );
+    }
+    let shutdown = serving.shutdown.clone();
+    let run = move |Opened { is_http2, io }, remote: Arc<RemoteEnd>| {
+        let (endpoints, grpc, shutdown) = (endpoints.clone(), grpc.clone(), shutdown.clone());
+        async move {
+            let settings = &endpoints.http2;
+            let any = |request| answer_any(&endpoints, traffic, &remote, &grpc, request);
+            if !is_http2 {
+                if traffic.http {
+                    run_http1(io, Idle::StaysOpen, &shutdown, &remote, any).await;
+                }
+            } else if remote.secure && traffic.http {
+                run_http2(io, settings, &shutdown, &remote, any).await;
+            } else if traffic.grpc {
+                // There can be nothing else, so access control for HTTP does not apply.
+                run_http2(io, settings, &shutdown, &remote, |call| grpc(&remote, call)).await;
+            }
+        }
+    };
+    serve(bound, serving, Audience::Clients, plain, tls, run);
+}
+
+/// Handles a request after access control. With HTTP/2, the content type distinguishes gRPC from other requests.
+fn answer_any<M, G, F, B>(
+    endpoints: &Arc<Endpoints<M>>,
+    traffic: Traffic,
+    remote: &Arc<RemoteEnd>,
+    grpc: &G,
+    request: Request<Incoming>,
+) -> impl Future<Output = Response<Either<Body, B>>> + Send + 'static + use<M, G, F, B>
+where
+    M: ServedMember,
+    G: Fn(&Arc<RemoteEnd>, Request<Incoming>) -> F,
+    F: Future<Output = Response<B>> + Send + 'static,
+    B: Send + 'static,
+{
+    let content_type = request.headers().get(CONTENT_TYPE);
+    let is_grpc = traffic.grpc
+        && request.version() == Version::HTTP_2
+        && content_type.is_some_and(|value| contains(value.as_bytes(), b"application/grpc"));
+    let admitted = endpoints.access.check(&request, remote);
+    let next = match is_grpc && admitted.is_ok() {
+        true => Either::Right(grpc(remote, request)),
+        false => Either::Left((endpoints.clone(), remote.clone(), request)),
+    };
+    async move {
+        let cors = match admitted {
+            Ok(cors) => cors,
+            Err(refusal) => return refusal.map(Either::Left),
+        };
+        let mut reply = match next {
+            Either::Right(reply) => reply.await.map(Either::Right),
+            Either::Left((endpoints, remote, request)) => {
+                answer(&endpoints, remote, request).await.map(Either::Left)
+            }
+        };
+        cors.apply(reply.headers_mut());
+        reply
+    }
+}
+
+fn contains(text: &[u8], part: &[u8]) -> bool {
+    text.windows(part.len()).any(|window| window == part)
+}
+
+async fn answer<M: ServedMember>(
+    endpoints: &Endpoints<M>,
+    remote: Arc<RemoteEnd>,
+    request: Request<Incoming>,
+) -> Reply {
+    let path = request.uri().path();
+    if let Some(clean) = clean_path(path) {
+        return redirect(&clean, request.uri().query());
+    }
+    let is_json = path.starts_with("/v3/") || path.starts_with("/v3beta/");
+    match &endpoints.json {
+        Some(json) if is_json => json(remote, request).await,
+        Some(_) if path == "/v3" => redirect("/v3/", request.uri().query()),
+        _ => route(endpoints, &request).await,
+    }
+}
+
+/// The path without empty segments and dots, if it has any: Go's HTTP library redirects such requests. Clients send them
+/// if their base URL ends with a slash.
+fn clean_path(path: &str) -> Option<String> {
+    if !path.starts_with('/') || !(path.contains("//") || path.contains("/.")) {
+        return None;
+    }
+    let mut segments = Vec::new();
+    for segment in path.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => drop(segments.pop()),
+            segment => segments.push(segment),
+        }
+    }
+    let is_directory = ["/", "/.", "/.."].iter().any(|end| path.ends_with(end));
+    let end = if is_directory && !segments.is_empty() {
+        "/"
+    } else {
+        ""
+    };
+    let clean = format!("/{}{end}", segments.join("/"));
+    (clean != path).then_some(clean)
+}
+
+fn redirect(path: &str, query: Option<&str>) -> Reply {
+    let query = query.map(|query| format!("?{query}")).unwrap_or_default();
+    let mut reply = Reply::new(Body::default());
+    *reply.status_mut() = StatusCode::TEMPORARY_REDIRECT;
+    let location = HeaderValue::try_from(format!("{path}{query}"));
+    reply
+        .headers_mut()
+        .extend(location.map(|location| (LOCATION, location)));
+    reply
+}
+
+/// Routes a request on a client listener.
+pub(super) async fn route<M: ServedMember, B>(
+    endpoints: &Endpoints<M>,
+    request: &Request<B>,
+) -> Reply {
+    match request.uri().path() {
+        "/version" => version(&endpoints.member, endpoints.server_version, request),
+        "/debug/vars" => debug::vars(&endpoints.member, &endpoints.command_line, request),
+        path if path.starts_with("/debug/pprof/") && endpoints.profiles => {
+            profiles(request.uri()).await
+        }
+        path if path.starts_with(console::ROOT) && endpoints.console => console::file(request),
+        "/console" if endpoints.console => redirect(console::ROOT, None),
+        "/" if endpoints.console && console::is_visit(request) => redirect(console::ROOT, None),
+        _ => observe(&endpoints.member, request).await,
+    }
+}
+
+/// Routes requests for the endpoints shared by metrics and client listeners.
+async fn observe<M: ServedMember, B>(member: &M, request: &Request<B>) -> Reply {
+    match request.uri().path() {
+        "/metrics" => scrape_metrics(request),
+        "/health" => health::health(member, request).await,
+        _ => health::checks(member, request)
+            .await
+            .unwrap_or_else(not_found),
+    }
+}
+
+/// Serves `/metrics` and health checks until shutdown, without access control.
+pub fn serve_metrics<M: ServedMember>(
+    bound: Bound,
+    serving: &Serving,
+    tls: Option<Arc<tls::Server>>,
+    member: M,
+) {
+    tracing::info!(address = bound.local(), "serving metrics");
+    let answer = move |request: Request<Incoming>| {
+        let member = member.clone();
+        async move { observe(&member, &request).await }
+    };
+    serve_http(bound, serving, Audience::Metrics, tls, answer);
+}
+
+/// Serves `/version` on client and peer listeners.
+pub(super) fn version<B>(
+    member: &impl ServedMember,
+    server_version: &str,
+    request: &Request<B>,
+) -> Reply {
+    if request.method() != Method::GET {
+        return method_not_allowed(Some("GET"));
+    }
+    let versions = serde_json::json!({
+        "etcdserver": server_version,
+        "etcdcluster": member.cluster_version().unwrap_or_else(|| "not_decided".to_owned()),
+        "storage": member.storage_version().unwrap_or_else(|| "unknown".to_owned()),
+    });
+    ok(JSON, versions.to_string())
+}

@@ -1,0 +1,57 @@
+//! A transport for the tests of other crates.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
+use crate::{Peers, Receiver, Settings, SnapshotBody, SnapshotRefused};
+use etcd_base::pb::raftpb::Message;
+use etcd_base::types::{ClusterId, MemberId};
+use etcd_platform::net::HttpOptions;
+
+/// Raft that ignores everything.
+struct Discard;
+
+impl Receiver for Discard {
+    fn message(&self, _: Message) {}
+    fn unreachable(&self, _: MemberId) {}
+    fn dead(&self, _: MemberId) {}
+    fn snapshot_sent(&self, _: MemberId, _: bool) {}
+    fn removed(&self) {}
+    fn has_leader(&self) -> bool {
+        true
+    }
+    fn is_published(&self, _: MemberId) -> bool {
+        true
+    }
+    fn counts_on(&self, _: MemberId) -> Option<bool> {
+        Some(false)
+    }
+    fn is_new(&self) -> bool {
+        false
+    }
+    fn has_other_data(&self, _: MemberId) {}
+    fn snapshot(&self, _: Message, _: SnapshotBody) -> BoxFuture<'_, Result<(), SnapshotRefused>> {
+        Box::pin(async { Ok(()) })
+    }
+}
+
+/// Connections of a member that ignores everything.
+pub fn unconnected(cluster_id: ClusterId) -> Peers {
+    let settings = Settings {
+        cluster_id,
+        member_id: MemberId(1),
+        restore_id: None,
+        server_version: "3.7.1",
+        peer_urls: Vec::new(),
+        http: HttpOptions {
+            tls: None,
+            dial_timeout: Duration::from_secs(30),
+            pause_max: Duration::from_secs(30),
+            idle_connections_max: 0,
+            local_address: None,
+        },
+    };
+    Peers::new(settings, Arc::new(Discard))
+}

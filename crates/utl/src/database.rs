@@ -1,0 +1,149 @@
+//! Opens a snapshot, or the database of a stopped member in bbolt or native format.
+
+use std::fs::{File as OsFile, TryLockError};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use etcd_base::disk::RealDisk;
+use etcd_base::go::path_error;
+use etcd_base::types::BoxError;
+use etcd_cli::Invocation;
+use etcd_cli::exit::Failure;
+use etcd_ctl::print::complain;
+use etcd_platform::logging::{Level, Line};
+use etcd_storage::bbolt::File;
+use etcd_storage::store::{self, Loaded, PAGE_CACHE_BYTES, Store, StoreError};
+
+use super::diagnosis;
+use super::log::log;
+
+/// Interval between attempts to lock a file.
+const LOCK_INTERVAL: Duration = Duration::from_millis(50);
+/// The reason that etcd logs if a database stays locked.
+const TIMEOUT: &str = "timeout";
+/// The exit code of a Go program after a panic.
+const PANIC_CODE: u8 = 2;
+
+/// An open database.
+pub(super) enum Database {
+    /// A database of etcd, locked while this exists.
+    Go(GoFile),
+    /// A database of this server.
+    Native(Box<(Store, Loaded)>),
+}
+
+/// A locked bbolt file.
+pub(super) struct GoFile {
+    pub(super) file: File,
+    _lock: OsFile,
+}
+
+/// The path of a member's database, of either etcd.
+pub(super) fn path_of(data_dir: &str) -> PathBuf {
+    let member_dir = Path::new(data_dir).join("member");
+    match Store::exists(&RealDisk, &member_dir) {
+        true => store::locate(&RealDisk, &member_dir),
+        false => store::database_path(&member_dir),
+    }
+}
+
+pub(super) fn is_native(path: &Path) -> bool {
+    store::is_native(&RealDisk, path)
+}
+
+/// Fails with `stat x: no such file or directory` if a file does not exist.
+pub(super) fn require_file(path: &Path) -> Result<(), BoxError> {
+    path.metadata()
+        .map_err(|error| path_error("stat", path, &error))?;
+    Ok(())
+}
+
+/// Opens the database of a stopped member, to change it.
+pub(super) fn open_member(invocation: &Invocation, data_dir: &str) -> Result<Database, Failure> {
+    let member_dir = std::path::absolute(data_dir)
+        .map_err(Failure::error)?
+        .join("member");
+    let (path, deadline) = (path_of(data_dir), deadline(invocation));
+    let opened = match Store::exists(&RealDisk, &member_dir) {
+        true => open_native(deadline, || {
+            Store::open(Arc::new(RealDisk), &member_dir, PAGE_CACHE_BYTES)
+        })?,
+        false => open_go(&path, deadline),
+    };
+    or_panic(opened, &path, false)
+}
+
+/// Opens a snapshot, a database or a copy of one, to read it.
+pub(super) fn open_file(invocation: &Invocation, path: &Path) -> Result<Database, Failure> {
+    let opened = match is_native(path) {
+        true => open_native(deadline(invocation), || Store::open_copy(&RealDisk, path))?,
+        false => open_go(path, deadline(invocation)),
+    };
+    or_panic(opened, path, true)
+}
+
+/// Until when to wait for the lock of a database.
+fn deadline(invocation: &Invocation) -> Option<Instant> {
+    let timeout = invocation.flags.duration("timeout");
+    (!timeout.is_zero()).then(|| Instant::now() + timeout)
+}
+
+/// etcd panics if it does not get the lock or the file is not a database; this fails in the same way, but without a
+/// stack trace. `quiet` suppresses the log line.
+fn or_panic(
+    opened: Result<Database, String>,
+    path: &Path,
+    quiet: bool,
+) -> Result<Database, Failure> {
+    opened.map_err(|reason| {
+        if !quiet {
+            let line = Line::new(Level::Panic, "failed to open database");
+            log(line
+                .display("path", path.display())
+                .with("error", reason.as_str()));
+        }
+        complain("panic: failed to open database");
+        Failure::new(
+            PANIC_CODE,
+            match reason.as_str() {
+                TIMEOUT => format!("{} is in use: stop its etcd first", path.display()),
+                _ => reason,
+            },
+        )
+    })
+}
+
+fn open_native(
+    deadline: Option<Instant>,
+    open: impl Fn() -> Result<(Store, Loaded), StoreError>,
+) -> Result<Result<Database, String>, Failure> {
+    loop {
+        match open() {
+            Ok(opened) => return Ok(Ok(Database::Native(Box::new(opened)))),
+            Err(StoreError::InUse(_)) if is_over(deadline) => return Ok(Err(TIMEOUT.to_owned())),
+            Err(StoreError::InUse(_)) => std::thread::sleep(LOCK_INTERVAL),
+            Err(error) => return Err(Failure::error(error)),
+        }
+    }
+}
+
+pub(super) fn open_go(path: &Path, deadline: Option<Instant>) -> Result<Database, String> {
+    let lock = OsFile::open(path).map_err(|error| path_error("open", path, &error))?;
+    loop {
+        // bbolt uses `flock` as well, unlike the rest of etcd, which uses record locks.
+        match lock.try_lock() {
+            Ok(()) => break,
+            Err(TryLockError::WouldBlock) if is_over(deadline) => return Err(TIMEOUT.to_owned()),
+            Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_INTERVAL),
+            Err(TryLockError::Error(error)) => return Err(path_error("flock", path, &error)),
+        }
+    }
+    diagnosis::check(path, false).map_err(|wrong| format!("invalid database: {wrong}"))?;
+    let file = File::open(&RealDisk, path).map_err(|error| error.to_string())?;
+    Ok(Database::Go(GoFile { file, _lock: lock }))
+}
+
+fn is_over(deadline: Option<Instant>) -> bool {
+    deadline.is_some_and(|deadline| Instant::now() >= deadline)
+}

@@ -1,0 +1,35 @@
+//! `migrate --to`: converts this server's data for upstream etcd.
+
+use etcd_cli::Invocation;
+use etcd_cli::exit::Failure;
+use etcd_datadir::migration::{NEWEST, OLDEST, write};
+use etcd_platform::logging::Line;
+
+use super::etcd_version::parse;
+use super::log::log;
+use super::take_over::directories;
+
+pub(super) fn run(invocation: &Invocation) -> Result<(), Failure> {
+    let text = invocation.flags.text("to");
+    let target = parse(&format!("{text}.0")).ok();
+    let known = target.filter(|version| (OLDEST..=NEWEST).contains(version));
+    let Some(target) = known else {
+        let reason = format!("--to={text}: choose 3.5, 3.6 or 3.7");
+        return Err(Failure::args(reason));
+    };
+    let (member_dir, wal_dir) = directories(invocation);
+    let written = write(&member_dir, &wal_dir, &target).map_err(Failure::error)?;
+    if let Some(version) = written.cluster_version {
+        log(Line::warn(
+            "the cluster has a newer version: migrate all of its members before starting any of them",
+        )
+        .display("cluster-version", version));
+    }
+    log(Line::info(
+        "converted the data for upstream etcd, which can now be started on this directory",
+    )
+    .with("version", text)
+    .with("data-dir", invocation.flags.text("data-dir"))
+    .display("former-file", written.former_file.display()));
+    Ok(())
+}

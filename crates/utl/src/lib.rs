@@ -1,0 +1,111 @@
+//! `etcdutl`: offline administration of data directories, snapshots and archives.
+//!
+//! There are two database formats: bbolt, used by upstream etcd and by all snapshots, and this server's native format.
+//! [`database`] opens both; each command documents how it handles each. For the commands that upstream etcd has, output, errors
+//! and exit codes are etcd's, and so are the log lines on stderr and their order. `backup`, `log`, `snapshot save`, `snapshot
+//! restore --from` and `migrate --to` or `--dry-run` are extensions. `etcdctl` also offers some of these commands; see
+//! [`etcdctl`].
+//!
+//! bbolt files are replaced atomically: the new file is written next to the old one, synced and renamed, while the old one is
+//! locked. An interruption at any time leaves one complete file.
+//!
+//! Deliberately absent: `ETCDUTL_*` variables, and connections to members. An archive in an object store is read over the
+//! network.
+
+mod backup;
+mod bootstrap;
+mod bump;
+mod database;
+mod defrag;
+mod diagnosis;
+mod downgrade;
+mod edited;
+mod etcd_version;
+mod go_member;
+mod hashkv;
+mod history;
+mod log;
+mod member;
+mod member_log;
+mod migrate;
+mod other_members;
+mod recovery;
+mod restore;
+mod restore_id;
+mod restore_source;
+mod save;
+mod status;
+mod stopped_member;
+mod take_over;
+#[cfg(test)]
+mod tests;
+mod wal_version;
+
+pub use recovery::Recovery;
+
+use etcd_cli::{Command, Flag};
+use etcd_cli::{HELP_COMMAND, Program};
+use etcd_ctl::{WRITE_OUT, completion, man, version};
+
+static PROGRAM: Program = Program {
+    root: &ROOT,
+    help_with_text: false,
+    footer: "",
+    hint: |_| None,
+    repeats_mistakes: true,
+    companion: None,
+};
+
+/// Runs the program with the arguments of the process; returns the exit code.
+pub fn main() -> u8 {
+    PROGRAM.main()
+}
+
+/// Runs `etcdctl`, which has some of these commands as well. It cannot name them itself, because they are built on it.
+pub fn etcdctl() -> u8 {
+    static ETCDCTL: Program = Program {
+        companion: Some(&PROGRAM),
+        ..etcd_ctl::PROGRAM
+    };
+    ETCDCTL.main()
+}
+
+static ROOT: Command = Command {
+    name: "etcdutl",
+    short: "The offline administration tool for etcd.",
+    flags: &[Flag::bool("help", "help for etcdutl").short('h')],
+    persistent: &[
+        Flag::duration(
+            "timeout",
+            "time to wait for the lock on a database in use, 0 for no limit",
+        )
+        .or("10s"),
+        WRITE_OUT,
+    ],
+    children: &[
+        &defrag::COMMAND,
+        &SNAPSHOT,
+        &hashkv::COMMAND,
+        &version::COMMAND,
+        &COMPLETION,
+        &migrate::COMMAND,
+        &man::COMMAND,
+        &HELP_COMMAND,
+        &backup::COMMAND,
+        &history::COMMAND,
+    ],
+    ..Command::NEW
+};
+
+static SNAPSHOT: Command = Command {
+    name: "snapshot",
+    short: "Inspects and restores snapshots",
+    children: &[&restore::COMMAND, &save::COMMAND, &status::COMMAND],
+    ..Command::NEW
+};
+
+static COMPLETION: Command = Command {
+    // The long text has the examples for etcdctl.
+    long: "",
+    ..completion::COMMAND
+};

@@ -1,0 +1,89 @@
+//! For `etcd cluster recover`: turns the data of a stopped member into that of a single-member cluster, with a higher revision.
+//!
+//! The result is a restore, so that new members get a snapshot and archives a new timeline: no log entry raises the revision. The
+//! cluster and the member keep their IDs, and the others count as removed.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use super::bootstrap::Founding;
+use super::bump::{Bump, KnownRevisions};
+use super::restore::{New, as_snapshot};
+use super::stopped_member::Files;
+use etcd_base::disk::{Disk, RealDisk, create_dir_all};
+use etcd_base::types::{BoxError, MemberId};
+use etcd_core::membership::Member;
+use etcd_datadir::migration::StoredMember;
+use etcd_storage::store::{self, Unfinished};
+use etcd_storage::wal;
+
+/// Patroni rejects a cluster whose term is below one that it has seen, and the lost members may have held elections.
+const TERM_MARGIN: u64 = 1_000;
+
+pub struct Recovery<'a> {
+    pub stored: &'a StoredMember,
+    /// Each is the directory of a member and that of its WAL. The source is not changed.
+    pub source: (&'a Path, &'a Path),
+    pub target: (&'a Path, &'a Path),
+    pub omit_damaged: bool,
+}
+
+impl Recovery<'_> {
+    /// Returns the new revision.
+    pub fn run(&self) -> Result<i64, BoxError> {
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        let ((old_dir, old_wal_dir), (member_dir, wal_dir)) = (self.source, self.target);
+        let founding = self.founding()?;
+        let _mark = Unfinished::mark(disk.clone(), member_dir)?;
+        let scratch = member_dir.join("recovered");
+        create_dir_all(&*disk, &scratch)?;
+        let files = Files {
+            database: store::locate(&*disk, old_dir),
+            wal_dir: Some(old_wal_dir.to_owned()),
+            omit_damaged: self.omit_damaged,
+            needs_log: true,
+        };
+        let (revision, snapshot) = {
+            let state = files.read(&scratch)?;
+            (state.revision.max(1), as_snapshot(&state.frozen, &scratch)?)
+        };
+        // What is open stays until it has been read.
+        disk.remove_dir_all(&scratch)?;
+        let raised = Bump::Auto.raise(revision, KnownRevisions::up_to(revision))?;
+        let member = New {
+            founding: &founding,
+            raised: &raised,
+            origin: None,
+            member_dir,
+            wal_dir,
+            disable_auth: false,
+        };
+        member.write(&snapshot, || Ok(()), &disk)?;
+        store::move_into_place(&*disk, member_dir)?;
+        Ok(raised.revision.map_or(revision, |it| it.main))
+    }
+
+    fn founding(&self) -> Result<Founding, BoxError> {
+        let (own, membership) = (self.stored.member_id, &self.stored.membership);
+        let member = membership
+            .member(own)
+            .ok_or("this member has been removed")?;
+        let start = wal::last_snapshot(&RealDisk, self.source.1)?.unwrap_or_default();
+        let log = wal::read(&RealDisk, self.source.1, &start)?;
+        let others = membership
+            .members()
+            .map(|it| MemberId(it.id))
+            .filter(|id| *id != own);
+        Ok(Founding {
+            cluster_id: log.metadata.cluster_id,
+            own,
+            members: vec![Member {
+                is_learner: false,
+                awaits_promotion: false,
+                ..member.clone()
+            }],
+            removed: membership.removed().chain(others).collect(),
+            term: log.hard_state.term.saturating_add(TERM_MARGIN),
+        })
+    }
+}

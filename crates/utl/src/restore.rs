@@ -1,0 +1,612 @@
+//! `snapshot restore`: creates the data directory of a new member from a snapshot.
+//!
+//! Keys, leases, users and alarms come from the snapshot; the cluster is new. The directory is for this server or, with
+//! `--format=go`, for etcd.
+//!
+//! Until the last step, which gives the database its name, no etcd can start from the directory, because it is marked
+//! as [`Unfinished`]. A failed or interrupted restore therefore never results in an empty cluster that looks healthy.
+//! Unlike etcd's restore, it can be repeated and leaves nothing else behind if it fails.
+
+use std::fs::File as OsFile;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+use std::thread;
+
+use bytes::Bytes;
+
+use etcd_archive::{Replay, last_revision};
+use etcd_base::disk::{Access, Disk, RealDisk, create_dir_all};
+use etcd_base::go::{path_error, quote};
+use etcd_base::types::{BoxError, Origin, RestoreId, Revision};
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_ctl::archived;
+use etcd_ctl::progress::{self, Shown};
+use etcd_datadir::migration::snap_file;
+use etcd_platform::logging::Line;
+use etcd_storage::bbolt::{
+    BboltError, File, RowSource, SHA256_BYTES, has_sha256, verify_sha256, write_beside,
+};
+use etcd_storage::store::{
+    self, Bucket, BucketRow, BucketWrite, Change, Checkpoint, Edit, Frozen, Importer, Mark,
+    PAGE_CACHE_BYTES, RevisionRow, Store, Unfinished,
+};
+
+use super::bootstrap::{self, Founding, TERM};
+use super::bump::{self, Bump, Raised};
+use super::log::log;
+use super::member::compacted_until;
+use super::restore_source::RestoreSource;
+use super::stopped_member::{self, OMIT_DAMAGED};
+use super::{diagnosis, go_member, other_members, restore_id};
+
+pub(super) static COMMAND: Command = Command {
+    name: "restore",
+    usage: "<filename> --data-dir {output dir} [options]",
+    short: "Creates the data directory of a new member from a snapshot",
+    flags: &[
+        Flag::text("data-dir", "directory to create (default <name>.etcd)"),
+        Flag::text(
+            "wal-dir",
+            "WAL directory, new or empty (default: inside the data directory)",
+        ),
+        Flag::text(
+            "initial-cluster",
+            "members of the new cluster, as name=url,...",
+        )
+        .or("default=http://localhost:2380"),
+        Flag::text(
+            "initial-cluster-token",
+            "token that makes the IDs of the new cluster unique",
+        )
+        .or("etcd-cluster"),
+        Flag::text("initial-advertise-peer-urls", "peer URLs of this member")
+            .or("http://localhost:2380"),
+        Flag::text("name", "name of this member").or("default"),
+        Flag::bool(
+            "skip-hash-check",
+            "accept a snapshot with a missing or wrong checksum, such as a copied database",
+        ),
+        Flag::uint(
+            "initial-memory-map-size",
+            "accepted for compatibility; has no effect",
+        )
+        .or("10737418240"),
+        bump::FLAG,
+        Flag::bool(
+            "mark-compacted",
+            "mark all revisions up to the bumped revision as compacted; requires --bump-revision",
+        ),
+        Flag::text(
+            "format",
+            "format of the data directory: native for this server, go for upstream etcd",
+        )
+        .or("native")
+        .offering(&["native", "go"])
+        .beyond(),
+        Flag::bool(
+            "disable-auth",
+            "disable authentication: anyone can then read and write the data",
+        )
+        .beyond(),
+        OMIT_DAMAGED,
+        archived::FROM,
+        archived::AT,
+        archived::REVISION,
+        archived::INDEX,
+        archived::CHAIN,
+        archived::ACCEPT_EARLIER,
+    ],
+    run: Some(|invocation| Box::pin(async move { run(&invocation).await })),
+    ..Command::NEW
+};
+
+async fn run(invocation: &Invocation) -> Result<(), Failure> {
+    let bump = Bump::of(invocation)?;
+    let is_archived = invocation.flags.is_given("from");
+    match is_archived {
+        true => invocation.takes(0..=0, "--from cannot be combined with a snapshot file")?,
+        false => invocation.takes(1..=1, "snapshot restore requires exactly one argument")?,
+    }
+    let flags = &invocation.flags;
+    let go = match flags.text("format").as_str() {
+        "native" => false,
+        "go" => true,
+        other => {
+            let other = quote(other);
+            let message =
+                format!("invalid argument {other} for \"--format\" flag: use native or go");
+            return Err(invocation.misused(&message));
+        }
+    };
+    let founding = bootstrap::found(
+        &flags.text("name"),
+        &flags.text("initial-cluster"),
+        &flags.text("initial-cluster-token"),
+        &flags.text("initial-advertise-peer-urls"),
+    )
+    .map_err(Failure::error)?;
+    let directories = Directories::choose(
+        flags.text("data-dir"),
+        flags.text("wal-dir"),
+        &flags.text("name"),
+    )
+    .map_err(Failure::error)?;
+    let source = RestoreSource::of(invocation).await?;
+    let snapshot = source.text();
+    let say = |message: &'static str| {
+        log(Line::info(message)
+            .with("path", snapshot.as_str())
+            .display("wal-dir", directories.wal.display())
+            .with("data-dir", directories.data_text.as_str())
+            .display("snap-dir", directories.snap.display())
+            .with(
+                "initial-memory-map-size",
+                flags.uint("initial-memory-map-size"),
+            ));
+    };
+    say("restoring snapshot");
+    let path = PathBuf::from(&snapshot);
+    let mut copy = None;
+    if !is_archived {
+        // With a wrong file name, no restore is attempted.
+        OsFile::open(&path).map_err(|error| Failure::error(path_error("open", &path, &error)))?;
+        if flags.bool("skip-hash-check") && store::is_native(&RealDisk, &path) {
+            let files = stopped_member::Files::beside(&path, flags.bool(OMIT_DAMAGED.name));
+            // The data directory is not created before the source is known to be usable.
+            let scratch = std::path::absolute(&directories.data)?;
+            let scratch = scratch
+                .ancestors()
+                .find(|it| it.is_dir())
+                .unwrap_or(&scratch);
+            copy = Some(
+                files
+                    .and_then(|it| it.read(scratch))
+                    .map_err(Failure::error)?,
+            );
+        } else {
+            diagnosis::check(&path, !flags.bool("skip-hash-check")).map_err(Failure::error)?;
+        }
+    }
+    if flags.bool(OMIT_DAMAGED.name) && copy.is_none() {
+        return Err(Failure::args(
+            "--omit-damaged requires a member's database, and --skip-hash-check",
+        ));
+    }
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let member_dir = directories.member_dir().map_err(Failure::error)?;
+    let _mark = Unfinished::mark(disk.clone(), &member_dir).map_err(Failure::error)?;
+    let restored: Result<_, BoxError> = async {
+        remove_remains(&*disk, &member_dir)?;
+        let scratch = member_dir.join("archived");
+        let verify = |shown: &Shown| check_sha256(&path, flags.bool("skip-hash-check"), shown);
+        // Here, so that it and the database in it belong to the owner of the data directory.
+        create_dir_all(&*disk, &scratch).map_err(|error| path_error("mkdir", &scratch, &error))?;
+        let located = source.locate(&scratch).await;
+        let located = located.map_err(|failure| failure.message.unwrap_or_default())?;
+        let content = match (located.replay, copy) {
+            (Some(replay), _) => Content::Archive(Box::new(replay)),
+            (None, Some(copy)) => Content::Snapshot(as_snapshot(&copy.frozen, &scratch)?),
+            (None, None) => {
+                if go {
+                    verify(&progress::bytes(path.metadata()?.len()))?;
+                }
+                Content::Snapshot(File::open(&RealDisk, &path)?)
+            }
+        };
+        log(Line::info(
+            "Trimming membership information from the backend...",
+        ));
+        let latest = match &content {
+            Content::Snapshot(file) => last_revision(file),
+            Content::Archive(replay) => Ok(Some(replay.revision())),
+        };
+        let raised = match latest {
+            // Its checksum or its import says what is wrong with it.
+            Err(_) if bump == Bump::None => Raised::default(),
+            latest => bump.raise(latest?.unwrap_or(0), located.known)?,
+        };
+        log_members(&founding);
+        let _shown = progress::spinner(format!("restoring to {}", directories.data_text));
+        let wal_dir = std::path::absolute(&directories.wal)?;
+        let member = New {
+            founding: &founding,
+            raised: &raised,
+            origin: located.origin,
+            member_dir: &member_dir,
+            wal_dir: &wal_dir,
+            disable_auth: flags.bool("disable-auth"),
+        };
+        // What is open stays until it has been read.
+        let remove_scratch = || match scratch.exists() {
+            true => disk.remove_dir_all(&scratch),
+            false => Ok(()),
+        };
+        let written = match content {
+            Content::Snapshot(file) => {
+                remove_scratch()?;
+                match go {
+                    true => {
+                        let restore_id = restore_id::of(&file, raised.revision, false)?;
+                        member.write_for_go(&file, restore_id, &disk)
+                    }
+                    false => member.write(&file, || verify(&Shown::nothing()), &disk),
+                }
+            }
+            Content::Archive(replay) if go => {
+                let (restore_id, file) = member.snapshot_of(*replay, &scratch)?;
+                remove_scratch()?;
+                member.write_for_go(&file, restore_id, &disk)
+            }
+            Content::Archive(replay) => {
+                member.adopt(*replay, &disk)?;
+                Ok(remove_scratch()?)
+            }
+        };
+        written.map(|()| (located.arguments, raised.amount))
+    }
+    .await;
+    let (state, amount) = restored.map_err(|reason| {
+        // Frees the disk space. The mark remains.
+        let _ = remove_remains(&*disk, &member_dir);
+        log(
+            Line::warn("etcd will not start from this directory until a restore succeeds or the directory is removed")
+                .with("data-dir", directories.data_text.as_str()),
+        );
+        Failure::error(reason)
+    })?;
+    // The member is complete: next to its database, the mark is ignored, and the server would replace it as well.
+    if !go && let Err(error) = store::move_into_place(&*disk, &member_dir) {
+        let place = store::database_path(&member_dir);
+        log(
+            Line::warn("the database is moved into place when etcd starts")
+                .with("error", path_error("rename", &place, &error)),
+        );
+    }
+    say("restored snapshot");
+    // The same flags give the same result everywhere otherwise, and etcd prints nothing.
+    match is_archived || bump == Bump::Auto {
+        true => other_members::print(invocation, &founding, &state, amount),
+        false => Ok(()),
+    }
+}
+
+pub(super) fn as_snapshot(state: &Frozen, scratch: &Path) -> Result<File, BoxError> {
+    let path = scratch.join("snapshot.db");
+    write_beside(state, &path)?.install()?;
+    Ok(File::open(&RealDisk, &path)?)
+}
+
+/// What a state is restored from.
+enum Content {
+    Snapshot(File),
+    /// The state of a moment in an archive.
+    Archive(Box<Replay>),
+}
+
+fn log_members(founding: &Founding) {
+    for member in &founding.members {
+        log(Line::info("added member")
+            .display("cluster-id", founding.cluster_id)
+            .with("local-member-id", "0")
+            .with("added-peer-id", format!("{:x}", member.id))
+            .list("added-peer-peer-urls", &member.peer_urls)
+            .with("added-peer-is-learner", member.is_learner));
+    }
+}
+
+/// Rejects a snapshot whose checksum does not match. `shown` counts the bytes.
+pub(super) fn check_sha256(path: &Path, skip: bool, shown: &Shown) -> Result<(), BoxError> {
+    let file = OsFile::open(path).map_err(|error| path_error("open", path, &error))?;
+    let in_words = |error: io::Error| path_error("read", path, &error);
+    let bytes = file.metadata().map_err(in_words)?.len();
+    if bytes < SHA256_BYTES as u64 {
+        return Err(format!("seek {}: invalid argument", path.display()).into());
+    }
+    if skip {
+        return Ok(());
+    }
+    if !has_sha256(bytes) {
+        return Err("snapshot missing hash but --skip-hash-check=false".into());
+    }
+    verify_sha256(bytes, |buffer, offset| {
+        shown.add(buffer.len() as u64);
+        Ok(file.read_at(buffer, offset).map_err(in_words)?)
+    })
+}
+
+/// The directories of the new member.
+struct Directories {
+    /// As given by the user, for messages.
+    data_text: String,
+    data: PathBuf,
+    wal: PathBuf,
+    snap: PathBuf,
+}
+
+impl Directories {
+    /// Rejects directories that contain anything except the remains of an interrupted restore.
+    fn choose(data_dir: String, wal_dir: String, name: &str) -> Result<Self, BoxError> {
+        let data_text = match data_dir.is_empty() {
+            true => format!("{name}.etcd"),
+            false => data_dir,
+        };
+        let data = clean(Path::new(&data_text));
+        let member = data.join("member");
+        let is_unfinished = !Store::exists(&RealDisk, &member)
+            && matches!(
+                Unfinished::find(&RealDisk, &member),
+                Ok(Mark::Interrupted | Mark::UnderWay)
+            );
+        if data.exists() && !is_unfinished && !holds_no_file(&data) {
+            let data = quote(data_text);
+            return Err(format!("data-dir {data} not empty or could not be read").into());
+        }
+        let wal = match wal_dir.is_empty() {
+            true => member.join("wal"),
+            false if Path::new(&wal_dir).exists() && !holds_no_file(Path::new(&wal_dir)) => {
+                let wal = quote(wal_dir);
+                let hint = match is_unfinished {
+                    true => ": if it was created by an interrupted restore, remove it",
+                    false => "",
+                };
+                return Err(format!("wal-dir {wal} exists{hint}").into());
+            }
+            false => PathBuf::from(wal_dir),
+        };
+        Ok(Self {
+            data_text,
+            snap: member.join("snap"),
+            data,
+            wal,
+        })
+    }
+
+    /// The path always has a named parent, which can be synced.
+    fn member_dir(&self) -> io::Result<PathBuf> {
+        Ok(std::path::absolute(&self.data)?.join("member"))
+    }
+}
+
+/// Whether there is nothing but directories, such as a file system's `lost+found`.
+fn holds_no_file(directory: &Path) -> bool {
+    let is_empty = |entry: io::Result<std::fs::DirEntry>| {
+        entry.is_ok_and(|entry| {
+            entry.file_type().is_ok_and(|kind| kind.is_dir()) && holds_no_file(&entry.path())
+        })
+    };
+    directory
+        .read_dir()
+        .is_ok_and(|mut entries| entries.all(is_empty))
+}
+
+/// Removes what a failed attempt has created in a marked directory, except the mark.
+pub(super) fn remove_remains(disk: &dyn Disk, member_dir: &Path) -> Result<(), BoxError> {
+    for (directory, kept) in [
+        (member_dir.to_owned(), "snap"),
+        (member_dir.join("snap"), "db"),
+    ] {
+        let names = disk.names(&directory);
+        for name in names.map_err(|error| path_error("open", &directory, &error))? {
+            let path = directory.join(&name);
+            if name != kept && disk.remove_file(&path).is_err() {
+                match disk.remove_dir_all(&path) {
+                    // A mount point stays, but it is empty now.
+                    Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {}
+                    removed => removed.map_err(|error| path_error("remove", &path, &error))?,
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// What the new cluster has of its own.
+const MEMBERS: [Bucket; 2] = [Bucket::Members, Bucket::MembersRemoved];
+
+/// A member to be created in a marked directory.
+pub(super) struct New<'a> {
+    pub(super) founding: &'a Founding,
+    pub(super) raised: &'a Raised,
+    pub(super) origin: Option<Origin>,
+    pub(super) member_dir: &'a Path,
+    pub(super) wal_dir: &'a Path,
+    pub(super) disable_auth: bool,
+}
+
+impl New<'_> {
+    /// Creates a member for this server, unless `verify` refuses the file meanwhile.
+    pub(super) fn write(
+        &self,
+        file: &File,
+        verify: impl FnOnce() -> Result<(), BoxError> + Send,
+        disk: &Arc<dyn Disk>,
+    ) -> Result<(), BoxError> {
+        let mut then = self.bootstrap()?;
+        if self.disable_auth {
+            then.buckets.extend(auth_disabled(file)?);
+        }
+        let edit = Edit {
+            without: MEMBERS.to_vec(),
+            then: Some(then),
+        };
+        let importer = Importer::vacant(disk.clone(), self.member_dir, PAGE_CACHE_BYTES)?;
+        // All three read everything, and take seconds for each gigabyte.
+        let (restore_id, imported) = thread::scope(|scope| {
+            let verifying = thread::Builder::new().spawn_scoped(scope, verify)?;
+            let identity = || restore_id::of(file, self.raised.revision, self.disable_auth);
+            let identity = thread::Builder::new().spawn_scoped(scope, identity)?;
+            let imported = importer.import(file, &edit);
+            // The others may fail because of what this one finds.
+            (verifying.join()).map_err(|_| "the snapshot cannot be verified")??;
+            let restore_id = identity.join().map_err(|_| "the data cannot be hashed")??;
+            Ok::<_, BoxError>((restore_id, imported?))
+        })?;
+        imported.set_restore_id(restore_id)?;
+        self.write_log(disk, restore_id)?;
+        imported.install()?.close()?;
+        Ok(())
+    }
+
+    /// The same with a database that needs no import.
+    fn adopt(&self, replay: Replay, disk: &Arc<dyn Disk>) -> Result<(), BoxError> {
+        let (mut database, unchanged) = replay.finish()?;
+        let state = database.frozen()?;
+        let restore_id = self.replayed_id(&state, unchanged.as_ref(), self.disable_auth)?;
+        let mut then = self.bootstrap()?;
+        let mut old = Vec::new();
+        for bucket in MEMBERS {
+            state.rows(bucket.name(), &mut |key, _| {
+                old.push(BucketWrite::delete(bucket, key.to_vec()));
+                Ok(())
+            })??;
+        }
+        if self.disable_auth {
+            let bucket = Bucket::Auth;
+            state.rows(bucket.name(), &mut |key, value| {
+                then.buckets.extend(disabled(bucket, key, value));
+                Ok(())
+            })??;
+        }
+        drop(state);
+        // A member may have the ID of an old one.
+        old.append(&mut then.buckets);
+        then.buckets = old;
+        database.begin_log(&then, restore_id)?;
+        self.write_log(disk, restore_id)?;
+        let written = database.path();
+        // Opened before the other one is closed: the kernel may forget a failed write of a file that nobody has open.
+        let file = disk.open(&written, Access::Write);
+        let file = file.map_err(|error| path_error("open", &written, &error))?;
+        database.close()?;
+        let synced = file.sync_data();
+        synced.map_err(|error| path_error("fsync", &written, &error))?;
+        disk.rename(&written, &store::staged_path(self.member_dir))?;
+        disk.sync_dir(self.member_dir)?;
+        Ok(())
+    }
+
+    /// A snapshot with nothing behind it has the same as its file.
+    fn replayed_id(
+        &self,
+        state: &Frozen,
+        unchanged: Option<&File>,
+        disable_auth: bool,
+    ) -> Result<RestoreId, BoxError> {
+        match unchanged {
+            Some(snapshot) => restore_id::of(snapshot, self.raised.revision, disable_auth),
+            None => restore_id::of_state(state, self.raised.revision, disable_auth),
+        }
+    }
+
+    /// Writes the state of a moment in an archive as a snapshot, for a member of etcd.
+    fn snapshot_of(&self, replay: Replay, scratch: &Path) -> Result<(RestoreId, File), BoxError> {
+        let (database, unchanged) = replay.finish()?;
+        let state = database.frozen()?;
+        let restore_id = self.replayed_id(&state, unchanged.as_ref(), false)?;
+        Ok((restore_id, as_snapshot(&state, scratch)?))
+    }
+
+    /// Creates a member for etcd. Its database replaces the mark.
+    fn write_for_go(
+        &self,
+        file: &File,
+        restore_id: RestoreId,
+        disk: &Arc<dyn Disk>,
+    ) -> Result<(), BoxError> {
+        let snap_dir = self.member_dir.join("snap");
+        let database = go_member::write(file, self.founding, self.raised.revision, &snap_dir)?;
+        self.write_log(disk, restore_id)?;
+        Ok(database.install()?)
+    }
+
+    /// What makes the database that of a new cluster, apart from the old members.
+    fn bootstrap(&self) -> Result<Checkpoint, BoxError> {
+        let (_, members) = self.founding.membership()?;
+        let mut then = Checkpoint {
+            applied_index: self.founding.index(),
+            applied_term: TERM,
+            conf_state: self.founding.conf_state(),
+            buckets: members,
+            ..Checkpoint::default()
+        };
+        if let Some(revision) = self.raised.revision {
+            then.buckets.push(compacted_until(revision));
+            then.changes.push(Arc::from([without_content(revision)]));
+        }
+        Ok(then)
+    }
+
+    fn write_log(&self, disk: &Arc<dyn Disk>, restore_id: RestoreId) -> Result<(), BoxError> {
+        self.raised.admit(restore_id)?;
+        // etcd's raft starts from this file, and its tools read the log from there.
+        let (founding, snap_dir) = (self.founding, self.member_dir.join("snap"));
+        let (at, members) = ((founding.index(), TERM), founding.membership()?.0.to_tree());
+        create_dir_all(&**disk, &snap_dir)
+            .and_then(|()| snap_file::write(&**disk, &snap_dir, at, founding.conf_state(), members))
+            .map_err(|error| format!("write a .snap file in {}: {error}", snap_dir.display()))?;
+        let parent = self.wal_dir.parent().unwrap_or(self.wal_dir);
+        create_dir_all(&**disk, parent).map_err(|error| path_error("mkdir", parent, &error))?;
+        Ok(self
+            .founding
+            .write_log(disk, self.wal_dir, restore_id, self.origin)?)
+    }
+}
+
+/// The row that disables authentication, if it is enabled.
+fn auth_disabled(file: &File) -> Result<Option<BucketWrite>, BboltError> {
+    let bucket = Bucket::Auth;
+    let Some(found) = file.find_bucket(bucket.name())? else {
+        return Ok(None);
+    };
+    let mut rows = file.rows(&found);
+    while let Some((key, value)) = rows.next()? {
+        let write = disabled(bucket, key, value);
+        if write.is_some() {
+            return Ok(write);
+        }
+    }
+    Ok(None)
+}
+
+/// What takes the place of the row that enables authentication.
+fn disabled(bucket: Bucket, key: &[u8], value: &[u8]) -> Option<BucketWrite> {
+    let row = BucketRow {
+        bucket,
+        key: Bytes::copy_from_slice(key),
+        value: Bytes::copy_from_slice(value),
+    };
+    row.is_auth_enabled()
+        .then(|| BucketWrite::put(bucket, row.key, vec![0]))
+}
+
+/// Normalises a path like Go does.
+fn clean(path: &Path) -> PathBuf {
+    let cleaned: PathBuf = path
+        .components()
+        .filter(|part| *part != Component::CurDir)
+        .collect();
+    match cleaned.as_os_str().is_empty() {
+        true => PathBuf::from("."),
+        false => cleaned,
+    }
+}
+
+fn without_content(revision: Revision) -> Change {
+    Change {
+        row: RevisionRow {
+            revision,
+            tombstone: false,
+            key: Bytes::new(),
+            create_revision: 0,
+            version: 0,
+            lease: 0,
+            record_bytes: 0,
+        },
+        record: Bytes::new(),
+        previous: None,
+        previous_lease: 0,
+    }
+}

@@ -1,0 +1,171 @@
+//! `snapshot status`: describes a snapshot or a member's database.
+
+use std::collections::HashSet;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use prost::Message;
+use serde_json::json;
+
+use etcd_base::disk::RealDisk;
+use etcd_base::go::HumanBytes;
+use etcd_base::pb::KeyValueFields;
+use etcd_base::types::Revision;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Invocation};
+use etcd_ctl::GlobalFlags;
+use etcd_ctl::print::complain;
+use etcd_ctl::print::json::push_value;
+use etcd_ctl::print::{Out, Printable, Printed, fields};
+use etcd_storage::bbolt::{BboltError, File, Layout, RowSource as Rows};
+
+use super::database::{self, Database};
+use super::diagnosis;
+use super::edited::{Edited, KEY_BUCKET};
+
+pub(super) static COMMAND: Command = Command {
+    name: "status",
+    usage: "<filename>",
+    short: "Prints the hash, revision, number of keys, size and version of a snapshot",
+    run: Some(|invocation| Box::pin(async move { run(&invocation) })),
+    ..Command::NEW
+};
+
+/// The properties of a snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct SnapshotStatus {
+    /// CRC-32C of the names, keys and values of all buckets.
+    pub(super) hash: u32,
+    /// The highest main revision.
+    pub(super) revision: i64,
+    /// Number of existing keys.
+    pub(super) keys: usize,
+    /// Size of all pages.
+    pub(super) bytes: u64,
+    /// Version of etcd's schema; empty before etcd 3.6.
+    pub(super) version: String,
+}
+
+fn run(invocation: &Invocation) -> Result<(), Failure> {
+    invocation.takes(1..=1, "snapshot status requires exactly one argument")?;
+    let display = invocation.display(false)?;
+    let path = &PathBuf::from(invocation.text(0));
+    database::require_file(path).map_err(Failure::error)?;
+    if database::is_native(path)
+        && let Database::Native(native) = database::open_file(invocation, path)?
+    {
+        let frozen = native.0.frozen().map_err(Failure::error)?;
+        let layout = Layout::plan(&frozen).map_err(Failure::error)?;
+        let status = status(&frozen, layout.file_bytes()).map_err(Failure::error)?;
+        return display.show(&status);
+    }
+    diagnosis::check(path, false)
+        .map_err(|wrong| Failure::error(format!("invalid database: {wrong}")))?;
+    display.show(&status_of_path(path).map_err(|error| Failure::error(in_words(&error)))?)?;
+    if let Err(missing) = diagnosis::check(path, true) {
+        complain(format_args!("note: {missing}"));
+    }
+    Ok(())
+}
+
+/// The status of a snapshot or bbolt database, after verifying every page and, if there is one, the checksum.
+///
+/// etcd does not verify the checksum here. This command is used to verify backups, so one that cannot be restored must
+/// not pass.
+pub(super) fn status_of_path(path: &Path) -> Result<SnapshotStatus, BboltError> {
+    let file = File::open(&RealDisk, path)?;
+    let status = status_of_file(&file)?;
+    file.verify_sha256()?;
+    Ok(status)
+}
+
+/// The status of a bbolt file, after verifying every page.
+pub(super) fn status_of_file(file: &File) -> Result<SnapshotStatus, BboltError> {
+    status(
+        &Edited::new(file)?,
+        file.high_water_pages() * file.page_bytes(),
+    )
+}
+
+fn in_words(error: &BboltError) -> String {
+    match error {
+        BboltError::NotADatabase { .. } | BboltError::Io { .. } => error.to_string(),
+        damage => format!("snapshot file integrity check failed. 1 errors found.\n{damage}"),
+    }
+}
+
+fn status<S: Rows>(source: &S, bytes: u64) -> Result<SnapshotStatus, S::Error> {
+    let mut status = SnapshotStatus {
+        bytes,
+        ..SnapshotStatus::default()
+    };
+    let mut alive = HashSet::new();
+    for bucket in source.buckets() {
+        status.hash = crc32c::crc32c_append(status.hash, bucket.as_bytes());
+        let visited: io::Result<()> = source.rows(bucket, &mut |key, value| {
+            status.hash = crc32c::crc32c_append(status.hash, key);
+            status.hash = crc32c::crc32c_append(status.hash, value);
+            match bucket {
+                KEY_BUCKET => count(key, value, &mut status, &mut alive),
+                "meta" if key == b"storageVersion" => {
+                    status.version = String::from_utf8_lossy(value).into_owned();
+                }
+                _ => {}
+            }
+            Ok(())
+        })?;
+        debug_assert!(visited.is_ok());
+    }
+    status.keys = alive.len();
+    Ok(status)
+}
+
+fn count(key: &[u8], record: &[u8], status: &mut SnapshotStatus, alive: &mut HashSet<Vec<u8>>) {
+    let Some((revision, tombstone)) = Revision::from_key(key) else {
+        return;
+    };
+    status.revision = revision.main;
+    let key = KeyValueFields::decode(record)
+        .map(|pair| pair.key)
+        .unwrap_or_default();
+    if tombstone {
+        alive.remove(key.as_ref());
+    } else if !alive.contains(key.as_ref()) {
+        alive.insert(key.to_vec());
+    }
+}
+
+impl Printable for SnapshotStatus {
+    fn json(&self, out: &mut String, _: bool) -> Printed {
+        let object = json!({
+            "hash": self.hash,
+            "revision": self.revision,
+            "totalKey": self.keys,
+            "totalSize": self.bytes,
+            "version": self.version,
+        });
+        push_value(out, &object)
+    }
+
+    fn fields(&self, out: Out<'_>, _: bool) -> Printed {
+        fields::plain(out, "Hash", self.hash)?;
+        fields::plain(out, "Revision", self.revision)?;
+        fields::plain(out, "Keys", self.keys)?;
+        fields::plain(out, "Size", self.bytes)?;
+        fields::plain(out, "Version", &self.version)
+    }
+
+    fn titles(&self) -> &'static [&'static str] {
+        &["hash", "revision", "total keys", "total size", "version"]
+    }
+
+    fn rows(&self) -> Vec<Vec<String>> {
+        vec![vec![
+            format!("{:x}", self.hash),
+            self.revision.to_string(),
+            self.keys.to_string(),
+            HumanBytes(self.bytes).to_string(),
+            self.version.clone(),
+        ]]
+    }
+}
