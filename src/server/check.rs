@@ -129,6 +129,7 @@ fn after_start(check: &Check, config: &Config) -> Vec<Problem> {
 fn problem(stop: Stop) -> Problem {
     match stop {
         Stop::Refused(refusal) => Problem::error(&refusal.text, None, refusal.fix),
+        Stop::Excluded(exclusion) => Problem::error(&exclusion.to_string(), None, ""),
         Stop::Removed(_) => {
             let text = "the member has been permanently removed from the cluster";
             Problem::error(text, None, "move its data away and run etcdctl member add")

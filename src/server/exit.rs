@@ -10,18 +10,14 @@ use nix::errno::Errno;
 
 use super::bootstrap::StartRefusal;
 use etcd_config::{Config, EXIT_CONFIG, EXIT_FAILURE};
-use etcd_member::node::{Failure, StartError};
+use etcd_member::node::{Exclusion, Failure, StartError};
 use etcd_platform::logging::{self, Line};
 use etcd_platform::systemd::Notifier;
 use etcd_platform::tls::TlsError;
 
 const NOT_STARTED: &str = "the server cannot start";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
-/// The beginnings of advice on replacing a member by hand, and the advice for enrolled hosts.
-const MANUAL_ADVICE: [&str; 2] = [
-    "to rejoin the cluster, move",
-    "replace it with etcdctl member",
-];
+/// The remedies on enrolled hosts.
 const REPLACE: &str = "if this member's data is lost or has diverged, run etcd cluster repair --replace; to finish a join, repeat \
                        etcd cluster join; if the cluster was recovered without it, run etcd cluster leave --force; to roll \
                        back the whole cluster, run etcd cluster restore";
@@ -38,6 +34,8 @@ pub(super) enum Stop {
     Ended(String),
     /// The member and its cluster do not fit.
     Refused(StartRefusal),
+    /// Its data cannot take part in the cluster any more; like [`Stop::Configuration`].
+    Excluded(Exclusion),
     /// The others have removed this member. Its data is here.
     Removed(PathBuf),
 }
@@ -50,9 +48,10 @@ impl From<StartRefusal> for Stop {
 
 impl From<Failure> for Stop {
     fn from(failure: Failure) -> Self {
-        match failure.is_final {
-            true => Self::Configuration(failure.to_string()),
-            false => Self::Failure(failure.to_string()),
+        match failure.exclusion {
+            Some(exclusion) => Self::Excluded(exclusion),
+            None if failure.is_final => Self::Configuration(failure.to_string()),
+            None => Self::Failure(failure.to_string()),
         }
     }
 }
@@ -61,9 +60,16 @@ impl From<StartError> for Stop {
     fn from(error: StartError) -> Self {
         match error {
             StartError::Refused(text) => Self::Configuration(text),
+            StartError::Excluded(exclusion) => Self::Excluded(exclusion),
             StartError::Damaged(_) => Self::Failure(error.to_string()),
             StartError::Failed(failure) => failure.into(),
         }
+    }
+}
+
+impl From<TlsError> for Stop {
+    fn from(error: TlsError) -> Self {
+        Self::Failure(error.to_string())
     }
 }
 
@@ -76,12 +82,6 @@ struct Account {
     /// What to do, unless the error says it.
     fix: Option<String>,
     exit_code: u8,
-}
-
-impl From<TlsError> for Stop {
-    fn from(error: TlsError) -> Self {
-        Self::Failure(error.to_string())
-    }
 }
 
 impl Stop {
@@ -105,16 +105,11 @@ impl Stop {
 
     fn for_enrolled_host(self) -> Self {
         match self {
-            Self::Removed(_) => Self::Configuration(format!("{REMOVED}: {REJOIN}")),
-            Self::Configuration(text) if text.contains(REMOVED) => {
+            Self::Removed(_) | Self::Excluded(Exclusion::Removed(_)) => {
                 Self::Configuration(format!("{REMOVED}: {REJOIN}"))
             }
-            Self::Configuration(text) => {
-                let mut starts = MANUAL_ADVICE.iter();
-                match starts.find_map(|start| text.split_once(start)) {
-                    Some((cause, _)) => Self::Configuration(format!("{cause}{REPLACE}")),
-                    None => Self::Configuration(text),
-                }
+            Self::Excluded(Exclusion::Diverged { cause, .. }) => {
+                Self::Configuration(format!("{cause}{REPLACE}"))
             }
             Self::Refused(refusal) if refusal.fix.contains("etcdctl member") => {
                 Self::Refused(StartRefusal {
@@ -135,6 +130,7 @@ impl Stop {
         };
         match self {
             Self::Configuration(error) => account(NOT_STARTED, error, EXIT_CONFIG),
+            Self::Excluded(exclusion) => account(NOT_STARTED, exclusion.to_string(), EXIT_CONFIG),
             Self::Failure(error) => account(NOT_STARTED, error, EXIT_FAILURE),
             Self::Ended(error) => account("the server has failed", error, EXIT_FAILURE),
             Self::Refused(refusal) => {
@@ -211,6 +207,7 @@ fn errno(text: &str) -> i32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use etcd_base::types::MemberId;
 
     /// Each way in which a member can end other than on request: whether the next start may go better, and what the status
     /// text of the unit has to name.
@@ -273,12 +270,15 @@ mod tests {
             fix: "run etcdctl member replace",
             exit_code: EXIT_CONFIG,
         };
-        let texts = [
-            format!("{REMOVED}: move its data away, add it again with etcdctl member add"),
-            "its data has diverged; to rejoin the cluster, move /d away, run etcdctl member replace".to_owned(),
-            "this member has lost data; replace it with etcdctl member replace".to_owned(),
-        ];
-        let stops = texts.map(Stop::Configuration).into_iter();
+        let diverged = Exclusion::Diverged {
+            cause: "this member has lost data; ".to_owned(),
+            remedy: "replace it with etcdctl member replace".to_owned(),
+        };
+        let stops = [
+            StartError::from(Exclusion::Removed(MemberId(1))).into(),
+            Failure::from(diverged).into(),
+        ]
+        .into_iter();
         for stop in stops.chain([Stop::Removed("/d".into()), refusal.into()]) {
             let account = stop.for_enrolled_host().account();
             let text = account.status_text();

@@ -9,7 +9,7 @@ use super::support::Support;
 use super::table::OPTIONS;
 use etcd_base::go::quote;
 use etcd_member::node::MEMORY_BUDGET_BYTES_MIN;
-use etcd_platform::logging::{self, GoDuration, Line};
+use etcd_platform::logging::{self, GoDuration, Line, OptionsError};
 use etcd_platform::net::url;
 use etcd_platform::traces;
 
@@ -115,20 +115,21 @@ fn log_options(s: &Settings) -> Result<logging::Options, ConfigError> {
         .then(|| s.text("log-rotation-config-json"));
     let outputs = s.texts("log-outputs");
     logging::Options::parse(s.text("log-level"), s.text("log-format"), outputs, rotation).map_err(
-        |text| {
-            let (option, fix) = if text.contains("level") {
-                ("log-level", "use debug, info, warn, error, panic or fatal")
-            } else if text.contains("format: ") {
-                ("log-format", "use json or console")
-            } else if text.contains("rotation config") {
-                ("log-rotation-config-json", "write it like the default")
-            } else {
-                (
+        |error| {
+            let (option, fix) = match error {
+                OptionsError::Level(_) => {
+                    ("log-level", "use debug, info, warn, error, panic or fatal")
+                }
+                OptionsError::Format(_) => ("log-format", "use json or console"),
+                OptionsError::Rotation(_) => {
+                    ("log-rotation-config-json", "write it like the default")
+                }
+                OptionsError::Outputs(_) => (
                     "log-outputs",
                     "use default, or one of stderr, stdout and a file",
-                )
+                ),
             };
-            invalid(option, fix, text)
+            invalid(option, fix, error.to_string())
         },
     )
 }

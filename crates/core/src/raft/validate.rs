@@ -44,7 +44,7 @@ pub enum Rejected {
     /// The leader expects this member to have entries that it does not have: data was lost.
     #[error(
         "the leader says entries up to {commit} are committed and stored here, but the log ends at \
-         {last_index}: this member has lost data; replace it with etcdctl member replace"
+         {last_index}: this member has lost data"
     )]
     LostData {
         /// The leader's commit index, limited to what this member has acknowledged.

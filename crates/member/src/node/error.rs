@@ -2,6 +2,7 @@
 
 use crate::node::queue::Refused;
 use etcd_accounting::Overloaded;
+use etcd_base::types::MemberId;
 use etcd_core::machine::ApplyError;
 use etcd_core::membership::ChangeRefused;
 use etcd_core::mvcc::MvccError;
@@ -75,12 +76,27 @@ impl<T> From<Refused<T>> for NodeError {
     }
 }
 
+/// Why a member's data can no longer take part in its cluster.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Exclusion {
+    #[error(
+        "the member has been permanently removed from the cluster: move its data away, add it again with etcdctl \
+         member add, and start it with --initial-cluster-state=existing (it was member {0})"
+    )]
+    Removed(MemberId),
+    /// Its data is lost or has diverged. `remedy` is for a cluster that is managed with etcdctl.
+    #[error("{cause}{remedy}")]
+    Diverged { cause: String, remedy: String },
+}
+
 /// Why a member did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The data cannot be used as it is. A restart does not help; the text says what does.
     #[error("{0}")]
     Refused(String),
+    #[error(transparent)]
+    Excluded(#[from] Exclusion),
     /// The database or the log has lost some of what was written to it.
     #[error("start: {0}")]
     Damaged(String),
@@ -124,6 +140,8 @@ pub struct Failure {
     text: String,
     /// Whether a restart cannot help unless something is changed.
     pub is_final: bool,
+    /// Set if the member must be replaced.
+    pub exclusion: Option<Exclusion>,
     /// Whether the member still works, so that it can drain its clients first.
     pub is_orderly: bool,
 }
@@ -134,6 +152,7 @@ impl Failure {
         Self {
             text: format!("{thread}: {reason}"),
             is_final: false,
+            exclusion: None,
             is_orderly: false,
         }
     }
@@ -143,6 +162,7 @@ impl Failure {
         Self {
             text,
             is_final: false,
+            exclusion: None,
             is_orderly: true,
         }
     }
@@ -152,7 +172,17 @@ impl Failure {
         Self {
             text,
             is_final: true,
+            exclusion: None,
             is_orderly: false,
+        }
+    }
+}
+
+impl From<Exclusion> for Failure {
+    fn from(exclusion: Exclusion) -> Self {
+        Self {
+            exclusion: Some(exclusion.clone()),
+            ..Self::refused(exclusion.to_string())
         }
     }
 }

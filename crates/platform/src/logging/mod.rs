@@ -58,7 +58,7 @@ pub use etcd_base::go::{GoDuration, HumanBytes};
 pub use fields::List;
 pub use level::Level;
 pub use line::{FieldValue, Line};
-pub use options::{Format, Options, Output, Rotation};
+pub use options::{Format, Options, OptionsError, Output, Rotation};
 pub use rate_limit::RateLimit;
 
 use encode::Encoder;

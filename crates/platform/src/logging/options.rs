@@ -79,6 +79,19 @@ impl Default for Options {
     }
 }
 
+/// Which logging option is invalid, with etcd's text.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum OptionsError {
+    #[error("{0}")]
+    Level(String),
+    #[error("unknown log format: {0}, supported values json, console")]
+    Format(String),
+    #[error("{0}")]
+    Outputs(String),
+    #[error("{0}")]
+    Rotation(String),
+}
+
 impl Options {
     /// Parses `--log-level`, `--log-format`, `--log-outputs` and, if rotation is enabled, `--log-rotation-config-json`.
     /// Errors have etcd's texts.
@@ -87,32 +100,35 @@ impl Options {
         format: &str,
         outputs: &[String],
         rotation: Option<&str>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, OptionsError> {
         let has = |word: &str| outputs.iter().any(|output| output == word);
         if outputs.len() > 1 && has("default") {
-            return Err("multi logoutput for \"default\" is not supported yet".to_owned());
+            return Err(OptionsError::Outputs(
+                "multi logoutput for \"default\" is not supported yet".to_owned(),
+            ));
         }
         let rotation = match rotation {
-            Some(json) => Some(parse_rotation(outputs, json)?),
+            Some(json) => Some({
+                require_one_file(outputs)?;
+                parse_rotation(json).map_err(OptionsError::Rotation)?
+            }),
             None => None,
         };
-        let level = level.parse()?;
+        let level = level.parse().map_err(OptionsError::Level)?;
         let format = match format {
             "json" | "" => Format::Json,
             "console" => Format::Console,
             other => {
-                return Err(format!(
-                    "unknown log format: {other}, supported values json, console"
-                ));
+                return Err(OptionsError::Format(other.to_owned()));
             }
         };
         if outputs.len() > 1 && has("systemd/journal") {
             let listed: Vec<String> = outputs.iter().map(|o| format!("{o:?}")).collect();
-            return Err(format!(
+            return Err(OptionsError::Outputs(format!(
                 "running with systemd/journal but other '--log-outputs' values ([{}]) are \
                  configured with 'default'; override 'default' value with something else",
                 listed.join(" ")
-            ));
+            )));
         }
         Ok(Self {
             level,
@@ -147,16 +163,20 @@ fn parse_outputs(outputs: &[String]) -> Vec<Output> {
     parsed
 }
 
-fn parse_rotation(outputs: &[String], json: &str) -> Result<Rotation, String> {
+fn require_one_file(outputs: &[String]) -> Result<(), OptionsError> {
     let stream = |output: &&String| matches!(output.as_str(), "default" | "stderr" | "stdout");
     let files = outputs.len() - outputs.iter().filter(stream).count();
     if files > 1 || (files == 0 && outputs.len() <= 1) {
-        return Err(
+        return Err(OptionsError::Outputs(
             "--log-outputs requires a single file path when --log-rotate-config-json is \
                     defined"
                 .to_owned(),
-        );
+        ));
     }
+    Ok(())
+}
+
+fn parse_rotation(json: &str) -> Result<Rotation, String> {
     // Go matches names in any case, lets the last one win, and ignores null.
     let fields = serde_json::from_str::<Option<Map<String, Value>>>(json);
     let rotation = fields.and_then(|fields| {
@@ -187,7 +207,7 @@ mod tests {
 
     fn parse(outputs: &[&str], rotation: Option<&str>) -> Result<Options, String> {
         let outputs: Vec<String> = outputs.iter().map(|o| (*o).to_owned()).collect();
-        Options::parse("info", "json", &outputs, rotation)
+        Options::parse("info", "json", &outputs, rotation).map_err(|error| error.to_string())
     }
 
     #[test]

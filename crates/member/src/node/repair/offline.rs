@@ -254,6 +254,7 @@ impl Repairer {
             Obstacle::Other(StartError::Refused(text)) => {
                 return StartError::Refused(format!("{}. {text}", without_remedy(damage)));
             }
+            Obstacle::Other(StartError::Excluded(exclusion)) => return exclusion.clone().into(),
             Obstacle::Other(error) => (damage, format!("The repair failed: {error}")),
         };
         StartError::Damaged(format!("{}. {remedy}", without_remedy(cause)))

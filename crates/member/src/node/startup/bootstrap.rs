@@ -1,7 +1,7 @@
 //! Bootstraps a member without data: it creates a new cluster or joins an existing one. Also recovers from quorum loss
 //! by restarting a member as a single-member cluster (`--force-new-cluster`).
 
-use crate::node::error::{StartError, failed};
+use crate::node::error::{Exclusion, StartError, failed};
 use etcd_base::pb::raftpb::{Entry, EntryType, HardState};
 use etcd_base::types::{ClusterId, MemberId, RestoreId};
 use etcd_core::membership::{ConfigurationChange, Member, Membership, cluster_id};
@@ -103,10 +103,7 @@ pub(crate) fn founders(entries: &[Entry]) -> Membership {
 
 /// The error for the data of a removed member. Its ID cannot be used again, not even with `--force-new-cluster`.
 pub(crate) fn removed(own: MemberId) -> StartError {
-    StartError::Refused(format!(
-        "the member has been permanently removed from the cluster: move its data away, add it again with etcdctl \
-         member add, and start it with --initial-cluster-state=existing (it was member {own})"
-    ))
+    Exclusion::Removed(own).into()
 }
 
 /// Removes all other members from the cluster (`--force-new-cluster`), for when they are lost. `membership` is the
@@ -347,7 +344,10 @@ mod tests {
             }
             drop(opened);
             let refused = open(&disk, &forced).map(drop).unwrap_err();
-            assert!(matches!(refused, StartError::Refused(_)), "{refused}");
+            assert!(
+                matches!(refused, StartError::Excluded(Exclusion::Removed(_))),
+                "{refused}"
+            );
             // Without the option, the log is applied first.
             assert_eq!(begin(&disk, None).is_err(), is_applied);
         }

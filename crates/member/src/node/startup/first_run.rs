@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use http::Response;
 
-use crate::node::error::{StartError, failed};
+use crate::node::error::{Exclusion, StartError, failed};
 use crate::node::settings::{Identity, Settings};
 use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
 use crate::node::startup::open::Opened;
@@ -58,11 +58,13 @@ pub(crate) fn check(
     let answers = asking.map_err(|_| failed("failed to query the other members"))?;
     match answers.map_err(failed)?.into_iter().flatten().next() {
         None => Ok(()),
-        Some(url) => Err(StartError::Refused(format!(
-            "the cluster of member {} is still running at {url}, and its data has diverged from the restored snapshot: \
-             {rejoin_advice}",
-            own.member_id
-        ))),
+        Some(url) => Err(StartError::Excluded(Exclusion::Diverged {
+            cause: format!(
+                "the cluster of member {} is still running at {url}, and its data has diverged from the restored snapshot: ",
+                own.member_id
+            ),
+            remedy: rejoin_advice.to_owned(),
+        })),
     }
 }
 

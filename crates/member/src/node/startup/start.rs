@@ -11,7 +11,7 @@ use crate::node::answers::answers;
 use crate::node::backups::Backups;
 use crate::node::clock::{Clock, Timed};
 use crate::node::disk_space::DiskSpace;
-use crate::node::error::{Failure, StartError, failed};
+use crate::node::error::{Exclusion, Failure, StartError, failed};
 use crate::node::handle::NodeHandle;
 use crate::node::messages::RaftInput;
 use crate::node::passwords::Passwords;
@@ -339,7 +339,10 @@ fn spawn(
                 .upgrade()
                 .and_then(|it| online::fatal_damage(&it, Some(&error)));
             let _ = failures.send(match damage {
-                _ if is_final => Failure::refused(error.to_string()),
+                _ if is_final => Failure::from(Exclusion::Diverged {
+                    cause: format!("{error}; "),
+                    remedy: "replace it with etcdctl member replace".to_owned(),
+                }),
                 Some(damage) => Failure::new(name, damage),
                 None => Failure::new(name, error),
             });

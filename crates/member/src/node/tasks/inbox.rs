@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::node::error::Failure;
+use crate::node::error::{Exclusion, Failure};
 use crate::node::messages::RaftInput;
 use crate::node::queue::{Refused, Sender};
 use crate::node::tasks::forwarded::Diversion;
@@ -109,10 +109,10 @@ impl Receiver for Inbox {
     fn has_other_data(&self, than: MemberId) {
         // With a leader of its own, it is not this member that has to go.
         if !self.has_leader() {
-            let _ = self.failures.send(Failure::refused(format!(
-                "the data of this member has diverged from that of member {than} and its cluster: {}",
-                self.rejoin_advice
-            )));
+            let _ = self.failures.send(Failure::from(Exclusion::Diverged {
+                cause: format!("the data of this member has diverged from that of member {than} and its cluster: "),
+                remedy: self.rejoin_advice.clone(),
+            }));
         }
     }
 
