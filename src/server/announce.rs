@@ -1,7 +1,7 @@
 //! etcd's log lines about starting and stopping the process.
 
-use super::contradictions::Expected;
 use etcd_config::Config;
+use etcd_config::diagnostics::contradictions::Expected;
 use etcd_member::node::NodeHandle;
 use etcd_platform::logging::{self, HumanBytes, Line};
 
@@ -46,7 +46,7 @@ pub(super) fn initial_cluster_ignored(config: &Config) {
 pub(super) fn contradictions(config: &Config, node: &NodeHandle) {
     let members = &node.view().membership;
     for found in Expected::of(config).contradictions(node.identity(), members) {
-        logging::emit(Line::warn(found.problem).with("fix", found.fix));
+        logging::emit(Line::warn(found.text).with("fix", found.fix.unwrap_or_default()));
     }
 }
 

@@ -15,9 +15,10 @@ use std::process::Command;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::{Gid, Group, Uid, User, geteuid, initgroups, setgid, setuid};
 
-use super::contradictions::Expected;
-use super::{Stop, bootstrap, listeners, memory, pitfalls, settings};
+use super::{Stop, bootstrap, listeners, memory, settings};
 use etcd_base::disk::{Access, Disk, RealDisk};
+use etcd_config::diagnostics::contradictions::Expected;
+use etcd_config::diagnostics::pitfalls;
 use etcd_config::{self as config, Check, Config, Done, Problem, Unit, exit_code_of};
 use etcd_datadir::migration::summarize;
 use etcd_member::rpc::TokenKind;
@@ -115,14 +116,10 @@ fn after_start(check: &Check, config: &Config) -> Vec<Problem> {
     }
     found.extend(
         own.filter(|own| !pitfalls::has_lost_tls_settings(config, own))
-            .and_then(|own| Expected::of(config).peer_urls(own))
-            .map(|it| Problem {
-                fix: Some(it.fix),
-                ..Problem::warning(it.problem)
-            }),
+            .and_then(|own| Expected::of(config).peer_urls(own)),
     );
     let pitfalls = pitfalls::find(config, stored, &check.unread_files);
-    found.extend(pitfalls.into_iter().map(Problem::from));
+    found.extend(pitfalls);
     found
 }
 

@@ -401,29 +401,10 @@ fn load_tls(
             return Err(Stop::Configuration(text));
         }
     };
-    let server = tls::Server::load(server_options(usage, options, (cert_file, key_file)));
+    let server = tls::Server::load(options.server_options(usage, (cert_file, key_file)));
     Ok(Some(
         server.map_err(|error| Stop::Failure(error.to_string()))?,
     ))
-}
-
-pub(super) fn server_options(
-    usage: &'static str,
-    options: &Tls,
-    (cert_file, key_file): (PathBuf, PathBuf),
-) -> tls::ServerOptions {
-    tls::ServerOptions {
-        usage,
-        cert_file,
-        key_file,
-        trusted_ca_file: options.trusted_ca_file.clone(),
-        client_cert_auth: options.client_cert_auth,
-        crl_file: options.crl_file.clone(),
-        allowed_common_names: options.allowed_cns.clone(),
-        allowed_host_names: options.allowed_hostnames.clone(),
-        verify_client_address: options.verify_client_address,
-        protocol: options.protocol(),
-    }
 }
 
 /// What is missing to serve a URL with TLS, in etcd's words.

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::backup_metrics;
-use super::contradictions::Expected;
 use super::disk_findings;
 use super::quota_metrics;
 use super::quota_warning::QuotaWarning;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::types::MemberId;
 use etcd_config::Config;
+use etcd_config::diagnostics::ProblemKind;
+use etcd_config::diagnostics::contradictions::Expected;
 use etcd_core::membership::Membership;
 use etcd_member::node::{NodeHandle, Role};
 use etcd_platform::logging;
@@ -116,7 +117,15 @@ impl Line {
             urgency: Urgency::Ineffective,
             text: format!("the new certificate files are not in use: {reason}"),
         });
-        let contradictions = contradictions.into_iter().map(Finding::from);
+        let contradictions = contradictions
+            .into_iter()
+            .filter_map(|problem| match problem.kind {
+                ProblemKind::Contradiction { urgency, .. } => Some(Finding {
+                    urgency,
+                    text: format!("{}: {}", problem.text, problem.fix?),
+                }),
+                _ => None,
+            });
         let unprotected = self.unprotected.clone().into_iter();
         let quota_warning = self.quota_warning.finding();
         let handshakes = tls_failure(&self.node).map(|text| Finding {
@@ -315,7 +324,7 @@ fn gather(node: &NodeHandle, expected: &Expected, metrics: &Metrics) {
     let contradictions = expected.contradictions(node.identity(), &view.membership);
     let contradicted = contradictions
         .iter()
-        .map(|found| vec![found.option.to_owned()]);
+        .map(|found| vec![found.kind.label().to_owned()]);
     metrics.contradicted_settings.set_ones(contradicted);
     let own = node.identity().member_id.to_string();
     let members = view.membership.members();

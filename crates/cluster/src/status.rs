@@ -130,12 +130,8 @@ fn row(facts: &Facts, member: &pb::Member) -> [String; 10] {
             format!("{ahead:+.0}s")
         }
     };
-    let release = metrics.and_then(|it| {
-        it.labels_set("etcd_server_build_info")
-            .next()?
-            .split('"')
-            .nth(1)
-    });
+    let release =
+        metrics.and_then(|it| it.active_labels("etcd_server_build_info", "release").pop());
     let certificate = endpoint.and_then(|it| it.certificate.as_ref());
     let registry = |lag| {
         if lag == 0 {

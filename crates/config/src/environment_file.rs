@@ -2,7 +2,7 @@
 //!
 //! The format resembles a shell script but is not one: there is no `export`, nothing is expanded, a `#` after a value is part
 //! of it, and a quote only counts at the beginning of a value or after another quoted part. systemd silently skips lines that
-//! are not assignments; they are kept here, so that [`super::unintended`] can report them.
+//! are not assignments; they are kept here, so that [`crate::diagnostics::unintended`] can report them.
 
 use std::iter::Peekable;
 use std::str::Chars;

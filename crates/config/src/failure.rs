@@ -7,12 +7,12 @@ use super::done::{Done, EXIT_CONFIG, exit_code_of};
 use super::environment::EnvironmentError;
 use super::environment_file;
 use super::file::{FileError, LocatedFileError};
-use super::report::Problem;
 use super::settings::{Origin, Settings};
 use super::sources::Sources;
 use super::table::OPTIONS;
 use super::validate::ConfigError;
 use super::value::Kind;
+use crate::diagnostics::Problem;
 use etcd_base::go::quote;
 use etcd_platform::logging::Line;
 

@@ -6,7 +6,8 @@ use super::failure::{self, Misconfiguration};
 use super::model::Config;
 use super::settings::Settings;
 use super::sources::Sources;
-use super::{environment, file, resolve, table, unintended};
+use super::{environment, file, resolve, table};
+use crate::diagnostics::unintended;
 use etcd_platform::logging::Line;
 
 /// The settings as given, before validation.

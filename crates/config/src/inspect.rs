@@ -16,7 +16,7 @@ use super::failure::{Misconfiguration, set_by};
 use super::gather::{file_path, gather};
 use super::model::Config;
 use super::options::{Group, Opt};
-use super::report::{Problem, Report, Shown};
+use super::report::{Report, Shown};
 use super::sample::Description;
 use super::settings::{Origin, Setting, Settings};
 use super::sources::Sources;
@@ -24,6 +24,7 @@ use super::table::OPTIONS;
 use super::unit::{self, Unit};
 use super::value::Kind;
 use super::{command_line, sample};
+use crate::diagnostics::Problem;
 use etcd_platform::logging::{Level, Line};
 
 /// Reads `etcd discovery check …`: returns what the member would read.

@@ -12,7 +12,7 @@
 //! `--raft-*-timeout` flags, which have no key in it. `legacy` maps the options of etcd 3.4 to 3.6 to their replacements.
 //!
 //! `inspect` checks and shows a configuration without starting a member. It can also read a systemd unit with its drop-ins
-//! (`unit`) and environment files (`environment_file`). `unintended` and `protection` warn about likely mistakes.
+//! (`unit`) and environment files (`environment_file`). [`diagnostics`] finds likely mistakes.
 //!
 //! Exit status: 0 for help and version, 2 for an invalid command line, [`EXIT_CONFIG`] (78) for any other configuration error,
 //! where etcd uses 1. It tells systemd that restarting will not help.
@@ -28,6 +28,7 @@ mod announce;
 mod audit;
 mod command_line;
 mod commands;
+pub mod diagnostics;
 mod done;
 mod edit;
 mod environment;
@@ -44,7 +45,6 @@ mod model;
 pub mod options;
 mod peer_client;
 mod process;
-mod protection;
 mod report;
 mod resolve;
 mod sample;
@@ -56,13 +56,13 @@ mod support;
 pub mod table;
 #[cfg(test)]
 mod tests;
-mod unintended;
 mod unit;
 mod validate;
 mod value;
 mod yaml;
 mod yaml_events;
 
+pub use diagnostics::Problem;
 pub use done::{Done, EXIT_CONFIG, EXIT_FAILURE, EXIT_USAGE, exit_code_of};
 pub use edit::edit;
 pub use failure::log_refused;
@@ -74,7 +74,6 @@ pub use legacy::unusable_predecessor;
 pub use model::{Config, DiscoveryService, DiscoveryUrl, Tls};
 pub use peer_client::peer_http_options;
 pub use process::{host_root, unread_files_of_this_process};
-pub use report::Problem;
 pub use sample::Description;
 pub use secrets::{command_line, secret, without_password};
 pub use service::{SETTINGS_FILE, ServiceConfig};

@@ -314,6 +314,26 @@ pub struct Http {
 }
 
 impl Tls {
+    /// The options of a listener with this certificate and key.
+    pub fn server_options(
+        &self,
+        usage: &'static str,
+        (cert_file, key_file): (PathBuf, PathBuf),
+    ) -> tls::ServerOptions {
+        tls::ServerOptions {
+            usage,
+            cert_file,
+            key_file,
+            trusted_ca_file: self.trusted_ca_file.clone(),
+            client_cert_auth: self.client_cert_auth,
+            crl_file: self.crl_file.clone(),
+            allowed_common_names: self.allowed_cns.clone(),
+            allowed_host_names: self.allowed_hostnames.clone(),
+            verify_client_address: self.verify_client_address,
+            protocol: self.protocol(),
+        }
+    }
+
     /// The permitted protocol versions and cipher suites.
     pub fn protocol(&self) -> tls::Protocol {
         tls::Protocol {

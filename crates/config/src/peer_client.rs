@@ -67,23 +67,10 @@ fn local_address(config: &Config) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Sources, Start, start};
+    use crate::tests::config_of;
 
     fn options_of(flags: &[&str]) -> Result<HttpOptions, String> {
-        let words = ["etcd"].iter().chain(flags);
-        let sources = Sources {
-            words: words.map(|word| (*word).to_owned()).collect(),
-            variables: Vec::new(),
-            environment_files: Vec::new(),
-            read_file: &|_| Err(std::io::ErrorKind::NotFound.into()),
-            list_directory: &|_| Vec::new(),
-            host_name: &|| "host".to_owned(),
-            default_host: &|| Err("none".to_owned()),
-        };
-        let Start::Run(run) = start(&sources) else {
-            panic!("{flags:?} are invalid");
-        };
-        peer_http_options(&run.config).map_err(|error| error.to_string())
+        peer_http_options(&config_of(flags)).map_err(|error| error.to_string())
     }
 
     #[test]

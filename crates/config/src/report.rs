@@ -1,12 +1,12 @@
 //! The results of `etcd config check` and `etcd config show`, as text and JSON.
 
-use std::fmt::{self, Write as _};
+use std::fmt::Write as _;
 
 use serde_json::json;
 
 use super::done::{EXIT_CONFIG, EXIT_USAGE};
 use super::options::Opt;
-use etcd_platform::logging::Line;
+use crate::diagnostics::Problem;
 
 /// The result of examining a configuration.
 #[derive(Debug)]
@@ -24,64 +24,6 @@ pub(super) struct Shown {
     pub(super) value: String,
     pub(super) origin: String,
     pub(super) is_changed: bool,
-}
-
-/// A mistake, or a setting without effect.
-#[derive(Debug)]
-pub struct Problem {
-    pub is_error: bool,
-    pub text: String,
-    pub set_by: Option<String>,
-    pub fix: Option<String>,
-}
-
-impl Problem {
-    /// A warning of the log.
-    pub fn of_line(line: &Line) -> Self {
-        let mut line = line.clone();
-        let mut take = |name| {
-            let at = line.fields.iter().position(|field| field.0 == name)?;
-            Some(line.fields.remove(at).1.to_string())
-        };
-        let (set_by, fix) = (take("set-by"), take("fix"));
-        Self {
-            set_by,
-            fix,
-            ..Self::warning(line.to_string())
-        }
-    }
-
-    pub fn error(text: &str, set_by: Option<String>, fix: &str) -> Self {
-        Self {
-            is_error: true,
-            text: text.to_owned(),
-            set_by,
-            fix: Some(fix.to_owned()).filter(|fix| !fix.is_empty()),
-        }
-    }
-
-    pub fn warning(text: String) -> Self {
-        Self {
-            is_error: false,
-            text,
-            set_by: None,
-            fix: None,
-        }
-    }
-}
-
-impl fmt::Display for Problem {
-    /// One line, as in the status of the unit.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)?;
-        if let Some(set_by) = &self.set_by {
-            write!(f, "; set by {set_by}")?;
-        }
-        match &self.fix {
-            Some(fix) => write!(f, "; {fix}"),
-            None => Ok(()),
-        }
-    }
 }
 
 impl Report {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::help::COMPATIBLE_VERSION;
+use super::legacy;
 use super::model::{
     Cluster, Config, DiscoveryService, DiscoveryUrl, Http, Listen, Member, Raft, Rpc, Storage, Tls,
 };
@@ -12,7 +13,7 @@ use super::secrets::concealed_words;
 use super::settings::Settings;
 use super::validate::{self, ConfigError};
 use super::value::Value;
-use super::{legacy, protection};
+use crate::diagnostics::protection;
 use etcd_base::go::parse_duration;
 use etcd_client::TlsOptions;
 use etcd_member::node::{AutoCompaction, AutoRepair};

@@ -518,3 +518,21 @@ scripts!(
     units,
     protection
 );
+
+/// The configuration that valid flags give.
+pub(crate) fn config_of(flags: &[impl AsRef<str>]) -> crate::Config {
+    let words = ["etcd"].into_iter().chain(flags.iter().map(AsRef::as_ref));
+    let sources = Sources {
+        words: words.map(str::to_owned).collect(),
+        variables: Vec::new(),
+        environment_files: Vec::new(),
+        read_file: &|_| Err(std::io::ErrorKind::NotFound.into()),
+        list_directory: &|_| Vec::new(),
+        host_name: &|| "host".to_owned(),
+        default_host: &|| Err("none".to_owned()),
+    };
+    match start(&sources) {
+        Start::Run(run) => run.config,
+        other => panic!("{other:?}"),
+    }
+}

@@ -59,7 +59,7 @@ fn repair(endpoint: &EndpointFacts, metrics: &Metrics) -> Option<Finding> {
     let repairs = metrics.samples("etcd_disk_last_repair_timestamp_seconds");
     let recent = repairs.filter(|(_, at)| now - at < REPAIR_SECONDS);
     let kinds: Vec<_> = recent
-        .filter_map(|(labels, _)| labels.split('"').nth(1))
+        .filter_map(|(labels, _)| labels.get("kind"))
         .collect();
     let problem = format!(
         "disk damage was repaired in the last 24 hours ({})",

@@ -38,14 +38,17 @@ impl Facts {
     pub fn broken_links(&self, id: u64) -> Option<[Vec<&pb::Member>; 2]> {
         // Earlier releases and isolated members have no series.
         let metrics = self.metrics_of(id)?;
-        let links: Vec<_> = metrics.labels_set("etcd_network_peer_links").collect();
         metrics.value("etcd_network_peer_links")?;
         Some(["out", "in"].map(|direction| {
             let works = |it: &pb::Member| {
-                links.contains(&&*format!(
-                    "Remote=\"{:x}\",direction=\"{direction}\"",
-                    it.id
-                ))
+                let remote = format!("{:x}", it.id);
+                metrics
+                    .samples("etcd_network_peer_links")
+                    .any(|(labels, value)| {
+                        value != 0.0
+                            && labels.get("Remote").as_ref() == Some(&remote)
+                            && labels.get("direction").is_some_and(|it| it == direction)
+                    })
             };
             self.members
                 .iter()

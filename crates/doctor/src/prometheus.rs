@@ -46,6 +46,34 @@ pub struct Histogram {
     cumulative: BTreeMap<u64, f64>,
 }
 
+/// The labels of a series, without the braces.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Labels<'a>(&'a str);
+
+impl Labels<'_> {
+    /// The unescaped value of a label.
+    pub(crate) fn get(self, name: &str) -> Option<String> {
+        let mut rest = self.0;
+        loop {
+            let (label, quoted) = rest.split_once("=\"")?;
+            let (mut characters, mut value) = (quoted.chars(), String::new());
+            loop {
+                value.push(match characters.next()? {
+                    '"' => break,
+                    '\\' => characters
+                        .next()
+                        .map(|it| if it == 'n' { '\n' } else { it })?,
+                    other => other,
+                });
+            }
+            if label.trim_start_matches(',') == name {
+                return Some(value);
+            }
+            rest = characters.as_str();
+        }
+    }
+}
+
 impl Metrics {
     /// Takes metrics in the Prometheus text format.
     pub fn new(text: String) -> Self {
@@ -61,28 +89,26 @@ impl Metrics {
 
     /// The value of a metric with this label, summed over the other labels.
     pub fn value_of(&self, name: &str, label: &str, value: &str) -> Option<f64> {
-        let wanted = format!("{label}=\"{value}\"");
         let samples = self.samples(name);
-        let wanted = samples.filter(|(labels, _)| labels.split(',').any(|label| label == wanted));
+        let wanted = samples.filter(|(labels, _)| labels.get(label).is_some_and(|it| it == value));
         wanted
             .map(|(_, value)| value)
             .reduce(|sum, value| sum + value)
     }
 
-    /// The labels of a metric's series that are not 0, as in the page.
-    pub fn labels_set(&self, name: &str) -> impl Iterator<Item = &str> {
-        let set = self.samples(name).filter(|(_, value)| *value != 0.0);
-        set.map(|(labels, _)| labels)
+    /// The values of a label in the series of a metric that are not 0.
+    pub fn active_labels(&self, name: &str, label: &str) -> Vec<String> {
+        let active = self.samples(name).filter(|(_, value)| *value != 0.0);
+        active.filter_map(|(labels, _)| labels.get(label)).collect()
     }
 
     /// A histogram, summed over its other labels.
     pub fn histogram(&self, name: &str) -> Histogram {
         let mut cumulative = BTreeMap::new();
         for (labels, count) in self.samples(&format!("{name}_bucket")) {
-            let Some(rest) = labels.split("le=\"").nth(1) else {
+            let Some(bound) = labels.get("le") else {
                 continue;
             };
-            let bound = rest.split('"').next().unwrap_or_default();
             // The last bound is `+Inf`.
             let bound = bound.parse().unwrap_or(f64::INFINITY);
             *cumulative.entry(bound.max(0.0).to_bits()).or_insert(0.0) += count;
@@ -90,15 +116,18 @@ impl Metrics {
         Histogram { cumulative }
     }
 
-    /// The labels of a metric's series, as in the page, and their values.
-    pub(crate) fn samples<'a>(&'a self, name: &str) -> impl Iterator<Item = (&'a str, f64)> {
+    /// The labels and values of a metric's series.
+    pub(crate) fn samples<'a>(&'a self, name: &str) -> impl Iterator<Item = (Labels<'a>, f64)> {
         let lines = self.text.lines().filter_map(move |line| {
             let rest = line.strip_prefix(name)?;
             let (labels, value) = match rest.strip_prefix('{') {
                 Some(rest) => rest.rsplit_once('}')?,
                 None => ("", rest.strip_prefix(' ')?),
             };
-            Some((labels, value.split_whitespace().next()?.parse().ok()?))
+            Some((
+                Labels(labels),
+                value.split_whitespace().next()?.parse().ok()?,
+            ))
         });
         lines.collect::<Vec<_>>().into_iter()
     }
@@ -144,7 +173,17 @@ mod tests {
         assert_eq!(metrics.value("missing"), None);
         assert_eq!(metrics.value_of("l", "x", "2"), Some(5.0));
         assert_eq!(metrics.value_of("l", "x", "3"), None);
-        assert!(metrics.labels_set("l").eq(["x=\"1\"", "x=\"2\""]));
+        assert_eq!(metrics.active_labels("l", "x"), ["1", "2"]);
+    }
+
+    #[test]
+    fn label_values_may_contain_quotes_and_commas() {
+        let labels = Labels(r#"file="a\",usage=\"peer\\",subject="\n",usage="client""#);
+        assert_eq!(labels.get("file").unwrap(), r#"a",usage="peer\"#);
+        assert_eq!(labels.get("subject").unwrap(), "\n");
+        assert_eq!(labels.get("usage").unwrap(), "client");
+        assert_eq!(labels.get("age"), None);
+        assert_eq!(Labels("file=\"open").get("file"), None);
     }
 
     #[test]

@@ -85,12 +85,10 @@ pub fn endpoint_facts((member, report): &(Member, Result<MemberReport, String>))
 /// The certificate for clients that expires first.
 fn next_to_expire(metrics: &Metrics) -> Option<Certificate> {
     let certificates = metrics.samples(EXPIRY).filter_map(|(labels, expires)| {
-        // The file comes first.
-        let mut values = labels.split('"').skip(3).step_by(2);
-        let subject = values.next()?;
-        let is_for_clients = values.next() == Some("client");
+        let subject = labels.get("subject")?;
+        let is_for_clients = labels.get("usage")? == "client";
         is_for_clients.then(|| Certificate {
-            subject: subject.to_owned(),
+            subject,
             seconds_left: (expires - seconds_now()) as i64,
             seconds_until_valid: 0,
             names: Vec::new(),

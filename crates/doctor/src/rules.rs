@@ -451,8 +451,9 @@ fn days_until_full(facts: &EndpointFacts, size: i64, quota: i64) -> Option<f64> 
 /// Settings that the member itself finds to contradict its data.
 fn settings(facts: &EndpointFacts, about: &mut About) {
     let pages = facts.metrics.iter();
-    for labels in pages.flat_map(|page| page.labels_set("etcd_server_contradicted_settings")) {
-        let option = labels.split('"').nth(1).unwrap_or_default();
+    for option in
+        pages.flat_map(|page| page.active_labels("etcd_server_contradicted_settings", "option"))
+    {
         if option == "cluster-version-max" {
             about.warning(
                 "way-back-closed",

@@ -5,29 +5,10 @@ use super::finding::{Finding, Severity};
 use super::prometheus::Metrics;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_client::Endpoint;
+use etcd_config::diagnostics::Pitfall;
 
 /// Certificates should be renewed before fewer days are left.
 pub(super) const CERTIFICATE_DAYS_MIN: i64 = 30;
-
-/// The problems that a member reports about itself, by code. The member list reveals the others.
-const REPORTED: [(&str, &str); 4] = [
-    (
-        "certificate-rejected",
-        "clients or other members will reject one of its certificates",
-    ),
-    (
-        "peer-port-open",
-        "its peer port accepts the certificates of applications, which bypasses all permissions",
-    ),
-    (
-        "peer-scheme",
-        "its peer TLS settings do not match the peer URLs in the membership",
-    ),
-    (
-        "settings-not-read",
-        "a file with ETCD_* settings is not an EnvironmentFile of its unit",
-    ),
-];
 
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     let mut findings = addresses(&facts.members);
@@ -91,20 +72,16 @@ fn addresses(members: &[pb::Member]) -> Vec<Finding> {
     findings
 }
 
-/// The values of a metric's only label, for the series that are not 0.
-fn values_set<'a>(metrics: &'a Metrics, name: &'a str) -> impl Iterator<Item = &'a str> {
-    metrics
-        .labels_set(name)
-        .filter_map(|labels| labels.split('"').nth(1))
-}
-
 fn reported(endpoint: &str, metrics: &Metrics) -> Vec<Finding> {
     let fix = "run etcd config check --unit on its host for the details";
-    let codes: Vec<_> = values_set(metrics, "etcd_server_configuration_problems").collect();
-    let present = REPORTED.iter().filter(|(code, _)| codes.contains(code));
+    let codes = metrics.active_labels("etcd_server_configuration_problems", "code");
+    let present = Pitfall::ALL
+        .into_iter()
+        .filter(|it| codes.iter().any(|code| code == it.code()));
     let problems =
-        present.map(|(code, problem)| warning(code, endpoint, (*problem).to_owned(), fix));
-    let rejected = values_set(metrics, "etcd_tls_files_rejected").map(|usage| {
+        present.filter_map(|it| Some(warning(it.code(), endpoint, it.summary()?.to_owned(), fix)));
+    let usages = metrics.active_labels("etcd_tls_files_rejected", "usage");
+    let rejected = usages.iter().map(|usage| {
         let problem = format!(
             "it failed to reload its {usage} certificate files and would not survive a restart"
         );
@@ -117,8 +94,7 @@ fn reported(endpoint: &str, metrics: &Metrics) -> Vec<Finding> {
 fn application_certificates(metrics: &Metrics) -> impl Iterator<Item = Finding> {
     let samples = metrics.samples("etcd_tls_application_certificate_expiry_timestamp_seconds");
     samples.filter_map(|(labels, not_after)| {
-        // Neither value contains a quote.
-        let (kind, name) = (labels.split('"').nth(1)?, labels.split('"').nth(3)?);
+        let (kind, name) = (labels.get("kind")?, labels.get("name")?);
         let days = ((not_after - seconds_now()) / 86_400.0).floor() as i64;
         let problem = match days {
             CERTIFICATE_DAYS_MIN.. => return None,
@@ -126,7 +102,7 @@ fn application_certificates(metrics: &Metrics) -> impl Iterator<Item = Finding> 
             _ => "the application's certificate has expired".to_owned(),
         };
         let fix = format!("on a member: etcd cert issue {name} --for {kind} --renew, or etcd cert revoke {name} if it is unused");
-        Some(warning("application-certificate", name, problem, &fix))
+        Some(warning("application-certificate", &name, problem, &fix))
     })
 }
 

@@ -89,14 +89,10 @@ fn prefixes(metrics: &Metrics, lacks_compaction: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut limits_history = false;
     for (labels, share) in metrics.samples("etcd_prefix_quota_usage_ratio") {
-        let labels = labels
-            .strip_prefix("limit=\"")
-            .and_then(|rest| rest.strip_suffix('"'));
-        let Some((limit, prefix)) = labels.and_then(|labels| labels.split_once("\",prefix=\""))
-        else {
+        let (Some(limit), Some(prefix)) = (labels.get("limit"), labels.get("prefix")) else {
             continue;
         };
-        let (what, fix) = match limit {
+        let (what, fix) = match limit.as_str() {
             "keys" => (
                 "keys",
                 "delete keys, or raise the limit with `etcdctl quota set`",
@@ -112,7 +108,7 @@ fn prefixes(metrics: &Metrics, lacks_compaction: bool) -> Vec<Finding> {
         };
         limits_history |= limit == "bytes_with_history";
         if share > USED_SHARE_MAX {
-            let prefix = prefix.replace("\\\"", "\"").replace("\\\\", "\\");
+            let prefix = prefix.replace('\n', "\\n");
             let problem = format!(
                 "it has used {:.0} % of its quota for {what}; at 100 % writes are rejected",
                 share * 100.0

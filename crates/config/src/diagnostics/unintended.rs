@@ -5,14 +5,14 @@
 
 use std::path::Path;
 
-use super::environment_file::{self, Assignment, Parsed, Skipped};
-use super::failure::set_by;
-use super::options::Opt;
-use super::secrets::concealed_words;
-use super::settings::{Origin, Settings};
-use super::sources::Sources;
-use super::table::OPTIONS;
-use super::value::Value;
+use crate::environment_file::{self, Assignment, Parsed, Skipped};
+use crate::failure::set_by;
+use crate::options::Opt;
+use crate::secrets::concealed_words;
+use crate::settings::{Origin, Settings};
+use crate::sources::Sources;
+use crate::table::OPTIONS;
+use crate::value::Value;
 use etcd_base::secrets::without_secrets;
 use etcd_platform::logging::Line;
 
@@ -29,7 +29,7 @@ const PREFIXES: [&str; 6] = [
 ];
 
 /// Warnings about lines of the environment files that set nothing.
-pub(super) fn lost_lines(sources: &Sources<'_>) -> Vec<Line> {
+pub(crate) fn lost_lines(sources: &Sources<'_>) -> Vec<Line> {
     let mut lines = Vec::new();
     for path in &sources.environment_files {
         let Ok(bytes) = (sources.read_file)(path) else {
@@ -155,7 +155,7 @@ fn intended(value: &str) -> Option<String> {
 }
 
 /// Warnings about values that are taken literally, and should not be.
-pub(super) fn odd_values(settings: &Settings, sources: &Sources<'_>) -> Vec<Line> {
+pub(crate) fn odd_values(settings: &Settings, sources: &Sources<'_>) -> Vec<Line> {
     let mut lines = Vec::new();
     for (option, row) in OPTIONS.iter().zip(settings.rows()) {
         let is_text = matches!(row.value, Value::Text(_) | Value::Texts(_) | Value::Urls(_));

@@ -1,56 +1,37 @@
-//! Settings with which a member starts, but which fail or endanger the cluster afterwards. `etcd config check` prints them,
-//! and a running member logs them and exports them as a metric, from which `etcdctl doctor` reads them.
+//! Settings with which a member starts, but which fail or endanger the cluster afterwards.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use super::listeners;
+use super::problem::{Pitfall, Problem, ProblemKind};
+use crate::model::{Config, Tls};
+use crate::process::host_root;
 use etcd_base::types::MemberId;
-use etcd_config::{self as config, Config, Problem, Tls};
 use etcd_core::membership::{Member, Membership};
-use etcd_member::node::NodeHandle;
 use etcd_pki::PkiStore;
-use etcd_platform::metrics;
 use etcd_platform::net::Url;
 use etcd_platform::tls::{self, Roots, ServerOptions};
 
-/// Interval at which a running member checks again, because certificates expire and files are replaced.
-const INTERVAL: Duration = Duration::from_secs(60);
-
-pub(super) const LOST_SETTINGS: &str = "this host was set up with etcd cluster, but the member's settings no longer have its certificates";
-pub(super) const REPAIR: &str =
+pub const LOST_SETTINGS: &str = "this host was set up with etcd cluster, but the member's settings no longer have its certificates";
+pub const REPAIR: &str =
     "run etcd cluster repair, and keep configuration management from overwriting the settings";
 
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Pitfall {
-    /// The label in the metric, and the code of `doctor`'s finding.
-    code: &'static str,
-    problem: String,
-    fix: String,
-}
-
-impl From<Pitfall> for Problem {
-    fn from(pitfall: Pitfall) -> Self {
-        Self {
-            fix: Some(pitfall.fix),
-            ..Self::warning(pitfall.problem)
-        }
-    }
+fn pitfall(kind: Pitfall, text: String, fix: String) -> Problem {
+    Problem::of_kind(ProblemKind::Pitfall(kind), text, fix)
 }
 
 /// `stored`: this member's ID and the membership, if it has data. `unread`: files with settings that its unit does not read.
-pub(super) fn find(
+pub fn find(
     config: &Config,
     stored: Option<(MemberId, &Membership)>,
     unread: &[PathBuf],
-) -> Vec<Pitfall> {
+) -> Vec<Problem> {
     let own = stored.and_then(|(id, membership)| membership.member(id));
     if own.is_some_and(|own| has_lost_tls_settings(config, own)) {
-        return vec![Pitfall {
-            code: "peer-scheme",
-            problem: LOST_SETTINGS.to_owned(),
-            fix: REPAIR.to_owned(),
-        }];
+        return vec![pitfall(
+            Pitfall::PeerScheme,
+            LOST_SETTINGS.to_owned(),
+            REPAIR.to_owned(),
+        )];
     }
     let members = stored
         .into_iter()
@@ -74,47 +55,21 @@ pub(super) fn find(
 }
 
 /// Whether the settings of an enrolled host were overwritten, for example by configuration management.
-pub(super) fn has_lost_tls_settings(config: &Config, own: &Member) -> bool {
+pub fn has_lost_tls_settings(config: &Config, own: &Member) -> bool {
     let has_tls = config.peer_tls.auto_tls || config.peer_tls.cert_file.is_some();
     !has_tls
         && urls(&own.peer_urls).iter().all(Url::is_tls)
-        && PkiStore::below(&config::host_root()).directory().exists()
+        && PkiStore::below(&host_root()).directory().exists()
 }
 
 /// Whether such a member could not reach any other.
-pub(super) fn is_locked_out(config: &Config, id: MemberId, membership: &Membership) -> bool {
+pub fn is_locked_out(config: &Config, id: MemberId, membership: &Membership) -> bool {
     let needs_tls = |member: &Member| urls(&member.peer_urls).iter().all(Url::is_tls);
     membership.members().count() > 1
         && membership.members().all(needs_tls)
         && membership
             .member(id)
             .is_some_and(|own| has_lost_tls_settings(config, own))
-}
-
-/// Logs new pitfalls and keeps the metric up to date, forever.
-pub(super) async fn keep(config: Config, node: NodeHandle) {
-    let (config, mut known) = (std::sync::Arc::new(config), Vec::new());
-    loop {
-        let (config, id) = (config.clone(), node.identity().member_id);
-        let membership = node.view().membership.clone();
-        let check = move || {
-            find(
-                &config,
-                Some((id, &membership)),
-                &config::unread_files_of_this_process(),
-            )
-        };
-        let found = tokio::task::spawn_blocking(check).await.unwrap_or_default();
-        // A problem's text may contain the time.
-        let key = |pitfall: &Pitfall| (pitfall.code, pitfall.fix.clone());
-        for Pitfall { problem, fix, .. } in found.iter().filter(|it| !known.contains(&key(it))) {
-            tracing::warn!(problem, fix, "found a configuration problem");
-        }
-        let codes = found.iter().map(|it| vec![it.code.to_owned()]);
-        metrics::global().configuration_problems.set_ones(codes);
-        known = found.iter().map(key).collect();
-        tokio::time::sleep(INTERVAL).await;
-    }
 }
 
 fn urls(texts: &[String]) -> Vec<Url> {
@@ -130,24 +85,20 @@ fn tls_hosts(urls: &[Url]) -> Vec<&str> {
 fn listener(usage: &'static str, tls: &Tls, urls: &[Url]) -> Option<ServerOptions> {
     let files = tls.cert_file.clone().zip(tls.key_file.clone());
     let files = files.filter(|_| urls.iter().any(Url::is_tls))?;
-    Some(listeners::server_options(usage, tls, files))
+    Some(tls.server_options(usage, files))
 }
 
-fn rejected(by: &str, option: &str, file: &Path, reasons: &[String]) -> Option<Pitfall> {
-    (!reasons.is_empty()).then(|| Pitfall {
-        code: "certificate-rejected",
-        problem: format!(
+fn rejected(by: &str, option: &str, file: &Path, reasons: &[String]) -> Option<Problem> {
+    (!reasons.is_empty()).then(|| pitfall(Pitfall::CertificateRejected, format!(
             "{by} will reject {}: {}",
             file.display(),
             reasons.join("; ")
-        ),
-        fix: format!(
+        ), format!(
             "replace the certificate of --{option}, or correct the advertised URLs and the CA file"
-        ),
-    })
+        )))
 }
 
-fn client_certificate(config: &Config) -> Vec<Pitfall> {
+fn client_certificate(config: &Config) -> Vec<Problem> {
     let Some(options) = listener("client", &config.client_tls, &config.listen.client_urls) else {
         return Vec::new();
     };
@@ -162,7 +113,7 @@ fn client_certificate(config: &Config) -> Vec<Pitfall> {
 }
 
 /// Assumes that the other members have the same CA file and restrictions.
-fn peer_certificates(config: &Config, peer_urls: &[Url]) -> Vec<Pitfall> {
+fn peer_certificates(config: &Config, peer_urls: &[Url]) -> Vec<Problem> {
     let Some(options) = listener("peer", &config.peer_tls, &config.listen.peer_urls) else {
         return Vec::new();
     };
@@ -191,7 +142,7 @@ fn peer_certificates(config: &Config, peer_urls: &[Url]) -> Vec<Pitfall> {
     of_server.into_iter().chain(of_client).collect()
 }
 
-fn open_peer_port(config: &Config) -> Option<Pitfall> {
+fn open_peer_port(config: &Config) -> Option<Problem> {
     let options = listener("peer", &config.peer_tls, &config.listen.peer_urls)?;
     let client_ca = config.client_tls.trusted_ca_file.as_ref()?;
     let problem = match options.trusted_ca_file {
@@ -209,14 +160,10 @@ fn open_peer_port(config: &Config) -> Option<Pitfall> {
             tls::shared_authority(&options, client_ca)?
         ),
     };
-    Some(Pitfall {
-        code: "peer-port-open",
-        problem: format!("{problem}; the peer port bypasses all permissions"),
-        fix: "use a separate CA for --peer-trusted-ca-file, or list the members in --peer-cert-allowed-cn".to_owned(),
-    })
+    Some(pitfall(Pitfall::PeerPortOpen, format!("{problem}; the peer port bypasses all permissions"), "use a separate CA for --peer-trusted-ca-file, or list the members in --peer-cert-allowed-cn".to_owned()))
 }
 
-fn client_url_on_peer_port(config: &Config) -> Option<Pitfall> {
+fn client_url_on_peer_port(config: &Config) -> Option<Problem> {
     let port = |url: &Url| Some(url.host_port().filter(|_| !url.is_unix())?.1.to_owned());
     let has_port = |urls: &[Url], url: &Url| {
         port(url).is_some() && urls.iter().any(|it| port(it) == port(url))
@@ -230,30 +177,30 @@ fn client_url_on_peer_port(config: &Config) -> Option<Pitfall> {
         !has_port(&listen.client_urls, url)
             && (is_advertised_for_peers || has_port(&listen.peer_urls, url))
     })?;
-    Some(Pitfall {
-        code: "client-url-on-peer-port",
-        problem: format!(
+    Some(pitfall(
+        Pitfall::ClientUrlOnPeerPort,
+        format!(
             "--advertise-client-urls contains {url}, which is the peer port and serves no clients"
         ),
-        fix: "advertise the port of --listen-client-urls".to_owned(),
-    })
+        "advertise the port of --listen-client-urls".to_owned(),
+    ))
 }
 
-fn peer_scheme(config: &Config, own: &Member) -> Option<Pitfall> {
+fn peer_scheme(config: &Config, own: &Member) -> Option<Problem> {
     let listening = &config.listen.peer_urls;
     let is_served = |url: &Url| listening.iter().any(|it| it.is_tls() == url.is_tls());
     if urls(&own.peer_urls).iter().any(is_served) {
         return None;
     }
     let join = etcd_platform::net::url::join;
-    Some(Pitfall {
-        code: "peer-scheme",
-        problem: format!(
+    Some(pitfall(
+        Pitfall::PeerScheme,
+        format!(
             "the other members connect to {}, but this member listens on {}",
             own.peer_urls.join(","),
             join(listening)
         ),
-        fix: if config.is_enrolled() {
+        if config.is_enrolled() {
             "run etcd cluster repair; if etcd cluster secure was interrupted, repeat it".to_owned()
         } else {
             format!(
@@ -263,25 +210,25 @@ fn peer_scheme(config: &Config, own: &Member) -> Option<Pitfall> {
                 join(&config.cluster.advertise_peer_urls)
             )
         },
-    })
+    ))
 }
 
-fn tls_peers(config: &Config, others: &[&Member]) -> Option<Pitfall> {
+fn tls_peers(config: &Config, others: &[&Member]) -> Option<Problem> {
     let tls = &config.peer_tls;
     let is_prepared = tls.auto_tls || tls.cert_file.is_some() || tls.trusted_ca_file.is_some();
     let needs_tls = |member: &&&Member| urls(&member.peer_urls).iter().all(Url::is_tls);
     let member = others.iter().find(needs_tls).filter(|_| !is_prepared)?;
-    Some(Pitfall {
-        code: "peer-scheme",
-        problem: format!(
+    Some(pitfall(
+        Pitfall::PeerScheme,
+        format!(
             "{} requires TLS, but this member has no peer certificate or CA",
             member.peer_urls.join(",")
         ),
-        fix: "set --peer-cert-file, --peer-key-file and --peer-trusted-ca-file".to_owned(),
-    })
+        "set --peer-cert-file, --peer-key-file and --peer-trusted-ca-file".to_owned(),
+    ))
 }
 
-fn shared_client_urls(config: &Config, others: &[&Member]) -> Option<Pitfall> {
+fn shared_client_urls(config: &Config, others: &[&Member]) -> Option<Problem> {
     let mut own = config
         .cluster
         .advertise_client_urls
@@ -291,27 +238,25 @@ fn shared_client_urls(config: &Config, others: &[&Member]) -> Option<Pitfall> {
         let other = others.iter().find(|it| it.client_urls.contains(&url))?;
         Some((url, other))
     })?;
-    Some(Pitfall {
-        code: "shared-client-url",
-        problem: format!(
+    Some(pitfall(
+        Pitfall::SharedClientUrl,
+        format!(
             "member {} also advertises {url}, so clients and health checks cannot tell the two apart",
             other.name
         ),
-        fix: "set --advertise-client-urls to each member's own address".to_owned(),
-    })
+        "set --advertise-client-urls to each member's own address".to_owned(),
+    ))
 }
 
-fn unread_file(path: &Path) -> Pitfall {
+fn unread_file(path: &Path) -> Problem {
     let path = path.display();
-    Pitfall {
-        code: "settings-not-read",
-        problem: format!(
-            "{path} sets ETCD_* variables, but it is not an EnvironmentFile of the unit"
-        ),
-        fix: format!(
+    pitfall(
+        Pitfall::SettingsNotRead,
+        format!("{path} sets ETCD_* variables, but it is not an EnvironmentFile of the unit"),
+        format!(
             "add EnvironmentFile={path} with systemctl edit, or move the settings; see systemctl cat etcd"
         ),
-    }
+    )
 }
 
 #[cfg(test)]
@@ -321,8 +266,8 @@ mod tests {
         BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd,
     };
 
-    use super::super::bootstrap::tests::config;
     use super::*;
+    use crate::tests::config_of as config;
 
     /// `ca` and `peer-ca`, and certificates for 10.0.0.1 that are named after their flaw.
     fn certificates() -> tempfile::TempDir {
@@ -399,7 +344,7 @@ mod tests {
             let found = find(&config, Some((MemberId(1), &membership)), &[]);
             found
                 .iter()
-                .map(|it| format!("{}: {}", it.code, it.problem))
+                .map(|it| format!("{}: {}", it.kind.label(), it.text))
                 .collect::<Vec<_>>()
         };
         let one_ca = "--peer-cert-file=@of-ca --peer-trusted-ca-file=@ca";

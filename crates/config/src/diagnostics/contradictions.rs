@@ -7,18 +7,20 @@
 //! An outdated `--initial-cluster` is not a contradiction, however much the membership has changed. It is only reported if it
 //! can never have described this cluster.
 
+use super::problem::{Problem, ProblemKind};
+use crate::initial_cluster::InitialCluster;
+use crate::model::Config;
 use etcd_base::types::MemberId;
-use etcd_config::{Config, InitialCluster};
 use etcd_core::membership::{Member, Membership, cluster_id, member_id};
 use etcd_member::node::Identity;
-use etcd_platform::systemd::{Finding, Urgency};
+use etcd_platform::systemd::Urgency;
 
 /// The token of clusters that were given none.
 const DEFAULT_TOKEN: &str = "etcd-cluster";
 
 /// What the settings say about the members.
 #[derive(Debug)]
-pub(super) struct Expected {
+pub struct Expected {
     name: String,
     /// URLs given for this member.
     peer_urls: Option<Vec<String>>,
@@ -36,26 +38,12 @@ pub(super) struct Expected {
     is_enrolled: bool,
 }
 
-/// A setting that contradicts the data.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Contradiction {
-    pub(super) option: &'static str,
-    pub(super) urgency: Urgency,
-    pub(super) problem: String,
-    pub(super) fix: String,
-}
-
-impl From<Contradiction> for Finding {
-    fn from(contradiction: Contradiction) -> Self {
-        Self {
-            urgency: contradiction.urgency,
-            text: format!("{}: {}", contradiction.problem, contradiction.fix),
-        }
-    }
+fn contradiction(option: &'static str, urgency: Urgency, text: String, fix: String) -> Problem {
+    Problem::of_kind(ProblemKind::Contradiction { option, urgency }, text, fix)
 }
 
 impl Expected {
-    pub(super) fn of(config: &Config) -> Self {
+    pub fn of(config: &Config) -> Self {
         let cluster = &config.cluster;
         let is_set = |option| config.settings.is_set(option);
         let service = &cluster.discovery_service;
@@ -84,11 +72,7 @@ impl Expected {
     }
 
     /// Compares the settings with the members as they are now.
-    pub(super) fn contradictions(
-        &self,
-        identity: &Identity,
-        members: &Membership,
-    ) -> Vec<Contradiction> {
+    pub fn contradictions(&self, identity: &Identity, members: &Membership) -> Vec<Problem> {
         let Some(own) = members.member(identity.member_id) else {
             return Vec::new();
         };
@@ -103,22 +87,19 @@ impl Expected {
         found.into_iter().flatten().collect()
     }
 
-    fn force_new_cluster(&self) -> Option<Contradiction> {
-        self.force_new_cluster.then(|| Contradiction {
-            option: "force-new-cluster",
-            urgency: Urgency::Astray,
-            problem: "every start with --force-new-cluster removes all other members".to_owned(),
-            fix: "remove the option now, before members are added".to_owned(),
+    fn force_new_cluster(&self) -> Option<Problem> {
+        self.force_new_cluster.then(|| {
+            contradiction(
+                "force-new-cluster",
+                Urgency::Astray,
+                "every start with --force-new-cluster removes all other members".to_owned(),
+                "remove the option now, before members are added".to_owned(),
+            )
         })
     }
 
     /// Others were to be in the cluster that have never been there.
-    fn cluster(
-        &self,
-        identity: &Identity,
-        members: &Membership,
-        own: &Member,
-    ) -> Option<Contradiction> {
+    fn cluster(&self, identity: &Identity, members: &Membership, own: &Member) -> Option<Problem> {
         let strangers = self.strangers(identity, members);
         let has_always_been_alone = members.members().count() == 1 && members.removed_count() == 0;
         let (option, problem) = if !strangers.is_empty() {
@@ -136,11 +117,11 @@ impl Expected {
             let problem = format!("--{option} is set, but this member is a single-member cluster");
             (option, problem)
         };
-        Some(Contradiction {
+        Some(contradiction(
             option,
-            urgency: Urgency::Astray,
+            Urgency::Astray,
             problem,
-            fix: if self.is_enrolled {
+            if self.is_enrolled {
                 "add members with etcd cluster invite and etcd cluster join; if the membership is as intended, correct the setting".to_owned()
             } else {
                 format!(
@@ -149,7 +130,7 @@ impl Expected {
                     self.member_dir
                 )
             },
-        })
+        ))
     }
 
     /// The names in the initial cluster of which some cannot ever have been members.
@@ -189,32 +170,22 @@ impl Expected {
     }
 
     /// A token can only be recognised in the IDs of founding members, together with their URLs.
-    fn token(
-        &self,
-        identity: &Identity,
-        members: &Membership,
-        own: &Member,
-    ) -> Option<Contradiction> {
+    fn token(&self, identity: &Identity, members: &Membership, own: &Member) -> Option<Problem> {
         let ids = members.members().map(|member| MemberId(member.id));
         let is_as_founded = cluster_id(ids) == identity.cluster_id;
         let has_default = member_id(&own.peer_urls, DEFAULT_TOKEN).0 == own.id;
         let is_founder = !self.join_existing && self.discovery.is_none();
         let differs = is_founder && self.token != DEFAULT_TOKEN;
-        (differs && is_as_founded && has_default).then(|| Contradiction {
-            option: "initial-cluster-token",
-            urgency: Urgency::Ineffective,
-            problem: format!(
+        (differs && is_as_founded && has_default).then(|| contradiction("initial-cluster-token", Urgency::Ineffective, format!(
                 "this cluster was bootstrapped without a token, not with --initial-cluster-token={}",
                 self.token
-            ),
-            fix: format!(
+            ), format!(
                 "to bootstrap a new cluster, stop etcd on all members, move {} away and start it; otherwise remove the setting",
                 self.member_dir
-            ),
-        })
+            )))
     }
 
-    pub(super) fn peer_urls(&self, own: &Member) -> Option<Contradiction> {
+    pub fn peer_urls(&self, own: &Member) -> Option<Problem> {
         let sorted = |urls: &[String]| {
             let mut urls = urls.to_vec();
             urls.sort_unstable();
@@ -225,15 +196,15 @@ impl Expected {
         if sorted(given) == sorted(&own.peer_urls) || self.founded(own) {
             return None;
         }
-        Some(Contradiction {
-            option: "initial-advertise-peer-urls",
-            urgency: Urgency::Ineffective,
-            problem: format!(
+        Some(contradiction(
+            "initial-advertise-peer-urls",
+            Urgency::Ineffective,
+            format!(
                 "the other members use {} for this member, not --initial-advertise-peer-urls={}",
                 own.peer_urls.join(","),
                 given.join(",")
             ),
-            fix: if self.is_enrolled {
+            if self.is_enrolled {
                 "run etcd cluster repair, with --address if this host has moved".to_owned()
             } else {
                 format!(
@@ -242,48 +213,48 @@ impl Expected {
                     given.join(",")
                 )
             },
-        })
+        ))
     }
 
     /// The cluster's version never falls by itself.
-    fn cluster_version(&self, members: &Membership) -> Option<Contradiction> {
+    fn cluster_version(&self, members: &Membership) -> Option<Problem> {
         let minor = |text: &str| text.split('.').nth(1)?.parse::<u64>().ok();
         let now = members.version()?;
         let (now_minor, limit) = (minor(now)?, minor(self.reported_version)?);
         if now_minor <= limit {
             return None;
         }
-        Some(Contradiction {
-            option: "cluster-version-max",
-            urgency: Urgency::Ineffective,
-            problem: format!(
+        Some(contradiction(
+            "cluster-version-max",
+            Urgency::Ineffective,
+            format!(
                 "the cluster already has version {}, above --cluster-version-max=3.{limit}",
                 now.trim_end_matches(".0")
             ),
-            fix: format!(
+            format!(
                 "set the option on all members, restart them, then: etcdctl downgrade enable 3.{}; or remove it",
                 now_minor - 1
             ),
-        })
+        ))
     }
 
     /// A copy of another member's settings.
-    fn name(&self, members: &Membership, own: &Member) -> Option<Contradiction> {
+    fn name(&self, members: &Membership, own: &Member) -> Option<Problem> {
         let mut others = members.members().filter(|member| member.id != own.id);
         let other = others.find(|member| member.name == self.name)?;
-        Some(Contradiction {
-            option: "name",
-            urgency: Urgency::Ineffective,
-            problem: format!("member {:x} is also named {}", other.id, self.name),
-            fix: "give each member a unique --name".to_owned(),
-        })
+        Some(contradiction(
+            "name",
+            Urgency::Ineffective,
+            format!("member {:x} is also named {}", other.id, self.name),
+            "give each member a unique --name".to_owned(),
+        ))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::bootstrap::tests::config;
     use super::*;
+    use crate::tests::config_of as config;
     use etcd_core::membership::ConfigurationChange;
 
     const LIST: &str = "--initial-cluster=a=http://a:1,b=http://b:1,c=http://c:1";
@@ -328,7 +299,9 @@ mod tests {
             expected.name = "a".to_owned();
         }
         let found = expected.contradictions(identity, members).into_iter();
-        found.map(|contradiction| contradiction.option).collect()
+        found
+            .map(|contradiction| contradiction.kind.label())
+            .collect()
     }
 
     #[test]
@@ -346,7 +319,7 @@ mod tests {
         let text = Expected::of(&config(&["--name=a", LIST, OWN_URL].map(str::to_owned)));
         let first = text.contradictions(&alone.0, &alone.1).remove(0);
         assert_eq!(
-            first.problem,
+            first.text,
             "--initial-cluster lists b, c, but this member is a single-member cluster"
         );
     }

@@ -1,7 +1,7 @@
 //! Detects authentication or encryption that is configured, but silently disabled by a URL scheme or another option.
 
-use super::model::{Config, Tls};
-use super::settings::Settings;
+use crate::model::{Config, Tls};
+use crate::settings::Settings;
 use etcd_platform::logging::Line;
 use etcd_platform::net::Url;
 
@@ -71,7 +71,7 @@ impl Config {
 }
 
 /// A warning about everything that is open.
-pub(super) fn warnings(config: &Config) -> Vec<Line> {
+pub(crate) fn warnings(config: &Config) -> Vec<Line> {
     let mut lines: Vec<_> = open_urls(config).iter().map(Open::line).collect();
     lines.extend(without_effect(&PEER, &config.peer_tls, &config.settings));
     lines.extend(without_effect(

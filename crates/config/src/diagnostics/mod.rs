@@ -1,0 +1,19 @@
+//! Checks of settings that are valid, but probably wrong.
+//!
+//! | Module | Compares the settings with |
+//! |---|---|
+//! | `unintended` | What their author probably meant |
+//! | `protection` | Each other: authentication or encryption that has no effect |
+//! | [`pitfalls`] | Certificate files and the other members |
+//! | [`contradictions`] | The member's data |
+//!
+//! `etcd config check` prints each as a [`Problem`]. A running member logs them, and exports the last two as metrics, from
+//! which `doctor` reads them.
+
+pub mod contradictions;
+pub mod pitfalls;
+mod problem;
+pub(crate) mod protection;
+pub(crate) mod unintended;
+
+pub use problem::{Pitfall, Problem, ProblemKind};

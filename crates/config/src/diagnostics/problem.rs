@@ -1,0 +1,152 @@
+//! The result of every check of the settings.
+
+use std::fmt;
+
+use etcd_platform::logging::Line;
+use etcd_platform::systemd::Urgency;
+
+/// Which check has found a problem.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProblemKind {
+    /// A setting is invalid, or has no effect.
+    Setting,
+    Pitfall(Pitfall),
+    /// An option contradicts the member's data.
+    Contradiction {
+        option: &'static str,
+        urgency: Urgency,
+    },
+}
+
+/// A setting with which a member starts, but which fails or endangers the cluster afterwards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pitfall {
+    CertificateRejected,
+    PeerPortOpen,
+    PeerScheme,
+    SettingsNotRead,
+    ClientUrlOnPeerPort,
+    SharedClientUrl,
+}
+
+impl Pitfall {
+    pub const ALL: [Self; 6] = [
+        Self::CertificateRejected,
+        Self::PeerPortOpen,
+        Self::PeerScheme,
+        Self::SettingsNotRead,
+        Self::ClientUrlOnPeerPort,
+        Self::SharedClientUrl,
+    ];
+
+    /// The label in the metric, and the code of `doctor`'s finding.
+    pub fn code(self) -> &'static str {
+        match self {
+            Self::CertificateRejected => "certificate-rejected",
+            Self::PeerPortOpen => "peer-port-open",
+            Self::PeerScheme => "peer-scheme",
+            Self::SettingsNotRead => "settings-not-read",
+            Self::ClientUrlOnPeerPort => "client-url-on-peer-port",
+            Self::SharedClientUrl => "shared-client-url",
+        }
+    }
+
+    /// What `doctor` says about the member; `None` if it finds the problem in the member list instead.
+    pub fn summary(self) -> Option<&'static str> {
+        Some(match self {
+            Self::CertificateRejected => {
+                "clients or other members will reject one of its certificates"
+            }
+            Self::PeerPortOpen => {
+                "its peer port accepts the certificates of applications, which bypasses all permissions"
+            }
+            Self::PeerScheme => {
+                "its peer TLS settings do not match the peer URLs in the membership"
+            }
+            Self::SettingsNotRead => {
+                "a file with ETCD_* settings is not an EnvironmentFile of its unit"
+            }
+            Self::ClientUrlOnPeerPort | Self::SharedClientUrl => return None,
+        })
+    }
+}
+
+impl ProblemKind {
+    /// The label of the problem in its metric.
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Setting => "",
+            Self::Pitfall(pitfall) => pitfall.code(),
+            Self::Contradiction { option, .. } => option,
+        }
+    }
+}
+
+/// A mistake, or a setting without effect.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Problem {
+    pub kind: ProblemKind,
+    pub is_error: bool,
+    pub text: String,
+    pub set_by: Option<String>,
+    pub fix: Option<String>,
+}
+
+impl Problem {
+    /// A warning of the log.
+    pub fn of_line(line: &Line) -> Self {
+        let mut line = line.clone();
+        let mut take = |name| {
+            let at = line.fields.iter().position(|field| field.0 == name)?;
+            Some(line.fields.remove(at).1.to_string())
+        };
+        let (set_by, fix) = (take("set-by"), take("fix"));
+        Self {
+            set_by,
+            fix,
+            ..Self::warning(line.to_string())
+        }
+    }
+
+    pub fn error(text: &str, set_by: Option<String>, fix: &str) -> Self {
+        Self {
+            kind: ProblemKind::Setting,
+            is_error: true,
+            text: text.to_owned(),
+            set_by,
+            fix: Some(fix.to_owned()).filter(|fix| !fix.is_empty()),
+        }
+    }
+
+    pub(super) fn of_kind(kind: ProblemKind, text: String, fix: String) -> Self {
+        Self {
+            kind,
+            fix: Some(fix),
+            ..Self::warning(text)
+        }
+    }
+
+    pub fn warning(text: String) -> Self {
+        Self {
+            kind: ProblemKind::Setting,
+            is_error: false,
+            text,
+            set_by: None,
+            fix: None,
+        }
+    }
+}
+
+impl fmt::Display for Problem {
+    /// One line, as in the status of the unit.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)?;
+        if let Some(set_by) = &self.set_by {
+            write!(f, "; set by {set_by}")?;
+        }
+        match &self.fix {
+            Some(fix) => write!(f, "; {fix}"),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! Logs the pitfalls in the settings of a running member, and exports them as a metric.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use etcd_config::diagnostics::pitfalls;
+use etcd_config::{Config, Problem, unread_files_of_this_process};
+use etcd_member::node::NodeHandle;
+use etcd_platform::metrics;
+
+/// Certificates expire and files are replaced, so the check is repeated.
+const INTERVAL: Duration = Duration::from_secs(60);
+
+pub(super) async fn run(config: Config, node: NodeHandle) {
+    let (config, mut known) = (Arc::new(config), Vec::new());
+    loop {
+        let (config, id) = (config.clone(), node.identity().member_id);
+        let membership = node.view().membership.clone();
+        let check = move || {
+            pitfalls::find(
+                &config,
+                Some((id, &membership)),
+                &unread_files_of_this_process(),
+            )
+        };
+        let found = tokio::task::spawn_blocking(check).await.unwrap_or_default();
+        // A problem's text may contain the time.
+        let key = |problem: &Problem| (problem.kind, problem.fix.clone());
+        for Problem { text, fix, .. } in found.iter().filter(|it| !known.contains(&key(it))) {
+            tracing::warn!(problem = text, fix, "found a configuration problem");
+        }
+        let codes = found.iter().map(|it| vec![it.kind.label().to_owned()]);
+        metrics::global().configuration_problems.set_ones(codes);
+        known = found.iter().map(key).collect();
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
