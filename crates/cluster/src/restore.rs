@@ -1,11 +1,9 @@
-//! `etcd cluster restore`: runs `etcdutl snapshot restore` next to the data, then swaps the directories.
+//! `etcd cluster restore`: restores next to the data, then swaps the directories.
 
-use std::process::Stdio;
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use tokio::process::Command;
 
 use super::api::{self, Api, label};
 use super::arguments::Restore;
@@ -17,22 +15,17 @@ use super::recover::running;
 use super::service::{self, MEMBER};
 use super::settings::{initial_cluster, peer_url};
 use super::staging::{clear, install, staging};
+use etcd_archive::Wanted;
+use etcd_cli::exit::Failure;
 use etcd_config::{Config, InitialCluster};
+use etcd_ctl::archived;
 use etcd_pki::{ClusterMember, files, now, random_hex, time_text};
+use etcd_utl::restore::{DataFormat, RestoreOptions, RestorePoint, restore};
+use etcd_utl::{Bump, check_snapshot};
 
 const JOURNAL: &str = "restore";
 /// The journal entry with the tokens of all restores on this host.
 const TOKENS: &str = "restored";
-/// The flags in `etcdutl`'s commands for the other members that this command does not take from their configuration.
-const SHARED_FLAGS: [&str; 7] = [
-    "--from",
-    "--chain",
-    "--at",
-    "--index",
-    "--bump-revision",
-    "--initial-cluster",
-    "--initial-cluster-token",
-];
 
 #[derive(Clone, Copy, PartialEq, PartialOrd, Serialize, Deserialize)]
 enum Phase {
@@ -46,7 +39,7 @@ enum Phase {
 
 #[derive(Serialize, Deserialize)]
 struct Progress {
-    /// The arguments that say what is restored.
+    /// The arguments as they were given, by which a repeated command is recognised.
     source: Vec<String>,
     /// Of the snapshot file, if that is restored.
     sha256: Option<String>,
@@ -69,10 +62,13 @@ pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
     host.begin()?;
     service::require(&[MEMBER]).await?;
     let config = host.service_config()?.config;
+    // The report says what is done.
+    etcd_ctl::log::disable();
     let source = source(host, &options)?;
+    let point = point(host, &options)?;
     let sha256 = checksum(&options)?;
     if options.prepare {
-        return prepare(host, &config, &source).await;
+        return prepare(host, &config, &point).await;
     }
     let earlier = host.recall::<Progress>(JOURNAL)?;
     let mut tokens: Vec<String> = host.recall(TOKENS)?.unwrap_or_default();
@@ -116,6 +112,7 @@ pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
                 &config,
                 &options,
                 (source, sha256),
+                &point,
                 earlier.filter(|it| it.phase != Phase::Done),
             )
             .await?
@@ -146,7 +143,7 @@ pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
     if progress.phase < Phase::Staged {
         let what = format!("restore the data for {}", progress.cluster);
         let staged = host.step(what, async {
-            progress.command = stage(host, &config, &options, &progress, own).await?;
+            progress.command = stage(host, &config, &options, point, &progress, own).await?;
             advance(&mut progress, Phase::Staged)
         });
         if let Err(error) = staged.await {
@@ -196,15 +193,11 @@ pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
 }
 
 /// Fails unless this host can read the archive, and only then stops its member.
-async fn prepare(host: &Host, config: &Config, source: &[String]) -> Outcome {
+async fn prepare(host: &Host, config: &Config, point: &RestorePoint) -> Outcome {
     data::check_movable(config)?;
-    check_archive(host, source).await?;
-    if let Some(file) = source.iter().find(|it| !it.starts_with("--")) {
-        etcdutl(
-            host,
-            &["snapshot".to_owned(), "status".to_owned(), file.clone()],
-        )
-        .await?;
+    check_archive(host, point).await?;
+    if let RestorePoint::File(path) = point {
+        check_snapshot(path).map_err(message)?;
     }
     host.stop_member().await?;
     host.report.line(
@@ -213,26 +206,20 @@ async fn prepare(host: &Host, config: &Config, source: &[String]) -> Outcome {
     Ok(())
 }
 
-async fn check_archive(host: &Host, source: &[String]) -> Outcome {
-    if let Some(from) = source.iter().find(|it| it.starts_with("--from=")) {
-        let listed = etcdutl(
-            host,
-            &[
-                "backup".to_owned(),
-                "list".to_owned(),
-                "-w=json".to_owned(),
-                from.clone(),
-            ],
-        )
-        .await;
-        let listed =
-            listed.map_err(|error| format!("this host cannot read the archive: {error}"))?;
-        let listed: serde_json::Value = serde_json::from_str(&listed)?;
-        if listed["histories"][0].is_null() {
+async fn check_archive(host: &Host, point: &RestorePoint) -> Outcome {
+    if let RestorePoint::Archive { location, .. } = point {
+        let archive = archived::open_location(location, &host.backup_variables()?).await;
+        let archive = archive
+            .map_err(|error| format!("this host cannot read the archive: {}", message(error)))?;
+        if archive.catalog.timelines.is_empty() {
             return Err("this host cannot read the archive: there is none at that location. Check the path, and that it is mounted".into());
         }
     }
     Ok(())
+}
+
+fn message(failure: Failure) -> String {
+    failure.message.unwrap_or_default()
 }
 
 async fn warn_if_open(host: &Host, config: &Config) -> Outcome {
@@ -265,19 +252,42 @@ fn checksum(options: &Restore) -> Outcome<Option<String>> {
     }
 }
 
+fn snapshot_path(file: &str) -> Outcome<String> {
+    let path = std::fs::canonicalize(file).map_err(|error| format!("open {file}: {error}"))?;
+    Ok(path
+        .to_str()
+        .ok_or("the snapshot's path is not UTF-8")?
+        .to_owned())
+}
+
+fn location(host: &Host, options: &Restore) -> Outcome<String> {
+    let from = options.from.clone().or(host.backup_location()?);
+    Ok(from.ok_or(
+        "pass --from or a snapshot file: ETCD_BACKUP_TO is not set in /etc/etcd/backup.conf",
+    )?)
+}
+
+fn point(host: &Host, options: &Restore) -> Outcome<RestorePoint> {
+    if let Some(file) = &options.snapshot {
+        return Ok(RestorePoint::File(snapshot_path(file)?.into()));
+    }
+    let target = archived::target(options.at.as_deref(), options.revision, options.index);
+    let wanted = Wanted {
+        target: target.map_err(message)?,
+        chain: options.chain.clone().filter(|it| !it.is_empty()),
+        accepts_earlier: false,
+    };
+    Ok(RestorePoint::Archive {
+        location: location(host, options)?,
+        wanted,
+    })
+}
+
 fn source(host: &Host, options: &Restore) -> Outcome<Vec<String>> {
     if let Some(file) = &options.snapshot {
-        let path = std::fs::canonicalize(file).map_err(|error| format!("open {file}: {error}"))?;
-        return Ok(vec![
-            path.to_str()
-                .ok_or("the snapshot's path is not UTF-8")?
-                .to_owned(),
-        ]);
+        return Ok(vec![snapshot_path(file)?]);
     }
-    let from = options.from.clone().or(host.backup_location()?);
-    let from = from.ok_or(
-        "pass --from or a snapshot file: ETCD_BACKUP_TO is not set in /etc/etcd/backup.conf",
-    )?;
+    let from = location(host, options)?;
     let number = |it: Option<u64>| it.map(|it| it.to_string());
     let flags = [
         ("from", Some(from)),
@@ -372,6 +382,7 @@ async fn begin(
     config: &Config,
     options: &Restore,
     (source, sha256): (Vec<String>, Option<String>),
+    point: &RestorePoint,
     abandoned: Option<Progress>,
 ) -> Outcome<Progress> {
     data::check_movable(config)?;
@@ -390,7 +401,7 @@ async fn begin(
         .partition(|it| it.name == config.member.name);
     // The first member already runs on the restored data when the others follow.
     let is_first = options.initial_cluster_token.is_none();
-    check_archive(host, &source).await?;
+    check_archive(host, point).await?;
     if is_first {
         let names: Vec<_> = running(&others).await.into_iter().map(label).collect();
         if !names.is_empty() {
@@ -427,92 +438,55 @@ async fn begin(
     })
 }
 
-/// Runs the `etcdutl` next to this program with the archiver's credentials, and returns its output.
-async fn etcdutl(host: &Host, arguments: &[String]) -> Outcome<String> {
-    let program = std::env::current_exe()?.with_file_name("etcdutl");
-    let variables = host
-        .backup_variables()?
-        .into_iter()
-        .filter(|(name, _)| std::env::var_os(name).is_none());
-    let mut command = Command::new(&program);
-    command.args(arguments).envs(variables).stdin(Stdio::null());
-    // SAFETY: prctl is async-signal-safe. An orphan would still write to the directory that a repeated command clears.
-    unsafe {
-        command.pre_exec(|| {
-            Ok(nix::sys::prctl::set_pdeathsig(
-                nix::sys::signal::Signal::SIGKILL,
-            )?)
-        })
-    };
-    let output = command
-        .output()
-        .await
-        .map_err(|error| format!("{}: {error}", program.display()))?;
-    if !output.status.success() {
-        let errors = String::from_utf8_lossy(&output.stderr);
-        return Err(errors
-            .rsplit_once("Error: ")
-            .map_or(&*errors, |(_, last)| last)
-            .trim()
-            .into());
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-}
-
 /// Returns the command for the other members, if there are any.
 async fn stage(
     host: &Host,
     config: &Config,
     options: &Restore,
+    point: RestorePoint,
     progress: &Progress,
     own: &ClusterMember,
 ) -> Outcome<Option<String>> {
-    let mut arguments = vec!["snapshot".to_owned(), "restore".to_owned()];
-    arguments.extend(progress.source.clone());
-    arguments.extend([
-        format!("--name={}", own.name),
-        format!("--initial-advertise-peer-urls={}", own.peer_urls.join(",")),
+    clear(config)?;
+    let (mut data_dir, mut wal_dir) = (String::new(), String::new());
+    for (directory, data) in staging(config) {
+        let option = if directory == data {
+            &mut wal_dir
+        } else {
+            &mut data_dir
+        };
+        *option = directory.display().to_string();
+    }
+    let restored = restore(RestoreOptions {
+        point,
+        variables: host.backup_variables()?,
+        name: own.name.clone(),
+        peer_urls: own.peer_urls.join(","),
+        initial_cluster: progress.cluster.clone(),
+        initial_cluster_token: progress.token.clone(),
+        data_dir,
+        wal_dir,
+        bump: match options.bump_revision {
+            None => Bump::Auto,
+            Some(0) => Bump::None,
+            Some(amount) => Bump::By(amount),
+        },
+        format: DataFormat::Native,
+        skip_hash_check: false,
+        omit_damaged: false,
+        disable_auth: false,
+        initial_memory_map_size: 0,
+    });
+    let restored = Box::pin(restored).await.map_err(message)?;
+    if !progress.is_first || restored.others.is_empty() {
+        return Ok(None);
+    }
+    let mut words = restored.point.arguments();
+    words.extend([
+        format!("--bump-revision={}", restored.revision_bump),
         format!("--initial-cluster={}", progress.cluster),
         format!("--initial-cluster-token={}", progress.token),
     ]);
-    match options.bump_revision {
-        None => arguments.push("--bump-revision=auto".to_owned()),
-        Some(0) => {}
-        Some(amount) => arguments.extend([
-            format!("--bump-revision={amount}"),
-            "--mark-compacted".to_owned(),
-        ]),
-    }
-    clear(config)?;
-    for (directory, data) in staging(config) {
-        let flag = if directory == data {
-            "wal-dir"
-        } else {
-            "data-dir"
-        };
-        arguments.push(format!("--{flag}={}", directory.display()));
-    }
-    let printed = etcdutl(host, &arguments).await?;
-    let Some(line) = printed
-        .lines()
-        .find_map(|line| line.strip_prefix("etcdutl snapshot restore "))
-        .filter(|_| progress.is_first)
-    else {
-        return Ok(None);
-    };
-    let mut words = shlex::split(line).ok_or("etcdutl printed an invalid command")?;
-    words.retain(|word| {
-        !word.starts_with("--")
-            || word
-                .split_once('=')
-                .is_some_and(|(flag, _)| SHARED_FLAGS.contains(&flag))
-    });
-    if !words
-        .iter()
-        .any(|word| word.starts_with("--bump-revision="))
-    {
-        words.push("--bump-revision=0".to_owned());
-    }
     words.extend(progress.sha256.iter().map(|it| format!("--sha256={it}")));
     Ok(Some(format!(
         "etcd cluster restore {}",

@@ -146,9 +146,7 @@ fn row(facts: &Facts, member: &pb::Member) -> [String; 10] {
         outbound,
         inbound,
         endpoint.and_then(|it| it.clock_ahead_seconds).map(clock),
-        release
-            .map(str::to_owned)
-            .or_else(|| endpoint?.is_upstream.then(|| "upstream".to_owned())),
+        release.or_else(|| endpoint?.is_upstream.then(|| "upstream".to_owned())),
         certificate.map(|it| format!("{}d", it.seconds_left.div_euclid(86_400))),
         facts.registry_lag(id).map(registry),
         disk(facts, id),

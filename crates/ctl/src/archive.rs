@@ -76,7 +76,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
     let (retried, retries) = watch::channel(String::new());
     let notice = Arc::new(move |cause: &str| drop(retried.send_replace(cause.to_owned())));
-    let store = storage::open(&invocation.text(0), notice).map_err(Failure::error)?;
+    let store = storage::open(&invocation.text(0), &[], notice).map_err(Failure::error)?;
     if let Ok(Err(error)) = tokio::time::timeout(PREPARE_MAX, store.prepare()).await
         && MISTAKES.contains(&error.kind())
     {
@@ -125,7 +125,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
 }
 
 async fn spool(path: &Path, is_durable: bool) -> Result<Spool, Failure> {
-    let storage = storage::open(&path.to_string_lossy(), Arc::new(|_| {}));
+    let storage = storage::open(&path.to_string_lossy(), &[], Arc::new(|_| {}));
     let storage = storage.map_err(Failure::error)?;
     storage.prepare().await?;
     let path = path.to_owned();

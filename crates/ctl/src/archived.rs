@@ -6,11 +6,11 @@ use std::sync::Arc;
 use jiff::Zoned;
 use parking_lot::Mutex;
 
-use super::print::complain;
+use super::log::log;
 use etcd_archive::{Archive, Recovered, Replay, Target, Wanted, local, parse_time, storage};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Flag, Invocation};
-use etcd_platform::logging::{Line, console_line};
+use etcd_platform::logging::Line;
 
 pub const FROM: Flag = Flag::text(
     "from",
@@ -39,17 +39,17 @@ pub const ACCEPT_EARLIER: Flag = Flag::bool(
 )
 .beyond();
 
-fn log(line: Line) {
-    complain(console_line(&line).trim_end());
-}
-
 /// Opens the archive that `--from` names.
 pub async fn open(invocation: &Invocation) -> Result<Archive, Failure> {
     invocation.require_flags(&["from"])?;
-    open_location(&invocation.flags.text("from")).await
+    open_location(&invocation.flags.text("from"), &[]).await
 }
 
-pub async fn open_location(location: &str) -> Result<Archive, Failure> {
+/// `variables` apply unless the process has its own.
+pub async fn open_location(
+    location: &str,
+    variables: &[(String, String)],
+) -> Result<Archive, Failure> {
     let last = Mutex::new(String::new());
     let notice = Arc::new(move |cause: &str| {
         if std::mem::replace(&mut *last.lock(), cause.to_owned()) != cause {
@@ -59,7 +59,7 @@ pub async fn open_location(location: &str) -> Result<Archive, Failure> {
             );
         }
     });
-    let storage = storage::open(location, notice).map_err(Failure::error)?;
+    let storage = storage::open(location, variables, notice).map_err(Failure::error)?;
     let warn = |reason: &str| log(Line::warn("skipped a file").with("reason", reason));
     Archive::open(storage, warn).await.map_err(Failure::error)
 }
@@ -69,33 +69,41 @@ pub fn chain(invocation: &Invocation) -> Option<String> {
     Some(invocation.flags.text("chain")).filter(|chain| !chain.is_empty())
 }
 
-/// What the flags ask for. An empty value, as of a variable that is not set, never means the latest state.
-pub fn wanted(invocation: &Invocation) -> Result<Wanted, Failure> {
-    let flags = &invocation.flags;
-    let number = |name: &str| match i64::try_from(flags.uint(name)) {
+/// The target that `--at`, `--revision` and `--index` name. An empty value, as of a variable that is not set, never means the
+/// latest state.
+pub fn target(
+    at: Option<&str>,
+    revision: Option<u64>,
+    index: Option<u64>,
+) -> Result<Target, Failure> {
+    let number = |name: &str, value: u64| match i64::try_from(value) {
         Ok(0) => Err(Failure::args(format!(
             "--{name} must be at least 1; leave it out to restore the latest state"
         ))),
         number => Ok(number.unwrap_or(i64::MAX)),
     };
-    let target = match ["at", "revision", "index"].map(|name| flags.is_given(name)) {
-        [false, false, false] => Target::Latest,
-        [true, false, false] if flags.text("at").trim().is_empty() => {
-            return Err(Failure::args(
-                "--at is empty; leave it out to restore the latest state",
-            ));
-        }
-        [true, false, false] => {
-            Target::Time(parse_time(&flags.text("at"), &Zoned::now()).map_err(Failure::args)?)
-        }
-        [false, true, false] => Target::Revision(number("revision")?),
-        [false, false, true] => Target::Index(number("index")?.unsigned_abs()),
-        _ => {
-            return Err(Failure::args(
-                "--at, --revision and --index are mutually exclusive",
-            ));
-        }
-    };
+    match (at, revision, index) {
+        (None, None, None) => Ok(Target::Latest),
+        (Some(at), None, None) if at.trim().is_empty() => Err(Failure::args(
+            "--at is empty; leave it out to restore the latest state",
+        )),
+        (Some(at), None, None) => parse_time(at, &Zoned::now())
+            .map(Target::Time)
+            .map_err(Failure::args),
+        (None, Some(revision), None) => number("revision", revision).map(Target::Revision),
+        (None, None, Some(index)) => Ok(Target::Index(number("index", index)?.unsigned_abs())),
+        _ => Err(Failure::args(
+            "--at, --revision and --index are mutually exclusive",
+        )),
+    }
+}
+
+/// What the flags ask for.
+pub fn wanted(invocation: &Invocation) -> Result<Wanted, Failure> {
+    let flags = &invocation.flags;
+    let number = |name| flags.is_given(name).then(|| flags.uint(name));
+    let at = flags.is_given("at").then(|| flags.text("at"));
+    let target = target(at.as_deref(), number("revision"), number("index"))?;
     Ok(Wanted {
         target,
         chain: chain(invocation),

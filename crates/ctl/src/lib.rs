@@ -29,6 +29,7 @@ mod input;
 mod lease;
 mod local_member;
 mod lock;
+pub mod log;
 pub mod man;
 mod member;
 mod member_address;

@@ -2,6 +2,7 @@
 //!
 //! Servers, proxies and command-line tools share it. It knows nothing about raft or stored data.
 
+pub mod environment;
 pub mod logging;
 pub mod metrics;
 pub mod net;

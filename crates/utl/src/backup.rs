@@ -5,12 +5,12 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::json;
 
-use super::log::log;
 use etcd_archive::{self as archive, Catalog, Stretch, Timeline, local};
 use etcd_base::go::GoDuration;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_ctl::GlobalFlags;
+use etcd_ctl::log::log;
 use etcd_ctl::print::json::push_value;
 use etcd_ctl::print::{Printable, Printed, say};
 use etcd_ctl::{archived, progress};

@@ -3,12 +3,12 @@
 
 use std::path::Path;
 
-use super::log::log;
 use etcd_archive::{Catalog, TimelineId};
 use etcd_base::go::{parse_uint, quote};
 use etcd_base::types::{BoxError, RestoreId, Revision};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Flag, Invocation};
+use etcd_ctl::log::log;
 use etcd_platform::logging::Line;
 
 /// `auto` goes to a multiple of this, at least this far past what is known: clients may have seen changes that were never archived.
@@ -21,8 +21,9 @@ pub(super) const FLAG: Flag = Flag::text(
 )
 .offering(&["auto"]);
 
+/// By how much a restore raises the revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Bump {
+pub enum Bump {
     None,
     By(u64),
     Auto,

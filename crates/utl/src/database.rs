@@ -16,7 +16,7 @@ use etcd_storage::bbolt::File;
 use etcd_storage::store::{self, Loaded, PAGE_CACHE_BYTES, Store, StoreError};
 
 use super::diagnosis;
-use super::log::log;
+use etcd_ctl::log::log;
 
 /// Interval between attempts to lock a file.
 const LOCK_INTERVAL: Duration = Duration::from_millis(50);

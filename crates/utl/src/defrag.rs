@@ -15,7 +15,7 @@ use etcd_storage::store::Size;
 
 use super::database::{self, Database};
 use super::edited::{Edited, write_file};
-use super::log::log;
+use etcd_ctl::log::log;
 
 pub(super) static COMMAND: Command = Command {
     name: "defrag",

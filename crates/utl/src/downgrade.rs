@@ -6,8 +6,8 @@ use etcd_datadir::migration::{NEWEST, OLDEST, write};
 use etcd_platform::logging::Line;
 
 use super::etcd_version::parse;
-use super::log::log;
 use super::take_over::directories;
+use etcd_ctl::log::log;
 
 pub(super) fn run(invocation: &Invocation) -> Result<(), Failure> {
     let text = invocation.flags.text("to");

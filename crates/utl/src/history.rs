@@ -11,7 +11,6 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use serde_json::json;
 
-use super::log::log;
 use super::member_log::MemberLog;
 use etcd_archive::{
     Archive, ArchivedEntry, Piece, Replay, Stretch, TimeBounds, Timeline, TimelineId,
@@ -26,6 +25,7 @@ use etcd_client::prefix_end;
 use etcd_core::machine::{Command as Asked, Request};
 use etcd_ctl::GlobalFlags;
 use etcd_ctl::archived;
+use etcd_ctl::log::log;
 use etcd_ctl::print::json::push_value;
 use etcd_ctl::print::{Printable, Printed};
 use etcd_platform::logging::Line;

@@ -24,15 +24,12 @@ mod etcd_version;
 mod go_member;
 mod hashkv;
 mod history;
-mod log;
 mod member;
 mod member_log;
 mod migrate;
-mod other_members;
 mod recovery;
-mod restore;
+pub mod restore;
 mod restore_id;
-mod restore_source;
 mod save;
 mod status;
 mod stopped_member;
@@ -41,7 +38,9 @@ mod take_over;
 mod tests;
 mod wal_version;
 
+pub use bump::Bump;
 pub use recovery::Recovery;
+pub use status::check_snapshot;
 
 use etcd_cli::{Command, Flag};
 use etcd_cli::{HELP_COMMAND, Program};

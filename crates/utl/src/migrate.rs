@@ -20,8 +20,8 @@ use etcd_storage::store::{Bucket, BucketWrite};
 use super::database::{self, Database};
 use super::edited::{Edited, write_file};
 use super::etcd_version::{FIRST_NOTED, OLDEST, parse};
-use super::log::log;
 use super::{downgrade, take_over, wal_version};
+use etcd_ctl::log::log;
 
 pub(super) static COMMAND: Command = Command {
     name: "migrate",

@@ -59,13 +59,23 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
         let status = status(&frozen, layout.file_bytes()).map_err(Failure::error)?;
         return display.show(&status);
     }
-    diagnosis::check(path, false)
-        .map_err(|wrong| Failure::error(format!("invalid database: {wrong}")))?;
-    display.show(&status_of_path(path).map_err(|error| Failure::error(in_words(&error)))?)?;
+    display.show(&verified_status(path)?)?;
     if let Err(missing) = diagnosis::check(path, true) {
         complain(format_args!("note: {missing}"));
     }
     Ok(())
+}
+
+/// Fails unless a file is an intact snapshot.
+pub fn check_snapshot(path: &Path) -> Result<(), Failure> {
+    database::require_file(path).map_err(Failure::error)?;
+    verified_status(path).map(drop)
+}
+
+fn verified_status(path: &Path) -> Result<SnapshotStatus, Failure> {
+    diagnosis::check(path, false)
+        .map_err(|wrong| Failure::error(format!("invalid database: {wrong}")))?;
+    status_of_path(path).map_err(|error| Failure::error(in_words(&error)))
 }
 
 /// The status of a snapshot or bbolt database, after verifying every page and, if there is one, the checksum.

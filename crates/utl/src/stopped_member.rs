@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use tempfile::TempDir;
 
-use super::log::log;
 use etcd_archive::Replay;
 use etcd_base::disk::{RealDisk, ScratchDisk, follow_links};
 use etcd_base::pb::raftpb::Entry;
@@ -17,6 +16,7 @@ use etcd_base::types::BoxError;
 use etcd_cli::Flag;
 use etcd_core::machine::{ApplyError, Fatal, Request};
 use etcd_core::mvcc::MvccError;
+use etcd_ctl::log::log;
 use etcd_platform::logging::Line;
 use etcd_storage::store::{
     self, Frozen, Loaded, Rescue, RevisionRow, Store, StoreError, shown_key,

@@ -22,6 +22,7 @@ use object_store::client::{
 use object_store::{ClientConfigKey, ClientOptions};
 
 use super::failure::{ErrorResponse, RequestFailure, elements};
+use etcd_platform::environment::Environment;
 use etcd_platform::net::{self, HttpOptions, Url};
 use etcd_platform::tls;
 
@@ -51,6 +52,7 @@ impl Connector {
         tls: Option<Arc<tls::Client>>,
         stall: Duration,
         metadata_address: &str,
+        environment: Environment,
     ) -> Self {
         let options = HttpOptions {
             tls,
@@ -60,7 +62,7 @@ impl Connector {
             local_address: None,
         };
         Self {
-            client: net::HttpClient::with_idle_timeout(options, IDLE_TIMEOUT),
+            client: net::HttpClient::in_environment(options, IDLE_TIMEOUT, environment),
             allows_http: false,
             metadata_address: metadata_address.to_owned(),
         }
@@ -203,7 +205,7 @@ mod tests {
     fn refusal(metadata_address: &str, url: &str, allows_http: bool) -> Option<String> {
         let connector = Connector {
             allows_http,
-            ..Connector::new(None, DIAL_TIMEOUT, metadata_address)
+            ..Connector::new(None, DIAL_TIMEOUT, metadata_address, Environment::Process)
         };
         let uri: http::Uri = url.parse().unwrap();
         let refusal = connector.refusal(uri.host().unwrap(), uri.scheme_str() == Some("https"));

@@ -26,10 +26,19 @@ pub use interface::{RetryNotice, Storage, StorageError};
 use etcd_base::secrets::without_secrets;
 
 /// Opens a directory or a bucket URL, such as `s3://bucket/directory`, `gs://…` or `az://…`. Sends nothing.
-pub fn open(location: &str, notice: RetryNotice) -> Result<Arc<dyn Storage>, String> {
+///
+/// `defaults` are variables that apply unless the process has its own.
+pub fn open(
+    location: &str,
+    defaults: &[(String, String)],
+    notice: RetryNotice,
+) -> Result<Arc<dyn Storage>, String> {
     let location = location.trim();
     if let Some(provider) = provider::of(location) {
-        let variables = std::env::vars_os().collect();
+        let defaults = defaults
+            .iter()
+            .map(|(name, value)| (name.into(), value.into()));
+        let variables = defaults.chain(std::env::vars_os()).collect();
         let limits = bucket::TransferLimits::default();
         let bucket = bucket::CloudBucket::open(location, provider, variables, limits, notice)?;
         return Ok(Arc::new(bucket));

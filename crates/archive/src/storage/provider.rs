@@ -18,6 +18,7 @@ use object_store::{ClientConfigKey, CredentialProvider, Error, ObjectStore, Retr
 use super::failure::Remedies;
 use super::http::Connector;
 use super::variables::{self, Syntax, Variables};
+use etcd_platform::environment::Environment;
 use etcd_platform::tls;
 
 /// Names the CAs that are trusted instead of the system's, for `s3://`.
@@ -286,7 +287,13 @@ fn connector(
     tls: Option<Arc<tls::Client>>,
     stall: Duration,
 ) -> Connector {
-    Connector::new(tls, stall, &metadata_addresses(provider, variables))
+    let environment = Environment::Given(Arc::new(variables.clone()));
+    Connector::new(
+        tls,
+        stall,
+        &metadata_addresses(provider, variables),
+        environment,
+    )
 }
 
 /// The addresses at which the variables permit asking for credentials.

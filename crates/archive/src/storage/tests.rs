@@ -792,7 +792,7 @@ async fn a_ca_bundle_is_trusted_and_an_unknown_ca_fails_at_once() {
 
 #[test]
 fn other_locations_are_refused_without_their_secrets() {
-    let open = |location| super::open(location, Arc::new(|_| {})).map(drop);
+    let open = |location| super::open(location, &[], Arc::new(|_| {})).map(drop);
     let refused = open("ftp://u:secret@h/x").unwrap_err();
     assert!(refused.contains("specify a directory") && !refused.contains("secret"));
     assert!(open(" ").is_err() && open("s3:/bucket/x").is_err());

@@ -24,6 +24,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tower::Service;
 
 use super::{Address, ForwardProxies, Stream, Url, dial};
+use crate::environment::Environment;
 use crate::tls;
 use etcd_base::go::os_error_text;
 use etcd_base::types::BoxError;
@@ -62,12 +63,17 @@ pub struct HttpClient {
 impl HttpClient {
     /// Creates a client; it connects on first use. Proxies are taken from the environment.
     pub fn new(options: HttpOptions) -> Self {
-        Self::with_idle_timeout(options, IDLE_MAX)
+        Self::in_environment(options, IDLE_MAX, Environment::Process)
     }
 
-    /// Creates a client for servers that keep idle connections longer than etcd does.
-    pub fn with_idle_timeout(options: HttpOptions, idle_timeout: Duration) -> Self {
-        Self::with_proxies(options, idle_timeout, ForwardProxies::from_environment())
+    /// Creates a client with the proxies and system CAs that `environment` names.
+    pub fn in_environment(
+        options: HttpOptions,
+        idle_timeout: Duration,
+        environment: Environment,
+    ) -> Self {
+        let proxies = ForwardProxies::from_variables(|name| environment.get(name));
+        Self::build(options, idle_timeout, proxies, environment)
     }
 
     /// Creates a client that ignores the proxies in the environment.
@@ -76,11 +82,21 @@ impl HttpClient {
         idle_timeout: Duration,
         proxies: ForwardProxies,
     ) -> Self {
+        Self::build(options, idle_timeout, proxies, Environment::Process)
+    }
+
+    fn build(
+        options: HttpOptions,
+        idle_timeout: Duration,
+        proxies: ForwardProxies,
+        environment: Environment,
+    ) -> Self {
         let proxies = Arc::new(proxies);
         let (pause_max, idle_max) = (options.pause_max, options.idle_connections_max);
         let mut connector = TimeoutConnector::new(Dialer {
             options: Arc::new(options),
             proxies: proxies.clone(),
+            environment,
         });
         connector.set_read_timeout(Some(pause_max));
         connector.set_write_timeout(Some(pause_max));
@@ -195,6 +211,7 @@ fn broken(error: hyper::Error) -> io::Error {
 /// Opens connections for the client.
 #[derive(Clone)]
 struct Dialer {
+    environment: Environment,
     options: Arc<HttpOptions>,
     proxies: Arc<ForwardProxies>,
 }
@@ -243,7 +260,8 @@ impl Dialer {
         }
         let tls = match &self.options.tls {
             Some(tls) => tls.clone(),
-            None => tls::Client::load(Default::default()).map_err(io::Error::other)?,
+            None => tls::Client::load_in(Default::default(), self.environment.clone())
+                .map_err(io::Error::other)?,
         };
         let handshake = tls.connect(address.server_name(), stream, "http/1.1");
         let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await;

@@ -12,6 +12,7 @@ use super::chain::Trust;
 use super::server::ServerOptions;
 use super::verify::Allowed;
 use super::{files, pem};
+use crate::environment::Environment;
 
 /// The CAs with which the other side verifies a server.
 #[derive(Clone, Copy, Debug)]
@@ -37,7 +38,7 @@ fn parsed<'a>(chain: &'a [CertificateDer<'_>]) -> Vec<Certificate<'a>> {
 fn trust(roots: Roots<'_>, purpose: Purpose, provider: &CryptoProvider) -> Option<Trust> {
     match roots {
         Roots::File(path) => files::trust(path, purpose, provider, &mut Vec::new()).ok(),
-        Roots::System => Some(files::system_trust(provider)),
+        Roots::System => Some(files::system_trust(provider, &Environment::Process)),
         Roots::Unknown => None,
     }
 }

@@ -18,6 +18,7 @@ use super::files::{self, Watched};
 use super::flaw::FileError;
 use super::verify::{Allowed, ServerVerifier};
 use super::{Distrust, Protocol, TlsError, handshake_error_text};
+use crate::environment::Environment;
 
 /// Options of outgoing connections.
 #[derive(Clone, Debug, Default)]
@@ -44,6 +45,7 @@ const UNKNOWN: &str = "certificate signed by unknown authority";
 #[derive(Debug)]
 pub struct Client {
     options: ClientOptions,
+    environment: Environment,
     files: Watched,
     current: ArcSwap<Loaded>,
 }
@@ -59,15 +61,24 @@ struct Loaded {
 impl Client {
     /// Reads the files.
     pub fn load(options: ClientOptions) -> Result<Arc<Self>, TlsError> {
+        Self::load_in(options, Environment::Process)
+    }
+
+    /// Reads the files; `environment` says where the system's CAs are.
+    pub fn load_in(
+        options: ClientOptions,
+        environment: Environment,
+    ) -> Result<Arc<Self>, TlsError> {
         let mut paths: Vec<_> = options.trusted_ca_file.iter().cloned().collect();
         if let Some((cert, key)) = &options.certificate {
             paths.extend([cert.clone(), key.clone()]);
         }
         let files = Watched::new(paths);
-        let loaded = Loaded::read(&options)?;
+        let loaded = Loaded::read(&options, &environment)?;
         files::warn(&loaded.broken);
         Ok(Arc::new(Self {
             options,
+            environment,
             files,
             current: ArcSwap::from_pointee(loaded),
         }))
@@ -76,7 +87,7 @@ impl Client {
     /// The configuration for the next handshake, from the current files.
     pub fn config(&self) -> Arc<ClientConfig> {
         let read = || {
-            let loaded = Loaded::read(&self.options)?;
+            let loaded = Loaded::read(&self.options, &self.environment)?;
             files::newly_broken(&loaded.broken, &self.current.load().broken)?;
             Ok::<_, TlsError>(loaded)
         };
@@ -135,14 +146,14 @@ impl Client {
 }
 
 impl Loaded {
-    fn read(options: &ClientOptions) -> Result<Self, TlsError> {
+    fn read(options: &ClientOptions, environment: &Environment) -> Result<Self, TlsError> {
         let provider = options.protocol.provider()?;
         let algorithms = provider.signature_verification_algorithms;
         let mut broken = Vec::new();
         let trust = match &options.trusted_ca_file {
             _ if options.insecure_skip_verify => None,
             Some(path) => Some(files::trust(path, Purpose::Server, &provider, &mut broken)?),
-            None => Some(files::system_trust(&provider)),
+            None => Some(files::system_trust(&provider, environment)),
         };
         let verifier = Arc::new(ServerVerifier {
             trust,

@@ -15,6 +15,7 @@ use super::certificate::{Certificate, Purpose, without_zeros};
 use super::chain::Trust;
 use super::flaw::{Cause, FileError, Flaw, Input};
 use super::{TlsError, pem};
+use crate::environment::Environment;
 
 /// Identifies a version of a file. Includes the change time, because copying can preserve the modification time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,7 +170,7 @@ pub(super) fn warn(broken: &[FileError]) {
 }
 
 /// Trusts the system's CA certificates, from the files and directories used by Go's library.
-pub(super) fn system_trust(provider: &CryptoProvider) -> Trust {
+pub(super) fn system_trust(provider: &CryptoProvider, environment: &Environment) -> Trust {
     const BUNDLES: [&str; 6] = [
         "/etc/ssl/certs/ca-certificates.crt",
         "/etc/pki/tls/certs/ca-bundle.crt",
@@ -179,7 +180,7 @@ pub(super) fn system_trust(provider: &CryptoProvider) -> Trust {
         "/etc/ssl/cert.pem",
     ];
     const DIRECTORIES: &str = "/etc/ssl/certs:/etc/pki/tls/certs";
-    let variable = |name| std::env::var(name).ok().filter(|text| !text.is_empty());
+    let variable = |name| environment.get(name).filter(|text| !text.is_empty());
     let bundle = match variable("SSL_CERT_FILE") {
         Some(file) => fs::read(file).ok(),
         None => BUNDLES.iter().find_map(|file| fs::read(file).ok()),

@@ -1,11 +1,4 @@
-//! `snapshot restore`: creates the data directory of a new member from a snapshot.
-//!
-//! Keys, leases, users and alarms come from the snapshot; the cluster is new. The directory is for this server or, with
-//! `--format=go`, for etcd.
-//!
-//! Until the last step, which gives the database its name, no etcd can start from the directory, because it is marked
-//! as [`Unfinished`]. A failed or interrupted restore therefore never results in an empty cluster that looks healthy.
-//! Unlike etcd's restore, it can be repeated and leaves nothing else behind if it fails.
+//! Writes the data directory.
 
 use std::fs::File as OsFile;
 use std::io;
@@ -21,8 +14,6 @@ use etcd_base::disk::{Access, Disk, RealDisk, create_dir_all};
 use etcd_base::go::{path_error, quote};
 use etcd_base::types::{BoxError, Origin, RestoreId, Revision};
 use etcd_cli::exit::Failure;
-use etcd_cli::{Command, Flag, Invocation};
-use etcd_ctl::archived;
 use etcd_ctl::progress::{self, Shown};
 use etcd_datadir::migration::snap_file;
 use etcd_platform::logging::Line;
@@ -34,118 +25,40 @@ use etcd_storage::store::{
     PAGE_CACHE_BYTES, RevisionRow, Store, Unfinished,
 };
 
-use super::bootstrap::{self, Founding, TERM};
-use super::bump::{self, Bump, Raised};
-use super::log::log;
-use super::member::compacted_until;
-use super::restore_source::RestoreSource;
-use super::stopped_member::{self, OMIT_DAMAGED};
-use super::{diagnosis, go_member, other_members, restore_id};
+use super::options::{DataFormat, RestoreOptions, RestoreResult};
+use super::source::RestoreSource;
+use crate::bootstrap::{self, Founding, TERM};
+use crate::bump::{Bump, Raised};
+use crate::member::compacted_until;
+use crate::stopped_member;
+use crate::{diagnosis, go_member, restore_id};
+use etcd_ctl::log::log;
 
-pub(super) static COMMAND: Command = Command {
-    name: "restore",
-    usage: "<filename> --data-dir {output dir} [options]",
-    short: "Creates the data directory of a new member from a snapshot",
-    flags: &[
-        Flag::text("data-dir", "directory to create (default <name>.etcd)"),
-        Flag::text(
-            "wal-dir",
-            "WAL directory, new or empty (default: inside the data directory)",
-        ),
-        Flag::text(
-            "initial-cluster",
-            "members of the new cluster, as name=url,...",
-        )
-        .or("default=http://localhost:2380"),
-        Flag::text(
-            "initial-cluster-token",
-            "token that makes the IDs of the new cluster unique",
-        )
-        .or("etcd-cluster"),
-        Flag::text("initial-advertise-peer-urls", "peer URLs of this member")
-            .or("http://localhost:2380"),
-        Flag::text("name", "name of this member").or("default"),
-        Flag::bool(
-            "skip-hash-check",
-            "accept a snapshot with a missing or wrong checksum, such as a copied database",
-        ),
-        Flag::uint(
-            "initial-memory-map-size",
-            "accepted for compatibility; has no effect",
-        )
-        .or("10737418240"),
-        bump::FLAG,
-        Flag::bool(
-            "mark-compacted",
-            "mark all revisions up to the bumped revision as compacted; requires --bump-revision",
-        ),
-        Flag::text(
-            "format",
-            "format of the data directory: native for this server, go for upstream etcd",
-        )
-        .or("native")
-        .offering(&["native", "go"])
-        .beyond(),
-        Flag::bool(
-            "disable-auth",
-            "disable authentication: anyone can then read and write the data",
-        )
-        .beyond(),
-        OMIT_DAMAGED,
-        archived::FROM,
-        archived::AT,
-        archived::REVISION,
-        archived::INDEX,
-        archived::CHAIN,
-        archived::ACCEPT_EARLIER,
-    ],
-    run: Some(|invocation| Box::pin(async move { run(&invocation).await })),
-    ..Command::NEW
-};
-
-async fn run(invocation: &Invocation) -> Result<(), Failure> {
-    let bump = Bump::of(invocation)?;
-    let is_archived = invocation.flags.is_given("from");
-    match is_archived {
-        true => invocation.takes(0..=0, "--from cannot be combined with a snapshot file")?,
-        false => invocation.takes(1..=1, "snapshot restore requires exactly one argument")?,
-    }
-    let flags = &invocation.flags;
-    let go = match flags.text("format").as_str() {
-        "native" => false,
-        "go" => true,
-        other => {
-            let other = quote(other);
-            let message =
-                format!("invalid argument {other} for \"--format\" flag: use native or go");
-            return Err(invocation.misused(&message));
-        }
-    };
+/// Creates the data directory of a member. It blocks, except while it waits for an archive.
+pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> {
+    let (bump, is_upstream) = (options.bump, options.format == DataFormat::Upstream);
     let founding = bootstrap::found(
-        &flags.text("name"),
-        &flags.text("initial-cluster"),
-        &flags.text("initial-cluster-token"),
-        &flags.text("initial-advertise-peer-urls"),
+        &options.name,
+        &options.initial_cluster,
+        &options.initial_cluster_token,
+        &options.peer_urls,
     )
     .map_err(Failure::error)?;
     let directories = Directories::choose(
-        flags.text("data-dir"),
-        flags.text("wal-dir"),
-        &flags.text("name"),
+        options.data_dir.clone(),
+        options.wal_dir.clone(),
+        &options.name,
     )
     .map_err(Failure::error)?;
-    let source = RestoreSource::of(invocation).await?;
-    let snapshot = source.text();
+    let source = RestoreSource::open(&options.point, &options.variables).await?;
+    let (snapshot, is_archived) = (source.text(), options.point.is_archive());
     let say = |message: &'static str| {
         log(Line::info(message)
             .with("path", snapshot.as_str())
             .display("wal-dir", directories.wal.display())
             .with("data-dir", directories.data_text.as_str())
             .display("snap-dir", directories.snap.display())
-            .with(
-                "initial-memory-map-size",
-                flags.uint("initial-memory-map-size"),
-            ));
+            .with("initial-memory-map-size", options.initial_memory_map_size));
     };
     say("restoring snapshot");
     let path = PathBuf::from(&snapshot);
@@ -153,8 +66,8 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
     if !is_archived {
         // With a wrong file name, no restore is attempted.
         OsFile::open(&path).map_err(|error| Failure::error(path_error("open", &path, &error)))?;
-        if flags.bool("skip-hash-check") && store::is_native(&RealDisk, &path) {
-            let files = stopped_member::Files::beside(&path, flags.bool(OMIT_DAMAGED.name));
+        if options.skip_hash_check && store::is_native(&RealDisk, &path) {
+            let files = stopped_member::Files::beside(&path, options.omit_damaged);
             // The data directory is not created before the source is known to be usable.
             let scratch = std::path::absolute(&directories.data)?;
             let scratch = scratch
@@ -167,10 +80,10 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
                     .map_err(Failure::error)?,
             );
         } else {
-            diagnosis::check(&path, !flags.bool("skip-hash-check")).map_err(Failure::error)?;
+            diagnosis::check(&path, !options.skip_hash_check).map_err(Failure::error)?;
         }
     }
-    if flags.bool(OMIT_DAMAGED.name) && copy.is_none() {
+    if options.omit_damaged && copy.is_none() {
         return Err(Failure::args(
             "--omit-damaged requires a member's database, and --skip-hash-check",
         ));
@@ -181,7 +94,7 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
     let restored: Result<_, BoxError> = async {
         remove_remains(&*disk, &member_dir)?;
         let scratch = member_dir.join("archived");
-        let verify = |shown: &Shown| check_sha256(&path, flags.bool("skip-hash-check"), shown);
+        let verify = |shown: &Shown| check_sha256(&path, options.skip_hash_check, shown);
         // Here, so that it and the database in it belong to the owner of the data directory.
         create_dir_all(&*disk, &scratch).map_err(|error| path_error("mkdir", &scratch, &error))?;
         let located = source.locate(&scratch).await;
@@ -190,7 +103,7 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
             (Some(replay), _) => Content::Archive(Box::new(replay)),
             (None, Some(copy)) => Content::Snapshot(as_snapshot(&copy.frozen, &scratch)?),
             (None, None) => {
-                if go {
+                if is_upstream {
                     verify(&progress::bytes(path.metadata()?.len()))?;
                 }
                 Content::Snapshot(File::open(&RealDisk, &path)?)
@@ -217,7 +130,7 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
             origin: located.origin,
             member_dir: &member_dir,
             wal_dir: &wal_dir,
-            disable_auth: flags.bool("disable-auth"),
+            disable_auth: options.disable_auth,
         };
         // What is open stays until it has been read.
         let remove_scratch = || match scratch.exists() {
@@ -227,7 +140,7 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
         let written = match content {
             Content::Snapshot(file) => {
                 remove_scratch()?;
-                match go {
+                match is_upstream {
                     true => {
                         let restore_id = restore_id::of(&file, raised.revision, false)?;
                         member.write_for_go(&file, restore_id, &disk)
@@ -235,7 +148,7 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
                     false => member.write(&file, || verify(&Shown::nothing()), &disk),
                 }
             }
-            Content::Archive(replay) if go => {
+            Content::Archive(replay) if is_upstream => {
                 let (restore_id, file) = member.snapshot_of(*replay, &scratch)?;
                 remove_scratch()?;
                 member.write_for_go(&file, restore_id, &disk)
@@ -245,10 +158,10 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
                 Ok(remove_scratch()?)
             }
         };
-        written.map(|()| (located.arguments, raised.amount))
+        written.map(|()| (located.point, raised.amount))
     }
     .await;
-    let (state, amount) = restored.map_err(|reason| {
+    let (point, revision_bump) = restored.map_err(|reason| {
         // Frees the disk space. The mark remains.
         let _ = remove_remains(&*disk, &member_dir);
         log(
@@ -258,7 +171,7 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
         Failure::error(reason)
     })?;
     // The member is complete: next to its database, the mark is ignored, and the server would replace it as well.
-    if !go && let Err(error) = store::move_into_place(&*disk, &member_dir) {
+    if !is_upstream && let Err(error) = store::move_into_place(&*disk, &member_dir) {
         let place = store::database_path(&member_dir);
         log(
             Line::warn("the database is moved into place when etcd starts")
@@ -266,14 +179,16 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
         );
     }
     say("restored snapshot");
-    // The same flags give the same result everywhere otherwise, and etcd prints nothing.
-    match is_archived || bump == Bump::Auto {
-        true => other_members::print(invocation, &founding, &state, amount),
-        false => Ok(()),
-    }
+    let mut others = founding.members;
+    others.retain(|member| member.id != founding.own.0);
+    Ok(RestoreResult {
+        point,
+        revision_bump,
+        others,
+    })
 }
 
-pub(super) fn as_snapshot(state: &Frozen, scratch: &Path) -> Result<File, BoxError> {
+pub(crate) fn as_snapshot(state: &Frozen, scratch: &Path) -> Result<File, BoxError> {
     let path = scratch.join("snapshot.db");
     write_beside(state, &path)?.install()?;
     Ok(File::open(&RealDisk, &path)?)
@@ -298,7 +213,7 @@ fn log_members(founding: &Founding) {
 }
 
 /// Rejects a snapshot whose checksum does not match. `shown` counts the bytes.
-pub(super) fn check_sha256(path: &Path, skip: bool, shown: &Shown) -> Result<(), BoxError> {
+pub(crate) fn check_sha256(path: &Path, skip: bool, shown: &Shown) -> Result<(), BoxError> {
     let file = OsFile::open(path).map_err(|error| path_error("open", path, &error))?;
     let in_words = |error: io::Error| path_error("read", path, &error);
     let bytes = file.metadata().map_err(in_words)?.len();
@@ -383,7 +298,7 @@ fn holds_no_file(directory: &Path) -> bool {
 }
 
 /// Removes what a failed attempt has created in a marked directory, except the mark.
-pub(super) fn remove_remains(disk: &dyn Disk, member_dir: &Path) -> Result<(), BoxError> {
+pub(crate) fn remove_remains(disk: &dyn Disk, member_dir: &Path) -> Result<(), BoxError> {
     for (directory, kept) in [
         (member_dir.to_owned(), "snap"),
         (member_dir.join("snap"), "db"),
@@ -407,18 +322,18 @@ pub(super) fn remove_remains(disk: &dyn Disk, member_dir: &Path) -> Result<(), B
 const MEMBERS: [Bucket; 2] = [Bucket::Members, Bucket::MembersRemoved];
 
 /// A member to be created in a marked directory.
-pub(super) struct New<'a> {
-    pub(super) founding: &'a Founding,
-    pub(super) raised: &'a Raised,
-    pub(super) origin: Option<Origin>,
-    pub(super) member_dir: &'a Path,
-    pub(super) wal_dir: &'a Path,
-    pub(super) disable_auth: bool,
+pub(crate) struct New<'a> {
+    pub(crate) founding: &'a Founding,
+    pub(crate) raised: &'a Raised,
+    pub(crate) origin: Option<Origin>,
+    pub(crate) member_dir: &'a Path,
+    pub(crate) wal_dir: &'a Path,
+    pub(crate) disable_auth: bool,
 }
 
 impl New<'_> {
     /// Creates a member for this server, unless `verify` refuses the file meanwhile.
-    pub(super) fn write(
+    pub(crate) fn write(
         &self,
         file: &File,
         verify: impl FnOnce() -> Result<(), BoxError> + Send,

@@ -2,12 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use super::bump::KnownRevisions;
-use super::other_members;
-use etcd_archive::{Archive, Name, Replay, Replayed, SnapshotName, Wanted};
+use super::options::RestorePoint;
+use crate::bump::KnownRevisions;
+use etcd_archive::{Archive, Name, Recovered, Replay, Replayed, SnapshotName, Target, Wanted};
 use etcd_base::secrets::without_secrets;
 use etcd_base::types::Origin;
-use etcd_cli::Invocation;
 use etcd_cli::exit::Failure;
 use etcd_ctl::archived;
 
@@ -26,26 +25,22 @@ pub(super) struct Located {
     pub(super) replay: Option<Replay>,
     pub(super) known: KnownRevisions,
     pub(super) origin: Option<Origin>,
-    /// The arguments with which other members find the same.
-    pub(super) arguments: Vec<String>,
+    /// With this, other members find the same.
+    pub(super) point: RestorePoint,
 }
 
 impl RestoreSource {
-    pub(super) async fn of(invocation: &Invocation) -> Result<Self, Failure> {
-        let flags = &invocation.flags;
-        if !flags.is_given("from") {
-            let of_archive = ["at", "revision", "index", "accept-earlier"];
-            return match of_archive.iter().find(|name| flags.is_given(name)) {
-                None => Ok(Self::File(invocation.text(0).into())),
-                Some(name) => Err(Failure::args(format!(
-                    "--{name} requires an archive: specify it with --from"
-                ))),
-            };
-        }
-        Ok(Self::Archive {
-            wanted: archived::wanted(invocation)?,
-            archive: archived::open(invocation).await?,
-            location: flags.text("from"),
+    pub(super) async fn open(
+        point: &RestorePoint,
+        variables: &[(String, String)],
+    ) -> Result<Self, Failure> {
+        Ok(match point.clone() {
+            RestorePoint::File(path) => Self::File(path),
+            RestorePoint::Archive { location, wanted } => Self::Archive {
+                archive: archived::open_location(&location, variables).await?,
+                location,
+                wanted,
+            },
         })
     }
 
@@ -73,29 +68,59 @@ impl RestoreSource {
         Ok(Located {
             known: KnownRevisions::of_archive(&archive.catalog, found.snapshot.timeline, exact),
             origin: Some(origin(&found.snapshot, index, revision)),
-            arguments: other_members::archived_state(location, wanted.target, &found),
+            point: fixed_point(location, wanted.target, &found),
             replay: Some(found.state),
         })
     }
 }
 
 async fn locate_file(path: &Path) -> Result<Located, Failure> {
-    let absolute = other_members::absolute(&path.to_string_lossy());
+    let file = absolute(&path.to_string_lossy());
     let mut located = Located {
         replay: None,
         known: KnownRevisions::beside(path),
         origin: None,
-        arguments: vec![absolute.clone()],
+        point: RestorePoint::File(file.clone().into()),
     };
     // It may be a file of an archive in a directory.
-    let root = Path::new(&absolute).ancestors().nth(2);
-    let inside = root.and_then(|root| Path::new(&absolute).strip_prefix(root).ok()?.to_str());
+    let root = Path::new(&file).ancestors().nth(2);
+    let inside = root.and_then(|root| Path::new(&file).strip_prefix(root).ok()?.to_str());
     if let (Some(root), Some(Name::Snapshot(name))) = (root, inside.and_then(Name::parse)) {
-        let archive = archived::open_location(&root.to_string_lossy()).await?;
+        let archive = archived::open_location(&root.to_string_lossy(), &[]).await?;
         located.known = KnownRevisions::of_archive(&archive.catalog, name.timeline, None);
         located.origin = Some(origin(&name, name.index, name.revision));
     }
     Ok(located)
+}
+
+/// Names a state whatever the time is, and whatever is added to the archive.
+fn fixed_point(location: &str, target: Target, found: &Recovered<Replay>) -> RestorePoint {
+    let target = match target {
+        Target::Time(_) if found.shortfall.is_none() => target,
+        _ => Target::Index(found.state.position().0),
+    };
+    let location = if location.contains("://") {
+        without_secrets(location).into_owned()
+    } else {
+        absolute(location.trim())
+    };
+    let chain = Some(found.snapshot.timeline.selector());
+    RestorePoint::Archive {
+        location,
+        wanted: Wanted {
+            target,
+            chain,
+            accepts_earlier: false,
+        },
+    }
+}
+
+fn absolute(path: &str) -> String {
+    let absolute = std::path::absolute(path);
+    absolute.map_or_else(
+        |_| path.to_owned(),
+        |path| path.to_string_lossy().into_owned(),
+    )
 }
 
 fn origin(snapshot: &SnapshotName, index: u64, revision: i64) -> Origin {

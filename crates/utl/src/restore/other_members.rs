@@ -1,8 +1,7 @@
 //! The commands with which the other members of a cluster restore exactly what the first one did.
 
-use super::bootstrap::Founding;
-use etcd_archive::{Recovered, Replay, Replayed, Target};
-use etcd_base::secrets::without_secrets;
+use super::options::{RestorePoint, RestoreResult};
+use etcd_archive::Target;
 use etcd_cli::Invocation;
 use etcd_cli::exit::Failure;
 use etcd_ctl::print::say;
@@ -17,45 +16,30 @@ const SHARED: [&str; 5] = [
 ];
 const SHARED_SWITCHES: [&str; 2] = ["skip-hash-check", "disable-auth"];
 
-/// Arguments that name a state whatever the time is, and whatever is added to the archive.
-pub(super) fn archived_state(
-    location: &str,
-    target: Target,
-    found: &Recovered<Replay>,
-) -> Vec<String> {
-    let target = match target {
-        Target::Time(time) if found.shortfall.is_none() => format!("--at={time}"),
-        _ => format!("--index={}", found.state.position().0),
-    };
-    let location = match location.contains("://") {
-        true => without_secrets(location).into_owned(),
-        false => absolute(location.trim()),
-    };
-    let chain = found.snapshot.timeline.selector();
-    vec![
-        format!("--from={location}"),
-        format!("--chain={chain}"),
-        target,
-    ]
+impl RestorePoint {
+    /// As arguments of `etcdutl snapshot restore` or `etcd cluster restore`.
+    pub fn arguments(&self) -> Vec<String> {
+        let (location, wanted) = match self {
+            Self::File(path) => return vec![path.to_string_lossy().into_owned()],
+            Self::Archive { location, wanted } => (location, wanted),
+        };
+        let mut arguments = vec![format!("--from={location}")];
+        // Unlike --timeline, earlier releases know this name, and scripts may look for it.
+        arguments.extend(wanted.chain.iter().map(|it| format!("--chain={it}")));
+        arguments.extend(match wanted.target {
+            Target::Latest => None,
+            Target::Time(time) => Some(format!("--at={time}")),
+            Target::Revision(revision) => Some(format!("--revision={revision}")),
+            Target::Index(index) => Some(format!("--index={index}")),
+        });
+        arguments
+    }
 }
 
-pub(super) fn absolute(path: &str) -> String {
-    let absolute = std::path::absolute(path);
-    absolute.map_or_else(
-        |_| path.to_owned(),
-        |path| path.to_string_lossy().into_owned(),
-    )
-}
-
-/// Prints a command for each of them. `state`: the arguments that name what is restored.
-pub(super) fn print(
-    invocation: &Invocation,
-    founding: &Founding,
-    state: &[String],
-    bump: u64,
-) -> Result<(), Failure> {
-    let flags = &invocation.flags;
-    let mut shared = state.to_vec();
+/// Prints a command for each of the other members.
+pub(super) fn print(invocation: &Invocation, restored: &RestoreResult) -> Result<(), Failure> {
+    let (flags, bump) = (&invocation.flags, restored.revision_bump);
+    let mut shared = restored.point.arguments();
     if bump > 0 {
         shared.extend([
             format!("--bump-revision={bump}"),
@@ -66,7 +50,7 @@ pub(super) fn print(
     shared.extend(given.map(|name| format!("--{name}={}", flags.text(name))));
     let switches = SHARED_SWITCHES.iter().filter(|name| flags.bool(name));
     shared.extend(switches.map(|name| format!("--{name}")));
-    for member in founding.members.iter().filter(|it| it.id != founding.own.0) {
+    for member in &restored.others {
         let own = [
             format!("--name={}", member.name),
             format!(

@@ -1,0 +1,131 @@
+//! `etcdutl snapshot restore`: its flags and output.
+
+use super::create::restore;
+use super::options::{DataFormat, RestoreOptions, RestorePoint};
+use super::other_members;
+use crate::bump::{self, Bump};
+use crate::stopped_member::OMIT_DAMAGED;
+use etcd_base::go::quote;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_ctl::archived;
+
+pub(crate) static COMMAND: Command = Command {
+    name: "restore",
+    usage: "<filename> --data-dir {output dir} [options]",
+    short: "Creates the data directory of a new member from a snapshot",
+    flags: &[
+        Flag::text("data-dir", "directory to create (default <name>.etcd)"),
+        Flag::text(
+            "wal-dir",
+            "WAL directory, new or empty (default: inside the data directory)",
+        ),
+        Flag::text(
+            "initial-cluster",
+            "members of the new cluster, as name=url,...",
+        )
+        .or("default=http://localhost:2380"),
+        Flag::text(
+            "initial-cluster-token",
+            "token that makes the IDs of the new cluster unique",
+        )
+        .or("etcd-cluster"),
+        Flag::text("initial-advertise-peer-urls", "peer URLs of this member")
+            .or("http://localhost:2380"),
+        Flag::text("name", "name of this member").or("default"),
+        Flag::bool(
+            "skip-hash-check",
+            "accept a snapshot with a missing or wrong checksum, such as a copied database",
+        ),
+        Flag::uint(
+            "initial-memory-map-size",
+            "accepted for compatibility; has no effect",
+        )
+        .or("10737418240"),
+        bump::FLAG,
+        Flag::bool(
+            "mark-compacted",
+            "mark all revisions up to the bumped revision as compacted; requires --bump-revision",
+        ),
+        Flag::text(
+            "format",
+            "format of the data directory: native for this server, go for upstream etcd",
+        )
+        .or("native")
+        .offering(&["native", "go"])
+        .beyond(),
+        Flag::bool(
+            "disable-auth",
+            "disable authentication: anyone can then read and write the data",
+        )
+        .beyond(),
+        OMIT_DAMAGED,
+        archived::FROM,
+        archived::AT,
+        archived::REVISION,
+        archived::INDEX,
+        archived::CHAIN,
+        archived::ACCEPT_EARLIER,
+    ],
+    run: Some(|invocation| Box::pin(async move { run(&invocation).await })),
+    ..Command::NEW
+};
+
+async fn run(invocation: &Invocation) -> Result<(), Failure> {
+    let bump = Bump::of(invocation)?;
+    let is_archived = invocation.flags.is_given("from");
+    match is_archived {
+        true => invocation.takes(0..=0, "--from cannot be combined with a snapshot file")?,
+        false => invocation.takes(1..=1, "snapshot restore requires exactly one argument")?,
+    }
+    let flags = &invocation.flags;
+    let format = match flags.text("format").as_str() {
+        "native" => DataFormat::Native,
+        "go" => DataFormat::Upstream,
+        other => {
+            let other = quote(other);
+            let message =
+                format!("invalid argument {other} for \"--format\" flag: use native or go");
+            return Err(invocation.misused(&message));
+        }
+    };
+    let restored = restore(RestoreOptions {
+        point: point(invocation)?,
+        variables: Vec::new(),
+        name: flags.text("name"),
+        peer_urls: flags.text("initial-advertise-peer-urls"),
+        initial_cluster: flags.text("initial-cluster"),
+        initial_cluster_token: flags.text("initial-cluster-token"),
+        data_dir: flags.text("data-dir"),
+        wal_dir: flags.text("wal-dir"),
+        bump,
+        format,
+        skip_hash_check: flags.bool("skip-hash-check"),
+        omit_damaged: flags.bool(OMIT_DAMAGED.name),
+        disable_auth: flags.bool("disable-auth"),
+        initial_memory_map_size: flags.uint("initial-memory-map-size"),
+    });
+    let restored = restored.await?;
+    // The same flags give the same result everywhere otherwise, and etcd prints nothing.
+    if is_archived || bump == Bump::Auto {
+        other_members::print(invocation, &restored)?;
+    }
+    Ok(())
+}
+
+fn point(invocation: &Invocation) -> Result<RestorePoint, Failure> {
+    let flags = &invocation.flags;
+    if flags.is_given("from") {
+        return Ok(RestorePoint::Archive {
+            wanted: archived::wanted(invocation)?,
+            location: flags.text("from"),
+        });
+    }
+    let of_archive = ["at", "revision", "index", "accept-earlier"];
+    match of_archive.iter().find(|name| flags.is_given(name)) {
+        None => Ok(RestorePoint::File(invocation.text(0).into())),
+        Some(name) => Err(Failure::args(format!(
+            "--{name} requires an archive: specify it with --from"
+        ))),
+    }
+}
