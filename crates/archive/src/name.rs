@@ -64,7 +64,7 @@ impl TimelineId {
         }
     }
 
-    /// The value of `--chain` that selects this timeline and no other.
+    /// The value of `--timeline` that selects this timeline and no other.
     pub fn selector(self) -> String {
         match self.generation {
             0 => format!("{self}-t0"),
@@ -72,7 +72,7 @@ impl TimelineId {
         }
     }
 
-    /// Whether a value of `--chain` selects it: its name, or the part up to the cluster, the restore or the generation.
+    /// Whether a value of `--timeline` selects it: its name, or the part up to the cluster, the restore or the generation.
     pub fn is_selected_by(self, chain: &str) -> bool {
         let selector = self.selector();
         let rest = selector.strip_prefix(chain);

@@ -1,4 +1,5 @@
-//! Selects the timeline that contains a recovery target. If that is ambiguous, the operator must choose with `--chain`.
+//! Selects the timeline that contains a recovery target. If that is ambiguous, the operator must choose with `--timeline`.
+//! Messages print its alias `--chain`, which scripts look for.
 
 use jiff::SignedDuration;
 
@@ -41,7 +42,7 @@ pub struct Wanted {
 }
 
 impl Catalog {
-    /// The timelines that `--chain` selects, or all.
+    /// The timelines that `--timeline` selects, or all.
     pub fn selected(&self, chain: Option<&str>) -> Result<Vec<&Timeline>, RecoveryError> {
         let all: Vec<_> = self.timelines.iter().collect();
         let Some(chain) = chain else { return Ok(all) };

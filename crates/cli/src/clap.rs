@@ -33,6 +33,7 @@ pub fn to_clap(command: &Command) -> clap::Command {
 fn arg(flag: &Flag, global: bool) -> clap::Arg {
     let mut arg = clap::Arg::new(flag.name)
         .long(flag.name)
+        .aliases(flag.alias)
         .help(flag.help)
         .global(global);
     if let Some(letter) = flag.short {

@@ -8,6 +8,8 @@ use etcd_base::go::{parse_bool, parse_csv, parse_duration, parse_int, parse_uint
 pub struct Flag {
     pub name: &'static str,
     pub short: Option<char>,
+    /// A former name that is still accepted.
+    pub alias: Option<&'static str>,
     pub kind: FlagKind,
     /// The default, as it would be given on the command line.
     pub default: &'static str,
@@ -63,6 +65,7 @@ impl Flag {
         Self {
             name,
             short: None,
+            alias: None,
             kind,
             default: "",
             help,
@@ -99,6 +102,11 @@ impl Flag {
     /// Sets the default.
     pub const fn or(mut self, default: &'static str) -> Self {
         self.default = default;
+        self
+    }
+
+    pub const fn alias(mut self, name: &'static str) -> Self {
+        self.alias = Some(name);
         self
     }
 
@@ -163,7 +171,10 @@ impl Flags {
     }
 
     pub fn find(&self, name: &str) -> Option<&'static Flag> {
-        self.known.iter().find(|flag| flag.name == name).copied()
+        let mut known = self.known.iter();
+        known
+            .find(|flag| flag.name == name || flag.alias == Some(name))
+            .copied()
     }
 
     pub fn find_short(&self, letter: char) -> Option<&'static Flag> {

@@ -216,7 +216,7 @@ pub(super) struct Invite {
 #[derive(Args)]
 pub(super) struct Restore {
     /// A snapshot file to restore instead of an archive
-    #[arg(conflicts_with_all = ["from", "at", "revision", "index", "chain"])]
+    #[arg(conflicts_with_all = ["from", "at", "revision", "index", "timeline"])]
     pub(super) snapshot: Option<String>,
     /// The archive [default: ETCD_BACKUP_TO in /etc/etcd/backup.conf]
     #[arg(long, value_name = "LOCATION")]
@@ -231,13 +231,13 @@ pub(super) struct Restore {
     #[arg(long, group = "target")]
     pub(super) index: Option<u64>,
     /// The timeline, as in etcdutl backup list
-    #[arg(long, value_name = "TIMELINE")]
-    pub(super) chain: Option<String>,
+    #[arg(long, visible_alias = "chain")]
+    pub(super) timeline: Option<String>,
     /// Restore a single-member cluster, because the other hosts are gone
     #[arg(long, conflicts_with = "initial_cluster")]
     pub(super) alone: bool,
     /// Only check that this host can read the source, then stop its member: for all hosts but the one that restores first
-    #[arg(long, conflicts_with_all = ["alone", "again", "initial_cluster", "target", "chain"])]
+    #[arg(long, conflicts_with_all = ["alone", "again", "initial_cluster", "target", "timeline"])]
     pub(super) prepare: bool,
     /// Restore although the same recovery target has been restored here before
     #[arg(long)]

@@ -274,7 +274,7 @@ fn point(host: &Host, options: &Restore) -> Outcome<RestorePoint> {
     let target = archived::target(options.at.as_deref(), options.revision, options.index);
     let wanted = Wanted {
         target: target.map_err(message)?,
-        chain: options.chain.clone().filter(|it| !it.is_empty()),
+        chain: options.timeline.clone().filter(|it| !it.is_empty()),
         accepts_earlier: false,
     };
     Ok(RestorePoint::Archive {
@@ -294,7 +294,7 @@ fn source(host: &Host, options: &Restore) -> Outcome<Vec<String>> {
         ("at", options.at.clone()),
         ("revision", number(options.revision)),
         ("index", number(options.index)),
-        ("chain", options.chain.clone()),
+        ("chain", options.timeline.clone()),
     ];
     Ok(flags
         .into_iter()

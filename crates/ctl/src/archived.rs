@@ -17,10 +17,11 @@ pub const FROM: Flag = Flag::text(
     "archive location: a directory, s3://bucket/directory, gs://… or az://…",
 )
 .beyond();
-pub const CHAIN: Flag = Flag::text(
-    "chain",
-    "cluster or timeline in the archive, if ambiguous: see `etcdutl backup list`",
+pub const TIMELINE: Flag = Flag::text(
+    "timeline",
+    "cluster or timeline in the archive, if ambiguous: see `etcdutl backup list` (alias: --chain)",
 )
+.alias("chain")
 .beyond();
 pub const AT: Flag = Flag::text(
     "at",
@@ -64,9 +65,9 @@ pub async fn open_location(
     Archive::open(storage, warn).await.map_err(Failure::error)
 }
 
-/// The value of `--chain`.
+/// The value of `--timeline`.
 pub fn chain(invocation: &Invocation) -> Option<String> {
-    Some(invocation.flags.text("chain")).filter(|chain| !chain.is_empty())
+    Some(invocation.flags.text("timeline")).filter(|chain| !chain.is_empty())
 }
 
 /// The target that `--at`, `--revision` and `--index` name. An empty value, as of a variable that is not set, never means the

@@ -35,7 +35,7 @@ static LIST: Command = Command {
 static VERIFY: Command = Command {
     name: "verify",
     short: "Restores the latest state to a temporary directory and compares it with the cluster's hashes",
-    flags: &[archived::FROM, archived::CHAIN, SCRATCH, MAX_AGE],
+    flags: &[archived::FROM, archived::TIMELINE, SCRATCH, MAX_AGE],
     run: Some(|invocation| Box::pin(verify(invocation))),
     ..Command::NEW
 };

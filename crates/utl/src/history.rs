@@ -36,7 +36,7 @@ pub(super) static COMMAND: Command = Command {
     short: "Prints who changed a key, and when, from an archive or a member's WAL",
     flags: &[
         archived::FROM,
-        archived::CHAIN,
+        archived::TIMELINE,
         Flag::text(
             "data-dir",
             "data directory of a running or stopped member (instead of --from)",
@@ -174,12 +174,12 @@ impl History {
             if let ([_, _, ..], [first, ..], Some(last)) =
                 (&timelines[..], &self.found[before..], self.found.last())
             {
-                log(
-                    Line::info("found changes in a timeline; --chain selects it")
-                        .display("chain", timeline.id.selector())
-                        .with("first-revision", first.revision.unwrap_or_default())
-                        .with("last-revision", last.revision.unwrap_or_default()),
-                );
+                log(Line::info(
+                    "found changes in a timeline; --timeline (alias: --chain) selects it",
+                )
+                .display("chain", timeline.id.selector())
+                .with("first-revision", first.revision.unwrap_or_default())
+                .with("last-revision", last.revision.unwrap_or_default()));
             }
         }
         // Two archivers may have kept one history in two timelines.

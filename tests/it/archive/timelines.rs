@@ -65,7 +65,7 @@ fn an_archive_of_format_1_is_restored_and_continued() {
         );
         assert_eq!(keys(&archive, &["--revision=3"]), "a/0 a/1");
         assert_eq!(
-            keys(&archive, &["--revision=6", "--chain=cdf818194e3a8c32-0"]),
+            keys(&archive, &["--revision=6", "--timeline=cdf818194e3a8c32-0"]),
             "a/0 a/2 a/3"
         );
     };

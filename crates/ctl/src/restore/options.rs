@@ -6,7 +6,7 @@ use jiff::{Timestamp, Zoned};
 
 use super::plan::RestorePolicy;
 use super::selection::{self, Selector};
-use crate::archived::{ACCEPT_EARLIER, AT, CHAIN, FROM, REVISION};
+use crate::archived::{ACCEPT_EARLIER, AT, FROM, REVISION, TIMELINE};
 use etcd_archive::parse_time;
 use etcd_base::go::quote;
 use etcd_cli::exit::Failure;
@@ -19,7 +19,7 @@ pub(super) const FLAGS: &[Flag] = &[
     AT,
     REVISION,
     FROM,
-    CHAIN,
+    TIMELINE,
     ACCEPT_EARLIER,
     Flag::text("snapshot", "restore the keys from this snapshot file"),
     Flag::bool("delete-newer", "delete keys that did not exist at the recovery target"),
@@ -59,7 +59,7 @@ impl RestoreOptions {
             "restore takes no arguments: select keys with --prefix or --exact-key",
         )?;
         let flags = &invocation.flags;
-        for name in [AT.name, FROM.name, CHAIN.name, "snapshot"] {
+        for name in [AT.name, FROM.name, TIMELINE.name, "snapshot"] {
             if flags.is_given(name) && flags.bytes(name).is_empty() {
                 return Err(empty(name));
             }
@@ -144,7 +144,7 @@ fn wanted(invocation: &Invocation) -> Result<Wanted, Failure> {
         (false, _) => Some(flags.text(FROM.name)).filter(|from| Path::new(from).is_file()),
     };
     let is_archive = has_from && snapshot.is_none();
-    for name in [CHAIN.name, ACCEPT_EARLIER.name] {
+    for name in [TIMELINE.name, ACCEPT_EARLIER.name] {
         if flags.is_given(name) && !is_archive {
             return refused(&format!(
                 "--{name} requires an archive: specify it with --from"

@@ -64,7 +64,7 @@ pub(crate) static COMMAND: Command = Command {
         archived::AT,
         archived::REVISION,
         archived::INDEX,
-        archived::CHAIN,
+        archived::TIMELINE,
         archived::ACCEPT_EARLIER,
     ],
     run: Some(|invocation| Box::pin(async move { run(&invocation).await })),

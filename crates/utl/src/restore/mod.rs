@@ -18,3 +18,5 @@ pub use options::{DataFormat, RestoreOptions, RestorePoint, RestoreResult};
 
 pub use create::restore;
 pub(crate) use create::{New, as_snapshot};
+#[cfg(test)]
+pub(crate) use create::{check_sha256, remove_remains};
