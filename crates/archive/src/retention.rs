@@ -26,6 +26,26 @@ pub struct Retention {
 type Period = fn(Timestamp) -> i64;
 
 impl Retention {
+    /// The latest hours, days and weeks that have a snapshot.
+    fn periods(&self, times: &[Timestamp]) -> [(Period, Vec<i64>); 3] {
+        let periods: [(Period, usize); 3] =
+            [(hour, self.hours), (day, self.days), (week, self.weeks)];
+        periods.map(|(period, count)| {
+            let all: BTreeSet<_> = times.iter().copied().map(period).collect();
+            (period, all.into_iter().rev().take(count).collect())
+        })
+    }
+
+    /// Of snapshots at these ascending times, the indexes of those that are retained.
+    pub fn retained(&self, times: &[Timestamp]) -> BTreeSet<usize> {
+        let mut retained = BTreeSet::new();
+        for (period, numbers) in self.periods(times) {
+            let latest = |number| times.iter().rposition(|time| period(*time) == number);
+            retained.extend(numbers.into_iter().filter_map(latest));
+        }
+        retained
+    }
+
     /// The files that the archiver of a timeline deletes.
     pub fn surplus(&self, catalog: &Catalog, own: TimelineId) -> Vec<String> {
         // A snapshot from the future would take the place of real ones, so it neither counts nor is deleted.
@@ -47,15 +67,7 @@ impl Retention {
         lineage.retain(|it| !it.snapshots.is_empty() || it.id != own && has_no_snapshot(it.id));
         let snapshots = lineage.iter().flat_map(|timeline| &timeline.snapshots);
         let times = snapshots.filter(|it| !it.is_kept).map(|it| it.time);
-        let periods: [(Period, usize); 3] =
-            [(hour, self.hours), (day, self.days), (week, self.weeks)];
-        let retained = periods.map(|(period, count)| {
-            let all: BTreeSet<_> = times.clone().map(period).collect();
-            (
-                period,
-                all.into_iter().rev().take(count).collect::<Vec<_>>(),
-            )
-        });
+        let retained = self.periods(&times.collect::<Vec<_>>());
         let snapshots = lineage.iter().flat_map(|timeline| &timeline.snapshots);
         let hours: BTreeSet<_> = snapshots.clone().map(|it| hour(it.time)).collect();
         let oldest = hours.into_iter().rev().take(self.hours).min();

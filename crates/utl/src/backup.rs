@@ -19,7 +19,7 @@ use etcd_platform::logging::Line;
 pub(super) static COMMAND: Command = Command {
     name: "backup",
     short: "Lists and verifies archives written by `etcdctl snapshot archive`",
-    children: &[&LIST, &VERIFY],
+    children: &[&LIST, &VERIFY, &crate::prune::COMMAND],
     beyond: true,
     ..Command::NEW
 };

@@ -27,6 +27,7 @@ mod history;
 mod member;
 mod member_log;
 mod migrate;
+mod prune;
 mod recovery;
 pub mod restore;
 mod restore_id;

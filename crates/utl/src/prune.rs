@@ -1,0 +1,88 @@
+//! `backup prune`: applies the retention policy to the snapshot files of `packaging/etcd-backup`, its only caller.
+
+use std::path::Path;
+
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+
+use etcd_archive::Retention;
+use etcd_base::go::path_error;
+use etcd_cli::exit::Failure;
+use etcd_cli::{Command, Flag, Invocation};
+use etcd_ctl::print::say;
+
+pub(super) static COMMAND: Command = Command {
+    name: "prune",
+    usage: "<latest snapshot>",
+    short: "Deletes the expired snapshots in the directory of a snapshot",
+    flags: &[
+        Flag::uint("keep-hourly", "number of hours"),
+        Flag::uint("keep-daily", "number of days"),
+        Flag::uint("keep-weekly", "number of weeks"),
+    ],
+    run: Some(|invocation| Box::pin(async move { run(&invocation) })),
+    hidden: true,
+    beyond: true,
+    ..Command::NEW
+};
+
+fn run(invocation: &Invocation) -> Result<(), Failure> {
+    invocation.takes(1..=1, "backup prune requires exactly one argument")?;
+    invocation.require_flags(&["keep-hourly", "keep-daily", "keep-weekly"])?;
+    let count = |name| usize::try_from(invocation.flags.uint(name)).unwrap_or(usize::MAX);
+    let retention = Retention {
+        hours: count("keep-hourly"),
+        days: count("keep-daily"),
+        weeks: count("keep-weekly"),
+    };
+    let latest = std::path::absolute(invocation.text(0))?;
+    let directory = latest.parent().unwrap_or(&latest);
+    let (times, names): (Vec<_>, Vec<_>) = snapshots(directory)?.into_iter().unzip();
+    let (retained, mut removed) = (retention.retained(&times), 0);
+    for (index, name) in names.iter().enumerate() {
+        let path = directory.join(name);
+        // The latest has just been verified, so it stays whatever the limits and the clock say.
+        if !retained.contains(&index) && path != latest {
+            std::fs::remove_file(&path)
+                .map_err(|error| Failure::error(path_error("remove", &path, &error)))?;
+            removed += 1;
+        }
+    }
+    say(format_args!(
+        "{} snapshots kept, {removed} removed",
+        names.len() - removed
+    ))
+}
+
+/// The files `etcd-TIME-revREVISION.db`, oldest first.
+fn snapshots(directory: &Path) -> Result<Vec<(Timestamp, String)>, Failure> {
+    let unreadable = |error| Failure::error(path_error("open", directory, &error));
+    let mut snapshots = Vec::new();
+    for entry in directory.read_dir().map_err(unreadable)? {
+        let entry = entry.map_err(unreadable)?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let stem = name
+            .strip_prefix("etcd-")
+            .and_then(|it| it.strip_suffix(".db"));
+        let Some((time, _)) = stem
+            .filter(|it| !it.ends_with("-kept"))
+            .and_then(|it| it.split_once("Z-rev"))
+        else {
+            continue;
+        };
+        if entry.file_type().map_err(unreadable)?.is_file() {
+            let time = time
+                .parse::<DateTime>()
+                .and_then(|it| TimeZone::UTC.to_timestamp(it));
+            let invalid = |_| {
+                Failure::error(format!(
+                    "{name} has no valid time: rename it to end with -kept.db"
+                ))
+            };
+            snapshots.push((time.map_err(invalid)?, name));
+        }
+    }
+    snapshots.sort();
+    Ok(snapshots)
+}
