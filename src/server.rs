@@ -31,6 +31,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
 use crate::discovery;
+use etcd_base::disk::StagedFile;
 use etcd_base::secrets::without_secrets;
 use etcd_base::types::MemberId;
 use etcd_config::diagnostics::pitfalls;
@@ -412,11 +413,8 @@ fn report_reload(errors: &str) {
     let directory = std::env::split_paths(&directories)
         .next()
         .unwrap_or_default();
-    let staged = directory.join("reload-errors.new");
-    let written = std::fs::write(&staged, errors);
-    if let Err(error) =
-        written.and_then(|()| std::fs::rename(staged, directory.join("reload-errors")))
-    {
+    let staged = StagedFile::new(&directory.join("reload-errors"), ".new");
+    if let Err(error) = std::fs::write(staged.temporary(), errors).and_then(|()| staged.rename()) {
         tracing::warn!(%error, "failed to report the result of the reload");
     }
 }

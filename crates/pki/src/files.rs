@@ -6,6 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsE
 use std::path::{Path, PathBuf};
 
 use crate::Error;
+use etcd_base::disk::{self, StagedFile};
 
 /// The owner and mode of a file.
 #[derive(Clone, Copy, Debug)]
@@ -65,28 +66,29 @@ pub fn write(path: &Path, contents: impl AsRef<[u8]>, access: FileAccess) -> Res
 
 /// Replaces files of one directory in immediate succession, after all of them are on disk.
 pub fn write_together(files: &[(&Path, &[u8])], access: FileAccess) -> Result<(), Error> {
-    for (path, contents) in files {
-        let staged = with_suffix(path, ".new");
-        let write = || {
-            // Exclusive creation does not follow a link that the directory's owner has planted.
-            let _ = fs::remove_file(&staged);
-            let mut options = OpenOptions::new();
-            let mut file = options
-                .write(true)
-                .create_new(true)
-                .mode(0o600)
-                .open(&staged)?;
-            file.write_all(contents)?;
-            access.apply(&file)?;
-            file.sync_all()
-        };
-        if let Err(error) = write() {
-            let _ = fs::remove_file(&staged);
-            return Err(Error::file("write", path)(error));
-        }
-    }
-    for (path, _) in files {
-        fs::rename(with_suffix(path, ".new"), path).map_err(Error::file("replace", path))?;
+    let stage = |(path, contents): &(&Path, &[u8])| {
+        let staged = StagedFile::new(path, ".new");
+        // Exclusive creation does not follow a link that the directory's owner has planted.
+        let _ = fs::remove_file(staged.temporary());
+        let mut options = OpenOptions::new();
+        let mut file = options
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(staged.temporary())?;
+        file.write_all(contents)?;
+        access.apply(&file)?;
+        file.sync_all().map(|()| staged)
+    };
+    let staged = files
+        .iter()
+        .map(|file| stage(file).map_err(Error::file("write", file.0)));
+    for (staged, (path, _)) in staged
+        .collect::<Result<Vec<_>, _>>()?
+        .into_iter()
+        .zip(files)
+    {
+        staged.rename().map_err(Error::file("replace", path))?;
     }
     files.first().map_or(Ok(()), |(path, _)| sync_parent(path))
 }
@@ -119,16 +121,11 @@ pub fn remove(path: &Path) -> Result<(), Error> {
     }
 }
 
-/// A path with a suffix after its last component.
+/// A path with a suffix after its last component, even if it ends with a slash.
 pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut text = path.components().as_path().as_os_str().to_owned();
-    text.push(suffix);
-    text.into()
+    disk::with_suffix(path.components().as_path(), suffix)
 }
 
 fn sync_parent(path: &Path) -> Result<(), Error> {
-    let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
-    let parent = parent.unwrap_or(Path::new("."));
-    let synced = File::open(parent).and_then(|directory| directory.sync_all());
-    synced.map_err(Error::file("sync", parent))
+    disk::sync_parent(path).map_err(Error::file("sync", disk::parent_of(path)))
 }

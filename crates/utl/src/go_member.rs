@@ -5,8 +5,9 @@ use std::path::Path;
 use bytes::Bytes;
 use serde_json::json;
 
+use etcd_base::disk::StagedFile;
 use etcd_base::types::{BoxError, Revision};
-use etcd_storage::bbolt::{AtomicFile, File, write_beside};
+use etcd_storage::bbolt::{File, write_beside};
 use etcd_storage::store::{Bucket, BucketWrite};
 
 use super::bootstrap::Founding;
@@ -20,7 +21,7 @@ pub(super) fn write(
     founding: &Founding,
     raised: Option<Revision>,
     snap_dir: &Path,
-) -> Result<AtomicFile, BoxError> {
+) -> Result<StagedFile, BoxError> {
     let (_, rows) = founding.membership()?;
     let edited = edited(file, founding, rows, raised)?;
     Ok(write_beside(&edited, &snap_dir.join("db"))?)

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::interface::{Storage, StorageError, escaped};
 use crate::name::is_timeline;
-use etcd_storage::bbolt::sync_parent;
+use etcd_base::disk::sync_parent;
 
 /// A directory on file systems that nobody put there.
 const LOST_AND_FOUND: &str = "lost+found";

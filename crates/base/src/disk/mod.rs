@@ -16,6 +16,7 @@ mod links;
 mod overlay;
 mod owner;
 mod real;
+mod replace;
 mod reserve;
 mod scratch;
 mod simulated;
@@ -28,6 +29,7 @@ pub use links::follow_links;
 pub use overlay::Overlay;
 pub use owner::{hand_over_directory, open_or_create, resemble};
 pub use real::{RealDisk, open_file, operations};
+pub use replace::{StagedFile, replace_file, sync_parent};
 pub use reserve::{RESERVE_FILE, ReserveDisk};
 pub use scratch::ScratchDisk;
 pub use simulated::{Fault, SimulatedDisk};
@@ -124,16 +126,6 @@ pub fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
     let read = file.read_at(&mut content, 0)?;
     content.truncate(read);
     Ok(Some(content))
-}
-
-/// Durably and atomically replaces the content of a small file.
-pub fn replace_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
-    let temporary = with_suffix(path, ".tmp");
-    let file = disk.open(&temporary, Access::Replace)?;
-    file.write_at(content, 0)?;
-    file.sync_data()?;
-    disk.rename(&temporary, path)?;
-    disk.sync_dir(parent_of(path))
 }
 
 /// An open file. Dropping it closes it and releases its lock.

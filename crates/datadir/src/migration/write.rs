@@ -14,13 +14,12 @@ use std::sync::Arc;
 use semver::Version;
 
 use super::snap_file;
+use etcd_base::disk::sync_parent;
 use etcd_base::disk::{Disk, RESERVE_FILE, RealDisk, create_dir_all};
 use etcd_base::pb::raftpb::Entry;
 use etcd_core::machine::{Command, Request};
 use etcd_core::membership::{Downgrade, Membership};
-use etcd_storage::bbolt::{
-    RowSource, RowVisitor, SizeVisitor, WriteError, sync_parent, write_beside,
-};
+use etcd_storage::bbolt::{RowSource, RowVisitor, SizeVisitor, WriteError, write_beside};
 use etcd_storage::store::{self, Bucket, Frozen, Loaded, PAGE_CACHE_BYTES, Store, StoreError};
 use etcd_storage::wal::{self, Wal, WalError};
 

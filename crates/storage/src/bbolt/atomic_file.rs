@@ -1,28 +1,22 @@
-//! Replaces a file atomically: the new one is written to the same directory, synced and renamed.
+//! Writes a bbolt file that atomically replaces another.
 
-use std::fs::{self, File as OsFile};
+use std::fs::File as OsFile;
 use std::io::{self, BufWriter, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use sha2::{Digest, Sha256};
 
 use super::{Layout, RowSource, WriteError};
-use etcd_base::disk::{Access, Disk, RealDisk, follow_links, open_file};
+use etcd_base::disk::{Access, StagedFile, follow_links, open_file};
 
 /// Size of the write buffer.
 const BUFFER_BYTES: usize = 1 << 20;
-
-/// A complete and durable file that does not have its final name yet. Deleted on drop unless it is installed.
-pub struct AtomicFile {
-    temporary: PathBuf,
-    path: PathBuf,
-}
 
 /// Writes a bbolt file next to `path`.
 pub fn write_beside<S: RowSource>(
     source: &S,
     path: &Path,
-) -> Result<AtomicFile, WriteError<S::Error>> {
+) -> Result<StagedFile, WriteError<S::Error>> {
     write(source, path, None)
 }
 
@@ -30,7 +24,7 @@ pub fn write_beside<S: RowSource>(
 pub fn write_snapshot_beside<S: RowSource>(
     source: &S,
     path: &Path,
-) -> Result<AtomicFile, WriteError<S::Error>> {
+) -> Result<StagedFile, WriteError<S::Error>> {
     write(source, path, Some(Sha256::new()))
 }
 
@@ -38,35 +32,10 @@ fn write<S: RowSource>(
     source: &S,
     path: &Path,
     digest: Option<Sha256>,
-) -> Result<AtomicFile, WriteError<S::Error>> {
-    let path = follow_links(path);
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(".tmp");
-    let beside = AtomicFile {
-        temporary: temporary.into(),
-        path,
-    };
-    write_new(source, &beside.temporary, digest)?;
+) -> Result<StagedFile, WriteError<S::Error>> {
+    let beside = StagedFile::new(&follow_links(path), ".tmp");
+    write_new(source, beside.temporary(), digest)?;
     Ok(beside)
-}
-
-impl AtomicFile {
-    /// Gives the file its final name.
-    pub fn install(self) -> io::Result<()> {
-        let renamed = RealDisk.rename(&self.temporary, &self.path);
-        let renamed = renamed.and_then(|()| sync_parent(&self.path));
-        renamed.map_err(|error| {
-            let (from, to) = (self.temporary.display(), self.path.display());
-            io::Error::new(error.kind(), format!("rename {from} to {to}: {error}"))
-        })
-    }
-}
-
-impl Drop for AtomicFile {
-    fn drop(&mut self) {
-        // Frees the disk space.
-        let _ = fs::remove_file(&self.temporary);
-    }
 }
 
 /// A file, and the checksum of what is written to it if one is wanted.
@@ -111,12 +80,4 @@ fn write_new<S: RowSource>(
         file.write_all(&digest.finalize()).map_err(named)?;
     }
     file.sync_all().map_err(named)
-}
-
-/// Makes a file's name durable.
-pub fn sync_parent(path: &Path) -> io::Result<()> {
-    match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => OsFile::open(parent)?.sync_all(),
-        _ => OsFile::open(".")?.sync_all(),
-    }
 }

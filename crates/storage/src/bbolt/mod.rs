@@ -28,7 +28,7 @@ mod sha256;
 #[cfg(test)]
 mod tests;
 
-pub use atomic_file::{AtomicFile, sync_parent, write_beside, write_snapshot_beside};
+pub use atomic_file::{write_beside, write_snapshot_beside};
 pub use buckets::Bucket;
 pub use error::{BboltError, WriteError};
 pub use file::File;

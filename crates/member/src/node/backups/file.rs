@@ -8,12 +8,11 @@ use jiff::Timestamp;
 use prost::Message;
 
 use super::table::BackupTable;
-use etcd_base::disk::{Access, Disk};
+use etcd_base::disk::{Access, Disk, replace_file};
 use etcd_base::pb::inspectpb::BackupsResponse;
 
 /// In the member's directory.
 pub(super) const NAME: &str = "backup-reports";
-const TEMPORARY_NAME: &str = "backup-reports.tmp";
 /// Three times the size of a full table.
 const BYTES_MAX: usize = 128 << 10;
 
@@ -55,10 +54,5 @@ pub(super) fn save(
     let mut content = now.as_millisecond().to_le_bytes().to_vec();
     content.extend(BackupsResponse { backups }.encode_to_vec());
     let bytes = [&crc32c::crc32c(&content).to_le_bytes()[..], &content].concat();
-    let temporary = dir.join(TEMPORARY_NAME);
-    let file = disk.open(&temporary, Access::Replace)?;
-    file.write_at(&bytes, 0)?;
-    file.sync_data()?;
-    disk.rename(&temporary, &dir.join(NAME))?;
-    disk.sync_dir(dir)
+    replace_file(disk, &dir.join(NAME), &bytes)
 }
