@@ -1,7 +1,6 @@
 //! The member's sockets: all are bound first, then served as soon as the member allows.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 

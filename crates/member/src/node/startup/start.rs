@@ -28,8 +28,8 @@ use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
 use crate::node::startup::{first_run, open};
 use crate::node::tasks::inbox::Inbox;
 use crate::node::tasks::{
-    background, backup_reports, corruption, forwarded, full_disk, lease_clock, promotion,
-    snapshot_receiver, snapshot_sender, space, versions,
+    background, backup_reports, compaction, corruption, forwarded, full_disk, lease_clock,
+    promotion, snapshot_receiver, snapshot_sender, space, versions,
 };
 use crate::node::threads::apply::ApplyLoop;
 use crate::node::threads::apply::status::ApplyStatus;
@@ -269,7 +269,7 @@ fn chosen_tasks(node: &NodeHandle) -> Vec<BoxFuture<'static, ()>> {
         tasks.push(Box::pin(checking));
     }
     if let Some(mode) = shared.settings.auto_compaction {
-        tasks.push(Box::pin(background::compact_automatically(
+        tasks.push(Box::pin(compaction::compact_automatically(
             node.clone(),
             mode,
         )));

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 
 use crate::node::backups::{BackupTable, RejectedReport};
 use crate::node::handle::NodeHandle;
+use crate::node::tasks::capabilities::{BackupReports, QueryPeers};
 use etcd_base::pb::archivepb::ReportRequest;
 use etcd_base::types::MemberId;
 
@@ -34,7 +35,7 @@ impl NodeHandle {
     }
 }
 
-pub(crate) async fn keep(node: NodeHandle) {
+pub(crate) async fn keep(node: impl QueryPeers + BackupReports) {
     let polling = async {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -43,22 +44,21 @@ pub(crate) async fn keep(node: NodeHandle) {
     };
     tokio::select! {
         () = polling => {}
-        () = node.shared.backups.keep_saved() => {}
+        () = node.backup_reports().keep_saved() => {}
     }
 }
 
-async fn poll(node: &NodeHandle) {
+async fn poll(node: &(impl QueryPeers + BackupReports)) {
     let membership = node.view().membership.clone();
     // A connected member belongs to this cluster and has the same restore ID.
     let connected = membership
         .members()
-        .filter(|member| node.peers().connected_since(MemberId(member.id)).is_some());
+        .filter(|member| node.is_connected(MemberId(member.id)));
     let polls = connected.map(async |member| {
-        let asking = tokio::time::timeout(POLL_TIMEOUT, node.ask_for_report(member));
+        let asking = tokio::time::timeout(POLL_TIMEOUT, node.report_of(member));
         // The transport logs members that are unreachable.
         if let Ok(Ok(report)) = asking.await {
-            node.shared
-                .backups
+            node.backup_reports()
                 .change(|table| table.merge(report.backups));
         }
     });

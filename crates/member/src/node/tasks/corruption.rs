@@ -11,12 +11,10 @@ use futures_util::future::join_all;
 use http::{Request, StatusCode};
 
 use crate::node::error::{Failure, NodeError};
-use crate::node::handle::NodeHandle;
-use crate::node::shared::Shared;
-use crate::node::threads::raft::status::Role;
-use etcd_accounting::Meter;
+use crate::node::tasks::capabilities::{HashData, QueryPeers, SetAlarms};
 use etcd_base::disk::REBUILD;
 use etcd_base::pb::etcdserverpb::AlarmType;
+use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::types::MemberId;
 use etcd_core::membership::Member;
 use etcd_core::mvcc::KvHash;
@@ -34,21 +32,22 @@ struct PeerHash {
 type Answers = Vec<(MemberId, Option<PeerHash>)>;
 
 /// Compares this member's data with the other members'. If it differs, this member must not serve.
-pub(crate) async fn check_before_serving(node: &NodeHandle) -> Result<(), Failure> {
-    let shared = &node.shared;
-    let own = shared.identity.member_id;
+pub(crate) async fn check_before_serving(
+    node: &(impl HashData + QueryPeers),
+) -> Result<(), Failure> {
+    let own = node.identity().member_id;
     tracing::info!(
         "local-member-id" = %own,
-        timeout = %GoDuration::from(shared.settings.request_timeout()),
+        timeout = %GoDuration::from(node.settings().request_timeout()),
         "starting initial corruption check"
     );
     let log = |reason: &str| tracing::error!(error = reason, "checkInitialHashKV failed");
-    let ours = node.hash_kv(&Meter::default(), 0).await.map_err(|error| {
+    let ours = node.hash_latest().await.map_err(|error| {
         let reason = format!("{own} failed to fetch hash ({error})");
         log(&reason);
         Failure::new("start", reason)
     })?;
-    let answers = ask_all(shared, ours.revision).await;
+    let answers = ask_all(node, ours.revision).await;
     let differs = |answer: &PeerHash| {
         answer.hash.compact_revision == ours.compact_revision && answer.hash.hash != ours.hash
     };
@@ -82,10 +81,13 @@ pub(crate) async fn check_before_serving(node: &NodeHandle) -> Result<(), Failur
 }
 
 /// Compares all data periodically while this member leads. Never ends.
-pub(crate) async fn check_periodically(node: NodeHandle, interval: Duration) {
+pub(crate) async fn check_periodically(
+    node: impl HashData + QueryPeers + SetAlarms,
+    interval: Duration,
+) {
     loop {
         tokio::time::sleep(interval).await;
-        if node.shared.raft_status.role() == Role::Leader
+        if node.is_leader()
             && let Err(error) = check_all_data(&node).await
         {
             tracing::warn!(%error, "failed to check hash kv");
@@ -93,16 +95,17 @@ pub(crate) async fn check_periodically(node: NodeHandle, interval: Duration) {
     }
 }
 
-async fn check_all_data(node: &NodeHandle) -> Result<(), NodeError> {
-    let before = node.hash_kv(&Meter::default(), 0).await?;
-    let answers = ask_all(&node.shared, before.revision).await;
+async fn check_all_data(node: &(impl HashData + QueryPeers + SetAlarms)) -> Result<(), NodeError> {
+    let before = node.hash_latest().await?;
+    let answers = ask_all(node, before.revision).await;
     node.read_index().await?;
     let revision = node.view().mvcc.revision();
-    let after = node.hash_kv(&Meter::default(), 0).await?;
+    let after = node.hash_latest().await?;
     let own = node.identity().member_id;
     if let Some((member, reason)) = suspect(own, (before, after), revision, &answers) {
         tracing::warn!("member-id" = %member, reason, "found data inconsistency between members");
-        node.raise(AlarmType::Corrupt, member).await;
+        node.set_alarm(AlarmAction::Activate, AlarmType::Corrupt, member)
+            .await;
     }
     let checked = answers
         .iter()
@@ -147,15 +150,17 @@ fn suspect(
 }
 
 /// Compares the members' compaction hashes periodically while this member leads. Never ends.
-pub(crate) async fn check_compactions(node: NodeHandle, interval: Duration) {
-    let shared = &node.shared;
+pub(crate) async fn check_compactions(
+    node: impl HashData + QueryPeers + SetAlarms,
+    interval: Duration,
+) {
     let mut checked = 0;
     loop {
         tokio::time::sleep(interval).await;
-        if shared.raft_status.role() != Role::Leader {
+        if !node.is_leader() {
             continue;
         }
-        let mut hashes: Vec<_> = shared.published.compaction_hashes().iter().collect();
+        let mut hashes = node.compaction_hashes();
         hashes.retain(|hash| hash.revision > checked);
         if hashes.is_empty() {
             continue;
@@ -164,11 +169,11 @@ pub(crate) async fn check_compactions(node: NodeHandle, interval: Duration) {
         // The latest one that all members know is sufficient.
         for hash in hashes.into_iter().rev() {
             count += 1;
-            let answers = ask_all(shared, hash.revision).await;
+            let answers = ask_all(&node, hash.revision).await;
             if answers.is_empty() {
                 break;
             }
-            match judge(shared.identity.member_id, &hash, &answers) {
+            match judge(node.identity().member_id, &hash, &answers) {
                 Verdict::Incomplete => continue,
                 Verdict::Equal => {
                     checked = hash.revision;
@@ -188,7 +193,8 @@ pub(crate) async fn check_compactions(node: NodeHandle, interval: Duration) {
                             "member-id" = %member,
                             "Detected compaction hash mismatch"
                         );
-                        node.raise(AlarmType::Corrupt, member).await;
+                        node.set_alarm(AlarmAction::Activate, AlarmType::Corrupt, member)
+                            .await;
                     }
                 }
             }
@@ -238,15 +244,15 @@ fn judge(own: MemberId, ours: &KvHash, answers: &Answers) -> Verdict {
     })
 }
 
-async fn ask_all(shared: &Shared, revision: i64) -> Answers {
-    let membership = shared.published.load().membership.clone();
-    let own = shared.identity.member_id.0;
+async fn ask_all(node: &impl QueryPeers, revision: i64) -> Answers {
+    let membership = node.view().membership.clone();
+    let own = node.identity().member_id.0;
     let others = membership.members().filter(|member| member.id != own);
     join_all(others.map(async |member| {
-        let answer = ask(shared, member, revision).await;
+        let answer = ask(node, member, revision).await;
         let answer = answer.inspect_err(|error| {
             tracing::warn!(
-                "local-member-id" = %shared.identity.member_id,
+                "local-member-id" = %node.identity().member_id,
                 "requested-revision" = revision,
                 "remote-peer-id" = %MemberId(member.id),
                 error,
@@ -273,14 +279,14 @@ struct Reply {
     compact_revision: i64,
 }
 
-async fn ask(shared: &Shared, member: &Member, revision: i64) -> Result<PeerHash, String> {
+async fn ask(node: &impl QueryPeers, member: &Member, revision: i64) -> Result<PeerHash, String> {
     let question = serde_json::json!({ "revision": revision }).to_string();
     let request = Request::get("/members/hashkv")
         .header("content-type", "application/json")
-        .header("x-etcd-cluster-id", shared.identity.cluster_id.to_string())
+        .header("x-etcd-cluster-id", node.identity().cluster_id.to_string())
         .body(Bytes::from(question))
         .map_err(|error| error.to_string())?;
-    let reply = shared.ask(member, &request).await;
+    let reply = node.query(member, &request).await;
     let reply = reply.map_err(|error| error.to_string())?;
     if reply.status() != StatusCode::OK {
         return Err(String::from_utf8_lossy(reply.body()).trim().to_owned());

@@ -2,6 +2,8 @@
 
 pub(crate) mod background;
 pub(crate) mod backup_reports;
+mod capabilities;
+pub(crate) mod compaction;
 pub(crate) mod corruption;
 pub(crate) mod forwarded;
 pub(crate) mod full_disk;

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::node::handle::NodeHandle;
-use crate::node::threads::raft::status::Role;
+use crate::node::tasks::capabilities::{Observe, Promote};
 use etcd_base::types::MemberId;
 use etcd_core::membership::Member;
 
@@ -15,7 +14,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const ASKING_INTERVALS: u32 = 4;
 
 /// Never ends.
-pub(crate) async fn keep(node: NodeHandle) {
+pub(crate) async fn keep(node: impl Promote) {
     // For how many intervals each learner has been running.
     let mut waited: BTreeMap<u64, u32> = BTreeMap::new();
     loop {
@@ -25,7 +24,7 @@ pub(crate) async fn keep(node: NodeHandle) {
         let before = std::mem::take(&mut waited);
         for member in learners {
             let id = MemberId(member.id);
-            let is_promoted = if node.shared.raft_status.role() == Role::Leader {
+            let is_promoted = if node.is_leader() {
                 // Otherwise it is not ready, or the others are not.
                 node.promote_if_ready(id).await.is_ok()
             } else if is_running(&node, member) {
@@ -47,17 +46,16 @@ pub(crate) async fn keep(node: NodeHandle) {
     }
 }
 
-fn is_running(node: &NodeHandle, learner: &Member) -> bool {
+fn is_running(node: &impl Observe, learner: &Member) -> bool {
     let id = MemberId(learner.id);
-    let is_connected =
-        id == node.identity().member_id || node.peers().connected_since(id).is_some();
+    let is_connected = id == node.identity().member_id || node.is_connected(id);
     is_connected && !learner.client_urls.is_empty() && node.status().leader != 0
 }
 
 /// A leader that runs upstream etcd promotes nobody by itself. With authentication, it only does so for a client with the role root.
-async fn ask_leader(node: &NodeHandle, learner: &Member, is_first: bool) -> bool {
+async fn ask_leader(node: &impl Promote, learner: &Member, is_first: bool) -> bool {
     let id = MemberId(learner.id);
-    let asked = node.promote_learner(id, None).await;
+    let asked = node.request_promotion(id).await;
     if is_first
         && node.is_auth_enabled()
         && let Err(error) = &asked

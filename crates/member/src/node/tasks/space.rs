@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use crate::node::handle::NodeHandle;
-use crate::node::tasks::background::compact;
-use crate::node::threads::raft::status::Role;
+use crate::node::tasks::capabilities::{DiskState, Observe, Propose, SetAlarms};
+use crate::node::tasks::compaction::compact;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::types::MemberId;
@@ -22,8 +21,8 @@ const EARLY_INTERVALS: i64 = 10;
 const HISTORY_PERCENT_MIN: i64 = 1;
 
 /// Never ends.
-pub(crate) async fn keep(node: NodeHandle) {
-    let quota_bytes = node.shared.settings.quota_bytes.unwrap_or(i64::MAX);
+pub(crate) async fn keep(node: impl Propose + SetAlarms + DiskState) {
+    let quota_bytes = node.settings().quota_bytes.unwrap_or(i64::MAX);
     let mut earlier_bytes = None;
     loop {
         tokio::time::sleep(INTERVAL).await;
@@ -47,8 +46,8 @@ pub(crate) async fn keep(node: NodeHandle) {
             earlier_bytes = Some(size_bytes - fill.history_bytes / 2);
         }
         // Without a quota, an alarm that no full disk has caused is the operator's.
-        let (has_quota, repairs) = (quota_bytes < i64::MAX, &node.shared.repairs);
-        if !fill.has_alarm && !node.shared.disk_space.blocks_writes() {
+        let (has_quota, repairs) = (quota_bytes < i64::MAX, node.repairs());
+        if !fill.has_alarm && !node.space().blocks_writes() {
             repairs.update(|state| state.has_disk_alarm = false);
         } else if size_bytes < fill.percent(ROOM_PERCENT)
             && (has_quota || repairs.state().has_disk_alarm)
@@ -92,9 +91,9 @@ impl Fill {
 
 /// Removes the older half of the history's bytes. Only where history is compacted automatically: elsewhere somebody may need it.
 /// Returns whether it is gone.
-async fn compact_early(node: &NodeHandle, fill: Fill) -> bool {
-    let (settings, role) = (&node.shared.settings, node.shared.raft_status.role());
-    if settings.auto_compaction.is_none() || !settings.compacts_early || role != Role::Leader {
+async fn compact_early(node: &impl Propose, fill: Fill) -> bool {
+    let settings = node.settings();
+    if settings.auto_compaction.is_none() || !settings.compacts_early || !node.is_leader() {
         return false;
     }
     let view = node.view().mvcc.clone();
@@ -113,11 +112,11 @@ async fn compact_early(node: &NodeHandle, fill: Fill) -> bool {
     compact(node, revision, true).await
 }
 
-async fn end_alarms(node: &NodeHandle, quota_bytes: i64) {
+async fn end_alarms(node: &(impl SetAlarms + DiskState), quota_bytes: i64) {
     let view = node.view();
     for alarm in view.alarms.list(AlarmType::Nospace as i32) {
         let member = MemberId(alarm.member_id);
-        if is_judged_here(node, member) && !node.shared.disk_space.blocks_writes() {
+        if is_judged_here(node, member) && !node.space().blocks_writes() {
             tracing::info!(
                 "member-id" = %member,
                 "current-db-size-bytes" = view.size_bytes,
@@ -132,11 +131,8 @@ async fn end_alarms(node: &NodeHandle, quota_bytes: i64) {
 
 /// Each member knows about itself: its quota may be another one, and if it is etcd, its file does not shrink. The leader
 /// speaks for members that are away. They raise the alarm again if they must.
-fn is_judged_here(node: &NodeHandle, member: MemberId) -> bool {
-    let shared = &node.shared;
-    member == node.identity().member_id
-        || shared.raft_status.role() == Role::Leader
-            && shared.peers.connected_since(member).is_none()
+fn is_judged_here(node: &impl Observe, member: MemberId) -> bool {
+    member == node.identity().member_id || node.is_leader() && !node.is_connected(member)
 }
 
 #[cfg(test)]

@@ -12,12 +12,10 @@ use futures_util::future::join_all;
 use http::Request;
 use semver::Version;
 
-use crate::node::handle::NodeHandle;
 use crate::node::shared::Shared;
 use crate::node::startup::lines::minor;
-use crate::node::threads::raft::status::Role;
+use crate::node::tasks::capabilities::{Propose, QueryPeers};
 use etcd_base::pb::membershippb::{ClusterVersionSetRequest, DowngradeInfoSetRequest};
-use etcd_core::auth::Caller;
 use etcd_core::machine::Command;
 use etcd_core::membership::{FIRST_STORAGE_VERSION, Member, Membership, storage_version};
 
@@ -29,14 +27,13 @@ const RETRY: Duration = Duration::from_millis(500);
 const FIRST: Version = Version::new(3, 0, 0);
 
 /// Never ends.
-pub(crate) async fn keep(node: NodeHandle) {
-    let shared = &node.shared;
-    let mut leader = shared.raft_status.leader_changes();
+pub(crate) async fn keep(node: impl Propose + QueryPeers) {
+    let mut leader = node.leader_changes();
     loop {
         let mut pause = INTERVAL;
-        if shared.raft_status.role() == Role::Leader {
+        if node.is_leader() {
             let membership = node.view().membership.clone();
-            let versions = versions(shared, &membership).await;
+            let versions = versions(&node, &membership).await;
             if let Some(next) = decide(&membership, versions.iter().flatten().min()) {
                 set(&node, &membership, &next).await;
                 pause = RETRY;
@@ -77,19 +74,19 @@ fn has_downgraded(membership: &Membership, highest: &Version) -> bool {
             .is_ok_and(|target| (highest.major, highest.minor) <= (target.major, target.minor))
 }
 
-async fn end_downgrade(node: &NodeHandle, membership: &Membership) {
+async fn end_downgrade(node: &impl Propose, membership: &Membership) {
     let version = membership.version().unwrap_or_default();
     tracing::info!(
         "cluster-version" = version,
         "the cluster has been downgraded"
     );
     let end = Command::DowngradeInfoSet(DowngradeInfoSetRequest::default());
-    if let Err(error) = node.propose(Caller::Member, end).await {
+    if let Err(error) = node.propose(None, end).await {
         tracing::warn!(%error, "failed to cancel downgrade");
     }
 }
 
-async fn set(node: &NodeHandle, membership: &Membership, next: &Version) {
+async fn set(node: &impl Propose, membership: &Membership, next: &Version) {
     let next = next.to_string();
     match membership.version() {
         None => tracing::info!(
@@ -103,7 +100,7 @@ async fn set(node: &NodeHandle, membership: &Membership, next: &Version) {
         ),
     }
     let set = Command::ClusterVersionSet(ClusterVersionSetRequest { ver: next.clone() });
-    match node.propose(Caller::Member, set).await {
+    match node.propose(None, set).await {
         Ok(_) => tracing::info!(
             "cluster-version" = minor(&next),
             "cluster version is updated"
@@ -113,11 +110,11 @@ async fn set(node: &NodeHandle, membership: &Membership, next: &Version) {
 }
 
 /// The versions of all members, if all respond.
-async fn versions(shared: &Shared, membership: &Membership) -> Option<Vec<Version>> {
-    let own = shared.identity.member_id.0;
+async fn versions(node: &impl QueryPeers, membership: &Membership) -> Option<Vec<Version>> {
+    let own = node.identity().member_id.0;
     let others = membership.members().filter(|member| member.id != own);
-    let asked = join_all(others.map(|member| version_of(shared, member))).await;
-    let own = Version::parse(shared.settings.server_version).ok();
+    let asked = join_all(others.map(|member| version_of(node, member))).await;
+    let own = Version::parse(node.settings().server_version).ok();
     asked.into_iter().chain([own]).collect()
 }
 
@@ -126,10 +123,10 @@ struct Versions {
     etcdserver: String,
 }
 
-async fn version_of(shared: &Shared, member: &Member) -> Option<Version> {
+async fn version_of(node: &impl QueryPeers, member: &Member) -> Option<Version> {
     let mut request = Request::new(Bytes::new());
     *request.uri_mut() = http::Uri::from_static("/version");
-    let answer = shared.ask(member, &request).await;
+    let answer = node.query(member, &request).await;
     let version = answer.and_then(|reply| {
         let versions: Versions = serde_json::from_slice(reply.body())?;
         Version::parse(&versions.etcdserver).map_err(io::Error::other)

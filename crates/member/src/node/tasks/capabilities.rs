@@ -1,0 +1,134 @@
+//! What a background task may do with its member. Its signature lists the capabilities that it uses.
+//!
+//! Tasks that are part of a thread's protocol (`forwarded`, `snapshot_sender`, `snapshot_receiver`, `full_disk`) use the
+//! [`NodeHandle`] itself.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{Request, Response};
+use tokio::sync::watch;
+
+use crate::node::backups::Backups;
+use crate::node::clock::Timed;
+use crate::node::disk_space::DiskSpace;
+use crate::node::error::NodeError;
+use crate::node::handle::NodeHandle;
+use crate::node::repair::state::Repairs;
+use crate::node::settings::{Identity, Settings};
+use crate::node::shared::Status;
+use crate::node::threads::raft::status::Role;
+use etcd_accounting::Meter;
+use etcd_base::pb::etcdserverpb::AlarmType;
+use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
+use etcd_base::pb::inspectpb::MemberReport;
+use etcd_base::types::MemberId;
+use etcd_core::auth::Caller;
+use etcd_core::lease::Expiry;
+use etcd_core::machine::{self, Command, Published};
+use etcd_core::membership::Member;
+use etcd_core::mvcc::KvHash;
+
+/// Defines a capability, and grants it to [`NodeHandle`].
+macro_rules! capability {
+    ($(#[$doc:meta])* $name:ident $(: $base:ident)? { $(fn $method:ident(&$node:ident $(, $argument:ident: $type:ty)*) -> $output:ty $body:block)* }) => {
+        $(#[$doc])*
+        pub(crate) trait $name $(: $base)? {
+            $(fn $method(&$node $(, $argument: $type)*) -> $output;)*
+        }
+
+        impl $name for NodeHandle {
+            $(fn $method(&$node $(, $argument: $type)*) -> $output $body)*
+        }
+    };
+}
+
+capability! {
+    /// Reads the member's settings, status and applied state.
+    Observe {
+        fn identity(&self) -> &Identity { &self.shared.identity }
+        fn settings(&self) -> &Settings { &self.shared.settings }
+        fn status(&self) -> Status { self.shared.status() }
+        fn is_leader(&self) -> bool { self.shared.raft_status.role() == Role::Leader }
+        fn leader_changes(&self) -> watch::Receiver<u64> { self.shared.raft_status.leader_changes() }
+        fn view(&self) -> Arc<Published> { NodeHandle::view(self) }
+        fn is_connected(&self, id: MemberId) -> bool { self.shared.peers.connected_since(id).is_some() }
+    }
+}
+
+capability! {
+    /// Proposes entries in the member's own name, at once; with a term, only in that term.
+    Propose: Observe {
+        fn propose(&self, term: Option<u64>, command: Command) -> impl Future<Output = Result<machine::Response, NodeError>> + Send {
+            self.propose_in(term, Caller::Member, command)
+        }
+    }
+}
+
+capability! {
+    /// Raises and disarms alarms.
+    SetAlarms: Observe {
+        fn set_alarm(&self, action: AlarmAction, alarm: AlarmType, member: MemberId) -> impl Future<Output = ()> + Send {
+            NodeHandle::set_alarm(self, action, alarm, member)
+        }
+    }
+}
+
+capability! {
+    /// Sends requests to other members.
+    QueryPeers: Observe {
+        fn query(&self, member: &Member, request: &Request<Bytes>) -> impl Future<Output = io::Result<Response<Bytes>>> + Send {
+            self.shared.ask(member, request)
+        }
+        fn report_of(&self, member: &Member) -> impl Future<Output = Result<MemberReport, String>> + Send {
+            self.ask_for_report(member)
+        }
+    }
+}
+
+capability! {
+    /// Promotes learners: as the leader, or through it.
+    Promote: Observe {
+        fn promote_if_ready(&self, id: MemberId) -> impl Future<Output = Result<(), NodeError>> + Send {
+            NodeHandle::promote_if_ready(self, id)
+        }
+        fn request_promotion(&self, id: MemberId) -> impl Future<Output = Result<(), NodeError>> + Send {
+            self.promote_learner(id, None)
+        }
+        fn is_auth_enabled(&self) -> bool { NodeHandle::is_auth_enabled(self) }
+    }
+}
+
+capability! {
+    /// Hashes the key space.
+    HashData: Observe {
+        fn hash_latest(&self) -> impl Future<Output = Result<KvHash, NodeError>> + Send {
+            async { self.hash_kv(&Meter::default(), 0).await }
+        }
+        fn compaction_hashes(&self) -> Vec<KvHash> { self.shared.published.compaction_hashes().iter().collect() }
+        fn read_index(&self) -> impl Future<Output = Result<(), NodeError>> + Send { NodeHandle::read_index(self) }
+    }
+}
+
+capability! {
+    /// Accesses the deadlines of leases.
+    LeaseDeadlines {
+        fn deadlines(&self) -> &Timed<Expiry> { &self.shared.leases }
+    }
+}
+
+capability! {
+    /// Accesses the archivers' reports.
+    BackupReports {
+        fn backup_reports(&self) -> &Backups { &self.shared.backups }
+    }
+}
+
+capability! {
+    /// Accesses the state of the disk.
+    DiskState {
+        fn space(&self) -> &DiskSpace { &self.shared.disk_space }
+        fn repairs(&self) -> &Repairs { &self.shared.repairs }
+    }
+}
