@@ -129,7 +129,7 @@ watch: deps
 	$(CARGO) test --quiet --test ctl -- watch --restarts $(RESTARTS) \
 		--etcdctl $(RELEASE)/etcdctl --server $(or $(ETCD),$(RELEASE)/etcd)
 
-## lock       test etcdctl lock with $(HAND_OVERS) hand-overs and killed holders
+## lock       test etcdctl lock with $(HAND_OVERS) changes of the holder, and with killed holders
 lock: deps
 	$(BUILD_RELEASE) --bin etcd --bin etcdctl
 	$(CARGO) test --quiet --test ctl -- lock --hand-overs $(HAND_OVERS) \
@@ -321,7 +321,7 @@ lab-test: deps
 	@packaging/deps dist
 	@packaging/deps minio
 	$(BUILD_RELEASE) --features bench --bin etcd-bench
-	PACKAGES=$(PACKAGES) ETCD_BENCH=$(RELEASE)/etcd-bench packaging/lab test
+	PACKAGES=$(PACKAGES) ETCD_BENCH=$(RELEASE)/etcd-bench tests/lab/run test
 
 ## ci         the same as test, but no check may be skipped
 ci:
