@@ -61,10 +61,12 @@ DOC_DIR ?= $(PREFIX)/share/doc/etcd-server
 BASH_COMPLETION_DIR ?= $(PREFIX)/share/bash-completion/completions
 ZSH_COMPLETION_DIR ?= $(PREFIX)/share/zsh/site-functions
 FISH_COMPLETION_DIR ?= $(PREFIX)/share/fish/vendor_completions.d
+# The output of `make manual`, if `install` should install the site beside the Markdown pages.
+ETCD_MANUAL ?=
 # yes: also install settings that require systemd 254 or newer.
 SYSTEMD_254 ?= no
 
-.PHONY: help run cluster build release profile test check lint fmt sim archive-sim crash power-cuts bit-flips watch lock doctor load chaos clients suites robustness fuzz bench cloud diff compat compat-record install ci packages dist dist-test lab-test deps clean
+.PHONY: help run cluster build release profile test check lint fmt sim archive-sim crash power-cuts bit-flips watch lock doctor load chaos clients suites robustness fuzz bench cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test deps clean
 
 help:
 	@sed -n 's/^## //p' $(MAKEFILE_LIST)
@@ -243,6 +245,16 @@ profile: deps
 	$(BUILD_RELEASE) --features bench --bin etcd-bench
 	packaging/profile record $(RELEASE)/etcd-bench
 
+## reference  regenerate docs/reference
+reference: build
+	packaging/reference $(or $(CARGO_TARGET_DIR),target)/debug
+
+## manual     build the manual as a site with search into $(MANUAL)
+MANUAL ?= $(or $(CARGO_TARGET_DIR),target)/manual
+manual:
+	packaging/manual html $(MANUAL)
+	@echo "Open $(MANUAL)/index.html"
+
 ## install    install the release under $(DESTDIR); existing settings are kept
 install:
 	for binary in $(BINARIES); do \
@@ -275,7 +287,9 @@ install:
 		case $$sample in */backup.conf) mode=0600 ;; *) mode=0640 ;; esac && \
 		{ [ -e $$settings ] || install -D -m $$mode $$sample $$settings; } || exit 1; \
 	done
-	install -m 0644 README.md docs/*.md config/etcd.conf.yml $(DESTDIR)$(DOC_DIR)/
+	packaging/manual markdown $(DESTDIR)$(DOC_DIR)
+	$(if $(ETCD_MANUAL),umask 022 && cp -rT --no-preserve=mode $(ETCD_MANUAL) $(DESTDIR)$(DOC_DIR)/html)
+	install -m 0644 config/etcd.conf.yml $(DESTDIR)$(DOC_DIR)/
 	install -D -m 0644 -t $(DESTDIR)$(DOC_DIR)/monitoring packaging/monitoring/etcd.rules.yml \
 		packaging/monitoring/etcd.dashboard.json
 	for page in etcd.8 etcd-gateway.8 etcd-grpc-proxy.8 etcd.conf.5 etcdctl.1 etcdutl.1; do \

@@ -12,8 +12,8 @@ Name:           etcd
 Version:        %(packaging/identity version)
 Release:        1%{?dist}
 Summary:        Distributed reliable key-value store for systemd hosts
-# With those of the linked crates; see THIRD-PARTY-NOTICES.
-License:        Apache-2.0 AND BSD-3-Clause AND ISC AND MIT AND Unicode-3.0 AND Zlib
+# With those of the linked crates; see THIRD-PARTY-NOTICES. The manual as a site adds two; see packaging/manual-notices.
+License:        Apache-2.0 AND BSD-3-Clause AND ISC AND MIT AND Unicode-3.0 AND Zlib%["%{getenv:ETCD_MANUAL}" == "" ? "" : " AND MPL-2.0 AND CC-BY-4.0"]
 Packager:       %(packaging/identity maintainer)
 %if "%{homepage}" != ""
 URL:            %{homepage}
