@@ -65,6 +65,7 @@ make install DESTDIR=%{buildroot} PREFIX=%{_prefix} SYSCONF_DIR=%{_sysconfdir} \
 # It is still there when another etcd has replaced the programs, but not yet this package.
 mv %{buildroot}%{_bindir}/etcdutl %{buildroot}%{_libexecdir}/etcd/
 ln -rs %{buildroot}%{_libexecdir}/etcd/etcdutl %{buildroot}%{_bindir}/etcdutl
+[ ! -d %{buildroot}%{_docdir}/etcd-server/html ] || ln -sf ../console.webp %{buildroot}%{_docdir}/etcd-server/html/
 gzip -9n %{buildroot}%{_mandir}/man*/*
 install -d -m 0700 %{buildroot}%{_sharedstatedir}/etcd
 install -d -m 0750 %{buildroot}%{_sysconfdir}/etcd/pki %{buildroot}%{_localstatedir}/log/etcd
