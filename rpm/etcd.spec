@@ -12,8 +12,8 @@ Name:           etcd
 Version:        %(packaging/identity version)
 Release:        1%{?dist}
 Summary:        Distributed reliable key-value store for systemd hosts
-# With those of the linked crates; see THIRD-PARTY-NOTICES.
-License:        Apache-2.0 AND BSD-3-Clause AND ISC AND MIT AND Unicode-3.0 AND Zlib
+# With those of the linked crates; see THIRD-PARTY-NOTICES. The manual as a site adds two; see packaging/manual-notices.
+License:        Apache-2.0 AND BSD-3-Clause AND ISC AND MIT AND Unicode-3.0 AND Zlib%["%{getenv:ETCD_MANUAL}" == "" ? "" : " AND MPL-2.0 AND CC-BY-4.0"]
 Packager:       %(packaging/identity maintainer)
 %if "%{homepage}" != ""
 URL:            %{homepage}
@@ -65,6 +65,7 @@ make install DESTDIR=%{buildroot} PREFIX=%{_prefix} SYSCONF_DIR=%{_sysconfdir} \
 # It is still there when another etcd has replaced the programs, but not yet this package.
 mv %{buildroot}%{_bindir}/etcdutl %{buildroot}%{_libexecdir}/etcd/
 ln -rs %{buildroot}%{_libexecdir}/etcd/etcdutl %{buildroot}%{_bindir}/etcdutl
+[ ! -d %{buildroot}%{_docdir}/etcd-server/html ] || ln -sf ../console.webp %{buildroot}%{_docdir}/etcd-server/html/
 gzip -9n %{buildroot}%{_mandir}/man*/*
 install -d -m 0700 %{buildroot}%{_sharedstatedir}/etcd
 install -d -m 0750 %{buildroot}%{_sysconfdir}/etcd/pki %{buildroot}%{_localstatedir}/log/etcd
