@@ -9,6 +9,7 @@ use bytes::Bytes;
 use prost::Message;
 use prost::encoding::encode_varint;
 
+use etcd_api::rpc::verify_token;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::pb::text::Redacted;
 use etcd_config::{self as config, Sources};
@@ -18,7 +19,6 @@ use etcd_core::raft::eraftpb::{ConfChange, ConfState, Entry, EntryType, HardStat
 use etcd_core::raft::{Config, Core, Restored};
 use etcd_http::grpc::read_messages;
 use etcd_http::json_api::{read_json, read_websocket};
-use etcd_member::rpc::verify_token;
 use etcd_peer::read_stream;
 use etcd_platform::tls;
 use etcd_storage::bbolt;

@@ -31,6 +31,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
 use crate::discovery;
+use etcd_api::rpc::{Audit, TokenKind};
 use etcd_base::disk::StagedFile;
 use etcd_base::secrets::without_secrets;
 use etcd_base::types::MemberId;
@@ -38,7 +39,6 @@ use etcd_config::diagnostics::pitfalls;
 use etcd_config::{self as config, Config, Done, Start};
 use etcd_http::listener::Shutdown;
 use etcd_member::node::{NodeHandle, Running};
-use etcd_member::rpc::{Audit, TokenKind};
 use etcd_platform::logging;
 use etcd_platform::metrics;
 use etcd_platform::net::HttpClient;

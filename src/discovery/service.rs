@@ -309,8 +309,8 @@ mod tests {
     use futures_util::future::join_all;
 
     use super::*;
+    use etcd_api::test_support::TestMember;
     use etcd_client::TlsOptions;
-    use etcd_member::test_support::TestMember;
 
     fn service(endpoint: &str, token: &str) -> DiscoveryService {
         DiscoveryService {

@@ -16,12 +16,12 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::{Gid, Group, Uid, User, geteuid, initgroups, setgid, setuid};
 
 use super::{Stop, bootstrap, listeners, memory, settings};
+use etcd_api::rpc::TokenKind;
 use etcd_base::disk::{Access, Disk, RealDisk};
 use etcd_config::diagnostics::contradictions::Expected;
 use etcd_config::diagnostics::pitfalls;
 use etcd_config::{self as config, Check, Config, Done, Problem, Unit, exit_code_of};
 use etcd_datadir::migration::summarize;
-use etcd_member::rpc::TokenKind;
 use etcd_platform::logging::{self, AuditOutput, Level, Line, LogError, Output};
 use etcd_platform::net::{HttpClient, Url};
 

@@ -9,13 +9,13 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::{Stop, overview};
+use etcd_api::endpoints::client::{Endpoints, Traffic, serve_clients, serve_metrics};
+use etcd_api::endpoints::peer::{PeerEndpoints, serve_peers};
+use etcd_api::rpc;
 use etcd_config::{self as config, Config, Tls};
 use etcd_http::json_api::{Backend, json_api};
 use etcd_http::listener::{self, Access, Bound, ConnectionLimits, Http2Settings};
-use etcd_member::endpoints::client::{Endpoints, Traffic, serve_clients, serve_metrics};
-use etcd_member::endpoints::peer::{PeerEndpoints, serve_peers};
 use etcd_member::node::NodeHandle;
-use etcd_member::rpc;
 use etcd_platform::logging::List;
 use etcd_platform::net::{Address, Url};
 use etcd_platform::systemd;

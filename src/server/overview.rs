@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Mutex;
 
+use etcd_api::rpc::Diagnose;
 use etcd_base::pb::etcdserverpb::{AlarmMember, AlarmType};
 use etcd_base::pb::inspectpb::{Backup, MemberReport, MemberState, OverviewResponse, UsageEntry};
 use etcd_base::types::MemberId;
 use etcd_core::membership::Member;
 use etcd_doctor as doctor;
 use etcd_member::node::{BackupTable, NodeHandle};
-use etcd_member::rpc::Diagnose;
 
 /// All visitors of this time get the same response.
 const FRESH: Duration = Duration::from_millis(1500);

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Stop, bootstrap, memory_budget};
+use etcd_api::rpc::Audit;
 use etcd_base::disk::{RealDisk, create_dir_all};
 use etcd_config::{Config, EXIT_CONFIG, exit_code_of};
 use etcd_member::node;
-use etcd_member::rpc::Audit;
 use etcd_platform::logging::AuditSink;
 
 /// Size of the record cache, not counting records that are not durable yet.

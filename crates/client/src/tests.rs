@@ -2,10 +2,10 @@
 
 use super::call::{Method, Repeat};
 use super::*;
+use etcd_api::test_support::TestMember;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::pb::v3lockpb::{LockRequest, LockResponse};
 use etcd_base::pb::{Event, EventFields, EventType, KeyValueFields};
-use etcd_member::test_support::TestMember;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};

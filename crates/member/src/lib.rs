@@ -1,9 +1,8 @@
-//! A running member: the threads around `etcd-core`, and its gRPC services and HTTP endpoints.
+//! A running member: the threads around `etcd-core`, its background tasks and its startup.
 //!
-//! This crate owns time, concurrency and sockets. Decisions about data belong to the core, configuration to the caller.
+//! This crate owns time and concurrency. Decisions about data belong to the core, configuration to the caller.
 
-pub mod endpoints;
 pub mod node;
-pub mod rpc;
+pub mod status;
 #[cfg(any(test, feature = "test-support"))]
 pub mod test_support;

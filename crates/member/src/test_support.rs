@@ -1,16 +1,12 @@
 //! Fixtures for the tests of this crate and of those above it: a single member on a temporary directory.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio_util::sync::CancellationToken;
 
-use crate::node::{Bootstrap, CorruptionChecks, Logins, Running, Settings, start};
-use crate::rpc::{Limits, Services, TokenKind};
+use crate::node::{Bootstrap, CorruptionChecks, Logins, NodeHandle, Settings};
 use etcd_base::pb::etcdserverpb::PutRequest;
-use etcd_core::auth::Caller;
+use etcd_base::pb::raftpb::Message;
 use etcd_core::machine::Command;
 use etcd_core::membership::{Member, member_id};
 use etcd_platform::net::HttpOptions;
@@ -96,81 +92,15 @@ pub fn put(key: &str, value: &str) -> Command {
     Command::Put(put)
 }
 
-/// A single-member cluster and its services.
-pub struct TestMember {
-    pub(crate) running: Option<Running>,
-    pub(crate) services: Services,
-    /// That of calls which name none.
-    #[cfg(test)]
-    pub(crate) connection: crate::node::Connection,
-    _directory: tempfile::TempDir,
+/// Returns a function that takes the very expensive writes out of a forwarded proposal, and proposes them in turn.
+pub fn divert_forwarded(node: &NodeHandle) -> impl Fn(&mut Message) + use<> {
+    let (diversion, diverted) = crate::node::diversion(node.identity().member_id);
+    tokio::spawn(crate::node::propose_diverted(node.clone(), diverted));
+    let published = node.shared.published.clone();
+    move |message| diversion.start(diversion.divert(message, &published))
 }
 
-impl TestMember {
-    pub async fn new() -> Self {
-        let directory = tempfile::tempdir().unwrap();
-        let mut running = start(Settings {
-            request_bytes_max: 10_000,
-            memory_budget_bytes: crate::node::MEMORY_BUDGET_BYTES_MIN,
-            quota_bytes: Some(1 << 20),
-            unsafe_no_fsync: true,
-            logins: Logins {
-                bcrypt_cost: 4,
-                ..Logins::default()
-            },
-            ..settings(directory.path())
-        })
-        .unwrap();
-        running.spawn_tasks();
-        running.ready().await.unwrap();
-        let limits = Limits {
-            request_bytes_max: 10_000,
-            txn_ops_max: 128,
-            quota_bytes: Some(1 << 20),
-            watch_progress_interval: Duration::from_millis(100),
-            election_timeout: Duration::from_secs(1),
-            warning_unary_duration: Duration::from_secs(10),
-            warning_apply_duration: Duration::from_secs(10),
-            stop_serving_on_defragment: false,
-            token_kind: TokenKind::Simple,
-        };
-        let services = Services::new(running.handle.clone(), limits, CancellationToken::new());
-        Self {
-            running: Some(running),
-            services,
-            #[cfg(test)]
-            connection: Default::default(),
-            _directory: directory,
-        }
-    }
-
-    /// Serves clients until the test ends. The result is the endpoint.
-    pub async fn listen(&self) -> String {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let endpoint = listener.local_addr().unwrap().to_string();
-        let services = self.services.clone();
-        tokio::spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                let services = services.clone();
-                let service = hyper::service::service_fn(move |request| {
-                    let reply = services.call(Default::default(), None, request);
-                    async { Ok::<_, Infallible>(reply.await) }
-                });
-                let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
-                    .serve_connection(TokioIo::new(stream), service);
-                tokio::spawn(connection);
-            }
-        });
-        endpoint
-    }
-
-    /// Writes a key without going through the services.
-    pub async fn write(&self, key: &str, value: &str) {
-        let node = &self.running.as_ref().unwrap().handle;
-        node.propose(Caller::Member, put(key, value)).await.unwrap();
-    }
-
-    pub fn stop(mut self) {
-        self.running.take().unwrap().stop();
-    }
+/// Makes a member report that it is applying an expensive entry.
+pub fn pretend_expensive_entry(node: &NodeHandle) {
+    node.shared.published.pretend_expensive_entry();
 }

@@ -280,7 +280,7 @@ impl NodeHandle {
     }
 
     /// Queries the state machine for data that views do not contain. Writes wait meanwhile.
-    pub(crate) async fn ask<R: Send + 'static>(
+    pub async fn ask<R: Send + 'static>(
         &self,
         question: impl FnOnce(&Machine) -> R + Send + 'static,
     ) -> Result<R, NodeError> {

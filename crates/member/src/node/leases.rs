@@ -258,7 +258,7 @@ impl NodeHandle {
     }
 
     /// Remaining and granted seconds by this member's clock; `None` if the lease does not exist.
-    pub(crate) fn time_to_live(&self, lease: LeaseId) -> Option<(i64, i64)> {
+    pub fn time_to_live(&self, lease: LeaseId) -> Option<(i64, i64)> {
         let leases = &self.shared.leases;
         leases.with(|leases, now| leases.time_to_live(lease, now))
     }

@@ -78,7 +78,7 @@ pub use startup::foreign_data::refuse_others_data;
 pub use startup::open::{has_begun, open};
 pub use startup::start::{Running, start};
 pub use startup::state::Received;
-#[cfg(test)]
+#[cfg(any(test, feature = "test-support"))]
 pub(crate) use tasks::forwarded::{diversion, run as propose_diverted};
 pub use threads::raft::status::Role;
 pub use watches::WatchStream;

@@ -347,6 +347,16 @@ impl NodeHandle {
         self.shared.repairs.state()
     }
 
+    /// Whether an entry is in a part of the log that is known to be corrupt.
+    pub fn is_entry_unreadable(&self, index: u64) -> bool {
+        index <= self.shared.repairs.unreadable_index.load(Ordering::Relaxed)
+    }
+
+    /// Has the log checked, because reading an entry has failed.
+    pub fn suspect_log(&self, index: u64) {
+        self.shared.repairs.suspect_log(index);
+    }
+
     pub(crate) fn repair_client(&self) -> RepairClient {
         let identity = self.identity();
         let ids = (identity.cluster_id, identity.member_id);

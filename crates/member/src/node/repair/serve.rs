@@ -20,7 +20,7 @@ use etcd_platform::net::reply::{JSON, Reply, error, not_found, ok};
 const BINARY: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
 impl NodeHandle {
-    pub(crate) async fn serve_repair(&self, request: Request<Bytes>) -> Reply {
+    pub async fn serve_repair(&self, request: Request<Bytes>) -> Reply {
         let (identity, headers) = (self.identity(), request.headers());
         if number(headers, &protocol::CLUSTER_ID, 16) != Some(identity.cluster_id.0) {
             return error(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch");

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use etcd_core::machine::Published;
 use etcd_core::mvcc::CompactionHashes;
 
-pub(crate) struct ApplyStatus {
+pub struct ApplyStatus {
     pub(super) state: ArcSwap<Published>,
     pub(super) applied_index: AtomicU64,
     pub(super) term: AtomicU64,
@@ -56,7 +56,7 @@ impl ApplyStatus {
         self.is_at_expensive_entry.load(Ordering::Relaxed)
     }
 
-    #[cfg(test)]
+    #[cfg(any(test, feature = "test-support"))]
     pub(crate) fn pretend_expensive_entry(&self) {
         self.is_at_expensive_entry.store(true, Ordering::Relaxed);
     }

@@ -1,0 +1,175 @@
+//! The interface between HTTP endpoints and the member.
+
+use bytes::Bytes;
+use http::Request;
+use serde_json::Value;
+
+use etcd_base::pb::etcdserverpb::{AlarmMember, AlarmType};
+use etcd_base::pb::inspectpb::MemberReport;
+use etcd_base::types::{ClusterId, LeaseId, MemberId};
+use etcd_core::membership::ConfigurationChange;
+use etcd_core::mvcc::{KvHash, MvccError};
+use etcd_member::node::{LeaseLeft, Meter, NodeError, NodeHandle, Role};
+use etcd_platform::net::reply::{Reply, not_found};
+
+/// The member as seen by the HTTP endpoints. Implemented by the node, and by a stub in tests.
+pub trait ServedMember: Clone + Send + Sync + 'static {
+    /// Alarms raised by any member.
+    fn alarms(&self) -> Vec<AlarmMember>;
+    /// Whether there is a leader.
+    fn has_leader(&self) -> bool;
+    fn is_learner(&self) -> bool;
+    /// Waits until a linearizable read is possible. Errors have the text that clients see.
+    fn linearizable_read(&self) -> impl Future<Output = Result<(), String>> + Send;
+    /// `None` until it is decided.
+    fn cluster_version(&self) -> Option<String>;
+    /// The version of the storage format, once known.
+    fn storage_version(&self) -> Option<String>;
+    fn cluster_id(&self) -> ClusterId;
+    /// Members sorted by ID, in the format of `/members`.
+    fn members(&self) -> Vec<etcd_core::membership::Member>;
+    /// Makes a learner a voting member.
+    fn promote(&self, learner: MemberId) -> impl Future<Output = Result<(), NodeError>> + Send;
+    /// Has clients go on at other members, because this one is about to be removed.
+    fn send_clients_away(&self) -> impl Future<Output = ()> + Send;
+    /// Holds back the writes of other members until the calls at this one, which is about to be removed, have ended.
+    fn let_calls_finish(&self, leaving: MemberId) -> impl Future<Output = ()> + Send;
+    /// Whether a downgrade is in progress.
+    fn is_downgrading(&self) -> bool;
+    /// What other members need to know to judge the cluster.
+    fn report(&self) -> MemberReport;
+    /// Serves a request of a damaged member.
+    fn serve_repair(&self, _: Request<Bytes>) -> impl Future<Output = Reply> + Send {
+        async { not_found() }
+    }
+    /// Raft's state, in the format of `/debug/vars`.
+    fn raft_status(&self) -> Value;
+    /// The hash of the history up to `revision` (0: all), and the current revision. Errors have etcd's texts.
+    fn hash_kv(&self, revision: i64) -> impl Future<Output = Result<(KvHash, i64), String>> + Send;
+    /// Renews leases. Returns their TTLs; 0 for those that do not exist.
+    fn keep_alive(
+        &self,
+        leases: &[LeaseId],
+    ) -> impl Future<Output = Result<Vec<i64>, String>> + Send;
+    /// The remaining time of a lease.
+    fn lease_left(
+        &self,
+        lease: LeaseId,
+        keys: bool,
+    ) -> impl Future<Output = Result<Option<LeaseLeft>, String>> + Send;
+}
+
+/// etcd's error on members that do not track lease expiry.
+const NOT_PRIMARY: &str = "not a primary lessor";
+
+impl ServedMember for NodeHandle {
+    fn alarms(&self) -> Vec<AlarmMember> {
+        self.view().alarms.list(AlarmType::None as i32)
+    }
+
+    fn has_leader(&self) -> bool {
+        self.status().leader != 0
+    }
+
+    fn is_learner(&self) -> bool {
+        self.status().role == Role::Learner
+    }
+
+    async fn linearizable_read(&self) -> Result<(), String> {
+        self.probe().await.map_err(|error| error.to_string())
+    }
+
+    fn cluster_version(&self) -> Option<String> {
+        self.view().membership.version().map(str::to_owned)
+    }
+
+    fn storage_version(&self) -> Option<String> {
+        let view = self.view();
+        view.membership.storage_version().map(str::to_owned)
+    }
+
+    fn cluster_id(&self) -> ClusterId {
+        self.identity().cluster_id
+    }
+
+    fn members(&self) -> Vec<etcd_core::membership::Member> {
+        self.view().membership.members().cloned().collect()
+    }
+
+    async fn promote(&self, learner: MemberId) -> Result<(), NodeError> {
+        self.change_members(ConfigurationChange::Promote(learner))
+            .await
+    }
+
+    async fn send_clients_away(&self) {
+        NodeHandle::send_clients_away(self).await;
+    }
+
+    async fn let_calls_finish(&self, leaving: MemberId) {
+        NodeHandle::let_calls_finish(self, leaving).await;
+    }
+
+    fn is_downgrading(&self) -> bool {
+        self.view().membership.downgrade().enabled
+    }
+
+    fn report(&self) -> MemberReport {
+        NodeHandle::report(self)
+    }
+
+    async fn serve_repair(&self, request: Request<Bytes>) -> Reply {
+        NodeHandle::serve_repair(self, request).await
+    }
+
+    fn raft_status(&self) -> Value {
+        let status = self.status();
+        let state = match status.role {
+            Role::Leader => "StateLeader",
+            Role::Candidate => "StateCandidate",
+            Role::Follower | Role::Learner => "StateFollower",
+        };
+        serde_json::json!({
+            "id": self.identity().member_id.to_string(),
+            "term": status.term,
+            "vote": format!("{:x}", status.leader),
+            "commit": status.commit_index,
+            "lead": format!("{:x}", status.leader),
+            "raftState": state,
+            "applied": status.applied_index,
+            "progress": {},
+            "leadtransferee": "0",
+        })
+    }
+
+    async fn hash_kv(&self, revision: i64) -> Result<(KvHash, i64), String> {
+        let now = self.view().mvcc.revision();
+        match NodeHandle::hash_kv(self, &Meter::default(), revision).await {
+            Ok(hash) => Ok((hash, now)),
+            Err(NodeError::Read(MvccError::Compacted)) => {
+                Err("mvcc: required revision has been compacted".to_owned())
+            }
+            Err(NodeError::Read(MvccError::FutureRevision)) => {
+                Err("mvcc: required revision is a future revision".to_owned())
+            }
+            Err(other) => Err(other.to_string()),
+        }
+    }
+
+    async fn keep_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, String> {
+        if self.status().role != Role::Leader {
+            return Err(NOT_PRIMARY.to_owned());
+        }
+        NodeHandle::keep_alive(self, leases)
+            .await
+            .map_err(|error| error.to_string())
+    }
+
+    async fn lease_left(&self, lease: LeaseId, keys: bool) -> Result<Option<LeaseLeft>, String> {
+        if self.status().role != Role::Leader {
+            return Err(NOT_PRIMARY.to_owned());
+        }
+        NodeHandle::lease_left(self, lease, keys)
+            .await
+            .map_err(|error| error.to_string())
+    }
+}

@@ -1,0 +1,311 @@
+//! Endpoints for other members and their tools. Module `peer` handles raft traffic, which uses `/raft` and paths below it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header::HeaderValue;
+use http::{Method, Request, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use prost::Message;
+
+use super::client::version;
+use super::member::ServedMember;
+use etcd_base::pb::Renewals;
+use etcd_base::pb::etcdserverpb::{
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader,
+};
+use etcd_base::pb::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
+use etcd_base::types::{BoxError, LeaseId, MemberId};
+use etcd_core::machine::ApplyError;
+use etcd_core::membership::{ChangeRefused, MembershipError};
+use etcd_http::listener::Bound;
+use etcd_http::listener::{Audience, Serving, serve_http};
+use etcd_member::node::{DRAIN_PATH, NodeError, REPAIR_PATH, REPORT_PATH};
+use etcd_peer::{Peers, RESTORE_ID};
+use etcd_platform::net::reply::{JSON, Reply, error, method_not_allowed, not_found, ok};
+use etcd_platform::tls;
+
+/// State of the peer endpoints.
+pub struct PeerEndpoints<M> {
+    pub member: M,
+    /// Handles raft traffic.
+    pub peers: Peers,
+    /// The version this server is compatible with, such as `3.7.1`.
+    pub server_version: &'static str,
+}
+
+/// Maximum size of a request body.
+const BODY_BYTES_MAX: usize = 64 * 1024;
+
+/// Serves other members until shutdown.
+pub fn serve_peers<M: ServedMember>(
+    bound: Bound,
+    serving: &Serving,
+    tls: Option<Arc<tls::Server>>,
+    endpoints: Arc<PeerEndpoints<M>>,
+) {
+    tracing::info!(address = bound.local(), "serving peer traffic");
+    let answer = move |request: Request<Incoming>| {
+        let endpoints = endpoints.clone();
+        async move { route(&endpoints, request).await }
+    };
+    serve_http(bound, serving, Audience::Peers, tls, answer);
+}
+
+/// Routes a request. What refuses it is a reply, too.
+pub(super) async fn route<M, B>(endpoints: &PeerEndpoints<M>, request: Request<B>) -> Reply
+where
+    M: ServedMember,
+    B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    let member = &endpoints.member;
+    let reply: Result<Reply, Reply> = async {
+        Ok(match request.uri().path() {
+            "/version" => version(member, endpoints.server_version, &request),
+            "/members" => {
+                check_method(&request, "GET")?;
+                let mut reply = members(member);
+                // Only members of this etcd ask for it.
+                if request.headers().contains_key(RESTORE_ID) {
+                    let restore_id = endpoints.peers.restore_id_header();
+                    reply.headers_mut().insert(RESTORE_ID, restore_id);
+                }
+                reply
+            }
+            "/members/hashkv" => hash_kv(member, request).await?,
+            path if path.starts_with(DRAIN_PATH) => drain(member, &request).await?,
+            path if path.starts_with(REPAIR_PATH) => {
+                let (head, body) = request.into_parts();
+                let body = read(Request::new(body)).await?;
+                Box::pin(member.serve_repair(Request::from_parts(head, body))).await
+            }
+            REPORT_PATH => ok(PROTOBUF, member.report().encode_to_vec()),
+            "/downgrade/enabled" => downgrade_enabled(member, &request).await?,
+            "/leases" => keep_alive(member, decode(request).await?).await?,
+            Renewals::PATH => keep_many_alive(member, decode(request).await?).await?,
+            "/leases/internal" => lease_left(member, decode(request).await?).await?,
+            path if path.starts_with("/members/promote/") => promote(member, &request).await?,
+            path if path.starts_with("/raft") => endpoints.peers.serve(request).await,
+            _ => not_found(),
+        })
+    }
+    .await;
+    reply.unwrap_or_else(|refusal| refusal)
+}
+
+fn check_method<B>(request: &Request<B>, allowed: &'static str) -> Result<(), Reply> {
+    match request.method() == allowed {
+        true => Ok(()),
+        false => Err(method_not_allowed(Some(allowed))),
+    }
+}
+
+fn check_cluster<B>(member: &impl ServedMember, request: &Request<B>) -> Result<(), Reply> {
+    let named = request.headers().get("x-etcd-cluster-id");
+    let own = member.cluster_id().to_string();
+    match named.is_none_or(|id| id.is_empty() || id.as_bytes() == own.as_bytes()) {
+        true => Ok(()),
+        false => Err(error(
+            StatusCode::PRECONDITION_FAILED,
+            "cluster ID mismatch",
+        )),
+    }
+}
+
+fn marked(member: &impl ServedMember, mut reply: Reply) -> Reply {
+    if let Ok(id) = HeaderValue::try_from(member.cluster_id().to_string()) {
+        reply.headers_mut().insert("x-etcd-cluster-id", id);
+    }
+    reply
+}
+
+fn members(member: &impl ServedMember) -> Reply {
+    let mut all = member.members();
+    all.sort_by_key(|member| member.id);
+    let text = serde_json::to_string(&all).unwrap_or_default();
+    marked(member, ok(JSON, text + "\n"))
+}
+
+#[derive(serde::Deserialize)]
+struct HashRequest {
+    #[serde(default)]
+    revision: i64,
+}
+
+async fn hash_kv<B>(member: &impl ServedMember, request: Request<B>) -> Result<Reply, Reply>
+where
+    B: http_body::Body<Data = Bytes, Error: Into<BoxError>>,
+{
+    check_method(&request, "GET")?;
+    check_cluster(member, &request)?;
+    let body = read(request).await?;
+    let asked: HashRequest = serde_json::from_slice(&body).map_err(malformed)?;
+    let hash = member.hash_kv(asked.revision).await.map_err(|reason| {
+        tracing::warn!(
+            "requested-revision" = asked.revision,
+            error = reason,
+            "failed to get hashKV"
+        );
+        error(StatusCode::BAD_REQUEST, reason)
+    });
+    let (hash, revision) = hash?;
+    let mut text = serde_json::json!({
+        "header": { "revision": revision },
+        "hash": hash.hash,
+        "compact_revision": hash.compact_revision,
+        "hash_revision": hash.revision,
+    });
+    // Go omits zero values.
+    if let Some(fields) = text.as_object_mut() {
+        fields.retain(|_, value| *value != 0);
+    }
+    Ok(marked(member, ok(JSON, text.to_string())))
+}
+
+async fn downgrade_enabled<B>(
+    member: &impl ServedMember,
+    request: &Request<B>,
+) -> Result<Reply, Reply> {
+    check_method(request, "GET")?;
+    let reply = match member.linearizable_read().await {
+        Ok(()) => ok(
+            HeaderValue::from_static("text/plain"),
+            member.is_downgrading().to_string(),
+        ),
+        Err(reason) => {
+            let text = format!("failed linearized read: {reason}");
+            error(StatusCode::INTERNAL_SERVER_ERROR, text)
+        }
+    };
+    Ok(marked(member, reply))
+}
+
+const PROTOBUF: HeaderValue = HeaderValue::from_static("application/protobuf");
+const LEASE_NOT_FOUND: &str = "lease not found";
+
+/// Reads and decodes the protobuf body of a POST request.
+async fn decode<Q, B>(request: Request<B>) -> Result<Q, Reply>
+where
+    Q: Message + Default,
+    B: http_body::Body<Data = Bytes, Error: Into<BoxError>>,
+{
+    if request.method() != Method::POST {
+        return Err(method_not_allowed(None));
+    }
+    Q::decode(read(request).await?).map_err(malformed)
+}
+
+fn malformed<E>(_: E) -> Reply {
+    error(StatusCode::BAD_REQUEST, "error unmarshalling request")
+}
+
+fn failed(reason: String) -> Reply {
+    error(StatusCode::BAD_REQUEST, reason)
+}
+
+async fn keep_alive(
+    member: &impl ServedMember,
+    asked: LeaseKeepAliveRequest,
+) -> Result<Reply, Reply> {
+    let ttls = member.keep_alive(&[LeaseId(asked.id)]).await;
+    let ttl = ttls.map_err(failed)?.first().copied().unwrap_or_default();
+    if ttl == 0 {
+        return Err(error(StatusCode::NOT_FOUND, LEASE_NOT_FOUND));
+    }
+    let reply = LeaseKeepAliveResponse {
+        header: None,
+        id: asked.id,
+        ttl,
+    };
+    Ok(ok(PROTOBUF, reply.encode_to_vec()))
+}
+
+async fn keep_many_alive(member: &impl ServedMember, asked: Renewals) -> Result<Reply, Reply> {
+    let leases: Vec<_> = asked.leases.into_iter().map(LeaseId).collect();
+    let ttls = member.keep_alive(&leases).await.map_err(failed)?;
+    let leases = Vec::new();
+    Ok(ok(PROTOBUF, Renewals { leases, ttls }.encode_to_vec()))
+}
+
+async fn lease_left(
+    member: &impl ServedMember,
+    asked: LeaseInternalRequest,
+) -> Result<Reply, Reply> {
+    let asked = asked.lease_time_to_live_request.unwrap_or_default();
+    let left = member.lease_left(LeaseId(asked.id), asked.keys).await;
+    let left = left.map_err(|reason| error(StatusCode::INTERNAL_SERVER_ERROR, reason))?;
+    let left = left.ok_or_else(|| error(StatusCode::NOT_FOUND, LEASE_NOT_FOUND))?;
+    let left = LeaseTimeToLiveResponse {
+        header: Some(ResponseHeader::default()),
+        id: asked.id,
+        ttl: left.seconds,
+        granted_ttl: left.granted_seconds,
+        keys: left.keys,
+    };
+    let reply = LeaseInternalResponse {
+        lease_time_to_live_response: Some(left),
+    };
+    Ok(ok(PROTOBUF, reply.encode_to_vec()))
+}
+
+async fn read<B>(request: Request<B>) -> Result<Bytes, Reply>
+where
+    B: http_body::Body<Data = Bytes, Error: Into<BoxError>>,
+{
+    let body = Limited::new(request.into_body(), BODY_BYTES_MAX)
+        .collect()
+        .await;
+    body.map(|body| body.to_bytes()).map_err(|reason| {
+        match reason.is::<http_body_util::LengthLimitError>() {
+            true => error(StatusCode::PAYLOAD_TOO_LARGE, "request body too large"),
+            false => error(StatusCode::BAD_REQUEST, "error reading body"),
+        }
+    })
+}
+
+/// Only members of this etcd ask for it.
+async fn drain<B>(member: &impl ServedMember, request: &Request<B>) -> Result<Reply, Reply> {
+    check_method(request, "POST")?;
+    check_cluster(member, request)?;
+    let rest = request.uri().path().strip_prefix(DRAIN_PATH);
+    match rest.unwrap_or_default() {
+        "" => member.send_clients_away().await,
+        leaving => {
+            let id = leaving.strip_prefix('/').and_then(|id| id.parse().ok());
+            let leaving = id.map(MemberId).ok_or_else(not_found)?;
+            member.let_calls_finish(leaving).await;
+        }
+    }
+    Ok(marked(member, ok(JSON, "{}")))
+}
+
+/// Promotes a learner on behalf of a member that does not lead.
+async fn promote<B>(member: &impl ServedMember, request: &Request<B>) -> Result<Reply, Reply> {
+    check_method(request, "POST")?;
+    let path = request.uri().path();
+    let id = path.strip_prefix("/members/promote/").unwrap_or_default();
+    let Ok(learner) = id.parse().map(MemberId) else {
+        let text = format!("member {id} not found in cluster");
+        return Ok(marked(member, error(StatusCode::NOT_FOUND, text)));
+    };
+    let Err(refused) = member.promote(learner).await else {
+        return Ok(members(member));
+    };
+    tracing::warn!("member-id" = %learner, error = %refused, "failed to promote a member");
+    let reply = match &refused {
+        NodeError::Apply(ApplyError::Membership(MembershipError::IdNotFound)) => {
+            error(StatusCode::NOT_FOUND, refused)
+        }
+        NodeError::Apply(ApplyError::Membership(MembershipError::NotLearner))
+        | NodeError::ChangeRefused(ChangeRefused::LearnerNotReady) => {
+            error(StatusCode::PRECONDITION_FAILED, refused)
+        }
+        _ => {
+            let mut reply = ok(JSON, r#"{"message":"Internal Server Error"}"#);
+            *reply.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+            reply
+        }
+    };
+    Ok(marked(member, reply))
+}

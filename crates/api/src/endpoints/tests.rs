@@ -1,0 +1,681 @@
+//! Tests with real sockets, a stub member, and recorded responses of etcd.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Response, Version};
+use http_body_util::{BodyExt, Empty, Full};
+use hyper::body::Incoming;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use serde_json::{Value, json};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpStream, UnixStream};
+
+mod drain;
+mod recorded;
+
+use super::client::{Endpoints, Traffic, serve_clients, serve_metrics};
+use super::member::ServedMember;
+use super::peer::{PeerEndpoints, serve_peers};
+use super::*;
+use etcd_base::pb::etcdserverpb::{AlarmMember, AlarmType};
+use etcd_base::pb::inspectpb::MemberReport;
+use etcd_base::types::{ClusterId, LeaseId, MemberId};
+use etcd_core::machine::ApplyError;
+use etcd_core::membership::{ChangeRefused, MembershipError};
+use etcd_core::mvcc::KvHash;
+use etcd_http::listener::*;
+use etcd_member::node::LeaseLeft;
+use etcd_member::node::NodeError;
+use etcd_platform::net::Address;
+use etcd_platform::net::reply::{JSON, ok, text};
+use etcd_platform::tls;
+
+/// A member in the state of the recorded one.
+#[derive(Clone, Default)]
+struct Fake {
+    alarm: Arc<AtomicI32>,
+    trouble: Trouble,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Trouble {
+    #[default]
+    None,
+    NoLeader,
+    NoQuorum,
+    Learner,
+    Undecided,
+}
+
+impl ServedMember for Fake {
+    fn alarms(&self) -> Vec<AlarmMember> {
+        match self.alarm.load(Ordering::Relaxed) {
+            0 => Vec::new(),
+            alarm => vec![AlarmMember {
+                member_id: 1,
+                alarm,
+            }],
+        }
+    }
+
+    fn has_leader(&self) -> bool {
+        self.trouble != Trouble::NoLeader
+    }
+
+    fn is_learner(&self) -> bool {
+        self.trouble == Trouble::Learner
+    }
+
+    async fn linearizable_read(&self) -> Result<(), String> {
+        match self.trouble {
+            Trouble::NoQuorum => Err("etcdserver: request timed out".into()),
+            _ => Ok(()),
+        }
+    }
+
+    fn cluster_version(&self) -> Option<String> {
+        (self.trouble != Trouble::Undecided).then(|| "3.7.0".into())
+    }
+
+    fn storage_version(&self) -> Option<String> {
+        self.cluster_version()
+    }
+
+    fn cluster_id(&self) -> ClusterId {
+        ClusterId(0xcdf818194e3a8c32)
+    }
+
+    fn members(&self) -> Vec<etcd_core::membership::Member> {
+        vec![etcd_core::membership::Member {
+            id: 10276657743932975437,
+            peer_urls: vec!["http://127.0.0.1:2380".into()],
+            name: "default".into(),
+            client_urls: vec!["http://127.0.0.1:2379".into()],
+            ..Default::default()
+        }]
+    }
+
+    async fn promote(&self, learner: MemberId) -> Result<(), NodeError> {
+        let refused = match learner.0 {
+            10276657743932975437 => MembershipError::NotLearner,
+            2 => return Ok(()),
+            3 => return Err(ChangeRefused::LearnerNotReady.into()),
+            4 => return Err(ChangeRefused::NotEnoughStarted.into()),
+            _ => MembershipError::IdNotFound,
+        };
+        Err(ApplyError::Membership(refused).into())
+    }
+
+    async fn send_clients_away(&self) {
+        self.alarm.store(-1, Ordering::Relaxed);
+    }
+
+    async fn let_calls_finish(&self, leaving: MemberId) {
+        self.alarm.store(leaving.0 as i32, Ordering::Relaxed);
+    }
+
+    fn is_downgrading(&self) -> bool {
+        false
+    }
+
+    fn report(&self) -> MemberReport {
+        MemberReport {
+            metrics: "m 1\n".to_owned(),
+            ..MemberReport::default()
+        }
+    }
+
+    fn raft_status(&self) -> Value {
+        json!({ "id": "1" })
+    }
+
+    async fn hash_kv(&self, revision: i64) -> Result<(KvHash, i64), String> {
+        match revision {
+            0 => Ok((
+                KvHash {
+                    hash: 7,
+                    compact_revision: 3,
+                    revision: 6,
+                },
+                6,
+            )),
+            ..3 => Err("mvcc: required revision has been compacted".into()),
+            _ => Err("mvcc: required revision is a future revision".into()),
+        }
+    }
+
+    async fn keep_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, String> {
+        let ttl = |lease: &LeaseId| 60 * i64::from(lease.0 == 5);
+        Ok(leases.iter().map(ttl).collect())
+    }
+
+    async fn lease_left(&self, lease: LeaseId, keys: bool) -> Result<Option<LeaseLeft>, String> {
+        let found = || LeaseLeft {
+            seconds: 59,
+            granted_seconds: 60,
+            keys: keys.then(|| Bytes::from_static(b"k")).into_iter().collect(),
+        };
+        Ok((lease.0 == 5).then(found))
+    }
+}
+
+fn peer_endpoints(member: Fake) -> PeerEndpoints<Fake> {
+    let peers = etcd_peer::test_support::unconnected(member.cluster_id());
+    PeerEndpoints {
+        member,
+        peers,
+        server_version: "3.7.1",
+    }
+}
+
+const BOTH: Traffic = Traffic {
+    grpc: true,
+    http: true,
+};
+
+fn endpoints(member: Fake) -> Arc<Endpoints<Fake>> {
+    Arc::new(Endpoints {
+        member,
+        access: Access::default(),
+        server_version: "3.7.1",
+        json: Some(Box::new(|_, request| {
+            let answer = format!("json {}", request.uri().path());
+            Box::pin(std::future::ready(ok(JSON, answer)))
+        })),
+        command_line: vec!["etcd".to_owned()],
+        profiles: false,
+        console: true,
+        http2: Http2Settings::default(),
+    })
+}
+
+/// Stands in for gRPC and echoes the request and its peer.
+async fn grpc(peer: Arc<RemoteEnd>, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    let name = peer.common_name.as_deref().unwrap_or("-");
+    Response::new(Full::from(format!("grpc {} {name}", request.uri().path())))
+}
+
+fn any_port() -> Bound {
+    bind(&Address::Tcp("127.0.0.1".into(), 0), false).unwrap()
+}
+
+/// State with `slots` connections for each kind of listener.
+fn serving(slots: usize) -> Serving {
+    Serving::new(ConnectionLimits {
+        clients: slots,
+        metrics: slots,
+        peers: slots,
+    })
+}
+
+/// Serves clients on a new port.
+fn clients(
+    serving: &Serving,
+    traffic: Traffic,
+    plain: bool,
+    tls: Option<Arc<tls::Server>>,
+    endpoints: Arc<Endpoints<Fake>>,
+) -> SocketAddr {
+    let bound = any_port();
+    let address = bound.local().parse().unwrap();
+    let answer = |peer: &Arc<RemoteEnd>, request| grpc(peer.clone(), request);
+    serve_clients(bound, serving, traffic, plain, tls, endpoints, answer);
+    address
+}
+
+/// Sends bytes and reads until the other side closes.
+async fn exchange(mut io: impl AsyncRead + AsyncWrite + Unpin, bytes: &[u8]) -> Vec<u8> {
+    io.write_all(bytes).await.unwrap();
+    let mut read = Vec::new();
+    // A reset counts as a close.
+    let _ = tokio::time::timeout(Duration::from_secs(10), io.read_to_end(&mut read))
+        .await
+        .unwrap();
+    read
+}
+
+async fn plain_exchange(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
+    exchange(TcpStream::connect(address).await.unwrap(), bytes).await
+}
+
+const GET_VERSION: &[u8] = b"GET /version HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n";
+
+fn is_ok(reply: &[u8]) -> bool {
+    reply.starts_with(b"HTTP/1.1 200 OK\r\n")
+}
+
+type Http2 = hyper::client::conn::http2::SendRequest<Empty<Bytes>>;
+
+async fn http2(io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Http2 {
+    let executor = TokioExecutor::new();
+    let (sender, connection) = hyper::client::conn::http2::handshake(executor, TokioIo::new(io))
+        .await
+        .unwrap();
+    tokio::spawn(connection);
+    sender
+}
+
+/// Status, body and allowed origin of a request over HTTP/2.
+async fn ask(client: &mut Http2, path: &str, content_type: &str) -> (u16, String, bool) {
+    let request = Request::post(format!("http://h{path}"))
+        .version(Version::HTTP_2)
+        .header("content-type", content_type)
+        .body(Empty::new())
+        .unwrap();
+    let reply = client.send_request(request).await.unwrap();
+    let cors = reply.headers().contains_key("access-control-allow-origin");
+    let status = reply.status().as_u16();
+    let body = reply.into_body().collect().await.unwrap().to_bytes();
+    (status, String::from_utf8(body.to_vec()).unwrap(), cors)
+}
+
+#[tokio::test]
+async fn a_plain_port_tells_protocols_apart() {
+    let serving = serving(100);
+    let address = clients(&serving, BOTH, true, None, endpoints(Fake::default()));
+    assert!(is_ok(&plain_exchange(address, GET_VERSION).await));
+    let mut client = http2(TcpStream::connect(address).await.unwrap()).await;
+    // All HTTP/2 traffic on a plaintext port goes to gRPC.
+    assert_eq!(
+        ask(&mut client, "/metrics", "").await,
+        (200, "grpc /metrics -".into(), false)
+    );
+    for bytes in [
+        b"hello there\r\n".as_slice(),
+        b"\x16\x03\x01\x00\x10hello",
+        b"\0\0\0\0",
+    ] {
+        assert_eq!(plain_exchange(address, bytes).await, b"");
+    }
+    let upgrade = b"GET /version HTTP/1.1\r\nHost: h\r\nConnection: Upgrade, HTTP2-Settings\r\n\
+        Upgrade: h2c\r\nHTTP2-Settings: AAMAAABkAARAAAAAAAIAAAAA\r\n\r\n\
+        GET /version HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n";
+    let reply = plain_exchange(address, upgrade).await;
+    assert!(is_ok(&reply));
+    assert_eq!(
+        String::from_utf8_lossy(&reply)
+            .matches("HTTP/1.1 200 OK")
+            .count(),
+        2
+    );
+}
+
+/// The time jumps to the next deadline whenever everyone waits.
+#[tokio::test(start_paused = true)]
+async fn clients_that_stop_before_their_request_is_complete_are_disconnected() {
+    let certificate = Certificate::new();
+    let serving = serving(100);
+    let tls = Some(certificate.server.clone());
+    let address = clients(&serving, BOTH, true, tls, endpoints(Fake::default()));
+    let first_part_of_a_hello = b"\x16\x03\x01\x02\x00\x01\x00";
+    for (sent, seconds_max) in [
+        // A connection pool may connect long before its first request.
+        (&b""[..], None),
+        (first_part_of_a_hello, Some(10)),
+        (b"GET /version HTTP/1.1\r\nHost:", Some(300)),
+    ] {
+        let began = tokio::time::Instant::now();
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        stream.write_all(sent).await.unwrap();
+        let mut received = Vec::new();
+        let closed = stream.read_to_end(&mut received);
+        let closed = tokio::time::timeout(Duration::from_secs(3600), closed).await;
+        let seconds = closed.ok().map(|_| began.elapsed().as_secs());
+        assert_eq!(seconds, seconds_max, "{sent:?}");
+    }
+}
+
+#[tokio::test]
+async fn split_ports_carry_one_protocol() {
+    let serving = serving(100);
+    let grpc_only = Traffic {
+        grpc: true,
+        http: false,
+    };
+    let http_only = Traffic {
+        grpc: false,
+        http: true,
+    };
+    let grpc_port = clients(&serving, grpc_only, true, None, endpoints(Fake::default()));
+    let http_port = clients(&serving, http_only, true, None, endpoints(Fake::default()));
+    assert_eq!(plain_exchange(grpc_port, GET_VERSION).await, b"");
+    assert!(is_ok(&plain_exchange(http_port, GET_VERSION).await));
+    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    assert_eq!(plain_exchange(http_port, preface).await, b"");
+    let mut client = http2(TcpStream::connect(grpc_port).await.unwrap()).await;
+    assert_eq!(
+        ask(&mut client, "/s/m", "application/grpc").await.1,
+        "grpc /s/m -"
+    );
+}
+
+#[tokio::test]
+async fn the_json_api_is_wherever_http_is() {
+    const CALL: &[u8] =
+        b"POST /v3/kv/put HTTP/1.1\r\nHost: h\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
+    const ANSWER: &str = "json /v3/kv/put";
+    let certificate = Certificate::new();
+    let serving = serving(100);
+    for grpc in [true, false] {
+        let traffic = Traffic { grpc, http: true };
+        let tls = Some(certificate.server.clone());
+        let address = clients(&serving, traffic, true, tls, endpoints(Fake::default()));
+        let dial = || async move { TcpStream::connect(address).await.unwrap() };
+        let plain = exchange(dial().await, CALL).await;
+        assert!(plain.ends_with(ANSWER.as_bytes()));
+        let encrypted = certificate.connect(dial().await, "http/1.1").await;
+        assert!(exchange(encrypted, CALL).await.ends_with(ANSWER.as_bytes()));
+        let mut client = http2(certificate.connect(dial().await, "h2").await).await;
+        let answer = ask(&mut client, "/v3/kv/put", "application/json").await;
+        assert_eq!(answer, (200, ANSWER.to_owned(), true));
+    }
+}
+
+/// A self-signed server certificate and a client that trusts it.
+struct Certificate {
+    _dir: tempfile::TempDir,
+    server: Arc<tls::Server>,
+    client: Arc<tls::Client>,
+}
+
+impl Certificate {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let made = tls::self_signed(dir.path(), &["localhost".to_owned()], 1, true).unwrap();
+        let server = tls::Server::load(tls::ServerOptions {
+            usage: "http-tests",
+            cert_file: made.cert_file.clone(),
+            key_file: made.key_file,
+            ..Default::default()
+        });
+        let trusted_ca_file = Some(made.cert_file);
+        let client = tls::Client::load(tls::ClientOptions {
+            trusted_ca_file,
+            ..Default::default()
+        });
+        Self {
+            _dir: dir,
+            server: server.unwrap(),
+            client: client.unwrap(),
+        }
+    }
+
+    async fn connect<S>(&self, io: S, protocol: &str) -> tokio_rustls::client::TlsStream<S>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        self.client
+            .connect("localhost", io, protocol)
+            .await
+            .unwrap()
+    }
+}
+
+#[tokio::test]
+async fn after_a_handshake_the_content_type_decides() {
+    let certificate = Certificate::new();
+    let serving = serving(100);
+    let tls = Some(certificate.server.clone());
+    let address = clients(
+        &serving,
+        BOTH,
+        false,
+        tls.clone(),
+        endpoints(Fake::default()),
+    );
+    let dial = || async move { TcpStream::connect(address).await.unwrap() };
+
+    let stream = certificate.connect(dial().await, "http/1.1").await;
+    assert!(is_ok(&exchange(stream, GET_VERSION).await));
+    let mut client = http2(certificate.connect(dial().await, "h2").await).await;
+    let asked = ask(&mut client, "/s/m", "application/grpc+proto").await;
+    assert_eq!(asked, (200, "grpc /s/m -".into(), true));
+    let asked = ask(&mut client, "/nope", "text/plain").await;
+    assert_eq!(asked, (404, "404 page not found\n".into(), true));
+    // Plaintext requests to a TLS port get no response.
+    assert_eq!(plain_exchange(address, GET_VERSION).await, b"");
+
+    let both = clients(&serving, BOTH, true, tls, endpoints(Fake::default()));
+    assert!(is_ok(&plain_exchange(both, GET_VERSION).await));
+    let stream = TcpStream::connect(both).await.unwrap();
+    assert!(is_ok(
+        &exchange(certificate.connect(stream, "http/1.1").await, GET_VERSION).await
+    ));
+}
+
+#[tokio::test]
+async fn unix_sockets_serve_like_ports() {
+    let certificate = Certificate::new();
+    let dir = tempfile::tempdir().unwrap();
+    let serving = serving(100);
+    for tls in [None, Some(certificate.server.clone())] {
+        let path = dir.path().join(format!("s{}", u8::from(tls.is_some())));
+        let bound = bind(&Address::Unix(path.clone()), false).unwrap();
+        let (plain, endpoints) = (tls.is_none(), endpoints(Fake::default()));
+        let answer = |peer: &Arc<RemoteEnd>, request| grpc(peer.clone(), request);
+        serve_clients(bound, &serving, BOTH, plain, tls, endpoints, answer);
+        let stream = UnixStream::connect(&path).await.unwrap();
+        let reply = match plain {
+            true => exchange(stream, GET_VERSION).await,
+            false => exchange(certificate.connect(stream, "http/1.1").await, GET_VERSION).await,
+        };
+        assert!(is_ok(&reply));
+    }
+}
+
+#[tokio::test]
+async fn shutdown_needs_no_grace_for_connections_without_requests() {
+    let serving = serving(100);
+    let address = clients(&serving, BOTH, true, None, endpoints(Fake::default()));
+    let mut client = http2(TcpStream::connect(address).await.unwrap()).await;
+    ask(&mut client, "/s/m", "application/grpc").await;
+    let _silent = TcpStream::connect(address).await.unwrap();
+    let hour = Duration::from_secs(3600);
+    let finished = tokio::time::timeout(hour / 120, serving.shutdown.finish(hour)).await;
+    assert!(finished.is_ok(), "idle connections hold the shutdown up");
+    assert!(
+        TcpStream::connect(address).await.is_err(),
+        "the port is closed"
+    );
+    assert!(client.ready().await.is_err(), "the client is told");
+}
+
+#[tokio::test]
+async fn shutdown_finishes_requests_and_closes_those_that_do_not_end() {
+    let serving = serving(100);
+    let bound = any_port();
+    let address: SocketAddr = bound.local().parse().unwrap();
+    let begun = Arc::new(tokio::sync::Notify::new());
+    let go_on = Arc::new(tokio::sync::Notify::new());
+    let (begun_inside, go_on_inside) = (begun.clone(), go_on.clone());
+    let answer = move |peer: &Arc<RemoteEnd>, request: Request<Incoming>| {
+        let (peer, begun, go_on) = (peer.clone(), begun_inside.clone(), go_on_inside.clone());
+        async move {
+            begun.notify_one();
+            match request.uri().path() {
+                "/ends" => go_on.notified().await,
+                _ => std::future::pending().await,
+            }
+            grpc(peer, request).await
+        }
+    };
+    let endpoints = endpoints(Fake::default());
+    serve_clients(bound, &serving, BOTH, true, None, endpoints, answer);
+    let mut calls = Vec::new();
+    for path in ["/ends", "/never"] {
+        let mut client = http2(TcpStream::connect(address).await.unwrap()).await;
+        let request = Request::post(format!("http://h{path}"))
+            .body(Empty::new())
+            .unwrap();
+        let reply = client.send_request(request);
+        calls.push(tokio::spawn(async move { reply.await.is_ok() }));
+        begun.notified().await;
+    }
+    serving.shutdown.begin();
+    go_on.notify_one();
+    let never = calls.pop().unwrap();
+    assert!(
+        calls.pop().unwrap().await.unwrap(),
+        "a call that ends is answered"
+    );
+    serving.shutdown.finish(Duration::from_millis(10)).await;
+    assert!(!never.await.unwrap(), "the other is cut off");
+}
+
+#[tokio::test]
+async fn clients_beyond_the_limit_wait_for_a_place_and_nobody_else_does() {
+    let serving = serving(1);
+    let address = clients(&serving, BOTH, true, None, endpoints(Fake::default()));
+    let waited = || {
+        let waited = &etcd_platform::metrics::global().connections_waited;
+        waited.with(&["client"]).get()
+    };
+    let waited_before = waited();
+    let first = TcpStream::connect(address).await.unwrap();
+    let mut second = TcpStream::connect(address).await.unwrap();
+    second.write_all(GET_VERSION).await.unwrap();
+
+    let (metrics_socket, peer_socket) = (any_port(), any_port());
+    let metrics_port = metrics_socket.local().parse().unwrap();
+    let peer_port = peer_socket.local().parse().unwrap();
+    let peers = peer_endpoints(Fake::default());
+    serve_metrics(metrics_socket, &serving, None, Fake::default());
+    serve_peers(peer_socket, &serving, None, Arc::new(peers));
+    let get_health = b"GET /health HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n";
+    assert!(is_ok(&plain_exchange(metrics_port, get_health).await));
+    assert!(is_ok(&plain_exchange(peer_port, GET_VERSION).await));
+
+    let mut byte = [0];
+    let waiting = tokio::time::timeout(Duration::from_millis(100), second.read(&mut byte)).await;
+    assert!(waiting.is_err());
+    assert_eq!(waited(), waited_before + 1);
+    drop(first);
+    assert_eq!(second.read(&mut byte).await.unwrap(), 1);
+}
+
+/// Status and body of an endpoint.
+async fn get(member: Fake, path: &str) -> (u16, String) {
+    let request = Request::get(path).body(()).unwrap();
+    let reply = client::route(&endpoints(member), &request).await;
+    (reply.status().as_u16(), text(reply.into_body()))
+}
+
+#[tokio::test]
+async fn health_tells_what_is_wrong() {
+    let with = |trouble| Fake {
+        trouble,
+        ..Fake::default()
+    };
+    let health = |reason: &str| {
+        (
+            503,
+            format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n"),
+        )
+    };
+    assert_eq!(
+        get(with(Trouble::NoLeader), "/health").await,
+        health("RAFT NO LEADER")
+    );
+    let timeout = health("RANGE ERROR:etcdserver: request timed out");
+    assert_eq!(get(with(Trouble::NoQuorum), "/health").await, timeout);
+    assert_eq!(
+        get(with(Trouble::NoQuorum), "/health?serializable=true")
+            .await
+            .0,
+        200
+    );
+    assert_eq!(
+        get(with(Trouble::NoQuorum), "/livez").await,
+        (200, "ok\n".into())
+    );
+    let report = "[+]data_corruption ok\n[+]serializable_read ok\n\
+        [-]linearizable_read failed: etcdserver: request timed out\n[+]non_learner ok\n\n";
+    assert_eq!(
+        get(with(Trouble::NoQuorum), "/readyz").await,
+        (503, report.into())
+    );
+    let learner = "[-]non_learner failed: not supported for learner\n\n";
+    assert_eq!(
+        get(with(Trouble::Learner), "/readyz/non_learner").await,
+        (503, learner.into())
+    );
+    let version =
+        "{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"not_decided\",\"storage\":\"unknown\"}";
+    assert_eq!(
+        get(with(Trouble::Undecided), "/version").await,
+        (200, version.into())
+    );
+}
+
+#[tokio::test]
+async fn peers_keep_leases_alive_and_learn_what_is_left() {
+    use prost::Message;
+
+    use etcd_base::pb::Renewals;
+    use etcd_base::pb::etcdserverpb::{LeaseKeepAliveResponse, LeaseTimeToLiveRequest};
+    use etcd_base::pb::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
+
+    let endpoints = peer_endpoints(Fake::default());
+    let post = |path: &str, body: Vec<u8>| {
+        let request = Request::post(path).body(Full::<Bytes>::from(body)).unwrap();
+        peer::route(&endpoints, request)
+    };
+    let reply = post("/leases", b"\x08\x05".to_vec()).await;
+    assert_eq!(reply.headers()["content-type"], "application/protobuf");
+    let bytes = reply.into_body().collect().await.unwrap().to_bytes();
+    let reply = LeaseKeepAliveResponse::decode(bytes).unwrap();
+    assert_eq!((reply.id, reply.ttl, reply.header), (5, 60, None));
+
+    let ask = Renewals {
+        leases: vec![5, 6, 5],
+        ttls: Vec::new(),
+    };
+    let bytes = post(Renewals::PATH, ask.encode_to_vec()).await;
+    let bytes = bytes.into_body().collect().await.unwrap().to_bytes();
+    assert_eq!(Renewals::decode(bytes).unwrap().ttls, [60, 0, 60]);
+
+    let ask = LeaseTimeToLiveRequest { id: 5, keys: true };
+    let ask = LeaseInternalRequest {
+        lease_time_to_live_request: Some(ask),
+    };
+    let bytes = post("/leases/internal", ask.encode_to_vec()).await;
+    let bytes = bytes.into_body().collect().await.unwrap().to_bytes();
+    let left = LeaseInternalResponse::decode(bytes)
+        .unwrap()
+        .lease_time_to_live_response
+        .unwrap();
+    assert_eq!((left.ttl, left.granted_ttl, left.keys.len()), (59, 60, 1));
+
+    assert_eq!(post("/leases", vec![0; 70_000]).await.status(), 413);
+}
+
+#[tokio::test]
+async fn a_promotion_is_answered_as_other_members_expect() {
+    let endpoints = peer_endpoints(Fake::default());
+    for (id, status, text) in [
+        (2, 200, "[{\"id\":10276657743932975437,"),
+        (
+            3,
+            412,
+            "etcdserver: can only promote a learner member which is in sync with leader\n",
+        ),
+        (4, 500, "{\"message\":\"Internal Server Error\"}"),
+        (
+            10276657743932975437_u64,
+            412,
+            "membership: can only promote a learner member\n",
+        ),
+    ] {
+        let request = Request::post(format!("/members/promote/{id}"));
+        let request = request.body(Empty::<Bytes>::new()).unwrap();
+        let reply = peer::route(&endpoints, request).await;
+        assert_eq!(reply.status(), status, "{id}");
+        let body = reply.into_body().collect().await.unwrap().to_bytes();
+        let body = String::from_utf8(body.to_vec()).unwrap();
+        assert!(body.starts_with(text), "{id}: {body}");
+    }
+}

@@ -1,0 +1,160 @@
+//! The audit log: selects calls, and formats their records (docs/audit.md).
+
+mod record;
+mod subject;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tonic::{Code, Status};
+
+use super::status;
+use etcd_base::keys::{ALL_KEYS, prefix_end};
+use etcd_core::auth::AuthError;
+use etcd_member::node::Meter;
+use etcd_platform::logging::AuditSink;
+use record::Ending;
+use subject::{Access, Class, Subject};
+pub(super) use subject::{Audited, Outcome};
+
+/// Which calls are recorded.
+#[derive(Clone, Debug, Default)]
+pub struct AuditFilter {
+    /// Changes of users, roles, quotas, members and alarms; maintenance; snapshots.
+    pub admin: bool,
+    /// Any call that fails authentication or authorization.
+    pub denied: bool,
+    pub logins: bool,
+    pub writes: bool,
+    pub reads: bool,
+    /// If there are any, reads and writes are only recorded if they may touch one.
+    pub prefixes: Vec<Bytes>,
+}
+
+impl AuditFilter {
+    fn selects(&self, subject: &Subject) -> bool {
+        let touches = |access: &Access, prefix: &Bytes| match &access.range_end[..] {
+            [] => access.key.starts_with(prefix),
+            range_end => {
+                let end = prefix_end(prefix);
+                (range_end == ALL_KEYS || *range_end > **prefix)
+                    && (end == ALL_KEYS || access.key < end)
+            }
+        };
+        let covers = |access: &Access| {
+            self.prefixes.is_empty() || self.prefixes.iter().any(|prefix| touches(access, prefix))
+        };
+        let is_in_scope = |counts: fn(&Access) -> bool| {
+            self.prefixes.is_empty()
+                || subject.may_touch_any_key
+                || subject.accesses.iter().any(|it| counts(it) && covers(it))
+        };
+        let has_read = || {
+            subject
+                .accesses
+                .iter()
+                .any(|it| it.has_run && it.is_read && covers(it))
+        };
+        match subject.class {
+            Class::Admin => self.admin,
+            Class::Login => self.logins,
+            Class::Write => self.writes && is_in_scope(|_| true) || self.reads && has_read(),
+            Class::Read => self.reads && is_in_scope(|access| access.has_run),
+            Class::Routine => false,
+        }
+    }
+}
+
+pub struct Audit {
+    filter: AuditFilter,
+    sink: AuditSink,
+}
+
+/// A call in progress. If it is dropped, its client has gone or its deadline has expired, and a write may still be applied.
+pub(super) struct Auditing<'a> {
+    audit: &'a Audit,
+    meter: &'a Meter,
+    subject: Subject,
+    has_ended: bool,
+}
+
+impl Audit {
+    pub fn new(filter: AuditFilter, sink: AuditSink) -> Arc<Self> {
+        Arc::new(Self { filter, sink })
+    }
+
+    /// Waits up to two seconds until the records so far are written.
+    pub fn close(&self) {
+        self.sink.close();
+    }
+
+    pub(super) fn begin<'a>(
+        &'a self,
+        meter: &'a Meter,
+        request: &impl Audited,
+    ) -> Box<Auditing<'a>> {
+        Box::new(Auditing {
+            audit: self,
+            meter,
+            subject: request.subject(),
+            has_ended: false,
+        })
+    }
+}
+
+impl Auditing<'_> {
+    pub(super) fn end(&mut self, result: Result<&impl Outcome, &Status>) {
+        self.has_ended = true;
+        match result {
+            Ok(reply) => {
+                self.subject.lease = reply.lease().unwrap_or(self.subject.lease);
+                let outcomes = reply.outcomes();
+                self.subject.resolve(&outcomes);
+                self.record(
+                    &Ending::Done {
+                        revision: reply.revision(),
+                        succeeded: outcomes.first().copied(),
+                    },
+                    false,
+                );
+            }
+            Err(status) => self.record(&Ending::Failed(status), is_denial(status)),
+        }
+    }
+
+    fn record(&self, ending: &Ending<'_>, is_denial: bool) {
+        let Audit { filter, sink } = self.audit;
+        if is_denial && filter.denied || filter.selects(&self.subject) {
+            let has_priority = self.subject.class == Class::Admin && !is_denial;
+            sink.record(
+                &record::line(self.meter, &self.subject, ending),
+                has_priority,
+            );
+        }
+    }
+}
+
+impl Drop for Auditing<'_> {
+    fn drop(&mut self) {
+        if !self.has_ended {
+            self.record(&Ending::Abandoned, false);
+        }
+    }
+}
+
+/// By text, because the lock services and several of etcd's errors have no specific code.
+fn is_denial(status: &Status) -> bool {
+    use AuthError::{Failed, InvalidToken, NoPasswordUser, PermissionDenied, UserEmpty};
+    matches!(
+        status.code(),
+        Code::PermissionDenied | Code::Unauthenticated
+    ) || [
+        PermissionDenied,
+        InvalidToken,
+        Failed,
+        UserEmpty,
+        NoPasswordUser,
+    ]
+    .into_iter()
+    .any(|error| status::of(error).message() == status.message())
+}

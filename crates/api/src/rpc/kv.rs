@@ -1,0 +1,311 @@
+//! The KV service.
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::Stream;
+use prost::Message;
+use tonic::Status;
+
+use super::audit::Audited;
+use super::kv_reply::{DeleteReply, KvReply, TxnReply};
+use super::read::ReadReply;
+use super::server::Server;
+use super::slow;
+use super::status;
+use etcd_base::pb::etcdserverpb::{
+    AlarmType, CompactionRequest, CompactionResponse, DeleteRangeRequest, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest,
+};
+use etcd_base::pb::text::Redacted;
+use etcd_core::machine::{Command, Response, cost_bytes};
+use etcd_core::mvcc::{
+    Operations, RangeStream, check_delete, check_put, check_range, check_range_stream, check_txn,
+    is_read_only, is_serializable,
+};
+use etcd_http::grpc::Context;
+use etcd_member::node::{LongRead, Meter, Reservation};
+use etcd_platform::metrics::{self, Request};
+
+/// Number of keys in the first message of a stream.
+const FIRST_CHUNK_KEYS: usize = 10;
+
+impl Server {
+    pub(super) async fn range(
+        self: &Arc<Self>,
+        context: &Context,
+        request: RangeRequest,
+    ) -> Result<ReadReply, Status> {
+        match request.serializable {
+            true => self.admit_learner(context)?,
+            false => self.admit(context)?,
+        }
+        check_range(&request).map_err(status::of)?;
+        let began = Instant::now();
+        let result = self.read_range(context, &request).await;
+        self.count_read(Request::Range, began.elapsed(), Redacted(&request), &result);
+        result
+    }
+
+    /// Counts a read, and logs it if it was slow.
+    fn count_read(
+        &self,
+        kind: Request,
+        took: Duration,
+        request: impl Display,
+        result: &Result<ReadReply, Status>,
+    ) {
+        let metrics = metrics::global();
+        metrics
+            .request
+            .observe(kind, result.is_ok(), took.as_secs_f64());
+        let expected = self.limits.warning_apply_duration;
+        if took > expected {
+            slow::log_read(kind, took, expected, request, result);
+        }
+    }
+
+    async fn read_range(
+        self: &Arc<Self>,
+        context: &Context,
+        request: &RangeRequest,
+    ) -> Result<ReadReply, Status> {
+        if !request.serializable {
+            self.node.read_index().await?;
+        }
+        let began = Instant::now();
+        let result = self.answer(context, request).await;
+        let seconds = began.elapsed().as_secs_f64();
+        self.count_reads(&Operations::RANGE);
+        metrics::global()
+            .range_duration
+            .observe(result.is_ok(), seconds);
+        result
+    }
+
+    pub(super) fn count_reads(&self, done: &Operations) {
+        metrics::global().ranges.add(done.ranges);
+        if done.txns > 0 {
+            metrics::global().txns.add(done.txns);
+        }
+    }
+
+    pub(super) async fn range_stream(
+        self: &Arc<Self>,
+        context: &Context,
+        request: RangeRequest,
+    ) -> Result<impl Stream<Item = Result<RangeStreamResponse, Status>> + Send + use<>, Status>
+    {
+        self.admit_stream(context, false)?;
+        check_range_stream(&request).map_err(status::of)?;
+        if !request.serializable {
+            self.node.read_index().await?;
+        }
+        let caller = self.caller(context).await?;
+        let began = Instant::now();
+        // The first message is built here, where the range can still be restarted with a newer view.
+        let result = self.read_latest(&request, &caller, |view| {
+            let mut range = view.range_stream(&request)?;
+            Ok((range.next(FIRST_CHUNK_KEYS)?, range))
+        });
+        self.count_reads(&Operations::RANGE);
+        metrics::global()
+            .range_duration
+            .observe(result.is_ok(), began.elapsed().as_secs_f64());
+        let (first, rest) = result?;
+        request.describe(&context.meter);
+        let chunks = Chunks {
+            server: self.clone(),
+            meter: context.meter.clone(),
+            read: None,
+            rest: Some(rest),
+            keys: FIRST_CHUNK_KEYS,
+            first,
+        };
+        Ok(futures_util::stream::unfold(Some(chunks), Chunks::next))
+    }
+
+    pub(super) async fn put(
+        &self,
+        context: &Context,
+        request: PutRequest,
+    ) -> Result<PutResponse, Status> {
+        let checked = check_put(&request);
+        let command = Command::Put(request);
+        self.check_quota(&command).await?;
+        checked.map_err(status::of)?;
+        self.propose(context, command).await
+    }
+
+    pub(super) async fn delete_range(
+        self: &Arc<Self>,
+        context: &Context,
+        request: DeleteRangeRequest,
+    ) -> Result<DeleteReply, Status> {
+        check_delete(&request).map_err(status::of)?;
+        let (caller, command) = (self.caller(context).await?, Command::DeleteRange(request));
+        let response = self.propose_as(&context.meter, caller, command).await?;
+        self.reply_to_write(context, response).await
+    }
+
+    pub(super) async fn txn(
+        self: &Arc<Self>,
+        context: &Context,
+        request: TxnRequest,
+    ) -> Result<TxnReply, Status> {
+        let checked = check_txn(&request, self.limits.txn_ops_max);
+        if is_read_only(&request) {
+            context.meter.leave_order();
+            checked.map_err(status::of)?;
+            let reply = self.read_only_txn(context, &request).await;
+            return reply.map(TxnReply::Read);
+        }
+        let command = Command::Txn(request);
+        self.check_quota(&command).await?;
+        checked.map_err(status::of)?;
+        let caller = self.caller(context).await?;
+        let response = self.propose_as(&context.meter, caller, command).await?;
+        self.reply_to_write(context, response).await
+    }
+
+    /// Completes a response that may have ranges that are read afterwards.
+    async fn reply_to_write<R: TryFrom<Response>>(
+        self: &Arc<Self>,
+        context: &Context,
+        response: Response,
+    ) -> Result<KvReply<R>, Status> {
+        match response {
+            Response::Deferred(deferred) => Box::pin(self.answer_deferred(context, deferred))
+                .await
+                .map(KvReply::Read),
+            response => self.complete(response).map(KvReply::Written),
+        }
+    }
+
+    async fn read_only_txn(
+        self: &Arc<Self>,
+        context: &Context,
+        request: &TxnRequest,
+    ) -> Result<ReadReply, Status> {
+        if !is_serializable(request) {
+            self.node.read_index().await?;
+        }
+        let began = Instant::now();
+        let result = self.answer(context, request).await;
+        let took = began.elapsed();
+        let ranges = result.as_ref().map_or(0, |reply| reply.about.pairs.len());
+        self.count_reads(&Operations::of_read_only(request, ranges));
+        self.count_read(Request::ReadonlyTxn, took, Redacted(request), &result);
+        result
+    }
+
+    pub(super) async fn compact(
+        &self,
+        context: &Context,
+        request: CompactionRequest,
+    ) -> Result<CompactionResponse, Status> {
+        self.propose(context, Command::Compaction(request)).await
+    }
+
+    /// Rejects requests that would exceed the quota, and raises the corresponding alarm.
+    pub(super) async fn check_quota(&self, command: &Command) -> Result<(), Status> {
+        let cost_bytes = cost_bytes(command);
+        if cost_bytes == 0 {
+            return Ok(());
+        }
+        let state = || {
+            let view = self.node.view();
+            (view.size_bytes, view.alarms.is_raised(AlarmType::Nospace))
+        };
+        let (size_bytes, has_alarm) = state();
+        if self
+            .limits
+            .quota_bytes
+            .is_none_or(|quota| size_bytes + cost_bytes < quota)
+        {
+            // Rejected entries would fill the log of a full disk. The alarm may just have been disarmed at another member.
+            let is_rejected = has_alarm
+                && self.node.disk_space().is_full
+                && Box::pin(self.node.read_index()).await.is_ok()
+                && state().1;
+            return if is_rejected {
+                Err(status::no_space())
+            } else {
+                Ok(())
+            };
+        }
+        // The request is rejected even if the alarm cannot be raised.
+        self.node.raise_no_space().await;
+        Err(status::no_space())
+    }
+}
+
+/// A range being streamed, in messages that start small and grow.
+struct Chunks {
+    server: Arc<Server>,
+    meter: Meter,
+    /// Set from the second message on.
+    read: Option<(LongRead, Reservation)>,
+    /// The rest of the range; `None` while a message is being read.
+    rest: Option<RangeStream>,
+    keys: usize,
+    first: Option<RangeResponse>,
+}
+
+impl Chunks {
+    async fn next(
+        chunks: Option<Self>,
+    ) -> Option<(Result<RangeStreamResponse, Status>, Option<Self>)> {
+        let mut chunks = chunks?;
+        let chunk = match chunks.first.take() {
+            Some(first) => Ok(Some(first)),
+            None => chunks.read().await,
+        };
+        match chunk {
+            Ok(None) => None,
+            Ok(Some(mut response)) => {
+                chunks.adapt(response.encoded_len());
+                if let Some(header) = response.header {
+                    response.header = chunks.server.header_at(header.revision);
+                }
+                Some((
+                    Ok(RangeStreamResponse {
+                        range_response: Some(response),
+                    }),
+                    Some(chunks),
+                ))
+            }
+            Err(status) => Some((Err(status), None)),
+        }
+    }
+
+    async fn read(&mut self) -> Result<Option<RangeResponse>, Status> {
+        let Some(mut rest) = self.rest.take() else {
+            return Ok(None);
+        };
+        let (read, memory) = match self.read.take() {
+            Some(read) => read,
+            None => {
+                let read = self.server.node.begin_read(&self.meter).await?;
+                // One message is being sent while the next is built.
+                let bytes = (self.server.limits.request_bytes_max as u64).saturating_mul(2);
+                (read, self.meter.reserve_response(bytes).await?)
+            }
+        };
+        let keys = self.keys;
+        let chunk = read.step(move |_| (rest.next(keys), rest));
+        let (chunk, rest) = chunk.await?;
+        (self.read, self.rest) = (Some((read, memory)), Some(rest));
+        chunk.map_err(status::of)
+    }
+
+    fn adapt(&mut self, bytes: usize) {
+        let aim = self.server.limits.request_bytes_max;
+        if bytes < aim / 2 {
+            self.keys *= 2;
+        } else if bytes > aim * 2 {
+            self.keys = (self.keys / 2).max(1);
+        }
+    }
+}

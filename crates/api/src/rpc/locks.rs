@@ -1,0 +1,377 @@
+//! The Lock and Election services, for clients without a library for locks.
+//!
+//! They make the same requests as such a library (module `locks`), so all clients exclude each other. A caller is
+//! identified once, when its call begins; its permissions are checked for every request. If it disconnects or its call
+//! fails while it waits, this member deletes the key that it created, with its own privileges: the caller's may have
+//! changed since.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context as TaskContext, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{Stream, stream};
+use prost::Message;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+use super::read::{Read, WORK_INLINE_MAX};
+use super::server::Server;
+use super::status;
+use etcd_base::keys::prefix_end;
+use etcd_base::locks::{self, Observer, QueuePosition, Store};
+use etcd_base::pb::etcdserverpb::*;
+use etcd_base::pb::v3electionpb::*;
+use etcd_base::pb::v3lockpb::*;
+use etcd_core::auth::{Access, Caller, Right};
+use etcd_core::machine::{ApplyError, Command, Response};
+use etcd_core::mvcc::{Operations, check_delete, check_txn};
+use etcd_core::watch::Delivery;
+use etcd_http::grpc::Context;
+use etcd_member::node::{Meter, NodeError, WatchStream};
+
+/// TTL of leases granted to callers without one. Nobody renews them.
+const LEASE_SECONDS: i64 = 60;
+/// Interval between attempts to delete such a key, for example while there is no leader.
+const LEAVE_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Server {
+    pub(super) async fn lock(
+        self: &Arc<Self>,
+        context: &Context,
+        request: LockRequest,
+    ) -> Result<LockResponse, Status> {
+        let keys = self.keys(context).await?;
+        let position = QueuePosition::new(&request.name, keys.lease(request.lease).await?);
+        let lost = self.leader_guard(&context.headers);
+        let won = keys.win(position, None, lost).await?;
+        Ok(LockResponse {
+            header: Some(won.header),
+            key: won.position.key,
+        })
+    }
+
+    pub(super) async fn unlock(
+        self: &Arc<Self>,
+        context: &Context,
+        request: UnlockRequest,
+    ) -> Result<UnlockResponse, Status> {
+        let keys = self.keys(context).await?;
+        let delete = DeleteRangeRequest {
+            key: request.key,
+            ..DeleteRangeRequest::default()
+        };
+        check_delete(&delete)
+            .map_err(status::of)
+            .map_err(status::within_lock)?;
+        let deleted: DeleteRangeResponse = keys.propose(Command::DeleteRange(delete)).await?;
+        let header = deleted.header;
+        Ok(UnlockResponse { header })
+    }
+
+    pub(super) async fn campaign(
+        self: &Arc<Self>,
+        context: &Context,
+        request: CampaignRequest,
+    ) -> Result<CampaignResponse, Status> {
+        let keys = self.keys(context).await?;
+        let position = QueuePosition::new(&request.name, keys.lease(request.lease).await?);
+        let lost = self.leader_guard(&context.headers);
+        let Won {
+            position, joined, ..
+        } = keys.win(position, Some(request.value), lost).await?;
+        Ok(CampaignResponse {
+            header: Some(joined),
+            leader: Some(LeaderKey {
+                name: request.name,
+                key: position.key,
+                rev: position.create_revision,
+                lease: position.lease,
+            }),
+        })
+    }
+
+    pub(super) async fn proclaim(
+        self: &Arc<Self>,
+        context: &Context,
+        request: ProclaimRequest,
+    ) -> Result<ProclaimResponse, Status> {
+        let keys = self.keys(context).await?;
+        let position = keys.place_of(request.leader).await?;
+        let header = Some(position.proclaim(&keys, request.value).await?);
+        Ok(ProclaimResponse { header })
+    }
+
+    pub(super) async fn resign(
+        self: &Arc<Self>,
+        context: &Context,
+        request: ResignRequest,
+    ) -> Result<ResignResponse, Status> {
+        let keys = self.keys(context).await?;
+        let position = keys.place_of(request.leader).await?;
+        let header = Some(position.leave(&keys).await?);
+        Ok(ResignResponse { header })
+    }
+
+    pub(super) async fn leader(
+        self: &Arc<Self>,
+        context: &Context,
+        request: LeaderRequest,
+    ) -> Result<LeaderResponse, Status> {
+        locks::leader(&self.keys(context).await?, &request.name).await
+    }
+
+    pub(super) async fn observe(
+        self: &Arc<Self>,
+        context: &Context,
+        request: LeaderRequest,
+    ) -> Result<impl Stream<Item = Result<LeaderResponse, Status>> + Send + use<>, Status> {
+        let (auditing, request) = self.begin_audit(context, request);
+        let keys = match self.admit(context) {
+            Ok(()) => self.keys(context).await,
+            Err(status) => Err(status),
+        };
+        // A missing permission is reported within the stream, which is too late for the record.
+        let permitted = keys.as_ref().map_err(Status::clone).and_then(|keys| {
+            let queue = [&request.name[..], b"/"].concat();
+            self.node
+                .view()
+                .auth
+                .check(&keys.caller, Access::Read, &queue, &prefix_end(&queue))
+                .map_err(status::of)
+        });
+        self.end_audit(context, auditing, permitted.as_ref());
+        let observer = Observer::new(keys?, &request.name);
+        Ok(stream::try_unfold(observer, async |mut observer| {
+            let leader = observer.next().await?;
+            Ok(Some((leader, observer)))
+        }))
+    }
+
+    async fn keys(self: &Arc<Self>, context: &Context) -> Result<Keys, Status> {
+        let caller = self.lasting_caller(context).await;
+        Ok(Keys {
+            server: self.clone(),
+            caller: caller.map_err(status::within_lock)?,
+            meter: context.meter.clone(),
+        })
+    }
+
+    /// The caller of a call that may last longer than its token is valid: from now on, its current permissions count.
+    async fn lasting_caller(&self, context: &Context) -> Result<Caller, Status> {
+        let caller = self.caller(context).await?;
+        let Caller::User {
+            name,
+            revision: Some(1..),
+        } = &caller
+        else {
+            return Ok(caller);
+        };
+        self.node.read_index().await?;
+        self.node
+            .view()
+            .auth
+            .check_revision(&caller)
+            .map_err(status::of)?;
+        Ok(Caller::User {
+            name: name.clone(),
+            revision: None,
+        })
+    }
+}
+
+/// The key space, as far as the caller's permissions reach.
+struct Keys {
+    server: Arc<Server>,
+    caller: Caller,
+    meter: Meter,
+}
+
+/// The first place in a queue.
+struct Won {
+    position: QueuePosition,
+    /// The header of the response with which the place was taken.
+    joined: ResponseHeader,
+    /// The header of the response that showed it to be the first one.
+    header: ResponseHeader,
+}
+
+impl Keys {
+    async fn propose<R: TryFrom<Response>>(&self, command: Command) -> Result<R, Status> {
+        let response = async {
+            match self
+                .server
+                .propose_as(&self.meter, self.caller.clone(), command)
+                .await?
+            {
+                Response::Deferred(deferred) => self.server.complete(Response::Txn(
+                    self.server.whole_txn(&self.meter, deferred).await?,
+                )),
+                response => self.server.complete(response),
+            }
+        };
+        response.await.map_err(status::within_lock)
+    }
+
+    /// The lease of a request, or a new one.
+    async fn lease(&self, lease: i64) -> Result<i64, Status> {
+        if lease != 0 {
+            return Ok(lease);
+        }
+        let checked = self.server.check_right(&self.caller, Right::User);
+        checked.map_err(status::within_lock)?;
+        let grant = Command::LeaseGrant(LeaseGrantRequest {
+            id: self.server.new_lease_id(),
+            ttl: LEASE_SECONDS,
+        });
+        self.server
+            .check_quota(&grant)
+            .await
+            .map_err(status::within_lock)?;
+        let granted: LeaseGrantResponse = self.propose(grant).await?;
+        Ok(granted.id)
+    }
+
+    /// The place described by a caller's earlier response.
+    async fn place_of(&self, leader: Option<LeaderKey>) -> Result<QueuePosition, Status> {
+        let leader = leader.ok_or_else(status::missing_leader)?;
+        let lease = self.lease(leader.lease).await?;
+        let mut position = QueuePosition::new(&leader.name, lease);
+        position.key = leader.key;
+        position.create_revision = leader.rev;
+        Ok(position)
+    }
+
+    /// Joins a queue and waits for the first place, or until `leader_lost`: a member without a leader would not see that it
+    /// has won, while everybody else waits for the caller.
+    async fn win(
+        self,
+        mut position: QueuePosition,
+        value: Option<Bytes>,
+        leader_lost: impl Future<Output = Status> + Send + 'static,
+    ) -> Result<Won, Status> {
+        // Dropped with the call, when its client has cancelled it, has gone, or its deadline has expired.
+        let gone = CancellationToken::new();
+        let _waiting = gone.clone().drop_guard();
+        // In a task of its own, so that the key can be deleted afterwards, and never while it is being created.
+        let won = tokio::spawn(async move {
+            let joined = position.join(&self, value).await?;
+            let turn = tokio::select! {
+                () = gone.cancelled() => Err(Status::cancelled("context canceled")),
+                () = self.server.streams_end.cancelled() => Err(status::stopped()),
+                status = leader_lost => Err(status),
+                turn = position.turn(&self, &joined) => turn,
+            };
+            // Another call with the same lease may hold the lock with a key that existed before.
+            if joined.is_new && (turn.is_err() || gone.is_cancelled()) {
+                self.server.leave(&position).await;
+            }
+            Ok(Won {
+                header: turn?,
+                joined: joined.header,
+                position,
+            })
+        });
+        won.await.unwrap_or_else(|_| Err(status::stopped()))
+    }
+}
+
+impl Server {
+    /// Gives up a place for a caller that may not be able to.
+    async fn leave(&self, position: &QueuePosition) {
+        let _place = self.lock_limits.leaving.acquire().await;
+        loop {
+            let leaving = Command::Txn(position.leaving());
+            match self.node.propose(Caller::Member, leaving).await {
+                // Users or roles were being changed.
+                Err(NodeError::Apply(ApplyError::Auth(_))) => {}
+                Ok(_) | Err(NodeError::Apply(_) | NodeError::Stopped) => return,
+                Err(_) => tokio::time::sleep(LEAVE_INTERVAL).await,
+            }
+        }
+    }
+}
+
+impl Store for Keys {
+    type Error = Status;
+    type Watch = Events;
+
+    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
+        let node = &self.server.node;
+        let result = async {
+            node.read_index().await?;
+            let is_short = request.work(&node.view().mvcc) <= WORK_INLINE_MAX;
+            let read = move |server: &Server, caller: &Caller| {
+                server.read_latest(&request, caller, |view| view.range(&request))
+            };
+            if is_short {
+                return read(&self.server, &self.caller);
+            }
+            let _place = self.server.lock_limits.reading.acquire().await;
+            let long = node.begin_read(&self.meter).await?;
+            let (server, caller) = (self.server.clone(), self.caller.clone());
+            long.step(move |_| read(&server, &caller)).await?
+        };
+        let mut response = result.await.map_err(status::within_lock)?;
+        self.server.count_reads(&Operations::RANGE);
+        let revision = response.header.unwrap_or_default().revision;
+        response.header = self.server.header_at(revision);
+        Ok(response)
+    }
+
+    async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
+        let checked = check_txn(&request, self.server.limits.txn_ops_max);
+        let command = Command::Txn(request);
+        let quota = self.server.check_quota(&command).await;
+        let checked = quota.and_then(|()| checked.map_err(status::of));
+        checked.map_err(status::within_lock)?;
+        self.propose(command).await
+    }
+
+    /// Needs no further permission: the keys are in the range just read.
+    async fn watch(&self, requests: Vec<WatchCreateRequest>) -> Result<Events, Status> {
+        let stream = self.server.node.watches().open(&self.meter);
+        requests
+            .into_iter()
+            .for_each(|request| stream.create(request));
+        let server = self.server.clone();
+        Ok(Events { server, stream })
+    }
+}
+
+/// The events of a watch.
+struct Events {
+    server: Arc<Server>,
+    stream: WatchStream,
+}
+
+impl Stream for Events {
+    type Item = Result<WatchResponse, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Option<Self::Item>> {
+        loop {
+            match ready!(self.stream.poll_next(cx)) {
+                Some(Delivery::Events(events)) => {
+                    // Each is a field of the response.
+                    let fields: Vec<_> = events.parts().flat_map(|(_, fields)| fields).collect();
+                    let mut response = WatchResponse::default();
+                    for field in fields {
+                        let merged = response.merge(&field[..]);
+                        merged.map_err(|_| status::unexpected_answer())?;
+                    }
+                    response.header = self.server.header_at(events.revision);
+                    return Poll::Ready(Some(Ok(response)));
+                }
+                Some(Delivery::Compacted { .. } | Delivery::Damaged { .. }) => {
+                    return Poll::Ready(None);
+                }
+                Some(Delivery::Refused { .. }) => {
+                    return Poll::Ready(Some(Err(status::unexpected_answer())));
+                }
+                Some(_) => {}
+                None => return Poll::Ready(Some(Err(status::stopped()))),
+            }
+        }
+    }
+}

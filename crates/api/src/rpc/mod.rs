@@ -1,0 +1,50 @@
+//! The client API: gRPC services on top of a `NodeHandle`.
+//!
+//! [`Services::call`] handles an HTTP/2 request and is called by the listener. A call passes through
+//! `routes` (finds the method) → `etcd_http::grpc` (reads the request, applies the deadline, counts) → a handler in the file of
+//! its service → `status` (errors with etcd's texts). Every handler first calls `Server::admit`, then checks its
+//! arguments, then the caller (`Server::caller`), then calls the member. There are no further layers.
+//!
+//! Handlers run within the connection's own task: neither unary calls nor watches spawn tasks, except for those that wait
+//! for a lock. Reads of many keys run on separate threads, so that they do not delay others.
+//!
+//! Deliberately absent: HTTP/1 (module `endpoints`) and JSON (`etcd_http::json_api`).
+
+mod archive;
+mod audit;
+mod auth;
+mod caller;
+mod cluster;
+mod diagnose;
+mod health;
+mod inspection;
+mod kv;
+mod kv_reply;
+mod lease;
+mod lock_limits;
+mod locks;
+mod login_rounds;
+mod maintenance;
+mod read;
+mod revision_times;
+mod routes;
+mod sampler;
+mod server;
+mod serving;
+mod slow;
+mod snapshot;
+mod tokens;
+mod watch;
+
+#[cfg(test)]
+mod tests;
+
+use etcd_member::status;
+
+pub use audit::{Audit, AuditFilter};
+pub use diagnose::Diagnose;
+pub use routes::Services;
+pub use server::Limits;
+pub use tokens::TokenKind;
+#[cfg(any(test, feature = "fuzz"))]
+pub use tokens::verify_token;

@@ -1,0 +1,475 @@
+//! Responses to reads. Short ones are built immediately, others on the threads for long reads, incrementally as the
+//! client receives them.
+
+use std::io::Write;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flate2::write::GzEncoder;
+use futures_util::{Stream, StreamExt};
+use prost::Message;
+use tonic::Status;
+
+use super::audit::{Audited, Outcome};
+use super::server::Server;
+use super::status;
+use etcd_base::pb::etcdserverpb::request_op::Request;
+use etcd_base::pb::etcdserverpb::{
+    RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
+};
+use etcd_core::auth::{Access, Auth, AuthError, Caller};
+use etcd_core::mvcc::{About, Answer, Deferred, MvccError, View};
+use etcd_http::grpc::{Context, Outgoing, Pieces, Reply};
+use etcd_member::node::{LongRead, Meter, Reservation, UNCOUNTED_BYTES_MAX};
+
+/// Maximum number of keys examined, and of response bytes built, on the threads that serve connections.
+pub(super) const WORK_INLINE_MAX: u64 = 1000;
+const BYTES_INLINE_MAX: usize = if cfg!(test) { 50_000 } else { 512 * 1024 };
+/// Maximum number of records read from the database there.
+const RECORDS_INLINE_MAX: usize = 50;
+/// Responses up to this size are complete before the first byte is sent. A compaction may remove records needed by a
+/// longer one if its client is too slow.
+const BYTES_WHOLE_MAX: usize = if cfg!(test) { 100_000 } else { 1 << 20 };
+/// Size of the pieces of longer responses; up to two of them wait for the client.
+const PIECE_BYTES: usize = if cfg!(test) { 20_000 } else { 256 * 1024 };
+/// The memory of the first part and of the pieces that wait for the client.
+const BUFFERED_BYTES_MAX: u64 = (BYTES_WHOLE_MAX + 3 * PIECE_BYTES) as u64;
+/// Responses up to this size are compressed on the threads that serve connections.
+const COMPRESSED_INLINE_MAX: usize = 4 * 1024;
+
+/// A read-only request.
+pub(super) trait Read: Audited + Clone + Send + 'static {
+    /// Number of keys it examines.
+    fn work(&self, view: &View) -> u64;
+    /// See [`View::range_memory`].
+    fn memory(&self, view: &View, is_buffered: bool) -> u64;
+    /// The oldest main revision it reads.
+    fn oldest(&self, view: &View) -> i64;
+    fn plan(&self, view: &View, wanted: &dyn Fn() -> bool) -> Result<Answer, MvccError>;
+    /// Checks the caller's permissions for everything it reads.
+    fn check(&self, auth: &Auth, caller: &Caller) -> Result<(), AuthError>;
+}
+
+impl Read for RangeRequest {
+    fn work(&self, view: &View) -> u64 {
+        view.range_work(self)
+    }
+
+    fn memory(&self, view: &View, is_buffered: bool) -> u64 {
+        view.range_memory(self, is_buffered)
+    }
+
+    fn oldest(&self, view: &View) -> i64 {
+        match self.revision {
+            at if at > 0 => at,
+            _ => view.revision(),
+        }
+    }
+
+    fn plan(&self, view: &View, wanted: &dyn Fn() -> bool) -> Result<Answer, MvccError> {
+        view.answer_range(self, wanted)
+    }
+
+    fn check(&self, auth: &Auth, caller: &Caller) -> Result<(), AuthError> {
+        auth.check(caller, Access::Read, &self.key, &self.range_end)?;
+        auth.check_revision(caller)
+    }
+}
+
+impl Read for TxnRequest {
+    fn work(&self, view: &View) -> u64 {
+        view.txn_work(self)
+    }
+
+    fn oldest(&self, view: &View) -> i64 {
+        ranges(self)
+            .map(|range| range.oldest(view))
+            .min()
+            .unwrap_or(view.revision())
+    }
+
+    fn memory(&self, view: &View, is_buffered: bool) -> u64 {
+        ranges(self)
+            .map(|range| range.memory(view, is_buffered))
+            .sum()
+    }
+
+    fn plan(&self, view: &View, wanted: &dyn Fn() -> bool) -> Result<Answer, MvccError> {
+        view.answer_txn(self, wanted)
+    }
+
+    fn check(&self, auth: &Auth, caller: &Caller) -> Result<(), AuthError> {
+        // Reads involve no leases.
+        auth.check_txn(caller, self, &|_| Ok(()))?;
+        auth.check_revision(caller)
+    }
+}
+
+/// Those of both branches.
+fn ranges(txn: &TxnRequest) -> impl Iterator<Item = &RangeRequest> {
+    txn.success
+        .iter()
+        .chain(&txn.failure)
+        .filter_map(|op| match &op.request {
+            Some(Request::RequestRange(range)) => Some(range),
+            _ => None,
+        })
+}
+
+fn is_compressed(context: &Context) -> bool {
+    context
+        .headers
+        .get("grpc-encoding")
+        .is_some_and(|encoding| encoding == "gzip")
+}
+
+/// The response to a range, a read-only transaction, or a write with large ranges.
+pub(super) struct ReadReply {
+    /// All these response types have it as their first field.
+    header: Option<ResponseHeader>,
+    /// Summary of the remaining fields.
+    pub(super) about: About,
+    rest: Rest,
+}
+
+/// Everything after the header.
+enum Rest {
+    Whole(Bytes),
+    Pieces(Pieces),
+    /// The whole message including its header.
+    Compressed(Bytes),
+}
+
+/// The first part of a response.
+fn first(header: Option<ResponseHeader>) -> RangeResponse {
+    RangeResponse {
+        header,
+        ..RangeResponse::default()
+    }
+}
+
+impl ReadReply {
+    pub(super) fn encoded_len(&self) -> usize {
+        first(self.header).encoded_len() + self.about.bytes
+    }
+
+    /// The length of the store's response, whose header only has a revision.
+    pub(super) fn stored_len(&self) -> usize {
+        let header = ResponseHeader {
+            revision: self.about.revision,
+            ..ResponseHeader::default()
+        };
+        first(Some(header)).encoded_len() + self.about.bytes
+    }
+}
+
+impl Outcome for ReadReply {
+    fn revision(&self) -> i64 {
+        self.about.revision
+    }
+}
+
+impl Reply for ReadReply {
+    fn write_to(self, out: &mut Outgoing) {
+        let first = first(self.header);
+        match self.rest {
+            Rest::Whole(rest) => out.only(&first, rest),
+            Rest::Pieces(rest) => out.pieces(&first, self.about.bytes, rest),
+            Rest::Compressed(message) => {
+                let length = first.encoded_len() + self.about.bytes;
+                out.compressed_already(length, message);
+            }
+        }
+    }
+}
+
+/// A response whose first part has been written.
+struct Begun {
+    answer: Answer,
+    written: Vec<u8>,
+    complete: bool,
+}
+
+impl Server {
+    /// Answers a read from the latest state.
+    pub(super) async fn answer(
+        self: &Arc<Self>,
+        context: &Context,
+        request: &impl Read,
+    ) -> Result<ReadReply, Status> {
+        let caller = self.caller(context).await?;
+        if request.work(&self.node.view().mvcc) <= WORK_INLINE_MAX {
+            let short = self.begin(request, &caller, true, &|| true)?;
+            let bytes_max = match is_compressed(context) {
+                true => COMPRESSED_INLINE_MAX,
+                false => BYTES_INLINE_MAX,
+            };
+            let bytes = short.answer.about.bytes;
+            if short.complete && bytes <= bytes_max {
+                let rest = match bytes <= UNCOUNTED_BYTES_MAX {
+                    true => Some(short.written.into()),
+                    false => context
+                        .meter
+                        .try_reserve_response(bytes)
+                        .map(|memory| memory.attach_to(short.written)),
+                };
+                if let Some(rest) = rest {
+                    return Ok(self.reply(short.answer.about, Rest::Whole(rest)));
+                }
+            }
+        }
+        // Boxed, so that short reads do not use the memory needed by long ones.
+        Box::pin(self.answer_long(context, request.clone(), caller)).await
+    }
+
+    fn reply(&self, about: About, rest: Rest) -> ReadReply {
+        ReadReply {
+            header: self.header_at(about.revision),
+            about,
+            rest,
+        }
+    }
+
+    /// Plans a response and writes its first part. With `inline` it stops before anything that takes long.
+    fn begin(
+        &self,
+        request: &impl Read,
+        caller: &Caller,
+        inline: bool,
+        wanted: &dyn Fn() -> bool,
+    ) -> Result<Begun, Status> {
+        self.read_latest(request, caller, |view| {
+            let mut answer = request.plan(view, wanted)?;
+            let (values, bytes) = (self.node.values(), answer.about.bytes);
+            let mut written = Vec::new();
+            let mut complete = false;
+            if !inline || bytes <= BYTES_INLINE_MAX {
+                written.reserve_exact(bytes.min(BYTES_WHOLE_MAX));
+                complete = answer.write(values, BYTES_WHOLE_MAX, inline, &mut written)?;
+                if inline && !complete && answer.pairs_left() <= RECORDS_INLINE_MAX {
+                    complete = answer.write(values, BYTES_WHOLE_MAX, false, &mut written)?;
+                }
+            }
+            Ok(Begun {
+                answer,
+                written,
+                complete,
+            })
+        })
+    }
+
+    /// Reads from the latest state, starting over if a compaction interferes.
+    pub(super) fn read_latest<R>(
+        &self,
+        request: &impl Read,
+        caller: &Caller,
+        read: impl Fn(&View) -> Result<R, MvccError>,
+    ) -> Result<R, Status> {
+        loop {
+            let view = self.node.view();
+            // Permissions and keys come from the same view.
+            request.check(&view.auth, caller).map_err(status::of)?;
+            match read(&view.mvcc) {
+                Err(MvccError::Stale) => {}
+                result => return result.map_err(status::of),
+            }
+        }
+    }
+
+    async fn answer_long<R: Read>(
+        self: &Arc<Self>,
+        context: &Context,
+        request: R,
+        caller: Caller,
+    ) -> Result<ReadReply, Status> {
+        request.describe(&context.meter);
+        let mut read = self.node.begin_read(&context.meter).await?;
+        let memory = request.memory(&self.node.view().mvcc, is_compressed(context));
+        let memory = context
+            .meter
+            .reserve_response(memory + BUFFERED_BYTES_MAX)
+            .await?;
+        let view = self.node.view();
+        read.needs(request.oldest(&view.mvcc));
+        let (server, work) = (self.clone(), request.work(&view.mvcc));
+        drop(view);
+        let begun = read.step_of(work, move |wanted| {
+            (server.begin(&request, &caller, false, wanted), memory)
+        });
+        let (begun, memory) = begun.await?;
+        self.long_reply(context, read, begun?, memory, std::convert::identity)
+            .await
+    }
+
+    /// Answers a write whose large ranges were not read while it was applied.
+    pub(super) async fn answer_deferred(
+        self: &Arc<Self>,
+        context: &Context,
+        deferred: Arc<Deferred>,
+    ) -> Result<ReadReply, Status> {
+        let reply = async {
+            let (read, begun, memory) = self
+                .begin_deferred(
+                    &context.meter,
+                    deferred,
+                    is_compressed(context),
+                    BYTES_WHOLE_MAX,
+                )
+                .await?;
+            self.long_reply(
+                context,
+                read,
+                begun,
+                memory,
+                status::applied_without_response,
+            )
+            .await
+        };
+        reply.await.map_err(status::applied_without_response)
+    }
+
+    /// The same as a message, for a transaction of the member's own that has few pairs.
+    pub(super) async fn whole_txn(
+        self: &Arc<Self>,
+        meter: &Meter,
+        deferred: Arc<Deferred>,
+    ) -> Result<TxnResponse, Status> {
+        let begun = self.begin_deferred(meter, deferred, true, usize::MAX).await;
+        let (_, begun, _) = begun.map_err(status::applied_without_response)?;
+        let response =
+            TxnResponse::decode(&begun.written[..]).map_err(|_| status::unexpected_answer())?;
+        Ok(TxnResponse {
+            header: self.header_at(begun.answer.about.revision),
+            ..response
+        })
+    }
+
+    async fn begin_deferred(
+        self: &Arc<Self>,
+        meter: &Meter,
+        deferred: Arc<Deferred>,
+        is_buffered: bool,
+        bytes_max: usize,
+    ) -> Result<(LongRead, Begun, Reservation), Status> {
+        let (key, range_end) = deferred.first_range();
+        meter.describe(key, range_end);
+        let mut read = self.node.begin_read(meter).await?;
+        read.needs(deferred.oldest());
+        let memory = meter
+            .reserve_response(deferred.memory(is_buffered) + BUFFERED_BYTES_MAX)
+            .await?;
+        let server = self.clone();
+        let begun = read.step_of(deferred.work(), move |wanted| {
+            let (mut answer, mut written) = (deferred.answer(wanted)?, Vec::new());
+            let complete = answer.write(server.node.values(), bytes_max, false, &mut written)?;
+            Ok((
+                Begun {
+                    answer,
+                    written,
+                    complete,
+                },
+                memory,
+            ))
+        });
+        let (begun, memory) = begun.await?.map_err(overtaken)?;
+        Ok((read, begun, memory))
+    }
+
+    /// `explain` is applied to an error in the middle of the response.
+    async fn long_reply(
+        self: &Arc<Self>,
+        context: &Context,
+        read: LongRead,
+        begun: Begun,
+        mut memory: Reservation,
+        explain: fn(Status) -> Status,
+    ) -> Result<ReadReply, Status> {
+        let about = begun.answer.about.clone();
+        let rest = if is_compressed(context) {
+            let message = self.compressed(read, begun).await?;
+            memory.shrink_to(message.capacity() as u64);
+            Rest::Compressed(memory.attach_to(message))
+        } else if begun.complete {
+            memory.shrink_to(begun.written.capacity() as u64);
+            Rest::Whole(memory.attach_to(begun.written))
+        } else {
+            memory.shrink_to(begun.answer.memory() + BUFFERED_BYTES_MAX);
+            let pieces = self.pieces(read, begun).map(move |piece| {
+                let _until_the_end = &memory;
+                piece.map_err(explain)
+            });
+            Rest::Pieces(Box::pin(pieces))
+        };
+        Ok(self.reply(about, rest))
+    }
+
+    /// The pieces of a response, starting with the one already written.
+    fn pieces(
+        self: &Arc<Self>,
+        read: LongRead,
+        begun: Begun,
+    ) -> impl Stream<Item = Result<Bytes, Status>> + Send + use<> {
+        let server = self.clone();
+        let Begun {
+            mut answer,
+            written,
+            mut complete,
+        } = begun;
+        let rest = read.results(move || {
+            if complete {
+                return None;
+            }
+            let mut piece = Vec::with_capacity(PIECE_BYTES);
+            let written = answer.write(server.node.values(), PIECE_BYTES, false, &mut piece);
+            complete = *written.as_ref().unwrap_or(&true);
+            Some(written.map(|_| Bytes::from(piece)).map_err(overtaken))
+        });
+        let first = futures_util::stream::iter([Ok(Bytes::from(written))]);
+        first.chain(rest.map(|piece| piece?))
+    }
+
+    /// Compresses a response including its header, since the compressed length must be known first.
+    async fn compressed(self: &Arc<Self>, read: LongRead, begun: Begun) -> Result<Vec<u8>, Status> {
+        let server = self.clone();
+        let Begun {
+            mut answer,
+            written,
+            mut complete,
+        } = begun;
+        let header = self.header_at(answer.about.revision);
+        let mut plain = first(header).encode_to_vec();
+        plain.extend(written);
+        let mut encoder = Some(GzEncoder::new(Vec::new(), flate2::Compression::default()));
+        let pieces = read.results(move || {
+            let mut open = encoder.take()?;
+            // Writing to memory does not fail.
+            let _ = open.write_all(&plain);
+            plain.clear();
+            if complete {
+                return Some(Ok(open.finish().unwrap_or_default()));
+            }
+            match answer.write(server.node.values(), PIECE_BYTES, false, &mut plain) {
+                Ok(written) => complete = written,
+                Err(error) => return Some(Err(overtaken(error))),
+            }
+            let piece = std::mem::take(open.get_mut());
+            encoder = Some(open);
+            Some(Ok(piece))
+        });
+        let mut pieces = std::pin::pin!(pieces);
+        let mut message = Vec::new();
+        while let Some(piece) = pieces.next().await {
+            message.extend(piece??);
+        }
+        Ok(message)
+    }
+}
+
+/// The error for a response that cannot be completed, normally because a compaction stopped waiting for it.
+fn overtaken(error: MvccError) -> Status {
+    tracing::warn!(%error, "a read was aborted before its client had received the whole response");
+    match error {
+        MvccError::Stale => status::compacted(),
+        error => status::of(error),
+    }
+}

@@ -1,0 +1,352 @@
+//! Maps request paths to methods.
+
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use hashbrown::{HashMap, HashSet};
+use http::{Request, Response};
+use http_body::Body;
+use tokio_util::sync::CancellationToken;
+
+use super::audit::Audit;
+use super::diagnose::Diagnose;
+use super::server::{Limits, Server};
+use super::slow::{self, Slow};
+use etcd_core::auth::Right;
+use etcd_http::grpc::{
+    Call, Context, Method, ReplyBody, server_stream, stream, unary, unknown_method,
+};
+use etcd_member::node::{Connection, Meter, NodeHandle};
+use etcd_platform::metrics;
+
+type Running = Pin<Box<dyn Future<Output = Response<ReplyBody>> + Send>>;
+
+/// All gRPC services. Cheap to clone.
+#[derive(Clone)]
+pub struct Services {
+    pub(super) server: Arc<Server>,
+    routes: Arc<Routes>,
+}
+
+struct Routes {
+    methods: HashMap<&'static str, (Rpc, Method)>,
+    services: HashSet<&'static str>,
+}
+
+/// Serves a unary call that only voting members take. `$sizes` measures it for the log of slow calls.
+macro_rules! unary {
+    ($server:ident $slow:ident $call:ident, $handler:ident) => {
+        unary!($server $slow $call, $handler, slow::other)
+    };
+    ($server:ident $slow:ident $call:ident, $handler:ident, $sizes:path) => {
+        admitting!($server $slow $call, $handler, $sizes, admit)
+    };
+}
+
+/// [`unary!`] for handlers that admit calls themselves, because learners take some or all of them.
+macro_rules! admitting {
+    ($server:ident $slow:ident $call:ident, $handler:ident, $sizes:path $(, $admit:ident)?) => {
+        serve!($server $call, $handler, [$($admit)?], move |context, took, request, reply| {
+            $slow.log(context, took, request, reply, $sizes);
+        })
+    };
+}
+
+/// Serves a unary call that an archiver repeats all day, also at learners. It is neither logged nor counted as a client request.
+macro_rules! periodic {
+    ($server:ident $slow:ident $call:ident, $handler:ident) => {
+        serve!($server $call, $handler, [], |_, _, _, _| {})
+    };
+}
+
+/// Runs the handler of a unary call, and audits it.
+macro_rules! serve {
+    ($server:ident $call:ident, $handler:ident, [$($admit:ident)?], $log:expr) => {{
+        let identifier = $server.clone();
+        Box::pin(unary(
+            $call,
+            move |context| identifier.identify_early(context),
+            async move |context: &Context, request| {
+                let (auditing, request) = $server.begin_audit(context, request);
+                $(if let Err(status) = $server.$admit(context) {
+                    $server.end_audit(context, auditing, Err::<&(), _>(&status));
+                    return Err(status);
+                })?
+                let result = $server.$handler(context, request).await;
+                $server.end_audit(context, auditing, result.as_ref());
+                result
+            },
+            $log,
+        ))
+    }};
+}
+
+/// Serves a call with one request and any number of responses, until `$guard` ends it.
+macro_rules! server_stream {
+    ($server:ident $slow:ident $call:ident, $handler:ident, $guard:ident, audits_itself) => {{
+        let guard = $server.$guard(&$call.context.headers);
+        Box::pin(server_stream(
+            $call,
+            guard,
+            async move |context: &Context, request| $server.$handler(context, request).await,
+        ))
+    }};
+    ($server:ident $slow:ident $call:ident, $handler:ident, $guard:ident) => {{
+        let guard = $server.$guard(&$call.context.headers);
+        Box::pin(server_stream(
+            $call,
+            guard,
+            async move |context: &Context, request| {
+                let (auditing, request) = $server.begin_audit(context, request);
+                let result = $server.$handler(context, request).await;
+                $server.end_audit(context, auditing, result.as_ref().map(|_| &()));
+                result
+            },
+        ))
+    }};
+}
+
+/// Serves a call with any number of requests and responses, until `$guard` ends it.
+macro_rules! stream {
+    ($server:ident $slow:ident $call:ident, $handler:ident, $guard:ident) => {{
+        let guard = $server.$guard(&$call.context.headers);
+        let reply = stream($call, guard, |context, requests| {
+            $server.$handler(context, requests)
+        });
+        Box::pin(std::future::ready(reply))
+    }};
+}
+
+/// The name of an rpc in its service, if it differs from the one in [`Rpc`].
+macro_rules! name {
+    ($rpc:ident) => {
+        stringify!($rpc)
+    };
+    ($rpc:ident $name:literal) => {
+        $name
+    };
+}
+
+macro_rules! rpcs {
+    ($($service:literal { $($rpc:ident $($name:literal)? $right:ident $serve:ident($($how:tt)+);)+ })+) => {
+        #[derive(Clone, Copy)]
+        pub(super) enum Rpc { $($($rpc,)+)+ }
+
+        pub(super) const RPCS: &[(&str, &str, Rpc, Right)] = &[$($(
+            ($service, concat!("/", $service, "/", name!($rpc $($name)?)), Rpc::$rpc, Right::$right),
+        )+)+];
+
+        impl Services {
+            fn run<B>(&self, rpc: Rpc, call: Call<B>) -> Running
+            where
+                B: Body<Data = Bytes> + Unpin + Send + 'static,
+            {
+                let server = self.server.clone();
+                let slow = Slow {
+                    after: server.limits.warning_unary_duration,
+                    path: call.method.path,
+                };
+                match rpc {
+                    $($(Rpc::$rpc => $serve!(server slow call, $($how)+),)+)+
+                }
+            }
+        }
+    };
+}
+
+// All methods, each with what it requires of its callers and the handler that serves it.
+rpcs! {
+    "etcdserverpb.KV" {
+        Range Named admitting(range, slow::range);
+        RangeStream Named server_stream(range_stream, leader_guard);
+        Put Named unary(put, slow::put);
+        DeleteRange Named unary(delete_range, slow::delete_range);
+        Txn Named unary(txn, slow::txn);
+        Compact Root unary(compact);
+    }
+    "etcdserverpb.Watch" {
+        Watch Named stream(watch, endless_guard);
+    }
+    "etcdserverpb.Lease" {
+        LeaseGrant User unary(lease_grant);
+        LeaseRevoke User unary(lease_revoke);
+        LeaseKeepAlive User stream(lease_keep_alive, renewal_guard);
+        LeaseTimeToLive User unary(lease_time_to_live);
+        LeaseLeases User unary(lease_leases);
+    }
+    "etcdserverpb.Cluster" {
+        MemberList User unary(member_list);
+        MemberAdd Root unary(member_add);
+        MemberRemove Root unary(member_remove);
+        MemberUpdate Root unary(member_update);
+        MemberPromote Root unary(member_promote);
+    }
+    "etcdserverpb.Maintenance" {
+        Alarm User unary(alarm);
+        Status User admitting(status, slow::other);
+        Defragment Root unary(defragment);
+        Hash Root unary(hash);
+        HashKv "HashKV" Root unary(hash_kv);
+        Snapshot Root server_stream(snapshot, leader_guard);
+        MoveLeader Root unary(move_leader);
+        Downgrade Root unary(downgrade);
+    }
+    "etcdserverpb.Auth" {
+        Authenticate Nothing unary(authenticate);
+        AuthStatus Named unary(auth_status);
+        UserGet Named unary(user_get);
+        RoleGet Named unary(role_get);
+        AuthEnable Root unary(auth_enable);
+        AuthDisable Root unary(auth_disable);
+        UserAdd Root unary(user_add);
+        UserList Root unary(user_list);
+        UserDelete Root unary(user_delete);
+        UserChangePassword Root unary(user_change_password);
+        UserGrantRole Root unary(user_grant_role);
+        UserRevokeRole Root unary(user_revoke_role);
+        RoleAdd Root unary(role_add);
+        RoleList Root unary(role_list);
+        RoleDelete Root unary(role_delete);
+        RoleGrantPermission Root unary(role_grant_permission);
+        RoleRevokePermission Root unary(role_revoke_permission);
+    }
+    "v3lockpb.Lock" {
+        Lock Named unary(lock);
+        Unlock Named unary(unlock);
+    }
+    "v3electionpb.Election" {
+        Campaign Named unary(campaign);
+        Proclaim Named unary(proclaim);
+        Leader Named unary(leader);
+        Observe Named server_stream(observe, endless_guard, audits_itself);
+        Resign Named unary(resign);
+    }
+    "inspectpb.Inspection" {
+        Usage Named admitting(usage, slow::other);
+        Level Named admitting(level, slow::other);
+        Search Named admitting(search, slow::other);
+        History Named admitting(history, slow::other);
+        RevisionAt Named admitting(revision_at, slow::other);
+        Space Named admitting(space, slow::other);
+        Session Named admitting(session, slow::other);
+        Explain Named admitting(explain, slow::other);
+        Leases User unary(leases);
+        Overview User admitting(overview, slow::other);
+        Samples User admitting(samples, slow::other);
+        Backups User admitting(backups, slow::other);
+        Clients Root admitting(clients, slow::other);
+        Quotas Named admitting(quotas, slow::other);
+        Scrub Root admitting(scrub, slow::other);
+    }
+    "archivepb.Archive" {
+        Follow Root server_stream(follow, endless_guard);
+        Barrier Root periodic(barrier);
+        Report Root periodic(report_backup);
+    }
+    "grpc.health.v1.Health" {
+        HealthCheck "Check" Nothing unary(health_check);
+        HealthList "List" Nothing unary(health_list);
+        HealthWatch "Watch" Nothing server_stream(health_watch, endless_guard);
+    }
+}
+
+impl Services {
+    /// `streams_end` ends all streams that would otherwise last as long as their clients.
+    pub fn new(node: NodeHandle, limits: Limits, streams_end: CancellationToken) -> Self {
+        let receive_bytes_max = limits.message_bytes_max();
+        let counters = &metrics::global().grpc;
+        let methods = RPCS.iter().filter_map(|(_, path, rpc, right)| {
+            let method = Method {
+                path,
+                counters: counters.method(path)?,
+                receive_bytes_max,
+                right: *right,
+            };
+            Some((*path, (*rpc, method)))
+        });
+        let services = RPCS.iter().map(|(service, ..)| *service).collect();
+        let routes = Routes {
+            methods: methods.collect(),
+            services,
+        };
+        Self {
+            server: Arc::new(Server::new(node, limits, streams_end)),
+            routes: Arc::new(routes),
+        }
+    }
+
+    /// Answers requests for an overview with this.
+    pub fn judge_with(&self, diagnose: Diagnose) {
+        // Nobody sets it twice.
+        let _ = self.server.diagnose.set(diagnose);
+    }
+
+    /// Records calls from now on.
+    pub fn audit_with(&self, audit: Arc<Audit>) {
+        // Nobody sets it twice.
+        let _ = self.server.audit.set(audit);
+    }
+
+    /// Notes every few seconds what the console shows of the past, until streams end.
+    pub async fn take_notes(self, member_dir: PathBuf) {
+        let Server {
+            sampler,
+            node,
+            streams_end,
+            ..
+        } = &*self.server;
+        sampler.keep(node, &member_dir, streams_end).await;
+    }
+
+    /// Maximum size of a request message.
+    pub fn message_bytes_max(&self) -> usize {
+        self.server.limits.message_bytes_max()
+    }
+
+    /// Handles an HTTP/2 request. `common_name` is that of the client's
+    /// certificate, if it identifies a user.
+    pub fn call<B>(
+        &self,
+        connection: Connection,
+        common_name: Option<Arc<str>>,
+        request: Request<B>,
+    ) -> Running
+    where
+        B: Body<Data = Bytes> + Unpin + Send + 'static,
+    {
+        match self.routes.methods.get(request.uri().path()).copied() {
+            Some((rpc, method)) => {
+                match Call::begin(request, connection.address(), common_name.clone(), method) {
+                    Ok(call) => {
+                        let is_endless = matches!(
+                            rpc,
+                            Rpc::Watch
+                                | Rpc::LeaseKeepAlive
+                                | Rpc::Observe
+                                | Rpc::Follow
+                                | Rpc::HealthWatch
+                        );
+                        let meter = Meter::new(
+                            self.server.node.clients(),
+                            method.path,
+                            is_endless,
+                            connection,
+                            common_name,
+                        );
+                        self.run(rpc, call.metered(meter))
+                    }
+                    Err(reply) => Box::pin(std::future::ready(reply)),
+                }
+            }
+            None => {
+                let has_service = |service: &str| self.routes.services.contains(service);
+                Box::pin(std::future::ready(unknown_method(
+                    &request.into_parts().0,
+                    has_service,
+                )))
+            }
+        }
+    }
+}

@@ -1,0 +1,429 @@
+//! The Watch service: passes requests of a stream to the hub, and turns deliveries into responses.
+//!
+//! All work for a stream happens while its response is polled, so it needs no task, and if the client does not receive,
+//! its requests wait as well. A delivery for many watchers results in one response for each, written one after the
+//! other into the same chunk of the response body.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context as TaskContext, Poll};
+use std::time::Instant;
+
+use bytes::{BufMut, Bytes};
+use http_body::Body;
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, int64};
+use rand::Rng;
+use tokio::time::Sleep;
+use tonic::Status;
+
+use super::caller::Credentials;
+use super::server::Server;
+use super::status;
+use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
+use etcd_base::pb::etcdserverpb::{
+    ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse,
+};
+use etcd_core::auth::{Access, Right};
+use etcd_core::watch::{Delivery, Events, WatchRefused};
+use etcd_http::grpc::{Context, MessageSource, Messages, Outgoing};
+use etcd_member::node::WatchStream;
+use etcd_platform::metrics;
+use etcd_storage::store::StoreError;
+
+/// Maximum number of watchers requested on a stream but not yet confirmed. Beyond that, further requests are not read,
+/// which only affects the client that sends them.
+const CREATES_OPEN_MAX: usize = 4096;
+/// The ID in responses that concern no watcher, or all of them.
+const NO_WATCH_ID: i64 = -1;
+
+/// Field numbers of `WatchResponse`.
+const HEADER: u32 = 1;
+const WATCH_ID: u32 = 2;
+const FRAGMENT: u32 = 7;
+/// Size of a `fragment` field that is set.
+const FRAGMENT_BYTES: usize = 2;
+
+pub(super) struct Watch<B> {
+    server: Arc<Server>,
+    requests: Messages<B>,
+    /// Whether the client has sent its last request. Its watchers continue.
+    requests_over: bool,
+    creates_open: usize,
+    credentials: Credentials,
+    /// A create request whose permissions are being checked. Further requests wait.
+    checking: Option<Checking>,
+    /// The error of a rejected create request. It has no watch ID, so it waits for the responses to earlier ones, and
+    /// further requests wait for it.
+    forbidden: Option<Status>,
+    stream: WatchStream,
+    /// The rest of a delivery.
+    writing: Option<Writing>,
+    /// Fires at the next progress interval; set from the first watcher on that requests notifications.
+    interval: Option<Pin<Box<Sleep>>>,
+}
+
+type Checking = Pin<Box<dyn Future<Output = Result<WatchCreateRequest, Status>> + Send>>;
+
+impl Server {
+    /// Returns a create request if its caller may read the whole range.
+    async fn check_watch(
+        self: Arc<Self>,
+        credentials: Credentials,
+        create: WatchCreateRequest,
+    ) -> Result<WatchCreateRequest, Status> {
+        let checked = self.may_watch(&credentials, &create).await;
+        self.audit_message(&credentials, &create, checked.as_ref());
+        checked.map(|()| create)
+    }
+
+    async fn may_watch(
+        &self,
+        credentials: &Credentials,
+        create: &WatchCreateRequest,
+    ) -> Result<(), Status> {
+        let caller = self.identify(credentials, Right::Named).await?;
+        // An empty key stands for the first one.
+        let key: &[u8] = match create.key.is_empty() {
+            true => &[0],
+            false => &create.key,
+        };
+        let auth = &self.node.view().auth;
+        let checked = auth.check(&caller, Access::Read, key, &create.range_end);
+        checked.map_err(status::of)
+    }
+
+    pub(super) fn watch<B>(
+        self: &Arc<Self>,
+        context: &Context,
+        requests: Messages<B>,
+    ) -> Result<Watch<B>, Status> {
+        self.admit_stream(context, false)?;
+        Ok(Watch {
+            server: self.clone(),
+            requests,
+            requests_over: false,
+            creates_open: 0,
+            credentials: Credentials::of(context),
+            checking: None,
+            forbidden: None,
+            stream: self.node.watches().open(&context.meter),
+            writing: None,
+            interval: None,
+        })
+    }
+}
+
+impl<B: Body<Data = Bytes> + Unpin + Send> MessageSource for Watch<B> {
+    fn poll_messages(
+        self: Pin<&mut Self>,
+        cx: &mut TaskContext<'_>,
+        out: &mut Outgoing,
+    ) -> Poll<Result<(), Status>> {
+        let this = self.get_mut();
+        loop {
+            if let Poll::Ready(Err(status)) = this.poll_requests(cx) {
+                return Poll::Ready(Err(status));
+            }
+            this.poll_interval(cx);
+            let waiting = this.is_backlogged();
+            if !this.poll_deliveries(cx, out) {
+                return Poll::Ready(Err(status::stopped()));
+            }
+            // Sending responses may have made room for requests.
+            if out.is_full() || !waiting || this.is_backlogged() {
+                return Poll::Pending;
+            }
+        }
+    }
+}
+
+impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
+    fn is_backlogged(&self) -> bool {
+        self.creates_open >= CREATES_OPEN_MAX || self.forbidden.is_some()
+    }
+
+    fn poll_requests(&mut self, cx: &mut TaskContext<'_>) -> Poll<Result<(), Status>> {
+        loop {
+            if let Some(checking) = &mut self.checking {
+                let checked = std::task::ready!(checking.as_mut().poll(cx));
+                self.checking = None;
+                match checked {
+                    Ok(create) => self.stream.create(create),
+                    Err(status) => self.forbidden = Some(status),
+                }
+            }
+            if self.requests_over || self.is_backlogged() {
+                return Poll::Ready(Ok(()));
+            }
+            match std::task::ready!(self.requests.poll_next::<WatchRequest>(cx)) {
+                Some(Ok(request)) => self.request(request),
+                Some(Err(status)) if status.code() == tonic::Code::Cancelled => {
+                    return Poll::Ready(Err(status::watch_canceled()));
+                }
+                Some(Err(status)) => {
+                    let labels = ["watch", "receive"];
+                    metrics::global().stream_failures.with(&labels).inc();
+                    return Poll::Ready(Err(status));
+                }
+                None => self.requests_over = true,
+            }
+        }
+    }
+
+    fn request(&mut self, request: WatchRequest) {
+        match request.request_union {
+            Some(RequestUnion::CreateRequest(create)) => {
+                if create.progress_notify && self.interval.is_none() {
+                    self.interval = Some(Box::pin(self.next_interval()));
+                }
+                self.creates_open += 1;
+                if self.server.node.is_auth_enabled() {
+                    let (server, credentials) = (self.server.clone(), self.credentials.clone());
+                    self.checking = Some(Box::pin(server.check_watch(credentials, create)));
+                } else {
+                    self.server
+                        .audit_message(&self.credentials, &create, Ok(&()));
+                    self.stream.create(create);
+                }
+            }
+            Some(RequestUnion::CancelRequest(cancel)) => self.stream.cancel(cancel.watch_id),
+            Some(RequestUnion::ProgressRequest(_)) => self.stream.progress(),
+            None => tracing::info!("invalid watch request type <nil> received in gRPC stream"),
+        }
+    }
+
+    fn next_interval(&self) -> Sleep {
+        let interval = self.server.limits.watch_progress_interval;
+        // Avoids simultaneous notifications on streams that were opened together.
+        let jitter = rand::rng().random_range(0.0..0.1);
+        tokio::time::sleep(interval.mul_f64(1.0 + jitter))
+    }
+
+    fn poll_interval(&mut self, cx: &mut TaskContext<'_>) {
+        while let Some(interval) = &mut self.interval
+            && interval.as_mut().poll(cx).is_ready()
+        {
+            self.stream.progress_interval();
+            let next = self.next_interval();
+            self.interval = Some(Box::pin(next));
+        }
+    }
+
+    /// Writes available deliveries until `out` is full; false if the member stops.
+    fn poll_deliveries(&mut self, cx: &mut TaskContext<'_>, out: &mut Outgoing) -> bool {
+        let (mut started, mut events) = (None, 0);
+        while !out.is_full() {
+            if let Some(status) = self.forbidden.take_if(|_| self.creates_open == 1) {
+                self.creates_open -= 1;
+                let name = metrics::grpc_code_name(status.code());
+                let reason = format!("rpc error: code = {name} desc = {}", status.message());
+                out.message(&refused(self.server.header(), reason));
+            }
+            if let Some(writing) = &mut self.writing {
+                started.get_or_insert_with(Instant::now);
+                events += writing.write_part(out, self.server.limits.message_bytes_max());
+                if writing.is_done() {
+                    self.writing = None;
+                }
+                continue;
+            }
+            match self.stream.poll_next(cx) {
+                Poll::Ready(Some(delivery)) => self.deliver(delivery, out),
+                Poll::Ready(None) => return false,
+                Poll::Pending => break,
+            }
+        }
+        if let Some(started) = started {
+            let seconds = started.elapsed().as_secs_f64();
+            metrics::global().watch_loop.observe(seconds);
+            metrics::global()
+                .watch_loop_event
+                .observe(seconds / events.max(1) as f64);
+        }
+        true
+    }
+
+    fn deliver(&mut self, delivery: Delivery, out: &mut Outgoing) {
+        let began = Instant::now();
+        let is_progress = matches!(delivery, Delivery::Progress { .. });
+        let header = |revision| self.server.header_at(revision);
+        let response = match delivery {
+            Delivery::Events(events) => {
+                let header = header(events.revision).unwrap_or_default();
+                self.writing = Some(Writing::new(&header, events));
+                return;
+            }
+            Delivery::Created { watch_id, revision } => {
+                self.creates_open -= 1;
+                WatchResponse {
+                    header: header(revision),
+                    watch_id,
+                    created: true,
+                    ..Default::default()
+                }
+            }
+            Delivery::Refused { refusal, revision } => {
+                self.creates_open -= 1;
+                refused(header(revision), reason(refusal).to_owned())
+            }
+            Delivery::Canceled { watch_id, revision } => WatchResponse {
+                header: header(revision),
+                watch_id,
+                canceled: true,
+                ..Default::default()
+            },
+            Delivery::Compacted {
+                watch_id,
+                compact_revision,
+            } => WatchResponse {
+                header: header(0),
+                watch_id,
+                canceled: true,
+                compact_revision,
+                ..Default::default()
+            },
+            Delivery::Damaged {
+                watch_id,
+                revision,
+                key,
+            } => WatchResponse {
+                header: header(0),
+                watch_id,
+                canceled: true,
+                cancel_reason: status::damaged(&StoreError::DamagedRecord { revision, key })
+                    .message()
+                    .to_owned(),
+                ..Default::default()
+            },
+            Delivery::Progress { revision } => WatchResponse {
+                header: header(revision),
+                watch_id: NO_WATCH_ID,
+                ..Default::default()
+            },
+        };
+        out.message(&response);
+        let metrics = metrics::global();
+        let family = match is_progress {
+            true => &metrics.watch_loop_progress,
+            false => &metrics.watch_loop_control,
+        };
+        family.observe_duration(began.elapsed());
+    }
+}
+
+/// The response to a rejected create request.
+fn refused(header: Option<ResponseHeader>, cancel_reason: String) -> WatchResponse {
+    WatchResponse {
+        header,
+        watch_id: NO_WATCH_ID,
+        created: true,
+        canceled: true,
+        cancel_reason,
+        ..Default::default()
+    }
+}
+
+fn reason(refusal: WatchRefused) -> &'static str {
+    match refusal {
+        WatchRefused::Compacted => "etcdserver: mvcc: required revision has been compacted",
+        WatchRefused::EmptyRange => "mvcc: watcher range is empty",
+        WatchRefused::DuplicateId => "mvcc: duplicate watch ID provided on the WatchStream",
+    }
+}
+
+/// A delivery of events being written as responses.
+struct Writing {
+    /// The header, encoded as a field of every response.
+    header: Vec<u8>,
+    events: Events,
+    part: usize,
+    share: usize,
+}
+
+impl Writing {
+    fn new(header: &ResponseHeader, events: Events) -> Self {
+        let mut field = Vec::with_capacity(header.encoded_len() + 2);
+        encode_key(HEADER, WireType::LengthDelimited, &mut field);
+        encode_varint(header.encoded_len() as u64, &mut field);
+        header.encode_raw(&mut field);
+        Self {
+            header: field,
+            events,
+            part: 0,
+            share: 0,
+        }
+    }
+
+    fn is_done(&self) -> bool {
+        self.part >= self.events.parts.len()
+    }
+
+    /// Writes the response for the next watcher, fragmented if it exceeds `bytes_max` and the client supports that.
+    /// Returns the number of events written.
+    fn write_part(&mut self, out: &mut Outgoing, bytes_max: usize) -> usize {
+        let Some(part) = self.events.parts.get(self.part) else {
+            return 0;
+        };
+        let shares = &self.events.shares[self.share..self.share + part.events as usize];
+        let fields = |shares: &[u32]| -> usize {
+            shares
+                .iter()
+                .map(|share| self.events.fields[*share as usize].len())
+                .sum()
+        };
+        let id = part.watch_id;
+        let head_bytes = self.header.len()
+            + if id == 0 {
+                0
+            } else {
+                int64::encoded_len(WATCH_ID, &id)
+            };
+        let whole = head_bytes + fields(shares);
+        if !part.fragment || whole < bytes_max || shares.len() < 2 {
+            self.write(out, id, false, shares, whole);
+        } else {
+            let mut rest = shares;
+            while !rest.is_empty() {
+                let mut bytes = head_bytes + FRAGMENT_BYTES;
+                let fits = |share: &&u32| {
+                    let first = bytes == head_bytes + FRAGMENT_BYTES;
+                    bytes += self.events.fields[**share as usize].len();
+                    first || bytes < bytes_max
+                };
+                let (piece, more) = rest.split_at(rest.iter().take_while(fits).count());
+                let flag_bytes = if more.is_empty() { 0 } else { FRAGMENT_BYTES };
+                self.write(
+                    out,
+                    id,
+                    !more.is_empty(),
+                    piece,
+                    head_bytes + flag_bytes + fields(piece),
+                );
+                rest = more;
+            }
+        }
+        let events = shares.len();
+        self.part += 1;
+        self.share += events;
+        events
+    }
+
+    fn write(&self, out: &mut Outgoing, id: i64, fragment: bool, shares: &[u32], length: usize) {
+        out.encoded(length, |buffer| {
+            buffer.put_slice(&self.header);
+            if id != 0 {
+                int64::encode(WATCH_ID, &id, buffer);
+            }
+            if fragment {
+                encode_key(FRAGMENT, WireType::Varint, buffer);
+                buffer.put_u8(1);
+            }
+            for share in shares {
+                buffer.put_slice(&self.events.fields[*share as usize]);
+            }
+        });
+    }
+}
+
+const _: () = assert!(FRAGMENT < 16, "its key is one byte");
