@@ -286,13 +286,13 @@ pub fn tokens(input: &[u8]) {
 
 /// A file that should have a private key, a public key or a certificate.
 pub fn key_file(input: &[u8]) {
-    let flaws = [
+    let defects = [
         tls::private_key(input).err(),
         tls::public_key(input).err(),
         tls::certificate(input).err(),
     ];
-    for flaw in flaws.into_iter().flatten() {
-        let _ = flaw.at(Path::new("file"));
+    for defect in defects.into_iter().flatten() {
+        let _ = defect.at(Path::new("file"));
     }
 }
 

@@ -75,7 +75,7 @@ const START_EXTENSION: Duration = Duration::from_secs(30);
 const START_EXTENSION_INTERVAL: Duration = Duration::from_secs(10);
 /// After this time a startup that only waits for other members no longer asks for more, so that whoever waits for the
 /// unit is informed.
-const QUORUM_PATIENCE: Duration = Duration::from_secs(600);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The server program: reads the configuration, sets up logging, runs a member. `other_commands` are for its man page and
 /// completions.
@@ -94,7 +94,7 @@ pub(crate) fn main(other_commands: fn() -> Vec<clap::Command>) -> ExitCode {
         Start::Done(done) => return end(done),
     };
     if let Err(error) = check::open_log(&run.config, logging::init) {
-        return end(check::log_refused(&run.config, error));
+        return end(check::log_rejected(&run.config, error));
     }
     run.notes.into_iter().for_each(logging::emit);
     serve(run.config)
@@ -175,7 +175,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     let listeners = Listeners::bind(config, places)?;
     let resumed = Box::pin(repair::resume(&repairer, &settings));
     settings.bootstrap = tokio::select! {
-        resumed = waiting(&notifier, repair::PATIENCE, etcd_base::disk::operations, resumed) => resumed?,
+        resumed = waiting(&notifier, repair::TIMEOUT, etcd_base::disk::operations, resumed) => resumed?,
         () = signals.stop() => return Ok(None),
     };
     if !has_begun && settings.bootstrap.is_none() {
@@ -187,7 +187,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
             bootstrap::bootstrap(config, cluster, &http).await
         };
         let found = tokio::select! {
-            found = waiting(&notifier, QUORUM_PATIENCE, || 0, bootstrap) => found?,
+            found = waiting(&notifier, QUORUM_TIMEOUT, || 0, bootstrap) => found?,
             () = signals.stop() => return Ok(None),
         };
         settings.bootstrap = Some(found);
@@ -221,7 +221,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     let applied = || node.status().applied_index;
     let ready = running.ready();
     let is_stopped = tokio::select! {
-        ready = waiting(&notifier, QUORUM_PATIENCE, applied, ready) => {
+        ready = waiting(&notifier, QUORUM_TIMEOUT, applied, ready) => {
             ready?;
             false
         }
@@ -244,7 +244,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     notifier.ready();
     tracing::info!("successfully notified init daemon");
     tokio::spawn(pitfall_monitor::run(config.clone(), node.clone()));
-    tokio::spawn(line.keep(notifier.clone()));
+    tokio::spawn(line.run(notifier.clone()));
     tokio::spawn(watchdog(notifier.clone(), node.clone()));
     // The error to end with after an orderly stop.
     let cause = loop {
@@ -266,8 +266,8 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
                 tokio::spawn(drain(serving.clients(), done));
             }
             asked = signals.next() => match asked {
-                Asked::Stop => break None,
-                Asked::Reload => {
+                SignalRequest::Stop => break None,
+                SignalRequest::Reload => {
                     let _notice = notifier.reloading();
                     report_reload(&serving.reload_certificates());
                 }
@@ -279,10 +279,10 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
 }
 
 /// Waits for a part of the startup and asks the service manager for more time as long as `progress` increases, or for
-/// up to `patience` if it does not. A startup that hangs exceeds the manager's timeout.
+/// up to `timeout` if it does not. A startup that hangs exceeds the manager's timeout.
 async fn waiting<T>(
     notifier: &Notifier,
-    patience: Duration,
+    timeout: Duration,
     progress: impl Fn() -> u64,
     part: impl Future<Output = T>,
 ) -> T {
@@ -295,7 +295,7 @@ async fn waiting<T>(
             done = &mut part => return done,
             _ = timer.tick() => {
                 let now = Some(progress());
-                if now != seen || began.elapsed() < patience {
+                if now != seen || began.elapsed() < timeout {
                     notifier.extend_timeout(START_EXTENSION);
                 }
                 seen = now;
@@ -318,7 +318,7 @@ async fn stop(
         false => Duration::ZERO,
     };
     let drained = async {
-        serving.refuse_clients();
+        serving.reject_clients();
         tokio::select! {
             () = serving.finish_clients(LEAVE_MAX) => {}
             () = silence(SILENCE_MAX) => serving.finish_clients(Duration::ZERO).await,
@@ -336,7 +336,7 @@ async fn stop(
 /// Has clients go on at other members, because this one is about to be removed, and reports when their calls have ended.
 /// They may return if it is not.
 async fn drain(clients: Shutdown, done: oneshot::Sender<()>) {
-    clients.send_away();
+    clients.start_drain();
     let _ = tokio::time::timeout(CALLS_MAX, silence(CALLS_PAUSE)).await;
     let _ = done.send(());
     tokio::time::sleep(REMOVAL_MAX).await;
@@ -389,7 +389,7 @@ async fn transfer_leadership(node: &NodeHandle) -> bool {
         return false;
     }
     let began = Instant::now();
-    let outcome = node.hand_over().await;
+    let outcome = node.transfer_to_any().await;
     match &outcome {
         Ok(next) => tracing::info!(
             "local-member-id" = %own,
@@ -439,26 +439,26 @@ impl Signals {
         })
     }
 
-    async fn next(&mut self) -> Asked {
+    async fn next(&mut self) -> SignalRequest {
         // etcd's names.
         let signal = tokio::select! {
             _ = self.terminate.recv() => "terminated",
             _ = self.interrupt.recv() => "interrupt",
-            _ = self.hang_up.recv() => return Asked::Reload,
+            _ = self.hang_up.recv() => return SignalRequest::Reload,
         };
         tracing::info!(signal, "received signal; shutting down");
-        Asked::Stop
+        SignalRequest::Stop
     }
 
     /// Waits for a stop signal; there is nothing to reload yet.
     async fn stop(&mut self) {
-        while self.next().await == Asked::Reload {}
+        while self.next().await == SignalRequest::Reload {}
     }
 }
 
 /// The request expressed by a signal.
 #[derive(PartialEq)]
-enum Asked {
+enum SignalRequest {
     Stop,
     /// Reload certificates.
     Reload,

@@ -360,12 +360,12 @@ impl Caller {
             Workload::LeaseKeepAlive => {
                 let request = pb::LeaseKeepAliveRequest { id: self.lease_id };
                 let stream = tokio_stream::once(request);
-                let mut replies = self.lease.lease_keep_alive(stream).await?.into_inner();
-                let reply = replies
+                let mut responses = self.lease.lease_keep_alive(stream).await?.into_inner();
+                let response = responses
                     .message()
                     .await?
                     .context("keep-alive stream ended")?;
-                ensure!(reply.ttl > 0, "lease {} is gone", self.lease_id);
+                ensure!(response.ttl > 0, "lease {} is gone", self.lease_id);
             }
             Workload::Fill { .. } | Workload::Watch { .. } => unreachable!("not a closed loop"),
         }
@@ -399,9 +399,9 @@ impl JsonClient {
 
     async fn call(&self, path: &str, json: String) -> Result<()> {
         let request = http::Request::post(format!("{}{path}", self.url)).body(json.into())?;
-        let reply = self.client.request(request).await?;
-        let status = reply.status();
-        let body = reply.into_body().collect().await?.to_bytes();
+        let response = self.client.request(request).await?;
+        let status = response.status();
+        let body = response.into_body().collect().await?.to_bytes();
         ensure!(status.is_success(), "{status}: {body:?}");
         Ok(())
     }
@@ -522,12 +522,12 @@ async fn watch_stream(
         // Keeps the stream open until the task is dropped.
         std::future::pending::<()>().await;
     });
-    let mut replies = client.watch(requests).await?.into_inner();
-    while let Some(reply) = replies.message().await? {
+    let mut responses = client.watch(requests).await?.into_inner();
+    while let Some(response) = responses.message().await? {
         if meter.measuring.load(Ordering::Acquire) && !meter.stop.load(Ordering::Acquire) {
             meter
                 .done
-                .fetch_add(reply.events.len() as u64, Ordering::Relaxed);
+                .fetch_add(response.events.len() as u64, Ordering::Relaxed);
         }
     }
     Ok(())

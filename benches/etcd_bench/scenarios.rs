@@ -224,16 +224,16 @@ async fn open_watchers(
     let first = numbers.next().context("no watcher for this stream")?;
     sender.send(create(first)).await?;
     let requests = tokio_stream::wrappers::ReceiverStream::new(requests);
-    let mut replies = client.watch(requests).await?.into_inner();
+    let mut responses = client.watch(requests).await?.into_inner();
     loop {
-        let reply = replies.message().await?.context("watch stream ended")?;
-        ensure!(reply.created, "watch was not created");
+        let response = responses.message().await?.context("watch stream ended")?;
+        ensure!(response.created, "watch was not created");
         let Some(number) = numbers.next() else {
             break;
         };
         sender.send(create(number)).await?;
     }
-    Ok((sender, replies))
+    Ok((sender, responses))
 }
 
 fn large(site: &Site<'_>) -> Result<Vec<Figure>> {
@@ -355,8 +355,8 @@ fn restart(
             key: key(LARGE_KEYS / 2),
             ..Default::default()
         };
-        let answer = kv.range(read).await?.into_inner();
-        ensure!(answer.count == 1, "a key is missing after the restart");
+        let response = kv.range(read).await?.into_inner();
+        ensure!(response.count == 1, "a key is missing after the restart");
         Ok::<_, anyhow::Error>(())
     })?;
     let took = began.elapsed().as_secs_f64();

@@ -45,11 +45,11 @@ struct Listed {
 
 struct Record {
     url: String,
-    whose: Whose,
+    whose: RecordOwner,
 }
 
 /// Whose record it is.
-enum Whose {
+enum RecordOwner {
     /// This member's, by this URL.
     Own(SocketAddr, Url),
     Other(Vec<SocketAddr>),
@@ -177,10 +177,10 @@ async fn records(
     let mut records = Vec::new();
     for (host, port) in listed {
         let whose = match places(resolver, &host, port).await {
-            Err(reason) => Whose::Nobodys(reason),
+            Err(reason) => RecordOwner::Nobodys(reason),
             Ok(places) => match own.iter().find(|(own, _)| places.contains(own)) {
-                Some((place, url)) => Whose::Own(*place, url.clone()),
-                None => Whose::Other(places),
+                Some((place, url)) => RecordOwner::Own(*place, url.clone()),
+                None => RecordOwner::Other(places),
             },
         };
         let host = host.trim_end_matches('.').to_owned();
@@ -208,7 +208,7 @@ impl Listed {
         for record in self.records.as_ref()? {
             match self.mistake(record) {
                 Some(error) => last_error = Some(error),
-                None if matches!(record.whose, Whose::Own(..)) => {
+                None if matches!(record.whose, RecordOwner::Own(..)) => {
                     members.push(format!("{name}={}", record.url));
                 }
                 None => {
@@ -229,8 +229,8 @@ impl Listed {
     /// Why a record does not count.
     fn mistake(&self, record: &Record) -> Option<String> {
         match &record.whose {
-            Whose::Nobodys(reason) => Some(reason.clone()),
-            Whose::Own(_, url) if url.scheme().to_string() != self.scheme => Some(format!(
+            RecordOwner::Nobodys(reason) => Some(reason.clone()),
+            RecordOwner::Own(_, url) if url.scheme().to_string() != self.scheme => Some(format!(
                 "bootstrap at {} from DNS for {} has scheme mismatch with expected peer {url}",
                 record.url, self.service
             )),
@@ -281,13 +281,13 @@ impl Listed {
             return format!("left out: {mistake}");
         }
         match &record.whose {
-            Whose::Own(address, url) => format!("this member: {url} is at {address}, too"),
-            Whose::Other(places) => {
+            RecordOwner::Own(address, url) => format!("this member: {url} is at {address}, too"),
+            RecordOwner::Other(places) => {
                 let places: Vec<_> = places.iter().map(SocketAddr::to_string).collect();
                 let places = places.join(" or ");
                 format!("another member: no URL that this one advertises is at {places}")
             }
-            Whose::Nobodys(reason) => reason.clone(),
+            RecordOwner::Nobodys(reason) => reason.clone(),
         }
     }
 }
@@ -305,13 +305,13 @@ mod tests {
                         m1.ex.test. AAAA 2001:db8::1\n\
                         m2.ex.test. A 10.0.0.2";
 
-    struct Asked {
+    struct SignalRequest {
         resolver: Resolver,
         server: SocketAddr,
         advertised: Vec<Url>,
     }
 
-    impl Asked {
+    impl SignalRequest {
         async fn by(advertised: &str) -> Self {
             let (resolver, server) = Resolver::of_zone(ZONE).await;
             let advertised = etcd_platform::net::url::parse_list(advertised).unwrap();
@@ -339,17 +339,17 @@ mod tests {
 
     #[tokio::test]
     async fn the_record_with_an_advertised_address_is_this_members() {
-        let asked = Asked::by("http://10.0.0.1:2380").await;
+        let asked = SignalRequest::by("http://10.0.0.1:2380").await;
         assert_eq!(
             asked.members("ex.test", "").await.unwrap(),
             "0=http://m2.ex.test:2380,n1=http://m1.ex.test:2380"
         );
-        let asked = Asked::by("http://[2001:db8::1]:2380").await;
+        let asked = SignalRequest::by("http://[2001:db8::1]:2380").await;
         assert_eq!(
             asked.members("ex.test", "").await.unwrap(),
             "0=http://m2.ex.test:2380,n1=http://m1.ex.test:2380"
         );
-        let asked = Asked::by("https://m1.ex.test:2380").await;
+        let asked = SignalRequest::by("https://m1.ex.test:2380").await;
         assert_eq!(
             asked.members("ex.test", "blue").await.unwrap(),
             "n1=https://m1.ex.test:2380"
@@ -359,12 +359,12 @@ mod tests {
     /// The texts are those of etcd 3.7.1 for the same records.
     #[tokio::test]
     async fn refusals_are_etcds() {
-        let asked = Asked::by("http://10.0.0.9:2380").await;
+        let asked = SignalRequest::by("http://10.0.0.9:2380").await;
         assert_eq!(
             asked.members("ex.test", "").await.unwrap_err(),
             "cannot find local etcd member \"n1\" in SRV records"
         );
-        let asked = Asked::by("http://10.0.0.1:2380").await;
+        let asked = SignalRequest::by("http://10.0.0.1:2380").await;
         let server = asked.server;
         let missing = |service: &str, domain: &str| {
             format!(
@@ -391,7 +391,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_check_explains_every_record() {
-        let asked = Asked::by("http://10.0.0.1:2380").await;
+        let asked = SignalRequest::by("http://10.0.0.1:2380").await;
         let server = asked.server;
         let report = explain(&asked.resolver, asked.query("ex.test", "")).await;
         let expected = format!(
@@ -405,7 +405,7 @@ initial cluster: n1=http://m1.ex.test:2380,0=http://m2.ex.test:2380
 "
         );
         assert_eq!(report, Ok(expected));
-        let asked = Asked::by("http://10.0.0.9:2380").await;
+        let asked = SignalRequest::by("http://10.0.0.9:2380").await;
         let report = explain(&asked.resolver, asked.query("ex.test", "")).await;
         let report = report.unwrap_err();
         assert!(

@@ -69,7 +69,7 @@ pub async fn join(
 }
 
 /// The reason for giving up.
-fn refused(reason: &str) -> Error {
+fn rejected(reason: &str) -> Error {
     Error::Local(reason.to_owned())
 }
 
@@ -163,27 +163,27 @@ impl Registry<'_> {
         let is_in = first.any(|(_, key, _)| *key == self.own_key);
         match is_in || registered.members.len() < registered.size {
             true => Ok(registered),
-            false => Err(refused("discovery: cluster is full")),
+            false => Err(rejected("discovery: cluster is full")),
         }
     }
 
     /// Reads the size, then the members; none if the service does not answer.
     async fn read(&self) -> Result<Option<Registered>, Error> {
         let key = format!("{}/_config/size", self.prefix);
-        let answer = match self.client.get(key.clone(), self.deadline()).await {
-            Ok(answer) => answer,
+        let response = match self.client.get(key.clone(), self.deadline()).await {
+            Ok(response) => response,
             Err(error) => {
                 let text = "failed to get cluster size from discovery service";
                 self.warn(text, "clusterSizeKey", &key, &error);
                 return Ok(None);
             }
         };
-        let Some(pair) = answer.kvs.into_iter().next() else {
-            return Err(refused("discovery: size key not found"));
+        let Some(pair) = response.kvs.into_iter().next() else {
+            return Err(rejected("discovery: size key not found"));
         };
         let size = String::from_utf8_lossy(&pair.into_fields().value).parse();
         let Some(size) = size.ok().filter(|size: &usize| *size > 0) else {
-            return Err(refused("discovery: size key is bad"));
+            return Err(rejected("discovery: size key is bad"));
         };
 
         let key = format!("{}/members", self.prefix);
@@ -193,13 +193,13 @@ impl Registry<'_> {
             ..Default::default()
         };
         match self.client.range(request, self.deadline()).await {
-            Ok(answer) => {
+            Ok(response) => {
                 let mut registered = Registered {
                     size,
                     members: Vec::new(),
-                    revision: answer.header.unwrap_or_default().revision,
+                    revision: response.header.unwrap_or_default().revision,
                 };
-                for pair in answer.kvs {
+                for pair in response.kvs {
                     self.add(&mut registered, pair);
                 }
                 Ok(Some(registered))
@@ -374,19 +374,19 @@ mod tests {
             let key = format!("/_etcd/registry/{token}");
             etcd.write(&format!("{key}/_config/size"), size).await;
             etcd.write(&format!("{key}/members/2"), other).await;
-            let refused = join_as(&service(&endpoint, token), 1, "a=http://a:1").await;
-            assert_eq!(refused, Err(DiscoveryError::NotJoined(error.to_owned())));
+            let rejected = join_as(&service(&endpoint, token), 1, "a=http://a:1").await;
+            assert_eq!(rejected, Err(DiscoveryError::NotJoined(error.to_owned())));
         }
-        let refused = join_as(&service(&endpoint, "nobody's"), 1, "a=http://a:1").await;
+        let rejected = join_as(&service(&endpoint, "nobody's"), 1, "a=http://a:1").await;
         let missing = "discovery: size key not found".to_owned();
-        assert_eq!(refused, Err(DiscoveryError::NotJoined(missing)));
+        assert_eq!(rejected, Err(DiscoveryError::NotJoined(missing)));
 
         etcd.write("/_etcd/registry/two/_config/size", "2").await;
         etcd.write("/_etcd/registry/two/members/2", "b=http://a:1")
             .await;
-        let refused = join_as(&service(&endpoint, "two"), 1, "a=http://a:1").await;
+        let rejected = join_as(&service(&endpoint, "two"), 1, "a=http://a:1").await;
         let text = "discovery cluster a=http://a:1,b=http://a:1 has duplicate url";
-        assert_eq!(refused.unwrap_err().to_string(), text);
+        assert_eq!(rejected.unwrap_err().to_string(), text);
         etcd.stop();
     }
 }

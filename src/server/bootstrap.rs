@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::running_cluster::{RunningCluster, ask_members};
 use crate::discovery::{self, Query, members_in_dns};
 use etcd_base::types::{MemberId, RestoreId};
-use etcd_config::{Config, EXIT_CONFIG, EXIT_FAILURE, InitialCluster, Mismatch, same_places};
+use etcd_config::{Config, EXIT_CONFIG, EXIT_FAILURE, InitialCluster, Mismatch, same_addresses};
 use etcd_core::membership::Member;
 use etcd_member::node::Bootstrap;
 use etcd_platform::logging;
@@ -16,16 +16,16 @@ use etcd_platform::net::{ForwardProxies, HttpClient, Resolver, Url};
 use etcd_platform::tls;
 
 /// How long a founding member waits for a response that shows that the cluster already exists.
-const FOUNDER_PATIENCE: Duration = Duration::from_secs(1);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a joining member waits for the others.
-const JOINER_PATIENCE: Duration = Duration::from_secs(10);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// What to do about a member without data that the cluster counts on.
 const REPLACE: &str = "this member belongs to a running cluster but has lost its data: replace it with etcdctl member \
                        replace NAME NAME --peer-urls=URL, and start it with the settings that the command prints";
 
 /// Why a member cannot start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct StartRefusal {
+pub(super) struct StartRejection {
     /// etcd's text.
     pub(super) text: String,
     /// What to do.
@@ -35,8 +35,8 @@ pub(super) struct StartRefusal {
 }
 
 /// An error that requires another configuration.
-fn mistake(text: impl Into<String>, fix: &'static str) -> StartRefusal {
-    StartRefusal {
+fn mistake(text: impl Into<String>, fix: &'static str) -> StartRejection {
+    StartRejection {
         text: text.into(),
         fix,
         exit_code: EXIT_CONFIG,
@@ -44,8 +44,8 @@ fn mistake(text: impl Into<String>, fix: &'static str) -> StartRefusal {
 }
 
 /// An error that may be temporary.
-fn failure(text: impl Into<String>, fix: &'static str) -> StartRefusal {
-    StartRefusal {
+fn failure(text: impl Into<String>, fix: &'static str) -> StartRejection {
+    StartRejection {
         exit_code: EXIT_FAILURE,
         ..mistake(text, fix)
     }
@@ -53,7 +53,7 @@ fn failure(text: impl Into<String>, fix: &'static str) -> StartRefusal {
 
 /// The initial cluster as it is configured, or listed in DNS. With a discovery service it is this member alone, until the
 /// service names the others.
-pub(super) async fn initial_cluster(config: &Config) -> Result<InitialCluster, StartRefusal> {
+pub(super) async fn initial_cluster(config: &Config) -> Result<InitialCluster, StartRejection> {
     let cluster = &config.cluster;
     let text = |error: String| format!("error setting up initial cluster: {error}");
     if uses_discovery_service(config) {
@@ -84,7 +84,7 @@ pub(super) fn uses_discovery_service(config: &Config) -> bool {
 pub(super) async fn check_cluster(
     config: &Config,
     cluster: &InitialCluster,
-) -> Result<(), StartRefusal> {
+) -> Result<(), StartRejection> {
     let name = &config.member.name;
     cluster.urls_of(name).map_err(|text| {
         mistake(
@@ -116,7 +116,7 @@ pub(super) async fn bootstrap(
     config: &Config,
     cluster: InitialCluster,
     http: &HttpClient,
-) -> Result<Bootstrap, StartRefusal> {
+) -> Result<Bootstrap, StartRejection> {
     let name = &config.member.name;
     check_cluster(config, &cluster).await?;
     let members = with_ids(config, &cluster)?;
@@ -125,18 +125,18 @@ pub(super) async fn bootstrap(
     others.sort_by_key(Url::to_string);
     match config.cluster.join_existing {
         true => join(config, &members, &others, http).await,
-        false => found(config, members, &others, http).await,
+        false => bootstrap_new_cluster(config, members, &others, http).await,
     }
 }
 
 /// The members with the ids they get in the new cluster.
-fn with_ids(config: &Config, cluster: &InitialCluster) -> Result<Vec<Member>, StartRefusal> {
+fn with_ids(config: &Config, cluster: &InitialCluster) -> Result<Vec<Member>, StartRejection> {
     let members = cluster.with_ids(config.cluster.id_token());
     members.map_err(|text| mistake(text, "give each member unique peer URLs"))
 }
 
 /// Checks that both lists of URLs lead to the same addresses. Resolving host names may take a while.
-async fn check_advertised(config: &Config, cluster: InitialCluster) -> Result<(), StartRefusal> {
+async fn check_advertised(config: &Config, cluster: InitialCluster) -> Result<(), StartRejection> {
     let name = config.member.name.clone();
     let advertised = config.cluster.advertise_peer_urls.clone();
     let checked = blocking(move || cluster.check_advertised(&name, &advertised, &logging::emit));
@@ -156,18 +156,18 @@ async fn blocking<T: Send + 'static>(
     looked_up.unwrap_or_else(|error| Err(error.to_string().into()))
 }
 
-async fn found(
+async fn bootstrap_new_cluster(
     config: &Config,
     members: Vec<Member>,
     others: &[Url],
     http: &HttpClient,
-) -> Result<Bootstrap, StartRefusal> {
+) -> Result<Bootstrap, StartRejection> {
     let name = &config.member.name;
     let own = members.iter().find(|member| member.name == *name);
     let own = MemberId(own.map_or(0, |member| member.id));
     let mut restore_id = Some(RestoreId::default());
     // Having no response is fine: the others may start later.
-    if let Ok(running) = ask_members(http, others, FOUNDER_PATIENCE, false).await {
+    if let Ok(running) = ask_members(http, others, BOOTSTRAP_TIMEOUT, false).await {
         let itself = running.members.iter().find(|member| member.id == own.0);
         if itself.is_some_and(|member| !member.client_urls.is_empty()) {
             return Err(mistake(
@@ -193,7 +193,7 @@ async fn found(
 }
 
 /// Founds a cluster with those whom the discovery service names.
-async fn discover(config: &Config, own: MemberId) -> Result<Bootstrap, StartRefusal> {
+async fn discover(config: &Config, own: MemberId) -> Result<Bootstrap, StartRejection> {
     let registered = InitialCluster::of(&config.member.name, &config.cluster.advertise_peer_urls);
     if let Some(url) = &config.cluster.discovery_url {
         let cluster = discovery::join_by_url(url, own, &registered).await;
@@ -230,10 +230,10 @@ async fn join(
     members: &[Member],
     others: &[Url],
     http: &HttpClient,
-) -> Result<Bootstrap, StartRefusal> {
+) -> Result<Bootstrap, StartRejection> {
     const COMPARE: &str = "--initial-cluster must have exactly the members and peer URLs that etcdctl member list shows; a new \
                            member is added with etcdctl member add before its first start";
-    let running = ask_members(http, others, JOINER_PATIENCE, true).await;
+    let running = ask_members(http, others, JOIN_TIMEOUT, true).await;
     let running = running.map_err(|error| {
         failure(
             format!("cannot fetch cluster info from peer urls: {error}"),
@@ -254,7 +254,7 @@ async fn join(
     let ids = matched.map_err(|mismatch| invalid(&mismatch.text))?;
     let own = ids.iter().find(|(name, _)| *name == config.member.name);
     let own = own.map_or(MemberId(0), |(_, id)| *id);
-    if running.counts_on(own) {
+    if running.has_participated(own) {
         return Err(mistake(
             format!("member {own} has already been bootstrapped"),
             REPLACE,
@@ -304,7 +304,7 @@ fn match_names(
             if found.is_some() {
                 break;
             }
-            match same_places(&parse(existing)?, &parse(member)?, &logging::emit) {
+            match same_addresses(&parse(existing)?, &parse(member)?, &logging::emit) {
                 Ok(()) => found = Some(member),
                 Err(mismatch) => last_error = mismatch.text,
             }
@@ -343,7 +343,7 @@ pub(super) mod tests {
     use etcd_platform::net::HttpOptions;
 
     /// The responses of a running member: the member list, the cluster version, and whether a downgrade is in progress.
-    struct Answers {
+    struct Responses {
         members: String,
         cluster_version: &'static str,
         is_downgrading: bool,
@@ -356,28 +356,28 @@ pub(super) mod tests {
         (listener, url)
     }
 
-    fn serve(listener: TcpListener, answers: Answers) {
-        let answers = Arc::new(answers);
+    fn serve(listener: TcpListener, responses: Responses) {
+        let responses = Arc::new(responses);
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
-                let answers = answers.clone();
+                let responses = responses.clone();
                 tokio::spawn(async move {
                     let mut request = [0; 4096];
                     let read = stream.read(&mut request).await.unwrap_or(0);
                     let request = String::from_utf8_lossy(&request[..read]).into_owned();
                     let body = match request.split(' ').nth(1) {
-                        Some("/members") => answers.members.clone(),
+                        Some("/members") => responses.members.clone(),
                         Some("/version") => {
-                            format!("{{\"etcdcluster\":\"{}\"}}", answers.cluster_version)
+                            format!("{{\"etcdcluster\":\"{}\"}}", responses.cluster_version)
                         }
-                        _ => answers.is_downgrading.to_string(),
+                        _ => responses.is_downgrading.to_string(),
                     };
-                    let answer = format!(
+                    let response = format!(
                         "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: 7b\r\nConnection: close\r\n\
                          Content-Length: {}\r\n\r\n{body}",
                         body.len()
                     );
-                    let _ = stream.write_all(answer.as_bytes()).await;
+                    let _ = stream.write_all(response.as_bytes()).await;
                 });
             }
         });
@@ -401,7 +401,7 @@ pub(super) mod tests {
     }
 
     /// Starts member `b` at `http://127.0.0.1:1`, with others in its initial cluster.
-    async fn begin(others: &str, flags: &[&str]) -> Result<Bootstrap, StartRefusal> {
+    async fn begin(others: &str, flags: &[&str]) -> Result<Bootstrap, StartRejection> {
         let mut words = vec![
             "--name=b".to_owned(),
             "--initial-advertise-peer-urls=http://127.0.0.1:1".to_owned(),
@@ -445,18 +445,18 @@ pub(super) mod tests {
         let itself = listed(own.0, "http://127.0.0.1:1", "\"http://c:1\"");
         serve(
             listener,
-            Answers {
+            Responses {
                 members: format!("[{itself}]"),
                 cluster_version: "3.7.0",
                 is_downgrading: false,
             },
         );
-        let refusal = begin(&format!(",a={url}"), &[]).await.unwrap_err();
+        let rejection = begin(&format!(",a={url}"), &[]).await.unwrap_err();
         assert_eq!(
-            refusal.text,
+            rejection.text,
             format!("member {own} has already been bootstrapped")
         );
-        assert_eq!(refusal.exit_code, EXIT_CONFIG);
+        assert_eq!(rejection.exit_code, EXIT_CONFIG);
     }
 
     const JOIN: &str = "--initial-cluster-state=existing";
@@ -479,7 +479,7 @@ pub(super) mod tests {
         );
         serve(
             listener,
-            Answers {
+            Responses {
                 members: format!("[{others}]"),
                 cluster_version: "3.6.0",
                 is_downgrading: false,
@@ -503,7 +503,7 @@ pub(super) mod tests {
     /// It may have voted, and acknowledged entries. The member that responds first need not know yet that it has run.
     #[tokio::test]
     async fn a_voter_that_lost_its_data_does_not_join_again() {
-        for (client_urls, is_learner, is_refused) in [
+        for (client_urls, is_learner, is_rejected) in [
             ("", false, false),
             ("\"http://c:1\"", true, false),
             ("\"http://c:1\"", false, true),
@@ -522,7 +522,7 @@ pub(super) mod tests {
             for (listener, members) in [(lagging, members("")), (current, members(client_urls))] {
                 serve(
                     listener,
-                    Answers {
+                    Responses {
                         members,
                         cluster_version: "3.7.0",
                         is_downgrading: false,
@@ -532,11 +532,11 @@ pub(super) mod tests {
             let began = begin(&format!(",a={first},c={second}"), &[JOIN]).await;
             match began {
                 Ok(bootstrap) => {
-                    assert_eq!((bootstrap.member_id, is_refused), (MemberId(6), false))
+                    assert_eq!((bootstrap.member_id, is_rejected), (MemberId(6), false))
                 }
-                Err(refusal) => {
-                    assert_eq!(refusal.text, "member 6 has already been bootstrapped");
-                    assert_eq!((refusal.exit_code, is_refused), (EXIT_CONFIG, true));
+                Err(rejection) => {
+                    assert_eq!(rejection.text, "member 6 has already been bootstrapped");
+                    assert_eq!((rejection.exit_code, is_rejected), (EXIT_CONFIG, true));
                 }
             }
         }
@@ -579,7 +579,7 @@ pub(super) mod tests {
             }
             serve(
                 listener,
-                Answers {
+                Responses {
                     members: format!("[{}]", members.join(",")),
                     cluster_version,
                     is_downgrading,
@@ -589,15 +589,15 @@ pub(super) mod tests {
                 true => "incompatible with current running cluster".to_owned(),
                 false => cluster(&known.join(" ")) + &text,
             };
-            let refusal = begin(&format!(",a={url}"), &[JOIN]).await.unwrap_err();
-            assert!(refusal.text.starts_with(&expected), "{}\n{expected}", refusal.text);
-            assert_eq!(refusal.exit_code, EXIT_FAILURE);
+            let rejection = begin(&format!(",a={url}"), &[JOIN]).await.unwrap_err();
+            assert!(rejection.text.starts_with(&expected), "{}\n{expected}", rejection.text);
+            assert_eq!(rejection.exit_code, EXIT_FAILURE);
         }
         let (closed, url) = port().await;
         drop(closed);
-        let refusal = begin(&format!(",a={url}"), &[JOIN]).await.unwrap_err();
+        let rejection = begin(&format!(",a={url}"), &[JOIN]).await.unwrap_err();
         assert_eq!(
-            refusal.text,
+            rejection.text,
             "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs"
         );
     }
@@ -628,9 +628,9 @@ pub(super) mod tests {
                 "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: foo",
             ),
         ] {
-            let refusal = begin(others, flags).await.unwrap_err();
+            let rejection = begin(others, flags).await.unwrap_err();
             assert_eq!(
-                (refusal.text.as_str(), refusal.exit_code),
+                (rejection.text.as_str(), rejection.exit_code),
                 (text, EXIT_CONFIG)
             );
         }

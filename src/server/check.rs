@@ -28,19 +28,19 @@ use etcd_platform::net::{HttpClient, Url};
 /// Checks a configuration on this host and reports what it has found.
 pub(super) fn run(mut check: Check) -> Done {
     let found = match check.config.take() {
-        Some(config) => found(&check, config),
+        Some(config) => find_problems(&check, config),
         None => Vec::new(),
     };
     check.done(found)
 }
 
 /// Why a member cannot log to the outputs of its configuration.
-pub(super) fn log_refused(config: &Config, error: LogError) -> Done {
+pub(super) fn log_rejected(config: &Config, error: LogError) -> Done {
     let exit_code = match &error {
         LogError::Open { kind, .. } => exit_code_of(*kind),
         _ => config::EXIT_FAILURE,
     };
-    config::log_refused(&config.settings, error, exit_code)
+    config::log_rejected(&config.settings, error, exit_code)
 }
 
 /// Opens the log's outputs with `open`. Those of the old option `log-output` fall back to the default.
@@ -62,7 +62,7 @@ pub(super) fn open_log(
     })
 }
 
-fn found(check: &Check, config: Config) -> Vec<Problem> {
+fn find_problems(check: &Check, config: Config) -> Vec<Problem> {
     let warnings = Warnings::collect();
     if let Some(unit) = &check.unit {
         if let Err(problem) = become_user(unit) {
@@ -125,7 +125,7 @@ fn after_start(check: &Check, config: &Config) -> Vec<Problem> {
 
 fn problem(stop: Stop) -> Problem {
     match stop {
-        Stop::Refused(refusal) => Problem::error(&refusal.text, None, refusal.fix),
+        Stop::Rejected(rejection) => Problem::error(&rejection.text, None, rejection.fix),
         Stop::Excluded(exclusion) => Problem::error(&exclusion.to_string(), None, ""),
         Stop::Removed(_) => {
             let text = "the member has been permanently removed from the cluster";
@@ -143,8 +143,8 @@ async fn obstacles(check: &Check, mut config: Config) -> Vec<Stop> {
     let mut found = Vec::new();
     let mut step = |result: Result<(), Stop>| found.extend(result.err());
     if let Err(error) = open_log(&config, logging::probe) {
-        let refused = log_refused(&config, error);
-        step(Err(Stop::Failure(refused.status)));
+        let rejected = log_rejected(&config, error);
+        step(Err(Stop::Failure(rejected.status)));
     }
     // A unit has limits of its own.
     if check.unit.is_none() {

@@ -8,12 +8,12 @@ pub(super) fn findings(node: &NodeHandle) -> impl Iterator<Item = Finding> {
     let (state, space, values) = (
         node.repair_state(),
         node.disk_space(),
-        node.damaged_values(),
+        node.corrupt_values(),
     );
     let repaired = RepairKind::ALL
         .into_iter()
         .rfind(|kind| state.is_recent(*kind));
-    let damaged = |what: &str| {
+    let corrupt = |what: &str| {
         (
             Urgency::Astray,
             format!("{what} DAMAGED on disk: see etcdctl scrub"),
@@ -27,12 +27,15 @@ pub(super) fn findings(node: &NodeHandle) -> impl Iterator<Item = Finding> {
     };
     let findings = [
         state
-            .database_damage
+            .database_corruption
             .is_some()
-            .then(|| damaged("the database is")),
-        state.log_damage.is_some().then(|| damaged("the WAL is")),
+            .then(|| corrupt("the database is")),
+        state
+            .log_corruption
+            .is_some()
+            .then(|| corrupt("the WAL is")),
         (values > 0).then(|| {
-            damaged(if values == 1 {
+            corrupt(if values == 1 {
                 "a value is"
             } else {
                 "values are"

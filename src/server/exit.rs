@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use nix::errno::Errno;
 
-use super::bootstrap::StartRefusal;
+use super::bootstrap::StartRejection;
 use etcd_config::{Config, EXIT_CONFIG, EXIT_FAILURE};
 use etcd_member::node::{Exclusion, Failure, StartError};
 use etcd_platform::logging::{self, Line};
@@ -33,16 +33,16 @@ pub(super) enum Stop {
     /// The member was running; otherwise like [`Stop::Failure`].
     Ended(String),
     /// The member and its cluster do not fit.
-    Refused(StartRefusal),
+    Rejected(StartRejection),
     /// Its data cannot take part in the cluster any more; like [`Stop::Configuration`].
     Excluded(Exclusion),
     /// The others have removed this member. Its data is here.
     Removed(PathBuf),
 }
 
-impl From<StartRefusal> for Stop {
-    fn from(refusal: StartRefusal) -> Self {
-        Self::Refused(refusal)
+impl From<StartRejection> for Stop {
+    fn from(rejection: StartRejection) -> Self {
+        Self::Rejected(rejection)
     }
 }
 
@@ -59,9 +59,9 @@ impl From<Failure> for Stop {
 impl From<StartError> for Stop {
     fn from(error: StartError) -> Self {
         match error {
-            StartError::Refused(text) => Self::Configuration(text),
+            StartError::Rejected(text) => Self::Configuration(text),
             StartError::Excluded(exclusion) => Self::Excluded(exclusion),
-            StartError::Damaged(_) => Self::Failure(error.to_string()),
+            StartError::Corrupt(_) => Self::Failure(error.to_string()),
             StartError::Failed(failure) => failure.into(),
         }
     }
@@ -75,7 +75,7 @@ impl From<TlsError> for Stop {
 
 /// What is said about an end.
 #[derive(Debug, PartialEq, Eq)]
-struct Account {
+struct ExitReport {
     /// etcd's last line.
     heading: &'static str,
     error: String,
@@ -111,18 +111,18 @@ impl Stop {
             Self::Excluded(Exclusion::Diverged { cause, .. }) => {
                 Self::Configuration(format!("{cause}{REPLACE}"))
             }
-            Self::Refused(refusal) if refusal.fix.contains("etcdctl member") => {
-                Self::Refused(StartRefusal {
+            Self::Rejected(rejection) if rejection.fix.contains("etcdctl member") => {
+                Self::Rejected(StartRejection {
                     fix: REPLACE,
-                    ..refusal
+                    ..rejection
                 })
             }
             other => other,
         }
     }
 
-    fn account(self) -> Account {
-        let account = |heading, error, exit_code| Account {
+    fn account(self) -> ExitReport {
+        let account = |heading, error, exit_code| ExitReport {
             heading,
             error,
             fix: None,
@@ -133,17 +133,17 @@ impl Stop {
             Self::Excluded(exclusion) => account(NOT_STARTED, exclusion.to_string(), EXIT_CONFIG),
             Self::Failure(error) => account(NOT_STARTED, error, EXIT_FAILURE),
             Self::Ended(error) => account("the server has failed", error, EXIT_FAILURE),
-            Self::Refused(refusal) => {
-                let heading = match refusal.text.contains("discovery cluster") {
+            Self::Rejected(rejection) => {
+                let heading = match rejection.text.contains("discovery cluster") {
                     true => "discovery failed",
                     false => NOT_STARTED,
                 };
-                Account {
-                    fix: Some(refusal.fix.to_owned()),
-                    ..account(heading, refusal.text, refusal.exit_code)
+                ExitReport {
+                    fix: Some(rejection.fix.to_owned()),
+                    ..account(heading, rejection.text, rejection.exit_code)
                 }
             }
-            Self::Removed(member_dir) => Account {
+            Self::Removed(member_dir) => ExitReport {
                 fix: Some(format!(
                     "to rejoin as a new member, move {} away, run etcdctl member add, and start it with the settings that \
                      the command prints",
@@ -160,8 +160,8 @@ impl Stop {
 
     /// Reports to log and service manager why the member stopped or did not start. Returns the exit status.
     pub(super) fn report(self) -> ExitCode {
-        if let Self::Refused(refusal) = &self {
-            logging::emit(Line::error("bootstrap failed").with("error", refusal.text.as_str()));
+        if let Self::Rejected(rejection) = &self {
+            logging::emit(Line::error("bootstrap failed").with("error", rejection.text.as_str()));
         }
         let account = self.account();
         Notifier::default().failed(errno(&account.error), &account.status_text());
@@ -178,7 +178,7 @@ impl Stop {
     }
 }
 
-impl Account {
+impl ExitReport {
     fn status_text(&self) -> String {
         match &self.fix {
             Some(fix) => format!("{}; {fix}", self.error),
@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn only_what_a_restart_may_cure_is_started_again() {
         let text = str::to_owned;
-        let refusal = |exit_code| StartRefusal {
+        let rejection = |exit_code| StartRejection {
             text: text("member 1 has already been bootstrapped"),
             fix: "replace it",
             exit_code,
@@ -227,13 +227,21 @@ mod tests {
                 "unknown cipher",
             ),
             (
-                StartError::Refused(text("another etcd")).into(),
+                StartError::Rejected(text("another etcd")).into(),
                 78,
                 "another etcd",
             ),
             // The cluster refuses the member: for good, or until its other members run.
-            (refusal(EXIT_CONFIG).into(), 78, "bootstrapped; replace it"),
-            (refusal(EXIT_FAILURE).into(), 1, "bootstrapped; replace it"),
+            (
+                rejection(EXIT_CONFIG).into(),
+                78,
+                "bootstrapped; replace it",
+            ),
+            (
+                rejection(EXIT_FAILURE).into(),
+                1,
+                "bootstrapped; replace it",
+            ),
             // Removed while it ran, or while it was off.
             (
                 Stop::Removed("/d/member".into()),
@@ -242,9 +250,9 @@ mod tests {
             ),
             (Stop::Removed("/d/member".into()), 78, "move /d/member away"),
             // What a thread found out about this member and its cluster, at its start or later.
-            (Failure::refused(text("lost data")).into(), 78, "lost data"),
+            (Failure::rejected(text("lost data")).into(), 78, "lost data"),
             (
-                Stop::ended(Some(Failure::refused(text("lost data")))),
+                Stop::ended(Some(Failure::rejected(text("lost data")))),
                 78,
                 "lost data",
             ),
@@ -265,7 +273,7 @@ mod tests {
 
     #[test]
     fn an_enrolled_host_is_never_advised_to_change_members_by_hand() {
-        let refusal = StartRefusal {
+        let rejection = StartRejection {
             text: "member 1 has already been bootstrapped".to_owned(),
             fix: "run etcdctl member replace",
             exit_code: EXIT_CONFIG,
@@ -279,7 +287,7 @@ mod tests {
             Failure::from(diverged).into(),
         ]
         .into_iter();
-        for stop in stops.chain([Stop::Removed("/d".into()), refusal.into()]) {
+        for stop in stops.chain([Stop::Removed("/d".into()), rejection.into()]) {
             let account = stop.for_enrolled_host().account();
             let text = account.status_text();
             assert!(

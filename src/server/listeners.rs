@@ -237,7 +237,7 @@ impl Serving {
     }
 
     /// Accepts no more clients and asks the others to leave. Calls that they send before they know are still served.
-    pub(super) fn refuse_clients(&self) {
+    pub(super) fn reject_clients(&self) {
         self.client.lock().clear();
         self.serving.shutdown.begin();
     }
@@ -335,8 +335,8 @@ fn client_ports(config: &Config) -> Result<Vec<Port>, String> {
             .map_err(|error| format!("socket from the service manager: {error}"))?;
     let mut ports = Vec::new();
     for (_, (address, plain, secure, traffic)) in wanted {
-        let handed_over = inherited.iter().position(|bound| bound.is_at(&address));
-        let bound = match handed_over {
+        let delivered = inherited.iter().position(|bound| bound.is_at(&address));
+        let bound = match delivered {
             Some(at) => inherited.swap_remove(at),
             None => listener::bind(&address, config.listen.reuse_port)
                 .map_err(|error| error.to_string())?,
@@ -489,9 +489,9 @@ mod tests {
         };
         assert_eq!(divide(400), Ok(few));
         assert_eq!(divide(524_288).unwrap().clients, 458_702);
-        let refused = divide(150).unwrap_err();
+        let rejected = divide(150).unwrap_err();
         let etcds = "file descriptor limit of etcd process is too low; please set higher";
-        assert!(refused.starts_with(etcds), "{refused}");
+        assert!(rejected.starts_with(etcds), "{rejected}");
     }
 
     #[test]

@@ -17,7 +17,7 @@ use etcd_member::node::{BackupTable, NodeHandle};
 /// All visitors of this time get the same response.
 const FRESH: Duration = Duration::from_millis(1500);
 /// How long a member may take to report.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// The resolution of the times at which members and the leader were last seen.
 const OBSERVE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -90,7 +90,7 @@ impl Overview {
     }
 
     async fn look(&mut self) -> [OverviewResponse; 2] {
-        let reports = self.node.reports(PATIENCE).await;
+        let reports = self.node.reports(TIMEOUT).await;
         let time = jiff::Timestamp::now().as_millisecond();
         let leader = self.node.status().leader;
         self.observe();

@@ -52,13 +52,13 @@ impl QuotaWarning {
         } else if percent >= self.told_percent + STEP_PERCENT {
             self.told_percent = percent;
             match node.largest_prefix().await {
-                Ok(largest) => self.tell(percent, largest),
+                Ok(largest) => self.report(percent, largest),
                 Err(error) => tracing::debug!(%error, "failed to analyze database usage"),
             }
         }
     }
 
-    fn tell(&mut self, percent: i64, largest: Option<UsageEntry>) {
+    fn report(&mut self, percent: i64, largest: Option<UsageEntry>) {
         let largest = largest.unwrap_or_default();
         let usage = largest.usage.unwrap_or_default();
         let prefix = match largest.name.is_empty() {

@@ -9,7 +9,7 @@ use etcd_member::node::{self, Bootstrap, Repairer, Running, Settings, StartError
 use etcd_platform::systemd::Notifier;
 
 /// How long a repair may wait for other members without using the disk.
-pub(super) const PATIENCE: Duration = Duration::from_secs(120);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) fn repairer(config: &Config, settings: &Settings, notifier: &Arc<Notifier>) -> Repairer {
     let cluster = InitialCluster::parse(&config.cluster.initial_cluster);
@@ -41,8 +41,8 @@ pub(super) async fn start(
         started.map_err(|error| Stop::Failure(error.to_string()))
     };
     let running = match attempt(settings.clone()).await? {
-        Err(StartError::Damaged(damage)) if !settings.force_new_cluster => {
-            settings.bootstrap = Box::pin(repairer.repair(damage)).await?;
+        Err(StartError::Corrupt(corruption)) if !settings.force_new_cluster => {
+            settings.bootstrap = Box::pin(repairer.repair(corruption)).await?;
             attempt(settings).await??
         }
         started => started?,

@@ -21,9 +21,9 @@ use etcd_peer::{RESTORE_ID, known_restore_id, question};
 use etcd_platform::net::{HttpClient, Url};
 
 /// Maximum size of a response.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// How long the other members are waited for once one has responded.
-const OTHERS_PATIENCE: Duration = Duration::from_secs(1);
+const PEERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The oldest cluster version a member can join.
 const CLUSTER_VERSION_MIN: Version = Version::new(3, 0, 0);
 
@@ -72,22 +72,22 @@ pub(super) async fn ask_members(
     is_joining: bool,
 ) -> Result<RunningCluster, String> {
     let asked = urls.iter().map(|url| async move {
-        let answer = get::<Vec<Member>>(http, url, "/members", limit).await;
-        (format!("{url}/members"), answer)
+        let response = get::<Vec<Member>>(http, url, "/members", limit).await;
+        (format!("{url}/members"), response)
     });
     let mut asked: FuturesOrdered<_> = asked.collect();
     let mut found: Option<RunningCluster> = None;
     let mut restore_ids = Vec::new();
     loop {
         let next = match found {
-            Some(_) => tokio::time::timeout(OTHERS_PATIENCE, asked.next()).await,
+            Some(_) => tokio::time::timeout(PEERS_TIMEOUT, asked.next()).await,
             None => Ok(asked.next().await),
         };
-        let Ok(Some((address, answer))) = next else {
+        let Ok(Some((address, response))) = next else {
             break;
         };
-        let (headers, mut members) = match answer {
-            Ok(answer) => answer,
+        let (headers, mut members) = match response {
+            Ok(response) => response,
             Err(error) => {
                 if is_joining && found.is_none() {
                     tracing::warn!(address, error, "failed to get cluster response");
@@ -142,7 +142,7 @@ struct Versions {
 
 impl RunningCluster {
     /// Whether this member has voted, or acknowledged entries, so that it must not start without its data. A learner never has.
-    pub(super) fn counts_on(&self, id: MemberId) -> bool {
+    pub(super) fn has_participated(&self, id: MemberId) -> bool {
         let member = self.members.iter().find(|member| member.id == id.0);
         member.is_some_and(|member| !member.is_learner) && self.published.contains(&id)
     }
@@ -240,12 +240,12 @@ async fn ask_member<T: DeserializeOwned>(
     limit: Duration,
 ) -> Option<T> {
     for text in &member.peer_urls {
-        let answer = match Url::parse(text) {
+        let response = match Url::parse(text) {
             Ok(url) => get(http, &url, path, limit).await,
             Err(error) => Err(error),
         };
-        match answer {
-            Ok((_, answer)) => return Some(answer),
+        match response {
+            Ok((_, response)) => return Some(response),
             Err(error) => tracing::warn!(
                 address = format!("{text}{path}"),
                 "remote-member-id" = %MemberId(member.id),
@@ -268,11 +268,11 @@ async fn get<T: DeserializeOwned>(
         let address = quote(format!("{url}{path}"));
         format!("Get {address}: {reason}")
     };
-    let answer = http.ask(url, question(path), ANSWER_BYTES_MAX);
-    let answer = tokio::time::timeout(limit, answer).await.map_err(|_| {
+    let response = http.ask(url, question(path), RESPONSE_BYTES_MAX);
+    let response = tokio::time::timeout(limit, response).await.map_err(|_| {
         failed(&"context deadline exceeded (Client.Timeout exceeded while awaiting headers)")
     })?;
-    let (head, body) = answer.map_err(|error| failed(&error))?.into_parts();
+    let (head, body) = response.map_err(|error| failed(&error))?.into_parts();
     let body = serde_json::from_slice(&body).map_err(|error| {
         let status = head.status;
         failed(&format!(

@@ -138,7 +138,7 @@ fn texts(urls: &[etcd_platform::net::Url]) -> Vec<String> {
 pub(super) fn check_data_dir(config: &Config) -> Result<(), Stop> {
     let directory = &config.member.data_dir;
     touch(directory).map_err(|error| unusable(directory, &error))?;
-    node::refuse_others_data(&RealDisk, &config.member.member_dir()).map_err(Stop::from)
+    node::reject_foreign_data(&RealDisk, &config.member.member_dir()).map_err(Stop::from)
 }
 
 /// Explains why a data directory is not writable, with a fix if there is one.

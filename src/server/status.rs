@@ -112,8 +112,8 @@ impl Line {
         let identity = self.node.identity();
         let contradictions = self.expected.contradictions(identity, membership);
         // Whoever reloads the service only learns here that it did not help.
-        let refused = self.tls.iter().filter_map(|tls| tls.refused());
-        let refused = refused.map(|reason| Finding {
+        let rejected = self.tls.iter().filter_map(|tls| tls.rejected());
+        let rejected = rejected.map(|reason| Finding {
             urgency: Urgency::Ineffective,
             text: format!("the new certificate files are not in use: {reason}"),
         });
@@ -134,7 +134,7 @@ impl Line {
         });
         let findings = unprotected
             .chain(handshakes)
-            .chain(refused)
+            .chain(rejected)
             .chain(contradictions);
         findings
             .chain(quota_warning)
@@ -178,7 +178,7 @@ impl Line {
     }
 
     /// Keeps the status line up to date.
-    pub(super) async fn keep(mut self, notifier: Arc<Notifier>) {
+    pub(super) async fn run(mut self, notifier: Arc<Notifier>) {
         let mut timer = tokio::time::interval(INTERVAL);
         let mut window_began = tokio::time::Instant::now();
         loop {
@@ -304,7 +304,7 @@ fn gather(node: &NodeHandle, expected: &Expected, metrics: &Metrics) {
     let lag = status.applied_index.saturating_sub(status.checkpoint_index);
     metrics.checkpoint_lag_entries.set(lag as i64);
     metrics.log_dropped.advance_to(logging::dropped());
-    metrics.damaged_values.set(node.damaged_values() as i64);
+    metrics.corrupt_values.set(node.corrupt_values() as i64);
     let alarms = view.alarms.list(AlarmType::None as i32);
     let alarms = alarms.iter().map(|alarm| {
         let kind = AlarmType::try_from(alarm.alarm).unwrap_or(AlarmType::None);

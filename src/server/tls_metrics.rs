@@ -18,10 +18,10 @@ pub(super) fn register(config: &Config, listeners: Vec<Arc<tls::Server>>) {
     let store = directory.map(|it| PkiStore::new(it.to_owned()));
     let exported = Mutex::new(Vec::<[String; 2]>::new());
     metrics::global().on_gather(move |metrics| {
-        let refused = listeners.iter().filter(|it| it.refused().is_some());
+        let rejected = listeners.iter().filter(|it| it.rejected().is_some());
         metrics
             .tls_files_rejected
-            .set_ones(refused.map(|it| vec![it.usage().to_owned()]));
+            .set_ones(rejected.map(|it| vec![it.usage().to_owned()]));
         let Some(Ok(Some(registry))) = store.as_ref().map(PkiStore::registry) else {
             return;
         };

@@ -178,16 +178,16 @@ pub async fn watch_until_gone(
     let requests = tokio_stream::once(pb::WatchRequest { request_union });
     let requests = requests.chain(tokio_stream::pending());
     let mut client = WatchClient::new(channel).max_decoding_message_size(1 << 30);
-    let Ok(replies) = client.watch(requests).await else {
+    let Ok(responses) = client.watch(requests).await else {
         return Ok(());
     };
-    let mut replies = replies.into_inner();
-    while let Ok(Some(reply)) = replies.message().await {
-        if reply.canceled {
-            return Err(format!("watcher {watcher} was cancelled: {reply:?}"));
+    let mut responses = responses.into_inner();
+    while let Ok(Some(response)) = responses.message().await {
+        if response.canceled {
+            return Err(format!("watcher {watcher} was cancelled: {response:?}"));
         }
         let mut history = history.lock();
-        for event in reply.events {
+        for event in response.events {
             let fields = event.fields();
             let Some(pair) = fields.kv.as_ref().map(KeyValue::fields) else {
                 return Err(format!("an event without a key: {fields:?}"));

@@ -191,11 +191,11 @@ impl Found {
             id: lease.id,
             keys: true,
         };
-        let reply = LeaseClient::new(channel).lease_time_to_live(asked).await;
-        let reply = reply.map_err(|error| error.to_string())?.into_inner();
+        let response = LeaseClient::new(channel).lease_time_to_live(asked).await;
+        let response = response.map_err(|error| error.to_string())?.into_inner();
         Ok(Self {
-            is_lease: reply.ttl >= 0,
-            has_key: reply.keys == [lease.key()],
+            is_lease: response.ttl >= 0,
+            has_key: response.keys == [lease.key()],
         })
     }
 }

@@ -234,9 +234,9 @@ impl Trial {
                 range_end: Bytes::from_static(b"\0"),
                 ..pb::RangeRequest::default()
             };
-            let reply = kv.range(everything).await.map_err(|e| e.to_string())?;
-            let reply = reply.into_inner();
-            let revision = reply.header.map_or(0, |header| header.revision);
+            let response = kv.range(everything).await.map_err(|e| e.to_string())?;
+            let response = response.into_inner();
+            let revision = response.header.map_or(0, |header| header.revision);
             if let Some(put) = self.puts.iter().max_by_key(|put| put.revision)
                 && put.revision > revision
             {
@@ -248,7 +248,7 @@ impl Trial {
             let history = self.history.lock();
             // If a lease has expired in the meantime, the two cannot be compared.
             if history.revision() == revision {
-                history.check_state(&reply.kvs)?;
+                history.check_state(&response.kvs)?;
                 return Ok(revision);
             }
         }

@@ -23,10 +23,10 @@ pub async fn write_until_gone(channel: Channel, key: Bytes, from: u64) -> Vec<Pu
             value: Bytes::from(number.to_string()),
             ..pb::PutRequest::default()
         };
-        let Ok(reply) = client.put(put).await else {
+        let Ok(response) = client.put(put).await else {
             break;
         };
-        let revision = reply.into_inner().header.map_or(0, |h| h.revision);
+        let revision = response.into_inner().header.map_or(0, |h| h.revision);
         let key = key.clone();
         acknowledged.push(Put {
             key,

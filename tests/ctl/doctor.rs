@@ -28,7 +28,7 @@ const OF_THE_MACHINE: [&str; 4] = ["slow-read", "slow-fsync", "slow-commit", "sl
 const ALONE: &str = "single-member";
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Timeout for servers that do not respond.
-const PATIENCE: &str = "--command-timeout=2s";
+const TIMEOUT: &str = "--command-timeout=2s";
 /// Number of faults tested at the same time.
 const AT_ONCE: usize = 4;
 /// Protects against faults being dropped from the list by accident.
@@ -58,7 +58,7 @@ impl Expected {
 }
 
 /// Causes every fault and checks the findings.
-pub fn prove(options: &Options) -> Result<String, String> {
+pub fn check(options: &Options) -> Result<String, String> {
     let runtime = tokio::runtime::Runtime::new().map_err(words)?;
     let trial = Trial {
         etcdctl: &options.etcdctl,
@@ -100,7 +100,7 @@ impl Trial<'_> {
     async fn run(&self, arguments: &[String], format: &str) -> Result<(i32, String), String> {
         let output = tokio::process::Command::new(self.etcdctl)
             .args(arguments)
-            .args([PATIENCE, "-w", format, "doctor"])
+            .args([TIMEOUT, "-w", format, "doctor"])
             .stdin(Stdio::null())
             .output()
             .await
@@ -254,8 +254,8 @@ impl Trial<'_> {
         let faults = faults.into_iter().map(async |(expected, certificate)| {
             let stub = Stub::start(Some(certificate.acceptor()?)).await?;
             let url = format!("https://{}", stub.address);
-            *stub.answers() = answers(1, 1);
-            stub.answers().members = vec![member_at(1, &url)];
+            *stub.responses() = responses(1, 1);
+            stub.responses().members = vec![member_at(1, &url)];
             let arguments = ["--endpoints", &url, "--cacert", &ca].map(str::to_owned);
             self.look(&arguments, expected.as_ref(), &[ALONE]).await?;
             Ok::<_, String>(expected.map(|expected| expected.code))
@@ -270,7 +270,7 @@ impl Trial<'_> {
         let at = |endpoints: &str| vec!["--endpoints".to_owned(), endpoints.to_owned()];
         let here = at(&member.endpoint);
         self.look(&here, None, &[ALONE]).await?;
-        let refused = format!("127.0.0.1:{}", free_port());
+        let rejected = format!("127.0.0.1:{}", free_port());
         let backlog = Backlog::full()?;
         let deaf = Deaf::start().await?;
         // Like a member that waits for a leader, it accepts connections and does not respond.
@@ -283,7 +283,7 @@ impl Trial<'_> {
         let endpoints = [
             (
                 expect("endpoint-refused", "critical", "start etcd"),
-                format!("{},{refused}", member.endpoint),
+                format!("{},{rejected}", member.endpoint),
             ),
             (
                 expect("endpoint-timeout", "critical", "firewall"),
@@ -339,9 +339,9 @@ impl Trial<'_> {
     /// Faults related to users and client certificates.
     async fn access(&self) -> Result<Vec<&'static str>, String> {
         let guarded = Stub::start(None).await?;
-        *guarded.answers() = answers(1, 1);
-        guarded.answers().password = Some("secret");
-        guarded.answers().members = vec![member_at(1, &format!("http://{}", guarded.address))];
+        *guarded.responses() = responses(1, 1);
+        guarded.responses().password = Some("secret");
+        guarded.responses().members = vec![member_at(1, &format!("http://{}", guarded.address))];
         let at = |more: &[&str]| {
             let words = ["--endpoints", guarded.address.as_str()];
             let words = words.iter().chain(more).map(|word| (*word).to_owned());
@@ -445,7 +445,7 @@ impl Trial<'_> {
 /// The faults caused in three stubs.
 const FAULTS: &[(&Expected, fn(&mut Cluster))] = &[
     (&expect("clock-skew", "warning", "timedatectl"), |cluster| {
-        cluster.at(0, |answers| answers.clock_ahead_seconds = -30);
+        cluster.at(0, |responses| responses.clock_ahead_seconds = -30);
     }),
     (&expect("slow-fsync", "warning", "fast disk"), |cluster| {
         cluster.slow("etcd_disk_wal_fsync_duration_seconds");
@@ -460,65 +460,67 @@ const FAULTS: &[(&Expected, fn(&mut Cluster))] = &[
         },
     ),
     (&expect("slow-read", "warning", "the network"), |cluster| {
-        cluster.at(0, |answers| answers.read_time = Duration::from_millis(300));
+        cluster.at(0, |responses| {
+            responses.read_time = Duration::from_millis(300)
+        });
     }),
     (
         &expect("quota-high", "warning", "etcdctl compaction"),
         |cluster| {
-            cluster.at(0, |answers| {
-                answers.status.db_size = 1_800_000_000;
-                answers.status.db_size_in_use = 1_700_000_000;
+            cluster.at(0, |responses| {
+                responses.status.db_size = 1_800_000_000;
+                responses.status.db_size_in_use = 1_700_000_000;
             });
         },
     ),
     (
         &expect("quota-forecast", "warning", "--auto-compaction-retention"),
         |cluster| {
-            cluster.at(0, |answers| {
-                answers.status.db_size = 1_000_000_000;
-                answers.status.db_size_in_use = 1_000_000_000;
+            cluster.at(0, |responses| {
+                responses.status.db_size = 1_000_000_000;
+                responses.status.db_size_in_use = 1_000_000_000;
                 let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
                 let started = now.unwrap_or_default() - 2 * DAY;
-                answers.metrics = format!("process_start_time_seconds {}\n", started.as_secs());
+                responses.metrics = format!("process_start_time_seconds {}\n", started.as_secs());
             });
         },
     ),
     (
         &expect("fragmented", "notice", "etcdctl defrag"),
         |cluster| {
-            cluster.at(0, |answers| answers.status.db_size = 1_000_000_000);
+            cluster.at(0, |responses| responses.status.db_size = 1_000_000_000);
         },
     ),
     (&expect("no-leader", "critical", "majority"), |cluster| {
-        (0..3).for_each(|index| cluster.at(index, |answers| answers.status.leader = 0));
+        (0..3).for_each(|index| cluster.at(index, |responses| responses.status.leader = 0));
     }),
     (
         &expect("leader-disagreement", "warning", "the network between"),
         |cluster| {
-            cluster.at(2, |answers| answers.status.leader = 2);
+            cluster.at(2, |responses| responses.status.leader = 2);
         },
     ),
     (
         &expect("read-failed", "critical", "a majority"),
         |cluster| {
-            cluster.at(0, |answers| {
-                answers.read_error = Some((14, "etcdserver: request timed out"))
+            cluster.at(0, |responses| {
+                responses.read_error = Some((14, "etcdserver: request timed out"))
             });
         },
     ),
     (
         &expect("version-skew", "warning", "finish the upgrade"),
         |cluster| {
-            cluster.at(2, |answers| answers.status.version = "3.6.0".to_owned());
+            cluster.at(2, |responses| responses.status.version = "3.6.0".to_owned());
         },
     ),
     (
         &expect("way-back-open", "notice", "--cluster-version-max=3.6"),
         |cluster| {
             for index in 0..3 {
-                cluster.at(index, |answers| {
-                    answers.status.version = "3.6.0".to_owned();
-                    answers.status.storage_version = "3.6.0".to_owned();
+                cluster.at(index, |responses| {
+                    responses.status.version = "3.6.0".to_owned();
+                    responses.status.storage_version = "3.6.0".to_owned();
                 });
             }
         },
@@ -526,8 +528,8 @@ const FAULTS: &[(&Expected, fn(&mut Cluster))] = &[
     (
         &expect("downgrade-active", "notice", "downgrade cancel"),
         |cluster| {
-            cluster.at(0, |answers| {
-                answers.status.downgrade_info = Some(pb::DowngradeInfo {
+            cluster.at(0, |responses| {
+                responses.status.downgrade_info = Some(pb::DowngradeInfo {
                     enabled: true,
                     target_version: "3.6.0".to_owned(),
                 });
@@ -535,14 +537,14 @@ const FAULTS: &[(&Expected, fn(&mut Cluster))] = &[
         },
     ),
     (&expect("apply-lag", "warning", "overloaded"), |cluster| {
-        cluster.at(0, |answers| answers.status.raft_applied_index = 3000);
+        cluster.at(0, |responses| responses.status.raft_applied_index = 3000);
     }),
     (
         &expect("member-behind", "warning", "its disk and network"),
         |cluster| {
-            cluster.at(0, |answers| {
-                answers.status.raft_index = 3000;
-                answers.status.raft_applied_index = 3000;
+            cluster.at(0, |responses| {
+                responses.status.raft_index = 3000;
+                responses.status.raft_applied_index = 3000;
             });
         },
     ),
@@ -579,7 +581,7 @@ const FAULTS: &[(&Expected, fn(&mut Cluster))] = &[
         |cluster| {
             cluster.lose(2);
             cluster.lose(1);
-            cluster.at(0, |answers| answers.status.leader = 0);
+            cluster.at(0, |responses| responses.status.leader = 0);
         },
     ),
     (
@@ -601,8 +603,8 @@ const FAULTS: &[(&Expected, fn(&mut Cluster))] = &[
             "systemctl status etcd",
         ),
         |cluster| {
-            cluster.at(0, |answers| {
-                answers.metrics =
+            cluster.at(0, |responses| {
+                responses.metrics =
                     "etcd_server_contradicted_settings{option=\"initial-cluster\"} 1\n".to_owned();
             });
         },
@@ -610,7 +612,7 @@ const FAULTS: &[(&Expected, fn(&mut Cluster))] = &[
     (
         &expect("no-answer", "critical", "journalctl -u etcd").and(&["quorum-at-risk"]),
         |cluster| {
-            cluster.at(2, |answers| answers.silent = true);
+            cluster.at(2, |responses| responses.silent = true);
         },
     ),
     (
@@ -662,8 +664,8 @@ impl Cluster {
             .map(|stub| format!("http://{}", stub.address))
             .collect();
         for (id, stub) in (1..).zip(&stubs) {
-            *stub.answers() = answers(id, 1);
-            stub.answers().members = (1..)
+            *stub.responses() = responses(id, 1);
+            stub.responses().members = (1..)
                 .zip(&urls)
                 .map(|(id, url)| member_at(id, url))
                 .collect();
@@ -675,15 +677,15 @@ impl Cluster {
         vec!["--endpoints".to_owned(), self.given.join(",")]
     }
 
-    fn at(&mut self, index: usize, change: impl FnOnce(&mut crate::stub::Answers)) {
-        change(&mut self.stubs[index].answers());
+    fn at(&mut self, index: usize, change: impl FnOnce(&mut crate::stub::Responses)) {
+        change(&mut self.stubs[index].responses());
     }
 
     /// Changes the member list reported by all stubs.
     fn members(&mut self, change: impl Fn(&mut Vec<pb::Member>)) {
         self.stubs
             .iter()
-            .for_each(|stub| change(&mut stub.answers().members));
+            .for_each(|stub| change(&mut stub.responses().members));
     }
 
     /// Removes a member that is not passed as an endpoint; nobody listens on its port.
@@ -697,18 +699,18 @@ impl Cluster {
         let text = format!(
             "{metric}_bucket{{le=\"0.008\"}} 10\n{metric}_bucket{{le=\"0.128\"}} 100\n{metric}_bucket{{le=\"+Inf\"}} 100\n"
         );
-        self.at(0, |answers| answers.metrics = text);
+        self.at(0, |responses| responses.metrics = text);
     }
 }
 
 /// The responses of a healthy member.
-fn answers(member_id: u64, cluster_id: u64) -> crate::stub::Answers {
+fn responses(member_id: u64, cluster_id: u64) -> crate::stub::Responses {
     let header = pb::ResponseHeader {
         cluster_id,
         member_id,
         ..Default::default()
     };
-    crate::stub::Answers {
+    crate::stub::Responses {
         status: pb::StatusResponse {
             header: Some(header),
             version: "3.7.1".to_owned(),

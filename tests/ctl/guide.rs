@@ -11,18 +11,18 @@ const GUIDE: &str = include_str!("../../docs/auth.md");
 /// The answer to every prompt.
 const PASSWORD: &str = "secret";
 /// More than the number of prompts.
-const ANSWERS: usize = 100;
+const RESPONSES: usize = 100;
 
-pub fn prove(options: &Options) -> Result<String, String> {
+pub fn check(options: &Options) -> Result<String, String> {
     let member = Member::start_binary(&options.server, &["--bcrypt-cost=4"]);
     let directory = tempfile::tempdir().map_err(words)?;
     // So that it is found by its name.
     std::os::unix::fs::symlink(&options.etcdctl, directory.path().join("etcdctl"))
         .map_err(words)?;
     let path = format!("{}:/usr/bin:/bin", directory.path().display());
-    let answers = directory.path().join("answers");
-    let mut file = File::create(&answers).map_err(words)?;
-    file.write_all(format!("{PASSWORD}\n").repeat(ANSWERS).as_bytes())
+    let responses = directory.path().join("answers");
+    let mut file = File::create(&responses).map_err(words)?;
+    file.write_all(format!("{PASSWORD}\n").repeat(RESPONSES).as_bytes())
         .map_err(words)?;
 
     let mut run = 0;
@@ -31,7 +31,7 @@ pub fn prove(options: &Options) -> Result<String, String> {
             .args(["-ec", &script])
             .env("PATH", &path)
             .env("ETCDCTL_ENDPOINTS", &member.endpoint)
-            .stdin(Stdio::from(File::open(&answers).map_err(words)?))
+            .stdin(Stdio::from(File::open(&responses).map_err(words)?))
             .output()
             .map_err(words)?;
         let shown = String::from_utf8_lossy(&shell.stdout);

@@ -13,15 +13,15 @@ use crate::{Options, ensure, words};
 const KEYS: [&str; 4] = ["app/one/a", "app/one/b", "app/two/a", "other"];
 
 /// Runs the commands with a member, and with a server that has etcd's calls only.
-pub fn prove(options: &Options) -> Result<String, String> {
+pub fn check(options: &Options) -> Result<String, String> {
     let member = Member::start_binary(&options.server, &[]);
     for key in KEYS {
         run(options, &member.endpoint, &["put", key, ""])?;
     }
     let runtime = tokio::runtime::Runtime::new().map_err(words)?;
     let stub = runtime.block_on(Stub::start(None))?;
-    stub.answers().keys = KEYS.to_vec();
-    stub.answers().members = vec![pb::Member {
+    stub.responses().keys = KEYS.to_vec();
+    stub.responses().members = vec![pb::Member {
         name: "m1".to_owned(),
         client_ur_ls: vec![format!("http://{}", stub.address)],
         ..Default::default()
@@ -36,10 +36,10 @@ pub fn prove(options: &Options) -> Result<String, String> {
             format!("top at {endpoint}: {screen}")
         })?;
     }
-    let refused = output(options, &stub.address, &["usage"])?;
-    let said = String::from_utf8_lossy(&refused.stderr);
+    let rejected = output(options, &stub.address, &["usage"])?;
+    let said = String::from_utf8_lossy(&rejected.stderr);
     ensure(
-        !refused.status.success() && said.lines().count() == 1,
+        !rejected.status.success() && said.lines().count() == 1,
         || format!("usage without the service: {said}"),
     )?;
     Ok("get, top and usage with and without the service".to_owned())

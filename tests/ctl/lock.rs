@@ -39,7 +39,7 @@ const ANY_KILL_MS: std::ops::Range<u64> = 1..200;
 const STALL_MAX: Duration = Duration::from_secs(60);
 
 /// Runs until there have been enough hand-overs.
-pub fn prove(options: &Options) -> Result<String, String> {
+pub fn check(options: &Options) -> Result<String, String> {
     let began = Instant::now();
     let member = Member::start_binary(&options.server, &[]);
     let directory = tempfile::tempdir().map_err(words)?;

@@ -51,23 +51,23 @@ pub struct Options {
 }
 
 /// A test, which returns a summary or an error.
-type Proof = fn(&Options) -> Result<String, String>;
+type Check = fn(&Options) -> Result<String, String>;
 
-const PROOFS: [(&str, Proof); 6] = [
-    ("watch", watch::prove),
-    ("lock", lock::prove),
-    ("doctor", doctor::prove),
-    ("guide", guide::prove),
-    ("progress", progress::prove),
-    ("keyspace", keyspace::prove),
+const PROOFS: [(&str, Check); 6] = [
+    ("watch", watch::check),
+    ("lock", lock::check),
+    ("doctor", doctor::check),
+    ("guide", guide::check),
+    ("progress", progress::check),
+    ("keyspace", keyspace::check),
 ];
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    let trials = PROOFS.map(|(name, prove)| {
+    let trials = PROOFS.map(|(name, check)| {
         let options = options.clone();
         Trial::test(name, move || {
-            println!("{name}: {}", prove(&options)?);
+            println!("{name}: {}", check(&options)?);
             Ok(())
         })
     });

@@ -27,7 +27,7 @@ struct Work<'a> {
 }
 
 /// Runs every long-running command with and without a terminal.
-pub fn prove(options: &Options) -> Result<String, String> {
+pub fn check(options: &Options) -> Result<String, String> {
     let directory = tempfile::tempdir().map_err(words)?;
     let source = Member::start_binary(&options.server, &[]);
     let target = Member::start_binary(&options.server, &[]);

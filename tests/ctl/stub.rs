@@ -28,7 +28,7 @@ type Body = UnsyncBoxBody<Bytes, Infallible>;
 
 /// The responses of the server.
 #[derive(Clone, Default)]
-pub struct Answers {
+pub struct Responses {
     pub status: pb::StatusResponse,
     /// Status requests get no response.
     pub silent: bool,
@@ -52,7 +52,7 @@ pub struct Answers {
 pub struct Stub {
     /// `host:port`
     pub address: String,
-    answers: Arc<Mutex<Answers>>,
+    responses: Arc<Mutex<Responses>>,
     serving: JoinHandle<()>,
 }
 
@@ -60,17 +60,19 @@ impl Stub {
     pub async fn start(tls: Option<TlsAcceptor>) -> Result<Self, String> {
         let listener = TcpListener::bind("127.0.0.1:0").await.map_err(words)?;
         let address = listener.local_addr().map_err(words)?.to_string();
-        let answers = Arc::<Mutex<Answers>>::default();
-        let serving = tokio::spawn(serve(listener, tls, answers.clone()));
+        let responses = Arc::<Mutex<Responses>>::default();
+        let serving = tokio::spawn(serve(listener, tls, responses.clone()));
         Ok(Self {
             address,
-            answers,
+            responses,
             serving,
         })
     }
 
-    pub fn answers(&self) -> MutexGuard<'_, Answers> {
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn responses(&self) -> MutexGuard<'_, Responses> {
+        self.responses
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -80,20 +82,20 @@ impl Drop for Stub {
     }
 }
 
-async fn serve(listener: TcpListener, tls: Option<TlsAcceptor>, answers: Arc<Mutex<Answers>>) {
+async fn serve(listener: TcpListener, tls: Option<TlsAcceptor>, responses: Arc<Mutex<Responses>>) {
     while let Ok((stream, _)) = listener.accept().await {
-        tokio::spawn(converse(stream, tls.clone(), answers.clone()));
+        tokio::spawn(converse(stream, tls.clone(), responses.clone()));
     }
 }
 
 /// Serves a connection. Peers that only probe it, or do not trust the certificate, disconnect silently.
-async fn converse(stream: TcpStream, tls: Option<TlsAcceptor>, answers: Arc<Mutex<Answers>>) {
+async fn converse(stream: TcpStream, tls: Option<TlsAcceptor>, responses: Arc<Mutex<Responses>>) {
     let service = service_fn(move |request| {
-        let answers = answers
+        let responses = responses
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        async move { Ok::<_, Infallible>(answer(request, answers).await) }
+        async move { Ok::<_, Infallible>(respond(request, responses).await) }
     });
     let server = auto::Builder::new(TokioExecutor::new());
     match tls {
@@ -108,33 +110,33 @@ async fn converse(stream: TcpStream, tls: Option<TlsAcceptor>, answers: Arc<Mute
     }
 }
 
-async fn answer(request: Request<Incoming>, answers: Answers) -> Response<Body> {
-    let header = answers.status.header;
+async fn respond(request: Request<Incoming>, responses: Responses) -> Response<Body> {
+    let header = responses.status.header;
     match request.uri().path() {
-        "/metrics" => page(answers),
-        "/etcdserverpb.Maintenance/Status" if answers.silent => std::future::pending().await,
-        "/etcdserverpb.Maintenance/Status" => message(&answers.status),
+        "/metrics" => page(responses),
+        "/etcdserverpb.Maintenance/Status" if responses.silent => std::future::pending().await,
+        "/etcdserverpb.Maintenance/Status" => message(&responses.status),
         "/etcdserverpb.Maintenance/Alarm" => message(&pb::AlarmResponse {
             header,
-            alarms: answers.alarms,
+            alarms: responses.alarms,
         }),
         "/etcdserverpb.Cluster/MemberList" => message(&pb::MemberListResponse {
             header,
-            members: answers.members,
+            members: responses.members,
         }),
-        "/etcdserverpb.Auth/Authenticate" => log_in(request, answers).await,
+        "/etcdserverpb.Auth/Authenticate" => log_in(request, responses).await,
         "/etcdserverpb.KV/Range" => {
             let token = request.headers().get("token");
             match token.map(HeaderValue::as_bytes) {
-                _ if answers.password.is_none() => {}
+                _ if responses.password.is_none() => {}
                 None => return failure(3, "etcdserver: user name is empty"),
                 Some(b"root") => {}
                 Some(_) => return failure(7, "etcdserver: permission denied"),
             }
-            tokio::time::sleep(answers.read_time).await;
-            match answers.read_error {
+            tokio::time::sleep(responses.read_time).await;
+            match responses.read_error {
                 Some((code, text)) => failure(code, text),
-                None => read(request, &answers).await,
+                None => read(request, &responses).await,
             }
         }
         _ => failure(12, "unimplemented"),
@@ -142,13 +144,13 @@ async fn answer(request: Request<Incoming>, answers: Answers) -> Response<Body> 
 }
 
 /// The keys asked for.
-async fn read(request: Request<Incoming>, answers: &Answers) -> Response<Body> {
+async fn read(request: Request<Incoming>, responses: &Responses) -> Response<Body> {
     let asked: pb::RangeRequest = asked(request).await.unwrap_or_default();
     let is_meant = |key: &&&str| match &asked.range_end[..] {
         b"" => key.as_bytes() == asked.key,
         end => key.as_bytes() >= &asked.key[..] && (end == b"\0" || key.as_bytes() < end),
     };
-    let found: Vec<_> = answers.keys.iter().filter(is_meant).collect();
+    let found: Vec<_> = responses.keys.iter().filter(is_meant).collect();
     let shown = match (asked.count_only, asked.limit) {
         (true, _) => 0,
         (false, 0) => found.len(),
@@ -162,7 +164,7 @@ async fn read(request: Request<Incoming>, answers: &Answers) -> Response<Body> {
         fields.into()
     });
     message(&pb::RangeResponse {
-        header: answers.status.header,
+        header: responses.status.header,
         kvs: pairs.collect(),
         more: shown < found.len(),
         count: found.len() as i64,
@@ -170,14 +172,14 @@ async fn read(request: Request<Incoming>, answers: &Answers) -> Response<Body> {
 }
 
 /// The token is the user's name.
-async fn log_in(request: Request<Incoming>, answers: Answers) -> Response<Body> {
-    let Some(password) = answers.password else {
+async fn log_in(request: Request<Incoming>, responses: Responses) -> Response<Body> {
+    let Some(password) = responses.password else {
         return failure(9, "etcdserver: authentication is not enabled");
     };
     let asked: Option<pb::AuthenticateRequest> = asked(request).await;
     match asked.filter(|asked| asked.password == password) {
         Some(asked) => message(&pb::AuthenticateResponse {
-            header: answers.status.header,
+            header: responses.status.header,
             token: asked.name,
         }),
         None => failure(
@@ -194,10 +196,11 @@ async fn asked<M: Message + Default>(request: Request<Incoming>) -> Option<M> {
     M::decode(framed.get(HEAD_BYTES..)?).ok()
 }
 
-fn page(answers: Answers) -> Response<Body> {
-    let now = jiff::Timestamp::now() + jiff::SignedDuration::from_secs(answers.clock_ahead_seconds);
+fn page(responses: Responses) -> Response<Body> {
+    let now =
+        jiff::Timestamp::now() + jiff::SignedDuration::from_secs(responses.clock_ahead_seconds);
     let date = jiff::fmt::rfc2822::DateTimePrinter::new().timestamp_to_rfc9110_string(&now);
-    let mut response = Response::new(Full::new(Bytes::from(answers.metrics)).boxed_unsync());
+    let mut response = Response::new(Full::new(Bytes::from(responses.metrics)).boxed_unsync());
     if let Ok(date) = HeaderValue::try_from(date.unwrap_or_default()) {
         response.headers_mut().insert(DATE, date);
     }

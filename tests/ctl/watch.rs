@@ -54,7 +54,7 @@ struct Event {
 }
 
 /// Restarts the server repeatedly and compares the acknowledged writes with the output of the watch.
-pub fn prove(options: &Options) -> Result<String, String> {
+pub fn check(options: &Options) -> Result<String, String> {
     let began = Instant::now();
     let mut member = Member::start_binary(&options.server, &[]);
     let mut watch = Watch::start(&options.etcdctl, &member.endpoint)?;
@@ -127,8 +127,8 @@ async fn put(client: &mut KvClient<Channel>, key: String, value: String) -> Opti
         value: value.clone().into(),
         ..pb::PutRequest::default()
     };
-    let answer = tokio::time::timeout(WRITE_MAX, client.put(request)).await;
-    let revision = answer.ok()?.ok()?.into_inner().header?.revision;
+    let response = tokio::time::timeout(WRITE_MAX, client.put(request)).await;
+    let revision = response.ok()?.ok()?.into_inner().header?.revision;
     Some(Put {
         key,
         value,

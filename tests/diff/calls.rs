@@ -9,7 +9,7 @@ use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
 use pb::range_request::SortTarget;
 use pb::request_op::Request as Op;
-use pb::response_op::Response as Answer;
+use pb::response_op::Response as PlannedResponse;
 use pb::watch_create_request::FilterType;
 use pb::watch_request::RequestUnion;
 use rand::rngs::StdRng;
@@ -68,8 +68,8 @@ impl Generator {
     }
 
     /// Extracts the revision from a response.
-    pub fn learn(&mut self, answer: &str) {
-        let header = answer.split("revision: ").nth(1);
+    pub fn learn(&mut self, response: &str) {
+        let header = response.split("revision: ").nth(1);
         let digits = header.and_then(|text| text.split(|c: char| !c.is_ascii_digit()).next());
         if let Some(revision) = digits.and_then(|digits| digits.parse().ok()) {
             self.revision = self.revision.max(revision);
@@ -356,33 +356,33 @@ impl Server {
     pub async fn call(&mut self, call: &Call) -> String {
         match call {
             Call::Range(request) => {
-                let mut reply = self.kv.range(request.clone()).await;
-                if let Ok(reply) = &mut reply {
-                    settle(request, reply.get_mut());
+                let mut response = self.kv.range(request.clone()).await;
+                if let Ok(response) = &mut response {
+                    settle(request, response.get_mut());
                 }
-                text(reply)
+                text(response)
             }
             Call::RangeStream(request) => self.range_stream(request).await,
             Call::Put(request) => text(self.kv.put(request.clone()).await),
             Call::DeleteRange(request) => text(self.kv.delete_range(request.clone()).await),
             Call::Txn(request) => {
-                let mut reply = self.kv.txn(request.clone()).await;
-                if let Ok(reply) = &mut reply {
-                    settle_txn(request, reply.get_mut());
+                let mut response = self.kv.txn(request.clone()).await;
+                if let Ok(response) = &mut response {
+                    settle_txn(request, response.get_mut());
                 }
-                text(reply)
+                text(response)
             }
             Call::Compact(request) => text(self.kv.compact(*request).await),
             Call::LeaseGrant(request) => text(self.lease.lease_grant(*request).await),
             Call::LeaseRevoke(request) => text(self.lease.lease_revoke(*request).await),
             Call::LeaseTimeToLive(request) => {
-                let mut reply = self.lease.lease_time_to_live(*request).await;
-                if let Ok(reply) = &mut reply {
-                    let reply = reply.get_mut();
-                    reply.ttl = reply.ttl.signum();
-                    reply.keys.sort();
+                let mut response = self.lease.lease_time_to_live(*request).await;
+                if let Ok(response) = &mut response {
+                    let response = response.get_mut();
+                    response.ttl = response.ttl.signum();
+                    response.keys.sort();
                 }
-                text(reply)
+                text(response)
             }
             Call::HashKv(revision) => {
                 let request = pb::HashKvRequest {
@@ -440,9 +440,9 @@ pub async fn channel(endpoint: &str) -> Channel {
     endpoint.connect().await.expect("connect")
 }
 
-fn text<T: std::fmt::Debug>(reply: Result<Response<T>, Status>) -> String {
-    match reply {
-        Ok(reply) => without_ids(&format!("{:?}", reply.into_inner())),
+fn text<T: std::fmt::Debug>(response: Result<Response<T>, Status>) -> String {
+    match response {
+        Ok(response) => without_ids(&format!("{:?}", response.into_inner())),
         Err(status) => format!("{:?} {}", status.code(), status.message()),
     }
 }
@@ -466,21 +466,21 @@ const STABLE_SORT_KEYS: i64 = 12;
 
 /// For larger results, etcd returns equal elements in any order, so their order is normalised; with a limit, even which
 /// of the last ones are included may vary.
-fn settle(request: &pb::RangeRequest, reply: &mut pb::RangeResponse) {
+fn settle(request: &pb::RangeRequest, response: &mut pb::RangeResponse) {
     // Without a sort order, etcd applies the limit plus one before sorting.
     let cut_first = request.limit > 0
         && request.sort_order == pb::range_request::SortOrder::None as i32
         && !has_filters(request);
     let sorted = match cut_first {
-        true => reply.count.min(request.limit + 1),
-        false => reply.count,
+        true => response.count.min(request.limit + 1),
+        false => response.count,
     };
     if sorted > STABLE_SORT_KEYS {
-        settle_ties(request, reply);
+        settle_ties(request, response);
     }
 }
 
-fn settle_ties(request: &pb::RangeRequest, reply: &mut pb::RangeResponse) {
+fn settle_ties(request: &pb::RangeRequest, response: &mut pb::RangeResponse) {
     let target = request.sort_target();
     let element = |kv: &etcd_base::pb::KeyValue| {
         let fields = kv.fields();
@@ -493,14 +493,14 @@ fn settle_ties(request: &pb::RangeRequest, reply: &mut pb::RangeResponse) {
             SortTarget::Value => (0, fields.value),
         }
     };
-    if reply.more
-        && let Some(last) = reply.kvs.last().map(element)
+    if response.more
+        && let Some(last) = response.kvs.last().map(element)
     {
-        while reply.kvs.last().map(element).as_ref() == Some(&last) {
-            reply.kvs.pop();
+        while response.kvs.last().map(element).as_ref() == Some(&last) {
+            response.kvs.pop();
         }
     }
-    for equal in reply.kvs.chunk_by_mut(|a, b| element(a) == element(b)) {
+    for equal in response.kvs.chunk_by_mut(|a, b| element(a) == element(b)) {
         equal.sort_by_key(|kv| kv.fields().key);
     }
 }
@@ -535,19 +535,19 @@ fn settle_stream(request: &pb::RangeRequest, chunks: &mut Vec<pb::RangeResponse>
     }
 }
 
-fn settle_txn(request: &pb::TxnRequest, reply: &mut pb::TxnResponse) {
-    let ops = if reply.succeeded {
+fn settle_txn(request: &pb::TxnRequest, result: &mut pb::TxnResponse) {
+    let ops = if result.succeeded {
         &request.success
     } else {
         &request.failure
     };
-    for (op, answer) in ops.iter().zip(&mut reply.responses) {
-        match (&op.request, &mut answer.response) {
-            (Some(Op::RequestRange(request)), Some(Answer::ResponseRange(reply))) => {
-                settle(request, reply);
+    for (op, response) in ops.iter().zip(&mut result.responses) {
+        match (&op.request, &mut response.response) {
+            (Some(Op::RequestRange(request)), Some(PlannedResponse::ResponseRange(result))) => {
+                settle(request, result);
             }
-            (Some(Op::RequestTxn(request)), Some(Answer::ResponseTxn(reply))) => {
-                settle_txn(request, reply);
+            (Some(Op::RequestTxn(request)), Some(PlannedResponse::ResponseTxn(result))) => {
+                settle_txn(request, result);
             }
             _ => {}
         }

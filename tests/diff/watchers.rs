@@ -27,7 +27,7 @@ pub struct Watchers {
 
 struct Side {
     requests: mpsc::Sender<pb::WatchRequest>,
-    replies: Streaming<pb::WatchResponse>,
+    responses: Streaming<pb::WatchResponse>,
     /// Events received by each watcher since the last comparison, in order. How they are grouped into responses may
     /// differ.
     seen: BTreeMap<i64, Vec<String>>,
@@ -93,27 +93,32 @@ impl Side {
         let request_union = Some(RequestUnion::CreateRequest(first));
         let _ = requests.send(pb::WatchRequest { request_union }).await;
         let mut client = WatchClient::new(channel(endpoint).await);
-        let replies = client
+        let responses = client
             .watch(ReceiverStream::new(outgoing))
             .await
             .expect("watch");
         Self {
             requests,
-            replies: replies.into_inner(),
+            responses: responses.into_inner(),
             seen: BTreeMap::new(),
         }
     }
 
     async fn read(&mut self, quiet: Duration) {
-        while let Ok(Ok(Some(reply))) = tokio::time::timeout(quiet, self.replies.message()).await {
-            let seen = self.seen.entry(reply.watch_id).or_default();
-            if reply.created || reply.canceled || reply.compact_revision != 0 {
+        while let Ok(Ok(Some(response))) =
+            tokio::time::timeout(quiet, self.responses.message()).await
+        {
+            let seen = self.seen.entry(response.watch_id).or_default();
+            if response.created || response.canceled || response.compact_revision != 0 {
                 seen.push(format!(
                     "created {} canceled {} compacted {} reason {:?}",
-                    reply.created, reply.canceled, reply.compact_revision, reply.cancel_reason
+                    response.created,
+                    response.canceled,
+                    response.compact_revision,
+                    response.cancel_reason
                 ));
             }
-            seen.extend(reply.events.iter().map(|event| format!("{event:?}")));
+            seen.extend(response.events.iter().map(|event| format!("{event:?}")));
         }
     }
 }

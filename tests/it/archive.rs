@@ -26,7 +26,7 @@ use tonic::transport::Endpoint;
 use crate::member::Member;
 
 /// Whoever waits for something that is under way gives up after this.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 /// Keys that are written to again and again.
 const KEYS: usize = 20;
 /// Writes between two faults.
@@ -82,15 +82,17 @@ async fn write(
                     value: value.clone().into(),
                     ..pb::PutRequest::default()
                 };
-                kv.put(put).await.map(|reply| reply.into_inner().header)
+                kv.put(put)
+                    .await
+                    .map(|response| response.into_inner().header)
             }
             None => {
                 let delete = pb::DeleteRangeRequest {
                     key: key.clone().into(),
                     ..pb::DeleteRangeRequest::default()
                 };
-                let reply = kv.delete_range(delete).await;
-                reply.map(|reply| reply.into_inner().header)
+                let response = kv.delete_range(delete).await;
+                response.map(|response| response.into_inner().header)
             }
         };
         match revision {
@@ -138,7 +140,7 @@ fn stop(mut archiver: Child) {
 }
 
 fn until(what: &str, is_true: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !is_true() {
         assert!(Instant::now() < deadline, "not in time: {what}");
         std::thread::sleep(Duration::from_millis(20));
@@ -333,8 +335,8 @@ fn every_moment_is_restored_as_it_was_acknowledged() {
 
     let list = etcdutl(&[], &["backup", "list", &archive, "-w=json"]).expect("list");
     let list: serde_json::Value = serde_json::from_str(&list).expect("JSON");
-    let stretches = &list["histories"][0]["stretches"];
-    assert_eq!(stretches.as_array().map(Vec::len), Some(1), "{list}");
+    let windows = &list["histories"][0]["stretches"];
+    assert_eq!(windows.as_array().map(Vec::len), Some(1), "{list}");
     let verified = etcdutl(&[], &["backup", "verify", &archive]).expect("verified");
     assert!(
         verified.contains("all equal") && !verified.contains("; 0 of"),
@@ -400,7 +402,7 @@ fn every_moment_is_restored_as_it_was_acknowledged() {
     fs::write(to.join("notes.txt"), "mine").expect("write");
     match restored(&[], &archive, &[]) {
         Ok(found) => assert_eq!(found, model(&changes)),
-        Err(refused) => assert!(refused.contains("lacks entry"), "{refused}"),
+        Err(rejected) => assert!(rejected.contains("lacks entry"), "{rejected}"),
     }
     let list = etcdutl(&[], &["backup", "list", &archive, "-w=json"]).expect("list");
     assert!(

@@ -11,13 +11,13 @@ use crate::browser::Browser;
 use crate::http;
 use crate::member::Member;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const CONTINUOUS: &str = "etcd_backup_recovery_point_age_seconds{kind=\"continuous\"} ";
 const SNAPSHOT: &str = "etcd_backup_snapshot_age_seconds{kind=\"snapshot\"} ";
 const FILE: &str = "member/backup-reports";
 
 fn until(what: &str, holds: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !holds() {
         assert!(Instant::now() < deadline, "timed out: {what}");
         std::thread::sleep(Duration::from_millis(100));

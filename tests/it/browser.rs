@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::skip::skip;
 
 /// Maximum time until a page shows something, on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const STARTS_MAX: usize = 3;
 const PAUSE: Duration = Duration::from_millis(50);
 /// The protocol goes through descriptors 3 and 4. Nothing but members of the test can be reached.
@@ -42,8 +42,8 @@ impl Browser {
         // On a busy machine, it sometimes ends before it has begun.
         let launched = (0..STARTS_MAX).find_map(|_| {
             let mut browser = Self::launch();
-            let answer = browser.ask("Browser.getVersion", &json!({}));
-            answer.is_some().then_some(browser)
+            let response = browser.ask("Browser.getVersion", &json!({}));
+            response.is_some().then_some(browser)
         });
         let mut browser = launched.expect("chromium is installed, but does not start");
         let target = browser.call("Target.createTarget", json!({ "url": "about:blank" }));
@@ -68,10 +68,10 @@ impl Browser {
         let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = piped.stderr(Stdio::null()).spawn().expect("sh");
         let commands = process.stdin.take().expect("pipe");
-        let answers = process.stdout.take().expect("pipe");
+        let responses = process.stdout.take().expect("pipe");
         let (received, messages) = channel();
         std::thread::spawn(move || {
-            for message in BufReader::new(answers).split(0) {
+            for message in BufReader::new(responses).split(0) {
                 let message = message.ok().and_then(|it| serde_json::from_slice(&it).ok());
                 let Some(message) = message else { break };
                 if received.send(message).is_err() {
@@ -91,14 +91,14 @@ impl Browser {
     }
 
     fn call(&mut self, method: &str, parameters: Value) -> Value {
-        let mut answer = self.ask(method, &parameters).expect("chromium answers");
+        let mut response = self.ask(method, &parameters).expect("chromium answers");
         // A page that is just being left has no answer.
-        let is_left = answer["error"]["message"] == "Inspected target navigated or closed";
+        let is_left = response["error"]["message"] == "Inspected target navigated or closed";
         assert!(
-            answer["error"].is_null() || is_left,
-            "{method} {parameters}: {answer}"
+            response["error"].is_null() || is_left,
+            "{method} {parameters}: {response}"
         );
-        answer["result"].take()
+        response["result"].take()
     }
 
     /// `None`: the browser has ended.
@@ -111,7 +111,7 @@ impl Browser {
         let sent = self.commands.write_all(format!("{command}\0").as_bytes());
         sent.ok()?;
         loop {
-            let message = self.messages.recv_timeout(PATIENCE).ok()?;
+            let message = self.messages.recv_timeout(TIMEOUT).ok()?;
             if message["id"] == self.last_id {
                 return Some(message);
             }
@@ -163,7 +163,7 @@ impl Browser {
     pub fn until(&mut self, script: &str) {
         let began = Instant::now();
         while self.evaluate(&format!("!!({script})")) != true {
-            if began.elapsed() > PATIENCE {
+            if began.elapsed() > TIMEOUT {
                 let shown = self.evaluate("document.body?.innerText");
                 panic!(
                     "never true: {script}\n{}",

@@ -135,10 +135,10 @@ fn a_certificate_names_the_user_of_the_console_and_of_no_other_page() {
             let stream = TcpStream::connect(("127.0.0.1", port)).await;
             let stream = stream.expect("connect");
             let stream = client.connect("localhost", stream, "http/1.1").await;
-            let (mut stream, mut reply) = (stream.expect("handshake"), Vec::new());
+            let (mut stream, mut response) = (stream.expect("handshake"), Vec::new());
             stream.write_all(request.as_bytes()).await.expect("send");
-            let _ = stream.read_to_end(&mut reply).await;
-            String::from_utf8_lossy(&reply).into_owned()
+            let _ = stream.read_to_end(&mut response).await;
+            String::from_utf8_lossy(&response).into_owned()
         })
     };
     // The name that the library gives certificates.
@@ -148,13 +148,16 @@ fn a_certificate_names_the_user_of_the_console_and_of_no_other_page() {
         ("auth/user/grant", r#"{"user":"root","role":"root"}"#),
         ("auth/enable", "{}"),
     ] {
-        let reply = ask(path, "none", body);
-        assert!(reply.starts_with("HTTP/1.1 200"), "{path}: {reply}");
+        let response = ask(path, "none", body);
+        assert!(response.starts_with("HTTP/1.1 200"), "{path}: {response}");
     }
     let own = ask("inspection/session", "same-origin", "{}");
     assert!(own.contains(&format!("\"user\":\"{name}\"")), "{own}");
     for made_by in ["cross-site", "same-site", "none"] {
-        let reply = ask("inspection/session", made_by, "{}");
-        assert!(reply.starts_with("HTTP/1.1 400"), "{made_by}: {reply}");
+        let response = ask("inspection/session", made_by, "{}");
+        assert!(
+            response.starts_with("HTTP/1.1 400"),
+            "{made_by}: {response}"
+        );
     }
 }

@@ -19,7 +19,7 @@ use tonic::transport::{Channel, Endpoint};
 use crate::member::{Member, free_port};
 
 /// Detects a hang; no test measures speed with it.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The server's request timeout with the default election timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 /// Writers under a hand-over, on each member.
@@ -60,19 +60,19 @@ impl Cluster {
             ..pb::RangeRequest::default()
         };
         let mut client = KvClient::new(self.channel(member).await);
-        let reply = client.range(request).await.expect("range").into_inner();
-        reply.kvs.first().map(|kv| kv.fields().value)
+        let response = client.range(request).await.expect("range").into_inner();
+        response.kvs.first().map(|kv| kv.fields().value)
     }
 
     async fn status(&self, member: usize) -> pb::StatusResponse {
         let mut client = MaintenanceClient::new(self.channel(member).await);
-        let reply = client.status(pb::StatusRequest {}).await;
-        reply.expect("status").into_inner()
+        let response = client.status(pb::StatusRequest {}).await;
+        response.expect("status").into_inner()
     }
 
     /// The place of the leader, as a running member sees it.
     async fn leader(&self, running: &[usize]) -> usize {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             for &member in running {
                 let status = self.status(member).await;
@@ -100,8 +100,8 @@ impl Cluster {
             self.get(member, "k").await;
             let mut client = MaintenanceClient::new(self.channel(member).await);
             let request = pb::HashKvRequest::default();
-            let reply = client.hash_kv(request).await.expect("hash").into_inner();
-            hashes.push((reply.hash, reply.hash_revision));
+            let response = client.hash_kv(request).await.expect("hash").into_inner();
+            hashes.push((response.hash, response.hash_revision));
         }
         assert!(
             hashes.windows(2).all(|pair| pair[0] == pair[1]),
@@ -177,9 +177,14 @@ async fn leases_live_by_the_leaders_clock(cluster: &Cluster) {
             .iter()
             .map(|&(id, _)| pb::LeaseKeepAliveRequest { id });
         let requests = tokio_stream::iter(requests.collect::<Vec<_>>());
-        let replies = lease.lease_keep_alive(requests).await.expect("stream");
-        let replies = replies.into_inner().map(|reply| reply.expect("reply"));
-        let ttls: Vec<_> = replies.map(|reply| (reply.id, reply.ttl)).collect().await;
+        let responses = lease.lease_keep_alive(requests).await.expect("stream");
+        let responses = responses
+            .into_inner()
+            .map(|response| response.expect("reply"));
+        let ttls: Vec<_> = responses
+            .map(|response| (response.id, response.ttl))
+            .collect()
+            .await;
         assert_eq!(ttls, leases);
     }
     let question = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
@@ -203,7 +208,7 @@ async fn the_leader_compares_what_is_compacted(cluster: &Cluster) {
     };
     let mut client = KvClient::new(cluster.channel(leader).await);
     client.compact(request).await.expect("compact");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !(cluster.members[leader].log()).contains("finished compaction hash check") {
         assert!(Instant::now() < deadline, "no comparison");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -255,7 +260,7 @@ async fn a_leader_that_is_killed_is_replaced(cluster: &mut Cluster) {
         cluster.put(member, "k", "without it").await;
     }
     // Also proves that the counter works. The log is written asynchronously.
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while cluster.election_timeouts(&others) == timeouts {
         assert!(Instant::now() < deadline, "no pre-vote was logged");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -293,14 +298,14 @@ async fn remove_frozen_leader(cluster: &Cluster) -> bool {
             removed.map(|_| ()).map_err(|status| status.code())
         })
         .collect();
-    let Ok(mut answers) = tokio::time::timeout_at(deadline, removals.join_all()).await else {
+    let Ok(mut responses) = tokio::time::timeout_at(deadline, removals.join_all()).await else {
         return false;
     };
-    answers.sort_by_key(Result::is_err);
-    assert!(answers[0].is_ok(), "{answers:?}");
+    responses.sort_by_key(Result::is_err);
+    assert!(responses[0].is_ok(), "{responses:?}");
     assert!(
-        matches!(answers[1], Ok(()) | Err(Code::NotFound)),
-        "{answers:?}"
+        matches!(responses[1], Ok(()) | Err(Code::NotFound)),
+        "{responses:?}"
     );
     true
 }
@@ -326,7 +331,7 @@ async fn a_learner_becomes_a_voter_by_itself(cluster: &Cluster) {
     });
     let members = members.collect::<Vec<_>>().join(",");
     let joined = tokio::task::block_in_place(|| Member::join(port, &members));
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let request = pb::MemberListRequest { linearizable: true };
         let listed = client

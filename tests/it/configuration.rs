@@ -229,7 +229,7 @@ fn etcd() -> Command {
 }
 
 /// Starts a member. Returns what it tells the service manager before it ends; `None` if it starts.
-fn refusal(flags: &[String], directory: &Path) -> Option<String> {
+fn rejection(flags: &[String], directory: &Path) -> Option<String> {
     let manager = UnixDatagram::bind(directory.join("notify")).expect("socket");
     manager.set_nonblocking(true).expect("socket");
     let (out, log) = (directory.join("out"), directory.join("log"));
@@ -305,7 +305,7 @@ fn difference(seed: u64) -> Option<String> {
     let errors: Vec<_> = errors
         .filter_map(|problem| problem["text"].as_str())
         .collect();
-    match refusal(&flags, directory) {
+    match rejection(&flags, directory) {
         None if errors.is_empty() && checked.status.success() => None,
         Some(status) if errors.iter().any(|error| status.contains(error)) => None,
         started => Some(format!("{text}\nthe start: {started:?}")),

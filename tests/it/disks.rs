@@ -23,13 +23,13 @@ pub fn precious() -> String {
 }
 
 /// Overwrites four bytes of every copy of [`precious`] in a file.
-pub fn damage_value(path: &Path) {
+pub fn corrupt_value(path: &Path) {
     let (content, value) = (fs::read(path).unwrap(), precious());
     let file = fs::OpenOptions::new().write(true).open(path).unwrap();
     let copies = content.windows(value.len()).enumerate();
     let copies = copies.filter(|(_, it)| it[0] == b'p' && *it == value.as_bytes());
-    let damaged = copies.map(|(at, _)| file.write_all_at(b"????", at as u64 + 5_000).unwrap());
-    assert!(damaged.count() > 0, "{} lacks the value", path.display());
+    let corrupt = copies.map(|(at, _)| file.write_all_at(b"????", at as u64 + 5_000).unwrap());
+    assert!(corrupt.count() > 0, "{} lacks the value", path.display());
 }
 
 /// Zeroes a sector of [`precious`] in the first segment of a log.
@@ -135,7 +135,7 @@ fn a_damaged_value_is_fetched_by_whatever_meets_it() {
     let member = &mut members[0];
     for (command, input, expected) in uses {
         member.terminate();
-        damage_value(&database(member));
+        corrupt_value(&database(member));
         member.restart();
         let output = ctl_with(member, &command, input.as_bytes()).unwrap();
         assert!(output.contains(&expected), "{command}: {output}");
@@ -150,7 +150,7 @@ fn a_damaged_value_is_fetched_by_whatever_meets_it() {
     member.restart();
     assert_intact(member);
     member.terminate();
-    damage_value(&database(member));
+    corrupt_value(&database(member));
     member.restart();
     assert!(ctl(member, "scrub").unwrap_err().contains("1 damaged"));
     assert!(ctl(member, "get k").unwrap_err().contains("damaged"));
@@ -228,22 +228,22 @@ fn a_single_member_yields_no_inexact_snapshot_unless_asked() {
     let mut member = Member::start(&[]);
     fill(&member);
     member.terminate();
-    damage_value(&database(&member));
+    corrupt_value(&database(&member));
     let (directory, file) = (member.data_dir(), member.data_dir().join("snapshot"));
     let (directory, file) = (directory.display(), file.display());
     member.restart();
-    let refused = ctl(&member, &format!("snapshot save {file}")).unwrap_err();
-    assert!(refused.contains("key \"k\""), "{refused}");
+    let rejected = ctl(&member, &format!("snapshot save {file}")).unwrap_err();
+    assert!(rejected.contains("key \"k\""), "{rejected}");
     let index = status(&member)["raftIndex"].take();
-    let refused = ctl(&member, "put k --ignore-value").unwrap_err();
-    assert!(refused.contains("damaged"), "{refused}");
+    let rejected = ctl(&member, "put k --ignore-value").unwrap_err();
+    assert!(rejected.contains("damaged"), "{rejected}");
     assert_eq!(status(&member)["raftIndex"], index, "it is not in the log");
     member.terminate();
     let save = format!("snapshot save {file} --data-dir={directory}");
-    let refused = utl(&save).unwrap_err();
+    let rejected = utl(&save).unwrap_err();
     assert!(
-        refused.contains("\"k\"") && refused.contains("--omit-damaged"),
-        "{refused}"
+        rejected.contains("\"k\"") && rejected.contains("--omit-damaged"),
+        "{rejected}"
     );
     utl(&format!("{save} --omit-damaged")).unwrap();
     let rescued = start_restored(&mut member, &file.to_string(), &[]);
@@ -296,8 +296,8 @@ fn a_full_disk_stops_only_growth() {
     let put = |key: usize| ctl_with(&member, &format!("put large/{key}"), &[b'v'; 1_400_000]);
     // The first rejections end when the log has shrunk.
     let is_full = (0..400).any(|key| {
-        put(key).is_err_and(|refused| {
-            assert!(refused.contains("database space exceeded"), "{refused}");
+        put(key).is_err_and(|rejected| {
+            assert!(rejected.contains("database space exceeded"), "{rejected}");
             ctl(&member, "doctor -w json").is_err_and(|it| it.contains("disk-full"))
         })
     });

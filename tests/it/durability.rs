@@ -31,8 +31,8 @@ async fn stored(client: &mut KvClient<Channel>, key: &Bytes) -> (u64, i64) {
         key: key.clone(),
         ..pb::RangeRequest::default()
     };
-    let reply = client.range(request).await.expect("range").into_inner();
-    let pair = reply.kvs.first().expect("the key is there").fields();
+    let response = client.range(request).await.expect("range").into_inner();
+    let pair = response.kvs.first().expect("the key is there").fields();
     let value = String::from_utf8(pair.value.to_vec()).expect("a number");
     (value.parse().expect("a number"), pair.mod_revision)
 }

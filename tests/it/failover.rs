@@ -7,7 +7,7 @@ use crate::http;
 use crate::member::Member;
 
 /// Detects a hang; no test measures speed with it.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn start(flags: &[&str]) -> Vec<Member> {
     Member::start_cluster(&[Path::new(env!("CARGO_BIN_EXE_etcd")); 3], flags)
@@ -19,7 +19,7 @@ pub fn leads(member: &Member) -> bool {
 }
 
 pub fn wait_for<T>(what: &str, find: impl Fn() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match find() {
             Some(found) => return found,

@@ -47,7 +47,7 @@ struct Exchange {
     /// The request's body.
     send: Option<String>,
     status: String,
-    reply_headers: Vec<String>,
+    response_headers: Vec<String>,
     body: Option<String>,
     /// The constant beginning of a body that varies after that.
     body_start: Option<String>,
@@ -116,9 +116,9 @@ fn replay(recording: &str) {
     for (number, line) in recording.lines().enumerate() {
         match serde_json::from_str(line).expect("step") {
             Step::Call { rpc, request, save } => {
-                let reply = runtime.block_on(call(&member.endpoint, &rpc, &request));
+                let response = runtime.block_on(call(&member.endpoint, &rpc, &request));
                 if let Some(name) = save {
-                    let token = reply["token"].as_str().expect("token");
+                    let token = response["token"].as_str().expect("token");
                     names.0.push((format!("<{name}>"), token.to_owned()));
                 }
             }
@@ -156,10 +156,10 @@ async fn call(endpoint: &str, name: &str, request: &Value) -> Value {
     let mut client = rpc::connect(endpoint).await;
     client.ready().await.expect("connection");
     let codec = DynamicCodec(method.clone());
-    let reply = client
+    let response = client
         .unary(Request::new(message), rpc::path(&method), codec)
         .await;
-    rpc::to_json(&reply.expect(name).into_inner())
+    rpc::to_json(&response.expect(name).into_inner())
 }
 
 /// Lines of a request, with values in place of their names.
@@ -187,13 +187,13 @@ impl Exchange {
             (None, Some(start)) => body.starts_with(start.as_str()),
             (None, None) => true,
         };
-        if status == self.status && headers == self.reply_headers && body_agrees {
+        if status == self.status && headers == self.response_headers && body_agrees {
             return Ok(());
         }
         Err(format!(
             "  want {} {:?}\n       {:?}\n  got  {status} {headers:?}\n       {body:?}",
             self.status,
-            self.reply_headers,
+            self.response_headers,
             self.body.as_ref().or(self.body_start.as_ref()),
         ))
     }
@@ -213,7 +213,11 @@ impl Exchange {
     fn comparable(&self, headers: &[&str], names: &Names) -> Vec<String> {
         let varies = |header: &str| {
             let name = header.split(':').next().unwrap_or_default();
-            let is_recorded = || self.reply_headers.iter().any(|want| want.starts_with(name));
+            let is_recorded = || {
+                self.response_headers
+                    .iter()
+                    .any(|want| want.starts_with(name))
+            };
             match name {
                 "Date" | "Connection" => true,
                 "Content-Length" | "Transfer-Encoding" => !is_recorded(),

@@ -24,7 +24,7 @@ use crate::rpc::{self, DynamicCodec};
 
 const NOT_COMPARED: [&str; 3] = ["cluster_id", "member_id", "raft_term"];
 /// Detects a hang; no step measures speed with it.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The minimum TTL in seconds, as in a response. A slow replay can outlast it.
 const SHORT_TTL: &str = "2";
 
@@ -45,17 +45,17 @@ enum Received {
 struct Stream {
     method: MethodDescriptor,
     requests: Option<mpsc::Sender<DynamicMessage>>,
-    replies: mpsc::Receiver<Received>,
+    responses: mpsc::Receiver<Received>,
     reader: tokio::task::JoinHandle<()>,
 }
 
-type Reply = Result<DynamicMessage, Status>;
+type StreamItem = Result<DynamicMessage, Status>;
 
 struct Runner {
     client: tonic::client::Grpc<tonic::transport::Channel>,
     variables: BTreeMap<String, String>,
     streams: BTreeMap<String, Stream>,
-    calls: BTreeMap<String, tokio::task::JoinHandle<Reply>>,
+    calls: BTreeMap<String, tokio::task::JoinHandle<StreamItem>>,
     /// IDs of the leases that are renewed before each step, in the order of their grants.
     short_leases: Vec<Value>,
 }
@@ -98,7 +98,7 @@ fn replay(name: &str) {
             {
                 continue;
             }
-            let (want, deadline) = (recorded(step), Instant::now() + PATIENCE);
+            let (want, deadline) = (recorded(step), Instant::now() + TIMEOUT);
             let got = loop {
                 let outcome = runner.step(step).await;
                 let got = observed(&outcome);
@@ -207,8 +207,8 @@ impl Runner {
             let request = rpc::build(stream.method.input(), &json!({ "ID": id }));
             let requests = stream.requests.take().expect("open");
             requests.send(request).await.expect("keep-alive");
-            let reply = tokio::time::timeout(PATIENCE, stream.replies.recv()).await;
-            assert!(matches!(reply, Ok(Some(Received::Message(_)))), "{id}");
+            let response = tokio::time::timeout(TIMEOUT, stream.responses.recv()).await;
+            assert!(matches!(response, Ok(Some(Received::Message(_)))), "{id}");
         }
     }
 
@@ -216,7 +216,7 @@ impl Runner {
         let method = rpc::method(text(step, "rpc").expect("rpc"));
         let mut request = Request::new(self.request(step, method.input()));
         self.add_metadata(step, &mut request);
-        let limit = number(step, "timeout_ms").map_or(PATIENCE, Duration::from_millis);
+        let limit = number(step, "timeout_ms").map_or(TIMEOUT, Duration::from_millis);
         request.set_timeout(limit);
         let mut client = self.client.clone();
         let codec = DynamicCodec(method.clone());
@@ -227,13 +227,13 @@ impl Runner {
                 .await
             {
                 Err(status) => self.fail(step, &status, outcome),
-                Ok(replies) => {
-                    let mut replies = replies.into_inner();
-                    while let Some(reply) = replies.next().await {
-                        match reply {
+                Ok(responses) => {
+                    let mut responses = responses.into_inner();
+                    while let Some(response) = responses.next().await {
+                        match response {
                             Ok(message) => {
-                                let reply = self.normal(step, &message);
-                                outcome.responses.push(reply);
+                                let response = self.normal(step, &message);
+                                outcome.responses.push(response);
                             }
                             Err(status) => return self.fail(step, &status, outcome),
                         }
@@ -244,16 +244,16 @@ impl Runner {
         }
         let call = async move {
             client.ready().await.expect("connection");
-            let reply = client.unary(request, rpc::path(&method), codec).await;
-            reply.map(tonic::Response::into_inner)
+            let response = client.unary(request, rpc::path(&method), codec).await;
+            response.map(tonic::Response::into_inner)
         };
         match text(step, "async") {
             Some(name) => {
                 self.calls.insert(name.to_owned(), tokio::spawn(call));
             }
             None => {
-                let reply = call.await;
-                self.finish(step, reply, outcome);
+                let response = call.await;
+                self.finish(step, response, outcome);
             }
         }
     }
@@ -283,7 +283,7 @@ impl Runner {
         // A recorded timeout only applies where it is the expected outcome, which a slow machine cannot change.
         let expects_timeout = text(step, "message").is_some_and(|text| text.starts_with('('));
         let limit = number(step, "timeout_ms").filter(|_| expects_timeout);
-        let limit = limit.map_or(PATIENCE, Duration::from_millis);
+        let limit = limit.map_or(TIMEOUT, Duration::from_millis);
         for _ in 0..number(step, "recv").unwrap_or(0) {
             if !self.receive(step, &name, limit, outcome).await {
                 if outcome.code.is_empty() {
@@ -313,10 +313,10 @@ impl Runner {
         outcome: &mut Outcome,
     ) -> bool {
         let stream = self.streams.get_mut(name).expect("stream is open");
-        match tokio::time::timeout(limit, stream.replies.recv()).await {
+        match tokio::time::timeout(limit, stream.responses.recv()).await {
             Ok(Some(Received::Message(message))) => {
-                let reply = self.normal(step, &message);
-                outcome.responses.push(reply);
+                let response = self.normal(step, &message);
+                outcome.responses.push(response);
                 true
             }
             Ok(Some(Received::End(None))) => {
@@ -334,7 +334,7 @@ impl Runner {
     fn open(&self, step: &Map<String, Value>, rpc: &str) -> Stream {
         let method = rpc::method(rpc);
         let (requests, outgoing) = mpsc::channel(4096);
-        let (sender, replies) = mpsc::channel(4096);
+        let (sender, responses) = mpsc::channel(4096);
         let mut request = Request::new(ReceiverStream::new(outgoing));
         self.add_metadata(step, &mut request);
         let mut client = self.client.clone();
@@ -343,10 +343,10 @@ impl Runner {
             client.ready().await.expect("connection");
             let end = match client.streaming(request, path, codec).await {
                 Err(status) => Some(status),
-                Ok(reply) => {
-                    let mut reply = reply.into_inner();
+                Ok(response) => {
+                    let mut response = response.into_inner();
                     loop {
-                        match reply.next().await {
+                        match response.next().await {
                             Some(Ok(message)) => {
                                 let _ = sender.send(Received::Message(message)).await;
                             }
@@ -361,7 +361,7 @@ impl Runner {
         Stream {
             method,
             requests: Some(requests),
-            replies,
+            responses,
             reader,
         }
     }
@@ -381,8 +381,8 @@ impl Runner {
         }
     }
 
-    fn finish(&mut self, step: &Map<String, Value>, reply: Reply, outcome: &mut Outcome) {
-        match reply {
+    fn finish(&mut self, step: &Map<String, Value>, response: StreamItem, outcome: &mut Outcome) {
+        match response {
             Ok(message) => outcome.response = Some(self.normal(step, &message)),
             Err(status) => self.fail(step, &status, outcome),
         }

@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-const ANSWER_MAX: Duration = Duration::from_secs(20);
+const RESPONSE_MAX: Duration = Duration::from_secs(20);
 
 /// Sends bytes and reads the complete response: header lines and content.
 pub fn exchange(address: &str, request: &str) -> (Vec<String>, String) {
@@ -18,9 +18,11 @@ pub fn exchange_until(
     is_enough: impl Fn(&str) -> bool,
 ) -> (Vec<String>, String) {
     let mut stream = TcpStream::connect(address).expect("connect");
-    stream.set_read_timeout(Some(ANSWER_MAX)).expect("timeout");
+    stream
+        .set_read_timeout(Some(RESPONSE_MAX))
+        .expect("timeout");
     stream.write_all(request.as_bytes()).expect("send");
-    let (mut answer, mut buffer) = (Vec::new(), [0; 16 << 10]);
+    let (mut response, mut buffer) = (Vec::new(), [0; 16 << 10]);
     loop {
         let length = match stream.read(&mut buffer) {
             Ok(length) => length,
@@ -28,17 +30,17 @@ pub fn exchange_until(
             Err(error) if error.kind() == ErrorKind::ConnectionReset => 0,
             Err(error) => panic!("{request}: {error}"),
         };
-        answer.extend_from_slice(&buffer[..length]);
-        let (head, body) = parse(&answer);
+        response.extend_from_slice(&buffer[..length]);
+        let (head, body) = parse(&response);
         if length == 0 || is_enough(&body) {
             return (head, body);
         }
     }
 }
 
-fn parse(answer: &[u8]) -> (Vec<String>, String) {
-    let answer = String::from_utf8_lossy(answer);
-    let (head, body) = split(&answer, "\r\n\r\n");
+fn parse(response: &[u8]) -> (Vec<String>, String) {
+    let response = String::from_utf8_lossy(response);
+    let (head, body) = split(&response, "\r\n\r\n");
     let head: Vec<String> = head.split("\r\n").map(str::to_owned).collect();
     let body = match head.iter().any(|line| line == "Transfer-Encoding: chunked") {
         true => join_chunks(body),

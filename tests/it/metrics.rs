@@ -166,18 +166,18 @@ impl Client {
         let message = rpc::build(method.input(), &request);
         self.call_with(name, DynamicCodec(method), vec![message])
             .await
-            .map(|replies| replies.iter().map(rpc::to_json).collect())
+            .map(|responses| responses.iter().map(rpc::to_json).collect())
     }
 
     async fn call(&self, name: &str, request: Value) -> Value {
-        let reply = self.try_call(name, request.clone()).await;
-        let reply = reply.unwrap_or_else(|status| panic!("{name} {request}: {status}"));
-        reply.into_iter().next().unwrap_or_default()
+        let response = self.try_call(name, request.clone()).await;
+        let response = response.unwrap_or_else(|status| panic!("{name} {request}: {status}"));
+        response.into_iter().next().unwrap_or_default()
     }
 
-    async fn refused(&self, name: &str, request: Value) {
-        let reply = self.try_call(name, request.clone()).await;
-        assert!(reply.is_err(), "{name} {request} was not refused");
+    async fn rejected(&self, name: &str, request: Value) {
+        let response = self.try_call(name, request.clone()).await;
+        assert!(response.is_err(), "{name} {request} was not refused");
     }
 
     /// Sends messages and receives all responses until the call ends.
@@ -198,10 +198,10 @@ impl Client {
         request.metadata_mut().insert("client-api-version", version);
         let mut grpc = self.0.clone();
         grpc.ready().await.expect("connection");
-        let mut replies = grpc.streaming(request, path, codec).await?.into_inner();
+        let mut responses = grpc.streaming(request, path, codec).await?.into_inner();
         let mut all = Vec::new();
-        while let Some(reply) = replies.next().await {
-            all.push(reply?);
+        while let Some(response) = responses.next().await {
+            all.push(response?);
         }
         Ok(all)
     }
@@ -221,12 +221,12 @@ impl Client {
         grpc.ready().await.expect("connection");
         requests.send(create).await.expect("open");
         let codec = DynamicCodec(method.clone());
-        let replies = grpc.streaming(request, rpc::path(&method), codec).await;
-        let mut replies = replies.expect("watch").into_inner();
-        let created = replies.next().await.expect("created").expect("created");
+        let responses = grpc.streaming(request, rpc::path(&method), codec).await;
+        let mut responses = responses.expect("watch").into_inner();
+        let created = responses.next().await.expect("created").expect("created");
         assert_eq!(rpc::to_json(&created)["created"], json!(true));
         change().await;
-        let event = replies.next().await.expect("event").expect("event");
+        let event = responses.next().await.expect("event").expect("event");
         assert!(rpc::to_json(&event)["events"].is_array());
     }
 }
@@ -317,7 +317,7 @@ async fn one_of_everything(client: &Client) {
         client.call("Lease/LeaseGrant", grant).await;
     }
     client
-        .refused("Lease/LeaseGrant", json!({"ID": 5, "TTL": 600}))
+        .rejected("Lease/LeaseGrant", json!({"ID": 5, "TTL": 600}))
         .await;
     let mut leased = put("l", "1");
     leased["lease"] = json!(5);
@@ -328,7 +328,7 @@ async fn one_of_everything(client: &Client) {
         .call("Lease/LeaseTimeToLive", json!({"ID": 5, "keys": true}))
         .await;
     client.call("Lease/LeaseRevoke", json!({"ID": 5})).await;
-    client.refused("Lease/LeaseRevoke", json!({"ID": 9})).await;
+    client.rejected("Lease/LeaseRevoke", json!({"ID": 9})).await;
 
     let change = async || {
         client.call("KV/Put", put("w", "1")).await;
@@ -336,13 +336,13 @@ async fn one_of_everything(client: &Client) {
     client.watch("w", change).await;
     let mut unknown_lease = put("a", "1");
     unknown_lease["lease"] = json!(77);
-    client.refused("KV/Put", unknown_lease).await;
+    client.rejected("KV/Put", unknown_lease).await;
     client
-        .refused("KV/Range", json!({"key": bytes("a"), "revision": 999}))
+        .rejected("KV/Range", json!({"key": bytes("a"), "revision": 999}))
         .await;
     let compact = json!({"revision": 5, "physical": true});
     client.call("KV/Compact", compact.clone()).await;
-    client.refused("KV/Compact", compact).await;
+    client.rejected("KV/Compact", compact).await;
 
     client.call("Maintenance/Status", json!({})).await;
     client.call("Maintenance/Hash", json!({})).await;
@@ -530,7 +530,7 @@ fn what_takes_long_is_logged_and_counted() {
         });
         client.call("KV/Txn", read).await;
         put["lease"] = json!(77);
-        client.refused("KV/Put", put).await;
+        client.rejected("KV/Put", put).await;
     });
     assert_eq!(applied(&Page::of(&member)) - before, 4.0);
     assert!(!member.log().contains("secret"));
@@ -545,9 +545,9 @@ fn what_takes_long_is_logged_and_counted() {
     let range = r#"key:"a""#;
     let txn = r#"compare:<target:VALUE key:"a" value_size:6 > success:<request_range:{key:"a"}> failure:<>"#;
     let put = r#"put:<key:"a" value_size:6 "#;
-    let mut refused = took("", &format!("header:<ID:*> {put}lease:77 >"), "");
-    refused["error"] = json!("lease not found");
-    let mut failed = refused.clone();
+    let mut rejected = took("", &format!("header:<ID:*> {put}lease:77 >"), "");
+    rejected["error"] = json!("lease not found");
+    let mut failed = rejected.clone();
     let fields = failed.as_object_mut().expect("object");
     fields.remove("expected-duration");
     fields.remove("prefix");
@@ -567,7 +567,7 @@ fn what_takes_long_is_logged_and_counted() {
                 txn,
                 "responses:<range_response_count:1> size:35"
             ),
-            &refused,
+            &rejected,
         ]
     );
     assert_eq!(lines(&member, "failed to apply request"), [failed]);

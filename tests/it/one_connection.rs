@@ -21,7 +21,7 @@ use crate::member::Member;
 use crate::rpc::{build, method, path};
 
 /// Maximum time for all responses on a busy machine.
-const ANSWERS_MAX: Duration = Duration::from_secs(60);
+const RESPONSES_MAX: Duration = Duration::from_secs(60);
 
 /// Sends all requests of a call without waiting, each in its own frame like Go clients.
 fn call(
@@ -34,7 +34,7 @@ fn call(
         .header("content-type", "application/grpc")
         .body(())
         .expect("request");
-    let (reply, mut stream) = client.send_request(call, false).expect("call");
+    let (response, mut stream) = client.send_request(call, false).expect("call");
     for request in requests {
         let message = build(method.input(), request).encode_to_vec();
         let mut frame = BytesMut::new();
@@ -43,19 +43,19 @@ fn call(
         frame.put_slice(&message);
         stream.send_data(frame.freeze(), false).expect("open");
     }
-    (reply, stream)
+    (response, stream)
 }
 
 /// Sends all requests of a stream and reads until each has been answered.
-async fn are_answered(client: &mut SendRequest<Bytes>, name: &str, requests: Vec<Value>) {
-    let (reply, _stream) = call(client, name, &requests);
-    let mut answered = 0;
+async fn have_responses(client: &mut SendRequest<Bytes>, name: &str, requests: Vec<Value>) {
+    let (response, _stream) = call(client, name, &requests);
+    let mut responded = 0;
     let all = async {
-        let mut body = reply.await.expect("head").into_body();
+        let mut body = response.await.expect("head").into_body();
         let mut read = BytesMut::new();
-        while answered < requests.len() {
+        while responded < requests.len() {
             let data = body.data().await.expect("the stream goes on");
-            let data = data.unwrap_or_else(|error| panic!("{name} after {answered}: {error}"));
+            let data = data.unwrap_or_else(|error| panic!("{name} after {responded}: {error}"));
             let _ = body.flow_control().release_capacity(data.len());
             read.extend_from_slice(&data);
             while let Some([_, length @ ..]) = read.first_chunk::<5>() {
@@ -64,12 +64,12 @@ async fn are_answered(client: &mut SendRequest<Bytes>, name: &str, requests: Vec
                     break;
                 }
                 let _ = read.split_to(length);
-                answered += 1;
+                responded += 1;
             }
         }
     };
-    let in_time = tokio::time::timeout(ANSWERS_MAX, all).await;
-    in_time.unwrap_or_else(|_| panic!("{name}: no more than {answered} answers"));
+    let in_time = tokio::time::timeout(RESPONSES_MAX, all).await;
+    in_time.unwrap_or_else(|_| panic!("{name}: no more than {responded} answers"));
 }
 
 #[tokio::test]
@@ -82,15 +82,15 @@ async fn ten_thousand_watchers_and_keep_alives_are_answered_on_one_connection() 
     let (mut client, connection) = builder.handshake(socket).await.expect("handshake");
     tokio::spawn(connection);
     let watches = (0..10_000).map(|at| json!({ "create_request": { "key": format!("{at:04}") } }));
-    are_answered(&mut client, "Watch/Watch", watches.collect()).await;
+    have_responses(&mut client, "Watch/Watch", watches.collect()).await;
     let leases = (1..=10_000).map(|id| json!({ "ID": id }));
-    are_answered(&mut client, "Lease/LeaseKeepAlive", leases.collect()).await;
+    have_responses(&mut client, "Lease/LeaseKeepAlive", leases.collect()).await;
 }
 
 /// The status with which a call ends.
-async fn status(reply: ResponseFuture) -> Result<String, h2::Error> {
-    let reply = reply.await?;
-    let (head, mut body) = reply.into_parts();
+async fn status(response: ResponseFuture) -> Result<String, h2::Error> {
+    let response = response.await?;
+    let (head, mut body) = response.into_parts();
     while let Some(data) = body.data().await {
         let _ = body.flow_control().release_capacity(data?.len());
     }
@@ -155,11 +155,11 @@ async fn a_client_that_learns_late_that_the_member_stops_loses_no_write() {
     }
     let count = writes.len();
     let mut acknowledged = 1;
-    for (at, (reply, _request)) in writes.into_iter().enumerate() {
-        match status(reply).await {
+    for (at, (response, _request)) in writes.into_iter().enumerate() {
+        match status(response).await {
             Ok(status) => assert_eq!(status, "0"),
             // Begun in the moment in which the client learned of the stop. Clients repeat such a call themselves.
-            Err(error) if at + 1 == count && is_refused(&error) => break,
+            Err(error) if at + 1 == count && is_rejected(&error) => break,
             Err(error) => panic!("write {at} of {count}: {error}"),
         }
         acknowledged += 1;
@@ -173,7 +173,7 @@ async fn a_client_that_learns_late_that_the_member_stops_loses_no_write() {
 }
 
 /// The member ended the connection without a fault and never took the call.
-fn is_refused(error: &h2::Error) -> bool {
+fn is_rejected(error: &h2::Error) -> bool {
     error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR)
 }
 
@@ -185,8 +185,8 @@ async fn revision(member: &Member) -> i64 {
         key: Bytes::from_static(b"k"),
         ..pb::RangeRequest::default()
     };
-    let reply = client.range(request).await.expect("range").into_inner();
-    reply.header.expect("header").revision
+    let response = client.range(request).await.expect("range").into_inner();
+    response.header.expect("header").revision
 }
 
 /// A stopping member waits 5 s for clients that still send requests, but disconnects silent ones after 1 s. A write
@@ -208,7 +208,7 @@ async fn accepts_a_write_after_silence(silence: Duration) -> bool {
     let put = [json!({ "key": "bbbb", "value": "bbbb" })];
     // Proves that writes on this connection arrive.
     let _first = call(&mut client, "KV/Put", &put);
-    let deadline = Instant::now() + ANSWERS_MAX;
+    let deadline = Instant::now() + RESPONSES_MAX;
     while revision(&member).await < 2 {
         assert!(Instant::now() < deadline, "the first write is not applied");
         tokio::time::sleep(Duration::from_millis(10)).await;

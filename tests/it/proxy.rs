@@ -78,8 +78,8 @@ fn call(address: &str, path: &str, headers: &str, body: &str) -> (String, String
 /// The lines of a watch.
 fn watch(address: &str, create: &str) -> impl Iterator<Item = String> + use<> {
     let mut stream = TcpStream::connect(address).expect("connect");
-    let patience = Some(Duration::from_secs(60));
-    stream.set_read_timeout(patience).expect("timeout");
+    let timeout = Some(Duration::from_secs(60));
+    stream.set_read_timeout(timeout).expect("timeout");
     let body = format!("{{\"create_request\":{create}}}");
     let request = format!(
         "POST /v3/watch HTTP/1.1\r\nHost: {address}\r\nContent-Length: {}\r\n\r\n{body}",
@@ -242,13 +242,13 @@ fn a_namespace_hides_the_inspection_service() {
         (&["--namespace=team/"], "501 Not Implemented"),
     ] {
         let proxy = start("grpc-proxy", &member.endpoint, flags);
-        let answer = call(
+        let response = call(
             &proxy.address,
             "inspection/history",
             "",
             r#"{"key":"YQ=="}"#,
         );
-        assert_eq!(answer.0, format!("HTTP/1.1 {status}"), "{}", answer.1);
+        assert_eq!(response.0, format!("HTTP/1.1 {status}"), "{}", response.1);
     }
 }
 
@@ -283,7 +283,7 @@ fn shared_watches_prefer_a_member_with_a_leader_but_need_none() {
         &["--heartbeat-interval=50", "--election-timeout=500"],
     );
     minority.truncate(1);
-    let deadline = std::time::Instant::now() + connection::PATIENCE;
+    let deadline = std::time::Instant::now() + connection::TIMEOUT;
     while metric(&minority[0].endpoint, "etcd_server_has_leader ") != "0" {
         assert!(std::time::Instant::now() < deadline, "the leader stays");
         std::thread::sleep(Duration::from_millis(50));
@@ -354,9 +354,9 @@ fn pages_of_strangers_cannot_use_a_proxy() {
     assert_ne!(status, "HTTP/1.1 421 Misdirected Request");
     assert_eq!(allowed.as_deref(), Some("http://a.example"));
     assert_eq!(ask("localhost", "http://b.example").1, None);
-    let refused = ask("evil.example", "http://a.example");
+    let rejected = ask("evil.example", "http://a.example");
     assert_eq!(
-        refused,
+        rejected,
         ("HTTP/1.1 421 Misdirected Request".to_owned(), None)
     );
 }

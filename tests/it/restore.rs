@@ -9,7 +9,7 @@ use crate::member::Member;
 /// The exit status for a mistake that a restart does not mend.
 const EXIT_CONFIG: i32 = 78;
 /// Maximum time until a member that waits for the others is accepted.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn run(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output();
@@ -47,7 +47,7 @@ pub fn restore(members: &[Member], number: usize, snapshot: &str) {
 }
 
 /// Starts a member that has to end by itself, and returns its log.
-fn is_refused(member: &mut Member) -> String {
+fn is_rejected(member: &mut Member) -> String {
     member.start_again();
     let status = member.wait();
     let log = member.log();
@@ -70,7 +70,7 @@ fn only_members_with_the_restored_data_belong_to_a_restored_cluster() {
     let old_data = directory.path().join("old");
     fs::rename(members[2].data_dir(), &old_data).expect("rename");
     restore(&members, 2, snapshot);
-    let log = is_refused(&mut members[2]);
+    let log = is_rejected(&mut members[2]);
     assert!(log.contains("is still running at"), "{log}");
     assert!(log.contains("etcdctl member replace m2 m2"), "{log}");
     assert!(etcdctl(&members[0], &["get", "k"]).contains("later"));
@@ -87,12 +87,12 @@ fn only_members_with_the_restored_data_belong_to_a_restored_cluster() {
     let restored_data = directory.path().join("restored");
     fs::rename(members[2].data_dir(), &restored_data).expect("rename");
     fs::rename(&old_data, members[2].data_dir()).expect("rename");
-    let log = is_refused(&mut members[2]);
+    let log = is_rejected(&mut members[2]);
     assert!(log.contains("has diverged from that of"), "{log}");
 
     // Or it has none.
     fs::remove_dir_all(members[2].data_dir()).expect("remove");
-    let log = is_refused(&mut members[2]);
+    let log = is_rejected(&mut members[2]);
     assert!(log.contains("etcdutl snapshot restore"), "{log}");
 
     // With the same snapshot it belongs to them, however late it comes.
@@ -100,7 +100,7 @@ fn only_members_with_the_restored_data_belong_to_a_restored_cluster() {
     let _ = fs::remove_dir_all(members[2].data_dir());
     fs::rename(&restored_data, members[2].data_dir()).expect("rename");
     members[2].restart();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     for (key, value) in [("k", "saved"), ("k2", "new")] {
         while !etcdctl(&members[2], &["get", key]).contains(value) {
             assert!(Instant::now() < deadline, "{key} is not {value}");
@@ -109,7 +109,7 @@ fn only_members_with_the_restored_data_belong_to_a_restored_cluster() {
 }
 
 fn wait_for_line(member: &Member, line: &str) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !member.log().contains(line) {
         assert!(Instant::now() < deadline, "no {line}: {}", member.log());
         std::thread::sleep(Duration::from_millis(10));

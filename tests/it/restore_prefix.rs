@@ -196,7 +196,7 @@ fn a_change_during_the_question_is_reported_and_stays() {
     ok(&member, "put /a 1");
     ok(&member, "put /b 1");
     ok(&member, "del --prefix /");
-    for answer in ["n", "y"] {
+    for response in ["n", "y"] {
         let terminal = nix::pty::openpty(None, None).expect("terminal");
         let mut restore = command(&member, "restore --prefix / --revision 3");
         restore
@@ -209,12 +209,12 @@ fn a_change_during_the_question_is_reported_and_stays() {
         assert_eq!(ok(&member, "get /b"), "");
         ok(&member, "put /a concurrent");
         let mut keyboard = File::from(terminal.master);
-        writeln!(keyboard, "{answer}").expect("answer");
+        writeln!(keyboard, "{response}").expect("answer");
         let mut shown = String::new();
         out.read_to_string(&mut shown).expect("result");
         assert!(!child.wait().expect("exit").success());
         let is_reported = shown.contains("not restored:\n  ! \"/a\"\nRestored 1 of 2 keys");
-        assert_eq!(is_reported, answer == "y", "{shown}");
+        assert_eq!(is_reported, response == "y", "{shown}");
     }
     assert_eq!(ok(&member, "get --prefix /"), "/a\nconcurrent\n/b\n1\n");
 }

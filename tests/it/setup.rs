@@ -69,10 +69,10 @@ fn a_cluster_grows_replaces_a_member_and_recovers() {
     assert_eq!(a.etcdctl("put kept 1"), "OK\n");
     assert!(a.data_directories()[1].starts_with("member.before-init-"));
     let join = format!("cluster join {}", token(&first));
-    b.refuses(&join.replace("etcd1-", "etcd1-A"), "mistyped");
-    b.refuses(&format!("{join} --name a"), "already named a");
-    b.refuses(&format!("{join} --replace a"), "member a is running");
-    b.refuses(&format!("{join} --replace x"), "no member x");
+    b.rejects(&join.replace("etcd1-", "etcd1-A"), "mistyped");
+    b.rejects(&format!("{join} --name a"), "already named a");
+    b.rejects(&format!("{join} --replace a"), "member a is running");
+    b.rejects(&format!("{join} --replace x"), "no member x");
     std::thread::scope(|scope| {
         scope.spawn(|| b.converges(&join));
         scope.spawn(|| c.etcd(&join));
@@ -82,8 +82,8 @@ fn a_cluster_grows_replaces_a_member_and_recovers() {
         b.settings()
             .contains("ETCD_AUTO_COMPACTION_RETENTION=\"168h0m0s\"")
     );
-    d.refuses(&join, "used up");
-    b.refuses("cluster recover", "quorum is not lost");
+    d.rejects(&join, "used up");
+    b.rejects("cluster recover", "quorum is not lost");
 
     b.power_off();
     let revoked = c.etcd("cluster invite");
@@ -92,9 +92,9 @@ fn a_cluster_grows_replaces_a_member_and_recovers() {
         token(&c.etcd("cluster invite"))
     ));
     c.etcd(&format!("cluster invite --revoke {}", revoked["token_id"]));
-    d.refuses(&format!("cluster join {}", token(&revoked)), "revoked");
+    d.rejects(&format!("cluster join {}", token(&revoked)), "revoked");
     let join = format!("cluster join {}", token(&c.etcd("cluster invite")));
-    d.refuses(&join, "--replace b if it is dead");
+    d.rejects(&join, "--replace b if it is dead");
     d.converges(&format!("{join} --replace b"));
     assert_eq!(voters(&d), "a c d");
 
@@ -126,7 +126,7 @@ fn a_cluster_grows_replaces_a_member_and_recovers() {
             .contains("compacted")
     );
     let join = format!("cluster join {}", token(&recovered));
-    a.refuses(&join, "has been removed");
+    a.rejects(&join, "has been removed");
     a.converges("cluster leave --force");
     a.etcd(&join);
     d.systemctl("stop etcd.service");
@@ -162,15 +162,15 @@ fn credentials_are_issued_rotated_and_revoked_on_all_members() {
         ),
         ("1\n".to_owned(), 1)
     );
-    b.refuses(&join, "has data");
+    b.rejects(&join, "has data");
     b.etcd("cluster leave --force");
     b.etcd(&join);
 
-    a.refuses("cert issue web", "--prefix or --admin");
+    a.rejects("cert issue web", "--prefix or --admin");
     a.converges("cert issue web --prefix /web/");
     b.converges("cert issue db --for patroni --prefix /db/");
     b.converges("cert issue alice --for browser --admin --valid-for 2d");
-    a.refuses("cert issue db --for json", "--reset-password");
+    a.rejects("cert issue db --for json", "--reset-password");
     assert_eq!(
         [
             put_as(&a, "web", "/web/1"),
@@ -192,7 +192,7 @@ fn credentials_are_issued_rotated_and_revoked_on_all_members() {
     assert_eq!(b.converges("cert rotate-ca")["finished"], false);
     assert!(!peer_ca().contains(&old));
     assert_eq!(put_as(&a, "web", "/web/2"), "OK\n");
-    a.refuses("cert rotate-ca --finish", "etcd cert issue web --for pem");
+    a.rejects("cert rotate-ca --finish", "etcd cert issue web --for pem");
     a.converges("cert issue web");
     b.etcd("cert issue db --for json");
 
@@ -265,17 +265,17 @@ fn a_cluster_is_restored_from_its_configuration() {
     a.etcdctl("put key before");
     a.etcdctl(&format!("snapshot save {snapshot}"));
     a.etcdctl("put key after");
-    a.refuses(
+    a.rejects(
         &format!("cluster restore {snapshot}"),
         "On b, run etcd cluster restore --prepare",
     );
     let elsewhere = a.path("bin").display().to_string();
-    b.refuses(
+    b.rejects(
         &format!("cluster restore --prepare --from {elsewhere}"),
         "cannot read the archive",
     );
     b.converges(&format!("cluster restore --prepare {snapshot}"));
-    a.refuses("cluster restore", "ETCD_BACKUP_TO is not set");
+    a.rejects("cluster restore", "ETCD_BACKUP_TO is not set");
     let abandoned = a.converges(&format!("cluster restore {snapshot}"));
     // Once more, before the names have been published.
     let first = a.etcd(&format!("cluster restore {snapshot} --again"));
@@ -289,7 +289,7 @@ fn a_cluster_is_restored_from_its_configuration() {
         .strip_prefix("etcd ")
         .unwrap();
     fs::write(b.path("other.db"), "other").unwrap();
-    b.refuses(
+    b.rejects(
         &follow.replace(&snapshot, b.path("other.db").to_str().unwrap()),
         "is not the snapshot",
     );
@@ -308,8 +308,8 @@ fn a_cluster_is_restored_from_its_configuration() {
     // A lost disk never leads to an empty cluster.
     [&a, &b].into_iter().for_each(Host::power_off);
     fs::remove_dir_all(a.path("var/lib/etcd/member")).unwrap();
-    a.refuses(INIT, "lost its data");
-    a.refuses(follow, "already taken part");
+    a.rejects(INIT, "lost its data");
+    a.rejects(follow, "already taken part");
     assert!(a.etcd(&format!("cluster restore {snapshot} --alone"))["token"].is_string());
     assert_eq!(
         (a.etcdctl("get key --print-value-only"), voters(&a)),
@@ -342,9 +342,9 @@ fn plaintext_cluster<const N: usize>(names: [&str; N]) -> [Host; N] {
 fn a_plaintext_cluster_is_secured() {
     let [a, b, c] = plaintext_cluster(["a", "b", "c"]);
     let plaintext = format!("--endpoints=http://127.0.0.1:{} put key 1", a.client_port);
-    a.refuses(INIT, "etcd cluster secure");
+    a.rejects(INIT, "etcd cluster secure");
     let secure = format!("cluster secure {}", token(&a.converges("cluster secure")));
-    b.refuses("cluster secure", "a has already created the CAs");
+    b.rejects("cluster secure", "a has already created the CAs");
     assert_eq!(b.etcd(&secure)["unprepared"], json!(["c"]));
     c.converges(&secure);
     a.etcd("cluster secure");
@@ -438,9 +438,9 @@ fn repair_rebuilds_a_database_and_replaces_a_member() {
     a.etcdctl("put after 1");
     assert_eq!(a.etcd("cluster repair")["changed"], false);
     let member_dir = a.path("var/lib/etcd/member");
-    let repair = |damage: &dyn Fn(), kind: &str| {
+    let repair = |corruption: &dyn Fn(), kind: &str| {
         a.systemctl("stop etcd.service");
-        damage();
+        corruption();
         assert_eq!(a.etcd("cluster repair --dry-run")["repair"], kind);
         assert_eq!(a.etcd("cluster repair")["repair"], kind);
         wait_for("promotion", || (voters(&b) == "a b c").then_some(()));
@@ -454,6 +454,6 @@ fn repair_rebuilds_a_database_and_replaces_a_member() {
         members
     );
     let members = b.etcdctl("member list");
-    let damage = || disks::damage_value(&member_dir.join("snap/db"));
-    assert_eq!(repair(&damage, "database"), members);
+    let corruption = || disks::corrupt_value(&member_dir.join("snap/db"));
+    assert_eq!(repair(&corruption, "database"), members);
 }

@@ -12,7 +12,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role};
 
-const ANSWER_MAX: Duration = Duration::from_secs(20);
+const RESPONSE_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Deserialize)]
 pub struct Session {
@@ -46,7 +46,7 @@ impl Session {
                 socket.send(message(sent)).await.expect("send");
                 continue;
             }
-            let received = tokio::time::timeout(ANSWER_MAX, socket.next()).await;
+            let received = tokio::time::timeout(RESPONSE_MAX, socket.next()).await;
             let received = match received {
                 Ok(Some(Ok(Message::Text(text)))) => named(&text),
                 Ok(Some(Ok(Message::Pong(content)))) => {

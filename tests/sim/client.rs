@@ -17,7 +17,7 @@ pub(crate) enum Kind {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum ClientResponse {
     Wrote(Outcome),
     Read(Seen),
 }
@@ -31,7 +31,7 @@ pub(crate) struct Operation {
     pub(crate) key: Bytes,
     pub(crate) called: Micros,
     /// When and with what it returned; never, if the client gave up.
-    pub(crate) returned: Option<(Micros, Answer)>,
+    pub(crate) returned: Option<(Micros, ClientResponse)>,
 }
 
 /// Does one operation after the other, each at a member of its choice.

@@ -20,7 +20,7 @@
 //! in one direction, disks stall and tear what was not synced, members crash, freeze, join, leave and lag. Then the
 //! world heals, and the cluster must agree and serve within a time limit. The checks in `checks/` watch throughout.
 //!
-//! In every fourth run, a minority of the disks also lose data and fill up (`world/damage.rs`).
+//! In every fourth run, a minority of the disks also lose data and fill up (`world/corruption.rs`).
 //!
 //! Which kinds of failure a run has, and how often, is drawn from its seed too: a run with all of them at
 //! once rarely gets far enough to break anything interesting.
@@ -51,7 +51,7 @@ const SMOKE_SEEDS: u64 = 60;
 /// Seeds of leaders that stop.
 const STOPS_SEEDS: [u64; 4] = [1, 2, 3, 4];
 /// Seeds with rare damage: a compaction after the loss of records in a page (the first two), and a header of an earlier file.
-const DAMAGE_SEEDS: [u64; 3] = [155, 183, 3355];
+const CORRUPTION_SEEDS: [u64; 3] = [155, 183, 3355];
 /// Seeds of leaders that crash or go silent.
 const FAILOVER_SEEDS: u64 = 4;
 /// Seeds a planted fault may take to be found. The rarest shows in one of 25.
@@ -119,11 +119,11 @@ fn main() -> ExitCode {
     } else {
         // The longest first, so that all threads finish at about the same time.
         (Fault::ALL.into_iter().map(planted))
-            .chain([away(), twice(7), every_copy_damaged()])
+            .chain([away(), twice(7), every_copy_corrupt()])
             .chain(STOPS_SEEDS.map(|seed| stops(seed, false)))
             .chain((1..=FAILOVER_SEEDS).map(failovers))
             .chain((1..=SMOKE_SEEDS).map(random_failures))
-            .chain(DAMAGE_SEEDS.map(random_failures))
+            .chain(CORRUPTION_SEEDS.map(random_failures))
             .collect()
     };
     let print_panic = std::panic::take_hook();
@@ -183,9 +183,9 @@ fn away() -> Trial {
     })
 }
 
-fn every_copy_damaged() -> Trial {
+fn every_copy_corrupt() -> Trial {
     Trial::test("every_copy_damaged", || {
-        World::every_copy_damaged().map_err(Failed::from)
+        World::every_copy_corrupt().map_err(Failed::from)
     })
 }
 

@@ -155,14 +155,14 @@ impl Outbox for Deliveries {
         has_room
     }
 
-    fn send(&mut self, stream: StreamId, reply: Delivery) {
-        self.0.entry(stream).or_default().push(reply);
+    fn send(&mut self, stream: StreamId, response: Delivery) {
+        self.0.entry(stream).or_default().push(response);
     }
 }
 
 impl Up {
     /// What the raft thread does before it takes an input.
-    pub(crate) fn look_at_marks(&mut self) {
+    pub(crate) fn poll_progress(&mut self) {
         self.driver.core.persisted(self.persisted);
     }
 
@@ -174,11 +174,12 @@ impl Up {
 }
 
 impl Member {
-    /// A member that has yet to start for the first time; the founding members are 1 to `founders`.
-    pub(crate) fn new(id: u64, founders: u64, swarm: &Swarm) -> Self {
-        let found = Bootstrap::new_cluster(MemberId(id), (1..=founders).map(member).collect());
+    /// A member that has yet to start for the first time; the founding members are 1 to `initial_members`.
+    pub(crate) fn new(id: u64, initial_members: u64, swarm: &Swarm) -> Self {
+        let found =
+            Bootstrap::new_cluster(MemberId(id), (1..=initial_members).map(member).collect());
         let bootstrap = Bootstrap {
-            is_new_cluster: id <= founders,
+            is_new_cluster: id <= initial_members,
             ..found
         };
         // Nobody dials here.

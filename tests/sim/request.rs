@@ -85,10 +85,10 @@ pub(crate) fn read(state: &Published, key: &Bytes) -> Result<Seen, MvccError> {
         key: key.clone(),
         ..RangeRequest::default()
     };
-    let answer = state.mvcc.range(&request)?;
+    let response = state.mvcc.range(&request)?;
     Ok(Seen {
         revision: state.mvcc.revision(),
-        value: answer.kvs.first().map(value),
+        value: response.kvs.first().map(value),
     })
 }
 

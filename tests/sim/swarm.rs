@@ -7,7 +7,7 @@ use crate::random::{MILLISECOND, Micros, Random, SECOND};
 
 /// Something that happens to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Trouble {
+pub(crate) enum FaultKind {
     Crash,
     /// In the middle of its next write.
     CrashWriting,
@@ -26,8 +26,8 @@ pub(crate) enum Trouble {
     /// Nobody can open connections to a member, whose own connections still carry raft's messages.
     BlockPeerPort,
     /// These three only hit bad disks.
-    DamageDatabase,
-    DamageLog,
+    CorruptDatabase,
+    CorruptLog,
     FillDisk,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Swarm {
     pub(crate) bad_disks: u64,
     pub(crate) clients: u64,
     /// How long clients wait for an answer, at least and at most.
-    pub(crate) patience: (Micros, Micros),
+    pub(crate) timeout: (Micros, Micros),
     pub(crate) lease_holders: u64,
     pub(crate) lease_seconds: i64,
     pub(crate) lease_checkpoints: bool,
@@ -60,8 +60,8 @@ pub(crate) struct Swarm {
     /// Number of different leader priorities.
     pub(crate) priorities: u64,
     pub(crate) quality: Quality,
-    pub(crate) troubles: Vec<Trouble>,
-    pub(crate) trouble_every_max: Micros,
+    pub(crate) faults: Vec<FaultKind>,
+    pub(crate) fault_every_max: Micros,
     pub(crate) sync_max: Micros,
     pub(crate) apply_max: Micros,
     /// Entries between checkpoints.
@@ -86,7 +86,7 @@ impl Swarm {
             others: 0,
             bad_disks: 0,
             clients: 0,
-            patience: (SECOND, 2 * SECOND),
+            timeout: (SECOND, 2 * SECOND),
             lease_holders: 0,
             lease_seconds: 2,
             lease_checkpoints: false,
@@ -94,8 +94,8 @@ impl Swarm {
             pre_vote: true,
             priorities: 1,
             quality: Quality::PERFECT,
-            troubles: Vec::new(),
-            trouble_every_max: SECOND,
+            faults: Vec::new(),
+            fault_every_max: SECOND,
             sync_max: 2 * MILLISECOND,
             apply_max: 2 * MILLISECOND,
             checkpoint_every: 500,
@@ -111,11 +111,11 @@ impl Swarm {
     }
 
     /// Gives a minority bad disks. Other changes of members could make that a majority.
-    pub(crate) fn add_damage(&mut self, damage: &[Trouble]) {
+    pub(crate) fn add_corruption(&mut self, corruption: &[FaultKind]) {
         self.voters = self.voters.max(3);
         self.bad_disks = self.voters / 2;
-        self.troubles.retain(|it| *it != Trouble::ChangeMembers);
-        self.troubles.extend(damage);
+        self.faults.retain(|it| *it != FaultKind::ChangeMembers);
+        self.faults.extend(corruption);
     }
 
     pub(crate) fn priority(&self, id: u64) -> i64 {
@@ -135,31 +135,31 @@ impl Swarm {
 
     pub(crate) fn draw(random: &mut Random) -> Self {
         let some = |random: &mut Random, choices: &[u64]| random.pick(choices).unwrap_or(0);
-        let mut troubles = Vec::new();
-        for trouble in [
-            Trouble::Crash,
-            Trouble::CrashWriting,
-            Trouble::CrashWriting,
-            Trouble::CrashAll,
-            Trouble::Split,
-            Trouble::IsolateLeader,
-            Trouble::FalseDeathNotice,
-            Trouble::Clog,
-            Trouble::Freeze,
-            Trouble::StallDisk,
-            Trouble::FailDisk,
-            Trouble::Transfer,
-            Trouble::ChangeMembers,
-            Trouble::ChangeMembers,
-            Trouble::BlockPeerPort,
+        let mut faults = Vec::new();
+        for fault in [
+            FaultKind::Crash,
+            FaultKind::CrashWriting,
+            FaultKind::CrashWriting,
+            FaultKind::CrashAll,
+            FaultKind::Split,
+            FaultKind::IsolateLeader,
+            FaultKind::FalseDeathNotice,
+            FaultKind::Clog,
+            FaultKind::Freeze,
+            FaultKind::StallDisk,
+            FaultKind::FailDisk,
+            FaultKind::Transfer,
+            FaultKind::ChangeMembers,
+            FaultKind::ChangeMembers,
+            FaultKind::BlockPeerPort,
         ] {
             if random.one_in(2) {
-                troubles.push(trouble);
+                faults.push(fault);
             }
         }
         let voters = some(random, &[3, 3, 3, 3, 5, 5, 1]);
         if voters == 1 {
-            troubles.push(Trouble::ChangeMembers);
+            faults.push(FaultKind::ChangeMembers);
         }
         use Implementation::{Current, Earlier, Upstream};
         let other = random
@@ -175,7 +175,7 @@ impl Swarm {
             lease_seconds: if lease_checkpoints { 5 } else { 2 },
             lease_checkpoints,
             clients: random.between(1, 11),
-            patience: (100 * MILLISECOND, SECOND),
+            timeout: (100 * MILLISECOND, SECOND),
             lease_holders: random.between(0, 4),
             watchers: random.between(0, 4),
             pre_vote: !random.one_in(4),
@@ -187,8 +187,8 @@ impl Swarm {
                 late_one_in: some(random, &[0, 0, 200, 20]),
                 snapshot_lost_one_in: some(random, &[0, 4, 2]),
             },
-            troubles,
-            trouble_every_max: some(random, &[1_000, 3_000, 6_000]) * MILLISECOND,
+            faults,
+            fault_every_max: some(random, &[1_000, 3_000, 6_000]) * MILLISECOND,
             sync_max: some(random, &[1, 10, 80]) * MILLISECOND,
             apply_max: some(random, &[1, 5, 50]) * MILLISECOND,
             checkpoint_every: some(random, &[20, 100, 400]),

@@ -1,12 +1,12 @@
 //! The world: one queue of events in virtual time, the members, the network, those who use the cluster.
 
 mod clients;
-mod damage;
+mod corruption;
 mod drive;
+mod fault;
 mod implementations;
 mod leases;
 mod scenarios;
-mod trouble;
 mod watchers;
 
 use std::cmp::Reverse;
@@ -25,11 +25,11 @@ use crate::member::Member;
 use crate::net::Net;
 use crate::random::{MILLISECOND, Micros, Random, SECOND};
 use crate::request::{MemberChange, hash, members};
-use crate::swarm::{Implementation, Swarm, Trouble};
+use crate::swarm::{FaultKind, Implementation, Swarm};
 use crate::trace::Trace;
 
 /// How long things go wrong.
-const TROUBLED_TIME: Micros = 25 * SECOND;
+const FAULT_TIME: Micros = 25 * SECOND;
 /// How long a healed cluster may take to agree and serve.
 const HEALING_TIME: Micros = 40 * SECOND;
 /// Operations of each kind a client completes in a healed world.
@@ -71,8 +71,8 @@ enum Event {
     /// Takes the next step of all replacements.
     Replace,
     Compact,
-    Trouble,
-    Mend,
+    FaultKind,
+    TailRepair,
 }
 
 /// What travels with a snapshot message.
@@ -163,7 +163,7 @@ pub(crate) struct World {
     member_changes: BTreeMap<Bytes, MemberChange>,
     /// The new ID of each member that is being replaced.
     replacements: BTreeMap<u64, u64>,
-    replicas: Arc<damage::Replicas>,
+    replicas: Arc<corruption::Replicas>,
     next_operation: u64,
     /// Operations without a result.
     given_up: u64,
@@ -193,7 +193,7 @@ impl World {
         let mut swarm = Swarm::draw(&mut random);
         if let Some(Fault::SkipReadQuorum | Fault::TwoAreQuorum) = fault {
             // These only show while two members believe that they lead, which is rare otherwise.
-            swarm.troubles = vec![Trouble::IsolateLeader];
+            swarm.faults = vec![FaultKind::IsolateLeader];
         }
         if fault == Some(Fault::TwoAreQuorum) {
             swarm.voters = 5;
@@ -202,11 +202,11 @@ impl World {
             // These need a leader of etcd that is replaced while it runs.
             (swarm.other, swarm.others) = (Implementation::Upstream, 1 << random.between(1, 4));
             (swarm.voters, swarm.lease_holders, swarm.pre_vote) = (3, 3, true);
-            swarm.troubles = vec![Trouble::IsolateLeader, Trouble::Freeze];
+            swarm.faults = vec![FaultKind::IsolateLeader, FaultKind::Freeze];
         }
         if fault == Some(Fault::RepeatAbandoned) {
             (swarm.other, swarm.voters) = (Implementation::Current, 3);
-            swarm.troubles = vec![Trouble::IsolateLeader];
+            swarm.faults = vec![FaultKind::IsolateLeader];
         }
         if fault == Some(Fault::KeepLeaseCheckpoint) {
             (
@@ -214,24 +214,24 @@ impl World {
                 swarm.lease_seconds,
                 swarm.lease_holders,
             ) = (true, 5, 3);
-            swarm.troubles = vec![Trouble::Transfer];
+            swarm.faults = vec![FaultKind::Transfer];
         }
-        use Trouble::{DamageDatabase, DamageLog, FillDisk};
+        use FaultKind::{CorruptDatabase, CorruptLog, FillDisk};
         match fault {
             None if seed % 4 == 3 => {
-                swarm.add_damage(&[
-                    DamageDatabase,
-                    DamageDatabase,
-                    DamageDatabase,
-                    DamageLog,
+                swarm.add_corruption(&[
+                    CorruptDatabase,
+                    CorruptDatabase,
+                    CorruptDatabase,
+                    CorruptLog,
                     FillDisk,
                 ]);
             }
-            Some(Fault::ZerosForDamage | Fault::RebuildDropsLog) => {
-                swarm.add_damage(&[DamageDatabase; 5])
+            Some(Fault::ZerosForCorruption | Fault::RebuildDropsLog) => {
+                swarm.add_corruption(&[CorruptDatabase; 5])
             }
-            Some(Fault::IgnoreSyncMarker | Fault::KeepIdAfterLogDamage) => {
-                swarm.add_damage(&[DamageLog; 5])
+            Some(Fault::IgnoreSyncMarker | Fault::KeepIdAfterLogCorruption) => {
+                swarm.add_corruption(&[CorruptLog; 5])
             }
             _ => {}
         }
@@ -300,10 +300,10 @@ impl World {
     /// Runs both phases.
     pub(crate) fn run(mut self) -> Result<Summary, String> {
         self.begin();
-        self.after(SECOND, 2 * SECOND, Event::Trouble);
-        self.run_until(TROUBLED_TIME, |_| false)?;
+        self.after(SECOND, 2 * SECOND, Event::FaultKind);
+        self.run_until(FAULT_TIME, |_| false)?;
         self.heal();
-        let has_recovered = self.run_until(TROUBLED_TIME + HEALING_TIME, Self::has_recovered)?;
+        let has_recovered = self.run_until(FAULT_TIME + HEALING_TIME, Self::has_recovered)?;
         if !has_recovered {
             return Err(format!("no recovery: {}", self.describe()));
         }
@@ -397,8 +397,8 @@ impl World {
             Event::FreeSpace(id) => self.free_space(id),
             Event::Replace => self.replace(),
             Event::Compact => self.compact(),
-            Event::Trouble => self.trouble(),
-            Event::Mend => self.net.mend(),
+            Event::FaultKind => self.fault(),
+            Event::TailRepair => self.net.mend(),
         }
     }
 

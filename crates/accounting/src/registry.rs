@@ -67,7 +67,7 @@ impl Clients {
     }
 
     /// Reclaims memory, and moves the window. Never ends.
-    pub async fn keep(self: Arc<Self>) {
+    pub async fn run(self: Arc<Self>) {
         loop {
             // By sleeping, because the time in which this process is paused is no stall of its clients.
             for _ in 0..INTERVAL.as_millis() / TICK.as_millis() {

@@ -68,8 +68,8 @@ impl TestMember {
             while let Ok((stream, _)) = listener.accept().await {
                 let services = services.clone();
                 let service = hyper::service::service_fn(move |request| {
-                    let reply = services.call(Default::default(), None, request);
-                    async { Ok::<_, Infallible>(reply.await) }
+                    let response = services.call(Default::default(), None, request);
+                    async { Ok::<_, Infallible>(response.await) }
                 });
                 let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
                     .serve_connection(TokioIo::new(stream), service);

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 
 use super::clock::local;
 use super::name::{Name, TimelineId};
-use super::timeline::{Stretch, Target, Timeline};
+use super::timeline::{RecoveryWindow, Target, Timeline};
 
 /// Why a file is not used.
 pub(super) const CONFLICTING: &str = "is of one of two clusters that wrote to the same timeline";
@@ -28,19 +28,19 @@ impl Catalog {
                 catalog.unusable.push((path, foreign));
                 continue;
             };
-            let damage = match name.bytes() {
+            let corruption = match name.bytes() {
                 _ if bytes == 0 => Some("is empty"),
                 Some(written) if written != bytes => Some("is truncated or damaged"),
                 _ => None,
             };
             let timeline = catalog.timeline_mut(name.timeline());
-            match (name, damage) {
+            match (name, corruption) {
                 (Name::Link(link), _) => timeline.links.push(link),
                 (Name::Snapshot(snapshot), None) => timeline.snapshots.push(snapshot),
                 (Name::Log(log), None) => timeline.logs.push(log),
-                (_, Some(damage)) => {
+                (_, Some(corruption)) => {
                     timeline.unusable.push(name);
-                    catalog.unusable.push((path, damage));
+                    catalog.unusable.push((path, corruption));
                 }
             }
         }
@@ -87,17 +87,17 @@ impl Catalog {
 
 /// The recovery points on either side of a target, to add to an error.
 pub(super) fn nearest(timelines: &[&Timeline], target: Target) -> String {
-    let stretches = timelines.iter().flat_map(|timeline| timeline.stretches());
-    let (before, after): (Vec<_>, Vec<_>) = stretches.partition(|it| target.is_after(&it.first));
-    let order = |time: Timestamp, stretch: &Stretch| match target {
-        Target::Revision(_) | Target::Index(_) => (stretch.first.revision, time),
+    let windows = timelines.iter().flat_map(|timeline| timeline.windows());
+    let (before, after): (Vec<_>, Vec<_>) = windows.partition(|it| target.is_after(&it.first));
+    let order = |time: Timestamp, window: &RecoveryWindow| match target {
+        Target::Revision(_) | Target::Index(_) => (window.first.revision, time),
         Target::Latest | Target::Time(_) => (0, time),
     };
     let before = before.iter().max_by_key(|it| order(it.last_time, it));
     let after = after.iter().min_by_key(|it| order(it.first_time, it));
-    let said = |stretch: &Stretch| {
-        let (from, to) = (local(stretch.first_time), local(stretch.last_time));
-        let revision = stretch.first.revision;
+    let said = |window: &RecoveryWindow| {
+        let (from, to) = (local(window.first_time), local(window.last_time));
+        let revision = window.first.revision;
         match from == to {
             true => format!("{from} (revision {revision})"),
             false => format!("{from} (revision {revision}) to {to}"),
@@ -147,8 +147,8 @@ pub(super) mod tests {
             "a-0 05 s16",
             "a-0 06 s30",
         ]);
-        let stretches = catalog.timelines[0].stretches();
-        let found: Vec<_> = stretches
+        let windows = catalog.timelines[0].windows();
+        let found: Vec<_> = windows
             .iter()
             .map(|it| (it.first.index, it.last_index, it.last_time))
             .collect();
@@ -190,7 +190,7 @@ pub(super) mod tests {
         assert_eq!(said, ["is empty", "is truncated or damaged", foreign]);
         let timeline = &catalog.timelines[0];
         assert_eq!((timeline.last_index(), timeline.highest_revision()), (9, 8));
-        assert_eq!(timeline.stretches(), []);
+        assert_eq!(timeline.windows(), []);
     }
 
     #[test]

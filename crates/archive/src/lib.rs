@@ -32,7 +32,9 @@ mod tests;
 mod timeline;
 mod verification;
 
-pub use archiver::{Archiver, Downloaded, Entries, Environment, FollowError, News, Source, Spool};
+pub use archiver::{
+    Archiver, ArchiverEvent, Downloaded, Entries, Environment, FollowError, Source, Spool,
+};
 pub use catalog::Catalog;
 pub use clock::{TimeBounds, at_millisecond, local};
 pub use log_file::ArchivedEntry;
@@ -46,7 +48,7 @@ pub use recovery::{Archive, Recovered, Replayed};
 pub use recovery_target::parse as parse_time;
 pub use replay::Replay;
 pub use retention::Retention;
-pub use selection::Wanted;
+pub use selection::RecoveryOptions;
 pub use snapshot::{index_and_revision, last_revision};
-pub use timeline::{Stretch, Target, Timeline};
+pub use timeline::{RecoveryWindow, Target, Timeline};
 pub use verification::verify;

@@ -295,10 +295,10 @@ mod tests {
             assert!(read(name, &packed[..length]).is_err(), "{length} bytes");
         }
         for at in 0..packed.len() {
-            let mut damaged = packed.to_vec();
-            damaged[at] ^= 0x10;
+            let mut corrupt = packed.to_vec();
+            corrupt[at] ^= 0x10;
             // The gzip header has bytes that mean nothing.
-            let read = read(name, &damaged);
+            let read = read(name, &corrupt);
             assert!(read.is_err() || read.unwrap() == entries, "byte {at}");
         }
         let longer = LogName {
@@ -310,8 +310,8 @@ mod tests {
             ..name
         };
         for other in [longer, of_another_history] {
-            let refused = read(other, &packed).unwrap_err().to_string();
-            assert!(refused.contains("do not match its name"), "{refused}");
+            let rejected = read(other, &packed).unwrap_err().to_string();
+            assert!(rejected.contains("do not match its name"), "{rejected}");
         }
     }
 }

@@ -38,8 +38,8 @@ pub struct TimelineId {
 
 impl TimelineId {
     pub fn parse(text: &str) -> Option<Self> {
-        let (chain, number) = text.split_once("-t").unwrap_or((text, "0.0"));
-        let (cluster, restore) = chain.split_once('-')?;
+        let (selector, number) = text.split_once("-t").unwrap_or((text, "0.0"));
+        let (cluster, restore) = selector.split_once('-')?;
         let (generation, nonce) = number.split_once('.')?;
         let id = Self {
             generation: generation.parse().ok()?,
@@ -73,9 +73,9 @@ impl TimelineId {
     }
 
     /// Whether a value of `--timeline` selects it: its name, or the part up to the cluster, the restore or the generation.
-    pub fn is_selected_by(self, chain: &str) -> bool {
+    pub fn is_selected_by(self, timeline_selector: &str) -> bool {
         let selector = self.selector();
-        let rest = selector.strip_prefix(chain);
+        let rest = selector.strip_prefix(timeline_selector);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['-', '.']))
     }
 
@@ -415,14 +415,14 @@ mod tests {
     #[test]
     fn chain_selects_by_cluster_restore_or_generation() {
         let [old, new] = ["a1-0", "a1-0-t12.000000ff"].map(|id| TimelineId::parse(id).unwrap());
-        let selected = |chain: &str| [old, new].map(|id| id.is_selected_by(chain));
+        let selected = |selector: &str| [old, new].map(|id| id.is_selected_by(selector));
         assert_eq!(selected("a1"), [true, true]);
         assert_eq!(selected("a1-0"), [true, true]);
         assert_eq!(selected(&old.selector()), [true, false]);
         assert_eq!(selected("a1-0-t12"), [false, true]);
         assert_eq!(selected(&new.selector()), [false, true]);
-        for chain in ["", "a", "a1-0-t1"] {
-            assert_eq!(selected(chain), [false, false], "{chain}");
+        for selector in ["", "a", "a1-0-t1"] {
+            assert_eq!(selected(selector), [false, false], "{selector}");
         }
     }
 

@@ -11,7 +11,7 @@ use super::clock::{second_after, second_before};
 use super::log_file::{ArchivedEntry, DecodedLog, FileError};
 use super::name::{SnapshotName, TimelineId};
 use super::reader::{Piece, read};
-use super::selection::{RecoveryError, Wanted};
+use super::selection::{RecoveryError, RecoveryOptions};
 use super::storage::Storage;
 use super::timeline::{Target, Timeline};
 use etcd_base::fault::{Fault, is_planted};
@@ -69,7 +69,10 @@ impl Archive {
     }
 
     /// The timelines that have a target, the best first.
-    pub async fn timelines_of(&self, wanted: &Wanted) -> Result<Vec<&Timeline>, RecoveryError> {
+    pub async fn timelines_of(
+        &self,
+        wanted: &RecoveryOptions,
+    ) -> Result<Vec<&Timeline>, RecoveryError> {
         let ids = self.catalog.select(&*self.storage, wanted).await?;
         let timeline = |id: &TimelineId| self.catalog.timeline(*id);
         Ok(ids.iter().filter_map(timeline).collect())
@@ -78,10 +81,10 @@ impl Archive {
     /// The state of a target. Needs the directory for itself.
     pub async fn recover<S: Replayed>(
         &self,
-        wanted: &Wanted,
+        wanted: &RecoveryOptions,
         scratch: &Path,
     ) -> Result<Recovered<S>, RecoveryError> {
-        let exact = Wanted {
+        let exact = RecoveryOptions {
             accepts_earlier: false,
             ..wanted.clone()
         };
@@ -99,7 +102,7 @@ impl Archive {
             // There is room for one state at a time, so the best is replayed again if none is exact.
             attempts.push(attempts[0]);
         }
-        let mut refusal = None;
+        let mut rejection = None;
         for (attempt, timeline) in attempts.iter().enumerate() {
             let takes_any = wanted.accepts_earlier && attempt + 1 == attempts.len();
             let why = match self
@@ -110,23 +113,23 @@ impl Archive {
                     found.shortfall = found.shortfall.or(shortfall);
                     return Ok(found);
                 }
-                Ok(found) => self.refusal(wanted, &found)?,
+                Ok(found) => self.rejection(wanted, &found)?,
                 Err(RecoveryError::NotCovered(why)) => why,
                 Err(other) => return Err(other),
             };
-            refusal.get_or_insert(why);
+            rejection.get_or_insert(why);
         }
-        Err(RecoveryError::NotCovered(refusal.unwrap_or_default()))
+        Err(RecoveryError::NotCovered(rejection.unwrap_or_default()))
     }
 
-    fn refusal<S: Replayed>(
+    fn rejection<S: Replayed>(
         &self,
-        wanted: &Wanted,
+        wanted: &RecoveryOptions,
         found: &Recovered<S>,
     ) -> Result<String, RecoveryError> {
         let why = found.shortfall.as_deref().unwrap_or_default();
         let (time, (_, revision)) = (local(found.time), found.state.position());
-        let timelines = self.catalog.selected(wanted.chain.as_deref())?;
+        let timelines = self.catalog.selected(wanted.selector.as_deref())?;
         Ok(format!(
             "{why}. The nearest earlier recovery point is revision {revision} at {time}: add --accept-earlier to restore it. \
              According to the archive's file names, {}",
@@ -143,7 +146,7 @@ impl Archive {
         let copy = scratch.join("archived.db");
         let path = self.storage.download(&name.to_string(), &copy).await;
         let path = path.map_err(|error| FileError::of(name, error))?;
-        let damaged =
+        let corrupt =
             |why: &dyn std::fmt::Display| FileError::Lost(format!("{name} is damaged: {why}"));
         // Lacking the right to read it is no damage.
         if let Err(error) = std::fs::File::open(&path) {
@@ -152,9 +155,9 @@ impl Archive {
                 _ => FileError::Unavailable(format!("could not read {name}: {error}")),
             });
         }
-        match S::load(&path, &scratch.join("state")).map_err(|why| damaged(&why))? {
+        match S::load(&path, &scratch.join("state")).map_err(|why| corrupt(&why))? {
             Ok(state) if state.position() != (name.index, name.revision) => {
-                Err(damaged(&"its content does not match its name"))
+                Err(corrupt(&"its content does not match its name"))
             }
             loaded => Ok(loaded.map_err(failed)),
         }

@@ -47,7 +47,7 @@ impl Retention {
     }
 
     /// The files that the archiver of a timeline deletes.
-    pub fn surplus(&self, catalog: &Catalog, own: TimelineId) -> Vec<String> {
+    pub fn obsolete(&self, catalog: &Catalog, own: TimelineId) -> Vec<String> {
         // A snapshot from the future would take the place of real ones, so it neither counts nor is deleted.
         let now = catalog
             .timeline(own)
@@ -76,7 +76,7 @@ impl Retention {
         let Some(window) = window.or(snapshots.map(|it| it.time).max()) else {
             return Vec::new();
         };
-        let mut surplus = Vec::new();
+        let mut obsolete = Vec::new();
         for timeline in &lineage {
             let mut needed = window_snapshots(timeline, window, timeline.id == own);
             let base = needed.iter().map(|snapshot| snapshot.index).min();
@@ -112,11 +112,11 @@ impl Retention {
                 Name::Log(it) => base.is_some_and(|base| it.last_index < base),
                 Name::Link(_) => false,
             };
-            let damaged = timeline.unusable.iter().filter(is_expired).copied();
-            let files = files.filter(|name| !is_needed(name)).chain(damaged);
-            surplus.extend(files.map(|name| name.to_string()));
+            let corrupt = timeline.unusable.iter().filter(is_expired).copied();
+            let files = files.filter(|name| !is_needed(name)).chain(corrupt);
+            obsolete.extend(files.map(|name| name.to_string()));
         }
-        surplus
+        obsolete
     }
 }
 
@@ -217,8 +217,8 @@ mod tests {
     }
 
     fn left(files: &[(String, u64)], keep: Retention) -> Catalog {
-        let surplus = keep.surplus(&Catalog::new(files.iter().cloned()), own());
-        let left = files.iter().filter(|(path, _)| !surplus.contains(path));
+        let obsolete = keep.obsolete(&Catalog::new(files.iter().cloned()), own());
+        let left = files.iter().filter(|(path, _)| !obsolete.contains(path));
         Catalog::new(left.cloned())
     }
 
@@ -244,8 +244,8 @@ mod tests {
                 "2026-12-20T23:30:00Z",
             ]
         );
-        let stretches = timeline.stretches();
-        let first_whole = &stretches[2];
+        let windows = timeline.windows();
+        let first_whole = &windows[2];
         assert_eq!(first_whole.first, timeline.snapshots[2]);
         assert_eq!(first_whole.last_index, 10 * (48 * 20));
         assert_eq!(timeline.logs.len(), 6);
@@ -260,7 +260,7 @@ mod tests {
             weeks: 0,
         };
         let rest = left(&files, none);
-        assert_eq!(rest.timelines[0].stretches().len(), 1);
+        assert_eq!(rest.timelines[0].windows().len(), 1);
         assert_eq!(
             (
                 rest.timelines[0].snapshots.len(),
@@ -273,7 +273,7 @@ mod tests {
         assert_eq!(left(&files, KEEP).timelines[0].snapshots.len(), 6);
         // A second snapshot within the first hour.
         assert_eq!(left(&archive(0..1), KEEP).timelines[0].snapshots.len(), 2);
-        assert!(KEEP.surplus(&Catalog::default(), own()).is_empty());
+        assert!(KEEP.obsolete(&Catalog::default(), own()).is_empty());
     }
 
     #[test]
@@ -287,10 +287,7 @@ mod tests {
         // It does not take the place of another.
         let mut files = archive(0..1);
         kept(&mut files, 2);
-        assert_eq!(
-            left(&files, KEEP).timelines[0].stretches()[0].first.index,
-            0
-        );
+        assert_eq!(left(&files, KEEP).timelines[0].windows()[0].first.index, 0);
     }
 
     #[test]
@@ -329,11 +326,11 @@ mod tests {
     #[test]
     fn a_snapshot_from_the_future_takes_no_place() {
         let mut files = archive(0..10);
-        let before = KEEP.surplus(&Catalog::new(files.clone()), own());
+        let before = KEEP.obsolete(&Catalog::new(files.clone()), own());
         files.push((
             "a-0/etcd-20280101T000000Z-rev15-entry15-00000000000000ab-9b.db".to_owned(),
             9,
         ));
-        assert_eq!(KEEP.surplus(&Catalog::new(files), own()), before);
+        assert_eq!(KEEP.obsolete(&Catalog::new(files), own()), before);
     }
 }

@@ -33,24 +33,26 @@ impl From<FileError> for RecoveryError {
 
 /// What the operator asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct RecoveryOptions {
     pub target: Target,
     /// Restricts the timelines; see [`TimelineId::is_selected_by`].
-    pub chain: Option<String>,
+    pub selector: Option<String>,
     /// Whether the nearest earlier recovery point will do if the target is not covered.
     pub accepts_earlier: bool,
 }
 
 impl Catalog {
     /// The timelines that `--timeline` selects, or all.
-    pub fn selected(&self, chain: Option<&str>) -> Result<Vec<&Timeline>, RecoveryError> {
+    pub fn selected(&self, selector: Option<&str>) -> Result<Vec<&Timeline>, RecoveryError> {
         let all: Vec<_> = self.timelines.iter().collect();
-        let Some(chain) = chain else { return Ok(all) };
+        let Some(selector) = selector else {
+            return Ok(all);
+        };
         let mut selected = all.clone();
-        selected.retain(|timeline| timeline.id.is_selected_by(chain));
+        selected.retain(|timeline| timeline.id.is_selected_by(selector));
         match selected.is_empty() {
             true => Err(RecoveryError::NotCovered(format!(
-                "the archive has no history {chain:?}; {}",
+                "the archive has no history {selector:?}; {}",
                 choices(&all)
             ))),
             false => Ok(selected),
@@ -61,9 +63,9 @@ impl Catalog {
     pub(super) async fn select(
         &self,
         storage: &dyn Storage,
-        wanted: &Wanted,
+        wanted: &RecoveryOptions,
     ) -> Result<Vec<TimelineId>, RecoveryError> {
-        let mut timelines = self.selected(wanted.chain.as_deref())?;
+        let mut timelines = self.selected(wanted.selector.as_deref())?;
         timelines.retain(|timeline| timeline.ends().is_some());
         self.require_one_cluster(&timelines)?;
         let mut candidates = candidates(&timelines, wanted.target);
@@ -217,10 +219,10 @@ mod tests {
     use crate::catalog::tests::{at, catalog};
     use crate::tests::memory::Memory;
 
-    async fn select(catalog: &Catalog, target: Target, chain: Option<&str>) -> String {
-        let wanted = Wanted {
+    async fn select(catalog: &Catalog, target: Target, selector: Option<&str>) -> String {
+        let wanted = RecoveryOptions {
             target,
-            chain: chain.map(str::to_owned),
+            selector: selector.map(str::to_owned),
             accepts_earlier: false,
         };
         match catalog.select(&Memory::default(), &wanted).await {

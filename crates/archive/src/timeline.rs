@@ -31,7 +31,7 @@ pub struct Timeline {
 
 /// Recovery points without a gap.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stretch {
+pub struct RecoveryWindow {
     pub first: SnapshotName,
     /// The first time that can be restored.
     pub first_time: Timestamp,
@@ -186,18 +186,18 @@ impl Timeline {
     }
 
     /// What can be restored, oldest first.
-    pub fn stretches(&self) -> Vec<Stretch> {
-        let mut stretches: Vec<Stretch> = Vec::new();
+    pub fn windows(&self) -> Vec<RecoveryWindow> {
+        let mut windows: Vec<RecoveryWindow> = Vec::new();
         for &first in &self.snapshots {
-            let before = stretches.last();
+            let before = windows.last();
             if before.is_none_or(|before| before.last_index < first.index) {
-                stretches.push(self.stretch_from(first));
+                windows.push(self.stretch_from(first));
             }
         }
-        stretches
+        windows
     }
 
-    fn stretch_from(&self, first: SnapshotName) -> Stretch {
+    fn stretch_from(&self, first: SnapshotName) -> RecoveryWindow {
         let path = self.path_after(first.index);
         let last_index = path.last().map_or(first.index, |log| log.last_index);
         // The files that a restore relies on.
@@ -226,7 +226,7 @@ impl Timeline {
         while let Some((from, _)) = uncertain.pop_if(|(_, to)| *to > last_time) {
             last_time = last_time.min(from);
         }
-        Stretch {
+        RecoveryWindow {
             first,
             first_time,
             last_index,

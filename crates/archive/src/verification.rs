@@ -10,7 +10,7 @@ use super::name::SnapshotName;
 use super::reader::{Piece, read};
 use super::recovery::{Archive, Replayed};
 use super::replay::Replay;
-use super::selection::Wanted;
+use super::selection::RecoveryOptions;
 use super::timeline::{Target, Timeline};
 use etcd_base::pb::archivepb::KnownHash;
 use etcd_base::types::BoxError;
@@ -33,30 +33,30 @@ pub struct Verified {
 /// a restore uses, must equal the state that the log leads to.
 pub async fn verify(
     archive: &Archive,
-    chain: Option<String>,
+    selector: Option<String>,
     scratch: &Path,
 ) -> Result<Verified, BoxError> {
-    let wanted = Wanted {
+    let wanted = RecoveryOptions {
         target: Target::Latest,
-        chain,
+        selector,
         accepts_earlier: false,
     };
     let timelines = archive.timelines_of(&wanted).await?;
     let timeline = timelines.into_iter().find(|it| !it.snapshots.is_empty());
     let timeline = timeline.ok_or("there is no snapshot")?;
-    let stretch = timeline.stretches().pop().ok_or("there is no snapshot")?;
+    let window = timeline.windows().pop().ok_or("there is no snapshot")?;
     if let Some(name) = timeline.unusable.first() {
         return Err(format!("{name} cannot be used").into());
     }
     if timeline.is_mixed() {
         return Err(format!("{} has files of two histories", timeline.id).into());
     }
-    if stretch.last_index < timeline.last_index() {
-        return Err(missing(stretch.last_index));
+    if window.last_index < timeline.last_index() {
+        return Err(missing(window.last_index));
     }
     let snapshots = timeline.snapshots.iter().rev().take(2);
     let snapshots: Vec<_> = snapshots
-        .filter(|it| it.index >= stretch.first.index)
+        .filter(|it| it.index >= window.first.index)
         .collect();
     let (mut loaded, mut latest_hash) = (None, None);
     for name in &snapshots {
@@ -109,7 +109,7 @@ pub async fn verify(
         }
     }
     let (index, revision) = replay.position();
-    if index < stretch.last_index {
+    if index < window.last_index {
         return Err(missing(index));
     }
     if hashes == 0 {

@@ -45,11 +45,11 @@ pub enum Fault {
     /// A watcher that needs compacted history is moved past it without being told.
     DropCompacted,
     /// A snapshot has zeros in place of a damaged value.
-    ZerosForDamage,
+    ZerosForCorruption,
     /// A hole in the log counts as a torn write although a sync marker follows it.
     IgnoreSyncMarker,
     /// A member truncates a damaged log and keeps its ID.
-    KeepIdAfterLogDamage,
+    KeepIdAfterLogCorruption,
     /// A database rebuild discards the log.
     RebuildDropsLog,
     /// An archiver continues a timeline because cluster and restore have the same IDs.
@@ -86,9 +86,9 @@ impl Fault {
         Self::LocalLeaseClock,
         Self::SkipRevision,
         Self::DropCompacted,
-        Self::ZerosForDamage,
+        Self::ZerosForCorruption,
         Self::IgnoreSyncMarker,
-        Self::KeepIdAfterLogDamage,
+        Self::KeepIdAfterLogCorruption,
         Self::RebuildDropsLog,
     ];
 }

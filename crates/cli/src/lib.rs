@@ -7,18 +7,18 @@
 
 pub mod clap;
 pub mod complete;
-mod counted;
 pub mod exit;
 pub mod find;
 pub mod flags;
 pub mod groups;
 pub mod help;
 mod output;
+mod plural;
 mod program;
 
-pub use counted::counted;
 pub use flags::{Flag, FlagKind, FlagValue, Flags, HELP};
-pub use output::{complain, emit, say};
+pub use output::{emit, eprint, say};
+pub use plural::counted;
 pub use program::HELP as HELP_COMMAND;
 
 use exit::Failure;

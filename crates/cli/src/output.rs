@@ -18,7 +18,7 @@ pub fn emit(text: &str) -> Result<(), Failure> {
 }
 
 /// Prints a line of text to standard error. If that is closed, there is nowhere left to report it.
-pub fn complain(line: impl std::fmt::Display) {
+pub fn eprint(line: impl std::fmt::Display) {
     let line = line.to_string();
     let _ = writeln!(std::io::stderr(), "{}", without_secrets(&line));
 }

@@ -1,7 +1,7 @@
 //! Runs a command-line program: from the arguments of the process to an exit code.
 
 use super::exit::Failure;
-use super::output::{complain, say};
+use super::output::{eprint, say};
 use super::{Arg, Command, Invocation, Path, Program, complete, find, help};
 use etcd_base::go::quote;
 use std::io::{IsTerminal, Write};
@@ -17,11 +17,11 @@ impl Program {
                 // If stdout is closed, there is nowhere left to report it.
                 let _ = std::io::stdout().flush();
                 if let Some(message) = &failure.message {
-                    complain(format_args!("Error: {message}"));
+                    eprint(format_args!("Error: {message}"));
                     if std::io::stderr().is_terminal()
                         && let Some(hint) = (self.hint)(message)
                     {
-                        complain(format_args!("hint: {hint}"));
+                        eprint(format_args!("hint: {hint}"));
                     }
                 }
                 failure.code
@@ -36,7 +36,7 @@ impl Program {
             && let b"__complete" | b"__completeNoDesc" = first.as_slice()
         {
             let completions = complete::complete(self.root, words, first == b"__complete");
-            complain(completions.stderr.trim_end());
+            eprint(completions.stderr.trim_end());
             return say(completions.stdout.trim_end());
         }
         let (path, rest) = find::find(self.root, args).map_err(|unknown| {
@@ -126,8 +126,8 @@ async fn explain(invocation: Invocation) -> Result<(), Failure> {
         Err(_) => {
             let topics = (0..invocation.args.len()).map(|at| format!("`{}`", invocation.text(at)));
             let topics = topics.collect::<Vec<_>>().join(" ");
-            complain(format_args!("Unknown help topic [{topics}]"));
-            complain(help::usage(&Path(vec![program.root]), help::HelpReader::Script).trim_end());
+            eprint(format_args!("Unknown help topic [{topics}]"));
+            eprint(help::usage(&Path(vec![program.root]), help::HelpReader::Script).trim_end());
             Ok(())
         }
     }

@@ -86,9 +86,9 @@ impl Client {
             }
             if self.needs_new_token(&error) {
                 // Boxed: logging in is itself a unary call.
-                if let Err(refused) = Box::pin(self.log_in(deadline)).await {
-                    self.log_no_token(&refused);
-                    return Err(refused);
+                if let Err(rejected) = Box::pin(self.log_in(deadline)).await {
+                    self.log_no_token(&rejected);
+                    return Err(rejected);
                 }
                 continue;
             }
@@ -209,7 +209,9 @@ impl Client {
                 let mut grpc = self.grpc(connection.clone());
                 match grpc.unary(request, path, ProstCodec::default()).await {
                     Err(_) if connection.was_unsent() => peer = None,
-                    answered => return answered.map(tonic::Response::into_inner).map_err(reworded),
+                    responded => {
+                        return responded.map(tonic::Response::into_inner).map_err(reworded);
+                    }
                 }
             }
         };

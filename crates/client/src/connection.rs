@@ -190,10 +190,10 @@ impl tower::Service<http::Request<Body>> for Connection {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let answer = self.sender.try_send_request(request.map(RequestBody::new));
+        let result = self.sender.try_send_request(request.map(RequestBody::new));
         let unsent = Arc::clone(&self.unsent);
         Box::pin(async move {
-            match answer.await {
+            match result.await {
                 Ok(response) => Ok(response.map(|body| body.map_err(broken as fn(_) -> _))),
                 Err(mut error) => {
                     let kept = error.take_message().is_some();

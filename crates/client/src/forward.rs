@@ -59,7 +59,7 @@ impl Client {
             *request.uri_mut() = Uri::from_parts(uri).unwrap_or_default();
             match connection.call(request).await {
                 Err(status) if connection.was_unsent() => failure = status,
-                answered => return answered,
+                responded => return responded,
             }
         }
         Err(failure)

@@ -30,16 +30,16 @@ pub type KeepAlive = mpsc::Receiver<LeaseKeepAliveResponse>;
 impl Client {
     /// Keeps a lease alive until the receiver is dropped: sends a request at once, then after every third of the TTL.
     pub fn keep_alive(&self, id: i64) -> KeepAlive {
-        let (answers, receiver) = mpsc::channel(RESPONSES_MAX);
-        let first_answer_timeout = match self.inner.config.dial_timeout {
+        let (responses, receiver) = mpsc::channel(RESPONSES_MAX);
+        let first_response_timeout = match self.inner.config.dial_timeout {
             Duration::ZERO => Duration::from_secs(60),
             timeout => timeout + Duration::from_secs(1),
         };
         let task = Task {
             client: self.clone(),
             id,
-            answers,
-            expires: Instant::now() + first_answer_timeout,
+            responses,
+            expires: Instant::now() + first_response_timeout,
             next: Instant::now(),
         };
         tokio::spawn(task.run());
@@ -56,10 +56,10 @@ impl Client {
         }
         loop {
             match self.renew(id).await {
-                Ok(answer) if answer.ttl <= 0 => {
+                Ok(response) if response.ttl <= 0 => {
                     return Err(Error::from_reason(text::LEASE_NOT_FOUND));
                 }
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(status) if is_final(&status) => {
                     return Err(Error::from_status(&status, false));
                 }
@@ -99,7 +99,7 @@ impl Client {
 struct Task {
     client: Client,
     id: i64,
-    answers: mpsc::Sender<LeaseKeepAliveResponse>,
+    responses: mpsc::Sender<LeaseKeepAliveResponse>,
     /// When the lease is considered lost.
     expires: Instant,
     /// When the next request is due.
@@ -110,7 +110,7 @@ impl Task {
     async fn run(mut self) {
         loop {
             let opened = tokio::select! {
-                () = self.answers.closed() => return,
+                () = self.responses.closed() => return,
                 () = tokio::time::sleep_until(self.expires) => return,
                 opened = self.client.open_keep_alive(self.id, true) => opened,
             };
@@ -138,16 +138,16 @@ impl Task {
                         return Continue(());
                     }
                 }
-                () = self.answers.closed() => return Break(()),
+                () = self.responses.closed() => return Break(()),
                 () = tokio::time::sleep_until(self.expires) => return Break(()),
-                answer = stream.message() => match answer {
-                    Ok(Some(answer)) if answer.ttl <= 0 => return Break(()),
-                    Ok(Some(answer)) => {
-                        let ttl = Duration::from_secs(answer.ttl.unsigned_abs()).min(HORIZON);
+                response = stream.message() => match response {
+                    Ok(Some(response)) if response.ttl <= 0 => return Break(()),
+                    Ok(Some(response)) => {
+                        let ttl = Duration::from_secs(response.ttl.unsigned_abs()).min(HORIZON);
                         self.next = Instant::now() + ttl / 3;
                         self.expires = Instant::now() + ttl;
                         // A consumer that does not read misses responses, not renewals.
-                        let _ = self.answers.try_send(answer);
+                        let _ = self.responses.try_send(response);
                     }
                     Ok(None) | Err(_) => return Continue(()),
                 },

@@ -2,7 +2,7 @@
 
 use super::endpoint::Endpoint;
 use etcd_platform::net::{ForwardProxies, Stream};
-use etcd_platform::tls::{self, Distrust};
+use etcd_platform::tls::{self, VerificationError};
 use rustls::pki_types::CertificateDer;
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub struct Probe {
     /// Its certificate in DER.
     pub certificate: Option<Vec<u8>>,
     /// Why the certificate is rejected; `None`: it is accepted, or there is none.
-    pub distrust: Option<Distrust>,
+    pub distrust: Option<VerificationError>,
 }
 
 /// Time limit for each step.
@@ -44,7 +44,7 @@ pub async fn probe(endpoint: &Endpoint, tls: Option<&tls::Client>) -> Probe {
             found.distrust = tls.check(endpoint.server_name(), &chain).err();
         }
     } else {
-        match first_words(endpoint).await {
+        match probe_http(endpoint).await {
             // A TLS server also reports errors in plain HTTP, but its handshake was tried first.
             Some(words) if &words == b"HTTP/" => found.speaks_tls = Some(false),
             words => found.is_silent = words.is_none(),
@@ -86,7 +86,7 @@ async fn certificates_of(endpoint: &Endpoint) -> Vec<CertificateDer<'static>> {
 }
 
 /// How a server answers a plain HTTP request; `None`: not at all. It may also close the connection at once.
-async fn first_words(endpoint: &Endpoint) -> Option<[u8; 5]> {
+async fn probe_http(endpoint: &Endpoint) -> Option<[u8; 5]> {
     let exchange = async {
         let mut head = [0; 5];
         if let Ok(mut stream) = connect(endpoint).await {

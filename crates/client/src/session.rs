@@ -30,11 +30,11 @@ impl Session {
         let granted = client
             .lease_grant(LeaseGrantRequest { ttl, id: 0 }, None)
             .await?;
-        let mut answers = client.keep_alive(granted.id);
+        let mut responses = client.keep_alive(granted.id);
         let lost = CancellationToken::new();
         let report = lost.clone();
         tokio::spawn(async move {
-            while answers.recv().await.is_some() {}
+            while responses.recv().await.is_some() {}
             report.cancel();
         });
         Ok(Self {

@@ -48,7 +48,7 @@ impl Script {
                 let served = Arc::clone(&script);
                 let service = hyper::service::service_fn(move |request| {
                     let script = Arc::clone(&served);
-                    async move { Ok::<_, Infallible>(script.answer(request).await) }
+                    async move { Ok::<_, Infallible>(script.respond(request).await) }
                 });
                 let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
                     .serve_connection(TokioIo::new(stream), service);
@@ -60,7 +60,7 @@ impl Script {
         address
     }
 
-    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
+    async fn respond(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
         match request.uri().path() {
             "/etcdserverpb.KV/Range" => {
                 self.unary::<pb::RangeRequest, pb::RangeResponse>(request)
@@ -114,8 +114,8 @@ impl Script {
         let script = Arc::clone(&self);
         let service = tower::service_fn(
             move |request: tonic::Request<Streaming<pb::WatchRequest>>| {
-                let (answers, receiver) = mpsc::channel(64);
-                tokio::spawn(Arc::clone(&script).serve_watch(request.into_inner(), answers));
+                let (responses, receiver) = mpsc::channel(64);
+                tokio::spawn(Arc::clone(&script).serve_watch(request.into_inner(), responses));
                 async move { Ok(tonic::Response::new(ReceiverStream::new(receiver))) }
             },
         );
@@ -127,7 +127,7 @@ impl Script {
     async fn serve_watch(
         self: Arc<Self>,
         mut requests: Streaming<pb::WatchRequest>,
-        answers: mpsc::Sender<Result<pb::WatchResponse, Status>>,
+        responses: mpsc::Sender<Result<pb::WatchResponse, Status>>,
     ) {
         while let Some(Ok(request)) = requests.next().await {
             self.watched.lock().push(request.request_union.unwrap());
@@ -135,8 +135,8 @@ impl Script {
                 continue;
             };
             let ends = script.last().is_some_and(Result::is_err);
-            for answer in script {
-                let _ = answers.send(answer).await;
+            for response in script {
+                let _ = responses.send(response).await;
             }
             if ends {
                 return;
@@ -149,7 +149,7 @@ impl Script {
         let service = tower::service_fn(
             move |request: tonic::Request<Streaming<pb::LeaseKeepAliveRequest>>| {
                 let script = Arc::clone(&script);
-                let answers = request.into_inner().map(move |request| {
+                let responses = request.into_inner().map(move |request| {
                     let renewal = script.renewals.fetch_add(1, Relaxed) + 1;
                     let ttl = if renewal < 3 { 1 } else { 0 };
                     request.map(|r| pb::LeaseKeepAliveResponse {
@@ -158,7 +158,7 @@ impl Script {
                         ..Default::default()
                     })
                 });
-                async move { Ok(tonic::Response::new(answers)) }
+                async move { Ok(tonic::Response::new(responses)) }
             },
         );
         tonic::server::Grpc::new(ProstCodec::default())
@@ -267,8 +267,8 @@ async fn a_learners_refusal_sends_even_a_write_to_the_next_endpoint() {
     let (first, second) = (Arc::<Script>::default(), Arc::<Script>::default());
     let (a, b) = (first.serve().await, second.serve().await);
     let client = Client::connect(config(&[&a, &b])).await.unwrap();
-    let refusal = Status::failed_precondition(text::NOT_SUPPORTED_FOR_LEARNER);
-    first.fails(std::iter::repeat_n(refusal, 10));
+    let rejection = Status::failed_precondition(text::NOT_SUPPORTED_FOR_LEARNER);
+    first.fails(std::iter::repeat_n(rejection, 10));
     for _ in 0..4 {
         client.put(Default::default(), None).await.unwrap();
     }
@@ -333,11 +333,11 @@ async fn without_a_deadline_the_first_connection_is_limited() {
     let error = client.keep_alive_once(1, None).await.unwrap_err();
     assert!(matches!(error, Error::Unreachable { .. }), "{error}");
 
-    let patient = ClientConfig {
+    let with_long_timeout = ClientConfig {
         dial_timeout: Duration::ZERO,
         ..config(&[&endpoint])
     };
-    let client = Client::connect(patient).await.unwrap();
+    let client = Client::connect(with_long_timeout).await.unwrap();
     let waiting = client.put(Default::default(), None);
     let waited = tokio::time::timeout(ETERNITY, waiting).await;
     assert!(waited.is_err());
@@ -442,11 +442,11 @@ async fn limits_read_as_grpcs() {
         client.put(request, None).await.unwrap_err().to_string(),
         "rpc error: code = ResourceExhausted desc = trying to send message larger than max (22 vs. 10)"
     );
-    let answer = Status::out_of_range(
+    let response = Status::out_of_range(
         "Error, decoded message length too large: found 45 bytes, the limit is: 10 bytes",
     );
     assert_eq!(
-        call::reworded(answer).message(),
+        call::reworded(response).message(),
         "grpc: received message larger than max (45 vs. 10)"
     );
 }
@@ -573,7 +573,7 @@ async fn a_watch_of_compacted_history_ends_with_the_reason() {
 async fn a_refused_watch_says_why_and_leaves_the_others_alone() {
     let (script, client) = one().await;
     let reason = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
-    let refused = pb::WatchResponse {
+    let rejected = pb::WatchResponse {
         created: true,
         canceled: true,
         watch_id: -1,
@@ -592,7 +592,7 @@ async fn a_refused_watch_says_why_and_leaves_the_others_alone() {
     script
         .streams
         .lock()
-        .extend([vec![Ok(refused)], vec![Ok(second), Ok(event)]]);
+        .extend([vec![Ok(rejected)], vec![Ok(second), Ok(event)]]);
     let stream = client.watch_stream(false);
     let mut first = stream.watch(Default::default()).await;
     let mut second = stream.watch(Default::default()).await;
@@ -693,10 +693,10 @@ async fn a_dropped_watcher_is_cancelled_on_the_server() {
 #[tokio::test]
 async fn a_lease_is_kept_alive_until_it_is_gone() {
     let (script, client) = one().await;
-    let mut answers = client.keep_alive(7);
-    assert_eq!(answers.recv().await.unwrap().id, 7);
-    assert!(answers.recv().await.is_some());
-    assert!(answers.recv().await.is_none());
+    let mut responses = client.keep_alive(7);
+    assert_eq!(responses.recv().await.unwrap().id, 7);
+    assert!(responses.recv().await.is_some());
+    assert!(responses.recv().await.is_none());
     assert_eq!(script.renewals.load(Relaxed), 3);
 }
 
@@ -748,8 +748,8 @@ async fn all_who_want_a_lock_exclude_each_other() {
         keys(2).await;
         given_up.cancel();
     };
-    let (refused, ()) = tokio::join!(own.campaign(None, &given_up), giving_up);
-    assert_eq!(refused, Err(Error::Canceled));
+    let (rejected, ()) = tokio::join!(own.campaign(None, &given_up), giving_up);
+    assert_eq!(rejected, Err(Error::Canceled));
     keys(1).await;
 
     let unlocking = async {

@@ -186,7 +186,7 @@ impl Task {
             .retain(|request| matches!(request, RequestUnion::ProgressRequest(_)));
         self.register_next();
         if let Some(command) = first {
-            self.obey(command);
+            self.handle_command(command);
         }
         let (client, dropped) = (self.client.clone(), self.dropped.clone());
         let opening = client.streams(WATCH, receiver, self.require_leader);
@@ -195,7 +195,7 @@ impl Task {
         loop {
             tokio::select! {
                 command = self.commands.recv() => match command {
-                    Some(command) => self.obey(command),
+                    Some(command) => self.handle_command(command),
                     None => return End::Unused,
                 },
                 () = dropped.notified() => self.remove_dropped(),
@@ -216,7 +216,7 @@ impl Task {
         }
     }
 
-    fn obey(&mut self, command: Command) {
+    fn handle_command(&mut self, command: Command) {
         match command {
             Command::Watch(request, responses) => {
                 let is_registering = self.pending().is_some();
@@ -294,8 +294,8 @@ impl Task {
         if response.watch_id == EVERY_WATCHER
             || (response.canceled && !response.cancel_reason.is_empty())
         {
-            let refused = self.watchers.remove(index);
-            refused
+            let rejected = self.watchers.remove(index);
+            rejected
                 .end(Error::from_reason(&response.cancel_reason))
                 .await;
             return;

@@ -18,7 +18,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// Shorter waits are not shown.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn connect(store: &PkiStore, endpoint: &str) -> Result<Client, Error> {
     let path = |name| store.path(name).display().to_string();
@@ -115,7 +115,7 @@ impl<'a> Api<'a> {
     }
 
     /// For requests that wait for other members to start.
-    pub(super) fn patient(self) -> Self {
+    pub(super) fn with_long_timeout(self) -> Self {
         let timeout = self.host.long_timeout();
         Self { timeout, ..self }
     }
@@ -129,7 +129,7 @@ impl<'a> Api<'a> {
         let began = Instant::now();
         loop {
             // A member's answer says more than a failed connection to another one.
-            let (mut answer, mut unreachable) = (None, Error::NoEndpoints);
+            let (mut response, mut unreachable) = (None, Error::NoEndpoints);
             for endpoint in &self.endpoints {
                 match Box::pin(connect(&self.host.store, endpoint)).await {
                     Ok(client) => match Box::pin(request(&client)).await {
@@ -140,19 +140,19 @@ impl<'a> Api<'a> {
                             );
                         }
                         Err(error) if error.is(text::NOT_SUPPORTED_FOR_LEARNER) => {}
-                        Err(error) => answer = Some(error),
+                        Err(error) => response = Some(error),
                     },
                     Err(error) => unreachable = error,
                 }
             }
-            let error = answer.unwrap_or(unreachable);
+            let error = response.unwrap_or(unreachable);
             if began.elapsed() >= self.timeout || self.is_empty() {
                 return Err(format!(
                     "gave up waiting {what}: {error}. See etcdctl doctor on a member"
                 )
                 .into());
             }
-            if began.elapsed() >= PATIENCE {
+            if began.elapsed() >= TIMEOUT {
                 self.host.report.waiting(format!("{what}: {error}"));
             }
             tokio::time::sleep(RETRY_INTERVAL).await;

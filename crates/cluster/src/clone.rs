@@ -37,7 +37,7 @@ impl Host {
         is_stopped().await.map(|()| own.peer_urls.join(","))
     }
 
-    pub(super) async fn refuse_clone(&self) -> Outcome {
+    pub(super) async fn reject_clone(&self) -> Outcome {
         match self.original().await {
             None => Ok(()),
             Some(address) => Err(format!(

@@ -153,7 +153,7 @@ impl Host {
         Ok(state)
     }
 
-    pub(super) fn recall<T: DeserializeOwned>(&self, name: &str) -> Outcome<Option<T>> {
+    pub(super) fn read_journal<T: DeserializeOwned>(&self, name: &str) -> Outcome<Option<T>> {
         let path = self.path(JOURNAL).join(name);
         let parsed = files::read(&path)?.map(|bytes| serde_json::from_slice(&bytes));
         Ok(parsed
@@ -161,7 +161,7 @@ impl Host {
             .map_err(|error| format!("{} is damaged ({error}): remove it", path.display()))?)
     }
 
-    pub(super) fn remember(&self, name: &str, entry: &impl Serialize) -> Outcome {
+    pub(super) fn write_journal(&self, name: &str, entry: &impl Serialize) -> Outcome {
         if !self.is_dry_run() {
             let (directory, access) = (self.path(JOURNAL), FileAccess::of(&self.path("/var/lib"))?);
             // systemd gives it the agent's group.
@@ -178,7 +178,7 @@ impl Host {
     }
 
     /// Removes an entry of the journal, or all of them if `name` is empty.
-    pub(super) fn forget(&self, name: &str) -> Outcome {
+    pub(super) fn clear_journal(&self, name: &str) -> Outcome {
         if !self.is_dry_run() {
             files::remove(&self.path(JOURNAL).join(name))?;
         }

@@ -52,7 +52,9 @@ pub(super) async fn run(host: &Host, options: Join) -> Outcome {
                 return Err(Error::Removed.into());
             }
             // A cluster of two has no quorum without the member that an interrupted join has left stopped.
-            let is_unfinished = host.recall::<Vec<(String, String)>>(JOURNAL)?.is_some();
+            let is_unfinished = host
+                .read_journal::<Vec<(String, String)>>(JOURNAL)?
+                .is_some();
             if is_unfinished
                 && stored.as_ref().is_some_and(|it| !it.is_unused)
                 && host.is_configured(&service.config)
@@ -86,7 +88,7 @@ pub(super) async fn run(host: &Host, options: Join) -> Outcome {
                 &inviter.members,
                 &inherited,
             )?)?;
-            host.remember(JOURNAL, &inherited)?;
+            host.write_journal(JOURNAL, &inherited)?;
             host.enroll(&inviter, &token, &key, &details).await?;
             (details, inviter.members)
         }
@@ -121,7 +123,7 @@ pub(super) async fn run(host: &Host, options: Join) -> Outcome {
     }
     host.wait_for(MEMBER).await?;
     host.announce().await?;
-    host.forget(JOURNAL)?;
+    host.clear_journal(JOURNAL)?;
     if let Some(location) = &options.backup_to {
         host.archive_to(location).await?;
     }
@@ -336,7 +338,7 @@ async fn become_learner(
     let api = host
         .store
         .load()?
-        .map(|state| Api::of_others(host, &state).patient());
+        .map(|state| Api::of_others(host, &state).with_long_timeout());
     // Only steps use it, and a dry run takes none.
     let api = || api.as_ref().ok_or("this host is not enrolled");
     let urls = [peer_url(own)];
@@ -385,7 +387,7 @@ async fn become_learner(
         true => members.to_vec(),
         false => api()?.members().await?,
     };
-    let inherited: Vec<_> = host.recall(JOURNAL)?.unwrap_or_default();
+    let inherited: Vec<_> = host.read_journal(JOURNAL)?.unwrap_or_default();
     host.configure(
         host.plan(&settings(host, config, own, &current, &inherited)?)?,
         true,

@@ -62,7 +62,7 @@ pub(super) async fn run(host: &Host, force: bool) -> Outcome {
     host.stop_member().await?;
     host.set_aside(&config, "leave").await?;
     host.configure(plan, false).await?;
-    host.forget("")?;
+    host.clear_journal("")?;
     if pki.exists() && force {
         // These may be the only copies of the CA keys.
         let aside = files::with_suffix(pki, &data::suffix("leave"));

@@ -73,7 +73,7 @@ pub fn main() -> ExitCode {
     let host = Host::new(report::Report::new(write_out, dry_run), timeout);
     let outcome = runtime.block_on(async {
         if command.acts_as_member() {
-            Box::pin(host.refuse_clone()).await?;
+            Box::pin(host.reject_clone()).await?;
         }
         run(&host, command).await
     });

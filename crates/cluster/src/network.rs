@@ -113,19 +113,19 @@ pub(super) fn listen(address: &str, remotes: &[String]) -> Option<TcpListener> {
 
 /// Fails unless `host:port` leads to this host.
 pub(super) async fn require_own(address: &str) -> Result<(), String> {
-    let refuse = |reason: &dyn std::fmt::Display| {
+    let reject = |reason: &dyn std::fmt::Display| {
         format!("{address} does not lead to this host ({reason}): correct --address")
     };
-    let mut resolved = address.to_socket_addrs().map_err(|error| refuse(&error))?;
+    let mut resolved = address.to_socket_addrs().map_err(|error| reject(&error))?;
     if resolved.any(|it| is_local(it.ip())) {
         return Ok(());
     }
     let listener = listen(address, &[address.to_owned()]);
     reach(&[format!("https://{address}")])
         .await
-        .map_err(|error| refuse(&error))?;
+        .map_err(|error| reject(&error))?;
     match listener.is_some_and(|it| it.accept().is_err()) {
-        true => Err(refuse(&"another host accepts the connection")),
+        true => Err(reject(&"another host accepts the connection")),
         false => Ok(()),
     }
 }

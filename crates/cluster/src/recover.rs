@@ -51,7 +51,7 @@ pub(super) async fn run(host: &Host, omit_damaged: bool) -> Outcome {
     let is_managed = host.store.load()?.is_some();
     let stored = data::stored(&config);
     let has_others = matches!(&stored, Ok(Some(stored)) if !others(stored).is_empty());
-    let earlier = host.recall::<Progress>(JOURNAL)?;
+    let earlier = host.read_journal::<Progress>(JOURNAL)?;
     let is_staged = staging(&config).iter().any(|(_, data)| data.exists());
     let mut progress = match earlier {
         Some(progress) if progress.phase == Phase::Vacated && is_staged => {
@@ -81,7 +81,7 @@ pub(super) async fn run(host: &Host, omit_damaged: bool) -> Outcome {
         host.stop_member().await?;
         host.set_aside(&config, "recover").await?;
         progress.phase = Phase::Vacated;
-        host.remember(JOURNAL, &progress)?;
+        host.write_journal(JOURNAL, &progress)?;
     }
     install(host, &config).await?;
     if is_managed {
@@ -99,7 +99,7 @@ pub(super) async fn run(host: &Host, omit_damaged: bool) -> Outcome {
             .report
             .line("Add members with etcdctl member add --promote."),
     }
-    host.forget(JOURNAL)
+    host.clear_journal(JOURNAL)
 }
 
 /// Stops the member, and creates its new data unless an interrupted run has done so and the member has not run since.
@@ -140,7 +140,7 @@ async fn stage(
             ..progress
         });
     }
-    host.remember(JOURNAL, &progress)?;
+    host.write_journal(JOURNAL, &progress)?;
     host.stop_member().await?;
     let names: Vec<_> = others.iter().map(label).collect();
     let create = async {
@@ -167,7 +167,7 @@ async fn stage(
         };
         host.report.field("revision", recovery.run()?);
         (progress.phase, progress.last_entry) = (Phase::Staged, stored.last_entry);
-        host.remember(JOURNAL, &progress)
+        host.write_journal(JOURNAL, &progress)
     };
     if let Err(error) = host
         .step(

@@ -115,8 +115,8 @@ async fn repair_data(host: &Host, replace: bool) -> Outcome {
 }
 
 /// Fails unless a member that serves clients gains from being stopped.
-async fn require_help(config: &Config, is_log_damaged: bool) -> Outcome {
-    if is_log_damaged {
+async fn require_help(config: &Config, is_log_corrupt: bool) -> Outcome {
+    if is_log_corrupt {
         let text = "a running member repairs its WAL without a restart, unless ETCD_AUTO_REPAIR is off: run etcdctl scrub, or pass --replace";
         return Err(text.into());
     }

@@ -306,7 +306,7 @@ async fn restore_pki(
             .is_none_or(|fetched| fetched.host_key.id() == it.host_key.id())
     };
     if let Some(known) = known.filter(|it| is_same(it) && it.own().is_ok_and(|it| !it.removed)) {
-        let mut is_refused = false;
+        let mut is_rejected = false;
         if let Some(fetched) = &fetched {
             if !known.registry.includes(&fetched.registry) {
                 host.stop(AGENT).await?;
@@ -324,13 +324,13 @@ async fn restore_pki(
                 .current_hosts()
                 .filter(|(id, _)| *id != known.host_key.id())
             {
-                is_refused |= matches!(
+                is_rejected |= matches!(
                     Box::pin(synchronize(&host.store, &other.peer_address)).await,
                     Err(Error::Removed)
                 );
             }
         }
-        if !is_refused {
+        if !is_rejected {
             return host.enrolled().map(Some);
         }
     }
@@ -364,12 +364,12 @@ async fn restore_pki(
         host.store.set_keys_aside(&suffix)?;
     }
     host.enroll(&inviter, &token, &key, details).await?;
-    let forget = |state: &mut PkiState| {
+    let clear_journal = |state: &mut PkiState| {
         state
             .registry
             .remove_hosts(|id, it| id != key.id() && it.peer_address == details.peer_address)
     };
-    host.change_pki("stop trusting this host's former keys", forget)
+    host.change_pki("stop trusting this host's former keys", clear_journal)
         .await?;
     Ok(host
         .store

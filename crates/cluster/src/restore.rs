@@ -15,10 +15,10 @@ use super::recover::running;
 use super::service::{self, MEMBER};
 use super::settings::{initial_cluster, peer_url};
 use super::staging::{clear, install, staging};
-use etcd_archive::Wanted;
+use etcd_archive::RecoveryOptions;
 use etcd_cli::exit::Failure;
 use etcd_config::{Config, InitialCluster};
-use etcd_ctl::archived;
+use etcd_ctl::recovery_flags;
 use etcd_pki::{ClusterMember, files, now, random_hex, time_text};
 use etcd_utl::restore::{DataFormat, RestoreOptions, RestorePoint, restore};
 use etcd_utl::{Bump, check_snapshot};
@@ -70,8 +70,8 @@ pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
     if options.prepare {
         return prepare(host, &config, &point).await;
     }
-    let earlier = host.recall::<Progress>(JOURNAL)?;
-    let mut tokens: Vec<String> = host.recall(TOKENS)?.unwrap_or_default();
+    let earlier = host.read_journal::<Progress>(JOURNAL)?;
+    let mut tokens: Vec<String> = host.read_journal(TOKENS)?.unwrap_or_default();
     let given = options.initial_cluster_token.as_ref();
     let is_same = |it: &Progress| match given {
         Some(token) => it.token == *token,
@@ -128,7 +128,7 @@ pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
     })?;
     let advance = |progress: &mut Progress, phase| {
         progress.phase = phase;
-        host.remember(JOURNAL, progress)
+        host.write_journal(JOURNAL, progress)
     };
 
     if progress.phase < Phase::Staged {
@@ -154,7 +154,7 @@ pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
                 for unit in &progress.units {
                     host.start(unit).await?;
                 }
-                host.forget(JOURNAL)?;
+                host.clear_journal(JOURNAL)?;
             }
             return Err(format!("{error}\nThe data is unchanged").into());
         }
@@ -165,7 +165,7 @@ pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
     }
     if !tokens.contains(&progress.token) {
         tokens.push(progress.token.clone());
-        host.remember(TOKENS, &tokens)?;
+        host.write_journal(TOKENS, &tokens)?;
     }
     install(host, &config).await?;
     host.record_membership(&own.peer_urls, progress.cluster.clone())
@@ -208,7 +208,7 @@ async fn prepare(host: &Host, config: &Config, point: &RestorePoint) -> Outcome 
 
 async fn check_archive(host: &Host, point: &RestorePoint) -> Outcome {
     if let RestorePoint::Archive { location, .. } = point {
-        let archive = archived::open_location(location, &host.backup_variables()?).await;
+        let archive = recovery_flags::open_location(location, &host.backup_variables()?).await;
         let archive = archive
             .map_err(|error| format!("this host cannot read the archive: {}", message(error)))?;
         if archive.catalog.timelines.is_empty() {
@@ -271,10 +271,10 @@ fn point(host: &Host, options: &Restore) -> Outcome<RestorePoint> {
     if let Some(file) = &options.snapshot {
         return Ok(RestorePoint::File(snapshot_path(file)?.into()));
     }
-    let target = archived::target(options.at.as_deref(), options.revision, options.index);
-    let wanted = Wanted {
+    let target = recovery_flags::target(options.at.as_deref(), options.revision, options.index);
+    let wanted = RecoveryOptions {
         target: target.map_err(message)?,
-        chain: options.timeline.clone().filter(|it| !it.is_empty()),
+        selector: options.timeline.clone().filter(|it| !it.is_empty()),
         accepts_earlier: false,
     };
     Ok(RestorePoint::Archive {

@@ -354,7 +354,7 @@ async fn restart_in_turn(
     // A member that is down has to return first, and the first host has no competitor: nobody has a token yet.
     let lock = state
         .as_ref()
-        .map(|state| Api::of_others(host, state).patient());
+        .map(|state| Api::of_others(host, state).with_long_timeout());
     let Some(lock) =
         lock.filter(|it| restarts && is_running && !it.is_empty() && !host.is_dry_run())
     else {
@@ -396,7 +396,7 @@ async fn restart_in_turn(
 /// Each host uses another TTL, by which it recognizes the lease of its own interrupted run.
 async fn acquire(client: &Client, ttl: i64) -> Result<(), etcd_client::Error> {
     let id = RESTART_LEASE;
-    let Err(refused) = client
+    let Err(rejected) = client
         .lease_grant(pb::LeaseGrantRequest { id, ttl }, deadline())
         .await
     else {
@@ -410,7 +410,7 @@ async fn acquire(client: &Client, ttl: i64) -> Result<(), etcd_client::Error> {
         false if held.granted_ttl > 0 => {
             Err(etcd_client::Error::Local("it has the turn".to_owned()))
         }
-        false => Err(refused),
+        false => Err(rejected),
     }
 }
 

@@ -156,11 +156,11 @@ impl Host {
 
     /// Recorded before the settings change, so that an interruption cannot lose the restart.
     pub(super) fn request_restart(&self) -> Outcome {
-        self.remember(RESTART, &())
+        self.write_journal(RESTART, &())
     }
 
     pub(super) fn needs_restart(&self) -> Outcome<bool> {
-        Ok(self.recall::<()>(RESTART)?.is_some())
+        Ok(self.read_journal::<()>(RESTART)?.is_some())
     }
 
     pub(super) async fn stop_member(&self) -> Outcome {
@@ -169,7 +169,7 @@ impl Host {
             self.stop(MEMBER).await?;
         }
         self.would_restart.set(self.is_dry_run());
-        self.forget(RESTART)
+        self.clear_journal(RESTART)
     }
 
     /// Starts the member, or restarts it if `settings_changed` or an interrupted command changed them.

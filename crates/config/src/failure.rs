@@ -3,9 +3,9 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use super::done::{Done, EXIT_CONFIG, exit_code_of};
 use super::environment::EnvironmentError;
 use super::environment_file;
+use super::exit::{Done, EXIT_CONFIG, exit_code_of};
 use super::file::{FileError, LocatedFileError};
 use super::settings::{Origin, Settings};
 use super::sources::Sources;
@@ -75,8 +75,8 @@ impl Misconfiguration {
             exit_code: EXIT_CONFIG,
             ..Done::default()
         };
-        if let Self::File(refusal) = &self {
-            match &refusal.error {
+        if let Self::File(rejection) = &self {
+            match &rejection.error {
                 FileError::Open { kind, .. } => done.exit_code = exit_code_of(*kind),
                 FileError::Urls { .. } => done.stderr = format!("{text}\n"),
                 _ => {}
@@ -116,7 +116,7 @@ impl Misconfiguration {
                 let fix = option.map_or_else(String::new, |option| expects(option.kind));
                 (Some(variable_and_file(variable, sources)), fix)
             }
-            Self::File(refusal) => refusal_advice(refusal),
+            Self::File(rejection) => rejection_advice(rejection),
             Self::Config(error) => {
                 let origin = &settings.get(error.option).origin;
                 (set_by(error.option, origin, sources), error.fix.to_owned())
@@ -125,17 +125,17 @@ impl Misconfiguration {
     }
 }
 
-fn refusal_advice(refusal: &LocatedFileError) -> (Option<String>, String) {
-    let path = refusal.path.display();
-    let set_by = match refusal.line {
+fn rejection_advice(rejection: &LocatedFileError) -> (Option<String>, String) {
+    let path = rejection.path.display();
+    let set_by = match rejection.line {
         Some(line) => format!("{path}:{line}"),
         None => path.to_string(),
     };
-    let key = refusal.key.as_deref();
+    let key = rejection.key.as_deref();
     let option = OPTIONS
         .iter()
         .find(|option| key.is_some() && option.file_path() == key);
-    let fix = match (&refusal.error, option) {
+    let fix = match (&rejection.error, option) {
         (FileError::Open { .. }, _) => {
             "correct the path in --config-file or ETCD_CONFIG_FILE, or make the file readable"
                 .to_owned()
@@ -164,7 +164,7 @@ fn refusal_advice(refusal: &LocatedFileError) -> (Option<String>, String) {
 }
 
 /// The end of a process whose log cannot be opened: etcd's message, where the outputs were set, and what to do.
-pub fn log_refused(settings: &Settings, error: impl fmt::Display, exit_code: u8) -> Done {
+pub fn log_rejected(settings: &Settings, error: impl fmt::Display, exit_code: u8) -> Done {
     let option = "log-outputs";
     let set_by = set_by(
         option,
@@ -239,7 +239,7 @@ impl fmt::Display for Misconfiguration {
         match self {
             Self::Positional(word) => write!(f, "{} is not a valid flag", quote(word)),
             Self::Environment(error) => error.fmt(f),
-            Self::File(refusal) => refusal.error.fmt(f),
+            Self::File(rejection) => rejection.error.fmt(f),
             Self::Config(error) => error.fmt(f),
         }
     }

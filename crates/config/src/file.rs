@@ -101,7 +101,7 @@ pub(super) fn read(
     };
     let root = yaml::parse(text).map_err(|error| LocatedFileError {
         line: error.line,
-        ..file.refuse(FileError::Yaml(error.to_string()), None)
+        ..file.reject(FileError::Yaml(error.to_string()), None)
     })?;
     file.keys = KeyIndex::new(text);
     match root {
@@ -110,7 +110,7 @@ pub(super) fn read(
         other => {
             let kind = other.json_kind();
             let text = format!("{kind} into Go value of type embed.configYAML");
-            Err(file.refuse(FileError::Kind(text), None))
+            Err(file.reject(FileError::Kind(text), None))
         }
     }
 }
@@ -159,10 +159,10 @@ impl File<'_> {
             YamlNode::Null => return Ok(()),
             other => mismatch(&other, path, go_type),
         };
-        Err(self.refuse(error, Some(path)))
+        Err(self.reject(error, Some(path)))
     }
 
-    fn refuse(&self, error: FileError, key: Option<&str>) -> LocatedFileError {
+    fn reject(&self, error: FileError, key: Option<&str>) -> LocatedFileError {
         LocatedFileError {
             error,
             path: self.path.to_owned(),
@@ -196,7 +196,7 @@ impl File<'_> {
                     Some(key) if !key.is_inline => value_of(at, path, &node, &so_far),
                     _ => Err(error),
                 })
-                .map_err(|error| self.refuse(error, Some(path)))?,
+                .map_err(|error| self.reject(error, Some(path)))?,
         };
         self.settings.set(at, value, origin);
         Ok(())
@@ -394,14 +394,14 @@ mod tests {
 
     fn error(text: &str) -> String {
         let mut settings = Settings::defaults();
-        let refusal = read(
+        let rejection = read(
             Path::new("c"),
             text.as_bytes(),
             &mut settings,
             &mut Vec::new(),
         );
-        let refusal = refusal.unwrap_err();
-        refusal.error.to_string()
+        let rejection = rejection.unwrap_err();
+        rejection.error.to_string()
     }
 
     /// The texts are etcd 3.7.1's output for the same files.

@@ -83,7 +83,7 @@ pub(super) fn gather(sources: &Sources<'_>, flags: Settings, notes: &mut Vec<Lin
             notes.extend(unintended::odd_values(&settings, sources));
             Vec::new()
         }
-        Err(refusal) => vec![Misconfiguration::File(refusal)],
+        Err(rejection) => vec![Misconfiguration::File(rejection)],
     };
     RawSettings {
         settings,

@@ -87,7 +87,7 @@ impl InitialCluster {
         log: &dyn Fn(Line),
     ) -> Result<(), Mismatch> {
         let own = self.urls_of(name)?;
-        same_places(advertised, own, log).map_err(|mismatch| Mismatch {
+        same_addresses(advertised, own, log).map_err(|mismatch| Mismatch {
             text: explain(name, advertised, own, &mismatch.text),
             ..mismatch
         })
@@ -139,7 +139,7 @@ impl fmt::Display for InitialCluster {
 }
 
 /// Compares two lists as text, and by address where the texts differ.
-pub fn same_places(a: &[Url], b: &[Url], log: &dyn Fn(Line)) -> Result<(), Mismatch> {
+pub fn same_addresses(a: &[Url], b: &[Url], log: &dyn Fn(Line)) -> Result<(), Mismatch> {
     if a.len() != b.len() {
         return Err(format!("len({}) != len({})", quoted(a), quoted(b)).into());
     }
@@ -161,7 +161,7 @@ pub fn same_places(a: &[Url], b: &[Url], log: &dyn Fn(Line)) -> Result<(), Misma
         urls.collect::<Result<Vec<_>, _>>()
     };
     let (a, b) = (resolved(a)?, resolved(b)?);
-    if lead_to_the_same(&a, &b) {
+    if resolve_to_same_addresses(&a, &b) {
         return Ok(());
     }
     // etcd compares the first address of each.
@@ -181,7 +181,7 @@ pub fn same_places(a: &[Url], b: &[Url], log: &dyn Fn(Line)) -> Result<(), Misma
 
 /// Whether each place of one list has one of its own in the other, with an address in common. A host can have several
 /// addresses, in any order.
-fn lead_to_the_same(a: &[Vec<String>], b: &[Vec<String>]) -> bool {
+fn resolve_to_same_addresses(a: &[Vec<String>], b: &[Vec<String>]) -> bool {
     let mut left: Vec<_> = b.iter().collect();
     a.iter().all(|place| {
         let same = left
@@ -303,7 +303,7 @@ mod tests {
             let addresses = |host: &&str| host.split(' ').map(str::to_owned).collect();
             hosts.iter().map(addresses).collect()
         };
-        let same = |a: &[&str], b: &[&str]| lead_to_the_same(&places(a), &places(b));
+        let same = |a: &[&str], b: &[&str]| resolve_to_same_addresses(&places(a), &places(b));
         assert!(same(&["v6 v4", "x"], &["x", "v4"]));
         assert!(!same(&["v6 v4", "v4"], &["v4", "x"]));
         assert!(!same(&["v6 v4"], &["x"]));

@@ -10,8 +10,8 @@ use clap::Parser;
 use super::commands::{
     ConfigCommand, DiscoveryCommand, DiscoveryTask, Form, Input, MemberInput, SampleFormat, Task,
 };
-use super::done::{Done, EXIT_FAILURE, EXIT_USAGE};
 use super::environment::{DEFAULT_PREFIX, FOREIGN};
+use super::exit::{Done, EXIT_FAILURE, EXIT_USAGE};
 use super::failure::{Misconfiguration, set_by};
 use super::gather::{file_path, gather};
 use super::model::Config;
@@ -32,7 +32,7 @@ pub(super) fn discovery<'a>(sources: &Sources<'a>) -> Result<Sources<'a>, Done> 
     let words = sources.words.iter().skip(1);
     let command = DiscoveryCommand::try_parse_from(words).map_err(|error| not_run(&error))?;
     let DiscoveryTask::Check(input) = command.task;
-    let given = Given::read(sources, &input);
+    let given = MemberSources::read(sources, &input);
     let given = given.map_err(|reason| Done::failed(EXIT_FAILURE, reason))?;
     Ok(given.sources)
 }
@@ -64,7 +64,7 @@ pub(super) fn run(sources: &Sources<'_>) -> Inspected {
         Err(error) => return Inspected::Done(not_run(&error)),
     };
     Inspected::Done(match command.task {
-        Task::Check(input) => match Given::read(sources, &input.member) {
+        Task::Check(input) => match MemberSources::read(sources, &input.member) {
             Ok(given) => return Inspected::Check(Box::new(Check::of(given, input.write_out))),
             Err(reason) => Done::failed(EXIT_FAILURE, reason),
         },
@@ -108,7 +108,7 @@ pub struct Check {
 }
 
 impl Check {
-    fn of(given: Given<'_>, form: Form) -> Self {
+    fn of(given: MemberSources<'_>, form: Form) -> Self {
         let (mut report, config) = examine(&given.sources);
         report.problems.splice(0..0, given.problem());
         Self {
@@ -137,7 +137,7 @@ impl Check {
 
 /// Reads the configuration `input` describes and prints what `print` makes of it.
 fn examined(sources: &Sources<'_>, input: &Input, print: impl Fn(&Report) -> String) -> Done {
-    let given = match Given::read(sources, &input.member) {
+    let given = match MemberSources::read(sources, &input.member) {
         Ok(given) => given,
         Err(reason) => return Done::failed(EXIT_FAILURE, reason),
     };
@@ -150,13 +150,13 @@ fn examined(sources: &Sources<'_>, input: &Input, print: impl Fn(&Report) -> Str
 }
 
 /// What a member would read.
-struct Given<'a> {
+struct MemberSources<'a> {
     sources: Sources<'a>,
     unit: Option<Unit>,
     unread_files: Vec<PathBuf>,
 }
 
-impl<'a> Given<'a> {
+impl<'a> MemberSources<'a> {
     fn read(sources: &Sources<'a>, input: &MemberInput) -> Result<Self, String> {
         let mut given = Self {
             sources: Sources {
@@ -227,8 +227,8 @@ pub(super) fn examine(sources: &Sources<'_>) -> (Report, Option<Config>) {
     }
     let (settings, config) = match raw.resolve(sources, &mut notes) {
         Ok(config) => (config.settings.clone(), Some(config)),
-        Err(refused) => {
-            let (error, settings) = *refused;
+        Err(rejected) => {
+            let (error, settings) = *rejected;
             problems.push(error.problem(&settings, sources));
             (settings, None)
         }

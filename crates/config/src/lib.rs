@@ -29,10 +29,10 @@ mod audit;
 mod command_line;
 mod commands;
 pub mod diagnostics;
-mod done;
 mod edit;
 mod environment;
 mod environment_file;
+mod exit;
 mod failure;
 mod file;
 pub mod gates;
@@ -63,11 +63,11 @@ mod yaml;
 mod yaml_events;
 
 pub use diagnostics::Problem;
-pub use done::{Done, EXIT_CONFIG, EXIT_FAILURE, EXIT_USAGE, exit_code_of};
 pub use edit::edit;
-pub use failure::log_refused;
+pub use exit::{Done, EXIT_CONFIG, EXIT_FAILURE, EXIT_USAGE, exit_code_of};
+pub use failure::log_rejected;
 pub use help::{COMPATIBLE_VERSION, COMPILER, RELEASE, release_text, version_text};
-pub use initial_cluster::{InitialCluster, Mismatch, same_places};
+pub use initial_cluster::{InitialCluster, Mismatch, same_addresses};
 pub use inspect::Check;
 use inspect::Inspected;
 pub use legacy::unusable_predecessor;
@@ -163,8 +163,8 @@ fn start_member(sources: &Sources<'_>) -> Start {
     let raw = gather(sources, flags, &mut notes);
     match raw.resolve(sources, &mut notes) {
         Ok(config) => Start::Run(Box::new(Run { config, notes })),
-        Err(refused) => {
-            let (failure, settings) = *refused;
+        Err(rejected) => {
+            let (failure, settings) = *rejected;
             Start::Done(failure.into_done(notes, &settings, sources))
         }
     }

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use serde_json::json;
 
-use super::done::{EXIT_CONFIG, EXIT_USAGE};
+use super::exit::{EXIT_CONFIG, EXIT_USAGE};
 use super::options::Opt;
 use crate::diagnostics::Problem;
 

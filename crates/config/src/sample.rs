@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::done::{Done, EXIT_FAILURE};
+use super::exit::{Done, EXIT_FAILURE};
 use super::help::remark;
 use super::options::{Group, Opt};
 use super::table::OPTIONS;

@@ -105,10 +105,10 @@ fn check_memory_budget(s: &Settings) -> Result<(), ConfigError> {
 }
 
 fn log_options(s: &Settings) -> Result<logging::Options, ConfigError> {
-    let refused = |text: String| invalid("logger", "use zap", text);
+    let rejected = |text: String| invalid("logger", "use zap", text);
     match s.text("logger") {
         "zap" => {}
-        other => return Err(refused(format!("unknown logger option {}", quote(other)))),
+        other => return Err(rejected(format!("unknown logger option {}", quote(other)))),
     }
     let rotation = s
         .bool("enable-log-rotation")

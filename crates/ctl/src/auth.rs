@@ -60,8 +60,8 @@ static EXPLAIN: Command = Command {
 
 fn no_arguments(invocation: &Invocation) -> Result<(), Failure> {
     let name = invocation.path.command().name;
-    let refused = format!("auth {name} command does not accept any arguments");
-    invocation.takes(..=0, refused)
+    let rejected = format!("auth {name} command does not accept any arguments");
+    invocation.takes(..=0, rejected)
 }
 
 async fn enable(mut invocation: Invocation) -> Result<(), Failure> {

@@ -36,7 +36,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         let waits = spec.client.endpoints.iter().map(async |endpoint| {
             if let Err(failure) = removed(&spec, endpoint, request, deadline).await {
                 let reason = failure.message.unwrap_or_default();
-                print::complain(format_args!(
+                print::eprint(format_args!(
                     "{endpoint} may still have old revisions: {reason}"
                 ));
             }

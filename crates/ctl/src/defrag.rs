@@ -1,7 +1,7 @@
 //! `defrag`, member by member.
 
 use super::endpoint::{CLUSTER, endpoints};
-use super::print::{complain, say};
+use super::print::{eprint, say};
 use super::progress;
 use crate::GlobalFlags;
 use etcd_base::go::GoDuration;
@@ -51,7 +51,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             ))?,
             Err(error) => {
                 succeeded = false;
-                complain(format_args!(
+                eprint(format_args!(
                     "Failed to defragment etcd member[{endpoint}]. took {took}. ({error})"
                 ));
             }

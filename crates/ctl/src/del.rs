@@ -1,7 +1,7 @@
 //! `del`.
 
 use super::get::{self, CHOOSE_ONE, TOO_MANY_ARGUMENTS, range};
-use super::print::complain;
+use super::print::eprint;
 use crate::GlobalFlags;
 use etcd_base::go::quote;
 use etcd_base::pb::etcdserverpb::DeleteRangeRequest;
@@ -10,7 +10,7 @@ use etcd_cli::{Arg, Command, Flag, Flags, Invocation};
 use std::time::Duration;
 
 /// Delay before a range is deleted, so that the user can interrupt.
-const SECOND_THOUGHTS: Duration = Duration::from_secs(2);
+const INTERRUPT_WINDOW: Duration = Duration::from_secs(2);
 
 pub(super) static COMMAND: Command = Command {
     name: "del",
@@ -51,11 +51,11 @@ pub(super) fn request(args: &[Arg], flags: &Flags) -> Result<DeleteRangeRequest,
         }
         if !flags.bool("range") {
             let (from, to) = (quote(key), quote(range_end));
-            complain(format_args!(
+            eprint(format_args!(
                 "Warning: Keys between {from} and {to} will be deleted. Please interrupt the command \
                  within next 2 seconds to cancel. You can provide `--range` flag to avoid the delay."
             ));
-            std::thread::sleep(SECOND_THOUGHTS);
+            std::thread::sleep(INTERRUPT_WINDOW);
         }
     }
     let (key, range_end) = range(key, args.get(1), prefix, from_key);

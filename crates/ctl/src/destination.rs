@@ -162,9 +162,9 @@ mod tests {
     fn a_directory_is_refused_before_anything_is_fetched() {
         let directory = tempfile::tempdir().unwrap();
         let text = directory.path().to_str().unwrap();
-        let refused = Destination::open(text).map(drop).unwrap_err();
+        let rejected = Destination::open(text).map(drop).unwrap_err();
         assert_eq!(
-            refused,
+            rejected,
             format!("{text} is a directory: specify a file in it")
         );
     }

@@ -2,7 +2,7 @@
 
 use super::alarm::alarms;
 use super::global::Spec;
-use super::print::{Answer, EndpointHealth, complain};
+use super::print::{EndpointHealth, EndpointResponse, eprint};
 use crate::GlobalFlags;
 use etcd_base::go::GoDuration;
 use etcd_base::pb::etcdserverpb as pb;
@@ -122,8 +122,8 @@ async fn status(mut invocation: Invocation) -> Result<(), Failure> {
         let request = pb::StatusRequest {};
         client.status(request, invocation.deadline()).await
     };
-    let (answers, failed) = ask_each(&invocation, &spec, "status", ask).await?;
-    display.show(&answers)?;
+    let (responses, failed) = ask_each(&invocation, &spec, "status", ask).await?;
+    display.show(&responses)?;
     reported(failed.is_none())
 }
 
@@ -134,8 +134,8 @@ async fn hashkv(mut invocation: Invocation) -> Result<(), Failure> {
         let request = pb::HashKvRequest { revision };
         client.hash_kv(request, invocation.deadline()).await
     };
-    let (answers, failed) = ask_each(&invocation, &spec, "hash", ask).await?;
-    display.show(&answers)?;
+    let (responses, failed) = ask_each(&invocation, &spec, "hash", ask).await?;
+    display.show(&responses)?;
     failed.map_or(Ok(()), |error| Err(error.into()))
 }
 
@@ -145,20 +145,20 @@ async fn ask_each<R>(
     spec: &Spec,
     what: &str,
     ask: impl AsyncFn(Client) -> Result<R, Error>,
-) -> Result<(Vec<Answer<R>>, Option<Error>), Failure> {
-    let (mut answers, mut failed) = (Vec::new(), None);
+) -> Result<(Vec<EndpointResponse<R>>, Option<Error>), Failure> {
+    let (mut responses, mut failed) = (Vec::new(), None);
     for endpoint in endpoints(invocation).await? {
         match ask(spec.at(&endpoint).connect().await?).await {
-            Ok(response) => answers.push(Answer { endpoint, response }),
+            Ok(response) => responses.push(EndpointResponse { endpoint, response }),
             Err(error) => {
-                complain(format_args!(
+                eprint(format_args!(
                     "Failed to get the {what} of endpoint {endpoint} ({error})"
                 ));
                 failed = Some(error);
             }
         }
     }
-    Ok((answers, failed))
+    Ok((responses, failed))
 }
 
 /// The given endpoints, or with `--cluster` the client URLs of all members.
@@ -194,7 +194,7 @@ pub(super) async fn endpoints(invocation: &Invocation) -> Result<Vec<String>, Fa
         .enumerate()
         .find(|(at, url)| urls[..*at].contains(url))
     {
-        complain(format_args!(
+        eprint(format_args!(
             "Warning: several members advertise {shared}, so one of them answers for all; see etcdctl doctor"
         ));
     }

@@ -4,7 +4,7 @@
 //! ignore `ETCDCTL_COMMAND_TIMEOUT`, and commands without a client ignore the environment entirely. This is etcd's
 //! behaviour, and scripts rely on it.
 
-use super::print::{Display, Format, complain};
+use super::print::{Display, Format, eprint};
 use super::{local_member, prompt};
 use clap::ValueEnum;
 use etcd_base::go::GoDuration;
@@ -294,7 +294,7 @@ fn without_insecure(invocation: &Invocation, endpoints: Vec<String>) -> Vec<Stri
         .into_iter()
         .partition(|endpoint| endpoint.starts_with("http://"));
     for endpoint in insecure {
-        complain(format_args!(
+        eprint(format_args!(
             "ignoring discovered insecure endpoint {endpoint:?}"
         ));
     }
@@ -354,7 +354,7 @@ fn print_settings(invocation: &Invocation) {
             FlagValue::Int(number) => number.to_string(),
             FlagValue::Uint(number) => number.to_string(),
         };
-        complain(format_args!("{}={value}", variable_of(flag.name)));
+        eprint(format_args!("{}={value}", variable_of(flag.name)));
     }
 }
 

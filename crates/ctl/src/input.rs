@@ -94,9 +94,9 @@ mod tests {
         for text in ["a\n\nb\n", "a\n\nb", "\u{feff}a\n\nb\n"] {
             assert_eq!(lines(text.as_bytes()).unwrap(), expected, "{text:?}");
         }
-        let refused = lines(b"\xff\xfea\0\n\0").unwrap_err();
-        assert!(refused.to_string().contains("save it as UTF-8"));
-        let refused = lines(b"a\r\rb\r").unwrap_err();
-        assert!(refused.to_string().contains("line endings"));
+        let rejected = lines(b"\xff\xfea\0\n\0").unwrap_err();
+        assert!(rejected.to_string().contains("save it as UTF-8"));
+        let rejected = lines(b"a\r\rb\r").unwrap_err();
+        assert!(rejected.to_string().contains("line endings"));
     }
 }

@@ -109,8 +109,8 @@ async fn time_to_live(mut invocation: Invocation) -> Result<(), Failure> {
 
 async fn list(mut invocation: Invocation) -> Result<(), Failure> {
     let (client, display) = invocation.connect().await?;
-    let answer = client.lease_leases(pb::LeaseLeasesRequest {}, None).await;
-    display.show(&answer.map_err(lost)?)
+    let response = client.lease_leases(pb::LeaseLeasesRequest {}, None).await;
+    display.show(&response.map_err(lost)?)
 }
 
 async fn keep_alive(mut invocation: Invocation) -> Result<(), Failure> {
@@ -124,9 +124,9 @@ async fn keep_alive(mut invocation: Invocation) -> Result<(), Failure> {
     }
     // Otherwise the lease of a server that cannot be reached would seem to have expired.
     client.connected().await.map_err(lost)?;
-    let mut answers = client.keep_alive(id);
-    while let Some(answer) = answers.recv().await {
-        display.show(&answer)?;
+    let mut responses = client.keep_alive(id);
+    while let Some(response) = responses.recv().await {
+        display.show(&response)?;
     }
     match display.format {
         Format::Simple => say(format_args!("lease {id:016x} expired or revoked.")),

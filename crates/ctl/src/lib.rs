@@ -6,7 +6,6 @@
 
 mod alarm;
 mod archive;
-pub mod archived;
 mod auth;
 mod backup_report;
 mod check;
@@ -45,6 +44,7 @@ pub mod progress;
 mod prompt;
 mod put;
 mod quota;
+pub mod recovery_flags;
 mod restore;
 mod role;
 mod scrub;

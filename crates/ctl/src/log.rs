@@ -2,14 +2,14 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::print::complain;
+use crate::print::eprint;
 use etcd_platform::logging::{Line, console_line};
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(true);
 
 pub fn log(line: Line) {
     if IS_ENABLED.load(Ordering::Relaxed) {
-        complain(console_line(&line).trim_end());
+        eprint(console_line(&line).trim_end());
     }
 }
 

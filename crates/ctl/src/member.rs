@@ -4,7 +4,7 @@ use super::get::is_serializable;
 use super::member_address;
 use super::member_change::{check_urls, peer_urls, say_how_to_start};
 use super::member_name::resolve;
-use super::print::{MemberChange, complain};
+use super::print::{MemberChange, eprint};
 use crate::GlobalFlags;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::exit::Failure;
@@ -123,7 +123,7 @@ async fn add(mut invocation: Invocation) -> Result<(), Failure> {
     display.show(&response)?;
     let added = response.member.clone().unwrap_or_default();
     if promote && !added.awaits_promotion {
-        complain(format_args!(
+        eprint(format_args!(
             "Warning: this server does not promote learners automatically: run etcdctl member promote {:x} once it \
              has caught up",
             added.id
@@ -155,7 +155,7 @@ async fn warn_of_wrong_urls(
         )));
     }
     for problem in problems {
-        complain(format_args!("Warning: {problem}"));
+        eprint(format_args!("Warning: {problem}"));
     }
     Ok(())
 }
@@ -213,7 +213,7 @@ async fn list(mut invocation: Invocation) -> Result<(), Failure> {
         .filter(|member| member.awaits_promotion)
     {
         let awaited = awaited(&client, learner, deadline).await;
-        complain(format_args!(
+        eprint(format_args!(
             "{:x} becomes a voter once {awaited}",
             learner.id
         ));

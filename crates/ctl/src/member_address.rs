@@ -11,7 +11,7 @@ use etcd_platform::net::{HttpClient, HttpOptions, Url, dial};
 /// Timeout of each step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes of an answer.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Describes what is wrong with the URLs. It is normal that nothing listens there yet.
 pub(super) async fn problems(urls: &[String]) -> Vec<String> {
@@ -46,8 +46,8 @@ async fn listener(url: &Url) -> Option<String> {
         pause_max: STEP_TIMEOUT,
         ..HttpOptions::default()
     });
-    let answer = http.get(url, "/members", ANSWER_BYTES_MAX).await.ok()?;
-    match answer.headers().get("x-etcd-cluster-id") {
+    let response = http.get(url, "/members", RESPONSE_BYTES_MAX).await.ok()?;
+    match response.headers().get("x-etcd-cluster-id") {
         Some(id) => {
             let id = String::from_utf8_lossy(id.as_bytes());
             Some(format!("the address is already in use by a member of cluster {id}"))
@@ -73,8 +73,8 @@ mod tests {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let mut request = [0; 1024];
                 if stream.read(&mut request).await.is_ok_and(|read| read > 0) {
-                    let answer = format!("HTTP/1.1 {head}\r\nContent-Length: 2\r\n\r\n[]");
-                    stream.write_all(answer.as_bytes()).await.unwrap();
+                    let response = format!("HTTP/1.1 {head}\r\nContent-Length: 2\r\n\r\n[]");
+                    stream.write_all(response.as_bytes()).await.unwrap();
                 }
             }
         });

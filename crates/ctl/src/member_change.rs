@@ -20,16 +20,16 @@ const TOO_EARLY: &str = "etcdserver: unhealthy cluster";
 /// Interval between attempts.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Makes a change, and repeats it for up to `patience` as long as too few members count as connected.
+/// Makes a change, and repeats it for up to `timeout` as long as too few members count as connected.
 pub(super) async fn once_settled<T>(
-    patience: Duration,
+    timeout: Duration,
     change: impl AsyncFn() -> Result<T, Error>,
 ) -> Result<T, Error> {
     let began = Instant::now();
     let mut shown = None;
     loop {
         match change().await {
-            Err(error) if error.is(TOO_EARLY) && began.elapsed() < patience => {
+            Err(error) if error.is(TOO_EARLY) && began.elapsed() < timeout => {
                 let why = "waiting until the members have been connected for 5 seconds";
                 shown.get_or_insert_with(|| progress::spinner(why));
                 tokio::time::sleep(INTERVAL).await;
@@ -83,7 +83,7 @@ mod tests {
 
     use super::*;
 
-    fn refused(text: &str) -> Error {
+    fn rejected(text: &str) -> Error {
         Error::Etcd {
             code: tonic::Code::Unavailable,
             text: text.to_owned(),
@@ -103,11 +103,11 @@ mod tests {
                 count.set(count.get() + 1);
                 match began.elapsed() >= Duration::from_secs(settled_after) {
                     true => Ok(()),
-                    false => Err(refused(text)),
+                    false => Err(rejected(text)),
                 }
             };
             let result = once_settled(Duration::from_secs(5), change).await;
-            assert_eq!(result, if made { Ok(()) } else { Err(refused(text)) });
+            assert_eq!(result, if made { Ok(()) } else { Err(rejected(text)) });
             assert_eq!(count.get(), attempts, "{text} after {settled_after} s");
         }
     }

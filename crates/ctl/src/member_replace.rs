@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::global::Spec;
 use super::member_change::{check_urls, once_settled, peer_urls, say_how_to_start};
-use super::print::{Display, MemberChange, complain};
+use super::print::{Display, MemberChange, eprint};
 use super::{member_address, progress};
 use crate::GlobalFlags;
 use etcd_base::pb::etcdserverpb as pb;
@@ -16,7 +16,7 @@ use etcd_cli::{Command, Flag, Invocation};
 use etcd_client::{Client, text};
 
 /// Timeout for checking whether a member is up.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between attempts to promote the new member.
 const PROMOTE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -97,7 +97,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         );
         return Err(Failure::error(message));
     }
-    let is_up = answers(&spec, old).await;
+    let is_up = responses(&spec, old).await;
     // By default a cluster has at most one learner.
     if is_up && !old.is_learner && new_urls.len() == urls.len() {
         return replacement.of_running(urls).await;
@@ -111,15 +111,15 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let others = members
         .iter()
         .filter(|member| member.id != old.id && !member.is_learner);
-    let answering = others.map(|member| answers(&spec, member));
-    let answering = futures_util::future::join_all(answering).await;
-    let up = answering.iter().filter(|is_up| **is_up).count();
+    let responding = others.map(|member| responses(&spec, member));
+    let responding = futures_util::future::join_all(responding).await;
+    let up = responding.iter().filter(|is_up| **is_up).count();
     // Including the new member, which has not started yet.
-    let needed = answering.len().div_ceil(2) + 1;
+    let needed = responding.len().div_ceil(2) + 1;
     if !old.is_learner && up < needed {
         return Err(Failure::error(format!(
             "only {up} of the other {} voting members respond, and {needed} are needed: start them first",
-            answering.len()
+            responding.len()
         )));
     }
     replacement.of_stopped(urls, old.is_learner).await
@@ -167,17 +167,17 @@ fn added_before<'a>(
 }
 
 /// Whether a member responds to clients.
-async fn answers(spec: &Spec, member: &pb::Member) -> bool {
+async fn responses(spec: &Spec, member: &pb::Member) -> bool {
     for url in &member.client_ur_ls {
         let Ok(mut config) = spec.at(url).quiet().config() else {
             continue;
         };
-        config.dial_timeout = ANSWER_TIMEOUT;
+        config.dial_timeout = RESPONSE_TIMEOUT;
         let asked = async {
             let client = Client::connect(config).await.ok()?;
             client.status(pb::StatusRequest {}, None).await.ok()
         };
-        if let Ok(Some(_)) = tokio::time::timeout(ANSWER_TIMEOUT, asked).await {
+        if let Ok(Some(_)) = tokio::time::timeout(RESPONSE_TIMEOUT, asked).await {
             return true;
         }
     }
@@ -185,7 +185,7 @@ async fn answers(spec: &Spec, member: &pb::Member) -> bool {
 }
 
 fn say_when_to_start(id: u64) {
-    complain(format_args!(
+    eprint(format_args!(
         "\nStart the new member now. To cancel before it has caught up: etcdctl member remove {id:x}"
     ));
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::GlobalFlags;
 use super::doctor::collect::collect;
 use super::print::json::push_value;
-use super::print::{Display, Out, Printable, Printed, complain};
+use super::print::{Display, Out, Printable, Printed, eprint};
 use etcd_cli::exit::{Failure, reported};
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_doctor::{Facts, StopVerdict, member_label};
@@ -54,7 +54,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             return reported(verdict.ok);
         }
         if shown != verdict.reason {
-            complain(format_args!("Waiting: {}", verdict.reason));
+            eprint(format_args!("Waiting: {}", verdict.reason));
             shown = verdict.reason;
         }
         tokio::time::sleep(POLL).await;

@@ -1,6 +1,6 @@
 //! The commands that etcd 3.6 moved to `etcdutl`. Most runbooks and installers are older than that.
 
-use super::print::complain;
+use super::print::eprint;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Arg, Command, Flag, FlagValue, Invocation};
 
@@ -55,7 +55,7 @@ pub(super) async fn run(invocation: Invocation, command: &[&str]) -> Result<(), 
     let name = command.join(" ");
     let missing = || Failure::error(format!("use `etcdutl {name}` with the same arguments"));
     let etcdutl = invocation.program.companion.ok_or_else(missing)?;
-    complain(format_args!("Deprecated: Use `etcdutl {name}` instead.\n"));
+    eprint(format_args!("Deprecated: Use `etcdutl {name}` instead.\n"));
     let flags = &invocation.flags;
     let names = invocation.path.command().flags.iter().map(|flag| flag.name);
     let given = names

@@ -4,7 +4,7 @@
 //! disable the echo.
 
 use super::input::require_utf8;
-use super::print::complain;
+use super::print::eprint;
 use etcd_cli::exit::Failure;
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use std::fs::File;
@@ -15,33 +15,33 @@ pub(super) fn password(question: &str) -> Result<String, Failure> {
     let mut out = std::io::stdout();
     write!(out, "{question}")?;
     out.flush()?;
-    let answer = unseen(read_line);
+    let response = unseen(read_line);
     writeln!(out)?;
     out.flush()?;
-    answer.map_err(Failure::error)
+    response.map_err(Failure::error)
 }
 
 /// Runs `read` with the terminal's echo disabled.
 fn unseen<T>(read: impl FnOnce() -> T) -> T {
     let input = std::io::stdin();
     let not_a_terminal = || {
-        complain(format_args!(
+        eprint(format_args!(
             "stty: 'standard input': Inappropriate ioctl for device"
         ))
     };
     let Ok(before) = tcgetattr(&input) else {
         not_a_terminal();
-        let answer = read();
+        let response = read();
         not_a_terminal();
-        return answer;
+        return response;
     };
     let mut silent = before.clone();
     silent.local_flags.remove(LocalFlags::ECHO);
     // If this fails, the password is visible; not prompting would be worse.
     let _ = tcsetattr(&input, SetArg::TCSANOW, &silent);
-    let answer = read();
+    let response = read();
     let _ = tcsetattr(&input, SetArg::TCSANOW, &before);
-    answer
+    response
 }
 
 /// Reads one line byte by byte and without a buffer, so that the rest of the input remains for the next prompt, even

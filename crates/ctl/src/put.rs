@@ -1,6 +1,6 @@
 //! `put`.
 
-use super::print::complain;
+use super::print::eprint;
 use crate::GlobalFlags;
 use etcd_base::go::parse_int;
 use etcd_base::pb::etcdserverpb::PutRequest;
@@ -43,7 +43,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let request = request(&invocation.args, &invocation.flags)?;
     if let Some(ignored) = invocation.args.get(2) {
         let ignored = String::from_utf8_lossy(ignored);
-        complain(format_args!(
+        eprint(format_args!(
             "warning: {ignored:?} is ignored, as are all arguments after it: quote a value that contains spaces"
         ));
     }

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use tonic::Code;
 
 use super::global::Spec;
-use super::print::{Format, complain, say};
+use super::print::{Format, eprint, say};
 use crate::GlobalFlags;
 use etcd_base::go::{HumanBytes, escape};
 use etcd_base::pb::etcdserverpb::{
@@ -105,13 +105,13 @@ async fn set(mut invocation: Invocation) -> Result<(), Failure> {
         )));
     }
     if let Some(replaced) = replaced {
-        complain(format!(
+        eprint(format!(
             "Replaced the limits of {prefix}: {}",
             limits(replaced)
         ));
     }
     if quota.bytes.is_none() {
-        complain(format!(
+        eprint(format!(
             "Without --bytes, neither the size of {prefix} nor its history is limited"
         ));
     }
@@ -256,7 +256,7 @@ fn ignoring<T>(text: &str, result: Result<T, Error>) -> Result<(), Error> {
 
 fn warn_of_settings(prefix: &str, response: &QuotasResponse) {
     if response.auto_compaction == Some(false) {
-        complain(format!(
+        eprint(format!(
             "Warning: automatic compaction is off. Unless something else compacts, the history of {prefix} will use up its quota \
              and lock it out, even if its keys are deleted; set ETCD_AUTO_COMPACTION_RETENTION on all members"
         ));
@@ -269,7 +269,7 @@ fn warn_of_settings(prefix: &str, response: &QuotasResponse) {
     });
     let (allotted, storage) = (allotted_bytes(limits), response.storage_quota_bytes);
     if storage > 0 && allotted > storage {
-        complain(format!(
+        eprint(format!(
             "Warning: the quotas of prefixes allow {} including history, but the storage quota is {}; lower them or raise \
              ETCD_QUOTA_BACKEND_BYTES",
             HumanBytes(allotted),
@@ -324,6 +324,6 @@ async fn warn_of_members(spec: &Spec, client: &Client, deadline: Deadline) -> Re
         .await
         .into_iter()
         .flatten()
-        .for_each(complain);
+        .for_each(eprint);
     Ok(())
 }

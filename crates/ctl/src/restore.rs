@@ -24,7 +24,7 @@ mod tests;
 
 use std::io::{IsTerminal, Write};
 
-use super::print::{Format, complain, emit};
+use super::print::{Format, emit, eprint};
 use super::{progress, prompt, signals};
 use crate::GlobalFlags;
 use cluster::Connected;
@@ -83,14 +83,14 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let planned = interrupted.run_until_cancelled(Box::pin(planning)).await;
     let (origin, mut plan) = planned.unwrap_or_else(|| Err(interruption()))?;
     for selector in &plan.empty {
-        complain(format_args!("Warning: the source has no {selector}"));
+        eprint(format_args!("Warning: the source has no {selector}"));
     }
     let difference = report::difference(&origin, &plan);
     let asks = !options.is_confirmed && !options.is_dry_run && plan.writes() > 0;
     if !is_json {
         emit(&difference)?;
     } else if asks && std::io::stdin().is_terminal() {
-        complain(difference.trim_end());
+        eprint(difference.trim_end());
     }
 
     let writing = async {
@@ -128,9 +128,9 @@ async fn confirm() -> Result<(), Failure> {
         ));
     }
     write!(std::io::stderr(), "Write these changes? [y/N] ")?;
-    let answer = tokio::task::spawn_blocking(prompt::read_line).await;
-    let answer = answer.map_err(Failure::error)??;
-    match answer.trim().to_ascii_lowercase().as_str() {
+    let response = tokio::task::spawn_blocking(prompt::read_line).await;
+    let response = response.map_err(Failure::error)??;
+    match response.trim().to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),
         _ => Err(Failure::error("not confirmed: nothing was written")),
     }

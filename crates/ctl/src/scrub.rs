@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::endpoint::{CLUSTER, endpoints};
-use super::print::{complain, say};
+use super::print::{eprint, say};
 use super::progress;
 use crate::GlobalFlags;
 use etcd_base::go::{GoDuration, HumanBytes};
@@ -38,7 +38,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             Ok(scrubbed) => scrubbed,
             Err(error) => {
                 is_intact = false;
-                complain(format_args!("Failed to scrub {endpoint}: {error}"));
+                eprint(format_args!("Failed to scrub {endpoint}: {error}"));
                 continue;
             }
         };
@@ -51,8 +51,8 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             scrubbed.damage.len()
         ))?;
         is_intact &= scrubbed.damage.is_empty();
-        for damage in &scrubbed.damage {
-            complain(format_args!("{endpoint}: {damage}"));
+        for corruption in &scrubbed.damage {
+            eprint(format_args!("{endpoint}: {corruption}"));
         }
     }
     reported(is_intact)

@@ -54,7 +54,7 @@ async fn save(mut invocation: Invocation) -> Result<(), Failure> {
     let saved = saved.map_err(|message| Failure::new(code::INTERRUPTED, message))?;
     let say = |message: String| match saved.is_stdout {
         true => {
-            print::complain(message);
+            print::eprint(message);
             Ok(())
         }
         false => print::say(message),

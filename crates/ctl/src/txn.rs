@@ -2,7 +2,7 @@
 //! them hold, and requests to run otherwise. The end of a file also ends its last section, and those it lacks are empty.
 
 use super::input::Lines;
-use super::print::complain;
+use super::print::eprint;
 use super::{del, get, print, put, words};
 use crate::GlobalFlags;
 use etcd_base::go::{parse_int, quote, unquote_prefix};
@@ -127,7 +127,7 @@ fn parse_request(line: &[u8]) -> Result<pb::RequestOp, Failure> {
     let (path, rest) = find::find(&REQUESTS, &words).map_err(|_| unknown())?;
     let mut flags = path.flags();
     let Ok(args) = flags.parse(&rest) else {
-        complain(help::usage(&path, help::HelpReader::Script));
+        eprint(help::usage(&path, help::HelpReader::Script));
         return Err(unknown());
     };
     let request = match path.command().name {
@@ -301,10 +301,10 @@ mod tests {
         let only = read("\nput k v").unwrap();
         assert_eq!((only.success.len(), only.failure.len()), (1, 0));
 
-        let refused = |text: &str| read(text).unwrap_err().message.unwrap();
-        assert!(refused("").starts_with("EOF: standard input is empty"));
-        assert!(refused(&whole.replace("\n\n", "\n\n\n")).contains("after line 5"));
-        assert!(refused(&format!("\n{whole}")).contains("an empty line has ended"));
+        let rejected = |text: &str| read(text).unwrap_err().message.unwrap();
+        assert!(rejected("").starts_with("EOF: standard input is empty"));
+        assert!(rejected(&whole.replace("\n\n", "\n\n\n")).contains("after line 5"));
+        assert!(rejected(&format!("\n{whole}")).contains("an empty line has ended"));
         let typed = super::read(&mut Lines::new(whole.trim_end().as_bytes(), true), |_| {
             Ok(())
         });

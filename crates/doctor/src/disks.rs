@@ -11,7 +11,11 @@ const REPAIR_SECONDS: f64 = 86_400.0;
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     let members = facts.member_metrics().into_iter();
     let findings = members.flat_map(|(endpoint, metrics)| {
-        let found = [damage(metrics), repair(endpoint, metrics), space(metrics)];
+        let found = [
+            corruption(metrics),
+            repair(endpoint, metrics),
+            space(metrics),
+        ];
         found.into_iter().flatten().map(|finding| Finding {
             subject: endpoint.endpoint.clone(),
             ..finding
@@ -41,7 +45,7 @@ fn finding(severity: Severity, code: &'static str, problem: String, fix: &str) -
     }
 }
 
-fn damage(metrics: &Metrics) -> Option<Finding> {
+fn corruption(metrics: &Metrics) -> Option<Finding> {
     let values = metrics.value("etcd_disk_damaged_values").unwrap_or(0.0);
     let has = |file| metrics.value_of("etcd_disk_damaged_files", "file", file) == Some(1.0);
     let problem = match (has("database"), has("wal")) {

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Maximum size of the metrics.
 const PAGE_BYTES_MAX: usize = 64 << 20;
 /// Maximum time to connect to a server, and between two parts of its response.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Requests the metrics of a server. Errors have the text of Go's client, without the URL.
 pub async fn page(
@@ -21,14 +21,14 @@ pub async fn page(
     let url = endpoint.url(tls.is_some())?;
     let client = HttpClient::new(HttpOptions {
         tls,
-        dial_timeout: PATIENCE,
-        pause_max: PATIENCE,
+        dial_timeout: TIMEOUT,
+        pause_max: TIMEOUT,
         ..HttpOptions::default()
     });
-    let answer = client.get(&url, "/metrics", PAGE_BYTES_MAX).await;
-    let answer = answer.map_err(|error| error.to_string())?;
-    match answer.status() {
-        StatusCode::OK => Ok(answer.map(|page| String::from_utf8_lossy(&page).into_owned())),
+    let response = client.get(&url, "/metrics", PAGE_BYTES_MAX).await;
+    let response = response.map_err(|error| error.to_string())?;
+    match response.status() {
+        StatusCode::OK => Ok(response.map(|page| String::from_utf8_lossy(&page).into_owned())),
         status => Err(format!("unexpected status {}", status.as_u16())),
     }
 }

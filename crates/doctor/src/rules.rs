@@ -10,7 +10,7 @@ use etcd_base::go::HumanBytes;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::counted;
 use etcd_client::Endpoint;
-use etcd_platform::tls::Distrust;
+use etcd_platform::tls::VerificationError;
 
 const DAY_SECONDS: i64 = 24 * 3600;
 
@@ -43,55 +43,55 @@ const READ_SECONDS_MAX: f64 = 0.100;
 
 /// All findings, most severe first.
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
-    let mut about = About::default();
+    let mut collector = FindingCollector::default();
     for (index, endpoint) in facts.endpoints.iter().enumerate() {
-        about.subject.clone_from(&endpoint.endpoint);
-        connection(facts, endpoint, &mut about);
+        collector.subject.clone_from(&endpoint.endpoint);
+        connection(facts, endpoint, &mut collector);
         if let Some(id) = endpoint.member_id() {
             let mut earlier = facts.endpoints[..index].iter();
             if let Some(first) = earlier.find(|first| first.member_id() == Some(id)) {
                 // Findings about this member have already been reported.
-                same_member(first, endpoint, &mut about);
+                same_member(first, endpoint, &mut collector);
                 continue;
             }
         }
         if let Some(status) = &endpoint.status {
-            member(endpoint, status, &mut about);
-            space(facts, endpoint, status, &mut about);
+            member(endpoint, status, &mut collector);
+            space(facts, endpoint, status, &mut collector);
         }
-        settings(endpoint, &mut about);
-        latency(endpoint, &mut about);
-        clock(endpoint, &mut about);
+        settings(endpoint, &mut collector);
+        latency(endpoint, &mut collector);
+        clock(endpoint, &mut collector);
     }
     if let Some((file, certificate)) = &facts.client_certificate {
-        about.subject.clone_from(file);
+        collector.subject.clone_from(file);
         let fix = "get a new client certificate and pass it with --cert and --key";
-        validity(certificate, "the client certificate", fix, &mut about);
+        validity(certificate, "the client certificate", fix, &mut collector);
     }
-    about.findings.extend(setup::diagnose(facts));
-    alarms(facts, &mut about);
-    only_learners(facts, &mut about);
-    quorum(facts, &mut about);
-    members(facts, &mut about);
-    differences(facts, &mut about);
-    about.findings.extend(backups::diagnose(facts));
-    about.findings.extend(super::hosts::diagnose(facts));
-    about.findings.extend(super::disks::diagnose(facts));
-    about.findings.extend(super::tenants::diagnose(facts));
+    collector.findings.extend(setup::diagnose(facts));
+    alarms(facts, &mut collector);
+    only_learners(facts, &mut collector);
+    quorum(facts, &mut collector);
+    members(facts, &mut collector);
+    differences(facts, &mut collector);
+    collector.findings.extend(backups::diagnose(facts));
+    collector.findings.extend(super::hosts::diagnose(facts));
+    collector.findings.extend(super::disks::diagnose(facts));
+    collector.findings.extend(super::tenants::diagnose(facts));
     // Lost quorum is the outage itself; the other critical findings are its details.
     let rank = |finding: &Finding| (finding.severity, finding.code != "quorum-lost");
-    about.findings.sort_by_key(rank);
-    about.findings
+    collector.findings.sort_by_key(rank);
+    collector.findings
 }
 
 /// Collects findings about one subject after the other.
 #[derive(Default)]
-struct About {
+struct FindingCollector {
     subject: String,
     findings: Vec<Finding>,
 }
 
-impl About {
+impl FindingCollector {
     fn critical(&mut self, code: &'static str, problem: impl Into<String>, fix: impl Into<String>) {
         self.found(Severity::Critical, code, problem, fix);
     }
@@ -122,13 +122,13 @@ impl About {
 }
 
 /// A learner neither lists the members nor notices that the leader is gone.
-fn only_learners(facts: &Facts, about: &mut About) {
+fn only_learners(facts: &Facts, collector: &mut FindingCollector) {
     let mut statuses = (facts.endpoints.iter())
         .filter_map(|it| it.status.as_ref())
         .peekable();
     if statuses.peek().is_some() && statuses.all(|status| status.is_learner) {
-        about.subject = "the cluster".to_owned();
-        about.warning(
+        collector.subject = "the cluster".to_owned();
+        collector.warning(
             "only-learners",
             "only learners have responded, so leader, quorum and members were not examined",
             "add a voting member to --endpoints",
@@ -136,22 +136,22 @@ fn only_learners(facts: &Facts, about: &mut About) {
     }
 }
 
-fn connection(all: &Facts, facts: &EndpointFacts, about: &mut About) {
+fn connection(all: &Facts, facts: &EndpointFacts, collector: &mut FindingCollector) {
     let endpoint = Endpoint::parse(&facts.endpoint);
     let authority = &endpoint.authority;
     if let Some(why) = &facts.probe.unreachable {
-        return unreachable(all, facts, why, about);
+        return unreachable(all, facts, why, collector);
     }
     match facts.probe.speaks_tls {
         Some(true) if !facts.uses_tls => {
-            return about.critical(
+            return collector.critical(
                 "wrong-scheme",
                 "the server requires TLS, but the endpoint does not use it",
                 format!("use https://{authority} and pass --cacert"),
             );
         }
         Some(false) if facts.uses_tls => {
-            return about.critical(
+            return collector.critical(
                 "wrong-scheme",
                 "the server does not use TLS, but the endpoint does",
                 format!(
@@ -161,20 +161,20 @@ fn connection(all: &Facts, facts: &EndpointFacts, about: &mut About) {
             );
         }
         // A member that waits for a leader accepts connections, too.
-        None if !facts.probe.is_silent => about.critical(
+        None if !facts.probe.is_silent => collector.critical(
             "not-etcd",
             "the server at this address speaks neither TLS nor HTTP",
             "correct the port: 2379 is for clients, 2380 for peers",
         ),
         _ => {}
     }
-    certificate(facts, endpoint.server_name(), about);
-    answer(all, facts, about);
-    advertised_elsewhere(all, facts, about);
+    certificate(facts, endpoint.server_name(), collector);
+    respond(all, facts, collector);
+    advertised_elsewhere(all, facts, collector);
 }
 
 /// The reason a connection fails determines the fix.
-fn unreachable(all: &Facts, facts: &EndpointFacts, why: &str, about: &mut About) {
+fn unreachable(all: &Facts, facts: &EndpointFacts, why: &str, collector: &mut FindingCollector) {
     let (code, fix) = match why {
         _ if why.contains("connection refused") => (
             "endpoint-refused",
@@ -196,12 +196,12 @@ fn unreachable(all: &Facts, facts: &EndpointFacts, why: &str, about: &mut About)
     };
     if facts.given {
         let problem = format!("the endpoint cannot be reached: {why}");
-        return about.critical(code, problem, fix);
+        return collector.critical(code, problem, fix);
     }
     match facts.advertised_by.filter(|id| all.is_up(*id)) {
         Some(id) => {
             let name = member_name(all, id);
-            about.warning(
+            collector.warning(
                 "advertised-unreachable",
                 format!("{name} advertises this address, which cannot be reached from here: {why}"),
                 "set --advertise-client-urls to an address clients can reach, or open its port in the firewall",
@@ -209,19 +209,19 @@ fn unreachable(all: &Facts, facts: &EndpointFacts, why: &str, about: &mut About)
         }
         None => {
             let problem = format!("the member cannot be reached: {why}");
-            about.critical("member-down", problem, fix);
+            collector.critical("member-down", problem, fix);
         }
     }
 }
 
 /// Clients that take their endpoints from the member list would reach another member.
-fn advertised_elsewhere(all: &Facts, facts: &EndpointFacts, about: &mut About) {
+fn advertised_elsewhere(all: &Facts, facts: &EndpointFacts, collector: &mut FindingCollector) {
     let (Some(expected), Some(actual)) = (facts.advertised_by, facts.member_id()) else {
         return;
     };
     if expected != actual {
         let [expected, actual] = [expected, actual].map(|id| member_name(all, id));
-        about.warning(
+        collector.warning(
             "advertised-elsewhere",
             format!("{expected} advertises this address, but {actual} responds there"),
             "correct --advertise-client-urls of the member that does not listen there, and restart it",
@@ -230,9 +230,9 @@ fn advertised_elsewhere(all: &Facts, facts: &EndpointFacts, about: &mut About) {
 }
 
 /// Two endpoints that lead to the same member.
-fn same_member(first: &EndpointFacts, second: &EndpointFacts, about: &mut About) {
+fn same_member(first: &EndpointFacts, second: &EndpointFacts, collector: &mut FindingCollector) {
     if first.given && second.given {
-        about.notice(
+        collector.notice(
             "same-member",
             format!("it points to the same member as {}", first.endpoint),
             "list each member once; otherwise the client cannot fail over when this one fails",
@@ -240,27 +240,27 @@ fn same_member(first: &EndpointFacts, second: &EndpointFacts, about: &mut About)
     }
 }
 
-fn certificate(facts: &EndpointFacts, host: &str, about: &mut About) {
-    let before = about.findings.len();
+fn certificate(facts: &EndpointFacts, host: &str, collector: &mut FindingCollector) {
+    let before = collector.findings.len();
     if let Some(certificate) = &facts.certificate {
         let fix = "renew the server's certificate (--cert-file); etcd reloads it without a restart. After etcd cluster init or \
                    join, see systemctl status etcd-pki; if the CA expires, run etcd cert rotate-ca";
-        validity(certificate, "the server's certificate", fix, about);
+        validity(certificate, "the server's certificate", fix, collector);
     }
-    let is_valid = about.findings.len() == before;
+    let is_valid = collector.findings.len() == before;
     let Some(why) = facts.probe.distrust.as_ref().filter(|_| is_valid) else {
         return;
     };
-    if let Distrust::NotForHost(_) = why {
+    if let VerificationError::NotForHost(_) = why {
         let certificate = facts.certificate.as_ref();
         let names = certificate.map_or(String::new(), |it| it.names.join(", "));
-        about.critical(
+        collector.critical(
             "certificate-name",
             format!("the server's certificate is for {names}, not for {host}"),
             format!("add {host} to its subject alternative names, or use one of those"),
         );
     } else {
-        about.critical(
+        collector.critical(
             "certificate-untrusted",
             format!("the server's certificate is not trusted: {why}"),
             "pass the CA that signed it with --cacert",
@@ -268,14 +268,14 @@ fn certificate(facts: &EndpointFacts, host: &str, about: &mut About) {
     }
 }
 
-fn validity(certificate: &Certificate, what: &str, fix: &str, about: &mut About) {
+fn validity(certificate: &Certificate, what: &str, fix: &str, collector: &mut FindingCollector) {
     let days = certificate.seconds_left.div_euclid(DAY_SECONDS);
     let (name, wait_seconds) = (&certificate.subject, certificate.seconds_until_valid);
     if certificate.seconds_left < 0 {
         let problem = format!("{what} ({name}) expired {} ago", counted(-days, "day"));
-        about.critical("certificate-expired", problem, fix);
+        collector.critical("certificate-expired", problem, fix);
     } else if wait_seconds > 0 {
-        about.critical(
+        collector.critical(
             "certificate-not-yet-valid",
             format!(
                 "{what} ({name}) only becomes valid in {}",
@@ -285,12 +285,12 @@ fn validity(certificate: &Certificate, what: &str, fix: &str, about: &mut About)
         );
     } else if days < CERTIFICATE_DAYS_MIN {
         let problem = format!("{what} ({name}) expires in {}", counted(days, "day"));
-        about.warning("certificate-expires-soon", problem, fix);
+        collector.warning("certificate-expires-soon", problem, fix);
     }
 }
 
 /// How the server responds to calls.
-fn answer(all: &Facts, facts: &EndpointFacts, about: &mut About) {
+fn respond(all: &Facts, facts: &EndpointFacts, collector: &mut FindingCollector) {
     let error = facts.error.as_deref().unwrap_or_default();
     let connection = facts.connection_error.as_deref().unwrap_or_default();
     let alert = connection.split_once("remote error: tls: ");
@@ -305,26 +305,26 @@ fn answer(all: &Facts, facts: &EndpointFacts, about: &mut About) {
                 format!("the server rejects the certificate in {file}: {connection}"),
             ),
         };
-        about.critical(
+        collector.critical(
             code,
             problem,
             "pass --cert and --key of a certificate signed by the CA in the server's \
              --trusted-ca-file",
         );
-    } else if let Some(refusal) = refusal(facts) {
-        about.critical(
+    } else if let Some(rejection) = rejection(facts) {
+        collector.critical(
             "credentials-rejected",
-            format!("the server rejects this user: {refusal}"),
+            format!("the server rejects this user: {rejection}"),
             "check --user, the password, and the user's roles with `etcdctl user get NAME --detail`",
         );
     } else if needs_user(error) || facts.read_error.as_deref().is_some_and(needs_user) {
-        about.critical(
+        collector.critical(
             "credentials-needed",
             "authentication is enabled, but no user is given",
             "pass --user name[:password]",
         );
     } else if !error.is_empty() && facts.probe.distrust.is_none() {
-        about.critical(
+        collector.critical(
             "no-answer",
             format!("the server accepts connections but does not respond: {error} {connection}"),
             "check its status and log (`systemctl status etcd`, `journalctl -u etcd`): it waits for a leader until a \
@@ -334,7 +334,7 @@ fn answer(all: &Facts, facts: &EndpointFacts, about: &mut About) {
 }
 
 /// The server's error if it knows the user but refuses access. Lacking permission for some key is not a problem.
-fn refusal(facts: &EndpointFacts) -> Option<&str> {
+fn rejection(facts: &EndpointFacts) -> Option<&str> {
     let about_login = |e: &&str| e.starts_with("etcdserver: ") && e.contains("auth");
     let error = facts.error.as_deref();
     let error = error.filter(|e| about_login(e) || e.contains("permission denied"));
@@ -348,12 +348,12 @@ fn needs_user(error: &str) -> bool {
 
 /// Read errors that say nothing about the cluster.
 fn is_about_the_user(facts: &EndpointFacts, error: &str) -> bool {
-    needs_user(error) || error.contains("permission denied") || refusal(facts).is_some()
+    needs_user(error) || error.contains("permission denied") || rejection(facts).is_some()
 }
 
-fn member(facts: &EndpointFacts, status: &pb::StatusResponse, about: &mut About) {
+fn member(facts: &EndpointFacts, status: &pb::StatusResponse, collector: &mut FindingCollector) {
     if status.leader == 0 {
-        about.critical(
+        collector.critical(
             "no-leader",
             "the member has no leader: writes and linearizable reads fail",
             "start members until a majority is up, and check that they can reach each other's peer URLs",
@@ -363,7 +363,7 @@ fn member(facts: &EndpointFacts, status: &pb::StatusResponse, about: &mut About)
         // Learners serve no linearizable reads.
         && !status.is_learner
     {
-        about.critical(
+        collector.critical(
             "read-failed",
             format!("a linearizable read failed: {error}"),
             "check that a majority of the members is up, and the network between them",
@@ -371,7 +371,7 @@ fn member(facts: &EndpointFacts, status: &pb::StatusResponse, about: &mut About)
     }
     let behind = status.raft_index.saturating_sub(status.raft_applied_index);
     if behind > LAG_ENTRIES_MAX {
-        about.warning(
+        collector.warning(
             "apply-lag",
             format!("{behind} committed entries have not been applied yet"),
             "the member is overloaded: check for slow disks and expensive requests",
@@ -379,7 +379,7 @@ fn member(facts: &EndpointFacts, status: &pb::StatusResponse, about: &mut About)
     }
     let downgrade = status.downgrade_info.clone().unwrap_or_default();
     if downgrade.enabled {
-        about.notice(
+        collector.notice(
             "downgrade-active",
             format!("a downgrade to {} is in progress", downgrade.target_version),
             "finish it by starting all members with that version, or run `etcdctl downgrade cancel`",
@@ -387,7 +387,12 @@ fn member(facts: &EndpointFacts, status: &pb::StatusResponse, about: &mut About)
     }
 }
 
-fn space(all: &Facts, facts: &EndpointFacts, status: &pb::StatusResponse, about: &mut About) {
+fn space(
+    all: &Facts,
+    facts: &EndpointFacts,
+    status: &pb::StatusResponse,
+    collector: &mut FindingCollector,
+) {
     let (size, used, quota) = (status.db_size, status.db_size_in_use, status.db_size_quota);
     if quota > 0 {
         let share = size as f64 / quota as f64;
@@ -397,7 +402,7 @@ fn space(all: &Facts, facts: &EndpointFacts, status: &pb::StatusResponse, about:
         };
         if facts.is_nearly_full() {
             let largest = largest_prefix(all);
-            about.found(
+            collector.found(
                 severity,
                 "quota-high",
                 format!(
@@ -413,7 +418,7 @@ fn space(all: &Facts, facts: &EndpointFacts, status: &pb::StatusResponse, about:
         } else if let Some(days) = days_until_full(facts, size, quota)
             && days < QUOTA_DAYS_MIN
         {
-            about.warning(
+            collector.warning(
                 "quota-forecast",
                 format!("at its current growth the database will be full in {days:.1} days"),
                 "set --auto-compaction-retention, or raise --quota-backend-bytes",
@@ -423,7 +428,7 @@ fn space(all: &Facts, facts: &EndpointFacts, status: &pb::StatusResponse, about:
     let free = size - used;
     if free > FREE_BYTES_MIN && free as f64 > size as f64 * FREE_SHARE_MAX {
         let [free, size] = [free, size].map(|bytes| HumanBytes(bytes as u64));
-        about.notice(
+        collector.notice(
             "fragmented",
             format!("{free} of {size} on disk are unused"),
             "run `etcdctl defrag` to release them, one member at a time",
@@ -449,13 +454,13 @@ fn days_until_full(facts: &EndpointFacts, size: i64, quota: i64) -> Option<f64> 
 }
 
 /// Settings that the member itself finds to contradict its data.
-fn settings(facts: &EndpointFacts, about: &mut About) {
+fn settings(facts: &EndpointFacts, collector: &mut FindingCollector) {
     let pages = facts.metrics.iter();
     for option in
         pages.flat_map(|page| page.active_labels("etcd_server_contradicted_settings", "option"))
     {
         if option == "cluster-version-max" {
-            about.warning(
+            collector.warning(
                 "way-back-closed",
                 "the cluster has a newer version than its --cluster-version-max: rollback to the older version is \
                  not possible",
@@ -463,7 +468,7 @@ fn settings(facts: &EndpointFacts, about: &mut About) {
             );
             continue;
         }
-        about.warning(
+        collector.warning(
             "settings-contradict-data",
             format!("its --{option} contradicts its data: it may be a member of the wrong cluster"),
             "`systemctl status etcd` on its machine shows the details and the fix",
@@ -471,10 +476,10 @@ fn settings(facts: &EndpointFacts, about: &mut About) {
     }
 }
 
-fn latency(facts: &EndpointFacts, about: &mut About) {
+fn latency(facts: &EndpointFacts, collector: &mut FindingCollector) {
     let read_seconds = facts.read_seconds.unwrap_or_default();
     if read_seconds > READ_SECONDS_MAX {
-        about.warning(
+        collector.warning(
             "slow-read",
             format!("a linearizable read took {:.0} ms", read_seconds * 1000.0),
             "check the load, and the network to and between the members",
@@ -489,7 +494,7 @@ fn latency(facts: &EndpointFacts, about: &mut About) {
         let is_telling = histogram.count() >= OBSERVATIONS_MIN;
         if let Some(seconds) = seconds.filter(|seconds| is_telling && *seconds > limit) {
             let problem = format!("1 % of {what} take at least {:.0} ms", seconds * 1000.0);
-            about.warning(code, problem, fix);
+            collector.warning(code, problem, fix);
         }
     };
     let disk = "give etcd a dedicated fast disk (SSD)";
@@ -516,12 +521,12 @@ fn latency(facts: &EndpointFacts, about: &mut About) {
     );
 }
 
-fn clock(facts: &EndpointFacts, about: &mut About) {
+fn clock(facts: &EndpointFacts, collector: &mut FindingCollector) {
     let ahead = facts.clock_ahead_seconds.unwrap_or_default();
     let difference = ahead.abs();
     if difference > CLOCK_SKEW_SECONDS_MAX {
         let direction = if ahead > 0.0 { "ahead of" } else { "behind" };
-        about.warning(
+        collector.warning(
             "clock-skew",
             format!("its clock is {difference:.0} s {direction} this machine's"),
             "enable time synchronisation on both (`timedatectl set-ntp true`)",
@@ -529,22 +534,22 @@ fn clock(facts: &EndpointFacts, about: &mut About) {
     }
 }
 
-fn alarms(facts: &Facts, about: &mut About) {
+fn alarms(facts: &Facts, collector: &mut FindingCollector) {
     let largest = largest_prefix(facts);
     for alarm in &facts.alarms {
-        about.subject = member_name(facts, alarm.member_id);
+        collector.subject = member_name(facts, alarm.member_id);
         match alarm.alarm() {
-            pb::AlarmType::Nospace if super::disks::is_full(facts, alarm.member_id) => about.critical(
+            pb::AlarmType::Nospace if super::disks::is_full(facts, alarm.member_id) => collector.critical(
                 "alarm-nospace",
                 "no quorum of members has free disk space: the cluster refuses writes",
                 "free disk space, or delete keys and run `etcdctl compaction REVISION`; the alarm then clears by itself",
             ),
-            pb::AlarmType::Nospace => about.critical(
+            pb::AlarmType::Nospace => collector.critical(
                 "alarm-nospace",
                 format!("the storage quota is exceeded: the cluster refuses writes{largest}"),
                 "run `etcdctl compaction REVISION`, `etcdctl defrag --cluster`, then `etcdctl alarm disarm`",
             ),
-            pb::AlarmType::Corrupt => about.critical(
+            pb::AlarmType::Corrupt => collector.critical(
                 "alarm-corrupt",
                 "the member's data differs from the others'",
                 format!(
@@ -566,7 +571,7 @@ fn member_name(facts: &Facts, id: u64) -> String {
 }
 
 /// Compares the responding voters with the required majority.
-fn quorum(facts: &Facts, about: &mut About) {
+fn quorum(facts: &Facts, collector: &mut FindingCollector) {
     let voters = facts.members.iter().filter(|member| !member.is_learner);
     let all = voters.clone().count();
     let up = voters.filter(|member| facts.is_up(member.id)).count();
@@ -574,17 +579,17 @@ fn quorum(facts: &Facts, about: &mut About) {
     if all == 0 {
         return;
     }
-    about.subject = "the cluster".to_owned();
+    collector.subject = "the cluster".to_owned();
     if up < majority {
         // Whatever goes on without the others makes a second cluster if they still run.
-        about.critical(
+        collector.critical(
             "quorum-lost",
             format!("only {up} of {all} voting members respond; {majority} are required"),
             "start the others, and check that the members reach each other's peer URLs. Only if their machines are \
              permanently lost: see \"Recovering from quorum loss\" in /usr/share/doc/etcd-server/clusters.md",
         );
     } else if up == majority && all > 1 && up < all {
-        about.warning(
+        collector.warning(
             "quorum-at-risk",
             format!(
                 "{up} of {all} voting members respond: the cluster tolerates no further failure"
@@ -600,7 +605,7 @@ fn quorum(facts: &Facts, about: &mut About) {
         );
     }
     if all.is_multiple_of(2) {
-        about.notice(
+        collector.notice(
             "even-members",
             match all {
                 2 => "2 voting members tolerate no failure: if either is down, so is the cluster"
@@ -613,7 +618,7 @@ fn quorum(facts: &Facts, about: &mut About) {
             "add a member",
         );
     } else if all == 1 {
-        about.notice(
+        collector.notice(
             "single-member",
             "it has a single member: if its machine fails, the cluster is down",
             "add two members to tolerate one failure",
@@ -621,7 +626,7 @@ fn quorum(facts: &Facts, about: &mut About) {
     }
 }
 
-fn members(facts: &Facts, about: &mut About) {
+fn members(facts: &Facts, collector: &mut FindingCollector) {
     let is_loopback = |url: &&String| {
         let endpoint = Endpoint::parse(url);
         let host = endpoint.server_name();
@@ -631,16 +636,16 @@ fn members(facts: &Facts, about: &mut About) {
     let all_local = urls.all(|url| is_loopback(&url));
     for member in &facts.members {
         let id = member.id;
-        about.subject = member_name(facts, id);
+        collector.subject = member_name(facts, id);
         if member.name.is_empty() {
             let urls = member.peer_ur_ls.join(", ");
-            about.warning(
+            collector.warning(
                 "member-unstarted",
                 format!("it was added ({urls}) but never started"),
                 format!("start it, or run `etcdctl member remove {id:x}`"),
             );
         } else if member.is_learner && !member.awaits_promotion {
-            about.notice(
+            collector.notice(
                 "learner",
                 "it is a learner and does not vote",
                 format!("run `etcdctl member promote {id:x}` once it has caught up"),
@@ -649,7 +654,7 @@ fn members(facts: &Facts, about: &mut About) {
         if let Some(url) = member.client_ur_ls.iter().find(is_loopback)
             && !all_local
         {
-            about.warning(
+            collector.warning(
                 "advertised-loopback",
                 format!("it advertises {url}, which clients on other machines cannot use"),
                 "set --advertise-client-urls to an address other machines can reach",
@@ -659,7 +664,7 @@ fn members(facts: &Facts, about: &mut About) {
 }
 
 /// Differences between members in values they should agree on.
-fn differences(facts: &Facts, about: &mut About) {
+fn differences(facts: &Facts, collector: &mut FindingCollector) {
     let endpoints = facts.endpoints.iter();
     let statuses = endpoints.filter_map(|it| Some((&it.endpoint, it.status.as_ref()?)));
     let statuses: Vec<_> = statuses.collect();
@@ -672,26 +677,26 @@ fn differences(facts: &Facts, about: &mut About) {
     let clusters =
         distinct(&|status| format!("{:x}", status.header.unwrap_or_default().cluster_id));
     if clusters.len() > 1 {
-        about.subject = "the endpoints".to_owned();
-        return about.critical(
+        collector.subject = "the endpoints".to_owned();
+        return collector.critical(
             "different-clusters",
             format!("they belong to different clusters: {}", clusters.join(", ")),
             "list endpoints of one cluster only",
         );
     }
-    about.subject = "the members".to_owned();
+    collector.subject = "the members".to_owned();
     let versions = distinct(&|status| status.version.clone());
     if versions.len() > 1 {
-        about.warning(
+        collector.warning(
             "version-skew",
             format!("they run different versions: {}", versions.join(", ")),
             "finish the upgrade: the cluster has the features of its oldest member only",
         );
     }
-    downgrade(&statuses, about);
+    downgrade(&statuses, collector);
     let leaders = distinct(&|status| format!("{:x} in term {}", status.leader, status.raft_term));
     if leaders.len() > 1 && statuses.iter().all(|(_, status)| status.leader != 0) {
-        about.warning(
+        collector.warning(
             "leader-disagreement",
             format!("they follow different leaders: {}", leaders.join(", ")),
             "run the check again; if this persists, check the network between the members for a partition",
@@ -699,10 +704,10 @@ fn differences(facts: &Facts, about: &mut About) {
     }
     let ahead = statuses.iter().map(|(_, status)| status.raft_index).max();
     for (endpoint, status) in &statuses {
-        about.subject = (*endpoint).clone();
+        collector.subject = (*endpoint).clone();
         let behind = ahead.unwrap_or_default().saturating_sub(status.raft_index);
         if behind > LAG_ENTRIES_MAX {
-            about.warning(
+            collector.warning(
                 "member-behind",
                 format!("it is {behind} entries behind"),
                 "check its disk and network; it may still be catching up after a start",
@@ -712,7 +717,7 @@ fn differences(facts: &Facts, about: &mut About) {
 }
 
 /// An older cluster version is what lets members go back to that etcd.
-fn downgrade(statuses: &[(&String, &pb::StatusResponse)], about: &mut About) {
+fn downgrade(statuses: &[(&String, &pb::StatusResponse)], collector: &mut FindingCollector) {
     let minor = |text: &str| text.split('.').nth(1)?.parse::<u64>().ok();
     let minors = |of: fn(&pb::StatusResponse) -> &str| {
         statuses
@@ -729,7 +734,7 @@ fn downgrade(statuses: &[(&String, &pb::StatusResponse)], about: &mut About) {
     if cluster >= NEWEST_MINOR || cluster < oldest {
         return;
     }
-    about.notice(
+    collector.notice(
         "way-back-open",
         format!("the cluster has version 3.{cluster}: a rolling rollback to etcd 3.{cluster} is still possible"),
         format!(

@@ -6,7 +6,7 @@ use crate::node::{NodeError, RejectedReport};
 use etcd_core::auth::AuthError;
 use etcd_core::lease::LeaseError;
 use etcd_core::machine::{ApplyError, KeySpaceError};
-use etcd_core::membership::{ChangeRefused, MembershipError};
+use etcd_core::membership::{ChangeRejected, MembershipError};
 use etcd_core::mvcc::{MvccError, RequestError};
 use etcd_storage::store::StoreError;
 
@@ -53,12 +53,12 @@ pub fn unknown_alarm_action(action: i32) -> Status {
 }
 
 /// The state machine returned a response of the wrong type.
-pub fn unexpected_answer() -> Status {
+pub fn unexpected_response() -> Status {
     Status::internal("etcdserver: unexpected response to a request")
 }
 
 /// A value that is damaged on this member's disk; all others are still served.
-pub fn damaged(error: &StoreError) -> Status {
+pub fn corrupt(error: &StoreError) -> Status {
     Status::data_loss(format!("etcdserver: {error}"))
 }
 
@@ -104,7 +104,7 @@ impl From<NodeError> for Status {
             NodeError::Apply(error) => return of(error),
             NodeError::Read(error) => return of(error),
             NodeError::Store(error) => return store(&error),
-            NodeError::ChangeRefused(error) => return change_refused(error),
+            NodeError::ChangeRejected(error) => return change_rejected(error),
             NodeError::NotLeader => Code::FailedPrecondition,
             NodeError::NoLeader
             | NodeError::Stopped
@@ -122,12 +122,12 @@ impl From<NodeError> for Status {
     }
 }
 
-fn change_refused(error: ChangeRefused) -> Status {
+fn change_rejected(error: ChangeRejected) -> Status {
     let code = match error {
         // The code is etcd's, although probably unintended.
-        ChangeRefused::NotEnoughStarted => Code::Unknown,
-        ChangeRefused::Unhealthy => Code::Unavailable,
-        ChangeRefused::LearnerNotReady => Code::FailedPrecondition,
+        ChangeRejected::NotEnoughStarted => Code::Unknown,
+        ChangeRejected::Unhealthy => Code::Unavailable,
+        ChangeRejected::LearnerNotReady => Code::FailedPrecondition,
     };
     Status::new(code, error.to_string())
 }
@@ -228,7 +228,7 @@ fn membership(error: MembershipError) -> Status {
         MembershipError::TooManyLearners => {
             Status::failed_precondition("etcdserver: too many learner members in cluster")
         }
-        MembershipError::LastVoter => change_refused(ChangeRefused::NotEnoughStarted),
+        MembershipError::LastVoter => change_rejected(ChangeRejected::NotEnoughStarted),
         error @ MembershipError::Malformed(_) => failed(&error),
     }
 }
@@ -248,7 +248,7 @@ impl IntoStatus for MvccError {
 
 fn store(error: &StoreError) -> Status {
     match error {
-        StoreError::DamagedRecord { .. } => damaged(error),
+        StoreError::DamagedRecord { .. } => corrupt(error),
         // The member is about to stop, and clients retry reads at another one.
         StoreError::Damaged { .. } => Status::unavailable(error.to_string()),
         other => failed(other),

@@ -52,13 +52,13 @@ pub(super) enum PeerError {
 }
 
 /// Maximum size of a response that is read.
-pub(super) const ANSWER_BYTES_MAX: usize = 4 << 10;
+pub(super) const RESPONSE_BYTES_MAX: usize = 4 << 10;
 
 impl PeerError {
     /// The meaning of an error response whose body has yet to be read.
-    pub(super) async fn read(answer: Response<ResponseBody>) -> Self {
-        let (head, body) = answer.into_parts();
-        let text = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+    pub(super) async fn read(response: Response<ResponseBody>) -> Self {
+        let (head, body) = response.into_parts();
+        let text = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
         let text = text.map(|text| text.to_bytes()).unwrap_or_default();
         Self::of(&Response::from_parts(head, text))
     }
@@ -67,9 +67,9 @@ impl PeerError {
     ///
     /// etcd returns 403 to removed members, but also if a request reached the wrong member. The latter must not stop
     /// this member, so the body decides.
-    pub(super) fn of(answer: &Response<impl AsRef<[u8]>>) -> Self {
-        let text = String::from_utf8_lossy(answer.body().as_ref());
-        match answer.status() {
+    pub(super) fn of(response: &Response<impl AsRef<[u8]>>) -> Self {
+        let text = String::from_utf8_lossy(response.body().as_ref());
+        match response.status() {
             StatusCode::GONE => Self::Removed,
             StatusCode::FORBIDDEN if text.contains(REMOVED_SENDER) => Self::Removed,
             StatusCode::PRECONDITION_FAILED if text.trim_end() == INCOMPATIBLE_VERSION => {

@@ -47,6 +47,6 @@ mod tests;
 pub use fuzz::read_stream;
 pub use local::Settings;
 pub use peers::Peers;
-pub use receiver::{Receiver, SnapshotBody, SnapshotRefused};
+pub use receiver::{Receiver, SnapshotBody, SnapshotRejected};
 pub use restore_id::{RESTORE_ID, has_other_data, known_restore_id, question};
 pub use restore_id::{has_same_data, header as restore_id_header};

@@ -41,7 +41,7 @@ pub(super) struct PeersState {
 struct Remotes {
     members: BTreeMap<MemberId, Arc<Remote>>,
     /// Senders that are not members (yet), oldest first.
-    strangers: Vec<Arc<Remote>>,
+    foreign_members: Vec<Arc<Remote>>,
     /// The last known membership; needed for the removed members.
     membership: Membership,
     is_stopped: bool,
@@ -49,7 +49,11 @@ struct Remotes {
 
 impl Remotes {
     fn find(&self, id: MemberId) -> Option<&Arc<Remote>> {
-        let stranger = || self.strangers.iter().find(|stranger| stranger.id == id);
+        let stranger = || {
+            self.foreign_members
+                .iter()
+                .find(|stranger| stranger.id == id)
+        };
         self.members.get(&id).or_else(stranger)
     }
 }
@@ -107,8 +111,8 @@ impl Peers {
             stays
         });
         let is_known = |id| membership.member(id).is_some() || is_removed(id);
-        let strangers = &mut remotes.strangers;
-        strangers.retain(|stranger| keep(stranger, !is_known(stranger.id)));
+        let foreign_members = &mut remotes.foreign_members;
+        foreign_members.retain(|stranger| keep(stranger, !is_known(stranger.id)));
     }
 
     /// Sends messages without blocking. Messages that do not fit into a queue are dropped and reported.
@@ -212,8 +216,10 @@ impl Peers {
         let mut remotes = self.0.remotes.write();
         remotes.is_stopped = true;
         let members = std::mem::take(&mut remotes.members).into_values();
-        let strangers = std::mem::take(&mut remotes.strangers);
-        members.chain(strangers).for_each(|remote| remote.close());
+        let foreign_members = std::mem::take(&mut remotes.foreign_members);
+        members
+            .chain(foreign_members)
+            .for_each(|remote| remote.close());
     }
 
     pub(super) fn member(&self, id: MemberId) -> Option<Arc<Remote>> {
@@ -247,7 +253,7 @@ impl Peers {
 
     /// Prepares to answer an unknown sender at the URLs it has sent. If this member lags behind, the sender may be the
     /// new leader.
-    pub(super) fn meet(&self, id: MemberId, urls: &str) {
+    pub(super) fn add_remote(&self, id: MemberId, urls: &str) {
         if id == self.local().settings.member_id || self.remote(id).is_some() {
             return;
         }
@@ -259,18 +265,18 @@ impl Peers {
         if is_known || remotes.is_stopped {
             return;
         }
-        if remotes.strangers.len() == STRANGERS_MAX {
-            remotes.strangers.remove(0).close();
+        if remotes.foreign_members.len() == STRANGERS_MAX {
+            remotes.foreign_members.remove(0).close();
         }
         tracing::info!("remote-peer-id" = %id, "added new remote peer");
-        let stranger = answer(self.local().clone(), id, urls);
-        remotes.strangers.push(stranger);
+        let stranger = respond(self.local().clone(), id, urls);
+        remotes.foreign_members.push(stranger);
     }
 }
 
 /// Starts connecting to a member.
 fn connect(local: Arc<Local>, id: MemberId, urls: Urls) -> Arc<Remote> {
-    let remote = answer(local, id, urls);
+    let remote = respond(local, id, urls);
     tracing::info!("remote-peer-id" = %id, "starting remote peer");
     for kind in [StreamKind::Append, StreamKind::Message] {
         remote.spawn(reader::run(remote.clone(), kind));
@@ -280,7 +286,7 @@ fn connect(local: Arc<Local>, id: MemberId, urls: Urls) -> Arc<Remote> {
 }
 
 /// Prepares to answer a sender by POST.
-fn answer(local: Arc<Local>, id: MemberId, urls: Urls) -> Arc<Remote> {
+fn respond(local: Arc<Local>, id: MemberId, urls: Urls) -> Arc<Remote> {
     let (posts, waiting) = queue::queue(post::WAITING_MAX);
     let remote = Arc::new(Remote::new(local, id, urls, posts));
     remote.spawn(post::run(remote.clone(), waiting));

@@ -8,7 +8,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Request, StatusCode};
 use prost::Message as _;
 
-use super::handshake::{ANSWER_BYTES_MAX, PeerError};
+use super::handshake::{PeerError, RESPONSE_BYTES_MAX};
 use super::queue::Receiver;
 use super::remote::Remote;
 use etcd_core::raft::eraftpb::Message;
@@ -29,10 +29,10 @@ async fn post(remote: &Remote, message: Message) {
     let body = Bytes::from(message.encode_to_vec());
     let bytes = body.len() as u64;
     let request = request(remote, "/raft", "application/protobuf", body);
-    let answer = remote.local.posts.ask(&url, request, ANSWER_BYTES_MAX);
-    let outcome = match answer.await {
-        Ok(answer) if answer.status() == StatusCode::NO_CONTENT => Ok(()),
-        Ok(answer) => Err(PeerError::of(&answer)),
+    let response = remote.local.posts.ask(&url, request, RESPONSE_BYTES_MAX);
+    let outcome = match response.await {
+        Ok(response) if response.status() == StatusCode::NO_CONTENT => Ok(()),
+        Ok(response) => Err(PeerError::of(&response)),
         Err(error) => Err(error.into()),
     };
     match outcome {

@@ -8,7 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use tokio::time::{MissedTickBehavior, interval_at};
 
 use super::clock_offset::ClockOffset;
-use super::handshake::{ANSWER_BYTES_MAX, PeerError};
+use super::handshake::{PeerError, RESPONSE_BYTES_MAX};
 use super::remote::Remote;
 use etcd_base::go::GoDuration;
 use etcd_platform::metrics;
@@ -83,16 +83,20 @@ pub(super) async fn run(remote: Arc<Remote>) {
             }
         }
         let asked = Instant::now();
-        let answer = ask(&remote).await;
-        if let Ok(now) = &answer {
+        let response = ask(&remote).await;
+        if let Ok(now) = &response {
             measured = measured.then(asked.elapsed(), Timestamp::now(), *now);
             round_trips.observe_duration(measured.round_trip);
         }
         let url = remote.url();
-        let on_new_connection = remote.local.streams.get(&url, PATH, ANSWER_BYTES_MAX).await;
+        let on_new_connection = remote
+            .local
+            .streams
+            .get(&url, PATH, RESPONSE_BYTES_MAX)
+            .await;
         remote.status.probed(asked, on_new_connection.is_ok());
         let drift = measured.drift.abs();
-        if answer.is_ok() && drift <= DRIFT_MAX {
+        if response.is_ok() && drift <= DRIFT_MAX {
             told = None;
             continue;
         }
@@ -101,7 +105,7 @@ pub(super) async fn run(remote: Arc<Remote>) {
         }
         told = Some(Instant::now());
         let rtt = GoDuration::from(measured.round_trip);
-        match answer {
+        match response {
             Ok(_) => tracing::warn!(
                 "round-tripper-name" = ROUND_TRIPPER,
                 "remote-peer-id" = id,
@@ -125,14 +129,14 @@ async fn ask(remote: &Remote) -> Result<Timestamp, PeerError> {
     let url = remote.url();
     let posts = &remote.local.posts;
     let asked = Instant::now();
-    let answer = posts.get(&url, PATH, ANSWER_BYTES_MAX).await?;
-    match read(answer.body()) {
-        Some(now) if answer.status() == StatusCode::OK => {
+    let response = posts.get(&url, PATH, RESPONSE_BYTES_MAX).await?;
+    match read(response.body()) {
+        Some(now) if response.status() == StatusCode::OK => {
             let local = Timestamp::now();
             *remote.clock_offset.lock() = ClockOffset::of_probe(asked.elapsed(), local, now);
             Ok(now)
         }
-        _ => Err(PeerError::of(&answer)),
+        _ => Err(PeerError::of(&response)),
     }
 }
 
@@ -143,10 +147,10 @@ mod tests {
     #[test]
     fn answers_of_etcd_are_read() {
         let now = "1970-01-01T01:00:01.5+01:00";
-        let answer = |ok| format!("{{\"OK\":{ok},\"Now\":\"{now}\"}}\n");
+        let handler = |ok| format!("{{\"OK\":{ok},\"Now\":\"{now}\"}}\n");
         let second_and_a_half = Timestamp::from_millisecond(1_500).unwrap();
-        assert_eq!(read(answer(true).as_bytes()), Some(second_and_a_half));
-        assert_eq!(read(answer(false).as_bytes()), None);
+        assert_eq!(read(handler(true).as_bytes()), Some(second_and_a_half));
+        assert_eq!(read(handler(false).as_bytes()), None);
         assert!(read(health().as_bytes()).is_some());
     }
 

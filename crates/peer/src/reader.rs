@@ -21,7 +21,7 @@ const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
 /// After the loss of a stream, the interval starts at this and doubles: a dying process closes its sockets one by one.
 const REDIAL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 /// Delay before reconnecting to a member that sent invalid data.
-const NONSENSE_PAUSE: Duration = Duration::from_secs(5);
+const INVALID_DATA_PAUSE: Duration = Duration::from_secs(5);
 /// How long an append is held back while preceding ones are missing.
 const GAP_MAX: Duration = Duration::from_millis(5);
 /// Maximum buffer capacity kept between reads.
@@ -92,7 +92,7 @@ pub(super) async fn run(remote: Arc<Remote>, kind: StreamKind) {
             Lost::Malformed(_) => {
                 remote.received_failures.inc();
                 remote.status.deactivate("read", &kind, &lost);
-                tokio::time::sleep(NONSENSE_PAUSE).await;
+                tokio::time::sleep(INVALID_DATA_PAUSE).await;
             }
         }
     }
@@ -106,14 +106,14 @@ async fn dial(remote: &Remote, kind: StreamKind, url: &Url) -> Result<ResponseBo
     *request.headers_mut() = local.handshake();
     let to = HeaderValue::try_from(remote.id.to_string()).map_err(std::io::Error::other)?;
     request.headers_mut().insert(RAFT_TO, to);
-    let answer = local.streams.send(url, request).await?;
-    match answer.status() {
-        StatusCode::OK => Ok(answer.into_body()),
+    let response = local.streams.send(url, request).await?;
+    match response.status() {
+        StatusCode::OK => Ok(response.into_body()),
         StatusCode::NOT_FOUND => Err(PeerError::NotKnown {
             peer: remote.id,
             local: local.settings.member_id,
         }),
-        _ => Err(PeerError::read(answer).await),
+        _ => Err(PeerError::read(response).await),
     }
 }
 

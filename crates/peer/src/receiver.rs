@@ -26,7 +26,7 @@ pub trait Receiver: Send + Sync + 'static {
     fn is_published(&self, member: MemberId) -> bool;
     /// Whether a member has voted or acknowledged entries, so that it must not take part without its data. `None`: this member is
     /// still reading its log.
-    fn counts_on(&self, member: MemberId) -> Option<bool>;
+    fn has_participated(&self, member: MemberId) -> Option<bool>;
     /// Whether this member has never taken part: all that it has is what it began with.
     fn is_new(&self) -> bool;
     /// Another member has a leader, and other data than this one. May be called repeatedly.
@@ -37,14 +37,14 @@ pub trait Receiver: Send + Sync + 'static {
         &self,
         message: Message,
         database: SnapshotBody,
-    ) -> BoxFuture<'_, Result<(), SnapshotRefused>>;
+    ) -> BoxFuture<'_, Result<(), SnapshotRejected>>;
 }
 
 /// The database of a snapshot while it is received.
 pub type SnapshotBody = BoxStream<'static, io::Result<Bytes>>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SnapshotRefused {
+pub enum SnapshotRejected {
     /// The database could not be received or stored.
     NotSaved(String),
     /// Raft did not accept the message.

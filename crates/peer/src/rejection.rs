@@ -12,15 +12,15 @@ use super::handshake::{
 #[derive(Debug)]
 pub(super) struct Rejection {
     pub(super) status: StatusCode,
-    pub(super) answer: Cow<'static, str>,
+    pub(super) response: Cow<'static, str>,
     pub(super) line: &'static str,
 }
 
 macro_rules! rejections {
-    ($($name:ident = $status:ident $answer:expr, $line:literal;)+) => {$(
+    ($($name:ident = $status:ident $response:expr, $line:literal;)+) => {$(
         pub(super) const $name: Rejection = Rejection {
             status: StatusCode::$status,
-            answer: Cow::Borrowed($answer),
+            response: Cow::Borrowed($response),
             line: $line,
         };
     )+};

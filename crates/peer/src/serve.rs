@@ -26,11 +26,11 @@ use super::{probe, snapshot_receiver, snapshot_sender};
 use etcd_base::types::{BoxError, MemberId};
 use etcd_core::raft::eraftpb::{Message, MessageType};
 use etcd_platform::metrics;
-use etcd_platform::net::reply::{self, JSON, PLAIN_TEXT, Reply};
+use etcd_platform::net::response::{self, HttpResponse, JSON, PLAIN_TEXT};
 
 impl Peers {
     /// Serves a request whose path starts with `/raft`.
-    pub async fn serve<B>(&self, request: Request<B>) -> Reply
+    pub async fn serve<B>(&self, request: Request<B>) -> HttpResponse
     where
         B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
@@ -38,14 +38,14 @@ impl Peers {
         let path = head.uri.path();
         let stream = path.strip_prefix("/raft/stream/");
         let method = match (path, stream) {
-            ("/raft/probing", _) => return reply::ok(PLAIN_TEXT, probe::health()),
+            ("/raft/probing", _) => return response::ok(PLAIN_TEXT, probe::health()),
             ("/raft" | snapshot_sender::PATH | snapshot_sender::NATIVE_PATH, _) => Method::POST,
             (_, Some(_)) => Method::GET,
-            _ => return reply::not_found(),
+            _ => return response::not_found(),
         };
         if head.method != method {
             let allowed = if stream.is_some() { "GET" } else { "POST" };
-            return reply::method_not_allowed(Some(allowed));
+            return response::method_not_allowed(Some(allowed));
         }
         let headers = &head.headers;
         let outcome = match self.check(headers) {
@@ -62,9 +62,9 @@ impl Peers {
                 }
             },
         };
-        let mut reply = outcome.unwrap_or_else(|rejection| self.refuse(headers, &rejection));
+        let mut response = outcome.unwrap_or_else(|rejection| self.reject(headers, &rejection));
         let settings = &self.local().settings;
-        let headers = reply.headers_mut();
+        let headers = response.headers_mut();
         if let Ok(id) = HeaderValue::try_from(settings.cluster_id.to_string()) {
             headers.insert(CLUSTER_ID, id);
         }
@@ -72,7 +72,7 @@ impl Peers {
             let version = HeaderValue::from_static(settings.server_version);
             headers.insert(SERVER_VERSION, version);
         }
-        reply
+        response
     }
 
     /// Checks version and cluster id of the sender.
@@ -87,7 +87,7 @@ impl Peers {
         let from = parse_id(text(headers, &SERVER_FROM));
         self.check_data(from.unwrap_or_default(), headers)?;
         if let Some(from) = from {
-            self.meet(from, text(headers, &PEER_URLS));
+            self.add_remote(from, text(headers, &PEER_URLS));
         }
         Ok(())
     }
@@ -97,7 +97,7 @@ impl Peers {
         let local = self.local();
         let is_new = headers.contains_key(IS_NEW);
         if is_new {
-            match local.receiver.counts_on(from) {
+            match local.receiver.has_participated(from) {
                 Some(false) => {}
                 Some(true) if local.receiver.has_leader() => {
                     return Err(rejection::WITHOUT_DATA_OF_CLUSTER);
@@ -124,10 +124,10 @@ impl Peers {
         }
     }
 
-    fn refuse(&self, headers: &HeaderMap, rejection: &Rejection) -> Reply {
+    fn reject(&self, headers: &HeaderMap, rejection: &Rejection) -> HttpResponse {
         let Rejection {
             status,
-            answer,
+            response,
             line,
         } = rejection;
         let from = text(headers, &SERVER_FROM);
@@ -145,23 +145,23 @@ impl Peers {
                 "remote-peer-server-name" = from,
                 "remote-peer-server-version" = text(headers, &SERVER_VERSION),
                 "remote-peer-cluster-id" = text(headers, &CLUSTER_ID),
-                error = %answer,
+                error = %response,
                 "{line}"
             );
         }
         match *status {
             StatusCode::FORBIDDEN => {
-                let text = serde_json::json!({ "message": answer }).to_string();
-                let mut reply = reply::ok(JSON, text);
-                *reply.status_mut() = *status;
-                reply
+                let text = serde_json::json!({ "message": response }).to_string();
+                let mut result = response::ok(JSON, text);
+                *result.status_mut() = *status;
+                result
             }
-            status => reply::error(status, answer),
+            status => response::error(status, response),
         }
     }
 
     /// `path` consists of the kind of stream and the id of the requesting member.
-    fn begin_stream(&self, path: &str, headers: &HeaderMap) -> Result<Reply, Rejection> {
+    fn begin_stream(&self, path: &str, headers: &HeaderMap) -> Result<HttpResponse, Rejection> {
         let (kind, id) = path.split_once('/').unwrap_or((path, ""));
         let kinds = [StreamKind::Append, StreamKind::Message];
         let kind = kinds.into_iter().find(|known| known.path() == kind);
@@ -175,7 +175,7 @@ impl Peers {
             return Err(rejection::STREAM_TO_OTHER);
         }
         let messages = Writer::begin(remote, kind).map_err(|never| match never {});
-        Ok(Reply::new(messages.boxed_unsync()))
+        Ok(HttpResponse::new(messages.boxed_unsync()))
     }
 
     async fn take_message(&self, mut body: SnapshotBody) -> Result<(), Rejection> {
@@ -214,10 +214,10 @@ impl Peers {
     }
 }
 
-fn no_content() -> Reply {
-    let mut reply = Reply::default();
-    *reply.status_mut() = StatusCode::NO_CONTENT;
-    reply
+fn no_content() -> HttpResponse {
+    let mut response = HttpResponse::default();
+    *response.status_mut() = StatusCode::NO_CONTENT;
+    response
 }
 
 fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {

@@ -11,7 +11,7 @@ use http::StatusCode;
 
 use super::codec::{self, SNAPSHOT_MESSAGE_BYTES_MAX};
 use super::peers::Peers;
-use super::receiver::{SnapshotBody, SnapshotRefused};
+use super::receiver::{SnapshotBody, SnapshotRejected};
 use super::rejection::{Rejection, WRONG_TYPE};
 use etcd_base::go::{GoDuration, HumanBytes};
 use etcd_base::types::MemberId;
@@ -23,7 +23,7 @@ pub(super) async fn receive(peers: &Peers, mut body: SnapshotBody) -> Result<(),
     let begun = Instant::now();
     let (message, first) = read_message(&mut body).await.map_err(|error| Rejection {
         status: StatusCode::BAD_REQUEST,
-        answer: format!("failed to decode raft message ({error})").into(),
+        response: format!("failed to decode raft message ({error})").into(),
         line: "failed to decode Raft message",
     })?;
     if message.msg_type != MessageType::MsgSnapshot as i32 {
@@ -51,21 +51,21 @@ pub(super) async fn receive(peers: &Peers, mut body: SnapshotBody) -> Result<(),
             count.fetch_add(piece.len() as u64, Ordering::Relaxed);
         });
     let taken = local.receiver.snapshot(message, database.boxed()).await;
-    if let Err(refused) = taken {
+    if let Err(rejected) = taken {
         metrics.snapshot_receive_failures.with(&[&from]).inc();
-        let (answer, line) = match refused {
-            SnapshotRefused::NotSaved(reason) => (
+        let (response, line) = match rejected {
+            SnapshotRejected::NotSaved(reason) => (
                 format!("failed to save KV snapshot ({reason})"),
                 "failed to save incoming database snapshot",
             ),
-            SnapshotRefused::Rejected(reason) => (
+            SnapshotRejected::Rejected(reason) => (
                 format!("failed to process raft message ({reason})"),
                 "failed to process Raft message",
             ),
         };
         return Err(Rejection {
             status: StatusCode::INTERNAL_SERVER_ERROR,
-            answer: answer.into(),
+            response: response.into(),
             line,
         });
     }

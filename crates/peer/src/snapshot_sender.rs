@@ -13,7 +13,7 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 
 use super::codec;
-use super::handshake::{ANSWER_BYTES_MAX, PeerError};
+use super::handshake::{PeerError, RESPONSE_BYTES_MAX};
 use super::post::request;
 use super::remote::Remote;
 use etcd_base::go::HumanBytes;
@@ -27,8 +27,11 @@ pub(super) const NATIVE_PATH: &str = "/raft/snapshot/native";
 /// Members that know the path reject the method, others the path.
 pub(super) async fn accepts_native(remote: &Remote) -> bool {
     let url = remote.url();
-    let answer = remote.local.posts.get(&url, NATIVE_PATH, ANSWER_BYTES_MAX);
-    let status = answer.await.map(|answer| answer.status());
+    let response = remote
+        .local
+        .posts
+        .get(&url, NATIVE_PATH, RESPONSE_BYTES_MAX);
+    let status = response.await.map(|response| response.status());
     status.is_ok_and(|status| status == StatusCode::METHOD_NOT_ALLOWED)
 }
 
@@ -132,8 +135,8 @@ async fn post(
     let request = request(remote, path, "application/octet-stream", body);
     let sent = remote.local.snapshots.send(&url, request).await;
     let outcome = match sent {
-        Ok(answer) if answer.status() == StatusCode::NO_CONTENT => return Ok(()),
-        Ok(answer) => PeerError::read(answer).await,
+        Ok(response) if response.status() == StatusCode::NO_CONTENT => return Ok(()),
+        Ok(response) => PeerError::read(response).await,
         Err(error) => error.into(),
     };
     remote.failed(&url, &outcome);

@@ -27,7 +27,7 @@ struct Streams {
     /// When one last opened or closed.
     changed: Instant,
     /// A firewall may let open connections continue.
-    refuses_new: bool,
+    rejects_new: bool,
 }
 
 /// Counts a stream as open.
@@ -62,7 +62,7 @@ impl PeerStatus {
             streams: Arc::new(Mutex::new(Streams {
                 counts: [0; 2],
                 changed: Instant::now(),
-                refuses_new: false,
+                rejects_new: false,
             })),
             dial_error: Mutex::new(None),
             activated: Notify::new(),
@@ -86,7 +86,7 @@ impl PeerStatus {
         let mut streams = self.streams.lock();
         streams.counts[direction as usize] += 1;
         streams.changed = Instant::now();
-        streams.refuses_new &= matches!(direction, Direction::Inbound);
+        streams.rejects_new &= matches!(direction, Direction::Inbound);
         self.activate();
         OpenStream(self.streams.clone(), direction)
     }
@@ -95,14 +95,14 @@ impl PeerStatus {
     pub(super) fn probed(&self, began: Instant, is_dialable: bool) {
         let mut streams = self.streams.lock();
         if is_dialable || streams.changed <= began {
-            streams.refuses_new = !is_dialable;
+            streams.rejects_new = !is_dialable;
         }
     }
 
     /// Whether this member can open connections to it.
     pub(super) fn is_dialable(&self) -> bool {
         let streams = self.streams.lock();
-        streams.counts[Direction::Outbound as usize] > 0 && !streams.refuses_new
+        streams.counts[Direction::Outbound as usize] > 0 && !streams.rejects_new
     }
 
     /// Whether it runs, but opens no stream to this member.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use crate::{Peers, Receiver, Settings, SnapshotBody, SnapshotRefused};
+use crate::{Peers, Receiver, Settings, SnapshotBody, SnapshotRejected};
 use etcd_base::pb::raftpb::Message;
 use etcd_base::types::{ClusterId, MemberId};
 use etcd_platform::net::HttpOptions;
@@ -25,14 +25,14 @@ impl Receiver for Discard {
     fn is_published(&self, _: MemberId) -> bool {
         true
     }
-    fn counts_on(&self, _: MemberId) -> Option<bool> {
+    fn has_participated(&self, _: MemberId) -> Option<bool> {
         Some(false)
     }
     fn is_new(&self) -> bool {
         false
     }
     fn has_other_data(&self, _: MemberId) {}
-    fn snapshot(&self, _: Message, _: SnapshotBody) -> BoxFuture<'_, Result<(), SnapshotRefused>> {
+    fn snapshot(&self, _: Message, _: SnapshotBody) -> BoxFuture<'_, Result<(), SnapshotRejected>> {
         Box::pin(async { Ok(()) })
     }
 }

@@ -26,12 +26,12 @@ use super::*;
 use etcd_base::types::{ClusterId, MemberId, RestoreId};
 use etcd_core::membership::{ConfigurationChange, Member, Membership};
 use etcd_core::raft::eraftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
-use etcd_platform::net::{HttpOptions, reply};
+use etcd_platform::net::{HttpOptions, response};
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
 /// The only member that has published itself.
 const PUBLISHED: u64 = 9;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, PartialEq)]
 enum Heard {
@@ -84,7 +84,7 @@ impl Receiver for Ear {
         member.0 == PUBLISHED
     }
 
-    fn counts_on(&self, member: MemberId) -> Option<bool> {
+    fn has_participated(&self, member: MemberId) -> Option<bool> {
         Some(self.is_published(member))
     }
 
@@ -101,12 +101,12 @@ impl Receiver for Ear {
         &self,
         message: Message,
         database: SnapshotBody,
-    ) -> BoxFuture<'_, Result<(), SnapshotRefused>> {
+    ) -> BoxFuture<'_, Result<(), SnapshotRejected>> {
         async move {
             let pieces: Result<Vec<Bytes>, _> = database.try_collect().await;
-            let pieces = pieces.map_err(|e| SnapshotRefused::NotSaved(e.to_string()))?;
+            let pieces = pieces.map_err(|e| SnapshotRejected::NotSaved(e.to_string()))?;
             if message.get_snapshot().get_metadata().index == 13 {
-                return Err(SnapshotRefused::Rejected("unlucky".to_owned()));
+                return Err(SnapshotRejected::Rejected("unlucky".to_owned()));
             }
             let bytes = pieces.iter().map(Bytes::len).sum();
             self.hear(Heard::Snapshot(message, bytes));
@@ -127,7 +127,7 @@ struct Node {
 
 impl Node {
     async fn start(id: u64) -> Self {
-        Self::on(0, id, PATIENCE).await
+        Self::on(0, id, TIMEOUT).await
     }
 
     async fn on(port: u16, id: u64, pause_max: Duration) -> Self {
@@ -136,12 +136,12 @@ impl Node {
 
     async fn restored(id: u64, restore_id: Option<u64>, has_leader: bool) -> Self {
         let restore_id = restore_id.map(RestoreId);
-        Self::begin(0, id, PATIENCE, restore_id, (has_leader, false)).await
+        Self::begin(0, id, TIMEOUT, restore_id, (has_leader, false)).await
     }
 
     /// A member that has never taken part, as far as it knows.
     async fn new(id: u64) -> Self {
-        Self::begin(0, id, PATIENCE, Some(RestoreId(0)), (false, true)).await
+        Self::begin(0, id, TIMEOUT, Some(RestoreId(0)), (false, true)).await
     }
 
     async fn begin(
@@ -189,7 +189,7 @@ impl Node {
     /// The next event, ignoring lost messages.
     async fn next(&mut self) -> Heard {
         loop {
-            let heard = tokio::time::timeout(PATIENCE, self.heard.recv()).await;
+            let heard = tokio::time::timeout(TIMEOUT, self.heard.recv()).await;
             match heard.expect("nothing is heard").unwrap() {
                 Heard::Unreachable(_) => {}
                 heard => return heard,
@@ -213,7 +213,7 @@ impl Node {
 fn http_options(pause_max: Duration) -> HttpOptions {
     HttpOptions {
         tls: None,
-        dial_timeout: PATIENCE,
+        dial_timeout: TIMEOUT,
         pause_max,
         idle_connections_max: 0,
         local_address: None,
@@ -225,7 +225,7 @@ fn url(port: u16) -> String {
 }
 
 async fn until(mut is_so: impl FnMut() -> bool) {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     while !is_so() {
         assert!(
             tokio::time::Instant::now() < deadline,
@@ -240,12 +240,12 @@ async fn serve(listener: TcpListener, peers: Peers) {
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
         let peers = peers.clone();
-        let answer = service_fn(move |request: Request<Incoming>| {
+        let response = service_fn(move |request: Request<Incoming>| {
             let peers = peers.clone();
             async move { Ok::<_, Infallible>(peers.serve(request).await) }
         });
         stream.set_nodelay(true).unwrap();
-        connections.spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), answer));
+        connections.spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), response));
     }
 }
 
@@ -339,10 +339,10 @@ async fn a_member_that_is_away_is_found_again() {
     while one.heard.try_recv().is_ok() {}
     let vote = message(MessageType::MsgRequestVote, 1, 2);
     one.peers.send(vec![vote.clone()]);
-    let lost = tokio::time::timeout(PATIENCE, one.heard.recv()).await;
+    let lost = tokio::time::timeout(TIMEOUT, one.heard.recv()).await;
     assert_eq!(lost.unwrap(), Some(Heard::Unreachable(id)));
 
-    let mut two = Node::on(port, 2, PATIENCE).await;
+    let mut two = Node::on(port, 2, TIMEOUT).await;
     let both = membership(&[one.member(), two.member()], &[]);
     two.peers.set_members(&both);
     one.streams_to(&two).await;
@@ -410,9 +410,9 @@ async fn a_sender_that_is_not_known_yet_gets_answers() {
     let question = message(MessageType::MsgHeartbeat, 2, 1);
     two.peers.send(vec![question.clone()]);
     assert_eq!(one.next().await, Heard::Message(question));
-    let answer = message(MessageType::MsgHeartbeatResponse, 1, 2);
-    one.peers.send(vec![answer.clone()]);
-    assert_eq!(two.next().await, Heard::Message(answer));
+    let response = message(MessageType::MsgHeartbeatResponse, 1, 2);
+    one.peers.send(vec![response.clone()]);
+    assert_eq!(two.next().await, Heard::Message(response));
 }
 
 #[tokio::test]
@@ -430,11 +430,11 @@ async fn nonsense_costs_its_sender_the_connection() {
     for _ in 0..2 {
         let (mut stream, _) = listener.accept().await.unwrap();
         let head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n9\r\n";
-        let answer = [&head[..], &[0xff; 9], b"\r\n"].concat();
-        stream.write_all(&answer).await.unwrap();
+        let response = [&head[..], &[0xff; 9], b"\r\n"].concat();
+        stream.write_all(&response).await.unwrap();
         // This member closes both kinds of streams.
         let mut rest = Vec::new();
-        let closed = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut rest)).await;
+        let closed = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut rest)).await;
         assert!(closed.is_ok());
     }
     until(|| remote.received_failures.get() == 2).await;
@@ -462,11 +462,11 @@ async fn requests_are_checked_as_in_etcd() {
             .header("X-Raft-To", to)
             .body(Full::<Bytes>::from(body))
             .unwrap();
-        let reply = one.peers.serve(request).await;
-        let status = reply.status().as_u16();
-        (status, reply::text(reply.into_body()))
+        let result = one.peers.serve(request).await;
+        let status = result.status().as_u16();
+        (status, response::text(result.into_body()))
     };
-    for (path, cluster, to, status, answer) in [
+    for (path, cluster, to, status, response) in [
         ("message/2", "c1", "1a", 200, ""),
         ("msgapp/2", "c1", "1a", 200, ""),
         ("message/2", "c2", "1a", 412, "cluster ID mismatch\n"),
@@ -481,7 +481,7 @@ async fn requests_are_checked_as_in_etcd() {
         let (got, body) = ask(&path, cluster, to, Vec::new()).await;
         assert_eq!(
             (got, body.as_str()),
-            (status, answer),
+            (status, response),
             "{path} {cluster} {to}"
         );
     }
@@ -496,7 +496,7 @@ async fn requests_are_checked_as_in_etcd() {
     };
     let undecodable = "failed to decode raft message (unexpected EOF)\n";
     let wrong_type = "wrong raft message type\n";
-    for (path, body, status, answer) in [
+    for (path, body, status, response) in [
         ("/raft", heartbeat(2, 0x1a), 204, ""),
         // The sender may be a member that this one does not know yet.
         ("/raft", heartbeat(5, 0x1a), 204, ""),
@@ -515,7 +515,11 @@ async fn requests_are_checked_as_in_etcd() {
         ("/raft/snapshot", vec![0; 3], 400, undecodable),
     ] {
         let (got, body) = ask(path, "c1", "", body).await;
-        assert_eq!((got, body.as_str()), (status, answer), "{path} {answer}");
+        assert_eq!(
+            (got, body.as_str()),
+            (status, response),
+            "{path} {response}"
+        );
     }
 }
 
@@ -523,7 +527,7 @@ async fn requests_are_checked_as_in_etcd() {
 async fn a_silent_stream_shows_that_it_is_there() {
     let pause_max = Duration::from_millis(300);
     let one = Node::on(0, 1, pause_max).await;
-    one.peers.meet(MemberId(2), "http://127.0.0.1:1");
+    one.peers.add_remote(MemberId(2), "http://127.0.0.1:1");
     let remote = one.peers.remote(MemberId(2)).unwrap();
     let mut body = Writer::begin(remote.clone(), StreamKind::Message);
     let start = Instant::now();
@@ -554,7 +558,7 @@ async fn members_with_different_data_do_not_talk() {
             .send(vec![message(MessageType::MsgHeartbeat, 2, 1)]);
         one.peers
             .send(vec![message(MessageType::MsgRequestVote, 1, 2)]);
-        let lost = tokio::time::timeout(PATIENCE, two.heard.recv()).await;
+        let lost = tokio::time::timeout(TIMEOUT, two.heard.recv()).await;
         assert_eq!(lost.unwrap(), Some(Heard::Unreachable(MemberId(1))));
         assert_eq!(one.next().await, Heard::OtherData(MemberId(2)));
         assert!(two.heard.try_recv().is_err(), "{own:?} {other:?}");
@@ -578,7 +582,7 @@ async fn a_member_that_does_not_know_its_restore_belongs_to_those_it_was_publish
 async fn a_member_that_lost_its_data_neither_votes_nor_gets_entries() {
     async fn loses_its_message(node: &mut Node) {
         loop {
-            let heard = tokio::time::timeout(PATIENCE, node.heard.recv()).await;
+            let heard = tokio::time::timeout(TIMEOUT, node.heard.recv()).await;
             match heard.expect("nothing is heard").unwrap() {
                 Heard::Unreachable(_) => return,
                 Heard::Message(message) => panic!("{message:?}"),

@@ -157,7 +157,7 @@ impl<M: LocalMember> Agent<M> {
     pub(crate) async fn connection(&self, stream: Stream) -> Result<(), Error> {
         let mut channel = Channel::accept(stream, &self.store.state()?, now()).await?;
         let request = channel.receive(REQUEST_BYTES_MAX).await?;
-        let response = match self.answer(&mut channel, request).await {
+        let response = match self.respond(&mut channel, request).await {
             Ok(response) => response,
             Err(Error::Removed) => Response::Removed,
             Err(error) => Response::Refused(error.to_string()),
@@ -165,7 +165,7 @@ impl<M: LocalMember> Agent<M> {
         channel.send(&response).await
     }
 
-    async fn answer(&self, channel: &mut Channel, request: Request) -> Result<Response, Error> {
+    async fn respond(&self, channel: &mut Channel, request: Request) -> Result<Response, Error> {
         let caller = channel.host().to_owned();
         match request {
             Request::Check { ticket, callback } => {

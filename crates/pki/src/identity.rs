@@ -35,8 +35,8 @@ impl HostIdentity {
         let path = root.join(IDENTITY_FILE);
         let parsed = files::read(&path)?.map(|bytes| serde_json::from_slice(&bytes));
         // The library's message may quote the key.
-        let damaged = |_| Error::Invalid(format!("{} is damaged: remove it", path.display()));
-        parsed.transpose().map_err(damaged)
+        let corrupt = |_| Error::Invalid(format!("{} is damaged: remove it", path.display()));
+        parsed.transpose().map_err(corrupt)
     }
 
     pub fn has_key_of(&self, state: &PkiState) -> bool {

@@ -125,7 +125,7 @@ impl Registry {
         host: &str,
         now: i64,
     ) -> Result<&Invitation, Error> {
-        let refuse = |reason: &str| {
+        let reject = |reason: &str| {
             Error::Invalid(format!(
                 "the token {reason}: create a new one with etcd cluster invite on a member"
             ))
@@ -133,20 +133,20 @@ impl Registry {
         let invitation = self.invitations.get(&ticket.id);
         let invitation =
             invitation.filter(|it| it.secret_sha256 == sha256_hex(ticket.secret.as_bytes()));
-        let invitation = invitation.ok_or_else(|| refuse("is unknown to this cluster"))?;
+        let invitation = invitation.ok_or_else(|| reject("is unknown to this cluster"))?;
         if self.hosts.get(host).is_some_and(|it| it.removed) {
             return Err(Error::Removed);
         }
         match invitation.status(now) {
-            "revoked" => Err(refuse(
+            "revoked" => Err(reject(
                 "has been revoked, by an operator or by a CA rotation",
             )),
             _ if invitation.used_by.contains(host) => Ok(invitation),
-            "used" => Err(refuse(&format!(
+            "used" => Err(reject(&format!(
                 "is used up ({0} of {0} uses)",
                 invitation.uses
             ))),
-            "expired" => Err(refuse(&format!(
+            "expired" => Err(reject(&format!(
                 "expired at {}",
                 time_text(invitation.expires)
             ))),

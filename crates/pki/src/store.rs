@@ -59,7 +59,7 @@ impl PkiStore {
             return Ok(None);
         };
         registry.check_format()?;
-        let missing = || damaged(&self.private(HOST_KEY), "it is missing");
+        let missing = || corrupt(&self.private(HOST_KEY), "it is missing");
         let host_key = self.host_key()?.ok_or_else(missing)?;
         Ok(Some(PkiState {
             registry,
@@ -83,14 +83,14 @@ impl PkiStore {
         let position = |error: serde_json::Error| format!("invalid JSON in line {}", error.line());
         parsed
             .transpose()
-            .map_err(|error| damaged(path, position(error)))
+            .map_err(|error| corrupt(path, position(error)))
     }
 
     pub fn host_key(&self) -> Result<Option<HostKey>, Error> {
         let path = self.private(HOST_KEY);
         let key = files::read_text(&path)?.map(|pem| HostKey::from_pem(&pem));
         key.transpose()
-            .map_err(|_| damaged(&path, "it is not a key"))
+            .map_err(|_| corrupt(&path, "it is not a key"))
     }
 
     /// Creates the directory with the owner and group of its parent, and saves the host key.
@@ -186,7 +186,7 @@ impl PkiStore {
     }
 }
 
-fn damaged(path: &Path, reason: impl std::fmt::Display) -> Error {
+fn corrupt(path: &Path, reason: impl std::fmt::Display) -> Error {
     Error::Invalid(format!(
         "{} is damaged ({reason}): run etcd cluster repair, or restore it from a backup of this host",
         path.display()

@@ -33,7 +33,7 @@ static GATEWAY: Command = Command {
             .or("1m0s"),
         ],
         run: Some(|invocation| {
-            tcp::interrupt_nobody();
+            tcp::use_batch_scheduling();
             Box::pin(run(invocation, tcp::start))
         }),
         ..Command::NEW

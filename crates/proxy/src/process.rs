@@ -17,7 +17,7 @@ pub(super) type Start = fn(Flags) -> Pin<Box<dyn Future<Output = String> + Send>
 /// Runs a program with threads of its own.
 pub(super) async fn run(mut invocation: Invocation, start: Start) -> Result<(), Failure> {
     let parent = invocation.path.0[invocation.path.0.len() - 2].name;
-    let strangers = read_environment(&mut invocation.flags, parent)?;
+    let foreign_members = read_environment(&mut invocation.flags, parent)?;
     let level = match invocation.flags.find("debug") {
         Some(_) if invocation.flags.bool("debug") => Level::Debug,
         _ => Level::Info,
@@ -27,7 +27,7 @@ pub(super) async fn run(mut invocation: Invocation, start: Start) -> Result<(), 
         ..Options::default()
     })
     .map_err(Failure::error)?;
-    for variable in strangers {
+    for variable in foreign_members {
         let line = Line::warn("unrecognized environment variable");
         logging::emit(line.with("environment-variable", variable));
     }
@@ -54,7 +54,7 @@ fn prefix(command: &str) -> String {
 /// Sets the flags that the command line does not have. Returns variables that look like flags and are none.
 fn read_environment(flags: &mut Flags, command: &str) -> Result<Vec<String>, Failure> {
     let prefix = prefix(command);
-    let mut strangers = Vec::new();
+    let mut foreign_members = Vec::new();
     for (variable, value) in std::env::vars_os() {
         let variable = variable.to_string_lossy().into_owned();
         let Some(name) = variable.strip_prefix(&prefix) else {
@@ -64,14 +64,14 @@ fn read_environment(flags: &mut Flags, command: &str) -> Result<Vec<String>, Fai
         match flags.find(&name) {
             // Words for the command line, split up by the service manager.
             None if name == "options" => {}
-            None => strangers.push(variable),
+            None => foreign_members.push(variable),
             Some(_) if value.is_empty() || flags.is_given(&name) => {}
             Some(flag) => flags
                 .set(flag, value.as_bytes())
                 .map_err(|reason| Failure::error(format!("{variable}: {reason}")))?,
         }
     }
-    Ok(strangers)
+    Ok(foreign_members)
 }
 
 /// File descriptors for everything except connections.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::json;
 
-use etcd_archive::{self as archive, Catalog, Stretch, Timeline, local};
+use etcd_archive::{self as archive, Catalog, RecoveryWindow, Timeline, local};
 use etcd_base::go::GoDuration;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
@@ -13,7 +13,7 @@ use etcd_ctl::GlobalFlags;
 use etcd_ctl::log::log;
 use etcd_ctl::print::json::push_value;
 use etcd_ctl::print::{Printable, Printed, say};
-use etcd_ctl::{archived, progress};
+use etcd_ctl::{progress, recovery_flags};
 use etcd_platform::logging::Line;
 
 pub(super) static COMMAND: Command = Command {
@@ -27,7 +27,7 @@ pub(super) static COMMAND: Command = Command {
 static LIST: Command = Command {
     name: "list",
     short: "Prints the timelines of an archive and their recovery points",
-    flags: &[archived::FROM],
+    flags: &[recovery_flags::FROM],
     run: Some(|invocation| Box::pin(list(invocation))),
     ..Command::NEW
 };
@@ -35,7 +35,12 @@ static LIST: Command = Command {
 static VERIFY: Command = Command {
     name: "verify",
     short: "Restores the latest state to a temporary directory and compares it with the cluster's hashes",
-    flags: &[archived::FROM, archived::TIMELINE, SCRATCH, MAX_AGE],
+    flags: &[
+        recovery_flags::FROM,
+        recovery_flags::TIMELINE,
+        SCRATCH,
+        MAX_AGE,
+    ],
     run: Some(|invocation| Box::pin(verify(invocation))),
     ..Command::NEW
 };
@@ -51,7 +56,7 @@ const MAX_AGE: Flag = Flag::duration(
 
 async fn list(invocation: Invocation) -> Result<(), Failure> {
     let display = invocation.display(false)?;
-    let catalog = archived::open(&invocation).await?.catalog;
+    let catalog = recovery_flags::open(&invocation).await?.catalog;
     if catalog.timelines.is_empty() {
         log(Line::warn(
             "no archive at this location: specify the directory that contains the timelines",
@@ -61,10 +66,10 @@ async fn list(invocation: Invocation) -> Result<(), Failure> {
 }
 
 /// What a restore accepts.
-fn offered(timeline: &Timeline) -> Vec<Stretch> {
+fn offered(timeline: &Timeline) -> Vec<RecoveryWindow> {
     match timeline.is_mixed() {
         true => Vec::new(),
-        false => timeline.stretches(),
+        false => timeline.windows(),
     }
 }
 
@@ -72,16 +77,16 @@ struct CatalogListing<'a>(&'a Catalog);
 
 impl Printable for CatalogListing<'_> {
     fn json(&self, out: &mut String, _: bool) -> Printed {
-        let stretch = |stretch: &Stretch| {
-            let uncertain = stretch.uncertain.iter();
+        let window = |window: &RecoveryWindow| {
+            let uncertain = window.uncertain.iter();
             let uncertain = uncertain
                 .map(|(from, to)| json!({ "from": from.to_string(), "to": to.to_string() }));
             json!({
-                "from": stretch.first_time.to_string(),
-                "to": stretch.last_time.to_string(),
-                "firstRevision": stretch.first.revision,
-                "firstIndex": stretch.first.index,
-                "lastIndex": stretch.last_index,
+                "from": window.first_time.to_string(),
+                "to": window.last_time.to_string(),
+                "firstRevision": window.first.revision,
+                "firstIndex": window.first.index,
+                "lastIndex": window.last_index,
                 "uncertain": uncertain.collect::<Vec<_>>(),
             })
         };
@@ -91,7 +96,7 @@ impl Printable for CatalogListing<'_> {
             });
             json!({
                 "id": timeline.id.to_string(),
-                "stretches": offered(timeline).iter().map(stretch).collect::<Vec<_>>(),
+                "stretches": offered(timeline).iter().map(window).collect::<Vec<_>>(),
                 "parent": parent,
                 "highestRevision": timeline.highest_revision(),
             })
@@ -126,33 +131,32 @@ fn rows(timeline: &Timeline) -> Vec<Vec<String>> {
         rows.push(vec![id, local(from), local(to), revision, what.to_owned()]);
     };
     let gap = |first, last| format!("no: entries {first} to {last} are missing");
-    let mut before: Option<Stretch> = None;
-    for stretch in offered(timeline) {
-        let first = stretch.first;
+    let mut before: Option<RecoveryWindow> = None;
+    for window in offered(timeline) {
+        let first = window.first;
         if let Some(before) = before {
             row(
                 before.last_time,
-                stretch.first_time,
+                window.first_time,
                 None,
                 &gap(before.last_index + 1, first.index),
             );
         }
-        let what =
-            match stretch.last_time == stretch.first_time && stretch.last_index == first.index {
-                true => "this snapshot",
-                false => "every moment",
-            };
-        let (mut from, mut revision) = (stretch.first_time, Some(first.revision));
-        for &(begins, ends) in &stretch.uncertain {
+        let what = match window.last_time == window.first_time && window.last_index == first.index {
+            true => "this snapshot",
+            false => "every moment",
+        };
+        let (mut from, mut revision) = (window.first_time, Some(first.revision));
+        for &(begins, ends) in &window.uncertain {
             row(from, begins, revision.take(), what);
             row(begins, ends, None, BY_REVISION);
             from = ends;
         }
-        row(from, stretch.last_time, revision, what);
-        if stretch.logged_until > stretch.last_time {
-            row(stretch.last_time, stretch.logged_until, None, BY_REVISION);
+        row(from, window.last_time, revision, what);
+        if window.logged_until > window.last_time {
+            row(window.last_time, window.logged_until, None, BY_REVISION);
         }
-        before = Some(stretch);
+        before = Some(window);
     }
     let ends = timeline.ends().unwrap_or_default();
     match before {
@@ -174,14 +178,19 @@ fn rows(timeline: &Timeline) -> Vec<Vec<String>> {
 async fn verify(invocation: Invocation) -> Result<(), Failure> {
     // Before the restore, which may take longer than the limit.
     let now = Timestamp::now();
-    let archive = archived::open(&invocation).await?;
+    let archive = recovery_flags::open(&invocation).await?;
     let flags = &invocation.flags;
     let scratch = match flags.text("scratch-dir").as_str() {
         "" => tempfile::tempdir(),
         directory => tempfile::tempdir_in(directory),
     }?;
     let shown = progress::spinner("restoring");
-    let verified = archive::verify(&archive, archived::chain(&invocation), scratch.path()).await;
+    let verified = archive::verify(
+        &archive,
+        recovery_flags::selector(&invocation),
+        scratch.path(),
+    )
+    .await;
     let verified = verified.map_err(Failure::error)?;
     drop(shown);
     let age = Duration::try_from(now.duration_since(verified.time)).unwrap_or_default();

@@ -12,7 +12,7 @@ pub(super) const TERM: u64 = 1;
 
 /// A cluster to be founded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Founding {
+pub(super) struct NewCluster {
     pub(super) cluster_id: ClusterId,
     /// The ID of this member.
     pub(super) own: MemberId,
@@ -25,12 +25,12 @@ pub(super) struct Founding {
 }
 
 /// Parses and validates the flags that describe the cluster.
-pub(super) fn found(
+pub(super) fn new_cluster(
     name: &str,
     initial_cluster: &str,
     token: &str,
     advertised: &str,
-) -> Result<Founding, BoxError> {
+) -> Result<NewCluster, BoxError> {
     let advertised = url::parse_list(advertised)?;
     let cluster = InitialCluster::parse(initial_cluster)?;
     let checked = cluster.check_advertised(name, &advertised, &log);
@@ -38,7 +38,7 @@ pub(super) fn found(
     cluster.check_duplicates()?;
     let members = cluster.with_ids(token)?;
     let own = members.iter().find(|member| member.name == name);
-    Ok(Founding {
+    Ok(NewCluster {
         cluster_id: cluster_id(members.iter().map(|member| MemberId(member.id))),
         own: MemberId(own.map_or(0, |member| member.id)),
         members,

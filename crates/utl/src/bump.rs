@@ -42,7 +42,7 @@ pub(super) struct KnownRevisions {
 
 /// The revision of the new cluster.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Raised {
+pub(super) struct BumpedRevision {
     /// `None`: it stays.
     pub(super) revision: Option<Revision>,
     /// The number for `--bump-revision` that gives the same result.
@@ -127,13 +127,17 @@ impl Bump {
     }
 
     /// Decides the revision of a cluster that is restored from `latest`.
-    pub(super) fn raise(self, latest: i64, known: KnownRevisions) -> Result<Raised, BoxError> {
+    pub(super) fn raise(
+        self,
+        latest: i64,
+        known: KnownRevisions,
+    ) -> Result<BumpedRevision, BoxError> {
         let amount = match self {
             Self::None => {
                 if latest.max(1) < known.highest {
                     warn_of_regression(latest, known.highest);
                 }
-                return Ok(Raised::default());
+                return Ok(BumpedRevision::default());
             }
             Self::By(amount) => amount,
             Self::Auto => {
@@ -166,7 +170,7 @@ impl Bump {
         if is_too_low && known.restores.is_none() {
             warn_of_regression(main, known.highest);
         }
-        Ok(Raised {
+        Ok(BumpedRevision {
             revision: Some(Revision::new(main, 0)),
             amount,
             too_low: known
@@ -177,9 +181,9 @@ impl Bump {
     }
 }
 
-impl Raised {
+impl BumpedRevision {
     /// Refuses a revision that is too low, unless this may be a further member of a cluster that was restored in the same way.
-    pub(super) fn admit(&self, restore_id: RestoreId) -> Result<(), BoxError> {
+    pub(super) fn check(&self, restore_id: RestoreId) -> Result<(), BoxError> {
         let (Some(revision), Some((highest, restores))) = (self.revision, &self.too_low) else {
             return Ok(());
         };
@@ -242,10 +246,10 @@ mod tests {
             Bump::By(amount)
                 .raise(5, known(20, 900))
                 .unwrap()
-                .admit(RestoreId(id))
+                .check(RestoreId(id))
         };
-        let refused = admit(15, 8).unwrap_err().to_string();
-        assert!(refused.contains("may have seen revision 20"), "{refused}");
+        let rejected = admit(15, 8).unwrap_err().to_string();
+        assert!(rejected.contains("may have seen revision 20"), "{rejected}");
         assert!(admit(16, 8).is_ok() && admit(15, 7).is_ok());
     }
 

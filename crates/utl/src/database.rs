@@ -10,7 +10,7 @@ use etcd_base::go::path_error;
 use etcd_base::types::BoxError;
 use etcd_cli::Invocation;
 use etcd_cli::exit::Failure;
-use etcd_ctl::print::complain;
+use etcd_ctl::print::eprint;
 use etcd_platform::logging::{Level, Line};
 use etcd_storage::bbolt::File;
 use etcd_storage::store::{self, Loaded, PAGE_CACHE_BYTES, Store, StoreError};
@@ -28,13 +28,13 @@ const PANIC_CODE: u8 = 2;
 /// An open database.
 pub(super) enum Database {
     /// A database of etcd, locked while this exists.
-    Go(GoFile),
+    Go(UpstreamFile),
     /// A database of this server.
     Native(Box<(Store, Loaded)>),
 }
 
 /// A locked bbolt file.
-pub(super) struct GoFile {
+pub(super) struct UpstreamFile {
     pub(super) file: File,
     _lock: OsFile,
 }
@@ -69,7 +69,7 @@ pub(super) fn open_member(invocation: &Invocation, data_dir: &str) -> Result<Dat
         true => open_native(deadline, || {
             Store::open(Arc::new(RealDisk), &member_dir, PAGE_CACHE_BYTES)
         })?,
-        false => open_go(&path, deadline),
+        false => open_upstream(&path, deadline),
     };
     or_panic(opened, &path, false)
 }
@@ -78,7 +78,7 @@ pub(super) fn open_member(invocation: &Invocation, data_dir: &str) -> Result<Dat
 pub(super) fn open_file(invocation: &Invocation, path: &Path) -> Result<Database, Failure> {
     let opened = match is_native(path) {
         true => open_native(deadline(invocation), || Store::open_copy(&RealDisk, path))?,
-        false => open_go(path, deadline(invocation)),
+        false => open_upstream(path, deadline(invocation)),
     };
     or_panic(opened, path, true)
 }
@@ -103,7 +103,7 @@ fn or_panic(
                 .display("path", path.display())
                 .with("error", reason.as_str()));
         }
-        complain("panic: failed to open database");
+        eprint("panic: failed to open database");
         Failure::new(
             PANIC_CODE,
             match reason.as_str() {
@@ -128,7 +128,7 @@ fn open_native(
     }
 }
 
-pub(super) fn open_go(path: &Path, deadline: Option<Instant>) -> Result<Database, String> {
+pub(super) fn open_upstream(path: &Path, deadline: Option<Instant>) -> Result<Database, String> {
     let lock = OsFile::open(path).map_err(|error| path_error("open", path, &error))?;
     loop {
         // bbolt uses `flock` as well, unlike the rest of etcd, which uses record locks.
@@ -141,7 +141,7 @@ pub(super) fn open_go(path: &Path, deadline: Option<Instant>) -> Result<Database
     }
     diagnosis::check(path, false).map_err(|wrong| format!("invalid database: {wrong}"))?;
     let file = File::open(&RealDisk, path).map_err(|error| error.to_string())?;
-    Ok(Database::Go(GoFile { file, _lock: lock }))
+    Ok(Database::Go(UpstreamFile { file, _lock: lock }))
 }
 
 fn is_over(deadline: Option<Instant>) -> bool {

@@ -31,15 +31,15 @@ pub(super) static COMMAND: Command = Command {
 fn run(invocation: &Invocation) -> Result<(), Failure> {
     invocation.require_flags(&["data-dir"])?;
     let data_dir = invocation.flags.text("data-dir");
-    let in_words = |reason: BoxError| {
+    let error_text = |reason: BoxError| {
         Failure::error(format!(
             "Failed to defragment etcd data[{data_dir}] ({reason})"
         ))
     };
     let path = database::path_of(&data_dir);
-    database::require_file(&path).map_err(in_words)?;
+    database::require_file(&path).map_err(error_text)?;
     let database = database::open_member(invocation, &data_dir)?;
-    defragment(database, &path).map_err(in_words)
+    defragment(database, &path).map_err(error_text)
 }
 
 fn defragment(database: Database, path: &Path) -> Result<(), BoxError> {

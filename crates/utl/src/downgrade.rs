@@ -6,7 +6,7 @@ use etcd_datadir::migration::{NEWEST, OLDEST, write};
 use etcd_platform::logging::Line;
 
 use super::etcd_version::parse;
-use super::take_over::directories;
+use super::migration_dry_run::directories;
 use etcd_ctl::log::log;
 
 pub(super) fn run(invocation: &Invocation) -> Result<(), Failure> {

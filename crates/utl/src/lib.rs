@@ -21,12 +21,11 @@ mod diagnosis;
 mod downgrade;
 mod edited;
 mod etcd_version;
-mod go_member;
 mod hashkv;
-mod history;
+mod log_command;
 mod member;
-mod member_log;
 mod migrate;
+mod migration_dry_run;
 mod prune;
 mod recovery;
 pub mod restore;
@@ -34,9 +33,10 @@ mod restore_id;
 mod save;
 mod status;
 mod stopped_member;
-mod take_over;
 #[cfg(test)]
 mod tests;
+mod upstream_member;
+mod wal_reader;
 mod wal_version;
 
 pub use bump::Bump;
@@ -92,7 +92,7 @@ static ROOT: Command = Command {
         &man::COMMAND,
         &HELP_COMMAND,
         &backup::COMMAND,
-        &history::COMMAND,
+        &log_command::COMMAND,
     ],
     ..Command::NEW
 };

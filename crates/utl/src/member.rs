@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::bootstrap::{Founding, TERM};
+use super::bootstrap::{NewCluster, TERM};
 use etcd_base::disk::Disk;
 use etcd_base::pb::raftpb::{ConfState, Entry, EntryType, HardState};
 use etcd_base::types::{Origin, RestoreId, Revision};
@@ -21,7 +21,7 @@ const SEGMENT_BYTES: u64 = if cfg!(test) {
     etcd_storage::wal::SEGMENT_BYTES
 };
 
-impl Founding {
+impl NewCluster {
     /// Index of the last founding entry. A restored member has applied all of them.
     pub(super) fn index(&self) -> u64 {
         self.members.len() as u64

@@ -20,7 +20,7 @@ use etcd_storage::store::{Bucket, BucketWrite};
 use super::database::{self, Database};
 use super::edited::{Edited, write_file};
 use super::etcd_version::{FIRST_NOTED, OLDEST, parse};
-use super::{downgrade, take_over, wal_version};
+use super::{downgrade, migration_dry_run, wal_version};
 use etcd_ctl::log::log;
 
 pub(super) static COMMAND: Command = Command {
@@ -63,8 +63,10 @@ fn short(version: &Version) -> String {
 }
 
 fn run(invocation: &Invocation) -> Result<(), Failure> {
-    let ways: [(_, fn(&Invocation) -> Result<(), Failure>); 2] =
-        [("dry-run", take_over::tell), ("to", downgrade::run)];
+    let ways: [(_, fn(&Invocation) -> Result<(), Failure>); 2] = [
+        ("dry-run", migration_dry_run::report),
+        ("to", downgrade::run),
+    ];
     for (flag, run) in ways {
         if invocation.flags.is_given(flag) {
             invocation.require_flags(&["data-dir"])?;
@@ -82,7 +84,7 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
     let path = database::path_of(&data_dir);
     database::require_file(&path).map_err(Failure::error)?;
     match database::open_member(invocation, &data_dir)? {
-        Database::Native(_) => refuse_native(&target, &data_dir),
+        Database::Native(_) => reject_native(&target, &data_dir),
         Database::Go(go) => {
             let wal_dir = Path::new(&data_dir).join("member").join("wal");
             let force = flags.bool("force");
@@ -112,7 +114,7 @@ fn log_up_to_date(target: &Version) {
     log(Line::info("storage version up-to-date").with("storage-version", short(target)));
 }
 
-fn refuse_native(target: &Version, data_dir: &str) -> Result<(), Failure> {
+fn reject_native(target: &Version, data_dir: &str) -> Result<(), Failure> {
     let target_text = short(target);
     if parse(COMPATIBLE_VERSION).is_ok_and(|own| short(&own) == target_text) {
         log_up_to_date(target);
@@ -250,21 +252,21 @@ mod tests {
             target("3.6").map(|version| version.to_string()),
             Ok("3.6.0".to_owned())
         );
-        let refused = |text| target(text).unwrap_err();
+        let rejected = |text| target(text).unwrap_err();
         assert_eq!(
-            refused("3.6.0"),
+            rejected("3.6.0"),
             "wrong target version format, expected \"X.Y\", got \"3.6.0\""
         );
         assert_eq!(
-            refused("x.y"),
+            rejected("x.y"),
             "failed to parse target version: strconv.ParseInt: parsing \"x\": invalid syntax"
         );
         assert_eq!(
-            refused("-1.2"),
+            rejected("-1.2"),
             "failed to parse target version:  is not in dotted-tri format"
         );
         assert_eq!(
-            refused("3.4"),
+            rejected("3.4"),
             "target version \"3.4\" not supported. Minimal \"3.5\""
         );
     }

@@ -6,9 +6,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::bootstrap::Founding;
+use super::bootstrap::NewCluster;
 use super::bump::{Bump, KnownRevisions};
-use super::restore::{New, as_snapshot};
+use super::restore::{NewMember, as_snapshot};
 use super::stopped_member::Files;
 use etcd_base::disk::{Disk, RealDisk, create_dir_all};
 use etcd_base::types::{BoxError, MemberId};
@@ -33,7 +33,7 @@ impl Recovery<'_> {
     pub fn run(&self) -> Result<i64, BoxError> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let ((old_dir, old_wal_dir), (member_dir, wal_dir)) = (self.source, self.target);
-        let founding = self.founding()?;
+        let new_cluster = self.new_cluster()?;
         let _mark = Unfinished::mark(disk.clone(), member_dir)?;
         let scratch = member_dir.join("recovered");
         create_dir_all(&*disk, &scratch)?;
@@ -49,10 +49,10 @@ impl Recovery<'_> {
         };
         // What is open stays until it has been read.
         disk.remove_dir_all(&scratch)?;
-        let raised = Bump::Auto.raise(revision, KnownRevisions::up_to(revision))?;
-        let member = New {
-            founding: &founding,
-            raised: &raised,
+        let bumped = Bump::Auto.raise(revision, KnownRevisions::up_to(revision))?;
+        let member = NewMember {
+            new_cluster: &new_cluster,
+            bumped: &bumped,
             origin: None,
             member_dir,
             wal_dir,
@@ -60,10 +60,10 @@ impl Recovery<'_> {
         };
         member.write(&snapshot, || Ok(()), &disk)?;
         store::move_into_place(&*disk, member_dir)?;
-        Ok(raised.revision.map_or(revision, |it| it.main))
+        Ok(bumped.revision.map_or(revision, |it| it.main))
     }
 
-    fn founding(&self) -> Result<Founding, BoxError> {
+    fn new_cluster(&self) -> Result<NewCluster, BoxError> {
         let (own, membership) = (self.stored.member_id, &self.stored.membership);
         let member = membership
             .member(own)
@@ -74,7 +74,7 @@ impl Recovery<'_> {
             .members()
             .map(|it| MemberId(it.id))
             .filter(|id| *id != own);
-        Ok(Founding {
+        Ok(NewCluster {
             cluster_id: log.metadata.cluster_id,
             own,
             members: vec![Member {

@@ -25,10 +25,10 @@ const PARTS_MAX: usize = 4;
 /// The identity of a restore of `file` with these options.
 pub(super) fn of(
     file: &File,
-    raised: Option<Revision>,
+    bumped: Option<Revision>,
     disable_auth: bool,
 ) -> Result<RestoreId, BoxError> {
-    identity(raised, disable_auth, |bucket, data| {
+    identity(bumped, disable_auth, |bucket, data| {
         let Some(found) = file.find_bucket(bucket)? else {
             return Ok(());
         };
@@ -44,10 +44,10 @@ pub(super) fn of(
 /// history never has two for one revision.
 pub(super) fn of_state(
     state: &Frozen,
-    raised: Option<Revision>,
+    bumped: Option<Revision>,
     disable_auth: bool,
 ) -> Result<RestoreId, BoxError> {
-    identity(raised, disable_auth, |bucket, data| {
+    identity(bumped, disable_auth, |bucket, data| {
         if bucket == KEY_BUCKET {
             return Ok(state.revisions(&mut |row| {
                 data.row(bucket, &row.revision.to_key(), row.key);
@@ -64,7 +64,7 @@ pub(super) fn of_state(
 
 /// `read` passes on the rows of a bucket.
 fn identity(
-    raised: Option<Revision>,
+    bumped: Option<Revision>,
     disable_auth: bool,
     read: impl Fn(&'static str, &mut Data) -> Result<(), BoxError>,
 ) -> Result<RestoreId, BoxError> {
@@ -83,8 +83,8 @@ fn identity(
         for bucket in buckets() {
             read(bucket, &mut data)?;
         }
-        if let Some(raised) = raised {
-            data.add(&raised.to_key());
+        if let Some(bumped) = bumped {
+            data.add(&bumped.to_key());
         }
         if disable_auth {
             data.add(b"disable-auth");
@@ -195,12 +195,12 @@ mod tests {
     fn restore(disk: &Arc<dyn Disk>, directory: &Path, disable_auth: bool) {
         let url = "http://localhost:2380";
         let cluster = format!("default={url}");
-        let founding = bootstrap::found("default", &cluster, "etcd-cluster", url).unwrap();
+        let new_cluster = bootstrap::new_cluster("default", &cluster, "etcd-cluster", url).unwrap();
         let member_dir = &directory.join("member");
         let _mark = Unfinished::mark(disk.clone(), member_dir).unwrap();
-        let member = restore::New {
-            founding: &founding,
-            raised: &Default::default(),
+        let member = restore::NewMember {
+            new_cluster: &new_cluster,
+            bumped: &Default::default(),
             origin: None,
             member_dir,
             wal_dir: &member_dir.join("wal"),
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn a_database_and_a_log_start_together_or_not_at_all() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
-        let [founded, restored, other] = ["/founded", "/restored", "/other"].map(Path::new);
+        let [bootstrapped, restored, other] = ["/founded", "/restored", "/other"].map(Path::new);
         restore(&disk, restored, false);
         restore(&disk, other, true);
         let start = |data: &Path, log: &Path| {
@@ -223,18 +223,18 @@ mod tests {
             };
             etcd_member::node::open(&disk, &settings).map(drop)
         };
-        for directory in [founded, restored, other] {
+        for directory in [bootstrapped, restored, other] {
             start(directory, directory).unwrap();
         }
         for (data, log) in [
-            (restored, founded),
-            (founded, restored),
+            (restored, bootstrapped),
+            (bootstrapped, restored),
             (restored, other),
             (other, restored),
         ] {
-            let refused = start(data, log).unwrap_err();
-            let text = refused.to_string();
-            assert!(matches!(refused, StartError::Refused(_)), "{text}");
+            let rejected = start(data, log).unwrap_err();
+            let text = rejected.to_string();
+            assert!(matches!(rejected, StartError::Rejected(_)), "{text}");
             assert!(text.contains("do not belong together"), "{text}");
         }
     }

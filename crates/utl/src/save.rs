@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use super::migration_dry_run::directories;
 use super::stopped_member::{self, OMIT_DAMAGED};
-use super::take_over::directories;
 use etcd_base::disk::{RealDisk, parent_of};
 use etcd_base::types::BoxError;
 use etcd_cli::exit::Failure;

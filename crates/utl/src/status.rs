@@ -14,7 +14,7 @@ use etcd_base::types::Revision;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Invocation};
 use etcd_ctl::GlobalFlags;
-use etcd_ctl::print::complain;
+use etcd_ctl::print::eprint;
 use etcd_ctl::print::json::push_value;
 use etcd_ctl::print::{Out, Printable, Printed, fields};
 use etcd_storage::bbolt::{BboltError, File, Layout, RowSource as Rows};
@@ -61,7 +61,7 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
     }
     display.show(&verified_status(path)?)?;
     if let Err(missing) = diagnosis::check(path, true) {
-        complain(format_args!("note: {missing}"));
+        eprint(format_args!("note: {missing}"));
     }
     Ok(())
 }
@@ -75,7 +75,7 @@ pub fn check_snapshot(path: &Path) -> Result<(), Failure> {
 fn verified_status(path: &Path) -> Result<SnapshotStatus, Failure> {
     diagnosis::check(path, false)
         .map_err(|wrong| Failure::error(format!("invalid database: {wrong}")))?;
-    status_of_path(path).map_err(|error| Failure::error(in_words(&error)))
+    status_of_path(path).map_err(|error| Failure::error(error_text(&error)))
 }
 
 /// The status of a snapshot or bbolt database, after verifying every page and, if there is one, the checksum.
@@ -97,10 +97,12 @@ pub(super) fn status_of_file(file: &File) -> Result<SnapshotStatus, BboltError> 
     )
 }
 
-fn in_words(error: &BboltError) -> String {
+fn error_text(error: &BboltError) -> String {
     match error {
         BboltError::NotADatabase { .. } | BboltError::Io { .. } => error.to_string(),
-        damage => format!("snapshot file integrity check failed. 1 errors found.\n{damage}"),
+        corruption => {
+            format!("snapshot file integrity check failed. 1 errors found.\n{corruption}")
+        }
     }
 }
 

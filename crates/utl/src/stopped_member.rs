@@ -81,7 +81,7 @@ impl Files {
         if marked > opened.1.applied_index && received.exists() {
             opened = self.open(&received, scratch)?;
         }
-        let (store, loaded, damaged, scratch) = opened;
+        let (store, loaded, corrupt, scratch) = opened;
         let entries = match &self.wal_dir {
             Some(wal_dir) => self.entries(wal_dir, &loaded)?,
             None => {
@@ -97,14 +97,14 @@ impl Files {
             true => (store, loaded.current_revision()),
             false => replay(store, &loaded, &entries)?,
         };
-        for row in &damaged {
+        for row in &corrupt {
             log(
                 Line::warn("omitted a damaged value: its key is deleted as of that revision")
                     .with("key", shown_key(&row.key))
                     .with("revision", row.revision.main),
             );
         }
-        let omitted: BTreeSet<_> = damaged.iter().map(|row| row.revision).collect();
+        let omitted: BTreeSet<_> = corrupt.iter().map(|row| row.revision).collect();
         Ok(ReplayedState {
             frozen: store.frozen()?.omitting(omitted),
             revision,
@@ -125,27 +125,27 @@ impl Files {
             },
             Err(
                 error @ StoreError::Torn {
-                    has_damaged_blocks: true,
+                    has_corrupt_blocks: true,
                     ..
                 },
             ) => error.into(),
             Err(error) => return Err(error.into()),
         };
         let rescue = Rescue::open(Arc::new(RealDisk), path);
-        let found = rescue.and_then(|rescue| Ok((rescue.damaged()?, rescue)));
-        let (damaged, rescue) = match found {
-            Ok((damaged, rescue)) if self.omit_damaged || !damaged.is_empty() => (damaged, rescue),
+        let found = rescue.and_then(|rescue| Ok((rescue.corrupt()?, rescue)));
+        let (corrupt, rescue) = match found {
+            Ok((corrupt, rescue)) if self.omit_damaged || !corrupt.is_empty() => (corrupt, rescue),
             Err(error) if self.omit_damaged => {
                 return Err(format!("nothing can be rescued: {error}").into());
             }
             _ => return Err(failure),
         };
         if !self.omit_damaged {
-            return Err(name_keys(path, &damaged).into());
+            return Err(name_keys(path, &corrupt).into());
         }
         let directory = tempfile::tempdir_in(scratch)?;
         let store = rescue.copy_to(Arc::new(ScratchDisk), directory.path())?;
-        Ok((store, rescue.loaded, damaged, Some(directory)))
+        Ok((store, rescue.loaded, corrupt, Some(directory)))
     }
 
     /// The entries that the database has not applied.
@@ -182,10 +182,12 @@ impl Files {
             return Err(mismatch(&reason).into());
         }
         let entries =
-            wal::read_until_damage(&RealDisk, wal_dir, applied).or_else(|error| match error {
-                WalError::NotFound { .. } => Ok(Vec::new()),
-                error => Err(error),
-            })?;
+            wal::read_until_corruption(&RealDisk, wal_dir, applied).or_else(
+                |error| match error {
+                    WalError::NotFound { .. } => Ok(Vec::new()),
+                    error => Err(error),
+                },
+            )?;
         let last = entries.last().map_or(applied, |entry| entry.index);
         log(Line::warn("omitted the damaged part of the WAL: later changes are lost, even if they were acknowledged")
             .with("last-entry", last)
@@ -239,7 +241,7 @@ fn replay(store: Store, loaded: &Loaded, entries: &[Entry]) -> Result<(Store, i6
     let mut replayed = 0;
     for entry in entries {
         // Only a rescue has damaged values. A guess at this write's outcome could make all later ones wrong.
-        let depends_on_damage = match replay.apply_entry(entry, Request::of_entry(entry)) {
+        let depends_on_corruption = match replay.apply_entry(entry, Request::of_entry(entry)) {
             Ok(applied) => {
                 applied.changes.is_none() && matches!(applied.result, Err(ApplyError::Damaged(_)))
             }
@@ -253,7 +255,7 @@ fn replay(store: Store, loaded: &Loaded, entries: &[Entry]) -> Result<(Store, i6
             }
             Err(error) => return Err(error),
         };
-        if depends_on_damage {
+        if depends_on_corruption {
             log(Line::warn("omitted the end of the WAL, which depends on a damaged value: later changes are lost")
                 .with("last-entry", entry.index - 1));
             break;
@@ -268,8 +270,8 @@ fn replay(store: Store, loaded: &Loaded, entries: &[Entry]) -> Result<(Store, i6
     Ok((replay.finish()?.0, revision))
 }
 
-fn name_keys(path: &Path, damaged: &[RevisionRow]) -> String {
-    let named = damaged.iter().take(NAMED_KEYS_MAX);
+fn name_keys(path: &Path, corrupt: &[RevisionRow]) -> String {
+    let named = corrupt.iter().take(NAMED_KEYS_MAX);
     let mut named: Vec<_> = named
         .map(|row| {
             format!(
@@ -279,8 +281,8 @@ fn name_keys(path: &Path, damaged: &[RevisionRow]) -> String {
             )
         })
         .collect();
-    if damaged.len() > NAMED_KEYS_MAX {
-        named.push(format!("and {} more", damaged.len() - NAMED_KEYS_MAX));
+    if corrupt.len() > NAMED_KEYS_MAX {
+        named.push(format!("and {} more", corrupt.len() - NAMED_KEYS_MAX));
     }
     format!(
         "{} has damaged values: {}. Use another member or a backup, or add --omit-damaged to rescue everything else. If the file \

@@ -75,7 +75,7 @@ fn open(path: &Path) -> File {
 fn hash(path: &Path) -> (u32, i64, i64) {
     let source = match database::is_native(path) {
         true => Database::Native(Box::new(Store::open_copy(&RealDisk, path).unwrap())),
-        false => database::open_go(path, None).unwrap(),
+        false => database::open_upstream(path, None).unwrap(),
     };
     let hash = hashkv::hash(source, 0).unwrap();
     (hash.hash, hash.revision, hash.compact_revision)
@@ -210,12 +210,12 @@ fn a_snapshot_with_any_byte_changed_is_refused() {
     for (at, byte) in content.iter().enumerate() {
         file.write_all_at(&[byte ^ (1 << (at % 8))], at as u64)
             .unwrap();
-        let refused = restore::check_sha256(&path, false, &Shown::nothing())
+        let rejected = restore::check_sha256(&path, false, &Shown::nothing())
             .unwrap_err()
             .to_string();
         assert!(
-            refused.starts_with("expected sha256 ["),
-            "byte {at}: {refused}"
+            rejected.starts_with("expected sha256 ["),
+            "byte {at}: {rejected}"
         );
         file.write_all_at(&[*byte], at as u64).unwrap();
     }
@@ -300,8 +300,8 @@ fn a_file_that_is_no_snapshot_is_named_with_the_remedy() {
     fs::create_dir(directory.path().join("dir")).unwrap();
     call(&directory, "snapshot restore $/whole --data-dir $/member").unwrap();
     let native = directory.path().join("member/member/snap/db");
-    let refusal = diagnosis::check(&native, true).unwrap_err();
-    assert!(refusal.contains("--skip-hash-check"), "{refusal}");
+    let rejection = diagnosis::check(&native, true).unwrap_err();
+    assert!(rejection.contains("--skip-hash-check"), "{rejection}");
     for (name, what) in [
         (
             "gz",
@@ -346,15 +346,16 @@ fn start(disk: &SimulatedDisk) -> Result<i64, StartError> {
 fn restore_on(disk: &SimulatedDisk, file: &File) -> (Result<(), String>, bool) {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let member_dir = Path::new("/data/member");
-    let founding = bootstrap::found("default", DEFAULT_CLUSTER, "etcd-cluster", DEFAULT_URL);
+    let new_cluster =
+        bootstrap::new_cluster("default", DEFAULT_CLUSTER, "etcd-cluster", DEFAULT_URL);
     let _mark = match Unfinished::mark(disk.clone(), member_dir) {
         Ok(mark) => mark,
         Err(error) => return (Err(error.to_string()), false),
     };
     let restored = restore::remove_remains(&*disk, member_dir).and_then(|()| {
-        let member = restore::New {
-            founding: &founding.unwrap(),
-            raised: &Default::default(),
+        let member = restore::NewMember {
+            new_cluster: &new_cluster.unwrap(),
+            bumped: &Default::default(),
             origin: None,
             member_dir,
             wal_dir: &member_dir.join("wal"),
@@ -398,7 +399,7 @@ fn no_interruption_of_a_restore_ends_in_an_empty_cluster() {
                 match start(&disk.fork()) {
                     Ok(98) => {}
                     Ok(1) if !marked => {}
-                    Err(StartError::Refused(text)) if text.contains("was interrupted") => {}
+                    Err(StartError::Rejected(text)) if text.contains("was interrupted") => {}
                     other => panic!("{fault:?} at call {calls}: {other:?}, {restored:?}"),
                 }
                 // The command refuses the directory of a complete member.
@@ -441,8 +442,8 @@ fn a_member_without_its_log_or_its_database_is_not_a_new_one() {
     let file = File::from_bytes("snap.db", unpack(SNAPSHOT).into()).unwrap();
     let restored = SimulatedDisk::new();
     restore_on(&restored, &file).0.unwrap();
-    let founded = SimulatedDisk::new();
-    start(&founded).unwrap();
+    let bootstrapped = SimulatedDisk::new();
+    start(&bootstrapped).unwrap();
     for (disk, lost, text) in [
         (
             &restored,
@@ -450,7 +451,7 @@ fn a_member_without_its_log_or_its_database_is_not_a_new_one() {
             "the log directory /data/member/wal is missing",
         ),
         (
-            &founded,
+            &bootstrapped,
             "wal",
             "the log directory /data/member/wal is missing",
         ),
@@ -477,10 +478,12 @@ fn a_restore_that_fails_leaves_a_mark_and_can_be_repeated() {
         assert_eq!(names(&member.join("snap")), ["db"]);
         let settings = settings(&directory.path().join(data));
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        let refused = etcd_member::node::open(&disk, &settings)
+        let rejected = etcd_member::node::open(&disk, &settings)
             .map(drop)
             .unwrap_err();
-        assert!(matches!(&refused, StartError::Refused(text) if text.contains("was interrupted")));
+        assert!(
+            matches!(&rejected, StartError::Rejected(text) if text.contains("was interrupted"))
+        );
     };
     for format in ["go", "native"] {
         let flags = format!("--data-dir $/{format} --format {format} --disable-auth");
@@ -662,8 +665,8 @@ fn migration_changes_the_version_and_nothing_else() {
         assert_eq!(hash(&database), (HASH, 98, 40));
     }
     let to_next = "migrate --data-dir $/d --target-version 3.8";
-    let refused = "cannot create migration plan: version \"3.8.0\" is not supported";
-    assert_eq!(error(&directory, to_next), (1, refused.to_owned()));
+    let rejected = "cannot create migration plan: version \"3.8.0\" is not supported";
+    assert_eq!(error(&directory, to_next), (1, rejected.to_owned()));
     call(&directory, &format!("{to_next} --force")).unwrap();
     assert_eq!(status_of_file(&open(&database)).unwrap().version, "3.8.0");
 }
@@ -719,7 +722,7 @@ fn a_cluster_that_makes_no_sense_is_refused_in_etcds_words() {
 #[test]
 fn a_database_in_use_is_waited_for_and_then_given_up() {
     let directory = directory_with("db", &unpack(STOPPED));
-    let held = database::open_go(&directory.path().join("db"), None);
+    let held = database::open_upstream(&directory.path().join("db"), None);
     assert_eq!(
         error(&directory, "hashkv $/db --timeout 1ms"),
         (2, "$/db is in use: stop its etcd first".to_owned())

@@ -62,11 +62,11 @@ mod tests {
             ver: "3.7.0".to_owned(),
         };
         let newer = entry(Command::DowngradeVersionTest(test));
-        let founding = Entry {
+        let new_cluster = Entry {
             entry_type: EntryType::EntryConfChange as i32,
             ..Entry::default()
         };
-        let version = of_entries(&[newer, founding, plain]);
+        let version = of_entries(&[newer, new_cluster, plain]);
         assert_eq!(
             version.map(|version| version.to_string()),
             Some("3.7.0".to_owned())

@@ -144,7 +144,7 @@ impl Registry {
     ///
     /// It may resume its own registration only while the cluster is incomplete. After that it may have voted, and lost
     /// its data.
-    fn admit(&self, own: &Registration) -> Result<(), UrlError> {
+    fn check_registration(&self, own: &Registration) -> Result<(), UrlError> {
         match self.members.iter().find(|member| member.id == own.id) {
             Some(known) if known == own && !self.is_complete() => Ok(()),
             Some(_) => Err(UrlError::DuplicateId),
@@ -192,7 +192,7 @@ pub async fn join(
     let client = V2Client::new(url).map_err(UrlError::BadProxy)?;
     let own = Registration::new(id, own);
     let read = || retry(url, "cluster status check", || Registry::read(&client));
-    read().await?.admit(&own)?;
+    read().await?.check_registration(&own)?;
     let key = format!("/{id}");
     let create = || async { Ok(client.create(&key, &own.peers).await?) };
     if !retry(url, "register member itself", create).await? {
@@ -273,7 +273,7 @@ pub(super) async fn explain(url: &DiscoveryUrl, config: &Config) -> Result<Strin
                 member.peers.escape_debug()
             );
         }
-        registry.admit(&own)
+        registry.check_registration(&own)
     }
     .await;
     match admitted {

@@ -212,6 +212,9 @@ async fn the_proxy_gets_every_request_even_for_loopback() {
             .iter()
             .all(|uri| uri.starts_with(url))
     );
-    let refused = join_as(url, "socks5://127.0.0.1:1", 1, own).await;
-    assert!(matches!(refused, Err(UrlError::BadProxy(_))), "{refused:?}");
+    let rejected = join_as(url, "socks5://127.0.0.1:1", 1, own).await;
+    assert!(
+        matches!(rejected, Err(UrlError::BadProxy(_))),
+        "{rejected:?}"
+    );
 }

@@ -119,22 +119,22 @@ fn a_bucket_is_as_good_as_a_directory() {
     assert!(verified.contains("restored revision 20"), "{verified}");
 
     let list = |variables: &[(&str, &str)], from| {
-        let refused = etcdutl(variables, &["backup", "list", from]).expect_err("refused");
+        let rejected = etcdutl(variables, &["backup", "list", from]).expect_err("refused");
         assert!(
-            !refused.contains(SECRET) && !refused.contains("mistyped"),
-            "{refused}"
+            !rejected.contains(SECRET) && !rejected.contains("mistyped"),
+            "{rejected}"
         );
-        refused
+        rejected
     };
-    let refused = list(&store.variables("mistyped"), &from);
-    assert!(refused.contains("SignatureDoesNotMatch"), "{refused}");
-    let refused = list(&variables, "--from=s3://other/place");
-    assert!(refused.contains("there is no such bucket"), "{refused}");
+    let rejected = list(&store.variables("mistyped"), &from);
+    assert!(rejected.contains("SignatureDoesNotMatch"), "{rejected}");
+    let rejected = list(&variables, "--from=s3://other/place");
+    assert!(rejected.contains("there is no such bucket"), "{rejected}");
     // Nobody is asked for credentials unbidden.
-    let refused = list(&variables[..1], &from);
+    let rejected = list(&variables[..1], &from);
     assert!(
-        refused.contains("there are no credentials: set AWS_"),
-        "{refused}"
+        rejected.contains("there are no credentials: set AWS_"),
+        "{rejected}"
     );
     assert!(!log().contains(SECRET), "{}", log());
 }

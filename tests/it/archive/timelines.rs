@@ -233,6 +233,6 @@ fn one_snapshot_fails_with_the_cause() {
     let mut member = Member::start(&[]);
     member.terminate();
     let to = directory.path().to_str().expect("path");
-    let refused = etcdctl(&member, &["snapshot", "archive", to, "--once"]).expect_err("no member");
-    assert!(refused.contains("connection refused"), "{refused}");
+    let rejected = etcdctl(&member, &["snapshot", "archive", to, "--once"]).expect_err("no member");
+    assert!(rejected.contains("connection refused"), "{rejected}");
 }

@@ -14,7 +14,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status, Streaming};
 
-use super::connection::{Connection, PATIENCE, range};
+use super::connection::{Connection, TIMEOUT, range};
 use super::history::{Change, Observed, Outcome, Phase, Read, Watch, Write, key_and_value};
 
 /// What the clients know about the run.
@@ -64,7 +64,7 @@ impl Run {
     /// Checks that a direct client could get this error. Returns whether the call certainly had no effect.
     fn check_error(&self, error: &Status, is_permitted: bool) -> bool {
         let (now, text) = (self.now(), error.message());
-        let is_refusal = match () {
+        let is_rejection = match () {
             () if text.contains("permission denied") => now.may_have_users && !is_permitted,
             () if ["auth token", "user name is empty", "auth store is old"]
                 .iter()
@@ -81,10 +81,10 @@ impl Run {
             Code::Internal,
         ]
         .contains(&error.code());
-        self.require(is_refusal || is_transport && now.is_disturbed, || {
+        self.require(is_rejection || is_transport && now.is_disturbed, || {
             format!("unexpected error: {error}")
         });
-        is_refusal
+        is_rejection
     }
 }
 
@@ -148,13 +148,15 @@ impl Caller {
                 Ok(response)
             }
             Err(error) => {
-                let is_refusal = self.run.check_error(&error, is_permitted);
-                if is_refusal && error.code() != Code::PermissionDenied && self.run.now().has_users
+                let is_rejection = self.run.check_error(&error, is_permitted);
+                if is_rejection
+                    && error.code() != Code::PermissionDenied
+                    && self.run.now().has_users
                 {
                     // A failed login shows in the next call.
                     let _ = self.connection.log_in(self.user).await;
                 }
-                Err(is_refusal)
+                Err(is_rejection)
             }
         }
     }
@@ -191,9 +193,9 @@ impl Caller {
             ..Default::default()
         };
         let is_txn = self.random.random_ratio(1, 3);
-        let patience = match self.random.random_ratio(1, 15) {
+        let time_limit = match self.random.random_ratio(1, 15) {
             true => Duration::from_millis(self.random.random_range(0..3)),
-            false => 3 * PATIENCE,
+            false => 3 * TIMEOUT,
         };
         let before = self.run.now();
         let writing = async {
@@ -219,7 +221,7 @@ impl Caller {
             let response: TxnResponse = self.call("KV/Txn", &key, txn).await?;
             Ok((response.succeeded, response.header))
         };
-        let outcome = match timeout(patience, writing).await {
+        let outcome = match timeout(time_limit, writing).await {
             Ok(Ok((true, header))) => Outcome::Applied(self.revision(header, before, false)),
             Ok(Ok((false, _)) | Err(true)) => Outcome::Refused,
             Ok(Err(false)) | Err(_) => Outcome::Unknown,
@@ -431,7 +433,7 @@ impl Watcher {
         self.last_event = Instant::now();
         while self.run.phase_since(self.opened) != Phase::Restoring {
             self.read_for(30).await?;
-            if self.last_event.elapsed() > PATIENCE {
+            if self.last_event.elapsed() > TIMEOUT {
                 return Err(Status::aborted("a stream does not reach the last revision"));
             }
             let Some(last) = self

@@ -12,7 +12,7 @@ use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 /// Time limit for anything that has to happen, on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]
 pub struct Connection {
@@ -49,7 +49,7 @@ impl Connection {
     ) -> Result<R, Status> {
         let (requests, mut responses) = self.stream(method, request).await?;
         drop(requests);
-        let response = tokio::time::timeout(PATIENCE, responses.message()).await;
+        let response = tokio::time::timeout(TIMEOUT, responses.message()).await;
         let response =
             response.map_err(|_| Status::aborted(format!("no response to {method}")))??;
         response.ok_or_else(|| Status::unavailable("no message"))
@@ -74,7 +74,7 @@ impl Connection {
         ready.map_err(|error| Status::unavailable(error.to_string()))?;
         let path = format!("/etcdserverpb.{method}").parse().unwrap();
         let opened = tokio::time::timeout(
-            PATIENCE,
+            TIMEOUT,
             grpc.streaming(request, path, ProstCodec::default()),
         )
         .await;

@@ -19,7 +19,7 @@ use tokio::runtime::{Builder, Runtime};
 use tonic::Status;
 
 use super::clients::{Caller, Run, Situation, Watcher};
-use super::connection::{Connection, PATIENCE, range};
+use super::connection::{Connection, TIMEOUT, range};
 use super::history::{Change, History, Phase};
 use super::{metric, start_program};
 use crate::member::Member;
@@ -60,7 +60,7 @@ struct Cluster {
 impl Cluster {
     /// Repeats direct calls to a member, as root, until they succeed.
     fn direct<R>(&self, member: usize, calls: impl AsyncFn(&Connection) -> Result<R, Status>) -> R {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let attempt = self.runtime.block_on(async {
                 let mut connection = Connection::to(&self.members[member].endpoint);
@@ -167,7 +167,7 @@ impl Cluster {
 
     /// Makes a call of the Auth service. If an attempt times out but is applied, the next one is refused.
     fn configure<Q: prost::Message + Clone + 'static>(&self, method: &str, request: &Q) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let _context = self.runtime.enter();
         let (connection, method) = (
             Connection::to(&self.members[0].endpoint),
@@ -314,7 +314,7 @@ impl Cluster {
             "etcd_debugging_mvcc_watch_stream_total ",
         ];
         let is_idle = |member: &Member| gauges.iter().all(|it| metric(&member.endpoint, it) == "0");
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !self.members.iter().all(is_idle) && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(50));
         }

@@ -72,7 +72,7 @@ fn overwritten_settings_a_new_address_and_a_clone_take_one_command_each() {
             .contains("not safe to stop a: a quorum would need c")
     );
     assert_eq!(a.etcdctl("member ok-to-stop c"), "It is safe to stop c\n");
-    b.refuses("cluster ok-to-stop --timeout 1s", "not healthy: c");
+    b.rejects("cluster ok-to-stop --timeout 1s", "not healthy: c");
     let checked = c.run(&format!(
         "config check --env-file {}",
         c.path(SETTINGS).display()
@@ -117,7 +117,7 @@ fn overwritten_settings_a_new_address_and_a_clone_take_one_command_each() {
     boot(&c);
     c.wait_ready();
     for command in ["cluster leave", "cluster invite", "cert rotate-ca"] {
-        clone.refuses(command, "running elsewhere");
+        clone.rejects(command, "running elsewhere");
     }
     assert_eq!(clone.etcd("cluster repair")["repair"], "clone");
     assert!(!clone.path("etc/etcd/pki/cluster").exists());
@@ -164,7 +164,7 @@ fn a_host_with_an_old_etc_gets_its_key_and_the_revocations_back() {
 
     restore_etc();
     fs::remove_file(c.path("var/lib/etcd-cluster/identity.json")).unwrap();
-    c.refuses("cluster repair", "--token");
+    c.rejects("cluster repair", "--token");
     is_repaired(c.etcd(&format!(
         "cluster repair --token {}",
         token(&a.etcd("cluster invite"))

@@ -154,7 +154,7 @@ impl Host {
     }
 
     /// Runs a command that must fail for a reason, without changing anything.
-    pub fn refuses(&self, arguments: &str, reason: &str) {
+    pub fn rejects(&self, arguments: &str, reason: &str) {
         let before = self.state();
         let output = self
             .command(env!("CARGO_BIN_EXE_etcd"), arguments)

@@ -19,7 +19,7 @@ use etcd_core::machine::{Applied, ApplyError, Response};
 use etcd_storage::store::Change;
 
 use super::Verdict;
-use crate::client::{Answer, Operation};
+use crate::client::{ClientResponse, Operation};
 use crate::random::Micros;
 use crate::request::{Outcome, value};
 
@@ -115,18 +115,18 @@ impl Linearizable {
 
     /// Operations that were answered, and those that were not.
     pub(crate) fn count(&self) -> (usize, usize) {
-        let is_answered = |operation: &&Operation| operation.returned.is_some();
-        let answered = self.operations.iter().filter(is_answered).count();
-        (answered, self.operations.len() - answered)
+        let has_response = |operation: &&Operation| operation.returned.is_some();
+        let responded = self.operations.iter().filter(has_response).count();
+        (responded, self.operations.len() - responded)
     }
 
     /// After the run: judges every operation.
     pub(crate) fn check(&self) -> Verdict {
-        self.check_answers()?;
+        self.check_responses()?;
         self.check_real_time()
     }
 
-    fn check_answers(&self) -> Verdict {
+    fn check_responses(&self) -> Verdict {
         let mut values: BTreeMap<&Bytes, Vec<(i64, Option<Bytes>)>> = BTreeMap::new();
         for done in self.history.values() {
             for (key, value) in done.changes() {
@@ -140,11 +140,11 @@ impl Linearizable {
             at.checked_sub(1).and_then(|at| changes[at].1.clone())
         };
         for operation in &self.operations {
-            let Some((_, answer)) = &operation.returned else {
+            let Some((_, response)) = &operation.returned else {
                 continue;
             };
-            match answer {
-                Answer::Wrote(outcome) => {
+            match response {
+                ClientResponse::Wrote(outcome) => {
                     let applied = self.by_request.get(&operation.id);
                     let applied = applied.and_then(|index| self.history.get(index));
                     if applied.is_none_or(|known| known.outcome != *outcome) {
@@ -153,7 +153,7 @@ impl Linearizable {
                         ));
                     }
                 }
-                Answer::Read(seen) => {
+                ClientResponse::Read(seen) => {
                     let expected = value_at(&operation.key, seen.revision);
                     if expected != seen.value {
                         return Err(format!(
@@ -187,18 +187,18 @@ impl Linearizable {
         // In order of time; at equal times calls come before returns, which is the lenient reading.
         let mut moments = Vec::new();
         for (at, operation) in self.operations.iter().enumerate() {
-            if let Some((returned, answer)) = &operation.returned {
-                moments.push((operation.called, false, at, answer));
-                moments.push((*returned, true, at, answer));
+            if let Some((returned, response)) = &operation.returned {
+                moments.push((operation.called, false, at, response));
+                moments.push((*returned, true, at, response));
             }
         }
         moments.sort_by_key(|&(time, is_return, at, _)| (time, is_return, at));
         let mut newest_returned = (0, None);
-        for (time, is_return, at, answer) in moments {
+        for (time, is_return, at, response) in moments {
             let operation = &self.operations[at];
-            let (revision, has_changed) = match answer {
-                Answer::Wrote(outcome) => (outcome.revision, outcome.has_changed),
-                Answer::Read(seen) => (seen.revision, false),
+            let (revision, has_changed) = match response {
+                ClientResponse::Wrote(outcome) => (outcome.revision, outcome.has_changed),
+                ClientResponse::Read(seen) => (seen.revision, false),
             };
             if is_return {
                 if revision > newest_returned.0 {

@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
-use etcd_core::raft::{Refused, Role};
+use etcd_core::raft::{RequestRejected, Role};
 
 use super::{Event, OPERATIONS_AFTER_HEAL, World};
-use crate::client::{Answer, Kind, Operation};
+use crate::client::{ClientResponse, Kind, Operation};
 use crate::member::{Member, Reader, Writer};
 use crate::random::{MILLISECOND, SECOND};
 use crate::request::{compact, delete, put, read};
@@ -65,8 +65,8 @@ impl World {
             client.waits_for = Some(operation.clone());
         }
         let gives_up = Event::ClientGivesUp(id, operation.id);
-        let (patience_min, patience_max) = self.swarm.patience;
-        self.after(patience_min, patience_max, gives_up);
+        let (timeout_min, timeout_max) = self.swarm.timeout;
+        self.after(timeout_min, timeout_max, gives_up);
         let request = Event::Request {
             member: at,
             client: id,
@@ -111,7 +111,7 @@ impl World {
             Reader::Client(client, operation, key) if may_read => {
                 let seen = read(&up.machine.publish(), &key);
                 if let Some(seen) = self.unless_failed(id, "reads a key", seen) {
-                    self.client_hears(client, operation, Answer::Read(seen));
+                    self.client_hears(client, operation, ClientResponse::Read(seen));
                 }
             }
             Reader::Client(client, operation, _) => self.client_gives_up(client, operation),
@@ -126,7 +126,7 @@ impl World {
     }
 
     /// A write is not answered by its entry. If it never takes effect, its client sends it again.
-    pub(super) fn refuse(&mut self, at: u64, writer: Writer, reason: Refused) {
+    pub(super) fn reject(&mut self, at: u64, writer: Writer, reason: RequestRejected) {
         let Writer::Client(client, id, connection) = writer else {
             return;
         };
@@ -134,8 +134,8 @@ impl World {
         let committed = self.checks.committed.newest().map_or(0, |(index, _)| index);
         self.checks.failed_writes.fails(id, self.now, committed);
         let may_be_hidden = self.up(at).is_some_and(|up| up.has_installed_snapshot);
-        let is_of_leader_change =
-            reason == Refused::LeaderChanged || (reason == Refused::LeaderFailed && !may_be_hidden);
+        let is_of_leader_change = reason == RequestRejected::LeaderChanged
+            || (reason == RequestRejected::LeaderFailed && !may_be_hidden);
         if is_of_leader_change
             && connection.strong_count() > 0
             && self.swarm.other == Implementation::Current
@@ -146,7 +146,10 @@ impl World {
                 ))
             });
         }
-        let is_void = !matches!(reason, Refused::LeaderFailed | Refused::TimedOut);
+        let is_void = !matches!(
+            reason,
+            RequestRejected::LeaderFailed | RequestRejected::TimedOut
+        );
         let waits_for = self.clients[&client].waits_for.clone();
         match (
             waits_for.filter(|operation| is_void && operation.id == id),
@@ -169,11 +172,11 @@ impl World {
     }
 
     /// An answer reaches its client, if that still waits.
-    pub(super) fn client_hears(&mut self, id: u64, operation_id: u64, answer: Answer) {
+    pub(super) fn client_hears(&mut self, id: u64, operation_id: u64, response: ClientResponse) {
         self.note(
             "answer",
             &[id, operation_id],
-            format_args!("client {id} {operation_id}: {answer:?}"),
+            format_args!("client {id} {operation_id}: {response:?}"),
         );
         let is_healed = self.is_healed;
         let Some(client) = self.clients.get_mut(&id) else {
@@ -184,12 +187,12 @@ impl World {
         else {
             return;
         };
-        match answer {
-            Answer::Wrote(_) => client.writes_since_heal += u64::from(is_healed),
-            Answer::Read(_) => client.reads_since_heal += u64::from(is_healed),
+        match response {
+            ClientResponse::Wrote(_) => client.writes_since_heal += u64::from(is_healed),
+            ClientResponse::Read(_) => client.reads_since_heal += u64::from(is_healed),
         }
         self.longest_wait = self.longest_wait.max(self.now - operation.called);
-        operation.returned = Some((self.now, answer));
+        operation.returned = Some((self.now, response));
         self.checks.linearizable.ends(operation);
         self.call_again(id);
     }

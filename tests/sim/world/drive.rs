@@ -13,11 +13,11 @@ use etcd_storage::store::Checkpoint;
 use etcd_storage::wal::WalError;
 
 use super::{Event, SnapshotBody, World};
-use crate::client::Answer;
+use crate::client::ClientResponse;
 use crate::member::{Member, Reader, ToApply, Up, Writer};
 use crate::random::{MILLISECOND, SECOND};
 use crate::request::{MemberChange, Outcome};
-use crate::swarm::{Implementation, Trouble};
+use crate::swarm::{FaultKind, Implementation};
 
 /// Keys whose compacted history is removed between two batches.
 const PRUNED_KEYS_MAX: usize = 5;
@@ -35,7 +35,7 @@ impl World {
         member.incarnation += 1;
         member.tick_every = tick_every;
         let incarnation = member.incarnation;
-        let may_fail = self.swarm.troubles.contains(&Trouble::FailDisk) && !self.is_healed;
+        let may_fail = self.swarm.faults.contains(&FaultKind::FailDisk) && !self.is_healed;
         if may_fail && self.random.one_in(4) {
             member.fail_disk(&mut self.random);
         }
@@ -95,7 +95,7 @@ impl World {
     /// Feeds one input to a member that is up, and does what comes of it.
     pub(super) fn with(&mut self, id: u64, input: impl FnOnce(&mut Up)) {
         if let Some(up) = self.up(id) {
-            up.look_at_marks();
+            up.poll_progress();
             input(up);
             self.pump(id);
         }
@@ -221,7 +221,7 @@ impl World {
             None => None,
         };
         let up = self.up(to)?;
-        up.look_at_marks();
+        up.poll_progress();
         let outcome = up.driver.step(message);
         match received {
             Some(received) if up.driver.core.takes_snapshot(received.applied().0) => {
@@ -244,7 +244,7 @@ impl World {
     pub(super) fn pump(&mut self, id: u64) {
         while let Some(actions) = self.up(id).and_then(|up| up.driver.take_actions()) {
             self.observe(id, &actions);
-            self.carry_out(id, actions);
+            self.perform(id, actions);
         }
         self.start_work(id);
     }
@@ -290,7 +290,7 @@ impl World {
         checks.judge(|checks| verdict.and(checks.monotone.is_at(&status)));
     }
 
-    fn carry_out(&mut self, id: u64, actions: Actions<Writer, Reader>) {
+    fn perform(&mut self, id: u64, actions: Actions<Writer, Reader>) {
         for line in &actions.lines {
             self.note("raft", &[], format_args!("{}", line.text));
             if let Some(blocked) = self.blocked
@@ -333,7 +333,7 @@ impl World {
             self.let_read(id, reader, outcome.is_ok());
         }
         for (writer, reason) in actions.refused {
-            self.refuse(id, writer, reason);
+            self.reject(id, writer, reason);
         }
         for fetch in actions.fetches {
             self.after(10, 20 * MILLISECOND, Event::Fetched(id, incarnation, fetch));
@@ -496,7 +496,7 @@ impl World {
                     up.commit(committed);
                 }
             }
-            false => up.look_at_marks(),
+            false => up.poll_progress(),
         }
         for message in write.messages {
             self.send(message);
@@ -509,7 +509,7 @@ impl World {
         let Fetch { first, last, term } = *fetch;
         let read = match up.log_reader.read(first, last, term, bytes_max) {
             // The member gets a snapshot instead.
-            Err(error) if error.is_damage() && self.members[&id].has_bad_disk => Ok(Vec::new()),
+            Err(error) if error.is_corruption() && self.members[&id].has_bad_disk => Ok(Vec::new()),
             read => read,
         };
         let Some(entries) = self.unless_failed(id, "reads old entries", read) else {
@@ -623,7 +623,7 @@ impl World {
         }
         match writer {
             Some(Writer::Client(client, operation, _)) => {
-                self.client_hears(client, operation, Answer::Wrote(outcome));
+                self.client_hears(client, operation, ClientResponse::Wrote(outcome));
             }
             Some(Writer::LeaseHolder(holder, called)) if is_accepted => {
                 self.has_lease(holder, called);
@@ -702,6 +702,6 @@ fn make_durable(up: &mut Up, checkpoint: &Checkpoint, revision: i64) -> Result<(
     up.wal
         .append_snapshot(index, term, &checkpoint.conf_state)?;
     up.wal.release_to(kept_behind);
-    up.wal.surplus(1)?.delete()?;
+    up.wal.obsolete(1)?.delete()?;
     Ok(())
 }

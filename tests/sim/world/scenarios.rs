@@ -20,7 +20,7 @@ const DRAIN: u64 = 200 * MILLISECOND;
 /// How long a member that crashed may take until it is up and knows the leader.
 const RESTART_MAX: u64 = 4 * SECOND;
 /// How long clients wait for an answer.
-const PATIENCE: u64 = 7 * SECOND;
+const TIMEOUT: u64 = 7 * SECOND;
 /// How long a request may take while the leader stops.
 const WAIT_MAX: u64 = 100 * MILLISECOND;
 /// Leaders that fail in a run.
@@ -90,7 +90,7 @@ impl World {
     pub(crate) fn leaders_stop(seed: u64, is_verbose: bool) -> Result<(), String> {
         let swarm = Swarm {
             clients: 30,
-            patience: (PATIENCE, PATIENCE + 1),
+            timeout: (TIMEOUT, TIMEOUT + 1),
             ..Swarm::calm()
         };
         let (mut world, _) = Self::calm(swarm, seed, is_verbose)?;
@@ -105,7 +105,7 @@ impl World {
             world.set_closed(leader, true);
             world.run_until(world.now + DRAIN, |_| false)?;
             world.crash(leader);
-            world.run_until(world.now + RESTART_MAX + PATIENCE, |_| false)?;
+            world.run_until(world.now + RESTART_MAX + TIMEOUT, |_| false)?;
             world.set_closed(leader, false);
             let (failed, wait) = (world.given_up, world.longest_wait / MILLISECOND);
             if failed + world.summary.repeated_writes > 0 || world.longest_wait > WAIT_MAX {
@@ -137,7 +137,7 @@ impl World {
                 world.report_dead(leader, &all);
             } else {
                 world.net.split(&[leader], &all, false);
-                world.at(began + 2 * SECOND, Event::Mend);
+                world.at(began + 2 * SECOND, Event::TailRepair);
             }
             world.run_until(began + limit + retries * RETRY_MAX, |_| false)?;
             let has_succeeded = |id: &u64| {
@@ -155,7 +155,7 @@ impl World {
                 ));
             }
         }
-        world.run_until(world.now + RESTART_MAX + PATIENCE, |_| false)?;
+        world.run_until(world.now + RESTART_MAX + TIMEOUT, |_| false)?;
         match world.failed_writes {
             0 => Ok(()),
             failed => Err(format!("{failed} writes failed")),
@@ -163,7 +163,7 @@ impl World {
     }
 
     /// With the same value damaged on every member, reads and snapshots fail.
-    pub(crate) fn every_copy_damaged() -> Result<(), String> {
+    pub(crate) fn every_copy_corrupt() -> Result<(), String> {
         let swarm = Swarm {
             bad_disks: 3,
             ..Swarm::calm()
@@ -188,7 +188,7 @@ impl World {
                 .snapshot(true)
                 .map_err(|error| error.to_string())?;
             world.crash(id);
-            world.damage_value(id, &value);
+            world.corrupt_value(id, &value);
         }
         world.run_until(world.now + 2 * RESTART_MAX, |_| false)?;
         for id in 1..=3 {

@@ -99,9 +99,9 @@ impl World {
                     });
                 }
             }
-            Delivery::Refused { refusal, .. } => self
+            Delivery::Refused { rejection, .. } => self
                 .checks
-                .judge(|_| Err(format!("watcher {id} is refused: {refusal:?}"))),
+                .judge(|_| Err(format!("watcher {id} is refused: {rejection:?}"))),
             _ => {}
         }
     }

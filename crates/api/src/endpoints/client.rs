@@ -21,7 +21,7 @@ use etcd_http::listener::scrape_metrics;
 use etcd_http::listener::{Audience, Opened, Serving, serve, serve_http};
 use etcd_http::listener::{Http2Settings, RemoteEnd, run_http2};
 use etcd_http::listener::{Idle, run_http1};
-use etcd_platform::net::reply::{Body, JSON, Reply, method_not_allowed, not_found, ok};
+use etcd_platform::net::response::{Body, HttpResponse, JSON, method_not_allowed, not_found, ok};
 use etcd_platform::tls;
 
 /// State of the HTTP endpoints.
@@ -95,7 +95,7 @@ pub fn serve_clients<M, G, F, B>(
         let (endpoints, grpc, shutdown) = (endpoints.clone(), grpc.clone(), shutdown.clone());
         async move {
             let settings = &endpoints.http2;
-            let any = |request| answer_any(&endpoints, traffic, &remote, &grpc, request);
+            let any = |request| respond_to_any(&endpoints, traffic, &remote, &grpc, request);
             if !is_http2 {
                 if traffic.http {
                     run_http1(io, Idle::StaysOpen, &shutdown, &remote, any).await;
@@ -112,7 +112,7 @@ pub fn serve_clients<M, G, F, B>(
 }
 
 /// Handles a request after access control. With HTTP/2, the content type distinguishes gRPC from other requests.
-fn answer_any<M, G, F, B>(
+fn respond_to_any<M, G, F, B>(
     endpoints: &Arc<Endpoints<M>>,
     traffic: Traffic,
     remote: &Arc<RemoteEnd>,
@@ -137,16 +137,16 @@ where
     async move {
         let cors = match admitted {
             Ok(cors) => cors,
-            Err(refusal) => return refusal.map(Either::Left),
+            Err(rejection) => return rejection.map(Either::Left),
         };
-        let mut reply = match next {
-            Either::Right(reply) => reply.await.map(Either::Right),
+        let mut response = match next {
+            Either::Right(response) => response.await.map(Either::Right),
             Either::Left((endpoints, remote, request)) => {
-                answer(&endpoints, remote, request).await.map(Either::Left)
+                respond(&endpoints, remote, request).await.map(Either::Left)
             }
         };
-        cors.apply(reply.headers_mut());
-        reply
+        cors.apply(response.headers_mut());
+        response
     }
 }
 
@@ -154,11 +154,11 @@ fn contains(text: &[u8], part: &[u8]) -> bool {
     text.windows(part.len()).any(|window| window == part)
 }
 
-async fn answer<M: ServedMember>(
+async fn respond<M: ServedMember>(
     endpoints: &Endpoints<M>,
     remote: Arc<RemoteEnd>,
     request: Request<Incoming>,
-) -> Reply {
+) -> HttpResponse {
     let path = request.uri().path();
     if let Some(clean) = clean_path(path) {
         return redirect(&clean, request.uri().query());
@@ -195,22 +195,22 @@ fn clean_path(path: &str) -> Option<String> {
     (clean != path).then_some(clean)
 }
 
-fn redirect(path: &str, query: Option<&str>) -> Reply {
+fn redirect(path: &str, query: Option<&str>) -> HttpResponse {
     let query = query.map(|query| format!("?{query}")).unwrap_or_default();
-    let mut reply = Reply::new(Body::default());
-    *reply.status_mut() = StatusCode::TEMPORARY_REDIRECT;
+    let mut response = HttpResponse::new(Body::default());
+    *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
     let location = HeaderValue::try_from(format!("{path}{query}"));
-    reply
+    response
         .headers_mut()
         .extend(location.map(|location| (LOCATION, location)));
-    reply
+    response
 }
 
 /// Routes a request on a client listener.
 pub(super) async fn route<M: ServedMember, B>(
     endpoints: &Endpoints<M>,
     request: &Request<B>,
-) -> Reply {
+) -> HttpResponse {
     match request.uri().path() {
         "/version" => version(&endpoints.member, endpoints.server_version, request),
         "/debug/vars" => debug::vars(&endpoints.member, &endpoints.command_line, request),
@@ -225,7 +225,7 @@ pub(super) async fn route<M: ServedMember, B>(
 }
 
 /// Routes requests for the endpoints shared by metrics and client listeners.
-async fn observe<M: ServedMember, B>(member: &M, request: &Request<B>) -> Reply {
+async fn observe<M: ServedMember, B>(member: &M, request: &Request<B>) -> HttpResponse {
     match request.uri().path() {
         "/metrics" => scrape_metrics(request),
         "/health" => health::health(member, request).await,
@@ -243,11 +243,11 @@ pub fn serve_metrics<M: ServedMember>(
     member: M,
 ) {
     tracing::info!(address = bound.local(), "serving metrics");
-    let answer = move |request: Request<Incoming>| {
+    let response = move |request: Request<Incoming>| {
         let member = member.clone();
         async move { observe(&member, &request).await }
     };
-    serve_http(bound, serving, Audience::Metrics, tls, answer);
+    serve_http(bound, serving, Audience::Metrics, tls, response);
 }
 
 /// Serves `/version` on client and peer listeners.
@@ -255,7 +255,7 @@ pub(super) fn version<B>(
     member: &impl ServedMember,
     server_version: &str,
     request: &Request<B>,
-) -> Reply {
+) -> HttpResponse {
     if request.method() != Method::GET {
         return method_not_allowed(Some("GET"));
     }

@@ -14,7 +14,7 @@ use http::header::{
 };
 use http::{Method, Request, StatusCode};
 
-use etcd_platform::net::reply::{Body, Reply, method_not_allowed, not_found, ok};
+use etcd_platform::net::response::{Body, HttpResponse, method_not_allowed, not_found, ok};
 
 struct Asset {
     path: &'static str,
@@ -40,7 +40,7 @@ pub(super) fn is_visit<B>(request: &Request<B>) -> bool {
 }
 
 /// Answers a request for a path below [`ROOT`].
-pub(super) fn file<B>(request: &Request<B>) -> Reply {
+pub(super) fn file<B>(request: &Request<B>) -> HttpResponse {
     let path = request.uri().path().strip_prefix(ROOT).unwrap_or_default();
     let path = if path.is_empty() { "index.html" } else { path };
     let Some(file) = FILES.iter().find(|file| file.path == path) else {
@@ -51,19 +51,19 @@ pub(super) fn file<B>(request: &Request<B>) -> Reply {
     }
     let tag = file.tag();
     let is_known = lists(request.headers(), &IF_NONE_MATCH, &tag);
-    let mut reply = if is_known {
-        let mut reply = Reply::new(Body::default());
-        *reply.status_mut() = StatusCode::NOT_MODIFIED;
-        reply
+    let mut response = if is_known {
+        let mut response = HttpResponse::new(Body::default());
+        *response.status_mut() = StatusCode::NOT_MODIFIED;
+        response
     } else if lists(request.headers(), &ACCEPT_ENCODING, "gzip") {
-        let mut reply = ok(file.content_type(), file.gzip);
+        let mut response = ok(file.content_type(), file.gzip);
         let gzip = HeaderValue::from_static("gzip");
-        reply.headers_mut().insert(CONTENT_ENCODING, gzip);
-        reply
+        response.headers_mut().insert(CONTENT_ENCODING, gzip);
+        response
     } else {
         ok(file.content_type(), file.content())
     };
-    let headers = reply.headers_mut();
+    let headers = response.headers_mut();
     headers.extend(HeaderValue::try_from(tag).map(|tag| (ETAG, tag)));
     for (name, value) in [
         // Asked for again at every visit: after an upgrade, files of different versions must not meet.
@@ -75,7 +75,7 @@ pub(super) fn file<B>(request: &Request<B>) -> Reply {
     ] {
         headers.insert(name, value);
     }
-    reply
+    response
 }
 
 /// Whether a header contains a word or tag. None of those asked for here is part of another one.
@@ -114,12 +114,12 @@ mod tests {
     use http_body::Body as _;
 
     use super::*;
-    use etcd_platform::net::reply;
+    use etcd_platform::net::response;
 
     /// Maximum size of all files in the program.
     const FILES_BYTES_MAX: usize = 150_000;
 
-    fn get(path: &str, headers: &[(HeaderName, &str)]) -> Reply {
+    fn get(path: &str, headers: &[(HeaderName, &str)]) -> HttpResponse {
         let mut request = Request::get(path);
         for (name, value) in headers {
             request = request.header(name, *value);
@@ -127,8 +127,8 @@ mod tests {
         file(&request.body(()).unwrap())
     }
 
-    fn header(reply: &Reply, name: HeaderName) -> &str {
-        reply
+    fn header(response: &HttpResponse, name: HeaderName) -> &str {
+        response
             .headers()
             .get(name)
             .map_or("", |value| value.to_str().unwrap())
@@ -152,7 +152,7 @@ mod tests {
             other.headers().get(CONTENT_LENGTH).is_none(),
             "left to hyper"
         );
-        let page = reply::text(plain.into_body());
+        let page = response::text(plain.into_body());
         assert!(page.starts_with("<!doctype html>"), "{page}");
     }
 
@@ -161,8 +161,8 @@ mod tests {
         for path in ["/console/none", "/console/lib", "/console/lib/"] {
             assert_eq!(get(path, &[]).status(), StatusCode::NOT_FOUND, "{path}");
         }
-        let reply = file(&Request::post("/console/").body(()).unwrap());
-        assert_eq!(header(&reply, ALLOW), "GET, HEAD");
+        let response = file(&Request::post("/console/").body(()).unwrap());
+        assert_eq!(header(&response, ALLOW), "GET, HEAD");
     }
 
     #[test]

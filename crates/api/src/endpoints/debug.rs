@@ -8,22 +8,22 @@ use procfs::process::StatM;
 use serde_json::{Value, json};
 
 use super::member::ServedMember;
-use etcd_platform::net::reply::{Reply, chunked, method_not_allowed};
+use etcd_platform::net::response::{HttpResponse, chunked, method_not_allowed};
 
 /// Serves `/debug/vars` in the format of Go's `expvar`.
 pub(super) fn vars<B>(
     member: &impl ServedMember,
     command_line: &[String],
     request: &Request<B>,
-) -> Reply {
+) -> HttpResponse {
     if request.method() != Method::GET {
         return method_not_allowed(Some("GET"));
     }
     let lines = variables(member, command_line).map(|(name, value)| format!("{name:?}: {value}"));
-    let mut reply = Reply::new(chunked(format!("{{\n{}\n}}\n", lines.join(",\n"))));
+    let mut response = HttpResponse::new(chunked(format!("{{\n{}\n}}\n", lines.join(",\n"))));
     let content_type = HeaderValue::from_static("application/json; charset=utf-8");
-    reply.headers_mut().insert(CONTENT_TYPE, content_type);
-    reply
+    response.headers_mut().insert(CONTENT_TYPE, content_type);
+    response
 }
 
 fn variables(member: &impl ServedMember, command_line: &[String]) -> [(&'static str, Value); 4] {

@@ -6,10 +6,12 @@ use serde_json::json;
 use super::member::ServedMember;
 use etcd_base::pb::etcdserverpb::{AlarmMember, AlarmType};
 use etcd_platform::metrics;
-use etcd_platform::net::reply::{self, Reply, checked, error, method_not_allowed, query_values};
+use etcd_platform::net::response::{
+    self, HttpResponse, checked, error, method_not_allowed, query_values,
+};
 
 /// Serves `/health`: checks alarms, then the leader, then a read.
-pub(super) async fn health<B>(member: &impl ServedMember, request: &Request<B>) -> Reply {
+pub(super) async fn health<B>(member: &impl ServedMember, request: &Request<B>) -> HttpResponse {
     if request.method() != Method::GET {
         tracing::warn!("status-code" = 405, "/health error");
         return method_not_allowed(Some("GET"));
@@ -22,7 +24,7 @@ pub(super) async fn health<B>(member: &impl ServedMember, request: &Request<B>) 
         Ok(()) => {
             metrics::global().health_success.inc();
             tracing::debug!("status-code" = 200, "/health OK");
-            reply::ok(reply::PLAIN_TEXT, output)
+            response::ok(response::PLAIN_TEXT, output)
         }
         Err(_) => {
             metrics::global().health_failures.inc();
@@ -122,7 +124,10 @@ impl Check {
 }
 
 /// Serves `/livez`, `/readyz` and their individual checks; `None` for other paths.
-pub(super) async fn checks<B>(member: &impl ServedMember, request: &Request<B>) -> Option<Reply> {
+pub(super) async fn checks<B>(
+    member: &impl ServedMember,
+    request: &Request<B>,
+) -> Option<HttpResponse> {
     let path = request.uri().path();
     let mut parts = path.strip_prefix('/')?.splitn(2, '/');
     let (group, single) = (parts.next()?, parts.next());

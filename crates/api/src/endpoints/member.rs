@@ -10,7 +10,7 @@ use etcd_base::types::{ClusterId, LeaseId, MemberId};
 use etcd_core::membership::ConfigurationChange;
 use etcd_core::mvcc::{KvHash, MvccError};
 use etcd_member::node::{LeaseLeft, Meter, NodeError, NodeHandle, Role};
-use etcd_platform::net::reply::{Reply, not_found};
+use etcd_platform::net::response::{HttpResponse, not_found};
 
 /// The member as seen by the HTTP endpoints. Implemented by the node, and by a stub in tests.
 pub trait ServedMember: Clone + Send + Sync + 'static {
@@ -39,7 +39,7 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
     /// What other members need to know to judge the cluster.
     fn report(&self) -> MemberReport;
     /// Serves a request of a damaged member.
-    fn serve_repair(&self, _: Request<Bytes>) -> impl Future<Output = Reply> + Send {
+    fn serve_repair(&self, _: Request<Bytes>) -> impl Future<Output = HttpResponse> + Send {
         async { not_found() }
     }
     /// Raft's state, in the format of `/debug/vars`.
@@ -117,7 +117,7 @@ impl ServedMember for NodeHandle {
         NodeHandle::report(self)
     }
 
-    async fn serve_repair(&self, request: Request<Bytes>) -> Reply {
+    async fn serve_repair(&self, request: Request<Bytes>) -> HttpResponse {
         NodeHandle::serve_repair(self, request).await
     }
 

@@ -18,12 +18,12 @@ use etcd_base::pb::etcdserverpb::{
 use etcd_base::pb::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use etcd_base::types::{BoxError, LeaseId, MemberId};
 use etcd_core::machine::ApplyError;
-use etcd_core::membership::{ChangeRefused, MembershipError};
+use etcd_core::membership::{ChangeRejected, MembershipError};
 use etcd_http::listener::Bound;
 use etcd_http::listener::{Audience, Serving, serve_http};
 use etcd_member::node::{DRAIN_PATH, NodeError, REPAIR_PATH, REPORT_PATH};
 use etcd_peer::{Peers, RESTORE_ID};
-use etcd_platform::net::reply::{JSON, Reply, error, method_not_allowed, not_found, ok};
+use etcd_platform::net::response::{HttpResponse, JSON, error, method_not_allowed, not_found, ok};
 use etcd_platform::tls;
 
 /// State of the peer endpoints.
@@ -46,32 +46,32 @@ pub fn serve_peers<M: ServedMember>(
     endpoints: Arc<PeerEndpoints<M>>,
 ) {
     tracing::info!(address = bound.local(), "serving peer traffic");
-    let answer = move |request: Request<Incoming>| {
+    let response = move |request: Request<Incoming>| {
         let endpoints = endpoints.clone();
         async move { route(&endpoints, request).await }
     };
-    serve_http(bound, serving, Audience::Peers, tls, answer);
+    serve_http(bound, serving, Audience::Peers, tls, response);
 }
 
 /// Routes a request. What refuses it is a reply, too.
-pub(super) async fn route<M, B>(endpoints: &PeerEndpoints<M>, request: Request<B>) -> Reply
+pub(super) async fn route<M, B>(endpoints: &PeerEndpoints<M>, request: Request<B>) -> HttpResponse
 where
     M: ServedMember,
     B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
     let member = &endpoints.member;
-    let reply: Result<Reply, Reply> = async {
+    let response: Result<HttpResponse, HttpResponse> = async {
         Ok(match request.uri().path() {
             "/version" => version(member, endpoints.server_version, &request),
             "/members" => {
                 check_method(&request, "GET")?;
-                let mut reply = members(member);
+                let mut response = members(member);
                 // Only members of this etcd ask for it.
                 if request.headers().contains_key(RESTORE_ID) {
                     let restore_id = endpoints.peers.restore_id_header();
-                    reply.headers_mut().insert(RESTORE_ID, restore_id);
+                    response.headers_mut().insert(RESTORE_ID, restore_id);
                 }
-                reply
+                response
             }
             "/members/hashkv" => hash_kv(member, request).await?,
             path if path.starts_with(DRAIN_PATH) => drain(member, &request).await?,
@@ -91,17 +91,17 @@ where
         })
     }
     .await;
-    reply.unwrap_or_else(|refusal| refusal)
+    response.unwrap_or_else(|rejection| rejection)
 }
 
-fn check_method<B>(request: &Request<B>, allowed: &'static str) -> Result<(), Reply> {
+fn check_method<B>(request: &Request<B>, allowed: &'static str) -> Result<(), HttpResponse> {
     match request.method() == allowed {
         true => Ok(()),
         false => Err(method_not_allowed(Some(allowed))),
     }
 }
 
-fn check_cluster<B>(member: &impl ServedMember, request: &Request<B>) -> Result<(), Reply> {
+fn check_cluster<B>(member: &impl ServedMember, request: &Request<B>) -> Result<(), HttpResponse> {
     let named = request.headers().get("x-etcd-cluster-id");
     let own = member.cluster_id().to_string();
     match named.is_none_or(|id| id.is_empty() || id.as_bytes() == own.as_bytes()) {
@@ -113,14 +113,14 @@ fn check_cluster<B>(member: &impl ServedMember, request: &Request<B>) -> Result<
     }
 }
 
-fn marked(member: &impl ServedMember, mut reply: Reply) -> Reply {
+fn marked(member: &impl ServedMember, mut response: HttpResponse) -> HttpResponse {
     if let Ok(id) = HeaderValue::try_from(member.cluster_id().to_string()) {
-        reply.headers_mut().insert("x-etcd-cluster-id", id);
+        response.headers_mut().insert("x-etcd-cluster-id", id);
     }
-    reply
+    response
 }
 
-fn members(member: &impl ServedMember) -> Reply {
+fn members(member: &impl ServedMember) -> HttpResponse {
     let mut all = member.members();
     all.sort_by_key(|member| member.id);
     let text = serde_json::to_string(&all).unwrap_or_default();
@@ -133,7 +133,10 @@ struct HashRequest {
     revision: i64,
 }
 
-async fn hash_kv<B>(member: &impl ServedMember, request: Request<B>) -> Result<Reply, Reply>
+async fn hash_kv<B>(
+    member: &impl ServedMember,
+    request: Request<B>,
+) -> Result<HttpResponse, HttpResponse>
 where
     B: http_body::Body<Data = Bytes, Error: Into<BoxError>>,
 {
@@ -166,9 +169,9 @@ where
 async fn downgrade_enabled<B>(
     member: &impl ServedMember,
     request: &Request<B>,
-) -> Result<Reply, Reply> {
+) -> Result<HttpResponse, HttpResponse> {
     check_method(request, "GET")?;
-    let reply = match member.linearizable_read().await {
+    let response = match member.linearizable_read().await {
         Ok(()) => ok(
             HeaderValue::from_static("text/plain"),
             member.is_downgrading().to_string(),
@@ -178,14 +181,14 @@ async fn downgrade_enabled<B>(
             error(StatusCode::INTERNAL_SERVER_ERROR, text)
         }
     };
-    Ok(marked(member, reply))
+    Ok(marked(member, response))
 }
 
 const PROTOBUF: HeaderValue = HeaderValue::from_static("application/protobuf");
 const LEASE_NOT_FOUND: &str = "lease not found";
 
 /// Reads and decodes the protobuf body of a POST request.
-async fn decode<Q, B>(request: Request<B>) -> Result<Q, Reply>
+async fn decode<Q, B>(request: Request<B>) -> Result<Q, HttpResponse>
 where
     Q: Message + Default,
     B: http_body::Body<Data = Bytes, Error: Into<BoxError>>,
@@ -196,32 +199,35 @@ where
     Q::decode(read(request).await?).map_err(malformed)
 }
 
-fn malformed<E>(_: E) -> Reply {
+fn malformed<E>(_: E) -> HttpResponse {
     error(StatusCode::BAD_REQUEST, "error unmarshalling request")
 }
 
-fn failed(reason: String) -> Reply {
+fn failed(reason: String) -> HttpResponse {
     error(StatusCode::BAD_REQUEST, reason)
 }
 
 async fn keep_alive(
     member: &impl ServedMember,
     asked: LeaseKeepAliveRequest,
-) -> Result<Reply, Reply> {
+) -> Result<HttpResponse, HttpResponse> {
     let ttls = member.keep_alive(&[LeaseId(asked.id)]).await;
     let ttl = ttls.map_err(failed)?.first().copied().unwrap_or_default();
     if ttl == 0 {
         return Err(error(StatusCode::NOT_FOUND, LEASE_NOT_FOUND));
     }
-    let reply = LeaseKeepAliveResponse {
+    let response = LeaseKeepAliveResponse {
         header: None,
         id: asked.id,
         ttl,
     };
-    Ok(ok(PROTOBUF, reply.encode_to_vec()))
+    Ok(ok(PROTOBUF, response.encode_to_vec()))
 }
 
-async fn keep_many_alive(member: &impl ServedMember, asked: Renewals) -> Result<Reply, Reply> {
+async fn keep_many_alive(
+    member: &impl ServedMember,
+    asked: Renewals,
+) -> Result<HttpResponse, HttpResponse> {
     let leases: Vec<_> = asked.leases.into_iter().map(LeaseId).collect();
     let ttls = member.keep_alive(&leases).await.map_err(failed)?;
     let leases = Vec::new();
@@ -231,7 +237,7 @@ async fn keep_many_alive(member: &impl ServedMember, asked: Renewals) -> Result<
 async fn lease_left(
     member: &impl ServedMember,
     asked: LeaseInternalRequest,
-) -> Result<Reply, Reply> {
+) -> Result<HttpResponse, HttpResponse> {
     let asked = asked.lease_time_to_live_request.unwrap_or_default();
     let left = member.lease_left(LeaseId(asked.id), asked.keys).await;
     let left = left.map_err(|reason| error(StatusCode::INTERNAL_SERVER_ERROR, reason))?;
@@ -243,13 +249,13 @@ async fn lease_left(
         granted_ttl: left.granted_seconds,
         keys: left.keys,
     };
-    let reply = LeaseInternalResponse {
+    let response = LeaseInternalResponse {
         lease_time_to_live_response: Some(left),
     };
-    Ok(ok(PROTOBUF, reply.encode_to_vec()))
+    Ok(ok(PROTOBUF, response.encode_to_vec()))
 }
 
-async fn read<B>(request: Request<B>) -> Result<Bytes, Reply>
+async fn read<B>(request: Request<B>) -> Result<Bytes, HttpResponse>
 where
     B: http_body::Body<Data = Bytes, Error: Into<BoxError>>,
 {
@@ -265,7 +271,10 @@ where
 }
 
 /// Only members of this etcd ask for it.
-async fn drain<B>(member: &impl ServedMember, request: &Request<B>) -> Result<Reply, Reply> {
+async fn drain<B>(
+    member: &impl ServedMember,
+    request: &Request<B>,
+) -> Result<HttpResponse, HttpResponse> {
     check_method(request, "POST")?;
     check_cluster(member, request)?;
     let rest = request.uri().path().strip_prefix(DRAIN_PATH);
@@ -281,7 +290,10 @@ async fn drain<B>(member: &impl ServedMember, request: &Request<B>) -> Result<Re
 }
 
 /// Promotes a learner on behalf of a member that does not lead.
-async fn promote<B>(member: &impl ServedMember, request: &Request<B>) -> Result<Reply, Reply> {
+async fn promote<B>(
+    member: &impl ServedMember,
+    request: &Request<B>,
+) -> Result<HttpResponse, HttpResponse> {
     check_method(request, "POST")?;
     let path = request.uri().path();
     let id = path.strip_prefix("/members/promote/").unwrap_or_default();
@@ -289,23 +301,23 @@ async fn promote<B>(member: &impl ServedMember, request: &Request<B>) -> Result<
         let text = format!("member {id} not found in cluster");
         return Ok(marked(member, error(StatusCode::NOT_FOUND, text)));
     };
-    let Err(refused) = member.promote(learner).await else {
+    let Err(rejected) = member.promote(learner).await else {
         return Ok(members(member));
     };
-    tracing::warn!("member-id" = %learner, error = %refused, "failed to promote a member");
-    let reply = match &refused {
+    tracing::warn!("member-id" = %learner, error = %rejected, "failed to promote a member");
+    let response = match &rejected {
         NodeError::Apply(ApplyError::Membership(MembershipError::IdNotFound)) => {
-            error(StatusCode::NOT_FOUND, refused)
+            error(StatusCode::NOT_FOUND, rejected)
         }
         NodeError::Apply(ApplyError::Membership(MembershipError::NotLearner))
-        | NodeError::ChangeRefused(ChangeRefused::LearnerNotReady) => {
-            error(StatusCode::PRECONDITION_FAILED, refused)
+        | NodeError::ChangeRejected(ChangeRejected::LearnerNotReady) => {
+            error(StatusCode::PRECONDITION_FAILED, rejected)
         }
         _ => {
-            let mut reply = ok(JSON, r#"{"message":"Internal Server Error"}"#);
-            *reply.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
-            reply
+            let mut response = ok(JSON, r#"{"message":"Internal Server Error"}"#);
+            *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+            response
         }
     };
-    Ok(marked(member, reply))
+    Ok(marked(member, response))
 }

@@ -25,24 +25,24 @@ use etcd_base::pb::etcdserverpb::{AlarmMember, AlarmType};
 use etcd_base::pb::inspectpb::MemberReport;
 use etcd_base::types::{ClusterId, LeaseId, MemberId};
 use etcd_core::machine::ApplyError;
-use etcd_core::membership::{ChangeRefused, MembershipError};
+use etcd_core::membership::{ChangeRejected, MembershipError};
 use etcd_core::mvcc::KvHash;
 use etcd_http::listener::*;
 use etcd_member::node::LeaseLeft;
 use etcd_member::node::NodeError;
 use etcd_platform::net::Address;
-use etcd_platform::net::reply::{JSON, ok, text};
+use etcd_platform::net::response::{JSON, ok, text};
 use etcd_platform::tls;
 
 /// A member in the state of the recorded one.
 #[derive(Clone, Default)]
 struct Fake {
     alarm: Arc<AtomicI32>,
-    trouble: Trouble,
+    condition: Condition,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Trouble {
+enum Condition {
     #[default]
     None,
     NoLeader,
@@ -63,22 +63,22 @@ impl ServedMember for Fake {
     }
 
     fn has_leader(&self) -> bool {
-        self.trouble != Trouble::NoLeader
+        self.condition != Condition::NoLeader
     }
 
     fn is_learner(&self) -> bool {
-        self.trouble == Trouble::Learner
+        self.condition == Condition::Learner
     }
 
     async fn linearizable_read(&self) -> Result<(), String> {
-        match self.trouble {
-            Trouble::NoQuorum => Err("etcdserver: request timed out".into()),
+        match self.condition {
+            Condition::NoQuorum => Err("etcdserver: request timed out".into()),
             _ => Ok(()),
         }
     }
 
     fn cluster_version(&self) -> Option<String> {
-        (self.trouble != Trouble::Undecided).then(|| "3.7.0".into())
+        (self.condition != Condition::Undecided).then(|| "3.7.0".into())
     }
 
     fn storage_version(&self) -> Option<String> {
@@ -100,14 +100,14 @@ impl ServedMember for Fake {
     }
 
     async fn promote(&self, learner: MemberId) -> Result<(), NodeError> {
-        let refused = match learner.0 {
+        let rejected = match learner.0 {
             10276657743932975437 => MembershipError::NotLearner,
             2 => return Ok(()),
-            3 => return Err(ChangeRefused::LearnerNotReady.into()),
-            4 => return Err(ChangeRefused::NotEnoughStarted.into()),
+            3 => return Err(ChangeRejected::LearnerNotReady.into()),
+            4 => return Err(ChangeRejected::NotEnoughStarted.into()),
             _ => MembershipError::IdNotFound,
         };
-        Err(ApplyError::Membership(refused).into())
+        Err(ApplyError::Membership(rejected).into())
     }
 
     async fn send_clients_away(&self) {
@@ -183,8 +183,8 @@ fn endpoints(member: Fake) -> Arc<Endpoints<Fake>> {
         access: Access::default(),
         server_version: "3.7.1",
         json: Some(Box::new(|_, request| {
-            let answer = format!("json {}", request.uri().path());
-            Box::pin(std::future::ready(ok(JSON, answer)))
+            let response = format!("json {}", request.uri().path());
+            Box::pin(std::future::ready(ok(JSON, response)))
         })),
         command_line: vec!["etcd".to_owned()],
         profiles: false,
@@ -222,8 +222,8 @@ fn clients(
 ) -> SocketAddr {
     let bound = any_port();
     let address = bound.local().parse().unwrap();
-    let answer = |peer: &Arc<RemoteEnd>, request| grpc(peer.clone(), request);
-    serve_clients(bound, serving, traffic, plain, tls, endpoints, answer);
+    let response = |peer: &Arc<RemoteEnd>, request| grpc(peer.clone(), request);
+    serve_clients(bound, serving, traffic, plain, tls, endpoints, response);
     address
 }
 
@@ -244,8 +244,8 @@ async fn plain_exchange(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
 
 const GET_VERSION: &[u8] = b"GET /version HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n";
 
-fn is_ok(reply: &[u8]) -> bool {
-    reply.starts_with(b"HTTP/1.1 200 OK\r\n")
+fn is_ok(response: &[u8]) -> bool {
+    response.starts_with(b"HTTP/1.1 200 OK\r\n")
 }
 
 type Http2 = hyper::client::conn::http2::SendRequest<Empty<Bytes>>;
@@ -266,10 +266,12 @@ async fn ask(client: &mut Http2, path: &str, content_type: &str) -> (u16, String
         .header("content-type", content_type)
         .body(Empty::new())
         .unwrap();
-    let reply = client.send_request(request).await.unwrap();
-    let cors = reply.headers().contains_key("access-control-allow-origin");
-    let status = reply.status().as_u16();
-    let body = reply.into_body().collect().await.unwrap().to_bytes();
+    let response = client.send_request(request).await.unwrap();
+    let cors = response
+        .headers()
+        .contains_key("access-control-allow-origin");
+    let status = response.status().as_u16();
+    let body = response.into_body().collect().await.unwrap().to_bytes();
     (status, String::from_utf8(body.to_vec()).unwrap(), cors)
 }
 
@@ -294,10 +296,10 @@ async fn a_plain_port_tells_protocols_apart() {
     let upgrade = b"GET /version HTTP/1.1\r\nHost: h\r\nConnection: Upgrade, HTTP2-Settings\r\n\
         Upgrade: h2c\r\nHTTP2-Settings: AAMAAABkAARAAAAAAAIAAAAA\r\n\r\n\
         GET /version HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n";
-    let reply = plain_exchange(address, upgrade).await;
-    assert!(is_ok(&reply));
+    let response = plain_exchange(address, upgrade).await;
+    assert!(is_ok(&response));
     assert_eq!(
-        String::from_utf8_lossy(&reply)
+        String::from_utf8_lossy(&response)
             .matches("HTTP/1.1 200 OK")
             .count(),
         2
@@ -370,8 +372,8 @@ async fn the_json_api_is_wherever_http_is() {
         let encrypted = certificate.connect(dial().await, "http/1.1").await;
         assert!(exchange(encrypted, CALL).await.ends_with(ANSWER.as_bytes()));
         let mut client = http2(certificate.connect(dial().await, "h2").await).await;
-        let answer = ask(&mut client, "/v3/kv/put", "application/json").await;
-        assert_eq!(answer, (200, ANSWER.to_owned(), true));
+        let response = ask(&mut client, "/v3/kv/put", "application/json").await;
+        assert_eq!(response, (200, ANSWER.to_owned(), true));
     }
 }
 
@@ -456,14 +458,14 @@ async fn unix_sockets_serve_like_ports() {
         let path = dir.path().join(format!("s{}", u8::from(tls.is_some())));
         let bound = bind(&Address::Unix(path.clone()), false).unwrap();
         let (plain, endpoints) = (tls.is_none(), endpoints(Fake::default()));
-        let answer = |peer: &Arc<RemoteEnd>, request| grpc(peer.clone(), request);
-        serve_clients(bound, &serving, BOTH, plain, tls, endpoints, answer);
+        let response = |peer: &Arc<RemoteEnd>, request| grpc(peer.clone(), request);
+        serve_clients(bound, &serving, BOTH, plain, tls, endpoints, response);
         let stream = UnixStream::connect(&path).await.unwrap();
-        let reply = match plain {
+        let result = match plain {
             true => exchange(stream, GET_VERSION).await,
             false => exchange(certificate.connect(stream, "http/1.1").await, GET_VERSION).await,
         };
-        assert!(is_ok(&reply));
+        assert!(is_ok(&result));
     }
 }
 
@@ -492,7 +494,7 @@ async fn shutdown_finishes_requests_and_closes_those_that_do_not_end() {
     let begun = Arc::new(tokio::sync::Notify::new());
     let go_on = Arc::new(tokio::sync::Notify::new());
     let (begun_inside, go_on_inside) = (begun.clone(), go_on.clone());
-    let answer = move |peer: &Arc<RemoteEnd>, request: Request<Incoming>| {
+    let response = move |peer: &Arc<RemoteEnd>, request: Request<Incoming>| {
         let (peer, begun, go_on) = (peer.clone(), begun_inside.clone(), go_on_inside.clone());
         async move {
             begun.notify_one();
@@ -504,15 +506,15 @@ async fn shutdown_finishes_requests_and_closes_those_that_do_not_end() {
         }
     };
     let endpoints = endpoints(Fake::default());
-    serve_clients(bound, &serving, BOTH, true, None, endpoints, answer);
+    serve_clients(bound, &serving, BOTH, true, None, endpoints, response);
     let mut calls = Vec::new();
     for path in ["/ends", "/never"] {
         let mut client = http2(TcpStream::connect(address).await.unwrap()).await;
         let request = Request::post(format!("http://h{path}"))
             .body(Empty::new())
             .unwrap();
-        let reply = client.send_request(request);
-        calls.push(tokio::spawn(async move { reply.await.is_ok() }));
+        let result = client.send_request(request);
+        calls.push(tokio::spawn(async move { result.await.is_ok() }));
         begun.notified().await;
     }
     serving.shutdown.begin();
@@ -560,14 +562,14 @@ async fn clients_beyond_the_limit_wait_for_a_place_and_nobody_else_does() {
 /// Status and body of an endpoint.
 async fn get(member: Fake, path: &str) -> (u16, String) {
     let request = Request::get(path).body(()).unwrap();
-    let reply = client::route(&endpoints(member), &request).await;
-    (reply.status().as_u16(), text(reply.into_body()))
+    let response = client::route(&endpoints(member), &request).await;
+    (response.status().as_u16(), text(response.into_body()))
 }
 
 #[tokio::test]
 async fn health_tells_what_is_wrong() {
-    let with = |trouble| Fake {
-        trouble,
+    let with = |condition| Fake {
+        condition,
         ..Fake::default()
     };
     let health = |reason: &str| {
@@ -577,36 +579,36 @@ async fn health_tells_what_is_wrong() {
         )
     };
     assert_eq!(
-        get(with(Trouble::NoLeader), "/health").await,
+        get(with(Condition::NoLeader), "/health").await,
         health("RAFT NO LEADER")
     );
     let timeout = health("RANGE ERROR:etcdserver: request timed out");
-    assert_eq!(get(with(Trouble::NoQuorum), "/health").await, timeout);
+    assert_eq!(get(with(Condition::NoQuorum), "/health").await, timeout);
     assert_eq!(
-        get(with(Trouble::NoQuorum), "/health?serializable=true")
+        get(with(Condition::NoQuorum), "/health?serializable=true")
             .await
             .0,
         200
     );
     assert_eq!(
-        get(with(Trouble::NoQuorum), "/livez").await,
+        get(with(Condition::NoQuorum), "/livez").await,
         (200, "ok\n".into())
     );
     let report = "[+]data_corruption ok\n[+]serializable_read ok\n\
         [-]linearizable_read failed: etcdserver: request timed out\n[+]non_learner ok\n\n";
     assert_eq!(
-        get(with(Trouble::NoQuorum), "/readyz").await,
+        get(with(Condition::NoQuorum), "/readyz").await,
         (503, report.into())
     );
     let learner = "[-]non_learner failed: not supported for learner\n\n";
     assert_eq!(
-        get(with(Trouble::Learner), "/readyz/non_learner").await,
+        get(with(Condition::Learner), "/readyz/non_learner").await,
         (503, learner.into())
     );
     let version =
         "{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"not_decided\",\"storage\":\"unknown\"}";
     assert_eq!(
-        get(with(Trouble::Undecided), "/version").await,
+        get(with(Condition::Undecided), "/version").await,
         (200, version.into())
     );
 }
@@ -624,11 +626,11 @@ async fn peers_keep_leases_alive_and_learn_what_is_left() {
         let request = Request::post(path).body(Full::<Bytes>::from(body)).unwrap();
         peer::route(&endpoints, request)
     };
-    let reply = post("/leases", b"\x08\x05".to_vec()).await;
-    assert_eq!(reply.headers()["content-type"], "application/protobuf");
-    let bytes = reply.into_body().collect().await.unwrap().to_bytes();
-    let reply = LeaseKeepAliveResponse::decode(bytes).unwrap();
-    assert_eq!((reply.id, reply.ttl, reply.header), (5, 60, None));
+    let response = post("/leases", b"\x08\x05".to_vec()).await;
+    assert_eq!(response.headers()["content-type"], "application/protobuf");
+    let bytes = response.into_body().collect().await.unwrap().to_bytes();
+    let response = LeaseKeepAliveResponse::decode(bytes).unwrap();
+    assert_eq!((response.id, response.ttl, response.header), (5, 60, None));
 
     let ask = Renewals {
         leases: vec![5, 6, 5],
@@ -672,9 +674,9 @@ async fn a_promotion_is_answered_as_other_members_expect() {
     ] {
         let request = Request::post(format!("/members/promote/{id}"));
         let request = request.body(Empty::<Bytes>::new()).unwrap();
-        let reply = peer::route(&endpoints, request).await;
-        assert_eq!(reply.status(), status, "{id}");
-        let body = reply.into_body().collect().await.unwrap().to_bytes();
+        let response = peer::route(&endpoints, request).await;
+        assert_eq!(response.status(), status, "{id}");
+        let body = response.into_body().collect().await.unwrap().to_bytes();
         let body = String::from_utf8(body.to_vec()).unwrap();
         assert!(body.starts_with(text), "{id}: {body}");
     }

@@ -30,15 +30,15 @@ const BATCH_BYTES: usize = 1 << 20;
 /// How long to wait for further entries, which are then sent together.
 const PAUSE: Duration = Duration::from_millis(200);
 
-type Reply = Result<FollowResponse, Status>;
+type StreamItem = Result<FollowResponse, Status>;
 
 impl Server {
     pub(super) async fn follow(
         &self,
         context: &Context,
         request: FollowRequest,
-    ) -> Result<impl Stream<Item = Reply> + Send + use<>, Status> {
-        self.admit_stream(context, true)?;
+    ) -> Result<impl Stream<Item = StreamItem> + Send + use<>, Status> {
+        self.check_stream(context, true)?;
         let caller = self.caller(context).await?;
         let login = Login::new(caller, context, &self.node.view().auth);
         let read = self.node.begin_read(&context.meter).await?;
@@ -69,7 +69,7 @@ impl Server {
         };
         let rest = stream::unfold(Some(following), |following| async move {
             Some(match following?.next().await {
-                Ok((reply, following)) => (Ok(reply), Some(following)),
+                Ok((response, following)) => (Ok(response), Some(following)),
                 Err(status) => (Err(status), None),
             })
         });
@@ -182,7 +182,7 @@ impl Following {
             (read, self.log) = step.await?;
             let entries = match read {
                 // The archiver then uses another member, or a new snapshot.
-                Err(error) if error.is_damage() => {
+                Err(error) if error.is_corruption() => {
                     tracing::warn!(%error, "failed to read entries for an archiver");
                     self.node.suspect_log(applied.0);
                     None

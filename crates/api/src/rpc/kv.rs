@@ -9,8 +9,8 @@ use prost::Message;
 use tonic::Status;
 
 use super::audit::Audited;
-use super::kv_reply::{DeleteReply, KvReply, TxnReply};
-use super::read::ReadReply;
+use super::kv_response::{DeleteResponsePieces, KvResponse, TxnResponsePieces};
+use super::read::ReadResponse;
 use super::server::Server;
 use super::slow;
 use super::status;
@@ -36,10 +36,10 @@ impl Server {
         self: &Arc<Self>,
         context: &Context,
         request: RangeRequest,
-    ) -> Result<ReadReply, Status> {
+    ) -> Result<ReadResponse, Status> {
         match request.serializable {
             true => self.admit_learner(context)?,
-            false => self.admit(context)?,
+            false => self.check_call(context)?,
         }
         check_range(&request).map_err(status::of)?;
         let began = Instant::now();
@@ -54,7 +54,7 @@ impl Server {
         kind: Request,
         took: Duration,
         request: impl Display,
-        result: &Result<ReadReply, Status>,
+        result: &Result<ReadResponse, Status>,
     ) {
         let metrics = metrics::global();
         metrics
@@ -70,12 +70,12 @@ impl Server {
         self: &Arc<Self>,
         context: &Context,
         request: &RangeRequest,
-    ) -> Result<ReadReply, Status> {
+    ) -> Result<ReadResponse, Status> {
         if !request.serializable {
             self.node.read_index().await?;
         }
         let began = Instant::now();
-        let result = self.answer(context, request).await;
+        let result = self.respond(context, request).await;
         let seconds = began.elapsed().as_secs_f64();
         self.count_reads(&Operations::RANGE);
         metrics::global()
@@ -97,7 +97,7 @@ impl Server {
         request: RangeRequest,
     ) -> Result<impl Stream<Item = Result<RangeStreamResponse, Status>> + Send + use<>, Status>
     {
-        self.admit_stream(context, false)?;
+        self.check_stream(context, false)?;
         check_range_stream(&request).map_err(status::of)?;
         if !request.serializable {
             self.node.read_index().await?;
@@ -142,44 +142,44 @@ impl Server {
         self: &Arc<Self>,
         context: &Context,
         request: DeleteRangeRequest,
-    ) -> Result<DeleteReply, Status> {
+    ) -> Result<DeleteResponsePieces, Status> {
         check_delete(&request).map_err(status::of)?;
         let (caller, command) = (self.caller(context).await?, Command::DeleteRange(request));
         let response = self.propose_as(&context.meter, caller, command).await?;
-        self.reply_to_write(context, response).await
+        self.respond_to_write(context, response).await
     }
 
     pub(super) async fn txn(
         self: &Arc<Self>,
         context: &Context,
         request: TxnRequest,
-    ) -> Result<TxnReply, Status> {
+    ) -> Result<TxnResponsePieces, Status> {
         let checked = check_txn(&request, self.limits.txn_ops_max);
         if is_read_only(&request) {
             context.meter.leave_order();
             checked.map_err(status::of)?;
-            let reply = self.read_only_txn(context, &request).await;
-            return reply.map(TxnReply::Read);
+            let result = self.read_only_txn(context, &request).await;
+            return result.map(TxnResponsePieces::Read);
         }
         let command = Command::Txn(request);
         self.check_quota(&command).await?;
         checked.map_err(status::of)?;
         let caller = self.caller(context).await?;
         let response = self.propose_as(&context.meter, caller, command).await?;
-        self.reply_to_write(context, response).await
+        self.respond_to_write(context, response).await
     }
 
     /// Completes a response that may have ranges that are read afterwards.
-    async fn reply_to_write<R: TryFrom<Response>>(
+    async fn respond_to_write<R: TryFrom<Response>>(
         self: &Arc<Self>,
         context: &Context,
         response: Response,
-    ) -> Result<KvReply<R>, Status> {
+    ) -> Result<KvResponse<R>, Status> {
         match response {
-            Response::Deferred(deferred) => Box::pin(self.answer_deferred(context, deferred))
+            Response::Deferred(deferred) => Box::pin(self.respond_deferred(context, deferred))
                 .await
-                .map(KvReply::Read),
-            response => self.complete(response).map(KvReply::Written),
+                .map(KvResponse::Read),
+            response => self.complete(response).map(KvResponse::Written),
         }
     }
 
@@ -187,14 +187,16 @@ impl Server {
         self: &Arc<Self>,
         context: &Context,
         request: &TxnRequest,
-    ) -> Result<ReadReply, Status> {
+    ) -> Result<ReadResponse, Status> {
         if !is_serializable(request) {
             self.node.read_index().await?;
         }
         let began = Instant::now();
-        let result = self.answer(context, request).await;
+        let result = self.respond(context, request).await;
         let took = began.elapsed();
-        let ranges = result.as_ref().map_or(0, |reply| reply.about.pairs.len());
+        let ranges = result
+            .as_ref()
+            .map_or(0, |response| response.about.pairs.len());
         self.count_reads(&Operations::of_read_only(request, ranges));
         self.count_read(Request::ReadonlyTxn, took, Redacted(request), &result);
         result

@@ -19,7 +19,7 @@ use etcd_base::pb::etcdserverpb::{
 use etcd_base::types::LeaseId;
 use etcd_core::auth::{Access, Right};
 use etcd_core::machine::Command;
-use etcd_http::grpc::{Context, FromStream, MessageSource, Messages, Outgoing, Reply};
+use etcd_http::grpc::{Context, FromStream, GrpcResponse, MessageSource, Messages, Outgoing};
 use etcd_member::node::LeaseLeft;
 use etcd_platform::metrics;
 
@@ -88,7 +88,7 @@ impl Server {
         &self,
         context: &Context,
         _: LeaseLeasesRequest,
-    ) -> Result<LeasesReply, Status> {
+    ) -> Result<LeasesResponsePieces, Status> {
         let caller = self.caller(context).await?;
         self.node.check_leases(&caller, Access::Read, None).await?;
         let read = self.node.begin_read(&context.meter).await?;
@@ -101,7 +101,7 @@ impl Server {
             };
             response.encode_to_vec().into()
         });
-        Ok(LeasesReply {
+        Ok(LeasesResponsePieces {
             leases: leases.await?,
             header: self.header(),
         })
@@ -119,15 +119,15 @@ impl Server {
     {
         self.admit_renewals(context)?;
         let start = Some((self.clone(), Credentials::of(context), requests));
-        let replies = futures_util::stream::unfold(start, |state| async move {
+        let responses = futures_util::stream::unfold(start, |state| async move {
             let (server, credentials, mut requests) = state?;
             let batch = requests.next_batch(RENEWALS_MAX).await;
-            let replies = server.keep_alive(&credentials, batch).await;
-            let is_last = replies.last()?.is_err();
+            let responses = server.keep_alive(&credentials, batch).await;
+            let is_last = responses.last()?.is_err();
             let next = (!is_last).then_some((server, credentials, requests));
-            Some((futures_util::stream::iter(replies), next))
+            Some((futures_util::stream::iter(responses), next))
         });
-        Ok(FromStream::new(replies.flatten()))
+        Ok(FromStream::new(responses.flatten()))
     }
 
     /// Renews leases up to the first error.
@@ -136,35 +136,35 @@ impl Server {
         credentials: &Credentials,
         requests: Vec<Result<LeaseKeepAliveRequest, Status>>,
     ) -> Vec<Result<LeaseKeepAliveResponse, Status>> {
-        let (mut leases, mut refused) = (Vec::with_capacity(requests.len()), None);
+        let (mut leases, mut rejected) = (Vec::with_capacity(requests.len()), None);
         for request in requests {
             match self.may_keep_alive(credentials, request).await {
                 Ok(lease) => leases.push(lease),
                 Err(status) => {
-                    refused = Some(Err(status));
+                    rejected = Some(Err(status));
                     break;
                 }
             }
         }
         if leases.is_empty() {
-            return refused.into_iter().collect();
+            return rejected.into_iter().collect();
         }
         // Take the header first: its revision must not be one at which a lease was already gone.
         let header = self.header();
-        let mut replies = Vec::with_capacity(leases.len() + 1);
+        let mut responses = Vec::with_capacity(leases.len() + 1);
         match self.node.keep_alive(&leases).await {
             Ok(ttls) => {
                 self.node.claim_leases(&credentials.meter, &leases);
                 let renewed = leases.iter().zip(ttls);
-                replies.extend(
+                responses.extend(
                     renewed
                         .map(|(&LeaseId(id), ttl)| Ok(LeaseKeepAliveResponse { header, id, ttl })),
                 );
-                replies.extend(refused);
+                responses.extend(rejected);
             }
-            Err(error) => replies.push(Err(error.into())),
+            Err(error) => responses.push(Err(error.into())),
         }
-        replies
+        responses
     }
 
     async fn may_keep_alive(
@@ -199,14 +199,14 @@ impl Server {
 }
 
 /// The list of all leases. Encoded on a thread for long reads, since there may be a million.
-pub(super) struct LeasesReply {
+pub(super) struct LeasesResponsePieces {
     header: Option<ResponseHeader>,
     leases: Bytes,
 }
 
-impl Outcome for LeasesReply {}
+impl Outcome for LeasesResponsePieces {}
 
-impl Reply for LeasesReply {
+impl GrpcResponse for LeasesResponsePieces {
     fn write_to(self, out: &mut Outgoing) {
         let first = LeaseLeasesResponse {
             header: self.header,

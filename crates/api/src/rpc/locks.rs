@@ -78,7 +78,7 @@ impl Server {
         let keys = self.keys(context).await?;
         let position = QueuePosition::new(&request.name, keys.lease(request.lease).await?);
         let lost = self.leader_guard(&context.headers);
-        let Won {
+        let Acquired {
             position, joined, ..
         } = keys.win(position, Some(request.value), lost).await?;
         Ok(CampaignResponse {
@@ -128,7 +128,7 @@ impl Server {
         request: LeaderRequest,
     ) -> Result<impl Stream<Item = Result<LeaderResponse, Status>> + Send + use<>, Status> {
         let (auditing, request) = self.begin_audit(context, request);
-        let keys = match self.admit(context) {
+        let keys = match self.check_call(context) {
             Ok(()) => self.keys(context).await,
             Err(status) => Err(status),
         };
@@ -189,7 +189,7 @@ struct Keys {
 }
 
 /// The first place in a queue.
-struct Won {
+struct Acquired {
     position: QueuePosition,
     /// The header of the response with which the place was taken.
     joined: ResponseHeader,
@@ -250,7 +250,7 @@ impl Keys {
         mut position: QueuePosition,
         value: Option<Bytes>,
         leader_lost: impl Future<Output = Status> + Send + 'static,
-    ) -> Result<Won, Status> {
+    ) -> Result<Acquired, Status> {
         // Dropped with the call, when its client has cancelled it, has gone, or its deadline has expired.
         let gone = CancellationToken::new();
         let _waiting = gone.clone().drop_guard();
@@ -267,7 +267,7 @@ impl Keys {
             if joined.is_new && (turn.is_err() || gone.is_cancelled()) {
                 self.server.leave(&position).await;
             }
-            Ok(Won {
+            Ok(Acquired {
                 header: turn?,
                 joined: joined.header,
                 position,
@@ -358,7 +358,7 @@ impl Stream for Events {
                     let mut response = WatchResponse::default();
                     for field in fields {
                         let merged = response.merge(&field[..]);
-                        merged.map_err(|_| status::unexpected_answer())?;
+                        merged.map_err(|_| status::unexpected_response())?;
                     }
                     response.header = self.server.header_at(events.revision);
                     return Poll::Ready(Some(Ok(response)));
@@ -367,7 +367,7 @@ impl Stream for Events {
                     return Poll::Ready(None);
                 }
                 Some(Delivery::Refused { .. }) => {
-                    return Poll::Ready(Some(Err(status::unexpected_answer())));
+                    return Poll::Ready(Some(Err(status::unexpected_response())));
                 }
                 Some(_) => {}
                 None => return Poll::Ready(Some(Err(status::stopped()))),

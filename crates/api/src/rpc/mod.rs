@@ -2,7 +2,7 @@
 //!
 //! [`Services::call`] handles an HTTP/2 request and is called by the listener. A call passes through
 //! `routes` (finds the method) → `etcd_http::grpc` (reads the request, applies the deadline, counts) → a handler in the file of
-//! its service → `status` (errors with etcd's texts). Every handler first calls `Server::admit`, then checks its
+//! its service → `status` (errors with etcd's texts). Every handler first calls `Server::check_call`, then checks its
 //! arguments, then the caller (`Server::caller`), then calls the member. There are no further layers.
 //!
 //! Handlers run within the connection's own task: neither unary calls nor watches spawn tasks, except for those that wait
@@ -19,7 +19,7 @@ mod diagnose;
 mod health;
 mod inspection;
 mod kv;
-mod kv_reply;
+mod kv_response;
 mod lease;
 mod lock_limits;
 mod locks;

@@ -18,8 +18,8 @@ use etcd_base::pb::etcdserverpb::{
     RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
 use etcd_core::auth::{Access, Auth, AuthError, Caller};
-use etcd_core::mvcc::{About, Answer, Deferred, MvccError, View};
-use etcd_http::grpc::{Context, Outgoing, Pieces, Reply};
+use etcd_core::mvcc::{Deferred, MvccError, PlannedResponse, ResponseSummary, View};
+use etcd_http::grpc::{Context, GrpcResponse, Outgoing, Pieces};
 use etcd_member::node::{LongRead, Meter, Reservation, UNCOUNTED_BYTES_MAX};
 
 /// Maximum number of keys examined, and of response bytes built, on the threads that serve connections.
@@ -45,7 +45,7 @@ pub(super) trait Read: Audited + Clone + Send + 'static {
     fn memory(&self, view: &View, is_buffered: bool) -> u64;
     /// The oldest main revision it reads.
     fn oldest(&self, view: &View) -> i64;
-    fn plan(&self, view: &View, wanted: &dyn Fn() -> bool) -> Result<Answer, MvccError>;
+    fn plan(&self, view: &View, wanted: &dyn Fn() -> bool) -> Result<PlannedResponse, MvccError>;
     /// Checks the caller's permissions for everything it reads.
     fn check(&self, auth: &Auth, caller: &Caller) -> Result<(), AuthError>;
 }
@@ -66,8 +66,8 @@ impl Read for RangeRequest {
         }
     }
 
-    fn plan(&self, view: &View, wanted: &dyn Fn() -> bool) -> Result<Answer, MvccError> {
-        view.answer_range(self, wanted)
+    fn plan(&self, view: &View, wanted: &dyn Fn() -> bool) -> Result<PlannedResponse, MvccError> {
+        view.range_response(self, wanted)
     }
 
     fn check(&self, auth: &Auth, caller: &Caller) -> Result<(), AuthError> {
@@ -94,8 +94,8 @@ impl Read for TxnRequest {
             .sum()
     }
 
-    fn plan(&self, view: &View, wanted: &dyn Fn() -> bool) -> Result<Answer, MvccError> {
-        view.answer_txn(self, wanted)
+    fn plan(&self, view: &View, wanted: &dyn Fn() -> bool) -> Result<PlannedResponse, MvccError> {
+        view.txn_response(self, wanted)
     }
 
     fn check(&self, auth: &Auth, caller: &Caller) -> Result<(), AuthError> {
@@ -124,11 +124,11 @@ fn is_compressed(context: &Context) -> bool {
 }
 
 /// The response to a range, a read-only transaction, or a write with large ranges.
-pub(super) struct ReadReply {
+pub(super) struct ReadResponse {
     /// All these response types have it as their first field.
     header: Option<ResponseHeader>,
     /// Summary of the remaining fields.
-    pub(super) about: About,
+    pub(super) about: ResponseSummary,
     rest: Rest,
 }
 
@@ -148,7 +148,7 @@ fn first(header: Option<ResponseHeader>) -> RangeResponse {
     }
 }
 
-impl ReadReply {
+impl ReadResponse {
     pub(super) fn encoded_len(&self) -> usize {
         first(self.header).encoded_len() + self.about.bytes
     }
@@ -163,13 +163,13 @@ impl ReadReply {
     }
 }
 
-impl Outcome for ReadReply {
+impl Outcome for ReadResponse {
     fn revision(&self) -> i64 {
         self.about.revision
     }
 }
 
-impl Reply for ReadReply {
+impl GrpcResponse for ReadResponse {
     fn write_to(self, out: &mut Outgoing) {
         let first = first(self.header);
         match self.rest {
@@ -184,19 +184,19 @@ impl Reply for ReadReply {
 }
 
 /// A response whose first part has been written.
-struct Begun {
-    answer: Answer,
+struct StartedResponse {
+    response: PlannedResponse,
     written: Vec<u8>,
     complete: bool,
 }
 
 impl Server {
     /// Answers a read from the latest state.
-    pub(super) async fn answer(
+    pub(super) async fn respond(
         self: &Arc<Self>,
         context: &Context,
         request: &impl Read,
-    ) -> Result<ReadReply, Status> {
+    ) -> Result<ReadResponse, Status> {
         let caller = self.caller(context).await?;
         if request.work(&self.node.view().mvcc) <= WORK_INLINE_MAX {
             let short = self.begin(request, &caller, true, &|| true)?;
@@ -204,7 +204,7 @@ impl Server {
                 true => COMPRESSED_INLINE_MAX,
                 false => BYTES_INLINE_MAX,
             };
-            let bytes = short.answer.about.bytes;
+            let bytes = short.response.about.bytes;
             if short.complete && bytes <= bytes_max {
                 let rest = match bytes <= UNCOUNTED_BYTES_MAX {
                     true => Some(short.written.into()),
@@ -214,16 +214,16 @@ impl Server {
                         .map(|memory| memory.attach_to(short.written)),
                 };
                 if let Some(rest) = rest {
-                    return Ok(self.reply(short.answer.about, Rest::Whole(rest)));
+                    return Ok(self.response(short.response.about, Rest::Whole(rest)));
                 }
             }
         }
         // Boxed, so that short reads do not use the memory needed by long ones.
-        Box::pin(self.answer_long(context, request.clone(), caller)).await
+        Box::pin(self.respond_long(context, request.clone(), caller)).await
     }
 
-    fn reply(&self, about: About, rest: Rest) -> ReadReply {
-        ReadReply {
+    fn response(&self, about: ResponseSummary, rest: Rest) -> ReadResponse {
+        ReadResponse {
             header: self.header_at(about.revision),
             about,
             rest,
@@ -237,21 +237,21 @@ impl Server {
         caller: &Caller,
         inline: bool,
         wanted: &dyn Fn() -> bool,
-    ) -> Result<Begun, Status> {
+    ) -> Result<StartedResponse, Status> {
         self.read_latest(request, caller, |view| {
-            let mut answer = request.plan(view, wanted)?;
-            let (values, bytes) = (self.node.values(), answer.about.bytes);
+            let mut response = request.plan(view, wanted)?;
+            let (values, bytes) = (self.node.values(), response.about.bytes);
             let mut written = Vec::new();
             let mut complete = false;
             if !inline || bytes <= BYTES_INLINE_MAX {
                 written.reserve_exact(bytes.min(BYTES_WHOLE_MAX));
-                complete = answer.write(values, BYTES_WHOLE_MAX, inline, &mut written)?;
-                if inline && !complete && answer.pairs_left() <= RECORDS_INLINE_MAX {
-                    complete = answer.write(values, BYTES_WHOLE_MAX, false, &mut written)?;
+                complete = response.write(values, BYTES_WHOLE_MAX, inline, &mut written)?;
+                if inline && !complete && response.pairs_left() <= RECORDS_INLINE_MAX {
+                    complete = response.write(values, BYTES_WHOLE_MAX, false, &mut written)?;
                 }
             }
-            Ok(Begun {
-                answer,
+            Ok(StartedResponse {
+                response,
                 written,
                 complete,
             })
@@ -276,12 +276,12 @@ impl Server {
         }
     }
 
-    async fn answer_long<R: Read>(
+    async fn respond_long<R: Read>(
         self: &Arc<Self>,
         context: &Context,
         request: R,
         caller: Caller,
-    ) -> Result<ReadReply, Status> {
+    ) -> Result<ReadResponse, Status> {
         request.describe(&context.meter);
         let mut read = self.node.begin_read(&context.meter).await?;
         let memory = request.memory(&self.node.view().mvcc, is_compressed(context));
@@ -297,17 +297,17 @@ impl Server {
             (server.begin(&request, &caller, false, wanted), memory)
         });
         let (begun, memory) = begun.await?;
-        self.long_reply(context, read, begun?, memory, std::convert::identity)
+        self.long_response(context, read, begun?, memory, std::convert::identity)
             .await
     }
 
     /// Answers a write whose large ranges were not read while it was applied.
-    pub(super) async fn answer_deferred(
+    pub(super) async fn respond_deferred(
         self: &Arc<Self>,
         context: &Context,
         deferred: Arc<Deferred>,
-    ) -> Result<ReadReply, Status> {
-        let reply = async {
+    ) -> Result<ReadResponse, Status> {
+        let response = async {
             let (read, begun, memory) = self
                 .begin_deferred(
                     &context.meter,
@@ -316,7 +316,7 @@ impl Server {
                     BYTES_WHOLE_MAX,
                 )
                 .await?;
-            self.long_reply(
+            self.long_response(
                 context,
                 read,
                 begun,
@@ -325,7 +325,7 @@ impl Server {
             )
             .await
         };
-        reply.await.map_err(status::applied_without_response)
+        response.await.map_err(status::applied_without_response)
     }
 
     /// The same as a message, for a transaction of the member's own that has few pairs.
@@ -337,9 +337,9 @@ impl Server {
         let begun = self.begin_deferred(meter, deferred, true, usize::MAX).await;
         let (_, begun, _) = begun.map_err(status::applied_without_response)?;
         let response =
-            TxnResponse::decode(&begun.written[..]).map_err(|_| status::unexpected_answer())?;
+            TxnResponse::decode(&begun.written[..]).map_err(|_| status::unexpected_response())?;
         Ok(TxnResponse {
-            header: self.header_at(begun.answer.about.revision),
+            header: self.header_at(begun.response.about.revision),
             ..response
         })
     }
@@ -350,7 +350,7 @@ impl Server {
         deferred: Arc<Deferred>,
         is_buffered: bool,
         bytes_max: usize,
-    ) -> Result<(LongRead, Begun, Reservation), Status> {
+    ) -> Result<(LongRead, StartedResponse, Reservation), Status> {
         let (key, range_end) = deferred.first_range();
         meter.describe(key, range_end);
         let mut read = self.node.begin_read(meter).await?;
@@ -360,11 +360,11 @@ impl Server {
             .await?;
         let server = self.clone();
         let begun = read.step_of(deferred.work(), move |wanted| {
-            let (mut answer, mut written) = (deferred.answer(wanted)?, Vec::new());
-            let complete = answer.write(server.node.values(), bytes_max, false, &mut written)?;
+            let (mut response, mut written) = (deferred.respond(wanted)?, Vec::new());
+            let complete = response.write(server.node.values(), bytes_max, false, &mut written)?;
             Ok((
-                Begun {
-                    answer,
+                StartedResponse {
+                    response,
                     written,
                     complete,
                 },
@@ -376,15 +376,15 @@ impl Server {
     }
 
     /// `explain` is applied to an error in the middle of the response.
-    async fn long_reply(
+    async fn long_response(
         self: &Arc<Self>,
         context: &Context,
         read: LongRead,
-        begun: Begun,
+        begun: StartedResponse,
         mut memory: Reservation,
         explain: fn(Status) -> Status,
-    ) -> Result<ReadReply, Status> {
-        let about = begun.answer.about.clone();
+    ) -> Result<ReadResponse, Status> {
+        let about = begun.response.about.clone();
         let rest = if is_compressed(context) {
             let message = self.compressed(read, begun).await?;
             memory.shrink_to(message.capacity() as u64);
@@ -393,25 +393,25 @@ impl Server {
             memory.shrink_to(begun.written.capacity() as u64);
             Rest::Whole(memory.attach_to(begun.written))
         } else {
-            memory.shrink_to(begun.answer.memory() + BUFFERED_BYTES_MAX);
+            memory.shrink_to(begun.response.memory() + BUFFERED_BYTES_MAX);
             let pieces = self.pieces(read, begun).map(move |piece| {
                 let _until_the_end = &memory;
                 piece.map_err(explain)
             });
             Rest::Pieces(Box::pin(pieces))
         };
-        Ok(self.reply(about, rest))
+        Ok(self.response(about, rest))
     }
 
     /// The pieces of a response, starting with the one already written.
     fn pieces(
         self: &Arc<Self>,
         read: LongRead,
-        begun: Begun,
+        begun: StartedResponse,
     ) -> impl Stream<Item = Result<Bytes, Status>> + Send + use<> {
         let server = self.clone();
-        let Begun {
-            mut answer,
+        let StartedResponse {
+            mut response,
             written,
             mut complete,
         } = begun;
@@ -420,7 +420,7 @@ impl Server {
                 return None;
             }
             let mut piece = Vec::with_capacity(PIECE_BYTES);
-            let written = answer.write(server.node.values(), PIECE_BYTES, false, &mut piece);
+            let written = response.write(server.node.values(), PIECE_BYTES, false, &mut piece);
             complete = *written.as_ref().unwrap_or(&true);
             Some(written.map(|_| Bytes::from(piece)).map_err(overtaken))
         });
@@ -429,14 +429,18 @@ impl Server {
     }
 
     /// Compresses a response including its header, since the compressed length must be known first.
-    async fn compressed(self: &Arc<Self>, read: LongRead, begun: Begun) -> Result<Vec<u8>, Status> {
+    async fn compressed(
+        self: &Arc<Self>,
+        read: LongRead,
+        begun: StartedResponse,
+    ) -> Result<Vec<u8>, Status> {
         let server = self.clone();
-        let Begun {
-            mut answer,
+        let StartedResponse {
+            mut response,
             written,
             mut complete,
         } = begun;
-        let header = self.header_at(answer.about.revision);
+        let header = self.header_at(response.about.revision);
         let mut plain = first(header).encode_to_vec();
         plain.extend(written);
         let mut encoder = Some(GzEncoder::new(Vec::new(), flate2::Compression::default()));
@@ -448,7 +452,7 @@ impl Server {
             if complete {
                 return Some(Ok(open.finish().unwrap_or_default()));
             }
-            match answer.write(server.node.values(), PIECE_BYTES, false, &mut plain) {
+            match response.write(server.node.values(), PIECE_BYTES, false, &mut plain) {
                 Ok(written) => complete = written,
                 Err(error) => return Some(Err(overtaken(error))),
             }

@@ -16,12 +16,12 @@ use super::server::{Limits, Server};
 use super::slow::{self, Slow};
 use etcd_core::auth::Right;
 use etcd_http::grpc::{
-    Call, Context, Method, ReplyBody, server_stream, stream, unary, unknown_method,
+    Call, Context, GrpcBody, Method, server_stream, stream, unary, unknown_method,
 };
 use etcd_member::node::{Connection, Meter, NodeHandle};
 use etcd_platform::metrics;
 
-type Running = Pin<Box<dyn Future<Output = Response<ReplyBody>> + Send>>;
+type Running = Pin<Box<dyn Future<Output = Response<GrpcBody>> + Send>>;
 
 /// All gRPC services. Cheap to clone.
 #[derive(Clone)]
@@ -41,15 +41,15 @@ macro_rules! unary {
         unary!($server $slow $call, $handler, slow::other)
     };
     ($server:ident $slow:ident $call:ident, $handler:ident, $sizes:path) => {
-        admitting!($server $slow $call, $handler, $sizes, admit)
+        admitting!($server $slow $call, $handler, $sizes, check_call)
     };
 }
 
 /// [`unary!`] for handlers that admit calls themselves, because learners take some or all of them.
 macro_rules! admitting {
-    ($server:ident $slow:ident $call:ident, $handler:ident, $sizes:path $(, $admit:ident)?) => {
-        serve!($server $call, $handler, [$($admit)?], move |context, took, request, reply| {
-            $slow.log(context, took, request, reply, $sizes);
+    ($server:ident $slow:ident $call:ident, $handler:ident, $sizes:path $(, $check_call:ident)?) => {
+        serve!($server $call, $handler, [$($check_call)?], move |context, took, request, response| {
+            $slow.log(context, took, request, response, $sizes);
         })
     };
 }
@@ -63,14 +63,14 @@ macro_rules! periodic {
 
 /// Runs the handler of a unary call, and audits it.
 macro_rules! serve {
-    ($server:ident $call:ident, $handler:ident, [$($admit:ident)?], $log:expr) => {{
+    ($server:ident $call:ident, $handler:ident, [$($check_call:ident)?], $log:expr) => {{
         let identifier = $server.clone();
         Box::pin(unary(
             $call,
             move |context| identifier.identify_early(context),
             async move |context: &Context, request| {
                 let (auditing, request) = $server.begin_audit(context, request);
-                $(if let Err(status) = $server.$admit(context) {
+                $(if let Err(status) = $server.$check_call(context) {
                     $server.end_audit(context, auditing, Err::<&(), _>(&status));
                     return Err(status);
                 })?
@@ -112,10 +112,10 @@ macro_rules! server_stream {
 macro_rules! stream {
     ($server:ident $slow:ident $call:ident, $handler:ident, $guard:ident) => {{
         let guard = $server.$guard(&$call.context.headers);
-        let reply = stream($call, guard, |context, requests| {
+        let response = stream($call, guard, |context, requests| {
             $server.$handler(context, requests)
         });
-        Box::pin(std::future::ready(reply))
+        Box::pin(std::future::ready(response))
     }};
 }
 
@@ -297,7 +297,7 @@ impl Services {
             streams_end,
             ..
         } = &*self.server;
-        sampler.keep(node, &member_dir, streams_end).await;
+        sampler.run(node, &member_dir, streams_end).await;
     }
 
     /// Maximum size of a request message.
@@ -337,7 +337,7 @@ impl Services {
                         );
                         self.run(rpc, call.metered(meter))
                     }
-                    Err(reply) => Box::pin(std::future::ready(reply)),
+                    Err(response) => Box::pin(std::future::ready(response)),
                 }
             }
             None => {

@@ -34,7 +34,7 @@ struct Samples {
 
 impl Sampler {
     /// Samples until `end`. Revision timestamps are persisted in `member_dir`.
-    pub(super) async fn keep(&self, node: &NodeHandle, member_dir: &Path, end: &CancellationToken) {
+    pub(super) async fn run(&self, node: &NodeHandle, member_dir: &Path, end: &CancellationToken) {
         let counted = || {
             let all = metrics::global();
             let mark = present(&node.view());

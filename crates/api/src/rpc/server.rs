@@ -102,17 +102,17 @@ impl Server {
     }
 
     /// Checks whether a unary call is admitted, before its arguments are checked.
-    pub(super) fn admit(&self, context: &Context) -> Result<(), Status> {
+    pub(super) fn check_call(&self, context: &Context) -> Result<(), Status> {
         self.admit_if(context, "unary", false)
     }
 
-    /// [`Server::admit`] for calls that learners also support.
+    /// [`Server::check_call`] for calls that learners also support.
     pub(super) fn admit_learner(&self, context: &Context) -> Result<(), Status> {
         self.admit_if(context, "unary", true)
     }
 
     /// Checks whether a stream is admitted, before anything else.
-    pub(super) fn admit_stream(&self, context: &Context, learner: bool) -> Result<(), Status> {
+    pub(super) fn check_stream(&self, context: &Context, learner: bool) -> Result<(), Status> {
         self.admit_if(context, "stream", learner)
     }
 
@@ -172,10 +172,10 @@ impl Server {
         })
     }
 
-    /// [`Server::admit_stream`] for keep-alives. A client whose stream was closed early must not get `no leader` for its next one
+    /// [`Server::check_stream`] for keep-alives. A client whose stream was closed early must not get `no leader` for its next one
     /// sooner than etcd would have closed the first (ADR 25).
     pub(super) fn admit_renewals(&self, context: &Context) -> Result<(), Status> {
-        self.admit_stream(context, false).map_err(|status| {
+        self.check_stream(context, false).map_err(|status| {
             let is_early = status.message() == status::no_leader().message()
                 && self.node.has_lost_leader_within(
                     LEADERLESS_ELECTIONS_MAX * self.limits.election_timeout,
@@ -250,14 +250,17 @@ impl Server {
     }
 
     /// Completes the header of a response.
-    pub(super) fn complete<R: TryFrom<Response>>(&self, mut answer: Response) -> Result<R, Status> {
-        if let Some(header) = answer.header_mut() {
+    pub(super) fn complete<R: TryFrom<Response>>(
+        &self,
+        mut response: Response,
+    ) -> Result<R, Status> {
+        if let Some(header) = response.header_mut() {
             *header = match header.map_or(0, |header| header.revision) {
                 0 => self.header(),
                 revision => self.header_at(revision),
             };
         }
-        R::try_from(answer).map_err(|_| status::unexpected_answer())
+        R::try_from(response).map_err(|_| status::unexpected_response())
     }
 }
 
@@ -270,8 +273,8 @@ fn describe(meter: &Meter, command: &Command) {
     }
 }
 
-/// Resolves once there has been no leader for `patience`; never without a `leader`.
-async fn leader_lost(leader: Option<watch::Receiver<u64>>, patience: Duration) -> Status {
+/// Resolves once there has been no leader for `timeout`; never without a `leader`.
+async fn leader_lost(leader: Option<watch::Receiver<u64>>, timeout: Duration) -> Status {
     let Some(mut leader) = leader else {
         return std::future::pending().await;
     };
@@ -280,7 +283,7 @@ async fn leader_lost(leader: Option<watch::Receiver<u64>>, patience: Duration) -
             return status::stopped();
         }
         let back = leader.wait_for(|leader| *leader != 0);
-        if tokio::time::timeout(patience, back).await.is_err() {
+        if tokio::time::timeout(timeout, back).await.is_err() {
             return status::no_leader();
         }
     }
@@ -300,11 +303,11 @@ async fn cut_off(mut leader: watch::Receiver<u64>, own: u64, election_timeout: D
             leader.changed().await
         } else {
             // A leader that is replaced knows the next one after a heartbeat.
-            let patience = match before == own {
+            let timeout = match before == own {
                 true => election_timeout / HEARTBEATS_PER_ELECTION,
                 false => election_timeout,
             };
-            match tokio::time::timeout(patience, leader.changed()).await {
+            match tokio::time::timeout(timeout, leader.changed()).await {
                 Ok(changed) => changed,
                 Err(_) => return NodeError::LeaderChanged.into(),
             }

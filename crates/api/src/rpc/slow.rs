@@ -10,8 +10,8 @@ use prost::Message;
 use tonic::Status;
 
 use super::audit::Outcome;
-use super::kv_reply::{DeleteReply, TxnReply};
-use super::read::ReadReply;
+use super::kv_response::{DeleteResponsePieces, TxnResponsePieces};
+use super::read::ReadResponse;
 use etcd_base::pb::etcdserverpb::{
     DeleteRangeRequest, PutRequest, PutResponse, RangeRequest, TxnRequest,
 };
@@ -57,11 +57,11 @@ impl Slow {
         context: &Context,
         took: Duration,
         request: Bytes,
-        reply: Option<&R>,
+        response: Option<&R>,
         sizes: fn(Bytes, Option<&R>) -> Sizes,
     ) {
         if tracing::enabled!(tracing::Level::DEBUG) || took > self.after {
-            self.emit(context, took, &sizes(request, reply));
+            self.emit(context, took, &sizes(request, response));
         }
     }
 
@@ -108,44 +108,44 @@ pub(super) fn other<R>(_: Bytes, _: Option<&R>) -> Sizes {
     Sizes::default()
 }
 
-pub(super) fn range(request: Bytes, reply: Option<&ReadReply>) -> Sizes {
+pub(super) fn range(request: Bytes, response: Option<&ReadResponse>) -> Sizes {
     let request = RangeRequest::decode(request).unwrap_or_default();
     Sizes {
         requests: 0,
         request_bytes: bytes(Some(&request)),
-        responses: reply.map_or(0, |reply| reply.about.count),
-        response_bytes: reply.map_or(0, |reply| reply.encoded_len() as i64),
+        responses: response.map_or(0, |response| response.about.count),
+        response_bytes: response.map_or(0, |response| response.encoded_len() as i64),
         content: Redacted(&request).to_string(),
     }
 }
 
-pub(super) fn put(request: Bytes, reply: Option<&PutResponse>) -> Sizes {
+pub(super) fn put(request: Bytes, response: Option<&PutResponse>) -> Sizes {
     let request = PutRequest::decode(request).unwrap_or_default();
     Sizes {
         requests: 1,
         request_bytes: bytes(Some(&request)),
         responses: 0,
-        response_bytes: bytes(reply),
+        response_bytes: bytes(response),
         content: Redacted(&request).to_string(),
     }
 }
 
-pub(super) fn delete_range(request: Bytes, reply: Option<&DeleteReply>) -> Sizes {
+pub(super) fn delete_range(request: Bytes, response: Option<&DeleteResponsePieces>) -> Sizes {
     let request = DeleteRangeRequest::decode(request).unwrap_or_default();
     Sizes {
         requests: 0,
         request_bytes: bytes(Some(&request)),
-        responses: reply.map_or(0, DeleteReply::deleted),
-        response_bytes: reply.map_or(0, |reply| reply.encoded_len() as i64),
+        responses: response.map_or(0, DeleteResponsePieces::deleted),
+        response_bytes: response.map_or(0, |response| response.encoded_len() as i64),
         content: Redacted(&request).to_string(),
     }
 }
 
-pub(super) fn txn(request: Bytes, reply: Option<&TxnReply>) -> Sizes {
+pub(super) fn txn(request: Bytes, response: Option<&TxnResponsePieces>) -> Sizes {
     let request = TxnRequest::decode(request).unwrap_or_default();
     let (mut requests, mut request_bytes) = (0, 0);
-    if let Some(reply) = reply {
-        let ops = if reply.outcomes().first() == Some(&true) {
+    if let Some(response) = response {
+        let ops = if response.outcomes().first() == Some(&true) {
             &request.success
         } else {
             &request.failure
@@ -157,7 +157,7 @@ pub(super) fn txn(request: Bytes, reply: Option<&TxnReply>) -> Sizes {
         requests,
         request_bytes,
         responses: 0,
-        response_bytes: reply.map_or(0, |reply| reply.encoded_len() as i64),
+        response_bytes: response.map_or(0, |response| response.encoded_len() as i64),
         content: Redacted(&request).to_string(),
     }
 }
@@ -168,12 +168,12 @@ pub(super) fn log_read(
     took: Duration,
     expected: Duration,
     request: impl Display,
-    result: &Result<ReadReply, Status>,
+    result: &Result<ReadResponse, Status>,
 ) {
-    let response = result.as_ref().map(|reply| {
-        let pairs = reply.about.pairs.iter();
+    let response = result.as_ref().map(|outcome| {
+        let pairs = outcome.about.pairs.iter();
         let counts = pairs.map(|pairs| format!("range_response_count:{pairs}"));
-        let (counts, bytes) = (counts.collect::<Vec<_>>().join(" "), reply.stored_len());
+        let (counts, bytes) = (counts.collect::<Vec<_>>().join(" "), outcome.stored_len());
         match kind {
             Request::Range => format!("{counts} size:{bytes}"),
             _ => format!("responses:<{counts}> size:{bytes}"),

@@ -20,15 +20,15 @@ use etcd_storage::store::Snapshot;
 /// Size of the chunks in which the file is sent.
 const PIECE_BYTES: usize = 32 * 1024;
 
-type Reply = Result<SnapshotResponse, Status>;
+type StreamItem = Result<SnapshotResponse, Status>;
 
 impl Server {
     pub(super) async fn snapshot(
         self: &Arc<Self>,
         context: &Context,
         _: SnapshotRequest,
-    ) -> Result<impl Stream<Item = Reply> + Send + use<>, Status> {
-        self.admit_stream(context, true)?;
+    ) -> Result<impl Stream<Item = StreamItem> + Send + use<>, Status> {
+        self.check_stream(context, true)?;
         self.caller(context).await?;
         let read = self.node.begin_read(&context.meter).await?;
         let view = self.node.freeze(context.remote).await?;
@@ -44,10 +44,10 @@ impl Server {
             over: false,
             _open: GaugeGuard::begin(&metrics::global().open_read_transactions),
         };
-        let replies = read.results(move || sending.step());
-        Ok(replies.flat_map(|replies| {
-            let replies = replies.unwrap_or_else(|error| vec![Err(error.into())]);
-            futures_util::stream::iter(replies)
+        let responses = read.results(move || sending.step());
+        Ok(responses.flat_map(|responses| {
+            let responses = responses.unwrap_or_else(|error| vec![Err(error.into())]);
+            futures_util::stream::iter(responses)
         }))
     }
 }
@@ -71,18 +71,18 @@ struct Sending {
 
 impl Sending {
     /// The next messages, possibly none yet; `None` at the end.
-    fn step(&mut self) -> Option<Vec<Reply>> {
+    fn step(&mut self) -> Option<Vec<StreamItem>> {
         if self.over {
             return None;
         }
-        let replies = self.try_step();
-        Some(replies.unwrap_or_else(|error| {
+        let responses = self.try_step();
+        Some(responses.unwrap_or_else(|error| {
             self.over = true;
             vec![Err(error)]
         }))
     }
 
-    fn try_step(&mut self) -> Result<Vec<Reply>, Status> {
+    fn try_step(&mut self) -> Result<Vec<StreamItem>, Status> {
         let frozen = self.view.get().ok_or_else(status::snapshot_too_slow)?;
         if self.total_bytes.is_none() {
             let planned = self.snapshot.plan(&frozen);
@@ -100,21 +100,21 @@ impl Sending {
         }
         let written = self.snapshot.write(&frozen);
         let written = written.map_err(|error| status::failed(&error))?;
-        let mut replies = Vec::with_capacity(written.len() / PIECE_BYTES + 1);
+        let mut responses = Vec::with_capacity(written.len() / PIECE_BYTES + 1);
         if written.is_empty() {
             self.over = true;
-            self.finish(&mut replies);
-            return Ok(replies);
+            self.finish(&mut responses);
+            return Ok(responses);
         }
         self.rest.extend_from_slice(&written);
         while self.rest.len() >= PIECE_BYTES {
             let piece = self.rest.split_to(PIECE_BYTES).freeze();
-            replies.push(Ok(self.reply(piece)));
+            responses.push(Ok(self.response(piece)));
         }
-        Ok(replies)
+        Ok(responses)
     }
 
-    fn reply(&mut self, piece: Bytes) -> SnapshotResponse {
+    fn response(&mut self, piece: Bytes) -> SnapshotResponse {
         self.remaining_bytes = self.remaining_bytes.saturating_sub(piece.len() as u64);
         self.digest.update(&piece);
         self.message(piece)
@@ -130,10 +130,10 @@ impl Sending {
     }
 
     /// Sends the remaining data and the checksum.
-    fn finish(&mut self, replies: &mut Vec<Reply>) {
+    fn finish(&mut self, responses: &mut Vec<StreamItem>) {
         let rest = self.rest.split().freeze();
         if !rest.is_empty() {
-            replies.push(Ok(self.reply(rest)));
+            responses.push(Ok(self.response(rest)));
         }
         let total_bytes = self.total_bytes.unwrap_or(0);
         let checksum = Bytes::copy_from_slice(&self.digest.clone().finalize());
@@ -142,7 +142,7 @@ impl Sending {
             "checksum-size" = checksum.len(),
             "sending database sha256 checksum to client"
         );
-        replies.push(Ok(self.message(checksum)));
+        responses.push(Ok(self.message(checksum)));
         let took = self.began.elapsed();
         metrics::global().backend_snapshot.observe_duration(took);
         tracing::info!(

@@ -18,7 +18,7 @@ use super::{Limits, Services, TokenKind};
 use crate::test_support::TestMember;
 use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
 use etcd_base::pb::etcdserverpb::*;
-use etcd_http::grpc::ReplyBody;
+use etcd_http::grpc::GrpcBody;
 
 mod archive;
 mod changes;
@@ -69,7 +69,7 @@ fn unframed(bytes: &mut BytesMut) -> Vec<Bytes> {
 }
 
 impl TestMember {
-    async fn send(&self, request: Request<Sent>) -> Response<ReplyBody> {
+    async fn send(&self, request: Request<Sent>) -> Response<GrpcBody> {
         self.services
             .call(self.connection.clone(), None, request)
             .await
@@ -82,9 +82,9 @@ impl TestMember {
         headers: &[(&'static str, &str)],
         request: &Q,
     ) -> (Vec<R>, String, String) {
-        let (replies, code, text) = self.exchange(path, headers, framed(request)).await;
-        let replies = replies.into_iter().map(|m| R::decode(m).unwrap());
-        (replies.collect(), code, text)
+        let (responses, code, text) = self.exchange(path, headers, framed(request)).await;
+        let responses = responses.into_iter().map(|m| R::decode(m).unwrap());
+        (responses.collect(), code, text)
     }
 
     /// Sends encoded messages.
@@ -101,8 +101,8 @@ impl TestMember {
         for (name, value) in headers {
             http = http.header(*name, *value);
         }
-        let reply = self.send(http.body(Sent(receiver)).unwrap()).await;
-        let (parts, body) = reply.into_parts();
+        let response = self.send(http.body(Sent(receiver)).unwrap()).await;
+        let (parts, body) = response.into_parts();
         let body = body.collect().await.unwrap();
         let trailers = body.trailers().cloned().unwrap_or(parts.headers);
         let mut bytes = BytesMut::from(&body.to_bytes()[..]);
@@ -115,14 +115,14 @@ impl TestMember {
     }
 
     async fn call<Q: Message, R: Message + Default>(&self, path: &str, request: &Q) -> R {
-        let (mut replies, code, text) = self.call_with::<Q, R>(path, &[], request).await;
+        let (mut responses, code, text) = self.call_with::<Q, R>(path, &[], request).await;
         assert_eq!(code, "0", "{path}: {text}");
-        replies.remove(0)
+        responses.remove(0)
     }
 
-    async fn refused<Q: Message>(&self, path: &str, request: &Q) -> (String, String) {
-        let (replies, code, text) = self.call_with::<Q, PutResponse>(path, &[], request).await;
-        assert!(replies.is_empty());
+    async fn rejected<Q: Message>(&self, path: &str, request: &Q) -> (String, String) {
+        let (responses, code, text) = self.call_with::<Q, PutResponse>(path, &[], request).await;
+        assert!(responses.is_empty());
         (code, text)
     }
 
@@ -132,8 +132,8 @@ impl TestMember {
             value: value.into(),
             ..Default::default()
         };
-        let reply: PutResponse = self.call("/etcdserverpb.KV/Put", &request).await;
-        reply.header.unwrap().revision
+        let response: PutResponse = self.call("/etcdserverpb.KV/Put", &request).await;
+        response.header.unwrap().revision
     }
 
     fn open(&self, path: &str) -> impl Future<Output = Stream> + use<> {
@@ -150,7 +150,7 @@ impl TestMember {
         for (name, value) in headers {
             http = http.header(*name, *value);
         }
-        let reply = self.services.call(
+        let response = self.services.call(
             self.connection.clone(),
             None,
             http.body(Sent(receiver)).unwrap(),
@@ -158,7 +158,7 @@ impl TestMember {
         async move {
             Stream {
                 requests,
-                ..Stream::of(reply.await)
+                ..Stream::of(response.await)
             }
         }
     }
@@ -166,17 +166,17 @@ impl TestMember {
 
 struct Stream {
     requests: mpsc::UnboundedSender<Bytes>,
-    body: ReplyBody,
+    body: GrpcBody,
     bytes: BytesMut,
     ready: Vec<Bytes>,
 }
 
 impl Stream {
     /// The response to a call whose only request has been sent.
-    fn of(reply: Response<ReplyBody>) -> Self {
+    fn of(response: Response<GrpcBody>) -> Self {
         Self {
             requests: mpsc::unbounded_channel().0,
-            body: reply.into_body(),
+            body: response.into_body(),
             bytes: BytesMut::new(),
             ready: Vec::new(),
         }
@@ -266,17 +266,17 @@ fn unary_calls_are_answered_refused_and_counted() {
             key: "k".into(),
             ..Default::default()
         };
-        let reply: RangeResponse = world.call("/etcdserverpb.KV/Range", &get).await;
-        let header = reply.header.unwrap();
-        assert_eq!((header.revision, reply.count), (2, 1));
+        let response: RangeResponse = world.call("/etcdserverpb.KV/Range", &get).await;
+        let header = response.header.unwrap();
+        assert_eq!((header.revision, response.count), (2, 1));
         assert!(header.cluster_id != 0 && header.member_id != 0 && header.raft_term != 0);
-        assert_eq!(reply.kvs[0].fields().value, "v");
+        assert_eq!(response.kvs[0].fields().value, "v");
 
-        let refused = world
-            .refused("/etcdserverpb.KV/Put", &PutRequest::default())
+        let rejected = world
+            .rejected("/etcdserverpb.KV/Put", &PutRequest::default())
             .await;
         assert_eq!(
-            refused,
+            rejected,
             ("3".into(), "etcdserver: key is not provided".into())
         );
         let large = PutRequest {
@@ -284,18 +284,18 @@ fn unary_calls_are_answered_refused_and_counted() {
             value: vec![0; 11_000].into(),
             ..Default::default()
         };
-        let refused = world.refused("/etcdserverpb.KV/Put", &large).await;
+        let rejected = world.rejected("/etcdserverpb.KV/Put", &large).await;
         assert_eq!(
-            refused,
+            rejected,
             ("3".into(), "etcdserver: request is too large".into())
         );
         let future = RangeRequest {
             revision: 99,
             ..get
         };
-        let refused = world.refused("/etcdserverpb.KV/Range", &future).await;
+        let rejected = world.rejected("/etcdserverpb.KV/Range", &future).await;
         let text = "etcdserver: mvcc: required revision is a future revision";
-        assert_eq!(refused, ("11".into(), text.into()));
+        assert_eq!(rejected, ("11".into(), text.into()));
         // Other tests may increase the counters at the same time.
         assert!(counters.started.get() >= started + 3);
         assert!(counters.received.get() >= received + 3);
@@ -313,8 +313,8 @@ fn paths_that_name_no_method_are_told_so() {
             ),
             ("/v3lockpb.Locks/Lock", "unknown service v3lockpb.Locks"),
         ] {
-            let refused = world.refused(path, &PutRequest::default()).await;
-            assert_eq!(refused, ("12".into(), text.into()));
+            let rejected = world.rejected(path, &PutRequest::default()).await;
+            assert_eq!(rejected, ("12".into(), text.into()));
         }
         // The HTTP library rejects a path without its slash, so none can lead past the table of rights.
         let path = "etcdserverpb.KV/Range".parse::<http::uri::PathAndQuery>();
@@ -331,10 +331,10 @@ fn a_reply_is_compressed_as_its_request_says() {
         let http = Request::post("/etcdserverpb.Maintenance/Status")
             .header("content-type", "application/grpc+proto")
             .header("grpc-encoding", "gzip");
-        let reply = world.send(http.body(Sent(receiver)).unwrap()).await;
-        assert_eq!(reply.headers()["grpc-encoding"], "gzip");
-        assert_eq!(reply.headers()["content-type"], "application/grpc+proto");
-        let bytes = reply.into_body().collect().await.unwrap().to_bytes();
+        let response = world.send(http.body(Sent(receiver)).unwrap()).await;
+        assert_eq!(response.headers()["grpc-encoding"], "gzip");
+        assert_eq!(response.headers()["content-type"], "application/grpc+proto");
+        let bytes = response.into_body().collect().await.unwrap().to_bytes();
         assert_eq!(bytes[0], 1, "compressed");
         let mut plain = Vec::new();
         std::io::Read::read_to_end(&mut flate2::read::GzDecoder::new(&bytes[5..]), &mut plain)
@@ -350,8 +350,8 @@ fn a_deadline_ends_a_stream() {
         let http = Request::post("/etcdserverpb.Watch/Watch")
             .header("content-type", "application/grpc")
             .header("grpc-timeout", "50m");
-        let reply = world.send(http.body(Sent(receiver)).unwrap()).await;
-        let trailers = reply
+        let response = world.send(http.body(Sent(receiver)).unwrap()).await;
+        let trailers = response
             .into_body()
             .frame()
             .await
@@ -366,7 +366,7 @@ fn a_deadline_ends_a_stream() {
 #[test]
 fn writes_over_the_quota_raise_the_alarm() {
     run(async |world| {
-        let mut refused = None;
+        let mut rejected = None;
         for at in 0..200 {
             let key = format!("k{at}").into();
             let put = PutRequest {
@@ -378,13 +378,13 @@ fn writes_over_the_quota_raise_the_alarm() {
                 .call_with::<_, PutResponse>("/etcdserverpb.KV/Put", &[], &put)
                 .await;
             if code != "0" {
-                refused = Some((code, text));
+                rejected = Some((code, text));
                 break;
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         let text = "etcdserver: mvcc: database space exceeded";
-        assert_eq!(refused, Some(("8".into(), text.into())));
+        assert_eq!(rejected, Some(("8".into(), text.into())));
         // The member raises it after the response.
         for _ in 0..1_000 {
             let response: AlarmResponse = world
@@ -428,9 +428,9 @@ fn a_watch_tells_past_and_present_and_ends_when_asked() {
         let canceled: WatchResponse = stream.next().await;
         assert!(canceled.canceled && canceled.cancel_reason.is_empty());
         stream.watch(RequestUnion::CreateRequest(create("k", -1)));
-        let refused: WatchResponse = stream.next().await;
+        let rejected: WatchResponse = stream.next().await;
         assert_eq!(
-            (refused.watch_id, refused.created, refused.canceled),
+            (rejected.watch_id, rejected.created, rejected.canceled),
             (-1, true, true)
         );
     });
@@ -541,8 +541,8 @@ fn keep_alive_answers_in_turn_and_ends_with_the_client() {
         let mut stream = world.open("/etcdserverpb.Lease/LeaseKeepAlive").await;
         for (id, ttl) in [(7, 60), (8, 0), (7, 60)] {
             stream.send(&LeaseKeepAliveRequest { id });
-            let reply: LeaseKeepAliveResponse = stream.next().await;
-            assert_eq!((reply.id, reply.ttl), (id, ttl));
+            let response: LeaseKeepAliveResponse = stream.next().await;
+            assert_eq!((response.id, response.ttl), (id, ttl));
         }
         stream.requests = mpsc::unbounded_channel().0;
         assert_eq!(stream.end().await["grpc-status"], "0");
@@ -561,13 +561,13 @@ fn a_range_stream_has_its_header_in_the_last_message() {
             ..Default::default()
         };
         let path = "/etcdserverpb.KV/RangeStream";
-        let (replies, code, _) = world
+        let (responses, code, _) = world
             .call_with::<_, RangeStreamResponse>(path, &[], &request)
             .await;
         assert_eq!(code, "0");
-        let chunks: Vec<_> = replies
+        let chunks: Vec<_> = responses
             .into_iter()
-            .filter_map(|reply| reply.range_response)
+            .filter_map(|response| response.range_response)
             .collect();
         let keys: Vec<_> = chunks.iter().map(|chunk| chunk.kvs.len()).collect();
         assert_eq!(keys, [10, 15]);
@@ -705,9 +705,10 @@ fn reads_that_take_long_are_not_done_where_everyone_is_served() {
             }
         }
         drop(held);
-        let reply: TxnResponse = world.call("/etcdserverpb.KV/Txn", &txn(&newest)).await;
-        let Some(response_op::Response::ResponseRange(range)) = &reply.responses[0].response else {
-            panic!("{reply:?}")
+        let response: TxnResponse = world.call("/etcdserverpb.KV/Txn", &txn(&newest)).await;
+        let Some(response_op::Response::ResponseRange(range)) = &response.responses[0].response
+        else {
+            panic!("{response:?}")
         };
         assert_eq!((range.count, range.more, range.kvs.len()), (2_000, true, 1));
         // They are written in one transaction, so the first one in key order has the highest revision.
@@ -746,10 +747,10 @@ fn a_long_answer_is_made_as_it_is_taken_and_compaction_leaves_it_whole() {
             message.extend_from_slice(&piece);
         }
         drop(body);
-        let reply = RangeResponse::decode(unframed(&mut message).remove(0)).unwrap();
+        let response = RangeResponse::decode(unframed(&mut message).remove(0)).unwrap();
         assert!(message.is_empty());
-        assert_eq!((reply.count, reply.kvs.len()), (70, 70));
-        for (number, pair) in (10..).zip(&reply.kvs) {
+        assert_eq!((response.count, response.kvs.len()), (70, 70));
+        for (number, pair) in (10..).zip(&response.kvs) {
             assert_eq!(pair.fields().value, vec![number; 9_000]);
         }
         compacting.await;
@@ -769,9 +770,9 @@ fn a_long_answer_is_compressed_for_who_compresses() {
         let mut plain = Vec::new();
         let mut decoder = flate2::read::GzDecoder::new(&message[5..]);
         std::io::Read::read_to_end(&mut decoder, &mut plain).unwrap();
-        let reply = RangeResponse::decode(&plain[..]).unwrap();
-        assert_eq!((reply.count, reply.kvs.len()), (70, 70));
-        assert!(reply.header.unwrap().member_id != 0);
+        let response = RangeResponse::decode(&plain[..]).unwrap();
+        assert_eq!((response.count, response.kvs.len()), (70, 70));
+        assert!(response.header.unwrap().member_id != 0);
     });
 }
 
@@ -789,7 +790,9 @@ fn snapshots_that_nobody_takes_hold_up_no_other_long_read() {
             )
         });
         let mut unread = join_all(snapshots).await;
-        let begun = unread.iter_mut().map(|reply| reply.body_mut().frame());
+        let begun = unread
+            .iter_mut()
+            .map(|response| response.body_mut().frame());
         let begun = tokio::time::timeout(Duration::from_secs(60), join_all(begun)).await;
         assert_eq!(begun.expect("all begin").len(), 600);
         let range = prefix("s", "t");

@@ -114,7 +114,8 @@ impl Signer {
         if let Scheme::Hmac(algorithm) = scheme {
             return Ok(Self::Hmac(Box::new(hmac::Key::new(algorithm, file))));
         }
-        let found = tls::private_key(file).map_err(|flaw| format!("priv-key {}", flaw.at(path)))?;
+        let found =
+            tls::private_key(file).map_err(|defect| format!("priv-key {}", defect.at(path)))?;
         // The library's errors have no room for a key either.
         let rejected = |error: KeyRejected| format!("invalid priv-key: {error}");
         match (scheme, &found.item) {
@@ -248,7 +249,8 @@ impl Jwt {
             (Some(own), true) => own,
             (own, _) => {
                 let given = tls::public_key(&public);
-                let given = given.map_err(|flaw| format!("pub-key {}", flaw.at(public_file)))?;
+                let given =
+                    given.map_err(|defect| format!("pub-key {}", defect.at(public_file)))?;
                 if own.is_some_and(|own| own != given) {
                     return Err("auth: public and private keys don't match".to_owned());
                 }

@@ -25,7 +25,7 @@ use etcd_base::pb::etcdserverpb::{
     ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use etcd_core::auth::{Access, Right};
-use etcd_core::watch::{Delivery, Events, WatchRefused};
+use etcd_core::watch::{Delivery, Events, WatchRejected};
 use etcd_http::grpc::{Context, MessageSource, Messages, Outgoing};
 use etcd_member::node::WatchStream;
 use etcd_platform::metrics;
@@ -98,7 +98,7 @@ impl Server {
         context: &Context,
         requests: Messages<B>,
     ) -> Result<Watch<B>, Status> {
-        self.admit_stream(context, false)?;
+        self.check_stream(context, false)?;
         Ok(Watch {
             server: self.clone(),
             requests,
@@ -218,7 +218,7 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
                 self.creates_open -= 1;
                 let name = metrics::grpc_code_name(status.code());
                 let reason = format!("rpc error: code = {name} desc = {}", status.message());
-                out.message(&refused(self.server.header(), reason));
+                out.message(&rejected(self.server.header(), reason));
             }
             if let Some(writing) = &mut self.writing {
                 started.get_or_insert_with(Instant::now);
@@ -263,9 +263,12 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
                     ..Default::default()
                 }
             }
-            Delivery::Refused { refusal, revision } => {
+            Delivery::Refused {
+                rejection,
+                revision,
+            } => {
                 self.creates_open -= 1;
-                refused(header(revision), reason(refusal).to_owned())
+                rejected(header(revision), reason(rejection).to_owned())
             }
             Delivery::Canceled { watch_id, revision } => WatchResponse {
                 header: header(revision),
@@ -291,7 +294,7 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
                 header: header(0),
                 watch_id,
                 canceled: true,
-                cancel_reason: status::damaged(&StoreError::DamagedRecord { revision, key })
+                cancel_reason: status::corrupt(&StoreError::DamagedRecord { revision, key })
                     .message()
                     .to_owned(),
                 ..Default::default()
@@ -313,7 +316,7 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
 }
 
 /// The response to a rejected create request.
-fn refused(header: Option<ResponseHeader>, cancel_reason: String) -> WatchResponse {
+fn rejected(header: Option<ResponseHeader>, cancel_reason: String) -> WatchResponse {
     WatchResponse {
         header,
         watch_id: NO_WATCH_ID,
@@ -324,11 +327,11 @@ fn refused(header: Option<ResponseHeader>, cancel_reason: String) -> WatchRespon
     }
 }
 
-fn reason(refusal: WatchRefused) -> &'static str {
-    match refusal {
-        WatchRefused::Compacted => "etcdserver: mvcc: required revision has been compacted",
-        WatchRefused::EmptyRange => "mvcc: watcher range is empty",
-        WatchRefused::DuplicateId => "mvcc: duplicate watch ID provided on the WatchStream",
+fn reason(rejection: WatchRejected) -> &'static str {
+    match rejection {
+        WatchRejected::Compacted => "etcdserver: mvcc: required revision has been compacted",
+        WatchRejected::EmptyRange => "mvcc: watcher range is empty",
+        WatchRejected::DuplicateId => "mvcc: duplicate watch ID provided on the WatchStream",
     }
 }
 

@@ -24,16 +24,16 @@ pub(super) struct Barrier {
     pub(super) revision: i64,
     pub(super) observed: Observed,
     pub(super) sent: Instant,
-    pub(super) answered: Instant,
+    pub(super) responded: Instant,
 }
 
 impl Barrier {
     /// The latest that any clock can read at an instant, in milliseconds since 1970. The monotonic clock cannot have jumped.
     pub(super) fn latest_at(&self, instant: Instant) -> i64 {
         let latest = self.observed.bounds.latest;
-        match instant.checked_duration_since(self.answered) {
+        match instant.checked_duration_since(self.responded) {
             Some(since) => latest.saturating_add(milliseconds(since)),
-            None => latest.saturating_sub(milliseconds(self.answered - instant) - 1),
+            None => latest.saturating_sub(milliseconds(self.responded - instant) - 1),
         }
     }
 }
@@ -147,7 +147,7 @@ impl Collector {
 
     pub(super) fn add_barrier(&mut self, mut barrier: Barrier) {
         // A long round trip hides a difference between clocks, so it cannot show that one has ended.
-        if milliseconds(barrier.answered - barrier.sent) > TOLERANCE_MILLISECONDS {
+        if milliseconds(barrier.responded - barrier.sent) > TOLERANCE_MILLISECONDS {
             let known = self.last_barrier.observed.skew.max(self.tip.skew);
             barrier.observed.skew = barrier.observed.skew.max(known);
         }
@@ -163,7 +163,7 @@ impl Collector {
     /// If all clocks have been stepped, nothing tells whether they were right before or are now.
     fn notice_step(&mut self, barrier: &Barrier) {
         let now = barrier.observed.bounds;
-        let expected = self.last_barrier.latest_at(barrier.answered);
+        let expected = self.last_barrier.latest_at(barrier.responded);
         if now.earliest > expected.saturating_add(TOLERANCE_MILLISECONDS) {
             widen(&mut self.uncertain, self.reached, now.latest);
         }

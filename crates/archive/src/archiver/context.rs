@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::environment::{Environment, News};
+use super::environment::{ArchiverEvent, Environment};
 use super::health::Health;
 use super::outbox::Outbox;
 use crate::catalog::Catalog;
@@ -43,7 +43,7 @@ pub(super) struct LocalSnapshot {
 
 impl ArchiverContext {
     pub(super) fn notice(&self, text: &str) {
-        self.environment.tell(News::Notice(text));
+        self.environment.notify(ArchiverEvent::Notice(text));
     }
 
     /// What the store has. A directory that does not exist is empty.

@@ -19,7 +19,7 @@ pub trait Environment {
     async fn connect(&self, endpoint: usize) -> Result<Rc<dyn Source>, String>;
     fn now(&self) -> Timestamp;
     fn random(&self) -> u64;
-    fn tell(&self, news: News<'_>);
+    fn notify(&self, event: ArchiverEvent<'_>);
 }
 
 /// One connection to a member. Calls fail once it is lost: after a reconnect, another history may answer.
@@ -62,7 +62,7 @@ pub struct Downloaded {
 
 /// What an operator learns from an archiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum News<'a> {
+pub enum ArchiverEvent<'a> {
     /// Changes are archived, or queued for a store that has the snapshot before them.
     Ready,
     Saved(&'a SnapshotName),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use tokio::time::Instant;
 
-use super::environment::{Environment, News};
+use super::environment::{ArchiverEvent, Environment};
 use etcd_base::pb::archivepb::ReportRequest;
 
 /// What can fail on its own, the most important first.
@@ -24,12 +24,12 @@ pub(super) enum Activity {
 
 /// A time in the past whose age does not depend on later jumps of the clock.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Past {
+pub(super) struct PastInstant {
     seen: Instant,
     age_then: Duration,
 }
 
-impl Past {
+impl PastInstant {
     pub(super) fn at(instant: Instant) -> Self {
         Self {
             seen: instant,
@@ -53,10 +53,10 @@ pub(super) struct Health {
     environment: Rc<dyn Environment>,
     failing: RefCell<BTreeMap<Activity, String>>,
     /// Until when the store has the log.
-    pub(super) sent: Cell<Option<Past>>,
+    pub(super) sent: Cell<Option<PastInstant>>,
     /// Whether a snapshot in the store leads there; `None`: not checked yet.
     pub(super) is_restorable: Cell<Option<bool>>,
-    pub(super) snapshot: Cell<Option<Past>>,
+    pub(super) snapshot: Cell<Option<PastInstant>>,
 }
 
 impl Health {
@@ -76,19 +76,19 @@ impl Health {
         let is_known = failing.values().any(|known| known == cause);
         failing.insert(activity, cause.to_owned());
         if !is_known {
-            self.environment.tell(News::Failing(cause));
+            self.environment.notify(ArchiverEvent::Failing(cause));
         }
         let first = failing.values().next().map(String::as_str);
-        self.environment.tell(News::Status(first));
+        self.environment.notify(ArchiverEvent::Status(first));
     }
 
     /// Ends a failure, if there was one, with this line in the log.
     pub(super) fn works(&self, activity: Activity, notice: &str) {
         let mut failing = self.failing.borrow_mut();
         if failing.remove(&activity).is_some() {
-            self.environment.tell(News::Notice(notice));
+            self.environment.notify(ArchiverEvent::Notice(notice));
             let first = failing.values().next().map(String::as_str);
-            self.environment.tell(News::Status(first));
+            self.environment.notify(ArchiverEvent::Status(first));
         }
     }
 
@@ -103,7 +103,7 @@ impl Health {
         if error.is_none() && is_restorable.is_none() {
             return None;
         }
-        let age = |past: Past| u64::try_from(past.age().as_millis()).unwrap_or(u64::MAX);
+        let age = |past: PastInstant| u64::try_from(past.age().as_millis()).unwrap_or(u64::MAX);
         let recovery_point = self.sent.get().filter(|_| is_restorable != Some(false));
         Some(ReportRequest {
             recovery_point_age_milliseconds: recovery_point.map(age),

@@ -7,8 +7,8 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::context::{ArchiverContext, SnapshotOrder};
-use super::environment::News;
-use super::health::{Activity, Past};
+use super::environment::ArchiverEvent;
+use super::health::{Activity, PastInstant};
 use crate::catalog::Catalog;
 use crate::name::{LogName, Name, SnapshotName, TimelineId};
 use crate::retention::Retention;
@@ -38,7 +38,7 @@ pub(super) struct Maintenance<'a> {
 }
 
 /// What is known about the timeline being written.
-struct Tended {
+struct TimelineState {
     id: TimelineId,
     /// The snapshot from which its latest point is restored.
     base: Option<SnapshotName>,
@@ -70,7 +70,7 @@ impl<'a> Maintenance<'a> {
     pub(super) async fn run(mut self, keep: &Notify) {
         let context = self.context;
         let mut timeline = context.timeline.subscribe();
-        let mut tended: Option<Tended> = None;
+        let mut tended: Option<TimelineState> = None;
         let mut next = Instant::now();
         loop {
             tokio::select! {
@@ -88,7 +88,7 @@ impl<'a> Maintenance<'a> {
                 continue;
             };
             tended.take_if(|it| it.id != id);
-            let tended = tended.get_or_insert_with(|| Tended {
+            let tended = tended.get_or_insert_with(|| TimelineState {
                 id,
                 base: None,
                 audit_at: Instant::now(),
@@ -111,7 +111,7 @@ impl<'a> Maintenance<'a> {
     }
 
     /// Returns whether the store answers, without which a snapshot would be downloaded in vain.
-    async fn check(&mut self, tended: &mut Tended) -> bool {
+    async fn check(&mut self, tended: &mut TimelineState) -> bool {
         let context = self.context;
         let is_slow = async {
             sleep(AUDIT_MAX).await;
@@ -139,14 +139,16 @@ impl<'a> Maintenance<'a> {
                 .works(Activity::Auditing, "the archive storage is reachable again"),
             Err(cause) => {
                 context.health.fails(Activity::Auditing, cause);
-                context.environment.tell(News::AttemptFailed(cause));
+                context
+                    .environment
+                    .notify(ArchiverEvent::AttemptFailed(cause));
             }
         }
         checked.is_ok() && *context.timeline.borrow() == Some(tended.id)
     }
 
     /// Notices an emptied or replaced location without a listing.
-    async fn has_latest_files(&self, tended: &Tended) -> Result<bool, String> {
+    async fn has_latest_files(&self, tended: &TimelineState) -> Result<bool, String> {
         if tended.base.is_some() && self.context.health.is_restorable.get() == Some(false) {
             return Ok(false);
         }
@@ -164,7 +166,7 @@ impl<'a> Maintenance<'a> {
     }
 
     /// Finds out from a listing whether the latest point can be restored.
-    async fn audit(&mut self, tended: &mut Tended) -> Result<(), String> {
+    async fn audit(&mut self, tended: &mut TimelineState) -> Result<(), String> {
         let (context, id) = (self.context, tended.id);
         let health = &context.health;
         let is_recheck = tended
@@ -180,7 +182,7 @@ impl<'a> Maintenance<'a> {
         tended.audit_at = Instant::now() + AUDIT_INTERVAL;
         let timeline = catalog.timeline(id);
         if let Some(index) = timeline.and_then(|timeline| timeline.conflict) {
-            context.environment.tell(News::Lost(&format!(
+            context.environment.notify(ArchiverEvent::Lost(&format!(
                 "another cluster has written to timeline {id}, so its entries after {index} cannot be restored. Use a \
                  separate location for each cluster"
             )));
@@ -217,7 +219,7 @@ impl<'a> Maintenance<'a> {
         }
         if health.sent.get().is_none() {
             let tip = timeline.and_then(Timeline::tip);
-            let past = |tip: LogName| Past::of(tip.time, context.environment.now());
+            let past = |tip: LogName| PastInstant::of(tip.time, context.environment.now());
             health.sent.set(tip.map(past));
         }
         self.set_base(tended, base);
@@ -227,17 +229,17 @@ impl<'a> Maintenance<'a> {
         Ok(())
     }
 
-    fn set_base(&self, tended: &mut Tended, base: Option<SnapshotName>) {
+    fn set_base(&self, tended: &mut TimelineState, base: Option<SnapshotName>) {
         let (environment, health) = (&self.context.environment, &self.context.health);
         if *self.context.timeline.borrow() != Some(tended.id) {
             return;
         }
         if base.is_some() && base != tended.base {
             health.works(Activity::Snapshot, "the timeline has a snapshot again");
-            environment.tell(News::Ready);
+            environment.notify(ArchiverEvent::Ready);
         }
         if base != tended.base || base.is_none() {
-            let past = |base: SnapshotName| Past::of(base.time, environment.now());
+            let past = |base: SnapshotName| PastInstant::of(base.time, environment.now());
             health.snapshot.set(base.map(past));
         }
         health.is_restorable.set(Some(base.is_some()));
@@ -249,8 +251,8 @@ impl<'a> Maintenance<'a> {
         let Some(retention) = self.retention else {
             return;
         };
-        let surplus = retention.surplus(catalog, id);
-        let error = self.context.store.delete(&surplus).await.err();
+        let obsolete = retention.obsolete(catalog, id);
+        let error = self.context.store.delete(&obsolete).await.err();
         let error = error.map(|error| error.to_string());
         if let (Some(error), None) = (&error, &self.cleanup_error) {
             self.context.notice(&format!(
@@ -260,24 +262,24 @@ impl<'a> Maintenance<'a> {
         self.cleanup_error = error;
     }
 
-    fn is_snapshot_due(&self, tended: &Tended) -> bool {
+    fn is_snapshot_due(&self, tended: &TimelineState) -> bool {
         // Nothing proves that a log of format 1 has no splice.
         let has_base = tended.base.is_some_and(|base| base.proof.is_some());
-        let age = self.context.health.snapshot.get().map(Past::age);
+        let age = self.context.health.snapshot.get().map(PastInstant::age);
         let is_recent = has_base && age.is_some_and(|age| age < SNAPSHOT_INTERVAL);
         (self.keeps_next || tended.needs_snapshot || !is_recent)
             && tended.retry_at <= Instant::now()
     }
 
     /// Returns whether there is a new snapshot.
-    async fn save(&mut self, tended: &mut Tended) -> bool {
+    async fn save(&mut self, tended: &mut TimelineState) -> bool {
         let context = self.context;
         match self.take_snapshot(tended.id).await {
             Ok(None) => false,
             Ok(Some(name)) => {
                 (self.keeps_next, tended.needs_snapshot) = (false, false);
                 self.set_base(tended, Some(name));
-                context.environment.tell(News::Saved(&name));
+                context.environment.notify(ArchiverEvent::Saved(&name));
                 (tended.audit_at, tended.is_pruned) = (Instant::now(), false);
                 tended.retry_pause = SNAPSHOT_PAUSE_MIN;
                 true
@@ -285,7 +287,9 @@ impl<'a> Maintenance<'a> {
             Err(_) if context.stop.is_cancelled() => false,
             Err(cause) => {
                 context.health.fails(Activity::Snapshot, &cause);
-                context.environment.tell(News::AttemptFailed(&cause));
+                context
+                    .environment
+                    .notify(ArchiverEvent::AttemptFailed(&cause));
                 tended.retry_at = Instant::now() + tended.retry_pause;
                 tended.retry_pause = (2 * tended.retry_pause).min(SNAPSHOT_PAUSE_MAX);
                 false

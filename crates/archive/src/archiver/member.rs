@@ -39,14 +39,14 @@ impl Upstream {
     pub(super) async fn barrier(&self) -> Result<Barrier, String> {
         let (time, sent) = (self.environment.now().as_millisecond(), Instant::now());
         let response = self.source.barrier().await?;
-        let answered = Instant::now();
+        let responded = Instant::now();
         let readings = [time, self.environment.now().as_millisecond()];
         Ok(Barrier {
             index: response.index,
             revision: response.header.map_or(0, |header| header.revision),
-            observed: Observed::of_barrier(readings, milliseconds(answered - sent), &response),
+            observed: Observed::of_barrier(readings, milliseconds(responded - sent), &response),
             sent,
-            answered,
+            responded,
         })
     }
 

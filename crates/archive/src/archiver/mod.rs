@@ -33,7 +33,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::context::ArchiverContext;
-pub use self::environment::{Downloaded, Entries, Environment, FollowError, News, Source};
+pub use self::environment::{ArchiverEvent, Downloaded, Entries, Environment, FollowError, Source};
 use self::health::{Activity, Health};
 use self::maintenance::Maintenance;
 use self::outbox::Outbox;

@@ -15,8 +15,8 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::backoff::Backoff;
-use super::environment::{Environment, News};
-use super::health::{Activity, Health, Past};
+use super::environment::{ArchiverEvent, Environment};
+use super::health::{Activity, Health, PastInstant};
 use crate::log_file::FileError;
 use crate::name::{LogName, Name, TimelineId};
 use crate::storage::{Storage, StorageError};
@@ -27,7 +27,7 @@ const QUEUED_BYTES_MAX: u64 = 8 << 30;
 /// Has the name of the last log file that the store took.
 const LAST_SENT: &str = "last-sent";
 /// Time after which a request that is still under way is reported.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+const RESPONSE_MAX: Duration = Duration::from_secs(30);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// Where files wait.
@@ -85,7 +85,7 @@ impl Outbox {
         let last_sent = spool.storage.get(LAST_SENT).await.unwrap_or_default();
         let last_sent = Name::parse(&String::from_utf8_lossy(&last_sent));
         let last_sent = last_sent.as_ref().and_then(log_of);
-        let past = |log: LogName| Past::of(log.time, environment.now());
+        let past = |log: LogName| PastInstant::of(log.time, environment.now());
         health.sent.set(last_sent.map(past));
         Ok(Self {
             store,
@@ -200,7 +200,7 @@ impl Outbox {
                 continue;
             };
             let is_slow = async {
-                sleep(ANSWER_MAX).await;
+                sleep(RESPONSE_MAX).await;
                 self.health.fails(
                     Activity::Sending,
                     "the archive storage is slow or unreachable",
@@ -237,7 +237,7 @@ impl Outbox {
             Err(error @ StorageError::Missing(_)) => {
                 let lost = FileError::of(&name, error);
                 let lost = format!("queued file {lost}: its changes are missing from the archive");
-                self.environment.tell(News::Lost(&lost));
+                self.environment.notify(ArchiverEvent::Lost(&lost));
                 self.health.is_restorable.set(Some(false));
             }
             Err(error) => return Err(error.to_string()),
@@ -254,10 +254,10 @@ impl Outbox {
     async fn note_sent(&self, name: &Name, current_at: Option<Instant>) {
         let Some(log) = log_of(name) else { return };
         self.last_sent.set(Some(log));
-        let by_name = Past::of(log.time, self.environment.now());
-        let known = current_at.map(Past::at).or(self.health.sent.get());
+        let by_name = PastInstant::of(log.time, self.environment.now());
+        let known = current_at.map(PastInstant::at).or(self.health.sent.get());
         self.health.sent.set(known.or(Some(by_name)));
-        self.environment.tell(News::Archived(log.time));
+        self.environment.notify(ArchiverEvent::Archived(log.time));
         // Without it, the next archiver asks the store where to resume.
         let _ = self
             .spool
@@ -275,7 +275,7 @@ impl Outbox {
             let cause = spooled
                 .err()
                 .map_or(String::new(), |cause| format!(" ({cause})"));
-            self.environment.tell(News::Lost(&format!(
+            self.environment.notify(ArchiverEvent::Lost(&format!(
                 "{} and later files were not uploaded{cause}: restart the archiver soon, or they will be missing from the archive",
                 first.name
             )));

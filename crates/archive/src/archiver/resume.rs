@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::collector::{Barrier, Collector, Tip};
 use super::context::ArchiverContext;
-use super::environment::News;
+use super::environment::ArchiverEvent;
 use super::member::{Overlap, Upstream};
 use crate::catalog::Catalog;
 use crate::clock::second_after;
@@ -199,9 +199,9 @@ impl<'a> Resumption<'a> {
         context
             .outbox
             .push(Name::Log(name), content, closed.current_at);
-        context.environment.tell(match reason {
-            Discontinuity::Gap => News::Lost(&text),
-            Discontinuity::NoTimeline | Discontinuity::Diverged => News::Notice(&text),
+        context.environment.notify(match reason {
+            Discontinuity::Gap => ArchiverEvent::Lost(&text),
+            Discontinuity::NoTimeline | Discontinuity::Diverged => ArchiverEvent::Notice(&text),
         });
         Ok(collector)
     }

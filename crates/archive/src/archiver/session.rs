@@ -118,11 +118,11 @@ impl<'a> LogSession<'a> {
                     // The wait was not the member's fault.
                     self.progressed += began.elapsed();
                 }
-                answer = &mut barrier => {
-                    match answer {
-                        Ok(answer) => {
+                result = &mut barrier => {
+                    match result {
+                        Ok(result) => {
                             failing_since = None;
-                            self.add_barrier(answer)?;
+                            self.add_barrier(result)?;
                         }
                         Err(cause) => {
                             if failing_since.get_or_insert_with(Instant::now).elapsed() >= LEADERLESS_MAX {

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::backoff::Backoff;
 use super::collector::{Collector, Tip};
 use super::context::{ArchiverContext, SnapshotOrder};
-use super::environment::{News, Source};
+use super::environment::{ArchiverEvent, Source};
 use super::health::Activity;
 use super::member::Upstream;
 use super::resume::{Discontinuity, Resumption};
@@ -79,7 +79,9 @@ impl<'a> Tailer<'a> {
             context.health.fails(Activity::Following, &cause);
             failures += 1;
             if failures % endpoints == 0 {
-                context.environment.tell(News::AttemptFailed(&cause));
+                context
+                    .environment
+                    .notify(ArchiverEvent::AttemptFailed(&cause));
                 context.stop.run_until_cancelled(backoff.wait()).await;
             }
         }
@@ -181,7 +183,7 @@ impl<'a> Tailer<'a> {
         }
         let resumed = resumption.check(tip).await?;
         if resumed.is_ok() {
-            context.environment.tell(News::Ready);
+            context.environment.notify(ArchiverEvent::Ready);
         }
         Ok(resumed)
     }

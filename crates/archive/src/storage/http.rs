@@ -68,7 +68,7 @@ impl Connector {
         }
     }
 
-    fn refusal(&self, host: &str, is_tls: bool) -> Option<RequestFailure> {
+    fn rejection(&self, host: &str, is_tls: bool) -> Option<RequestFailure> {
         if is_metadata(host) {
             let is_named = self.metadata_address.contains(host);
             return (!is_named).then_some(RequestFailure::NoCredentials);
@@ -83,8 +83,8 @@ impl Connector {
         let uri = request.uri();
         let host = uri.host().unwrap_or_default();
         let is_tls = uri.scheme_str() == Some("https");
-        if let Some(refused) = self.refusal(host, is_tls) {
-            return Err(refused);
+        if let Some(rejected) = self.rejection(host, is_tls) {
+            return Err(rejected);
         }
         // Opening a bucket polls once to learn of a refusal, and must not connect.
         tokio::task::yield_now().await;
@@ -202,14 +202,14 @@ fn is_metadata(host: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn refusal(metadata_address: &str, url: &str, allows_http: bool) -> Option<String> {
+    fn rejection(metadata_address: &str, url: &str, allows_http: bool) -> Option<String> {
         let connector = Connector {
             allows_http,
             ..Connector::new(None, DIAL_TIMEOUT, metadata_address, Environment::Process)
         };
         let uri: http::Uri = url.parse().unwrap();
-        let refusal = connector.refusal(uri.host().unwrap(), uri.scheme_str() == Some("https"));
-        refusal.map(|refusal| refusal.to_string())
+        let rejection = connector.rejection(uri.host().unwrap(), uri.scheme_str() == Some("https"));
+        rejection.map(|rejection| rejection.to_string())
     }
 
     #[test]
@@ -223,21 +223,21 @@ mod tests {
             let url = format!("http://{host}/latest/api/token");
             for named in ["", "http://127.0.0.1:1"] {
                 assert_eq!(
-                    refusal(named, &url, true),
+                    rejection(named, &url, true),
                     Some(RequestFailure::NoCredentials.to_string())
                 );
             }
-            assert_eq!(refusal(&format!("http://{host}"), &url, true), None);
+            assert_eq!(rejection(&format!("http://{host}"), &url, true), None);
         }
         let open = RequestFailure::Unencrypted("store.example".to_owned()).to_string();
-        assert_eq!(refusal("", "http://store.example", false), Some(open));
+        assert_eq!(rejection("", "http://store.example", false), Some(open));
         for (url, allows_http) in [
             ("https://store.example", false),
             ("http://store.example", true),
             ("http://127.0.0.1:9000", false),
             ("http://[::1]:9000", false),
         ] {
-            assert_eq!(refusal("", url, allows_http), None, "{url}");
+            assert_eq!(rejection("", url, allows_http), None, "{url}");
         }
     }
 }

@@ -57,7 +57,7 @@ fn error_body(code: &str, message: &str) -> String {
     format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>")
 }
 
-fn refuse(status: u16, code: &str) -> Act {
+fn reject(status: u16, code: &str) -> Act {
     Act::Respond(status, error_body(code, "the store's reason"))
 }
 
@@ -329,7 +329,7 @@ async fn a_failing_store_behaves_like_a_map() {
         let bucket = store.open("s3://bucket/some/where", &[], limits).unwrap();
         let mut faults = StdRng::seed_from_u64(!seed);
         store.act(move |_| match faults.random_range(0..12) {
-            0 => refuse(503, "SlowDown"),
+            0 => reject(503, "SlowDown"),
             1 => Act::Lose,
             2 | 3 => Act::Cut(faults.random_range(0..200)),
             _ => Act::Serve,
@@ -452,7 +452,7 @@ async fn every_page_has_its_own_retries() {
     let mut acts = (0..).map(|at| match at % 4 {
         0 => Act::Cut(10),
         1 => Act::Lose,
-        2 => refuse(503, "SlowDown"),
+        2 => reject(503, "SlowDown"),
         _ => Act::Serve,
     });
     store.act(move |_| acts.next().unwrap());
@@ -536,7 +536,7 @@ async fn an_upload_that_fails_is_stopped_or_is_dropped_leaves_no_parts() {
     let (bucket, file) = (store.bucket(), store.file(&content(950)));
     let never = CancellationToken::new();
     store.act(|request| match request.is_part() {
-        true => refuse(507, "XMinioStorageFull"),
+        true => reject(507, "XMinioStorageFull"),
         false => Act::Serve,
     });
     let text = unavailable(bucket.upload("a-0/x", &file, &never).await);
@@ -578,7 +578,7 @@ async fn an_upload_that_fails_is_stopped_or_is_dropped_leaves_no_parts() {
 
     store.act(|request| match request.method.as_str() {
         "POST" => Act::Serve,
-        _ => refuse(403, "AccessDenied"),
+        _ => reject(403, "AccessDenied"),
     });
     let text = unavailable(bucket.upload("a-0/x", &file, &never).await);
     assert!(text.contains("its parts remain"), "{text}");
@@ -587,7 +587,7 @@ async fn an_upload_that_fails_is_stopped_or_is_dropped_leaves_no_parts() {
 #[tokio::test]
 async fn completing_an_upload_survives_an_error_in_a_200_and_a_lost_response() {
     let store = MockStore::start().await;
-    let mut acts = vec![Act::Lose, refuse(200, "InternalError")];
+    let mut acts = vec![Act::Lose, reject(200, "InternalError")];
     store.act(move |request| {
         let completes = request.method == "POST" && request.query.contains_key("uploadId");
         acts.pop_if(|_| completes).unwrap_or(Act::Serve)
@@ -618,7 +618,7 @@ async fn writes_have_checksums_if_and_only_if_the_store_demands_them() {
         assert_eq!(bucket.get("a-0/x").await.unwrap(), content(bytes));
         assert!(store.contents.lock().uploads.is_empty());
 
-        store.act(|_| refuse(400, "MissingContentMD5"));
+        store.act(|_| reject(400, "MissingContentMD5"));
         assert!(unavailable(bucket.put("a-0/x", Bytes::new()).await).contains("MD5"));
     }
 }
@@ -736,7 +736,7 @@ async fn google_and_azure_tell_a_missing_file_from_a_missing_bucket() {
         ("az://b", "BlobNotFound", "ContainerNotFound"),
     ] {
         let bucket = store.open(url, &[], LIMITS).unwrap();
-        store.act(move |_| refuse(404, file));
+        store.act(move |_| reject(404, file));
         assert!(matches!(
             bucket.get("x").await,
             Err(StorageError::Missing(_))
@@ -745,9 +745,9 @@ async fn google_and_azure_tell_a_missing_file_from_a_missing_bucket() {
             bucket.size("x").await,
             Err(StorageError::Missing(_))
         ));
-        store.act(move |_| refuse(404, container));
+        store.act(move |_| reject(404, container));
         assert!(unavailable(bucket.size("x").await).contains("no such bucket"));
-        store.act(|_| refuse(503, "ServerBusy"));
+        store.act(|_| reject(503, "ServerBusy"));
         assert!(unavailable(bucket.list().await).contains("the store's reason"));
         unavailable(bucket.put("x", Bytes::new()).await);
         unavailable(bucket.delete(&["x".to_owned()]).await);
@@ -793,8 +793,8 @@ async fn a_ca_bundle_is_trusted_and_an_unknown_ca_fails_at_once() {
 #[test]
 fn other_locations_are_refused_without_their_secrets() {
     let open = |location| super::open(location, &[], Arc::new(|_| {})).map(drop);
-    let refused = open("ftp://u:secret@h/x").unwrap_err();
-    assert!(refused.contains("specify a directory") && !refused.contains("secret"));
+    let rejected = open("ftp://u:secret@h/x").unwrap_err();
+    assert!(rejected.contains("specify a directory") && !rejected.contains("secret"));
     assert!(open(" ").is_err() && open("s3:/bucket/x").is_err());
     assert_eq!(open("file:///srv/backup"), Ok(()));
 }

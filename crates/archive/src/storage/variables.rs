@@ -51,7 +51,7 @@ pub(super) fn read(
     }
     let value = value.to_str().ok_or("is not valid UTF-8");
     let value = value.and_then(|value| parse(value, syntax));
-    value.map(Some).map_err(|flaw| format!("{name} {flaw}"))
+    value.map(Some).map_err(|defect| format!("{name} {defect}"))
 }
 
 /// The value as the crate takes it, or what is wrong with it.

@@ -7,16 +7,18 @@ use std::sync::Arc;
 use jiff::Timestamp;
 
 use super::cluster::{Life, Model};
-use super::memory::{Files, Memory, Trouble, sizes};
+use super::memory::{Files, Memory, StoreFault, sizes};
 use crate::clock::TOLERANCE_MILLISECONDS;
 use crate::selection::RecoveryError;
-use crate::{Archive, Catalog, Name, Recovered, Target, TimelineId, Wanted, at_millisecond};
+use crate::{
+    Archive, Catalog, Name, Recovered, RecoveryOptions, Target, TimelineId, at_millisecond,
+};
 
 /// Shows that the checks have something to check.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Counts {
     pub(super) restored: u64,
-    pub(super) refused: u64,
+    pub(super) rejected: u64,
     pub(super) offered: u64,
     pub(super) pruned: u64,
     pub(super) healthy: u64,
@@ -27,7 +29,7 @@ pub(super) struct Counts {
 impl Counts {
     pub(super) fn add(&mut self, other: &Self) {
         self.restored += other.restored;
-        self.refused += other.refused;
+        self.rejected += other.rejected;
         self.offered += other.offered;
         self.pruned += other.pruned;
         self.healthy += other.healthy;
@@ -36,14 +38,14 @@ impl Counts {
     }
 }
 
-pub(super) async fn open(files: &Files, trouble: Trouble) -> Result<Archive, RecoveryError> {
-    Archive::open(Arc::new(Memory::of(files.clone(), trouble)), |_| {}).await
+pub(super) async fn open(files: &Files, fault: StoreFault) -> Result<Archive, RecoveryError> {
+    Archive::open(Arc::new(Memory::of(files.clone(), fault)), |_| {}).await
 }
 
-pub(super) fn wanted(target: Target, timeline: Option<TimelineId>) -> Wanted {
-    Wanted {
+pub(super) fn wanted(target: Target, timeline: Option<TimelineId>) -> RecoveryOptions {
+    RecoveryOptions {
         target,
-        chain: timeline.map(TimelineId::selector),
+        selector: timeline.map(TimelineId::selector),
         accepts_earlier: false,
     }
 }
@@ -52,7 +54,7 @@ pub(super) fn wanted(target: Target, timeline: Option<TimelineId>) -> Wanted {
 pub(super) fn check_exact(
     lives: &[Life],
     catalog: &Catalog,
-    wanted: &Wanted,
+    wanted: &RecoveryOptions,
     found: &Recovered<Model>,
 ) {
     assert!(found.shortfall.is_none() || wanted.accepts_earlier);
@@ -97,12 +99,12 @@ pub(super) fn check_exact(
 /// Errors of the store fail a restore, or make no difference.
 pub(super) async fn check_store_errors(
     files: &Files,
-    wanted: &Wanted,
+    wanted: &RecoveryOptions,
     expected: Option<Model>,
     scratch: &Path,
 ) {
     let found = async {
-        open(files, Trouble::Busy)
+        open(files, StoreFault::Busy)
             .await?
             .recover::<Model>(wanted, scratch)
             .await
@@ -120,13 +122,13 @@ pub(super) async fn check_store_errors(
 pub(super) fn offered(catalog: &Catalog) -> Vec<(TimelineId, Timestamp, Timestamp)> {
     let mut offered = Vec::new();
     for timeline in &catalog.timelines {
-        for stretch in timeline.stretches() {
-            let mut from = stretch.first_time;
-            for (begins, ends) in stretch.uncertain {
+        for window in timeline.windows() {
+            let mut from = window.first_time;
+            for (begins, ends) in window.uncertain {
                 offered.push((timeline.id, from, begins));
                 from = ends;
             }
-            offered.push((timeline.id, from, stretch.last_time));
+            offered.push((timeline.id, from, window.last_time));
         }
     }
     offered

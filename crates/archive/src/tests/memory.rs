@@ -17,7 +17,7 @@ use crate::storage::{Storage, StorageError};
 pub(super) type Files = BTreeMap<String, Bytes>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) enum Trouble {
+pub(super) enum StoreFault {
     #[default]
     None,
     Unreachable,
@@ -32,7 +32,7 @@ pub(super) enum Trouble {
 #[derive(Default)]
 pub(super) struct Shared {
     pub(super) files: Files,
-    pub(super) trouble: Trouble,
+    pub(super) fault: StoreFault,
     /// Who deleted what, and what was there before.
     pub(super) deletions: Vec<(usize, Vec<String>, Files)>,
     /// `None`: requests take no time.
@@ -53,10 +53,10 @@ impl Memory {
         this
     }
 
-    pub(super) fn of(files: Files, trouble: Trouble) -> Self {
+    pub(super) fn of(files: Files, fault: StoreFault) -> Self {
         let shared = Shared {
             files,
-            trouble,
+            fault,
             ..Shared::default()
         };
         Self {
@@ -67,7 +67,7 @@ impl Memory {
 
     async fn request<T>(
         &self,
-        refused_by: Option<Trouble>,
+        rejected_by_peer: Option<StoreFault>,
         effect: impl FnOnce(&mut Shared) -> Option<T>,
     ) -> Result<T, StorageError> {
         let dice = self
@@ -80,12 +80,12 @@ impl Memory {
             tokio::time::sleep(Duration::from_millis(dice * 2)).await;
         }
         let mut shared = self.shared.lock();
-        let trouble = shared.trouble;
-        let failure = Err(StorageError::Unavailable(format!("503 {trouble:?}")));
+        let fault = shared.fault;
+        let failure = Err(StorageError::Unavailable(format!("503 {fault:?}")));
         let flake = dice
-            .filter(|_| trouble == Trouble::Flaky)
+            .filter(|_| fault == StoreFault::Flaky)
             .map(|dice| dice % 5);
-        if trouble == Trouble::Unreachable || Some(trouble) == refused_by || flake == Some(0) {
+        if fault == StoreFault::Unreachable || Some(fault) == rejected_by_peer || flake == Some(0) {
             return failure;
         }
         let result = effect(&mut shared).ok_or_else(|| StorageError::Missing("404".to_owned()));
@@ -113,7 +113,7 @@ impl Storage for Memory {
     }
 
     async fn get(&self, name: &str) -> Result<Bytes, StorageError> {
-        let busy = name.ends_with(".log.gz").then_some(Trouble::Busy);
+        let busy = name.ends_with(".log.gz").then_some(StoreFault::Busy);
         self.request(busy, |shared| shared.files.get(name).cloned())
             .await
     }
@@ -123,7 +123,7 @@ impl Storage for Memory {
             shared.files.insert(name.to_owned(), content);
             Some(())
         };
-        self.request(Some(Trouble::Full), put).await
+        self.request(Some(StoreFault::Full), put).await
     }
 
     async fn upload(
@@ -150,6 +150,6 @@ impl Storage for Memory {
             shared.files.retain(|name, _| !names.contains(name));
             Some(())
         };
-        self.request(Some(Trouble::NoDeletes), delete).await
+        self.request(Some(StoreFault::NoDeletes), delete).await
     }
 }

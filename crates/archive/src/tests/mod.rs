@@ -53,7 +53,7 @@ fn a_step_of_all_clocks_and_back_makes_times_uncertain_and_no_conflict() {
 fn times_can_be_restored_again_once_a_clock_is_corrected() {
     for seed in 0..3 {
         let counts = world::run_with_archiver_ahead(seed);
-        assert!(counts.restored > 0 && counts.refused == 0, "{counts:?}");
+        assert!(counts.restored > 0 && counts.rejected == 0, "{counts:?}");
     }
 }
 

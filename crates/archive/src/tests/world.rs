@@ -19,11 +19,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::cluster::{Life, Model, ModelMember, ModelSource, TrueClock, hash};
 use super::invariants::{self, Counts, check_exact, open, wanted};
-use super::memory::{Files, Memory, Trouble};
+use super::memory::{Files, Memory, StoreFault};
 use crate::selection::RecoveryError;
 use crate::{
-    Archive, Archiver, Environment, News, Retention, Source, Spool, Target, TimelineId, Wanted,
-    at_millisecond,
+    Archive, Archiver, ArchiverEvent, Environment, RecoveryOptions, Retention, Source, Spool,
+    Target, TimelineId, at_millisecond,
 };
 use etcd_base::pb::archivepb::{Origin, ReportRequest};
 
@@ -87,14 +87,19 @@ impl Environment for Host {
         self.random.borrow_mut().random()
     }
 
-    fn tell(&self, news: News<'_>) {
-        if self.is_traced && !matches!(news, News::Ready | News::Status(_) | News::Archived(_)) {
-            let news = match news {
-                News::Saved(name) => format!("saved {name}"),
-                _ => format!("{news:?}"),
+    fn notify(&self, event: ArchiverEvent<'_>) {
+        if self.is_traced
+            && !matches!(
+                event,
+                ArchiverEvent::Ready | ArchiverEvent::Status(_) | ArchiverEvent::Archived(_)
+            )
+        {
+            let event = match event {
+                ArchiverEvent::Saved(name) => format!("saved {name}"),
+                _ => format!("{event:?}"),
             };
             println!(
-                "{}   archiver {}: {news}",
+                "{}   archiver {}: {event}",
                 at_millisecond(self.clock.now()),
                 self.number
             );
@@ -111,7 +116,7 @@ struct Process {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Event {
     Write,
-    WriteThroughGo,
+    WriteThroughUpstream,
     Restart,
     Partition,
     ReleaseLog,
@@ -122,7 +127,7 @@ enum Event {
     StopArchiver,
     StartArchiver,
     Reload,
-    StoreTrouble,
+    StoreFault,
     LoseFile,
     FlipBit,
     EmptyStore,
@@ -133,7 +138,7 @@ enum Event {
 /// With their weights. Each seed leaves some out, so that others can build up.
 const EVENTS: [(Event, u32); 18] = [
     (Event::Write, 30),
-    (Event::WriteThroughGo, 6),
+    (Event::WriteThroughUpstream, 6),
     (Event::Restart, 4),
     (Event::Partition, 2),
     (Event::ReleaseLog, 2),
@@ -144,7 +149,7 @@ const EVENTS: [(Event, u32); 18] = [
     (Event::StopArchiver, 4),
     (Event::StartArchiver, 10),
     (Event::Reload, 1),
-    (Event::StoreTrouble, 5),
+    (Event::StoreFault, 5),
     (Event::LoseFile, 2),
     (Event::FlipBit, 1),
     (Event::EmptyStore, 1),
@@ -235,13 +240,13 @@ pub(super) fn run_with_archiver_ahead(seed: u64) -> Counts {
         (0..world.processes.len()).for_each(|at| world.start(at));
         for offset in [10_000 * HOUR, 0] {
             world.processes[0].host.clock_offset.set(offset);
-            world.happen(Event::WriteThroughGo).await;
+            world.happen(Event::WriteThroughUpstream).await;
             sleep(Duration::from_secs(40)).await;
         }
         let time = at_millisecond(world.clock.now());
         world.happen(Event::Write).await;
         sleep(Duration::from_secs(10)).await;
-        let archive = open(&world.files(), Trouble::None).await.unwrap();
+        let archive = open(&world.files(), StoreFault::None).await.unwrap();
         for (id, _, _) in invariants::offered(&archive.catalog) {
             let wanted = wanted(Target::Time(time), Some(id));
             match archive
@@ -249,7 +254,7 @@ pub(super) fn run_with_archiver_ahead(seed: u64) -> Counts {
                 .await
             {
                 Ok(_) => world.counts.restored += 1,
-                Err(_) => world.counts.refused += 1,
+                Err(_) => world.counts.rejected += 1,
             }
         }
         world.counts
@@ -382,7 +387,7 @@ impl World {
             copy.state()
         ));
         match event {
-            Event::Write | Event::WriteThroughGo => {
+            Event::Write | Event::WriteThroughUpstream => {
                 for _ in 0..self.random.random_range(1..10) {
                     let (id, proposer) = (self.id(), (event == Event::Write).then_some(member));
                     life.borrow_mut().put(proposer, id, self.clock.now());
@@ -441,8 +446,8 @@ impl World {
             }
             Event::Clone | Event::StartArchiver => {}
             Event::Reload => self.processes[process].host.keep.notify_one(),
-            Event::StoreTrouble => {
-                use Trouble::{Busy, Flaky, Full, NoDeletes, None, Unreachable};
+            Event::StoreFault => {
+                use StoreFault::{Busy, Flaky, Full, NoDeletes, None, Unreachable};
                 let troubles = [
                     None,
                     None,
@@ -454,11 +459,11 @@ impl World {
                     NoDeletes,
                     Busy,
                 ];
-                let trouble = *troubles.choose(&mut self.random).unwrap();
-                self.trace(format!("  {trouble:?}"));
-                self.store.shared.lock().trouble = trouble;
+                let fault = *troubles.choose(&mut self.random).unwrap();
+                self.trace(format!("  {fault:?}"));
+                self.store.shared.lock().fault = fault;
             }
-            Event::LoseFile | Event::FlipBit | Event::EmptyStore => self.damage(event),
+            Event::LoseFile | Event::FlipBit | Event::EmptyStore => self.corruption(event),
             Event::ClockJump => self.jump(&life, member, process),
             Event::HoursPass => {
                 advance(Duration::from_secs(self.random.random_range(1_800..9_000))).await
@@ -491,7 +496,7 @@ impl World {
 
     async fn restore(&mut self, site: usize, life: &Life) {
         if self.last_restore.is_none() || self.random.random_bool(0.6) {
-            let archive = open(&self.files(), Trouble::None).await.unwrap();
+            let archive = open(&self.files(), StoreFault::None).await.unwrap();
             let mut wanted = self.draw_wanted(&archive);
             wanted.accepts_earlier = true;
             let Ok(found) = archive.recover::<Model>(&wanted, self.scratch.path()).await else {
@@ -528,7 +533,7 @@ impl World {
         self.replace(site, restored);
     }
 
-    fn damage(&mut self, event: Event) {
+    fn corruption(&mut self, event: Event) {
         self.disturbed = self.clock.now();
         let files = &mut self.store.shared.lock().files;
         let Some(name) = files.keys().choose(&mut self.random).cloned() else {
@@ -580,7 +585,7 @@ impl World {
 
     async fn heal(&mut self) {
         self.trace("everything works from now on");
-        self.store.shared.lock().trouble = Trouble::None;
+        self.store.shared.lock().fault = StoreFault::None;
         for site in &self.sites {
             site.borrow()
                 .borrow_mut()
@@ -613,7 +618,7 @@ impl World {
     }
 
     /// Mostly close to a change.
-    fn draw_wanted(&mut self, archive: &Archive) -> Wanted {
+    fn draw_wanted(&mut self, archive: &Archive) -> RecoveryOptions {
         let life = self.lives.choose(&mut self.random).unwrap().borrow();
         let near = life.log.choose(&mut self.random).unwrap();
         let distance = *[2, 1_500, 20_000].choose(&mut self.random).unwrap();
@@ -637,7 +642,7 @@ impl World {
 
     async fn check(&mut self, samples: usize) {
         let (files, lives) = (self.files(), self.lives());
-        let archive = open(&files, Trouble::None).await.unwrap();
+        let archive = open(&files, StoreFault::None).await.unwrap();
         let scratch = self.scratch.path().to_owned();
         if self.is_traced {
             files.keys().for_each(|name| println!("      {name}"));
@@ -651,7 +656,7 @@ impl World {
                     self.counts.restored += 1;
                 }
                 Err(RecoveryError::Failed(cause)) => panic!("{wanted:?}: {cause}"),
-                Err(_) => self.counts.refused += 1,
+                Err(_) => self.counts.rejected += 1,
             }
             let expected = found.ok().map(|found| found.state);
             invariants::check_store_errors(&files, &wanted, expected, &scratch).await;
@@ -732,7 +737,7 @@ impl World {
 
     /// Once everything works, each archiver is healthy and each cluster's state is in the archive.
     async fn check_recovered(&mut self) {
-        let archive = open(&self.files(), Trouble::None).await.unwrap();
+        let archive = open(&self.files(), StoreFault::None).await.unwrap();
         let timelines = &archive.catalog.timelines;
         self.counts.timelines += timelines.len() as u64;
         self.counts.conflicts += timelines.iter().filter(|it| it.conflict.is_some()).count() as u64;
@@ -810,7 +815,7 @@ impl World {
         is_site: impl Fn(usize) -> bool,
         files: &Files,
     ) -> BTreeSet<TimelineId> {
-        let archive = open(files, Trouble::None).await.unwrap();
+        let archive = open(files, StoreFault::None).await.unwrap();
         let mut written = BTreeSet::new();
         for timeline in &archive.catalog.timelines {
             let wanted = wanted(Target::Latest, Some(timeline.id));

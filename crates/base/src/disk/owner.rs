@@ -31,14 +31,14 @@ pub fn open_or_create(path: &Path, options: &OpenOptions) -> io::Result<File> {
 }
 
 /// Gives a new directory to the owner of the one it is in.
-pub fn hand_over_directory(path: &Path) {
+pub fn inherit_directory_owner(path: &Path) {
     if let Ok(directory) = open_itself(path, libc::O_DIRECTORY) {
         give_to_owner_of(parent_of(path), &directory);
     }
 }
 
 /// Gives a new symbolic link to the owner of its directory.
-pub(super) fn hand_over_link(path: &Path) {
+pub(super) fn inherit_link_owner(path: &Path) {
     let link = open_itself(path, libc::O_PATH);
     if let (true, Ok(link), Ok(like)) = (geteuid().is_root(), link, parent_of(path).metadata())
         // Somebody else may have put a hard link to another file there.
@@ -50,7 +50,7 @@ pub(super) fn hand_over_link(path: &Path) {
 }
 
 /// Gives a file that takes the place of another one its owner, group and mode.
-pub fn resemble(new: &Path, replaced: &Path) {
+pub fn copy_owner_and_mode(new: &Path, replaced: &Path) {
     let Ok(found) = replaced.symlink_metadata() else {
         return;
     };

@@ -58,7 +58,7 @@ impl Disk for RealDisk {
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
         DirBuilder::new().mode(DIRECTORY_MODE).create(path)?;
-        owner::hand_over_directory(path);
+        owner::inherit_directory_owner(path);
         Ok(())
     }
 
@@ -71,7 +71,7 @@ impl Disk for RealDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        owner::resemble(from, to);
+        owner::copy_owner_and_mode(from, to);
         std::fs::rename(from, to)
     }
 
@@ -91,7 +91,7 @@ impl Disk for RealDisk {
         let temporary = link.with_extension("link");
         let _ = std::fs::remove_file(&temporary);
         std::os::unix::fs::symlink(target, &temporary)?;
-        owner::hand_over_link(&temporary);
+        owner::inherit_link_owner(&temporary);
         std::fs::rename(temporary, link)
     }
 

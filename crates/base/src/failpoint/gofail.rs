@@ -93,11 +93,11 @@ pub fn show_authority(uri: &http::Uri) {
 fn serve(listener: &TcpListener) {
     for connection in listener.incoming().flatten() {
         // A broken connection only concerns its client.
-        std::thread::spawn(move || answer(&connection));
+        std::thread::spawn(move || respond(&connection));
     }
 }
 
-fn answer(mut connection: &TcpStream) -> io::Result<()> {
+fn respond(mut connection: &TcpStream) -> io::Result<()> {
     let mut request = BufReader::new(connection.take(REQUEST_BYTES_MAX));
     let mut head = String::new();
     // An empty line ends it.

@@ -186,8 +186,8 @@ mod tests {
         assert_eq!(error(parse_int("x", 10)), text);
         let text = "strconv.ParseInt: parsing \"9223372036854775808\": value out of range";
         assert_eq!(error(parse_int("9223372036854775808", 0)), text);
-        let refused = parse_uint::<u32>("4294967296", 0).unwrap_err();
-        assert_eq!(refused.flag_text(), "value out of range");
+        let rejected = parse_uint::<u32>("4294967296", 0).unwrap_err();
+        assert_eq!(rejected.flag_text(), "value out of range");
         let text = "strconv.ParseBool: parsing \"maybe\": invalid syntax";
         assert_eq!(parse_bool("maybe").unwrap_err().to_string(), text);
     }

@@ -8,14 +8,14 @@ mod encoded;
 mod entry_text;
 mod field;
 mod methods;
-mod range_answer;
+mod range_response;
 #[allow(dead_code)] // Some messages are only stored.
 pub mod schema;
 pub mod text;
 
 pub use encoded::{Event, EventFields, EventType, KeyValue, KeyValueFields};
 pub use field::EncodedField;
-pub use range_answer::EncodedRangeResponse;
+pub use range_response::EncodedRangeResponse;
 
 /// Leases to renew and, in the response, their TTLs in the same order; 0 for those that do not exist. Only members of this
 /// implementation exchange them.

@@ -100,10 +100,10 @@ impl Expected {
 
     /// Others were to be in the cluster that have never been there.
     fn cluster(&self, identity: &Identity, members: &Membership, own: &Member) -> Option<Problem> {
-        let strangers = self.strangers(identity, members);
+        let foreign_members = self.foreign_members(identity, members);
         let has_always_been_alone = members.members().count() == 1 && members.removed_count() == 0;
-        let (option, problem) = if !strangers.is_empty() {
-            let names = strangers.join(", ");
+        let (option, problem) = if !foreign_members.is_empty() {
+            let names = foreign_members.join(", ");
             let problem = match has_always_been_alone {
                 true => format!(
                     "--initial-cluster lists {names}, but this member is a single-member cluster"
@@ -112,7 +112,7 @@ impl Expected {
             };
             ("initial-cluster", problem)
         } else {
-            let has_others = !has_always_been_alone || self.founded(own);
+            let has_others = !has_always_been_alone || self.bootstrapped(own);
             let option = self.discovery.filter(|_| !has_others)?;
             let problem = format!("--{option} is set, but this member is a single-member cluster");
             (option, problem)
@@ -134,13 +134,14 @@ impl Expected {
     }
 
     /// The names in the initial cluster of which some cannot ever have been members.
-    fn strangers(&self, identity: &Identity, members: &Membership) -> Vec<&str> {
+    fn foreign_members(&self, identity: &Identity, members: &Membership) -> Vec<&str> {
         let Some(listed) = &self.listed else {
             return Vec::new();
         };
         if !self.join_existing
-            && let Ok(founders) = listed.with_ids(&self.token)
-            && cluster_id(founders.iter().map(|member| MemberId(member.id))) == identity.cluster_id
+            && let Ok(initial_members) = listed.with_ids(&self.token)
+            && cluster_id(initial_members.iter().map(|member| MemberId(member.id)))
+                == identity.cluster_id
         {
             return Vec::new();
         }
@@ -164,7 +165,7 @@ impl Expected {
     }
 
     /// Whether this member has founded its cluster with the settings that it has now.
-    fn founded(&self, own: &Member) -> bool {
+    fn bootstrapped(&self, own: &Member) -> bool {
         let urls = self.peer_urls.as_ref().unwrap_or(&own.peer_urls);
         member_id(urls, &self.token).0 == own.id
     }
@@ -172,11 +173,11 @@ impl Expected {
     /// A token can only be recognised in the IDs of founding members, together with their URLs.
     fn token(&self, identity: &Identity, members: &Membership, own: &Member) -> Option<Problem> {
         let ids = members.members().map(|member| MemberId(member.id));
-        let is_as_founded = cluster_id(ids) == identity.cluster_id;
+        let is_as_bootstrapped = cluster_id(ids) == identity.cluster_id;
         let has_default = member_id(&own.peer_urls, DEFAULT_TOKEN).0 == own.id;
-        let is_founder = !self.join_existing && self.discovery.is_none();
-        let differs = is_founder && self.token != DEFAULT_TOKEN;
-        (differs && is_as_founded && has_default).then(|| contradiction("initial-cluster-token", Urgency::Ineffective, format!(
+        let is_initial_member = !self.join_existing && self.discovery.is_none();
+        let differs = is_initial_member && self.token != DEFAULT_TOKEN;
+        (differs && is_as_bootstrapped && has_default).then(|| contradiction("initial-cluster-token", Urgency::Ineffective, format!(
                 "this cluster was bootstrapped without a token, not with --initial-cluster-token={}",
                 self.token
             ), format!(
@@ -193,7 +194,7 @@ impl Expected {
         };
         let given = self.peer_urls.as_ref()?;
         // The URLs may also be those of the first start, changed by `etcdctl member update` since.
-        if sorted(given) == sorted(&own.peer_urls) || self.founded(own) {
+        if sorted(given) == sorted(&own.peer_urls) || self.bootstrapped(own) {
             return None;
         }
         Some(contradiction(
@@ -262,8 +263,8 @@ mod tests {
     const OWN_URL: &str = "--initial-advertise-peer-urls=http://a:1";
 
     /// A cluster founded by these members. The first one is asked.
-    fn founded(founders: &str, token: &str) -> (Identity, Membership) {
-        let members = InitialCluster::parse(founders).unwrap();
+    fn bootstrapped(initial_members: &str, token: &str) -> (Identity, Membership) {
+        let members = InitialCluster::parse(initial_members).unwrap();
         let members = members.with_ids(token).unwrap();
         let own = members.iter().find(|member| member.name == "a").unwrap();
         let identity = Identity {
@@ -306,7 +307,7 @@ mod tests {
 
     #[test]
     fn a_member_that_was_alone_is_not_in_the_cluster_its_settings_list() {
-        let alone = founded("a=http://localhost:2380", DEFAULT_TOKEN);
+        let alone = bootstrapped("a=http://localhost:2380", DEFAULT_TOKEN);
         assert_eq!(found(&alone, &[]), [""; 0]);
         let urls = "initial-advertise-peer-urls";
         for settings in [&[LIST, OWN_URL][..], &[LIST, OWN_URL, EXISTING]] {
@@ -326,10 +327,10 @@ mod tests {
 
     #[test]
     fn an_old_list_is_no_contradiction() {
-        let mut cluster = founded("a=http://a:1,b=http://b:1,c=http://c:1", "t");
+        let mut cluster = bootstrapped("a=http://a:1,b=http://b:1,c=http://c:1", "t");
         let token = "--initial-cluster-token=t";
-        let founding = [LIST, OWN_URL, token];
-        assert_eq!(found(&cluster, &founding), [""; 0]);
+        let new_cluster = [LIST, OWN_URL, token];
+        assert_eq!(found(&cluster, &new_cluster), [""; 0]);
         // Whoever joined in place of c has a list without a common token.
         for (gone, new) in [("c", "d"), ("b", "e")] {
             let change = removed(&cluster.1, gone);
@@ -338,7 +339,7 @@ mod tests {
                 .1
                 .apply(&added(new.as_bytes()[0].into(), new), 1)
                 .unwrap();
-            assert_eq!(found(&cluster, &founding), [""; 0]);
+            assert_eq!(found(&cluster, &new_cluster), [""; 0]);
             assert_eq!(found(&cluster, &[LIST, OWN_URL, EXISTING]), [""; 0]);
         }
         let never = LIST.replace("c=http://c:1", "c=http://c:1,x=http://x:1");
@@ -350,7 +351,7 @@ mod tests {
 
     #[test]
     fn a_cluster_that_grew_may_be_listed_in_full() {
-        let mut cluster = founded("a=http://localhost:2380", DEFAULT_TOKEN);
+        let mut cluster = bootstrapped("a=http://localhost:2380", DEFAULT_TOKEN);
         let mut own = cluster.1.member(cluster.0.member_id).unwrap().clone();
         own.peer_urls = vec!["http://a:1".to_owned()];
         cluster
@@ -377,7 +378,7 @@ mod tests {
 
     #[test]
     fn a_cluster_version_that_was_exceeded_earlier_is_reported() {
-        let mut cluster = founded("a=http://a:1", DEFAULT_TOKEN);
+        let mut cluster = bootstrapped("a=http://a:1", DEFAULT_TOKEN);
         let limit = ["--cluster-version-max=3.6"];
         for (version, is_above) in [("3.0.0", false), ("3.6.0", false), ("3.7.0", true)] {
             cluster.1.set_version(version.to_owned());
@@ -388,7 +389,7 @@ mod tests {
 
     #[test]
     fn token_name_and_urls_are_compared_where_that_is_possible() {
-        let cluster = founded("a=http://a:1,b=http://b:1", DEFAULT_TOKEN);
+        let cluster = bootstrapped("a=http://a:1,b=http://b:1", DEFAULT_TOKEN);
         let list = "--initial-cluster=a=http://a:1,b=http://b:1";
         let token = "--initial-cluster-token=t";
         assert_eq!(

@@ -283,8 +283,8 @@ mod tests {
             write(name, authority.pem());
             authority
         });
-        type Flaw = fn(&mut CertificateParams);
-        let flaws: [(&str, Flaw); 7] = [
+        type PemDefect = fn(&mut CertificateParams);
+        let defects: [(&str, PemDefect); 7] = [
             ("good", |_| {}),
             ("of-ca", |_| {}),
             ("expired", |it| it.not_after = date_time_ymd(2001, 1, 1)),
@@ -299,9 +299,9 @@ mod tests {
                 *it = CertificateParams::new(["10.0.0.9".to_owned()]).unwrap()
             }),
         ];
-        for (name, flaw) in flaws {
+        for (name, defect) in defects {
             let mut params = CertificateParams::new(["10.0.0.1".to_owned()]).unwrap();
-            flaw(&mut params);
+            defect(&mut params);
             let issuer = if name == "of-ca" { &ca } else { &peer_ca };
             write(
                 name,

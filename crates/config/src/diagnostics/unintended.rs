@@ -164,7 +164,7 @@ pub(crate) fn odd_values(settings: &Settings, sources: &Sources<'_>) -> Vec<Line
             continue;
         }
         let value = row.value.to_string();
-        if let Some((text, fix)) = oddity(option, &value, &row.origin) {
+        if let Some((text, fix)) = suspicious_value(option, &value, &row.origin) {
             let line = Line::warn(text);
             let line = match set_by(option.name, &row.origin, sources) {
                 Some(set_by) => line.with("set-by", set_by),
@@ -201,7 +201,7 @@ fn odd_retention(settings: &Settings) -> Option<Line> {
     Some(Line::warn(text).with("fix", fix))
 }
 
-fn oddity(option: &Opt, value: &str, origin: &Origin) -> Option<(String, String)> {
+fn suspicious_value(option: &Opt, value: &str, origin: &Origin) -> Option<(String, String)> {
     let name = option.name;
     let write = |value: &str| match origin {
         Origin::Variable(variable) => format!("write {variable}={}", quoted(value)),

@@ -59,7 +59,7 @@ impl Machine {
             }),
             (EntryType::EntryConfChange, _) => Ok(self.apply_configuration_change(&entry.data)),
             (EntryType::EntryNormal | EntryType::EntryConfChangeV2, _) => {
-                Ok(refused(ApplyError::NotServed))
+                Ok(rejected(ApplyError::NotServed))
             }
         }
     }
@@ -69,15 +69,15 @@ impl Machine {
         self.time_milliseconds = header.time_milliseconds;
         let over_quota = match self.admit(header, &command) {
             Ok(over_quota) => over_quota,
-            Err(error) => return Ok(refused(error)),
+            Err(error) => return Ok(rejected(error)),
         };
         let outcome = match self.execute(command) {
             Ok(Ok(outcome)) => outcome,
-            Ok(Err(error)) => return Ok(refused(error)),
+            Ok(Err(error)) => return Ok(rejected(error)),
             Err(Fatal(MvccError::Store(error @ StoreError::DamagedRecord { .. })))
                 if self.is_alone() =>
             {
-                return Ok(refused(ApplyError::Damaged(error.to_string())));
+                return Ok(rejected(ApplyError::Damaged(error.to_string())));
             }
             Err(fatal) => return Err(fatal),
         };
@@ -169,10 +169,10 @@ impl Machine {
         let reads = self.mvcc.take_deferred();
         let is_whole = reads.is_empty();
         let deferred = |outline| Response::Deferred(Arc::new(Deferred::new(outline, reads)));
-        Ok(deterministic(done)?.map(|(answer, changes)| {
+        Ok(deterministic(done)?.map(|(result, changes)| {
             self.keep(&changes);
             Outcome {
-                response: match response(answer) {
+                response: match response(result) {
                     Response::Txn(txn) if !is_whole => deferred(Outline::Txn(txn)),
                     Response::DeleteRange(delete) if !is_whole => {
                         deferred(Outline::DeleteRange(delete))
@@ -323,7 +323,7 @@ impl Machine {
     }
 }
 
-fn refused(error: ApplyError) -> Applied {
+fn rejected(error: ApplyError) -> Applied {
     Applied {
         result: Err(error),
         changes: None,

@@ -280,9 +280,9 @@ fn a_term_starts_once() {
 }
 
 /// Storage in which every value written before startup is damaged.
-struct Damaged;
+struct CorruptSource;
 
-impl RevisionSource for Damaged {
+impl RevisionSource for CorruptSource {
     fn record(&self, revision: Revision) -> Result<Option<Bytes>, StoreError> {
         Err(StoreError::DamagedRecord {
             revision,
@@ -298,7 +298,7 @@ impl RevisionSource for Damaged {
 #[test]
 fn a_damaged_value_stops_neither_the_member_nor_what_does_not_depend_on_it() {
     let mut fixture = Fixture::new(None);
-    let values = Values::new(Some(std::sync::Arc::new(Damaged)), 2, 0);
+    let values = Values::new(Some(std::sync::Arc::new(CorruptSource)), 2, 0);
     let mut loader = Loader::default();
     loader.push(RowRef {
         revision: Revision::new(2, 0),
@@ -317,7 +317,7 @@ fn a_damaged_value_stops_neither_the_member_nor_what_does_not_depend_on_it() {
             ..put("lost", b"new", 0)
         })
     };
-    let is_damage = |applied: &super::Applied| match &applied.result {
+    let is_corruption = |applied: &super::Applied| match &applied.result {
         Err(ApplyError::Damaged(text)) => text.contains("key \"lost\" at revision 2"),
         _ => false,
     };
@@ -342,15 +342,15 @@ fn a_damaged_value_stops_neither_the_member_nor_what_does_not_depend_on_it() {
     // What it would write is unknown: it is rejected and changes nothing.
     for request in [lost(false, true), txn(vec![value_is("lost", b"x")])] {
         let applied = fixture.apply(request);
-        assert!(is_damage(&applied), "{:?}", applied.result);
+        assert!(is_corruption(&applied), "{:?}", applied.result);
         assert!(applied.changes.is_none());
     }
     // Only the response is unknown: the request is applied completely and reports the error.
     let applied = fixture.apply(txn(Vec::new()));
-    assert!(is_damage(&applied), "{:?}", applied.result);
+    assert!(is_corruption(&applied), "{:?}", applied.result);
     assert_eq!(applied.changes.unwrap().len(), 2);
     let applied = fixture.apply(lost(true, false));
-    assert!(is_damage(&applied), "{:?}", applied.result);
+    assert!(is_corruption(&applied), "{:?}", applied.result);
     assert_eq!(applied.changes.unwrap().len(), 1);
     // Now it is mended.
     let applied = fixture.apply(lost(true, false));
@@ -361,7 +361,7 @@ fn a_damaged_value_stops_neither_the_member_nor_what_does_not_depend_on_it() {
         voters: vec![1, 2, 3],
         ..Default::default()
     });
-    let values = Values::new(Some(std::sync::Arc::new(Damaged)), 9, 0);
+    let values = Values::new(Some(std::sync::Arc::new(CorruptSource)), 9, 0);
     let mut loader = Loader::default();
     loader.push(RowRef {
         revision: Revision::new(9, 0),

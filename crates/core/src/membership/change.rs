@@ -151,7 +151,7 @@ impl Membership {
             }
             ConfigurationChange::Update(update) => {
                 self.existing(MemberId(update.id))?;
-                self.refuse_shared_urls(update)?;
+                self.reject_shared_urls(update)?;
                 let member = self.existing(MemberId(update.id))?;
                 member.peer_urls.clone_from(&update.peer_urls);
                 Ok(vec![member.row()])
@@ -170,7 +170,7 @@ impl Membership {
         if self.members.contains_key(&member.id) {
             return Err(MembershipError::IdExists);
         }
-        self.refuse_shared_urls(member)?;
+        self.reject_shared_urls(member)?;
         if member.is_learner {
             let learners = self.members.values().filter(|m| m.is_learner).count();
             if learners + 1 > learners_max {
@@ -190,7 +190,7 @@ impl Membership {
             .ok_or(MembershipError::IdNotFound)
     }
 
-    fn refuse_shared_urls(&self, member: &Member) -> Result<(), MembershipError> {
+    fn reject_shared_urls(&self, member: &Member) -> Result<(), MembershipError> {
         let others = self.members.values().filter(|other| other.id != member.id);
         let taken: Vec<_> = others.flat_map(|other| &other.peer_urls).collect();
         match member.peer_urls.iter().any(|url| taken.contains(&url)) {

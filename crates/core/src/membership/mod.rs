@@ -18,7 +18,7 @@ use etcd_storage::store::{Bucket, BucketWrite};
 
 pub use change::{ConfigurationChange, MembershipError};
 pub use identity::{cluster_id, member_id};
-pub use quorum::{ChangeRefused, check_learner};
+pub use quorum::{ChangeRejected, check_learner};
 
 /// A member as stored in the members bucket and in configuration changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

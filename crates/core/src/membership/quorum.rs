@@ -16,7 +16,7 @@ const READY_PERCENT: u64 = 90;
 
 /// Why a membership change was not proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ChangeRefused {
+pub enum ChangeRejected {
     /// Too many members have never started.
     #[error("etcdserver: re-configuration failed due to not enough started members")]
     NotEnoughStarted,
@@ -44,7 +44,7 @@ impl Membership {
         change: &ConfigurationChange,
         own: MemberId,
         connected_for: impl Fn(MemberId) -> Option<Duration>,
-    ) -> Result<(), ChangeRefused> {
+    ) -> Result<(), ChangeRejected> {
         let voters = self.voters().count();
         let is_settled = |id| connected_for(id).is_some_and(|time| time > SETTLED_AFTER);
         let settled = self
@@ -57,7 +57,7 @@ impl Membership {
                 }
                 // The new member counts as unreachable.
                 if voters > 1 && settled.count() < quorum(voters + 1) {
-                    return Err(ChangeRefused::Unhealthy);
+                    return Err(ChangeRejected::Unhealthy);
                 }
             }
             ConfigurationChange::Promote(_) => self.check_started(None, 1, 1)?,
@@ -69,7 +69,7 @@ impl Membership {
                 // Removing an unreachable member does not endanger the quorum.
                 let is_active = *id == own || connected_for(*id).is_some();
                 if is_active && settled.count() < 1 + quorum(voters.saturating_sub(1)) {
-                    return Err(ChangeRefused::Unhealthy);
+                    return Err(ChangeRejected::Unhealthy);
                 }
             }
             ConfigurationChange::Update(_) => {}
@@ -83,7 +83,7 @@ impl Membership {
         leaving: Option<MemberId>,
         started: usize,
         joining: usize,
-    ) -> Result<(), ChangeRefused> {
+    ) -> Result<(), ChangeRejected> {
         let staying = || {
             self.voters()
                 .filter(|voter| Some(MemberId(voter.id)) != leaving)
@@ -94,7 +94,7 @@ impl Membership {
         let grows_from_one = joining == 1 && (started, members) == (1, 2);
         match started >= quorum(members) || grows_from_one {
             true => Ok(()),
-            false => Err(ChangeRefused::NotEnoughStarted),
+            false => Err(ChangeRejected::NotEnoughStarted),
         }
     }
 }
@@ -103,10 +103,10 @@ impl Membership {
 ///
 /// # Errors
 /// The learner has too little of the log.
-pub fn check_learner(learner_index: u64, leader_index: u64) -> Result<(), ChangeRefused> {
+pub fn check_learner(learner_index: u64, leader_index: u64) -> Result<(), ChangeRejected> {
     match u128::from(learner_index) * 100 >= u128::from(leader_index) * u128::from(READY_PERCENT) {
         true => Ok(()),
-        false => Err(ChangeRefused::LearnerNotReady),
+        false => Err(ChangeRejected::LearnerNotReady),
     }
 }
 
@@ -144,7 +144,7 @@ mod tests {
         members: &Membership,
         change: &ConfigurationChange,
         connected: &[u64],
-    ) -> Result<(), ChangeRefused> {
+    ) -> Result<(), ChangeRejected> {
         members.check_quorum(change, MemberId(1), |id| {
             let seconds = connected.get(id.0 as usize - 2)?;
             (*seconds > 0).then(|| Duration::from_secs(*seconds))
@@ -154,10 +154,10 @@ mod tests {
     /// Each answer was seen from a cluster of etcd 3.7.1 in that state.
     #[test]
     fn a_change_must_not_cost_the_quorum() {
-        const NOT_STARTED: Result<(), ChangeRefused> = Err(ChangeRefused::NotEnoughStarted);
-        const UNHEALTHY: Result<(), ChangeRefused> = Err(ChangeRefused::Unhealthy);
+        const NOT_STARTED: Result<(), ChangeRejected> = Err(ChangeRejected::NotEnoughStarted);
+        const UNHEALTHY: Result<(), ChangeRejected> = Err(ChangeRejected::Unhealthy);
         let remove = |id| Remove(MemberId(id));
-        for (members, change, connected, answer) in [
+        for (members, change, connected, response) in [
             (voters(1, 1), new(false), &[][..], Ok(())),
             (voters(1, 1), remove(1), &[], NOT_STARTED),
             // The second has yet to start.
@@ -184,7 +184,7 @@ mod tests {
             (voters(3, 1), Update(Member::default()), &[0, 0], Ok(())),
         ] {
             let judged = judge(&members, &change, connected);
-            assert_eq!(judged, answer, "{change:?} of {members:?}, {connected:?}");
+            assert_eq!(judged, response, "{change:?} of {members:?}, {connected:?}");
         }
     }
 
@@ -203,8 +203,8 @@ mod tests {
     #[test]
     fn a_learner_votes_once_it_has_most_of_the_log() {
         assert_eq!(check_learner(90, 100), Ok(()));
-        assert_eq!(check_learner(89, 100), Err(ChangeRefused::LearnerNotReady));
-        assert_eq!(check_learner(0, 1), Err(ChangeRefused::LearnerNotReady));
+        assert_eq!(check_learner(89, 100), Err(ChangeRejected::LearnerNotReady));
+        assert_eq!(check_learner(0, 1), Err(ChangeRejected::LearnerNotReady));
         assert_eq!(check_learner(u64::MAX, u64::MAX), Ok(()));
     }
 }

@@ -104,10 +104,10 @@ impl View {
                 true,
             )
         });
-        let (changes, damaged) = self.with_records(rows.collect(), from)?;
+        let (changes, corrupt) = self.with_records(rows.collect(), from)?;
         Ok(Changes {
             changes,
-            next: damaged.or(next).unwrap_or(self.revision + 1),
+            next: corrupt.or(next).unwrap_or(self.revision + 1),
         })
     }
 
@@ -124,11 +124,11 @@ impl View {
         };
         let matching = rows.into_iter().filter(|row| range.contains(&row.key));
         let matching = matching.map(|row| (row, false)).collect();
-        let (changes, damaged) = self.with_records(matching, from)?;
+        let (changes, corrupt) = self.with_records(matching, from)?;
         if self.values.pruned_revision() > from {
             return Err(MvccError::Compacted);
         }
-        let next = damaged.unwrap_or(next);
+        let next = corrupt.unwrap_or(next);
         Ok(Changes { changes, next })
     }
 
@@ -139,14 +139,14 @@ impl View {
         mut rows: Vec<(RevisionRow, bool)>,
         from: i64,
     ) -> Result<(Vec<PastChange>, Option<i64>), MvccError> {
-        let mut damaged = None;
+        let mut corrupt = None;
         let mut records = loop {
             let puts = rows.iter().filter(|(row, _)| !row.tombstone);
             let revisions: Vec<_> = puts.map(|(row, _)| row.revision).collect();
             match self.values.records(&revisions, false) {
                 Err(StoreError::DamagedRecord { revision, .. }) if revision.main > from => {
                     rows.retain(|(row, _)| row.revision.main < revision.main);
-                    damaged = Some(revision.main);
+                    corrupt = Some(revision.main);
                 }
                 read => break read?.into_iter(),
             }
@@ -166,7 +166,7 @@ impl View {
             }
             Ok(PastChange { row, record })
         });
-        Ok((changes.collect::<Result<_, MvccError>>()?, damaged))
+        Ok((changes.collect::<Result<_, MvccError>>()?, corrupt))
     }
 }
 

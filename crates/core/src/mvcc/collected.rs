@@ -265,7 +265,7 @@ fn next(row: &mut &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mvcc::fork::InTurn;
+    use crate::mvcc::fork::Sequential;
 
     fn sorted(keys: &[&[u8]]) -> Vec<(Vec<u8>, i64, bool)> {
         let mut rows = Collected::default();
@@ -273,7 +273,7 @@ mod tests {
             let head = Head::tombstone(Revision::new(number as i64, 0), 0);
             rows.push(key, head, false);
         }
-        let places = rows.sort(&InTurn);
+        let places = rows.sort(&Sequential);
         let row = |place: &RowPosition| {
             let (head, _) = rows.row(*place);
             (
@@ -338,7 +338,7 @@ mod tests {
         for (head, key) in heads.iter().zip([b"k".as_slice(), &long]) {
             rows.push(key, *head, head.version == 0);
         }
-        let places = rows.sort(&InTurn);
+        let places = rows.sort(&Sequential);
         for ((place, head), tombstone) in places.iter().zip(heads).zip([false, true]) {
             let (found, is_tombstone) = rows.row(*place);
             assert_eq!(format!("{found:?}"), format!("{head:?}"));

@@ -5,8 +5,8 @@
 use prost::Message;
 
 use super::MvccError;
-use super::answer::{About, Answer, KVS, Plan, RESPONSE_RANGE, RESPONSES};
 use super::read::StateReader;
+use super::response::{KVS, Plan, PlannedResponse, RESPONSE_RANGE, RESPONSES, ResponseSummary};
 use super::view::View;
 use etcd_base::pb::etcdserverpb::response_op::Response;
 use etcd_base::pb::etcdserverpb::{DeleteRangeResponse, RangeRequest, ResponseOp, TxnResponse};
@@ -88,7 +88,7 @@ impl Deferred {
     }
 
     /// Plans the whole response. Gives up once `wanted` returns that nobody is waiting for it.
-    pub fn answer(&self, wanted: &dyn Fn() -> bool) -> Result<Answer, MvccError> {
+    pub fn respond(&self, wanted: &dyn Fn() -> bool) -> Result<PlannedResponse, MvccError> {
         let mut planner = Planner {
             reads: &self.reads,
             position: 0,
@@ -98,7 +98,7 @@ impl Deferred {
             Outline::Txn(txn) => (planner.txn(txn)?, txn.succeeded, 0),
             Outline::DeleteRange(delete) => (planner.delete(delete)?, false, delete.deleted),
         };
-        let about = About {
+        let about = ResponseSummary {
             revision: self.revision,
             succeeded,
             nested: match &self.outline {
@@ -106,7 +106,7 @@ impl Deferred {
                 Outline::DeleteRange(_) => Vec::new(),
             },
             count,
-            ..About::default()
+            ..ResponseSummary::default()
         };
         Ok(plan.finish(about))
     }

@@ -10,9 +10,9 @@ pub trait Fork: Sync {
 }
 
 /// One after the other.
-pub(super) struct InTurn;
+pub(super) struct Sequential;
 
-impl Fork for InTurn {
+impl Fork for Sequential {
     fn both<A: Send, B: Send>(
         &self,
         first: impl FnOnce() -> A + Send,

@@ -8,7 +8,7 @@ use super::MvccError;
 use super::build::Builder;
 use super::collected::{Collected, RowPosition};
 use super::engine::{Mvcc, Pruning};
-use super::fork::{FORKED_ROWS_MIN, Fork, InTurn};
+use super::fork::{FORKED_ROWS_MIN, Fork, Sequential};
 use super::leaf::Head;
 use super::record::stored_bytes;
 use etcd_base::types::{LeaseId, Revision};
@@ -60,7 +60,7 @@ impl Loader {
     ///
     /// Resumes an unfinished compaction: [`Mvcc::prune`] then has work to do.
     pub fn finish(self, marks: CompactMarks, values: Arc<Values>) -> Result<Mvcc, MvccError> {
-        Ok(self.finish_on(&InTurn, marks, values)?.0)
+        Ok(self.finish_on(&Sequential, marks, values)?.0)
     }
 
     /// The same on several cores. Also returns the keys that are attached to leases.

@@ -6,7 +6,7 @@
 //! reference counts, so readers and the writer never wait for each other.
 //!
 //! Reading order: `range.rs` (key ranges of requests), `keys.rs`, `history.rs`, `leaf.rs`, `tree.rs` (the index),
-//! `read.rs` (ranges), `answer.rs` (encoded responses), `engine.rs` and `write.rs` (writes), `txn.rs`, `deferred.rs`, `prune.rs`
+//! `read.rs` (ranges), `response.rs` (encoded responses), `engine.rs` and `write.rs` (writes), `txn.rs`, `deferred.rs`, `prune.rs`
 //! (compaction), `view.rs` and its uses: `stream.rs`, `changes.rs`, `hash.rs`, `work.rs` (cost estimates), `usage.rs`
 //! (space usage), `levels.rs` (keys as a tree of paths), `search.rs`, `versions.rs` (history of a key), `tally.rs` and `growth.rs` (for quotas).
 //!
@@ -16,7 +16,6 @@
 //! Deliberately absent: leases (the caller checks that a put's lease exists, and updates attachments from the changes),
 //! permissions, quotas, watchers.
 
-mod answer;
 mod build;
 mod changes;
 mod check;
@@ -38,6 +37,7 @@ mod range;
 mod read;
 mod reclaim;
 mod record;
+mod response;
 mod search;
 mod stream;
 mod tally;
@@ -56,7 +56,6 @@ mod script;
 #[cfg(test)]
 mod tests;
 
-pub use answer::{About, Answer};
 pub use changes::PastChange;
 pub use check::{
     RequestError, check_delete, check_put, check_range, check_range_stream, check_txn,
@@ -70,6 +69,7 @@ pub use levels::Visible;
 pub use load::{CompactMarks, Loader};
 pub use operations::Operations;
 pub use range::{KeyRange, RangeEnd};
+pub use response::{PlannedResponse, ResponseSummary};
 pub use stream::RangeStream;
 pub use tally::Tallies;
 pub use txn::{is_read_only, is_serializable, nested_outcomes};

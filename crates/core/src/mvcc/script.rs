@@ -69,11 +69,11 @@ impl Script {
                 let view = self.view(args)?;
                 let request = args.range()?;
                 let response = view.range(&request)?;
-                let answer = view.answer_range(&request, &|| true)?;
-                assert_eq!(answer.about.pairs, [response.kvs.len()]);
-                assert_eq!(answer.about.count, response.count);
-                let answer: RangeResponse = answer.finish(&view.values, 1)?;
-                assert_eq!(answer, response, "{request:?}, encoded");
+                let result = view.range_response(&request, &|| true)?;
+                assert_eq!(result.about.pairs, [response.kvs.len()]);
+                assert_eq!(result.about.count, response.count);
+                let result: RangeResponse = result.finish(&view.values, 1)?;
+                assert_eq!(result, response, "{request:?}, encoded");
                 Ok(range_text(&response))
             }
             "txn" => {
@@ -85,8 +85,8 @@ impl Script {
             "read-txn" => {
                 let request = args.txn()?;
                 let view = self.mvcc.view();
-                let answer = view.answer_txn(&request, &|| true)?;
-                Ok(txn_text(&answer.finish(&view.values, 1)?))
+                let result = view.txn_response(&request, &|| true)?;
+                Ok(txn_text(&result.finish(&view.values, 1)?))
             }
             "compact" => {
                 let (revision, previous) = (args.number("")?, self.mvcc.compact_revision());

@@ -99,20 +99,20 @@ mod tests {
             "/a/web/1", "/a/x", "/b", "/c/web", "/d", "/e", "web", "web/2",
         ];
         let mvcc = store(&names.map(|name| (name, 1)));
-        let (mut answers, mut next) = (Vec::new(), Bytes::new());
+        let (mut responses, mut next) = (Vec::new(), Bytes::new());
         loop {
             let text = "web".into();
             let mut search = mvcc
                 .view()
                 .everything()
                 .search(SearchRequest { text, next });
-            if !answers.is_empty() {
+            if !responses.is_empty() {
                 search.step();
             }
-            let answer = search.finish();
-            assert_eq!(answer.total, 8);
-            answers.push((answer.searched, answer.keys));
-            next = answer.next;
+            let response = search.finish();
+            assert_eq!(response.total, 8);
+            responses.push((response.searched, response.keys));
+            next = response.next;
             if next.is_empty() {
                 break;
             }
@@ -124,6 +124,6 @@ mod tests {
             (6, keys(&["/c/web"])),
             (8, keys(&[])),
         ];
-        assert_eq!(answers, expected);
+        assert_eq!(responses, expected);
     }
 }

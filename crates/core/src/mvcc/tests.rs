@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use proptest::prelude::*;
 
-use super::fork::InTurn;
+use super::fork::Sequential;
 use super::hash::Hashing;
 use super::leaf::{Head, LEAF_KEYS_MAX};
 use super::model::{LEASE, Model};
@@ -284,18 +284,18 @@ impl World {
             Step::Hold => self.held.push((self.mvcc.view(), self.model.clone())),
             Step::Range(request) => self.read(|view, model| {
                 seen(view, view.range(request), model.range(request));
-                let answer = view.answer_range(request, &|| true);
-                let answer = answer.and_then(|answer| answer.finish(&view.values, 20));
-                seen(view, answer, model.range(request));
+                let response = view.range_response(request, &|| true);
+                let response = response.and_then(|response| response.finish(&view.values, 20));
+                seen(view, response, model.range(request));
             }),
             Step::Stream(request, keys) => self.read(|view, model| {
                 stream(view, model, request, *keys);
             }),
             Step::ReadTxn(request) => self.read(|view, model| {
                 assert!(is_read_only(request));
-                let answer = view.answer_txn(request, &|| true);
-                let answer = answer.and_then(|answer| answer.finish(&view.values, 20));
-                seen(view, answer, model.clone().txn(request));
+                let response = view.txn_response(request, &|| true);
+                let response = response.and_then(|response| response.finish(&view.values, 20));
+                seen(view, response, model.clone().txn(request));
             }),
             Step::Changes(key, end, back, max) => {
                 let from = self.model.revision - back;
@@ -344,10 +344,10 @@ impl World {
         if reads.is_empty() {
             return Ok((response, changes));
         }
-        let answer = Deferred::new(outline(response), reads)
-            .answer(&|| true)
+        let result = Deferred::new(outline(response), reads)
+            .respond(&|| true)
             .unwrap();
-        Ok((answer.finish(&self.values, 20).unwrap(), changes))
+        Ok((result.finish(&self.values, 20).unwrap(), changes))
     }
 
     fn applied<R: std::fmt::Debug + PartialEq>(
@@ -425,7 +425,7 @@ impl World {
         other.iter().for_each(|row| newer.push(row.into()));
         loader.append(newer);
         let stored = self.mvcc.stored_bytes();
-        let loaded = loader.finish_on(&InTurn, marks, self.values.clone());
+        let loaded = loader.finish_on(&Sequential, marks, self.values.clone());
         let (mvcc, leased) = loaded.unwrap();
         self.mvcc = mvcc;
         let leased = leased.into_iter().map(|(key, lease)| {

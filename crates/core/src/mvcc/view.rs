@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::MvccError;
-use super::answer::Answer;
 use super::read::{ALWAYS, StateReader};
+use super::response::PlannedResponse;
 use super::tree::Tree;
 use etcd_base::pb::KeyValue;
 use etcd_base::pb::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest};
@@ -44,24 +44,24 @@ impl View {
     }
 
     /// Plans the response to a range request. Gives up once `wanted` returns that nobody is waiting for it.
-    pub fn answer_range(
+    pub fn range_response(
         &self,
         request: &RangeRequest,
         wanted: &dyn Fn() -> bool,
-    ) -> Result<Answer, MvccError> {
+    ) -> Result<PlannedResponse, MvccError> {
         let reader = self.reader();
-        StateReader { wanted, ..reader }.answer_range(request)
+        StateReader { wanted, ..reader }.range_response(request)
     }
 
     /// Plans the response to a transaction for which [`is_read_only`](super::is_read_only) is true, like
-    /// [`View::answer_range`].
-    pub fn answer_txn(
+    /// [`View::range_response`].
+    pub fn txn_response(
         &self,
         request: &TxnRequest,
         wanted: &dyn Fn() -> bool,
-    ) -> Result<Answer, MvccError> {
+    ) -> Result<PlannedResponse, MvccError> {
         let reader = self.reader();
-        StateReader { wanted, ..reader }.answer_txn(request)
+        StateReader { wanted, ..reader }.txn_response(request)
     }
 
     /// A key's pair at a main revision; 0 or less for the current one.

@@ -105,7 +105,7 @@ impl WriteTxn<'_> {
         };
         let previous = match request.ignore_value {
             true => previous?,
-            false => self.for_answer(previous)?,
+            false => self.for_response(previous)?,
         };
         let value = match &previous {
             Some(pair) if request.ignore_value => pair.fields().value,
@@ -182,7 +182,7 @@ impl WriteTxn<'_> {
             ControlFlow::<()>::Continue(())
         });
         let mut prev_kvs = Ok(Vec::new());
-        if request.prev_kv && self.affords(revisions.len() as u64 + bytes_work(bytes)) {
+        if request.prev_kv && self.try_charge(revisions.len() as u64 + bytes_work(bytes)) {
             prev_kvs = self.reader().records(&revisions, at);
         } else if request.prev_kv {
             self.defer(RangeRequest {
@@ -192,7 +192,7 @@ impl WriteTxn<'_> {
             });
         }
         self.reads += 1;
-        let prev_kvs = self.for_answer(prev_kvs)?;
+        let prev_kvs = self.for_response(prev_kvs)?;
         for key in &keys {
             self.delete(key);
         }
@@ -245,23 +245,23 @@ impl WriteTxn<'_> {
             })
         });
         self.reads += 1;
-        self.for_answer(response)
+        self.for_response(response)
     }
 
     /// `None` if the range is too expensive.
     fn eager_range(&mut self, request: &RangeRequest) -> Result<Option<RangeResponse>, MvccError> {
-        if !self.affords(self.reader().range_work(request)) {
+        if !self.try_charge(self.reader().range_work(request)) {
             return Ok(None);
         }
         let at = self.reader().at(request.revision)?;
         let picked = self.reader().pick(request, at)?;
-        let is_affordable = self.affords(bytes_work(picked.record_bytes()));
+        let is_affordable = self.try_charge(bytes_work(picked.record_bytes()));
         is_affordable
             .then(|| self.reader().response(picked, at))
             .transpose()
     }
 
-    fn affords(&mut self, work: u64) -> bool {
+    fn try_charge(&mut self, work: u64) -> bool {
         let left = self.eager_work.checked_sub(work);
         self.eager_work = left.unwrap_or(self.eager_work);
         left.is_some()
@@ -282,7 +282,7 @@ impl WriteTxn<'_> {
 
     /// Handles a read that only the response needs. If a record is damaged, the result is empty and the error is
     /// reported with the response.
-    fn for_answer<T: Default>(&mut self, read: Result<T, MvccError>) -> Result<T, MvccError> {
+    fn for_response<T: Default>(&mut self, read: Result<T, MvccError>) -> Result<T, MvccError> {
         match read {
             Err(MvccError::Store(error @ StoreError::DamagedRecord { .. })) => {
                 self.mvcc.unread.get_or_insert(error);

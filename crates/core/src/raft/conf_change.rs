@@ -17,7 +17,7 @@ const KIND_MAX: i32 = 3;
 
 /// Why a configuration change was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ConfChangeRefused {
+pub enum ConfChangeRejected {
     /// The payload is not a `ConfChange`, or has a type that etcd does not use.
     #[error("not a configuration change: {0}")]
     Malformed(String),
@@ -27,19 +27,19 @@ pub enum ConfChangeRefused {
 }
 
 /// Decodes and validates a payload.
-pub(super) fn decode(data: &Bytes) -> Result<ConfChange, ConfChangeRefused> {
+pub(super) fn decode(data: &Bytes) -> Result<ConfChange, ConfChangeRejected> {
     let change = ConfChange::decode(data.clone())
-        .map_err(|error| ConfChangeRefused::Malformed(error.to_string()))?;
+        .map_err(|error| ConfChangeRejected::Malformed(error.to_string()))?;
     check(&change)?;
     Ok(change)
 }
 
 /// Rejects types that etcd does not use.
-pub(super) fn check(change: &ConfChange) -> Result<(), ConfChangeRefused> {
+pub(super) fn check(change: &ConfChange) -> Result<(), ConfChangeRejected> {
     if (0..=KIND_MAX).contains(&change.change_type) {
         Ok(())
     } else {
-        Err(ConfChangeRefused::Malformed(format!(
+        Err(ConfChangeRejected::Malformed(format!(
             "unknown kind {}",
             change.change_type
         )))

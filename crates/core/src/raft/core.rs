@@ -14,7 +14,7 @@ use raft_proto::eraftpb::{
     ConfChange, ConfState, Entry, EntryType, HardState, Message, MessageType,
 };
 
-use super::conf_change::{self, ConfChangeRefused};
+use super::conf_change::{self, ConfChangeRejected};
 use super::config::Config;
 use super::lines::{LineKind, LineLevel, Lines};
 use super::links::{Connectivity, Links};
@@ -22,7 +22,7 @@ use super::log::Log;
 use super::output::{CoreStatus, MemberProgress, Output, Role, SoftState, Write};
 use super::priorities::Preference;
 use super::reads::{self, Reads};
-use super::refused::ProposalRefused;
+use super::rejected::ProposalRejected;
 use super::restore::{self, CoreError, Restored};
 use super::succession::Succession;
 use super::suspicion::{Failover, HEAD_START_TICKS};
@@ -176,14 +176,14 @@ impl Core {
         let view = self.read_view();
         self.reads.tick(&view, self.config.lag_ticks());
         self.settle_election_timeout();
-        let patience = self.config.election_ticks;
+        let timeout = self.config.election_ticks;
         let is_disk_hung = self.outstanding.front_mut().is_some_and(|write| {
             write.age_ticks += 1;
-            write.age_ticks > patience
+            write.age_ticks > timeout
         });
         self.preference.has_stalled |= is_leader && is_disk_hung;
         if self.is_leaving || is_disk_hung {
-            self.hand_over();
+            self.transfer_to_any();
         }
         self.links.tick(self.config.lag_ticks());
         self.tick_succession();
@@ -246,7 +246,7 @@ impl Core {
         let is_notice = self.is_commit_notice(&message);
         let result = self.node.step(message).map_err(|error| match error {
             ::raft::Error::StepPeerNotFound => Rejected::NotMember(from),
-            ::raft::Error::ProposalDropped => Rejected::Proposal(ProposalRefused::TooLarge),
+            ::raft::Error::ProposalDropped => Rejected::Proposal(ProposalRejected::TooLarge),
             error => Rejected::Raft(error.to_string()),
         });
         self.node.raft.check_quorum = true;
@@ -291,13 +291,13 @@ impl Core {
     ///
     /// # Errors
     /// The reason if not.
-    pub fn can_propose(&self) -> Result<(), ProposalRefused> {
+    pub fn can_propose(&self) -> Result<(), ProposalRejected> {
         let raft = &self.node.raft;
         match raft.state {
-            Role::Leader if raft.lead_transferee.is_some() => Err(ProposalRefused::Transferring),
+            Role::Leader if raft.lead_transferee.is_some() => Err(ProposalRejected::Transferring),
             Role::Leader => Ok(()),
             Role::Follower if raft.leader_id != 0 && !self.suspects(self.soft_state()) => Ok(()),
-            _ => Err(ProposalRefused::NoLeader),
+            _ => Err(ProposalRejected::NoLeader),
         }
     }
 
@@ -311,14 +311,14 @@ impl Core {
 
     /// Begins to hand over if another member's proposal removes this one, which leads. The next leader then takes the proposal.
     /// Otherwise there would be no leader for an election timeout.
-    pub(super) fn make_way(&mut self, proposal: &Message) {
+    pub(super) fn transfer_before_removal(&mut self, proposal: &Message) {
         let own = self.node.raft.id;
         let removes_leader = proposal.entries.iter().any(|entry| {
             let change = is_conf_change(entry).then(|| conf_change::decode(&entry.data));
             matches!(change, Some(Ok(change)) if conf_change::removes(&change, own))
         });
         if removes_leader && self.can_take(proposal) {
-            self.hand_over();
+            self.transfer_to_any();
         }
     }
 
@@ -326,7 +326,7 @@ impl Core {
     ///
     /// # Errors
     /// The entries were rejected.
-    pub fn propose(&mut self, payloads: Vec<Bytes>) -> Result<(), ProposalRefused> {
+    pub fn propose(&mut self, payloads: Vec<Bytes>) -> Result<(), ProposalRejected> {
         if payloads.is_empty() {
             return Ok(());
         }
@@ -342,12 +342,12 @@ impl Core {
     ///
     /// # Errors
     /// The change was rejected.
-    pub fn propose_conf_change(&mut self, payload: Bytes) -> Result<(), ProposalRefused> {
-        conf_change::decode(&payload).map_err(|_| ProposalRefused::Malformed)?;
+    pub fn propose_conf_change(&mut self, payload: Bytes) -> Result<(), ProposalRejected> {
+        conf_change::decode(&payload).map_err(|_| ProposalRejected::Malformed)?;
         self.can_propose()?;
         let raft = &self.node.raft;
         if raft.state == Role::Leader && raft.has_pending_conf() {
-            return Err(ProposalRefused::PendingConfChange);
+            return Err(ProposalRejected::PendingConfChange);
         }
         let entry_type = EntryType::EntryConfChange as i32;
         self.propose_entries(vec![Entry {
@@ -357,7 +357,7 @@ impl Core {
         }])
     }
 
-    fn propose_entries(&mut self, entries: Vec<Entry>) -> Result<(), ProposalRefused> {
+    fn propose_entries(&mut self, entries: Vec<Entry>) -> Result<(), ProposalRejected> {
         self.can_propose()?;
         let mut message = Message {
             from: self.config.id,
@@ -375,7 +375,7 @@ impl Core {
         // Other reasons for which `raft` drops proposals were excluded above.
         self.node
             .step(message)
-            .map_err(|_| ProposalRefused::TooLarge)
+            .map_err(|_| ProposalRejected::TooLarge)
     }
 
     /// Requests the index that a linearizable read must wait for. The ticket is returned once in `Output::reads`. It
@@ -423,7 +423,7 @@ impl Core {
     pub fn apply_conf_change(
         &mut self,
         change: &ConfChange,
-    ) -> Result<ConfState, ConfChangeRefused> {
+    ) -> Result<ConfState, ConfChangeRejected> {
         conf_change::check(change)?;
         if !conf_change::concerns_raft(change) {
             return Ok(self.conf_state());
@@ -431,7 +431,7 @@ impl Core {
         let conf_state = self
             .node
             .apply_conf_change(change)
-            .map_err(|error| ConfChangeRefused::Contradiction(error.to_string()))?;
+            .map_err(|error| ConfChangeRejected::Contradiction(error.to_string()))?;
         self.lines.configuration(&conf_state);
         self.shared_commit = self.node.raft.raft_log.committed;
         self.snapshots_asked
@@ -454,9 +454,9 @@ impl Core {
     }
 
     /// Moves leadership to another member: the best one if this member leads, otherwise this one if it is fit to lead.
-    pub fn relieve_leader(&mut self) {
+    pub fn request_leadership_transfer(&mut self) {
         if self.node.raft.state == Role::Leader {
-            self.hand_over();
+            self.transfer_to_any();
         } else if self.is_fit_to_lead() {
             self.node.transfer_leader(self.config.id);
         }
@@ -465,16 +465,22 @@ impl Core {
     /// Prepares for shutdown: if this member leads, it transfers leadership as soon as another member can take over.
     pub fn leave(&mut self) {
         self.is_leaving = true;
-        self.hand_over();
+        self.transfer_to_any();
     }
 
     /// Skips most of an election timeout unless there is a leader. Members that start together need not wait for one.
-    pub fn hurry(&mut self) {
+    pub fn fast_forward_election(&mut self) {
         let raft = &mut self.node.raft;
         if raft.state == Role::Follower && raft.leader_id == 0 {
             let passed = self.config.election_ticks.saturating_sub(2);
             raft.election_elapsed = raft.election_elapsed.max(passed);
         }
+    }
+
+    /// The name of [`Self::fast_forward_election`] in earlier releases.
+    #[doc(hidden)]
+    pub fn hurry(&mut self) {
+        self.fast_forward_election()
     }
 
     /// Whether this member is a learner.
@@ -530,7 +536,7 @@ impl Core {
             || self.install.is_some()
             || self.reads.has_ready()
             || self.reads.can_open(&view)
-            || self.node.store().has_wishes()
+            || self.node.store().has_requests()
             || !self.lines.is_empty()
     }
 
@@ -682,7 +688,7 @@ impl Core {
 
         if must_write {
             let mut hard_state = self.node.raft.hard_state();
-            let is_news = hard_state != self.written;
+            let has_changed = hard_state != self.written;
             self.written.clone_from(&hard_state);
             self.outstanding.push_back(Outstanding {
                 number,
@@ -697,7 +703,7 @@ impl Core {
                 number,
                 snapshot,
                 entries,
-                hard_state: is_news.then_some(hard_state),
+                hard_state: has_changed.then_some(hard_state),
                 // A snapshot can only be sent with its database, which the owner adds to messages of outputs.
                 messages: match late.iter().any(is_snapshot) {
                     true => Vec::new(),
@@ -737,7 +743,7 @@ impl Core {
             if is_acknowledgement(&message) {
                 self.acknowledged = (message.term, message.index);
             }
-            if may_leave(&message, self.persisted_term) || is_planted(Fault::SendBeforeSync) {
+            if can_send(&message, self.persisted_term) || is_planted(Fault::SendBeforeSync) {
                 output.messages.push(message);
             } else {
                 late.push(message);
@@ -845,7 +851,7 @@ fn is_conf_change(entry: &Entry) -> bool {
 }
 
 /// Whether a message promises nothing that is not on disk yet.
-fn may_leave(message: &Message, persisted_term: u64) -> bool {
+fn can_send(message: &Message, persisted_term: u64) -> bool {
     match message.get_msg_type() {
         MessageType::MsgHeartbeatResponse
         | MessageType::MsgPropose

@@ -18,9 +18,9 @@ use super::config::Config;
 use super::core::Core;
 use super::lines::LogLine;
 use super::output::{Fetch, Output, Role, SoftState, Write};
-use super::pending::{Pending, Refusals};
+use super::pending::{Pending, Rejections};
 use super::proposal::{Accepted, Interest, Proposal, Proposer};
-use super::refused::{ProposalRefused, Refused};
+use super::rejected::{ProposalRejected, RequestRejected};
 use super::restore::{CoreError, Restored};
 use super::validate::Rejected;
 use etcd_base::fault::{Fault, is_planted};
@@ -52,9 +52,9 @@ pub struct Actions<W, R> {
     /// Afterwards apply these in order, each with its waiting caller, then call [`Driver::applied`].
     pub committed: Vec<(Entry, Option<W>)>,
     /// Writers that get no entry.
-    pub refused: Vec<(W, Refused)>,
+    pub refused: Vec<(W, RequestRejected)>,
     /// Readers that may proceed, or that never will.
-    pub readers: Vec<(R, Result<(), Refused>)>,
+    pub readers: Vec<(R, Result<(), RequestRejected>)>,
     /// Set if term, role or leader has changed.
     pub state: Option<SoftState>,
     /// Read from disk, then call [`Core::fetched`].
@@ -81,7 +81,7 @@ pub struct Driver<W, R> {
     pub core: Core,
     /// Ticks since the start.
     now: u64,
-    patience_ticks: u64,
+    timeout_ticks: u64,
     /// Number of proposals accepted so far.
     accepted: u64,
     /// Proposals not in the log yet, oldest first.
@@ -109,12 +109,12 @@ pub struct Driver<W, R> {
     /// Index of the last committed entry.
     committed: u64,
     /// Index of the last entry returned to be applied.
-    handed_over: u64,
+    delivered: u64,
     applied: u64,
     /// Whether entries committed before the start are still being applied.
     is_starting: bool,
-    refused: Refusals<W>,
-    readers: Vec<(R, Result<(), Refused>)>,
+    rejected: Rejections<W>,
+    readers: Vec<(R, Result<(), RequestRejected>)>,
 }
 
 impl<W: Proposer, R> Driver<W, R> {
@@ -123,14 +123,14 @@ impl<W: Proposer, R> Driver<W, R> {
     /// # Errors
     /// See [`Core::new`].
     pub fn new(config: Config, restored: Restored) -> Result<Self, CoreError> {
-        let patience_ticks = config.request_ticks;
+        let timeout_ticks = config.request_ticks;
         let applied = restored.applied;
         let core = Core::new(config, restored)?;
         let committed = core.hard_state().commit.max(applied);
         Ok(Self {
             core,
             now: 0,
-            patience_ticks,
+            timeout_ticks,
             accepted: 0,
             proposals: VecDeque::new(),
             changes: VecDeque::new(),
@@ -145,10 +145,10 @@ impl<W: Proposer, R> Driver<W, R> {
             confirmed: Vec::new(),
             tickets: 0,
             committed,
-            handed_over: applied.saturating_sub(u64::from(is_planted(Fault::ApplyTwice))),
+            delivered: applied.saturating_sub(u64::from(is_planted(Fault::ApplyTwice))),
             applied,
             is_starting: true,
-            refused: Vec::new(),
+            rejected: Vec::new(),
             readers: Vec::new(),
         })
     }
@@ -157,12 +157,12 @@ impl<W: Proposer, R> Driver<W, R> {
     pub fn tick(&mut self) {
         self.now += 1;
         self.core.tick();
-        self.pending.expire(self.now, &mut self.refused);
+        self.pending.expire(self.now, &mut self.rejected);
         for waiting in [&mut self.proposals, &mut self.changes] {
             while waiting.front().is_some_and(|it| it.deadline <= self.now) {
                 let late = waiting.pop_front();
-                self.refused
-                    .extend(late.map(|late| (late.proposal.waiter, Refused::NoLeader)));
+                self.rejected
+                    .extend(late.map(|late| (late.proposal.waiter, RequestRejected::NoLeader)));
             }
         }
         self.expire_readers();
@@ -181,7 +181,7 @@ impl<W: Proposer, R> Driver<W, R> {
         if is_proposal {
             // Those that wait come first.
             self.pass_on();
-            self.core.make_way(&message);
+            self.core.transfer_before_removal(&message);
         }
         let is_early = is_proposal
             && !self.core.can_take(&message)
@@ -191,7 +191,7 @@ impl<W: Proposer, R> Driver<W, R> {
             return self.core.step(message);
         }
         self.forwarded_bytes += bytes(&message);
-        let deadline = self.now + self.patience_ticks;
+        let deadline = self.now + self.timeout_ticks;
         self.forwarded.push((deadline, message));
         Ok(())
     }
@@ -239,17 +239,19 @@ impl<W: Proposer, R> Driver<W, R> {
         let not_applied = self.committed.saturating_sub(self.applied);
         let waiting = self.proposals.len() + self.changes.len();
         if not_applied + waiting as u64 > APPLY_GAP_MAX {
-            self.refused.push((proposal.waiter, Refused::TooMany));
+            self.rejected
+                .push((proposal.waiter, RequestRejected::TooMany));
             return None;
         }
         if !proposal.is_allowed(self.core.soft_state()) {
-            self.refused.push((proposal.waiter, Refused::LeaderChanged));
+            self.rejected
+                .push((proposal.waiter, RequestRejected::LeaderChanged));
             return None;
         }
         self.accepted += 1;
         Some(Accepted {
             sequence: self.accepted,
-            deadline: self.now + self.patience_ticks,
+            deadline: self.now + self.timeout_ticks,
             is_conf_change,
             proposal,
         })
@@ -266,7 +268,7 @@ impl<W: Proposer, R> Driver<W, R> {
     }
 
     fn add_reader(&mut self, waiter: R, needs_state: bool) {
-        let deadline = self.now + self.patience_ticks;
+        let deadline = self.now + self.timeout_ticks;
         self.new_readers.push(Reader {
             deadline,
             needs_state,
@@ -299,7 +301,7 @@ impl<W: Proposer, R> Driver<W, R> {
         let oldest = asked.chain(self.new_readers.first()).next()?;
         Some((
             self.tickets,
-            self.now + self.patience_ticks - oldest.deadline,
+            self.now + self.timeout_ticks - oldest.deadline,
         ))
     }
 
@@ -315,7 +317,7 @@ impl<W: Proposer, R> Driver<W, R> {
     /// Returns the work caused by inputs since the last call. Call it until it returns `None`.
     pub fn take_actions(&mut self) -> Option<Actions<W, R>> {
         self.start();
-        self.refuse_outdated();
+        self.reject_outdated();
         self.pass_on();
         self.drop_abandoned();
         self.append_change();
@@ -338,21 +340,21 @@ impl<W: Proposer, R> Driver<W, R> {
             }
         }
         self.release_readers();
-        if !has_output && self.refused.is_empty() && self.readers.is_empty() {
+        if !has_output && self.rejected.is_empty() && self.readers.is_empty() {
             return None;
         }
         let last = output.committed.last().map(|entry| entry.index);
         self.committed = last.or(output.install).unwrap_or(self.committed);
         if let Some(index) = output.install {
             let term = self.core.term_at(index);
-            self.pending.skip_to(index, term, &mut self.refused);
+            self.pending.skip_to(index, term, &mut self.rejected);
             self.propose_again(term.unwrap_or(0));
         }
-        let committed = self.hand_over(output.committed);
+        let committed = self.deliver(output.committed);
         let by_write = output.write.as_ref().map(|write| &write.entries[..]);
         let committed_by_write = match by_write {
-            Some(entries) if self.core.commits_alone(self.handed_over, entries) => {
-                self.hand_over(entries.to_vec())
+            Some(entries) if self.core.commits_alone(self.delivered, entries) => {
+                self.deliver(entries.to_vec())
             }
             _ => Vec::new(),
         };
@@ -362,7 +364,7 @@ impl<W: Proposer, R> Driver<W, R> {
             install: output.install,
             committed_by_write,
             committed,
-            refused: std::mem::take(&mut self.refused),
+            refused: std::mem::take(&mut self.rejected),
             readers: std::mem::take(&mut self.readers),
             state: output.state,
             fetches: output.fetches,
@@ -372,10 +374,10 @@ impl<W: Proposer, R> Driver<W, R> {
     }
 
     /// Finds the callers of entries, without those that were returned before.
-    fn hand_over(&mut self, mut entries: Vec<Entry>) -> Vec<(Entry, Option<W>)> {
-        entries.retain(|entry| entry.index > self.handed_over);
+    fn deliver(&mut self, mut entries: Vec<Entry>) -> Vec<(Entry, Option<W>)> {
+        entries.retain(|entry| entry.index > self.delivered);
         if let Some(last) = entries.last() {
-            self.handed_over = last.index;
+            self.delivered = last.index;
         }
         let take = |entry| {
             let waiter = self.pending.take(&entry);
@@ -392,7 +394,7 @@ impl<W: Proposer, R> Driver<W, R> {
     fn propose_again(&mut self, term: u64) {
         for dead in self
             .pending
-            .reach(term, &mut self.refused)
+            .reach(term, &mut self.rejected)
             .into_iter()
             .rev()
         {
@@ -404,8 +406,8 @@ impl<W: Proposer, R> Driver<W, R> {
                 self.proposals.push_front(dead);
                 self.is_stalled = true;
             } else {
-                self.refused
-                    .push((dead.proposal.waiter, Refused::LeaderChanged));
+                self.rejected
+                    .push((dead.proposal.waiter, RequestRejected::LeaderChanged));
             }
         }
     }
@@ -423,8 +425,8 @@ impl<W: Proposer, R> Driver<W, R> {
                 .partition(|it| it.proposal.waiter.interest() == Interest::Abandoned);
             *waiting = kept;
             let abandoned = VecDeque::into_iter(abandoned).map(|it| it.proposal.waiter);
-            self.refused
-                .extend(abandoned.map(|waiter| (waiter, Refused::LeaderChanged)));
+            self.rejected
+                .extend(abandoned.map(|waiter| (waiter, RequestRejected::LeaderChanged)));
         }
     }
 
@@ -438,7 +440,7 @@ impl<W: Proposer, R> Driver<W, R> {
     }
 
     /// Rejects proposals whose leader has lost its leadership.
-    fn refuse_outdated(&mut self) {
+    fn reject_outdated(&mut self) {
         let state = self.core.soft_state();
         let before = std::mem::replace(&mut self.state, state);
         if before == state {
@@ -451,8 +453,8 @@ impl<W: Proposer, R> Driver<W, R> {
         let (kept, late): (_, VecDeque<_>) = waiting.partition(|it| it.proposal.is_allowed(state));
         self.proposals = kept;
         let late = late.into_iter().map(|it| it.proposal.waiter);
-        self.refused
-            .extend(late.map(|waiter| (waiter, Refused::LeaderChanged)));
+        self.rejected
+            .extend(late.map(|waiter| (waiter, RequestRejected::LeaderChanged)));
     }
 
     /// Appends all waiting proposals at once, which takes a single write and one message per follower.
@@ -486,9 +488,9 @@ impl<W: Proposer, R> Driver<W, R> {
         let outcome = self.core.propose_conf_change(change.proposal.data.clone());
         let is_early = matches!(
             outcome,
-            Err(ProposalRefused::NoLeader
-                | ProposalRefused::Transferring
-                | ProposalRefused::PendingConfChange)
+            Err(ProposalRejected::NoLeader
+                | ProposalRejected::Transferring
+                | ProposalRejected::PendingConfChange)
         );
         if !is_early && let Some(change) = self.changes.pop_front() {
             self.proposed(index, change, outcome);
@@ -500,12 +502,12 @@ impl<W: Proposer, R> Driver<W, R> {
         &mut self,
         index: u64,
         accepted: Accepted<W>,
-        outcome: Result<(), ProposalRefused>,
+        outcome: Result<(), ProposalRejected>,
     ) {
         let state = self.core.soft_state();
         if outcome.is_err() {
-            self.refused
-                .push((accepted.proposal.waiter, Refused::TooMany));
+            self.rejected
+                .push((accepted.proposal.waiter, RequestRejected::TooMany));
         } else if state.role == Role::Leader {
             self.pending.place((index, state.term), accepted);
         } else {
@@ -541,7 +543,7 @@ impl<W: Proposer, R> Driver<W, R> {
         for readers in waiting.chain([&mut self.new_readers]) {
             let late = readers.extract_if(.., |reader| reader.deadline <= now);
             self.readers
-                .extend(late.map(|reader| (reader.waiter, Err(Refused::TimedOut))));
+                .extend(late.map(|reader| (reader.waiter, Err(RequestRejected::TimedOut))));
         }
         self.asking.retain(|(_, readers)| !readers.is_empty());
         self.confirmed.retain(|(_, readers)| !readers.is_empty());

@@ -132,7 +132,7 @@ impl Member {
     }
 
     /// Performs a random action of the driver.
-    fn dawdle(&mut self) {
+    fn step_randomly(&mut self) {
         match self.random.random_range(0..12) {
             0..=3 => self.core.tick(),
             4 => {
@@ -290,7 +290,7 @@ impl Member {
         }
     }
 
-    fn hear_two(&mut self, message: Message) {
+    fn receive_twice(&mut self, message: Message) {
         let message = Message {
             from: 2,
             to: 1,
@@ -338,7 +338,7 @@ fn elect(member: &mut Member) {
             Role::Candidate => MessageType::MsgRequestVoteResponse,
         };
         let term = member.core.status().term + u64::from(role == Role::PreCandidate);
-        member.hear_two(Message {
+        member.receive_twice(Message {
             msg_type: kind as i32,
             term,
             ..Message::default()
@@ -373,14 +373,14 @@ fn situation(kind: u64, case: u64) -> Member {
         1 => with(|_| ()),
         2 => {
             let mut follower = with(|_| ());
-            follower.hear_two(append(8, 2));
+            follower.receive_twice(append(8, 2));
             follower.persist_all();
             follower
         }
         3 => {
             let mut disk_behind = with(|_| ());
-            disk_behind.hear_two(append(8, 2));
-            disk_behind.hear_two(Message {
+            disk_behind.receive_twice(append(8, 2));
+            disk_behind.receive_twice(Message {
                 log_term: 1,
                 ..append(7, 3)
             });
@@ -434,7 +434,7 @@ fn situation(kind: u64, case: u64) -> Member {
                 .mut_metadata()
                 .set_conf_state(restored().conf_state);
             let msg_type = MessageType::MsgSnapshot as i32;
-            restoring.hear_two(Message {
+            restoring.receive_twice(Message {
                 msg_type,
                 term: 2,
                 snapshot: Some(snapshot),
@@ -459,7 +459,7 @@ fn no_random_message_panics() {
             if member.core.step(message).is_ok() {
                 taken[kind as usize] += 1;
             }
-            member.dawdle();
+            member.step_randomly();
         }
     }
     // The test is only meaningful if generated messages pass validation.
@@ -499,7 +499,7 @@ fn no_random_bytes_panic() {
                 decoded += 1;
                 let _ = member.core.step(message);
             }
-            member.dawdle();
+            member.step_randomly();
         }
     }
     assert!(decoded > 5_000, "{decoded}");

@@ -233,14 +233,14 @@ fn rewrite(id: u64, text: &str, fields: &KeyValues) -> Vec<String> {
         }
         "received votes response" => {
             let kind = fields.kind("type");
-            let refused = if fields.get("vote") == "true" {
+            let failure = if fields.get("vote") == "true" {
                 ""
             } else {
                 " rejection"
             };
             let from = fields.hex("from");
             vec![
-                format!("{id:x} received {kind}{refused} from {from} at term {term}"),
+                format!("{id:x} received {kind}{failure} from {from} at term {term}"),
                 votes(&kind, fields.get("approvals"), fields.get("rejections")),
             ]
         }

@@ -49,12 +49,12 @@ pub(super) struct Log {
     bytes: u64,
     /// Entries read from disk, while they are being sent.
     fetched: Vec<Entry>,
-    wishes: RefCell<Wishes>,
+    requests: RefCell<StorageRequests>,
 }
 
 /// Requests made by `raft` through a shared reference.
 #[derive(Default)]
-struct Wishes {
+struct StorageRequests {
     /// Whether entries that are not in memory are needed.
     entries: bool,
     /// Members that need a snapshot.
@@ -79,7 +79,7 @@ impl Log {
             entries: VecDeque::new(),
             bytes: 0,
             fetched: Vec::new(),
-            wishes: RefCell::default(),
+            requests: RefCell::default(),
         };
         log.restore(snapshot.0, snapshot.1);
         log.append(entries);
@@ -227,28 +227,28 @@ impl Log {
 
     /// Whether entries that are not in memory were requested since the last call.
     pub(super) fn take_entries_wanted(&mut self) -> bool {
-        std::mem::take(&mut self.wishes.get_mut().entries)
+        std::mem::take(&mut self.requests.get_mut().entries)
     }
 
     /// Members for which `raft` has requested a snapshot since the last call.
     pub(super) fn take_snapshots_wanted(&mut self) -> Vec<u64> {
-        std::mem::take(&mut self.wishes.get_mut().snapshots)
+        std::mem::take(&mut self.requests.get_mut().snapshots)
     }
 
     /// Whether there are any requests.
-    pub(super) fn has_wishes(&self) -> bool {
-        let wishes = self.wishes.borrow();
-        wishes.entries || !wishes.snapshots.is_empty()
+    pub(super) fn has_requests(&self) -> bool {
+        let requests = self.requests.borrow();
+        requests.entries || !requests.snapshots.is_empty()
     }
 
     /// Offers a snapshot for member `to`.
     pub(super) fn offer(&mut self, to: u64, snapshot: Snapshot) {
-        self.wishes.get_mut().offered = Some((to, snapshot));
+        self.requests.get_mut().offered = Some((to, snapshot));
     }
 
     /// Withdraws the offer; returns whether `raft` had taken it.
     pub(super) fn withdraw(&mut self) -> bool {
-        self.wishes.get_mut().offered.take().is_none()
+        self.requests.get_mut().offered.take().is_none()
     }
 }
 
@@ -304,7 +304,7 @@ impl ::raft::Storage for Log {
             context.can_async(),
             "entry {low} is needed immediately but no longer in memory"
         );
-        self.wishes.borrow_mut().entries = true;
+        self.requests.borrow_mut().entries = true;
         Err(Error::Store(StorageError::LogTemporarilyUnavailable))
     }
 
@@ -326,17 +326,17 @@ impl ::raft::Storage for Log {
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> ::raft::Result<Snapshot> {
-        let mut wishes = self.wishes.borrow_mut();
-        match wishes.offered.take() {
+        let mut requests = self.requests.borrow_mut();
+        match requests.offered.take() {
             Some((member, snapshot))
                 if member == to && snapshot.get_metadata().index >= request_index =>
             {
                 Ok(snapshot)
             }
             offered => {
-                wishes.offered = offered;
-                if !wishes.snapshots.contains(&to) {
-                    wishes.snapshots.push(to);
+                requests.offered = offered;
+                if !requests.snapshots.contains(&to) {
+                    requests.snapshots.push(to);
                 }
                 Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
             }
@@ -436,7 +436,7 @@ mod tests {
         log.trim(7, 0);
         let not_yet = Error::Store(StorageError::LogTemporarilyUnavailable);
         assert_eq!(entries(&log, 6, 9, None), Err(not_yet));
-        assert!(log.take_entries_wanted() && !log.has_wishes());
+        assert!(log.take_entries_wanted() && !log.has_requests());
         let (first, last, term) = (6, 7, 2);
         assert_eq!(log.fetch(6), Some(Fetch { first, last, term }));
         assert_eq!([log.fetch(4), log.fetch(8)], [None, None]);
@@ -465,7 +465,7 @@ mod tests {
         let mut log = log();
         assert!(log.snapshot(0, 3).is_err());
         assert!(log.snapshot(0, 3).is_err());
-        assert!(log.has_wishes());
+        assert!(log.has_requests());
         assert_eq!(log.take_snapshots_wanted(), [3]);
         let mut snapshot = Snapshot::default();
         snapshot.mut_metadata().index = 5;

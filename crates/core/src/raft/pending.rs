@@ -9,11 +9,11 @@ use prost::Message;
 use raft_proto::eraftpb::{ConfChange, Entry, EntryType};
 
 use super::proposal::Accepted;
-use super::refused::Refused;
+use super::rejected::RequestRejected;
 use etcd_base::fault::{Fault, is_planted};
 
 /// Waiters that get no response, with the reason.
-pub(super) type Refusals<W> = Vec<(W, Refused)>;
+pub(super) type Rejections<W> = Vec<(W, RequestRejected)>;
 
 /// A proposal that was sent to the leader.
 struct Forwarded<W> {
@@ -95,27 +95,28 @@ impl<W> Pending<W> {
     }
 
     /// The log up to this index was replaced by a snapshot, so [`Pending::take`] never sees it. `term`: of that index, if known.
-    pub(super) fn skip_to(&mut self, index: u64, term: Option<u64>, refused: &mut Refusals<W>) {
+    pub(super) fn skip_to(&mut self, index: u64, term: Option<u64>, rejected: &mut Rejections<W>) {
         if term.is_some_and(|term| term < self.term) {
             return;
         }
         let hidden = self.placed.partition_point(|(placed, _)| *placed <= index);
         let hidden = self.placed.drain(..hidden);
-        refused.extend(hidden.map(|(_, it)| (it.proposal.waiter, Refused::LeaderFailed)));
+        rejected.extend(hidden.map(|(_, it)| (it.proposal.waiter, RequestRejected::LeaderFailed)));
         for forwarded in self.bound.values_mut() {
             forwarded.may_be_hidden = true;
         }
     }
 
     /// The committed log has reached this term. Returns the proposals that can never be committed now, oldest first.
-    pub(super) fn reach(&mut self, term: u64, refused: &mut Refusals<W>) -> Vec<Accepted<W>> {
+    pub(super) fn reach(&mut self, term: u64, rejected: &mut Rejections<W>) -> Vec<Accepted<W>> {
         if is_planted(Fault::FailEarly) {
             let (early, rest) = std::mem::take(&mut self.unbound)
                 .into_iter()
                 .partition(|(_, it)| it.0 < term);
             self.unbound = rest;
-            refused.extend(
-                BTreeMap::into_values(early).map(|(.., waiter)| (waiter, Refused::LeaderFailed)),
+            rejected.extend(
+                BTreeMap::into_values(early)
+                    .map(|(.., waiter)| (waiter, RequestRejected::LeaderFailed)),
             );
         }
         if term <= self.term {
@@ -124,7 +125,10 @@ impl<W> Pending<W> {
         let mut dead: Vec<_> = self.placed.drain(..).map(|(_, it)| it).collect();
         for forwarded in std::mem::take(&mut self.bound).into_values() {
             if forwarded.may_be_hidden {
-                refused.push((forwarded.accepted.proposal.waiter, Refused::LeaderFailed));
+                rejected.push((
+                    forwarded.accepted.proposal.waiter,
+                    RequestRejected::LeaderFailed,
+                ));
             } else {
                 dead.push(forwarded.accepted);
             }
@@ -134,7 +138,7 @@ impl<W> Pending<W> {
     }
 
     /// Rejects proposals whose deadline has passed.
-    pub(super) fn expire(&mut self, now: u64, refused: &mut Refusals<W>) {
+    pub(super) fn expire(&mut self, now: u64, rejected: &mut Rejections<W>) {
         let late = self
             .placed
             .iter()
@@ -146,7 +150,7 @@ impl<W> Pending<W> {
         let late = placed
             .chain(bound.map(|it| it.accepted.proposal.waiter))
             .chain(unbound.map(|(.., waiter)| waiter));
-        refused.extend(late.map(|waiter| (waiter, Refused::TimedOut)));
+        rejected.extend(late.map(|waiter| (waiter, RequestRejected::TimedOut)));
     }
 }
 
@@ -225,75 +229,78 @@ mod tests {
         }
     }
 
-    fn reach(pending: &mut Pending<u64>, term: u64, refused: &mut Refusals<u64>) -> Vec<u64> {
-        let dead = pending.reach(term, refused).into_iter();
+    fn reach(pending: &mut Pending<u64>, term: u64, rejected: &mut Rejections<u64>) -> Vec<u64> {
+        let dead = pending.reach(term, rejected).into_iter();
         dead.map(|it| it.proposal.id).collect()
     }
 
     #[test]
     fn a_leaders_proposal_is_found_by_its_place_or_ends_with_its_term() {
-        let (mut pending, mut refused) = (Pending::new(), Vec::new());
+        let (mut pending, mut rejected) = (Pending::new(), Vec::new());
         pending.place((5, 2), accepted(1, 50));
         pending.place((6, 2), accepted(2, 60));
         assert_eq!(pending.take(&entry(4, 2, 0)), None);
         assert_eq!(pending.take(&entry(5, 2, 0)), Some(50));
-        assert!(reach(&mut pending, 2, &mut refused).is_empty());
+        assert!(reach(&mut pending, 2, &mut rejected).is_empty());
         assert!(pending.is_ready_for(2) && !pending.is_ready_for(3));
         assert_eq!(pending.take(&entry(6, 3, 0)), None);
-        assert_eq!(reach(&mut pending, 3, &mut refused), [60]);
-        assert!(pending.is_ready_for(3) && refused.is_empty());
+        assert_eq!(reach(&mut pending, 3, &mut rejected), [60]);
+        assert!(pending.is_ready_for(3) && rejected.is_empty());
     }
 
     #[test]
     fn only_bound_proposals_end_with_their_term_and_they_keep_their_order() {
-        let (mut pending, mut refused) = (Pending::new(), Vec::new());
+        let (mut pending, mut rejected) = (Pending::new(), Vec::new());
         pending.forward(1, false, accepted(0, 5));
         for (sequence, id) in [(1, 9), (2, 8), (3, 7)] {
             pending.forward(2, true, accepted(sequence, id));
         }
         assert_eq!(pending.take(&entry(1, 2, 8)), Some(8));
-        assert_eq!(reach(&mut pending, 3, &mut refused), [9, 7]);
+        assert_eq!(reach(&mut pending, 3, &mut rejected), [9, 7]);
         assert_eq!(pending.take(&entry(3, 3, 5)), Some(5));
-        assert_eq!(refused, []);
+        assert_eq!(rejected, []);
     }
 
     #[test]
     fn a_proposal_that_a_snapshot_may_contain_is_never_repeated() {
-        let (mut pending, mut refused) = (Pending::new(), Vec::new());
+        let (mut pending, mut rejected) = (Pending::new(), Vec::new());
         pending.place((5, 2), accepted(1, 50));
         pending.place((9, 2), accepted(2, 90));
-        pending.skip_to(7, Some(3), &mut refused);
-        assert_eq!(reach(&mut pending, 3, &mut refused), [90]);
+        pending.skip_to(7, Some(3), &mut rejected);
+        assert_eq!(reach(&mut pending, 3, &mut rejected), [90]);
 
         pending.forward(4, true, accepted(3, 1));
-        pending.skip_to(10, Some(3), &mut refused);
+        pending.skip_to(10, Some(3), &mut rejected);
         assert_eq!(
-            reach(&mut pending, 5, &mut refused),
+            reach(&mut pending, 5, &mut rejected),
             [1],
             "the snapshot is older"
         );
 
         pending.forward(5, true, accepted(4, 2));
-        pending.skip_to(20, Some(5), &mut refused);
-        assert!(reach(&mut pending, 5, &mut refused).is_empty());
+        pending.skip_to(20, Some(5), &mut rejected);
+        assert!(reach(&mut pending, 5, &mut rejected).is_empty());
         assert_eq!(
-            refused,
-            [(50, Refused::LeaderFailed)],
+            rejected,
+            [(50, RequestRejected::LeaderFailed)],
             "2 can still be committed"
         );
-        assert!(reach(&mut pending, 6, &mut refused).is_empty());
-        assert_eq!(refused[1..], [(2, Refused::LeaderFailed)]);
+        assert!(reach(&mut pending, 6, &mut rejected).is_empty());
+        assert_eq!(rejected[1..], [(2, RequestRejected::LeaderFailed)]);
     }
 
     #[test]
     fn what_waits_too_long_times_out() {
-        let (mut pending, mut refused) = (Pending::new(), Vec::new());
+        let (mut pending, mut rejected) = (Pending::new(), Vec::new());
         pending.place((1, 1), accepted(1, 1));
         pending.forward(1, true, accepted(2, 2));
         pending.forward(1, false, accepted(3, 3));
-        pending.expire(9, &mut refused);
-        assert_eq!(refused, []);
-        pending.expire(10, &mut refused);
-        assert_eq!(refused, [1, 2, 3].map(|id| (id, Refused::TimedOut)));
+        pending.expire(9, &mut rejected);
+        assert_eq!(rejected, []);
+        pending.expire(10, &mut rejected);
+        assert_eq!(
+            rejected,
+            [1, 2, 3].map(|id| (id, RequestRejected::TimedOut))
+        );
     }
 }

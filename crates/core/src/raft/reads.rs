@@ -163,7 +163,7 @@ impl Reads {
         let is_of_term = Context::decode(context)
             .is_some_and(|it| (it.member, it.term) == (request.from, view.term));
         if is_quorum && is_of_term && view.committed_in_term {
-            return self.answer(vec![Requester::Follower(request)], view.committed);
+            return self.respond(vec![Requester::Follower(request)], view.committed);
         }
         let waiting = self.waiting.iter();
         let requests = waiting.filter(|reader| matches!(reader, Requester::Follower(_)));
@@ -175,13 +175,13 @@ impl Reads {
 
     /// Whether [`Reads::open`] has something to do.
     pub(super) fn can_open(&self, view: &View) -> bool {
-        let answerable = if view.is_leader {
+        let can_respond = if view.is_leader {
             view.committed_in_term
         } else {
             view.leader != 0
         };
         let room = self.rounds.len() < ROUNDS_MAX || (view.is_leader && view.is_single_voter);
-        !self.waiting.is_empty() && answerable && room
+        !self.waiting.is_empty() && can_respond && room
     }
 
     /// Answers the batch immediately if this member is the only voter. Otherwise starts a round and returns the context
@@ -192,7 +192,7 @@ impl Reads {
         }
         let readers = std::mem::take(&mut self.waiting);
         if view.is_leader && view.is_single_voter {
-            self.answer(readers, view.committed);
+            self.respond(readers, view.committed);
             return None;
         }
         let context = self.next_context(view.term);
@@ -217,13 +217,13 @@ impl Reads {
             return;
         };
         if round.authority == view.authority() {
-            self.answer(round.readers, index);
+            self.respond(round.readers, index);
         } else {
             self.put_back(round.readers);
         }
     }
 
-    fn answer(&mut self, readers: Vec<Requester>, index: u64) {
+    fn respond(&mut self, readers: Vec<Requester>, index: u64) {
         let mut tickets = Vec::new();
         for reader in readers {
             match reader {
@@ -249,12 +249,12 @@ impl Reads {
         {
             let readers = std::mem::take(&mut round.readers);
             self.rounds.pop_front();
-            self.answer(readers, mark.committed);
+            self.respond(readers, mark.committed);
         }
         if let Some(mark) = self.waiting_mark.filter(|mark| mark.is_proved(view)) {
             let readers = std::mem::take(&mut self.waiting);
             self.waiting_mark = None;
-            self.answer(readers, mark.committed);
+            self.respond(readers, mark.committed);
         }
         self.take_back(|round| round.authority != view.authority());
         if !view.is_leader {
@@ -266,12 +266,12 @@ impl Reads {
 
     /// Ages rounds; a follower asks again if a response seems lost. A leader need not, since its heartbeats repeat the
     /// latest context, whose echo confirms all earlier rounds.
-    pub(super) fn tick(&mut self, view: &View, patience_ticks: usize) {
+    pub(super) fn tick(&mut self, view: &View, timeout_ticks: usize) {
         for round in &mut self.rounds {
             round.age_ticks += 1;
         }
         if !view.is_leader {
-            self.take_back(|round| round.age_ticks > patience_ticks);
+            self.take_back(|round| round.age_ticks > timeout_ticks);
         }
     }
 
@@ -567,7 +567,7 @@ mod tests {
 
     #[test]
     fn a_request_of_this_term_from_the_other_half_of_a_quorum_is_answered_at_once() {
-        let is_answered = |(member, term), is_quorum, view: View| {
+        let has_response = |(member, term), is_quorum, view: View| {
             let data = Context {
                 member,
                 seed: 1,
@@ -595,11 +595,11 @@ mod tests {
                 .any(|response| (response.to, response.index) == (2, view.committed))
         };
         let term = leader().term;
-        assert!(is_answered((2, term), true, leader()));
-        assert!(!is_answered((2, term), false, leader()));
-        assert!(!is_answered((2, term - 1), true, leader()));
-        assert!(!is_answered((3, term), true, leader()));
-        assert!(!is_answered(
+        assert!(has_response((2, term), true, leader()));
+        assert!(!has_response((2, term), false, leader()));
+        assert!(!has_response((2, term - 1), true, leader()));
+        assert!(!has_response((3, term), true, leader()));
+        assert!(!has_response(
             (2, term),
             true,
             View {

@@ -11,7 +11,7 @@ use raft_proto::eraftpb::{Entry, EntryType, Message, MessageType};
 
 use super::conf_change;
 use super::output::Role;
-use super::refused::ProposalRefused;
+use super::rejected::ProposalRejected;
 use super::restore::check_members;
 
 /// Highest index and term accepted from a peer: `raft` does not check for overflow.
@@ -65,7 +65,7 @@ pub enum Rejected {
     NotLeader,
     /// A forwarded proposal cannot be accepted now.
     #[error("forwarded proposal: {0}")]
-    Proposal(ProposalRefused),
+    Proposal(ProposalRejected),
     /// Rejected by `raft` itself.
     #[error("raft: {0}")]
     Raft(String),
@@ -272,18 +272,18 @@ fn check_heartbeat(message: &Message, view: &View) -> Result<(), Rejected> {
 }
 
 fn check_snapshot(message: &Message) -> Result<(), Rejected> {
-    let refused = |reason: &str| Err(Rejected::Snapshot(reason.to_owned()));
+    let rejected = |reason: &str| Err(Rejected::Snapshot(reason.to_owned()));
     let metadata = message.get_snapshot().get_metadata();
     // Panic: "invalid restore". An index of 0 means that there is no snapshot.
     if metadata.index == 0 || metadata.index > NUMBER_MAX {
-        return refused("index out of range");
+        return rejected("index out of range");
     }
     if metadata.term == 0 || metadata.term > message.term {
-        return refused("term out of range");
+        return rejected("term out of range");
     }
     let members = metadata.get_conf_state();
     if members.voters.is_empty() {
-        return refused("no voters");
+        return rejected("no voters");
     }
     check_members(members).map_err(Rejected::Snapshot)
 }
@@ -462,19 +462,19 @@ mod tests {
             leader: 1,
             ..VIEW
         };
-        let mut answer = Message {
+        let mut response = Message {
             index: 11,
             ..message(MessageType::MsgAppendResponse)
         };
         assert_eq!(
-            validate(&mut answer, &leader),
+            validate(&mut response, &leader),
             Err(Rejected::AcknowledgedTooMuch {
                 index: 11,
                 last_index: 10
             })
         );
-        answer.index = 10;
-        assert_eq!(validate(&mut answer, &leader), Ok(()));
+        response.index = 10;
+        assert_eq!(validate(&mut response, &leader), Ok(()));
     }
 
     #[test]
@@ -532,15 +532,15 @@ mod tests {
             }]))
             .is_err()
         );
-        let answer = |from, term| Message {
+        let handler = |from, term| Message {
             from,
             term,
             entries: vec![Entry::default()],
             ..message(MessageType::MsgReadIndexResp)
         };
-        assert_eq!(verdict(answer(2, 5)), Ok(()));
-        assert_eq!(verdict(answer(3, 5)), Err(Rejected::NotLeader));
-        assert_eq!(verdict(answer(2, 6)), Err(Rejected::NotLeader));
+        assert_eq!(verdict(handler(2, 5)), Ok(()));
+        assert_eq!(verdict(handler(3, 5)), Err(Rejected::NotLeader));
+        assert_eq!(verdict(handler(2, 6)), Err(Rejected::NotLeader));
     }
 
     #[test]

@@ -24,7 +24,7 @@ const STEP_WATCHERS_MAX: usize = 4096;
 const STEP_EVENTS_MAX: usize = 64 * 1024;
 
 /// A part of the history of a range.
-struct Stretch {
+struct HistoryChunk {
     changes: Vec<PastChange>,
     /// The first main revision after it.
     to: i64,
@@ -47,33 +47,33 @@ impl Hub {
         let Some((from, leader)) = stream.next_leader(self.revision) else {
             return Ok(());
         };
-        let stretch = match self.read(leader, from, view) {
-            Ok(stretch) => stretch,
+        let chunk = match self.read(leader, from, view) {
+            Ok(chunk) => chunk,
             // The view has been affected by a compaction; the next one will show it.
             Err(MvccError::Compacted) => {
                 self.mark_ready(leading);
                 return Ok(());
             }
             Err(MvccError::Store(StoreError::DamagedRecord { revision, key })) => {
-                self.end_damaged(leader, revision, key, outbox);
+                self.end_corrupt(leader, revision, key, outbox);
                 self.mark_ready(leading);
                 return Ok(());
             }
             Err(error) => return Err(error),
         };
 
-        let chosen = self.choose(leader, from, &stretch);
-        for change in &stretch.changes {
+        let chosen = self.choose(leader, from, &chunk);
+        for change in &chunk.changes {
             self.hit(change, &chosen, view)?;
         }
-        let mut refused = self.deliver(self.revision, true, outbox);
-        refused.sort_unstable();
+        let mut rejected = self.deliver(self.revision, true, outbox);
+        rejected.sort_unstable();
         for (next, watcher) in chosen {
-            if refused.binary_search(&watcher).is_err() {
-                self.bring_forward(watcher, next, stretch.to);
+            if rejected.binary_search(&watcher).is_err() {
+                self.bring_forward(watcher, next, chunk.to);
             }
         }
-        self.streams[leading as usize].cursor = (stretch.to, leader);
+        self.streams[leading as usize].cursor = (chunk.to, leader);
         self.mark_ready(leading);
         Ok(())
     }
@@ -104,7 +104,7 @@ impl Hub {
     }
 
     /// Ends a watcher whose next change cannot be read, and reports the reason.
-    fn end_damaged(
+    fn end_corrupt(
         &mut self,
         watcher: u32,
         revision: Revision,
@@ -128,17 +128,17 @@ impl Hub {
     }
 
     /// Reads the changes to a watcher's range from a revision on, as far as one step permits.
-    fn read(&self, watcher: u32, from: i64, view: &View) -> Result<Stretch, MvccError> {
+    fn read(&self, watcher: u32, from: i64, view: &View) -> Result<HistoryChunk, MvccError> {
         let range = self.watchers[watcher as usize].range.keys();
-        let mut stretch = Stretch {
+        let mut chunk = HistoryChunk {
             changes: Vec::new(),
             to: from,
         };
         let mut bytes = 0;
         for _ in 0..STEP_READS_MAX {
-            let read = match view.changes(&range, stretch.to, READ_CHANGES_MAX) {
+            let read = match view.changes(&range, chunk.to, READ_CHANGES_MAX) {
                 // Reported by the next step, after all earlier changes have been delivered.
-                Err(MvccError::Store(StoreError::DamagedRecord { .. })) if stretch.to > from => {
+                Err(MvccError::Store(StoreError::DamagedRecord { .. })) if chunk.to > from => {
                     break;
                 }
                 read => read?,
@@ -148,10 +148,10 @@ impl Hub {
                 .iter()
                 .map(|change| change.record.len())
                 .sum::<usize>();
-            stretch.changes.extend(read.changes);
-            stretch.to = read.next;
-            if stretch.to > self.revision
-                || stretch.changes.len() >= STEP_CHANGES_MAX
+            chunk.changes.extend(read.changes);
+            chunk.to = read.next;
+            if chunk.to > self.revision
+                || chunk.changes.len() >= STEP_CHANGES_MAX
                 || bytes >= STEP_BYTES_MAX
             {
                 break;
@@ -159,23 +159,23 @@ impl Hub {
         }
         // The view may be newer than the hub, which will receive these changes live.
         let told = |change: &PastChange| change.row.revision.main <= self.revision;
-        let count = stretch.changes.partition_point(told);
-        stretch.changes.truncate(count);
-        stretch.to = stretch.to.min(self.revision + 1);
-        Ok(stretch)
+        let count = chunk.changes.partition_point(told);
+        chunk.changes.truncate(count);
+        chunk.to = chunk.to.min(self.revision + 1);
+        Ok(chunk)
     }
 
     /// The leader, and other watchers of its range that need part of these changes and none before them.
-    fn choose(&self, leader: u32, from: i64, stretch: &Stretch) -> Vec<(i64, u32)> {
+    fn choose(&self, leader: u32, from: i64, chunk: &HistoryChunk) -> Vec<(i64, u32)> {
         let mut chosen = vec![(from, leader)];
-        let chosen_max = (STEP_EVENTS_MAX / stretch.changes.len().max(1)).max(1);
+        let chosen_max = (STEP_EVENTS_MAX / chunk.changes.len().max(1)).max(1);
         let mut at = self.watchers[leader as usize].ring_next;
         for _ in 0..STEP_WATCHERS_MAX {
             if at == leader || chosen.len() >= chosen_max {
                 break;
             }
             let watcher = &self.watchers[at as usize];
-            let fits = !watcher.synced && (from..stretch.to).contains(&watcher.next);
+            let fits = !watcher.synced && (from..chunk.to).contains(&watcher.next);
             if fits && !self.streams[watcher.stream as usize].blocked {
                 chosen.push((watcher.next, at));
             }

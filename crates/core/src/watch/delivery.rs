@@ -28,7 +28,7 @@ pub enum Delivery {
     },
     /// A watcher could not be created.
     Refused {
-        refusal: WatchRefused,
+        rejection: WatchRejected,
         /// The current revision.
         revision: i64,
     },
@@ -59,7 +59,7 @@ pub enum Delivery {
 
 /// Why a watcher was not created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WatchRefused {
+pub enum WatchRejected {
     /// The start revision is below all others.
     Compacted,
     EmptyRange,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use slab::Slab;
 
 use super::Outbox;
-use super::delivery::{Delivery, Events, Part, WatchRefused, encode_event};
+use super::delivery::{Delivery, Events, Part, WatchRejected, encode_event};
 use super::index::Index;
 use super::watcher::{WatchRange, Watcher};
 use crate::mvcc::{MvccError, View};
@@ -145,30 +145,33 @@ impl Hub {
         outbox: &mut impl Outbox,
     ) {
         let revision = self.revision;
-        let reply = match self.try_create(stream, request) {
+        let response = match self.try_create(stream, request) {
             Ok(watch_id) => Delivery::Created { watch_id, revision },
-            Err(refusal) => Delivery::Refused { refusal, revision },
+            Err(rejection) => Delivery::Refused {
+                rejection,
+                revision,
+            },
         };
-        outbox.send(stream, reply);
+        outbox.send(stream, response);
     }
 
     fn try_create(
         &mut self,
         id: StreamId,
         request: &WatchCreateRequest,
-    ) -> Result<i64, WatchRefused> {
+    ) -> Result<i64, WatchRejected> {
         if request.start_revision < 0 {
-            return Err(WatchRefused::Compacted);
+            return Err(WatchRejected::Compacted);
         }
         let range =
-            WatchRange::new(&request.key, &request.range_end).ok_or(WatchRefused::EmptyRange)?;
+            WatchRange::new(&request.key, &request.range_end).ok_or(WatchRejected::EmptyRange)?;
         let stream = self
             .streams
             .get_mut(id.0 as usize)
-            .ok_or(WatchRefused::EmptyRange)?;
+            .ok_or(WatchRejected::EmptyRange)?;
         let watch_id = stream
             .free_watch_id(request.watch_id)
-            .ok_or(WatchRefused::DuplicateId)?;
+            .ok_or(WatchRejected::DuplicateId)?;
 
         let watcher = self
             .watchers
@@ -350,8 +353,8 @@ impl Hub {
             });
             self.scratch.encode(first_hit, row, record, view)?;
         }
-        let refused = self.deliver(revision, changes.len() > 1, outbox);
-        for watcher in refused {
+        let rejected = self.deliver(revision, changes.len() > 1, outbox);
+        for watcher in rejected {
             self.fall_behind(watcher, revision);
         }
         Ok(())
@@ -414,9 +417,9 @@ impl Hub {
         several: bool,
         outbox: &mut impl Outbox,
     ) -> Vec<u32> {
-        let mut refused = Vec::new();
+        let mut rejected = Vec::new();
         if self.scratch.hits.is_empty() {
-            return refused;
+            return rejected;
         }
         let fields: Arc<[Bytes]> = self.scratch.fields.drain(..).collect();
         let mut hits = std::mem::take(&mut self.scratch.hits);
@@ -450,12 +453,12 @@ impl Hub {
             });
             if stream.blocked || !outbox.try_send(StreamId(id), delivery) {
                 stream.blocked = true;
-                refused.append(&mut stream.recipients);
+                rejected.append(&mut stream.recipients);
             }
             stream.recipients.clear();
         }
         self.scratch.streams = streams;
-        refused
+        rejected
     }
 
     /// Adds the events of one watcher to its stream's delivery.

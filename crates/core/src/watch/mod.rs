@@ -32,7 +32,7 @@ mod watcher;
 #[cfg(test)]
 mod tests;
 
-pub use delivery::{Delivery, Events, WatchRefused};
+pub use delivery::{Delivery, Events, WatchRejected};
 pub use hub::{Hub, StreamId};
 pub use watcher::Watcher;
 
@@ -43,5 +43,5 @@ pub trait Outbox {
     fn try_send(&mut self, stream: StreamId, delivery: Delivery) -> bool;
 
     /// Queues the reply to a request even if there is no room. The stream must limit its number of open requests.
-    fn send(&mut self, stream: StreamId, reply: Delivery);
+    fn send(&mut self, stream: StreamId, response: Delivery);
 }

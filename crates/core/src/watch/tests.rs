@@ -84,7 +84,7 @@ impl Past {
 pub(super) struct Queues {
     pub(super) queues: BTreeMap<StreamId, VecDeque<Delivery>>,
     pub(super) limit: usize,
-    pub(super) refused: BTreeSet<StreamId>,
+    pub(super) rejected: BTreeSet<StreamId>,
 }
 
 impl Queues {
@@ -92,7 +92,7 @@ impl Queues {
         Self {
             queues: BTreeMap::new(),
             limit,
-            refused: BTreeSet::new(),
+            rejected: BTreeSet::new(),
         }
     }
 }
@@ -101,15 +101,15 @@ impl Outbox for Queues {
     fn try_send(&mut self, stream: StreamId, delivery: Delivery) -> bool {
         let queue = self.queues.entry(stream).or_default();
         if queue.len() >= self.limit {
-            self.refused.insert(stream);
+            self.rejected.insert(stream);
             return false;
         }
         queue.push_back(delivery);
         true
     }
 
-    fn send(&mut self, stream: StreamId, reply: Delivery) {
-        self.queues.entry(stream).or_default().push_back(reply);
+    fn send(&mut self, stream: StreamId, response: Delivery) {
+        self.queues.entry(stream).or_default().push_back(response);
     }
 }
 
@@ -189,7 +189,7 @@ impl World {
             };
             self.hear(stream, delivery);
         }
-        if self.queues.refused.remove(&stream) {
+        if self.queues.rejected.remove(&stream) {
             self.hub.drained(stream, &mut self.queues);
         }
     }
@@ -409,7 +409,7 @@ proptest! {
                     let queue = queues.queues.entry(streams[stream]).or_default();
                     let kept = queue.iter().rposition(|it| !it.is_retractable()).map_or(0, |at| at + 1);
                     hub.retract(streams[stream], &queue.drain(kept..).collect::<Vec<_>>());
-                    queues.refused.insert(streams[stream]);
+                    queues.rejected.insert(streams[stream]);
                 }
                 Step::CatchUp => hub.catch_up(&past.view(), queues).unwrap(),
                 Step::Compact(back) => {
@@ -514,9 +514,9 @@ fn steps_go_round_the_watchers_of_a_stream() {
 }
 
 /// Storage in which the values of one revision are damaged.
-struct Damaged(Vec<Arc<[Change]>>, i64);
+struct CorruptSource(Vec<Arc<[Change]>>, i64);
 
-impl RevisionSource for Damaged {
+impl RevisionSource for CorruptSource {
     fn record(&self, revision: Revision) -> Result<Option<Bytes>, StoreError> {
         let all = self.0.iter().flat_map(|changes| changes.iter());
         let mut found = all.filter(|change| change.row.revision == revision);
@@ -544,7 +544,7 @@ fn a_watcher_that_comes_to_a_damaged_value_hears_all_before_it_and_why_it_ends()
     for main in 2..=9 {
         past.write(&[("a", Some("x")), (["b", "c"][main % 2], Some("y"))]);
     }
-    let disk = Arc::new(Damaged(past.revisions.clone(), DAMAGED));
+    let disk = Arc::new(CorruptSource(past.revisions.clone(), DAMAGED));
     let values = Values::new(Some(disk), 9, 0);
     let mut loader = Loader::default();
     past.all()

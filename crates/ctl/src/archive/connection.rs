@@ -95,14 +95,14 @@ fn follow_error(endpoint: &str, status: &Status) -> FollowError {
 #[async_trait(?Send)]
 impl Source for MemberConnection {
     async fn barrier(&self) -> Result<BarrierResponse, String> {
-        let answer = match self.client.barrier(BarrierRequest {}, soon()).await {
+        let response = match self.client.barrier(BarrierRequest {}, soon()).await {
             Err(Error::Rpc {
                 code: Code::Unimplemented,
                 ..
             }) => self.barrier_by_reads().await,
-            answer => answer,
+            response => response,
         };
-        answer.map_err(|error| self.failed(error))
+        response.map_err(|error| self.failed(error))
     }
 
     async fn follow(&self, first_index: u64) -> Result<Entries, FollowError> {

@@ -9,8 +9,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::connection::MemberConnection;
 use crate::global::Spec;
-use crate::print::complain;
-use etcd_archive::{Environment, News, Source, local};
+use crate::print::eprint;
+use etcd_archive::{ArchiverEvent, Environment, Source, local};
 use etcd_base::go::escape_controls;
 use etcd_platform::systemd::Notifier;
 
@@ -75,27 +75,29 @@ impl Environment for ArchiverHost {
         rand::random()
     }
 
-    fn tell(&self, news: News<'_>) {
+    fn notify(&self, event: ArchiverEvent<'_>) {
         let text = |text: &str| escape_controls(text.as_bytes()).into_owned();
-        match news {
+        match event {
             // With one snapshot to save, the service's start ends with this process.
-            News::Ready if self.once.is_some() => {}
-            News::Ready => self.notifier.ready(),
-            News::Saved(name) => {
-                complain(format_args!("saved {name}"));
+            ArchiverEvent::Ready if self.once.is_some() => {}
+            ArchiverEvent::Ready => self.notifier.ready(),
+            ArchiverEvent::Saved(name) => {
+                eprint(format_args!("saved {name}"));
                 self.end_once(Ok(()));
             }
-            News::Archived(until) => {
+            ArchiverEvent::Archived(until) => {
                 let status = format!("every change until {} is archived", local(until));
                 self.notifier.status(&status);
             }
-            News::Failing(cause) => {
-                complain(format_args!("etcd-backup: {}; trying again", text(cause)))
+            ArchiverEvent::Failing(cause) => {
+                eprint(format_args!("etcd-backup: {}; trying again", text(cause)))
             }
-            News::Status(cause) => self.notifier.trouble(cause.map(text)),
-            News::AttemptFailed(cause) => self.end_once(Err(text(cause))),
-            News::Notice(notice) => complain(format_args!("etcd-backup: {}", text(notice))),
-            News::Lost(what) => complain(format_args!("etcd-backup: gave up: {}", text(what))),
+            ArchiverEvent::Status(cause) => self.notifier.problem(cause.map(text)),
+            ArchiverEvent::AttemptFailed(cause) => self.end_once(Err(text(cause))),
+            ArchiverEvent::Notice(notice) => eprint(format_args!("etcd-backup: {}", text(notice))),
+            ArchiverEvent::Lost(what) => {
+                eprint(format_args!("etcd-backup: gave up: {}", text(what)))
+            }
         }
     }
 }

@@ -32,19 +32,19 @@ pub(crate) async fn collect(spec: &Spec, timeout: Duration) -> Result<Facts, Fai
     // A learner does not list the members.
     let is_voter = |status: &pb::StatusResponse| !status.is_learner;
     let mut endpoints = facts.endpoints.iter();
-    if let Some(answering) =
+    if let Some(responding) =
         endpoints.find(|endpoint| endpoint.status.as_ref().is_some_and(is_voter))
-        && let Some((client, _)) = quiet_client(&spec.at(&answering.endpoint), tls, timeout).await
+        && let Some((client, _)) = quiet_client(&spec.at(&responding.endpoint), tls, timeout).await
     {
         let deadline = || Some(tokio::time::Instant::now() + timeout);
         let request = pb::MemberListRequest {
             linearizable: false,
         };
-        if let Ok(answer) = client.member_list(request, deadline()).await {
-            facts.members = answer.members;
+        if let Ok(response) = client.member_list(request, deadline()).await {
+            facts.members = response.members;
         }
-        if let Ok(answer) = client.alarm(pb::AlarmRequest::default(), deadline()).await {
-            facts.alarms = answer.alarms;
+        if let Ok(response) = client.alarm(pb::AlarmRequest::default(), deadline()).await {
+            facts.alarms = response.alarms;
         }
         if facts.endpoints.iter().any(EndpointFacts::is_nearly_full) {
             facts.largest_prefix = largest_prefix(&client, deadline()).await;
@@ -162,9 +162,9 @@ async fn quiet_client(
     match Client::connect(config.clone()).await {
         Ok(client) => Some((client, None)),
         Err(error) => {
-            let refused = matches!(error, Error::Etcd { .. }).then(|| error.to_string());
+            let rejected = matches!(error, Error::Etcd { .. }).then(|| error.to_string());
             config.credentials = Credentials::None;
-            Some((Client::connect(config).await.ok()?, refused))
+            Some((Client::connect(config).await.ok()?, rejected))
         }
     }
 }
@@ -179,8 +179,8 @@ async fn ask_client(client: &Client, facts: &mut EndpointFacts, deadline: Deadli
         }
     }
     // Before the read, which uses up the deadline if there is no leader. etcd and older releases lack the call.
-    if let Ok(answer) = client.backups(BackupsRequest {}, deadline).await {
-        facts.backups = answer.backups;
+    if let Ok(response) = client.backups(BackupsRequest {}, deadline).await {
+        facts.backups = response.backups;
     }
     let start = Instant::now();
     match client.get("health", deadline).await {
@@ -191,15 +191,15 @@ async fn ask_client(client: &Client, facts: &mut EndpointFacts, deadline: Deadli
 
 async fn ask_http(endpoint: &Endpoint, tls: Option<Arc<tls::Client>>, facts: &mut EndpointFacts) {
     let before = seconds_now();
-    let Ok(answer) = page(endpoint, tls).await else {
+    let Ok(response) = page(endpoint, tls).await else {
         return;
     };
     let after = seconds_now();
     let parser = jiff::fmt::rfc2822::DateTimeParser::new();
-    let date = answer.headers().get(http::header::DATE);
+    let date = response.headers().get(http::header::DATE);
     let date = date.and_then(|date| parser.parse_timestamp(date).ok());
     // The date has a resolution of one second: on average half a second has passed.
     facts.clock_ahead_seconds =
         date.map(|date| date.as_second() as f64 + 0.5 - (before + after) / 2.0);
-    facts.metrics = Some(Metrics::new(answer.into_body()));
+    facts.metrics = Some(Metrics::new(response.into_body()));
 }

@@ -1,7 +1,7 @@
 //! Output of responses about single endpoints and downgrades.
 
 use super::json::{push_list, push_message, push_value};
-use super::{Display, Encoded, Out, Printable, Printed, complain, encode, fields};
+use super::{Display, Encoded, Out, Printable, Printed, encode, eprint, fields};
 use etcd_base::go::HumanBytes;
 use etcd_base::pb::etcdserverpb::{DowngradeResponse, HashKvResponse, StatusResponse};
 use etcd_base::pb::schema;
@@ -33,7 +33,7 @@ impl Printable for Vec<EndpointHealth> {
             } else {
                 // Keeps the order of the two streams on a terminal.
                 out.flush()?;
-                complain(format_args!(
+                eprint(format_args!(
                     "{endpoint} is unhealthy: failed to commit proposal: {error}"
                 ));
             }
@@ -75,35 +75,35 @@ impl Printable for Vec<EndpointHealth> {
 }
 
 /// The response of one endpoint.
-pub struct Answer<R> {
+pub struct EndpointResponse<R> {
     /// As given by the user.
     pub endpoint: String,
     pub response: R,
 }
 
-fn answers_json<R: Message>(
+fn responds_with_json<R: Message>(
     out: &mut String,
-    answers: &[Answer<R>],
+    responses: &[EndpointResponse<R>],
     name: &str,
     message: &schema::Message,
 ) -> Printed {
-    push_list(out, answers, |out, answer| {
+    push_list(out, responses, |out, response| {
         out.push_str("{\"Endpoint\":");
-        push_value(out, &answer.endpoint)?;
+        push_value(out, &response.endpoint)?;
         out.push_str(&format!(",\"{name}\":"));
-        push_message(out, message, &answer.response.encode_to_vec(), false)?;
+        push_message(out, message, &response.response.encode_to_vec(), false)?;
         out.push('}');
         Ok(())
     })
 }
 
-impl Printable for Vec<Answer<StatusResponse>> {
+impl Printable for Vec<EndpointResponse<StatusResponse>> {
     fn json(&self, out: &mut String, _: bool) -> Printed {
-        answers_json(out, self, "Status", &schema::ETCDSERVERPB_STATUSRESPONSE)
+        responds_with_json(out, self, "Status", &schema::ETCDSERVERPB_STATUSRESPONSE)
     }
 
     fn fields(&self, out: Out<'_>, hex: bool) -> Printed {
-        for Answer { endpoint, response } in self {
+        for EndpointResponse { endpoint, response } in self {
             let downgrade = response.downgrade_info.clone().unwrap_or_default();
             fields::header(out, response.header, hex)?;
             fields::quoted(out, "Version", &response.version)?;
@@ -148,7 +148,7 @@ impl Printable for Vec<Answer<StatusResponse>> {
 
     fn rows(&self) -> Vec<Vec<String>> {
         let size = |bytes: i64| HumanBytes(bytes as u64).to_string();
-        let row = |Answer { endpoint, response }: &Answer<StatusResponse>| {
+        let row = |EndpointResponse { endpoint, response }: &EndpointResponse<StatusResponse>| {
             let member = response.header.unwrap_or_default().member_id;
             let downgrade = response.downgrade_info.clone().unwrap_or_default();
             let used = response.db_size_in_use.saturating_mul(100);
@@ -176,13 +176,13 @@ impl Printable for Vec<Answer<StatusResponse>> {
     }
 }
 
-impl Printable for Vec<Answer<HashKvResponse>> {
+impl Printable for Vec<EndpointResponse<HashKvResponse>> {
     fn json(&self, out: &mut String, _: bool) -> Printed {
-        answers_json(out, self, "HashKV", &schema::ETCDSERVERPB_HASHKVRESPONSE)
+        responds_with_json(out, self, "HashKV", &schema::ETCDSERVERPB_HASHKVRESPONSE)
     }
 
     fn fields(&self, out: Out<'_>, hex: bool) -> Printed {
-        for Answer { endpoint, response } in self {
+        for EndpointResponse { endpoint, response } in self {
             fields::header(out, response.header, hex)?;
             fields::quoted(out, "Endpoint", endpoint)?;
             fields::plain(out, "Hash", response.hash)?;
@@ -197,7 +197,7 @@ impl Printable for Vec<Answer<HashKvResponse>> {
     }
 
     fn rows(&self) -> Vec<Vec<String>> {
-        let row = |Answer { endpoint, response }: &Answer<HashKvResponse>| {
+        let row = |EndpointResponse { endpoint, response }: &EndpointResponse<HashKvResponse>| {
             let (hash, revision) = (response.hash, response.hash_revision);
             vec![endpoint.clone(), hash.to_string(), revision.to_string()]
         };

@@ -19,11 +19,11 @@ mod usage;
 mod watch;
 
 pub(super) use auth::{RoleGet, UserGet, range};
-pub(super) use endpoint::{Answer, EndpointHealth};
+pub(super) use endpoint::{EndpointHealth, EndpointResponse};
 pub(super) use json::header_fields;
 pub(super) use lease::Remaining;
 pub(super) use member::MemberChange;
-pub use output::{Out, Printed, Trouble};
+pub use output::{Out, PrintError, Printed};
 pub(super) use watch::event_type;
 
 use etcd_base::pb::etcdserverpb::{MoveLeaderResponse, ResponseHeader};
@@ -31,7 +31,7 @@ use etcd_base::pb::schema;
 use etcd_cli::exit::{Failure, code};
 
 use clap::ValueEnum;
-pub use etcd_cli::{complain, emit, say};
+pub use etcd_cli::{emit, eprint, say};
 use std::io::{BufWriter, Write};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -76,13 +76,13 @@ pub trait Printable {
 
     /// [`Format::Json`] without the line ending.
     fn json(&self, out: &mut String, hex: bool) -> Printed {
-        let (message, encoded) = self.encoded().ok_or(Trouble::Unsupported)?;
+        let (message, encoded) = self.encoded().ok_or(PrintError::Unsupported)?;
         json::push_message(out, message, &encoded, hex && self.has_hex_ids())
     }
 
     /// [`Format::Fields`]
     fn fields(&self, _out: Out<'_>, _hex: bool) -> Printed {
-        Err(Trouble::Unsupported)
+        Err(PrintError::Unsupported)
     }
 
     /// The columns of [`Format::Table`].
@@ -138,7 +138,7 @@ impl Display {
             Format::Simple => response.simple(&mut out, self),
             Format::Fields => response.fields(&mut out, self.hex),
             Format::Table => match response.titles() {
-                [] => Err(Trouble::Unsupported),
+                [] => Err(PrintError::Unsupported),
                 titles => table::draw(&mut out, titles, &response.rows()),
             },
             Format::Json => {
@@ -149,16 +149,16 @@ impl Display {
                 })
             }
             Format::Protobuf => match response.encoded() {
-                Some((_, bytes)) => out.write_all(&bytes).map_err(Trouble::from),
-                None => Err(Trouble::Unsupported),
+                Some((_, bytes)) => out.write_all(&bytes).map_err(PrintError::from),
+                None => Err(PrintError::Unsupported),
             },
         };
         let flushed = out.flush();
         match printed {
             Ok(()) => Ok(flushed?),
-            Err(Trouble::Output(error)) => Err(error.into()),
-            Err(Trouble::Malformed(error)) => Err(Failure::error(error)),
-            Err(Trouble::Unsupported) => Err(self.unsupported()),
+            Err(PrintError::Output(error)) => Err(error.into()),
+            Err(PrintError::Malformed(error)) => Err(Failure::error(error)),
+            Err(PrintError::Unsupported) => Err(self.unsupported()),
         }
     }
 

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 /// Why a response could not be printed.
-pub enum Trouble {
+pub enum PrintError {
     /// The response does not support the format.
     Unsupported,
     /// Writing to standard output failed.
@@ -12,18 +12,18 @@ pub enum Trouble {
     Malformed(prost::DecodeError),
 }
 
-impl From<prost::DecodeError> for Trouble {
+impl From<prost::DecodeError> for PrintError {
     fn from(error: prost::DecodeError) -> Self {
         Self::Malformed(error)
     }
 }
 
-impl From<std::io::Error> for Trouble {
+impl From<std::io::Error> for PrintError {
     fn from(error: std::io::Error) -> Self {
         Self::Output(error)
     }
 }
 
-pub type Printed = Result<(), Trouble>;
+pub type Printed = Result<(), PrintError>;
 
 pub type Out<'a> = &'a mut dyn Write;

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::cluster::{Writable, exceeds_prefix_quota, is_too_large, is_transient};
-use super::plan::{Difference, Fate, Remedy, RestorePlan};
+use super::plan::{Difference, Remedy, RestorePlan, WriteStatus};
 use etcd_base::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::{
@@ -58,7 +58,7 @@ pub(super) async fn apply(
                 match error.is("etcdserver: too many operations in txn request") {
                     true if keys == 1 => return Err(error.into()),
                     true => keys_max = keys / 2,
-                    false if keys == 1 => batch[0].fate = Fate::TooLarge,
+                    false if keys == 1 => batch[0].fate = WriteStatus::TooLarge,
                     false => bytes_max = bytes / 2,
                 }
             }
@@ -74,7 +74,7 @@ pub(super) async fn apply(
             Err(_) => cluster.pause().await,
             Ok(()) => {}
         }
-        batch.retain(|difference| difference.fate == Fate::Pending);
+        batch.retain(|difference| difference.fate == WriteStatus::Pending);
         if batch.len() < keys {
             attempts = 0;
         } else if attempts >= ATTEMPTS_MAX {
@@ -100,7 +100,9 @@ async fn write(cluster: &impl Writable, batch: &mut [&mut Difference]) -> Result
         failure: Vec::new(),
     };
     match cluster.txn(request).await {
-        Ok(response) if response.succeeded => batch.iter_mut().for_each(|it| it.fate = Fate::Done),
+        Ok(response) if response.succeeded => {
+            batch.iter_mut().for_each(|it| it.fate = WriteStatus::Done)
+        }
         // Not in the failure branch, which would make every request larger.
         Ok(_) => {
             for difference in batch {
@@ -112,7 +114,7 @@ async fn write(cluster: &impl Writable, batch: &mut [&mut Difference]) -> Result
             for lease in leases.into_iter().filter(|lease| *lease != 0) {
                 if !cluster.has_lease(lease).await? {
                     let attached = batch.iter_mut().filter(|it| it.lease_to_write() == lease);
-                    attached.for_each(|it| it.fate = Fate::LeaseExpired);
+                    attached.for_each(|it| it.fate = WriteStatus::LeaseExpired);
                 }
             }
         }
@@ -121,7 +123,7 @@ async fn write(cluster: &impl Writable, batch: &mut [&mut Difference]) -> Result
     Ok(())
 }
 
-async fn examine(cluster: &impl Writable, difference: &Difference) -> Result<Fate, Error> {
+async fn examine(cluster: &impl Writable, difference: &Difference) -> Result<WriteStatus, Error> {
     let request = RangeRequest {
         key: difference.key.clone(),
         ..RangeRequest::default()
@@ -136,9 +138,9 @@ async fn examine(cluster: &impl Writable, difference: &Difference) -> Result<Fat
         }
     };
     Ok(match pair.map_or(0, |pair| pair.mod_revision) {
-        _ if is_as_wanted => Fate::Done,
-        revision if revision == difference.seen_revision => Fate::Pending,
-        _ => Fate::Conflict,
+        _ if is_as_wanted => WriteStatus::Done,
+        revision if revision == difference.seen_revision => WriteStatus::Pending,
+        _ => WriteStatus::Conflict,
     })
 }
 

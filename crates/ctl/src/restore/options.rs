@@ -6,7 +6,7 @@ use jiff::{Timestamp, Zoned};
 
 use super::plan::RestorePolicy;
 use super::selection::{self, Selector};
-use crate::archived::{ACCEPT_EARLIER, AT, FROM, REVISION, TIMELINE};
+use crate::recovery_flags::{ACCEPT_EARLIER, AT, FROM, REVISION, TIMELINE};
 use etcd_archive::parse_time;
 use etcd_base::go::quote;
 use etcd_cli::exit::Failure;
@@ -33,7 +33,7 @@ pub(super) const FLAGS: &[Flag] = &[
 ];
 
 /// Where the earlier state comes from.
-pub(super) enum Wanted {
+pub(super) enum PastState {
     HistoryAt(Timestamp),
     History(i64),
     /// Without a revision, its last one.
@@ -44,7 +44,7 @@ pub(super) enum Wanted {
 
 pub(super) struct RestoreOptions {
     pub(super) selection: Vec<Selector>,
-    pub(super) wanted: Wanted,
+    pub(super) wanted: PastState,
     pub(super) policy: RestorePolicy,
     /// Whether the user has agreed to leave out keys whose lease is gone.
     pub(super) accepts_skipped: bool,
@@ -123,43 +123,43 @@ fn selection(invocation: &Invocation) -> Result<Vec<Selector>, Failure> {
     }
 }
 
-fn wanted(invocation: &Invocation) -> Result<Wanted, Failure> {
+fn wanted(invocation: &Invocation) -> Result<PastState, Failure> {
     let flags = &invocation.flags;
-    let refused = |message: &str| Err(Failure::args(message));
+    let rejected = |message: &str| Err(Failure::args(message));
     let revision = match i64::try_from(flags.uint(REVISION.name)) {
         _ if !flags.is_given(REVISION.name) => None,
         Ok(revision @ 1..) => Some(revision),
-        _ => return refused("--revision is out of range: revisions begin at 1"),
+        _ => return rejected("--revision is out of range: revisions begin at 1"),
     };
     let time = flags.is_given(AT.name).then(|| flags.text(AT.name));
     let time = time.map(|text| parse_time(&text, &Zoned::now()));
     let time = time.transpose().map_err(Failure::args)?;
     if time.is_some() && revision.is_some() {
-        return refused("--at and --revision are mutually exclusive");
+        return rejected("--at and --revision are mutually exclusive");
     }
     let has_from = flags.is_given(FROM.name);
     let snapshot = match (flags.is_given("snapshot"), has_from) {
-        (true, true) => return refused("--from and --snapshot are mutually exclusive"),
+        (true, true) => return rejected("--from and --snapshot are mutually exclusive"),
         (true, false) => Some(flags.text("snapshot")),
         (false, _) => Some(flags.text(FROM.name)).filter(|from| Path::new(from).is_file()),
     };
     let is_archive = has_from && snapshot.is_none();
     for name in [TIMELINE.name, ACCEPT_EARLIER.name] {
         if flags.is_given(name) && !is_archive {
-            return refused(&format!(
+            return rejected(&format!(
                 "--{name} requires an archive: specify it with --from"
             ));
         }
     }
     match (snapshot, time, revision) {
-        (Some(_), Some(_), _) => refused(
+        (Some(_), Some(_), _) => rejected(
             "a snapshot file has no timestamps: omit --at to restore its latest state, or use --revision",
         ),
-        (Some(path), None, _) => Ok(Wanted::Snapshot(path.into(), revision)),
+        (Some(path), None, _) => Ok(PastState::Snapshot(path.into(), revision)),
         // The latest state is the one with the accident.
-        (None, None, None) => refused("specify a recovery target with --at or --revision"),
-        _ if is_archive => Ok(Wanted::Archive),
-        (None, Some(time), _) => Ok(Wanted::HistoryAt(time)),
-        (None, None, Some(revision)) => Ok(Wanted::History(revision)),
+        (None, None, None) => rejected("specify a recovery target with --at or --revision"),
+        _ if is_archive => Ok(PastState::Archive),
+        (None, Some(time), _) => Ok(PastState::HistoryAt(time)),
+        (None, None, Some(revision)) => Ok(PastState::History(revision)),
     }
 }

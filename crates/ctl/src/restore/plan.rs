@@ -44,7 +44,7 @@ pub(super) enum Remedy {
 
 /// What has become of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum WriteStatus {
     /// Not attempted, or without a response.
     Pending,
     Done,
@@ -70,7 +70,7 @@ pub(super) struct Difference {
     pub(super) is_lease_gone: bool,
     /// The length of its value in the cluster.
     pub(super) seen_value_bytes: Option<usize>,
-    pub(super) fate: Fate,
+    pub(super) fate: WriteStatus,
 }
 
 impl Difference {
@@ -190,7 +190,7 @@ fn difference(
         value: Bytes::copy_from_slice(value),
         lease,
         is_lease_gone,
-        fate: Fate::Pending,
+        fate: WriteStatus::Pending,
     })
 }
 

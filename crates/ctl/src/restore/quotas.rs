@@ -84,7 +84,7 @@ fn shortage(quota: &Quota, plan: &RestorePlan) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::plan::{Difference, Fate};
+    use super::super::plan::{Difference, WriteStatus};
     use super::*;
     use etcd_base::pb::inspectpb::Usage;
 
@@ -98,7 +98,7 @@ mod tests {
             lease: 0,
             is_lease_gone: false,
             seen_value_bytes,
-            fate: Fate::Pending,
+            fate: WriteStatus::Pending,
         };
         // A hundred leased records of 25 bytes each.
         let quota = Quota {

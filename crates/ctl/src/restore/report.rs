@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 
-use super::plan::{Difference, Fate, Remedy, RestorePlan};
+use super::plan::{Difference, Remedy, RestorePlan, WriteStatus};
 use super::source::{RestoredFrom, local};
 use etcd_base::go::quote;
 use etcd_cli::counted;
@@ -17,19 +17,19 @@ use etcd_cli::exit::Failure;
 const LISTED_MAX: usize = 25;
 
 /// The ways in which a write fails: heading and advice.
-const FAILURES: [(Fate, &str, &str); 3] = [
+const FAILURES: [(WriteStatus, &str, &str); 3] = [
     (
-        Fate::Conflict,
+        WriteStatus::Conflict,
         "changed by another client in the meantime",
         "repeat the command to see the new difference",
     ),
     (
-        Fate::LeaseExpired,
+        WriteStatus::LeaseExpired,
         "whose lease expired in the meantime",
         "repeat the command with --expired-leases=skip or =detach",
     ),
     (
-        Fate::TooLarge,
+        WriteStatus::TooLarge,
         "too large for a guarded transaction",
         "raise --max-request-bytes of the server or of etcdctl",
     ),
@@ -96,7 +96,7 @@ pub(super) fn result(plan: &RestorePlan) -> String {
             it.fate == fate
         });
     }
-    let done = count(plan, |it| it.fate == Fate::Done);
+    let done = count(plan, |it| it.fate == WriteStatus::Done);
     let _ = writeln!(out, "Restored {done} of {}", counted(plan.writes(), "key"));
     out
 }
@@ -168,11 +168,11 @@ pub(super) fn json(origin: &RestoredFrom, plan: &RestorePlan) -> Result<(), Fail
         };
         let result = match difference.fate {
             _ if !difference.is_write() => "none",
-            Fate::Pending => "pending",
-            Fate::Done => "done",
-            Fate::Conflict => "conflict",
-            Fate::LeaseExpired => "lease_expired",
-            Fate::TooLarge => "too_large",
+            WriteStatus::Pending => "pending",
+            WriteStatus::Done => "done",
+            WriteStatus::Conflict => "conflict",
+            WriteStatus::LeaseExpired => "lease_expired",
+            WriteStatus::TooLarge => "too_large",
         };
         write!(
             out,

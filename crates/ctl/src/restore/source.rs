@@ -11,9 +11,9 @@ use tempfile::TempDir;
 use tonic::Code;
 
 use super::cluster::{Connected, Readable};
-use super::options::{RestoreOptions, Wanted};
+use super::options::{PastState, RestoreOptions};
 use super::selection::Selector;
-use crate::{archived, progress};
+use crate::{progress, recovery_flags};
 use etcd_archive::Replay;
 use etcd_archive::storage::scratch_in;
 use etcd_base::disk::RealDisk;
@@ -78,14 +78,14 @@ impl<'a> RestoreSource<'a> {
             },
         };
         match &options.wanted {
-            Wanted::History(revision) => Ok(history(*revision, None)),
-            Wanted::HistoryAt(time) => {
+            PastState::History(revision) => Ok(history(*revision, None)),
+            PastState::HistoryAt(time) => {
                 let found = revision_at(cluster, &options.selection, *time).await?;
                 let source = history(found.revision, Some(*time));
                 source.expect_keys(&options.selection, found.keys).await?;
                 Ok(source)
             }
-            Wanted::Snapshot(path, revision) => {
+            PastState::Snapshot(path, revision) => {
                 let scratch = scratch()?;
                 let replay = load_snapshot(path, &scratch.path().join("state"));
                 let replay = replay.map_err(Failure::error)?;
@@ -99,9 +99,10 @@ impl<'a> RestoreSource<'a> {
                 }
                 Ok(replayed("snapshot", revision, replay, scratch))
             }
-            Wanted::Archive => {
+            PastState::Archive => {
                 let scratch = scratch()?;
-                let replay = archived::recover(invocation, &scratch.path().join("state")).await?;
+                let replay =
+                    recovery_flags::recover(invocation, &scratch.path().join("state")).await?;
                 Ok(replayed("archive", replay.revision(), replay, scratch))
             }
         }

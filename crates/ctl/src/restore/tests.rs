@@ -12,7 +12,7 @@ use tonic::Code;
 
 use super::apply::apply;
 use super::cluster::{Readable, Writable};
-use super::plan::{Fate, Remedy, RestorePlan, RestorePolicy, compare};
+use super::plan::{Remedy, RestorePlan, RestorePolicy, WriteStatus, compare};
 use super::report::shortfall;
 use super::selection::{Selector, disjoint};
 use etcd_base::pb::etcdserverpb::{
@@ -233,7 +233,7 @@ fn restore(
 }
 
 /// Returns the fates that occurred.
-fn simulate(seed: u64) -> Vec<Fate> {
+fn simulate(seed: u64) -> Vec<WriteStatus> {
     let mut random = StdRng::seed_from_u64(seed);
     let policy = RestorePolicy {
         deletes_newer: random.random(),
@@ -260,10 +260,10 @@ fn simulate(seed: u64) -> Vec<Fate> {
     };
     let writes = first.differences.iter().filter(|it| it.is_write());
     let fates: Vec<_> = writes.map(|it| it.fate).collect();
-    assert!(!has_ended || !fates.contains(&Fate::Pending));
-    assert!(!is_alone || !fates.contains(&Fate::Conflict));
+    assert!(!has_ended || !fates.contains(&WriteStatus::Pending));
+    assert!(!is_alone || !fates.contains(&WriteStatus::Conflict));
     if has_ended {
-        let is_complete = fates.iter().all(|fate| *fate == Fate::Done);
+        let is_complete = fates.iter().all(|fate| *fate == WriteStatus::Done);
         assert_eq!(shortfall(&first, true).is_none(), is_complete);
     }
 
@@ -289,7 +289,7 @@ fn simulate(seed: u64) -> Vec<Fate> {
             }
             pair.lease = 0;
         }
-        match shown.is_some_and(|it| it.fate == Fate::TooLarge) {
+        match shown.is_some_and(|it| it.fate == WriteStatus::TooLarge) {
             true => assert!(pair.value.len() > model.request_bytes_max),
             false => drop(expected.insert(key, pair)),
         }
@@ -300,7 +300,12 @@ fn simulate(seed: u64) -> Vec<Fate> {
     drop(model);
 
     let (third, _) = restore(&source, &cluster, policy).unwrap();
-    assert!(third.differences.iter().all(|it| it.fate != Fate::Done));
+    assert!(
+        third
+            .differences
+            .iter()
+            .all(|it| it.fate != WriteStatus::Done)
+    );
     fates
 }
 
@@ -312,11 +317,11 @@ fn a_restore_overwrites_only_what_it_showed_and_converges_when_repeated() {
         fates.extend(result.unwrap_or_else(|_| panic!("seed {seed}")));
     }
     for fate in [
-        Fate::Pending,
-        Fate::Done,
-        Fate::Conflict,
-        Fate::LeaseExpired,
-        Fate::TooLarge,
+        WriteStatus::Pending,
+        WriteStatus::Done,
+        WriteStatus::Conflict,
+        WriteStatus::LeaseExpired,
+        WriteStatus::TooLarge,
     ] {
         assert!(fates.contains(&fate), "{fate:?} never occurred");
     }

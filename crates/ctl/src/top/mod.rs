@@ -50,7 +50,7 @@ simple and json.",
 };
 
 /// Time limit for the responses of one member.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Control sequences: alternative screen on and off, cursor to the top.
 const SCREEN_ON: &str = "\x1b[?1049h\x1b[?25l";
@@ -109,7 +109,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         }
         let now = read_all(&members).await;
         let load = match with_clients {
-            true => clients::read(&members, ANSWER_TIMEOUT).await.map(Some),
+            true => clients::read(&members, RESPONSE_TIMEOUT).await.map(Some),
             false => Ok(None),
         };
         if live && load.is_err() {
@@ -167,10 +167,10 @@ async fn read_all(members: &[Watched]) -> Vec<Reading> {
 }
 
 async fn read(member: &Watched) -> Reading {
-    let deadline = Some(tokio::time::Instant::now() + ANSWER_TIMEOUT);
+    let deadline = Some(tokio::time::Instant::now() + RESPONSE_TIMEOUT);
     let status = member.client.status(pb::StatusRequest {}, deadline).await;
     let page = page(&member.endpoint, member.tls.clone());
-    let page = tokio::time::timeout(ANSWER_TIMEOUT, page).await.ok();
+    let page = tokio::time::timeout(RESPONSE_TIMEOUT, page).await.ok();
     let page = page.and_then(Result::ok);
     let error = status.as_ref().err().map(ToString::to_string);
     let sample = match (&status, &page) {

@@ -44,12 +44,12 @@ pub(super) async fn slowest(client: &Client) -> Vec<Counted> {
             count_only: true,
             ..from(&prefix, &end)
         };
-        let Some(answer) = ask(client, request).await else {
+        let Some(response) = ask(client, request).await else {
             break;
         };
         counted.push(Counted {
             prefix: prefix.escape_ascii().to_string(),
-            keys: answer.count,
+            keys: response.count,
             seconds: start.elapsed().as_secs_f64(),
         });
     }

@@ -4,7 +4,7 @@ mod args;
 
 use super::get::range;
 use super::input::Lines;
-use super::print::{Display, complain, event_type, say};
+use super::print::{Display, eprint, event_type, say};
 use super::{child, words};
 use crate::GlobalFlags;
 use etcd_base::go::quote;
@@ -93,7 +93,7 @@ async fn print_all(
         if response.canceled {
             let error = Error::of_watch(&response).map(|error| error.to_string());
             let error = error.unwrap_or_default();
-            complain(format_args!("watch was canceled ({error})"));
+            eprint(format_args!("watch was canceled ({error})"));
         }
         if response.is_progress() {
             let revision = response.header.unwrap_or_default().revision;
@@ -123,7 +123,7 @@ async fn run_for_each(response: &WatchResponse, command: &[Arg]) -> Result<(), F
         if let Err(failure) = child::run(command, environment).await {
             let words = command.iter().map(quote).collect::<Vec<_>>().join(" ");
             let reason = failure.message.unwrap_or_default();
-            complain(format_args!("command [{words}] error ({reason})"));
+            eprint(format_args!("command [{words}] error ({reason})"));
             return Err(Failure::silent(code::ERROR));
         }
     }
@@ -152,9 +152,9 @@ async fn interactive(
         let line = line.ok_or_else(ended)?;
         let words = words::split(&line)?;
         let text = String::from_utf8_lossy(&line).into_owned();
-        let invalid = |why: &str| complain(format_args!("Invalid command {text} ({why})"));
+        let invalid = |why: &str| eprint(format_args!("Invalid command {text} ({why})"));
         match words.first().map(Vec::as_slice) {
-            None => complain(format_args!(
+            None => eprint(format_args!(
                 "Invalid command: {text} (watch and progress supported)"
             )),
             Some(b"progress") => stream.request_progress().await,

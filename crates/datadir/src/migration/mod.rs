@@ -4,10 +4,10 @@
 //! log's entries up to some point. So only the database has to be converted: this server then continues with the same
 //! log as the same member, and other members notice nothing.
 //!
-//! - [`read()`] finds out what a directory holds, without changing anything: a [`GoMember`], or a [`Refusal`] that says
+//! - [`read()`] finds out what a directory holds, without changing anything: a [`UpstreamMember`], or a [`Rejection`] that says
 //!   what to do. It copes with whatever state etcd was left in.
 //! - `members` decides who belongs to the cluster. Neither of etcd's two lists is right in all versions.
-//! - [`GoMember::import`] builds this server's database from it.
+//! - [`UpstreamMember::import`] builds this server's database from it.
 //! - [`write()`] converts in the opposite direction.
 //! - [`snap_file`] reads and writes etcd's `.snap` files.
 //! - [`summarize`] reads the membership from those files and the log, also of a member of this server.
@@ -16,13 +16,13 @@
 
 mod members;
 mod read;
-mod refusal;
+mod rejection;
 pub mod snap_file;
 mod summary;
 mod v2_keys;
 mod write;
 
-pub use read::{Found, GoMember, lock, read};
-pub use refusal::Refusal;
+pub use read::{Found, UpstreamMember, lock, read};
+pub use rejection::Rejection;
 pub use summary::{StoredMember, summarize};
 pub use write::{FIRST_NOTED, NEWEST, OLDEST, write};

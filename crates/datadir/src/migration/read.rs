@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::Refusal;
+use super::Rejection;
 use super::members::{self, History, Lists};
 use super::snap_file;
 use super::v2_keys::V2Keys;
@@ -36,12 +36,12 @@ pub enum Found {
     Nothing,
     /// A database without content. The state of the member follows from its log, if it has one.
     Unused,
-    Member(Box<GoMember>),
+    Member(Box<UpstreamMember>),
 }
 
 /// A member of upstream etcd.
 #[derive(Debug)]
-pub struct GoMember {
+pub struct UpstreamMember {
     pub metadata: Metadata,
     /// The minor version of the etcd that it belonged to, such as `3.5`.
     pub version: String,
@@ -70,23 +70,23 @@ pub fn lock(
     disk: &dyn Disk,
     member_dir: &Path,
     wal_dir: &Path,
-) -> Result<Option<Box<dyn DiskFile>>, Refusal> {
+) -> Result<Option<Box<dyn DiskFile>>, Rejection> {
     let names = disk.names(wal_dir).unwrap_or_default();
     let Some(last) = names.iter().rfind(|name| name.ends_with(".wal")) else {
         return Ok(None);
     };
     let path = wal_dir.join(last);
     let file = disk.open(&path, Access::Write);
-    let file = file.map_err(Refusal::io("open", &path, member_dir))?;
+    let file = file.map_err(Rejection::io("open", &path, member_dir))?;
     match file.try_lock() {
         Ok(true) => Ok(Some(file)),
-        Ok(false) => Err(Refusal::InUse(member_dir.to_owned())),
-        Err(error) => Err(Refusal::io("lock", &path, member_dir)(error)),
+        Ok(false) => Err(Rejection::InUse(member_dir.to_owned())),
+        Err(error) => Err(Rejection::io("lock", &path, member_dir)(error)),
     }
 }
 
 /// Reads the data of a stopped etcd. While it runs, the result may be an error.
-pub fn read(disk: &dyn Disk, member_dir: &Path, wal_dir: &Path) -> Result<Found, Refusal> {
+pub fn read(disk: &dyn Disk, member_dir: &Path, wal_dir: &Path) -> Result<Found, Rejection> {
     let snap_dir = member_dir.join("snap");
     let path = snap_dir.join("db");
     let is_absent = match disk.names(&snap_dir) {
@@ -101,7 +101,7 @@ pub fn read(disk: &dyn Disk, member_dir: &Path, wal_dir: &Path) -> Result<Found,
         // etcd creates the file before it knows whether it may join a cluster.
         return match database.is_unused()? {
             true => Ok(Found::Unused),
-            false => Err(Refusal::LogMissing {
+            false => Err(Rejection::LogMissing {
                 database: database.path,
                 wal_dir: wal_dir.to_owned(),
             }),
@@ -114,14 +114,14 @@ pub fn read(disk: &dyn Disk, member_dir: &Path, wal_dir: &Path) -> Result<Found,
     }
     if database.applied == 0 {
         return match database.has_keys()? {
-            true => Err(Refusal::IndexMissing(database.path)),
+            true => Err(Rejection::IndexMissing(database.path)),
             false => Ok(Found::Unused),
         };
     }
     member(&log, database, &snap_dir).map(|member| Found::Member(Box::new(member)))
 }
 
-fn member(log: &Log<'_>, database: Database, snap_dir: &Path) -> Result<GoMember, Refusal> {
+fn member(log: &Log<'_>, database: Database, snap_dir: &Path) -> Result<UpstreamMember, Rejection> {
     let applied = database.applied;
     let start = log.newest(applied).cloned().unwrap_or_default();
     let recovered = log.read(&start)?;
@@ -136,7 +136,7 @@ fn member(log: &Log<'_>, database: Database, snap_dir: &Path) -> Result<GoMember
         && applied >= recovered.hard_state.commit
         && database.conf_state.as_ref().is_some_and(is_alone);
     if reached > last_index && !is_log_behind {
-        return Err(Refusal::LogTooShort {
+        return Err(Rejection::LogTooShort {
             last: last_index,
             reached,
         });
@@ -184,11 +184,11 @@ fn member(log: &Log<'_>, database: Database, snap_dir: &Path) -> Result<GoMember
         (None, Some(history)) => history.conf_state(),
         (None, None) => {
             let reason = "the newest .snap file is missing or damaged";
-            return Err(Refusal::Members(reason.to_owned()));
+            return Err(Rejection::Members(reason.to_owned()));
         }
     };
     if !conf_state.voters_outgoing.is_empty() || !conf_state.learners_next.is_empty() {
-        return Err(Refusal::Members(
+        return Err(Rejection::Members(
             "a joint configuration change was in progress".to_owned(),
         ));
     }
@@ -200,10 +200,10 @@ fn member(log: &Log<'_>, database: Database, snap_dir: &Path) -> Result<GoMember
     };
     let members = lists
         .members(&conf_state)
-        .map_err(|id| Refusal::Members(format!("no peer URL is recorded for member {id}")))?;
+        .map_err(|id| Rejection::Members(format!("no peer URL is recorded for member {id}")))?;
     if !is_noted && history.is_none() && members.len() > 1 {
         let reason = "the newest .snap file is missing or damaged, and the database of this version can be outdated";
-        return Err(Refusal::Members(reason.to_owned()));
+        return Err(Rejection::Members(reason.to_owned()));
     }
     let mut removed = listed.1;
     removed.extend(history.iter().flat_map(|history| &history.removed));
@@ -215,7 +215,7 @@ fn member(log: &Log<'_>, database: Database, snap_dir: &Path) -> Result<GoMember
     let own = metadata.node_id;
     // 3.4 may not have noted yet that the member was added.
     if !members.iter().any(|member| member.id == own.0) && !added_later.contains(&own.0) {
-        return Err(Refusal::Removed(own));
+        return Err(Rejection::Removed(own));
     }
     let mut notes = lists.differences(&members);
     if is_log_behind {
@@ -229,7 +229,7 @@ fn member(log: &Log<'_>, database: Database, snap_dir: &Path) -> Result<GoMember
             "dropping the keys of the v2 API, which is not supported ({keys})"
         ));
     }
-    Ok(GoMember {
+    Ok(UpstreamMember {
         metadata,
         version,
         database: database.path,
@@ -245,7 +245,7 @@ fn member(log: &Log<'_>, database: Database, snap_dir: &Path) -> Result<GoMember
     })
 }
 
-impl GoMember {
+impl UpstreamMember {
     /// Builds this server's database. It is not installed yet.
     pub fn import(&self, importer: &Importer) -> Result<Imported, StoreError> {
         let edit = Edit {
@@ -278,15 +278,15 @@ impl GoMember {
     }
 
     /// Refuses data with keys of the v2 API, unless they may be dropped.
-    pub fn check_v2_keys(&self, may_drop: bool) -> Result<(), Refusal> {
+    pub fn check_v2_keys(&self, may_drop: bool) -> Result<(), Rejection> {
         match &self.v2_keys {
-            Some(keys) if !may_drop => Err(Refusal::V2Keys(keys.clone())),
+            Some(keys) if !may_drop => Err(Rejection::V2Keys(keys.clone())),
             _ => Ok(()),
         }
     }
 
     /// Refuses a file system without space for the new database.
-    pub fn check_space(&self, disk: &dyn Disk, directory: &Path) -> Result<(), Refusal> {
+    pub fn check_space(&self, disk: &dyn Disk, directory: &Path) -> Result<(), Rejection> {
         let Some(free_bytes) = disk.free_bytes(directory) else {
             return Ok(());
         };
@@ -299,9 +299,9 @@ impl GoMember {
             return Ok(());
         }
         // Unused pages are not taken over, but finding them means reading everything.
-        let pages = self.file.pages_in_use().map_err(Refusal::Database)?;
+        let pages = self.file.pages_in_use().map_err(Rejection::Database)?;
         match needed_bytes(pages) {
-            needed_bytes if needed_bytes > free_bytes => Err(Refusal::Space {
+            needed_bytes if needed_bytes > free_bytes => Err(Rejection::Space {
                 directory: directory.to_owned(),
                 needed_bytes,
                 free_bytes,
@@ -328,7 +328,7 @@ impl<'a> Log<'a> {
         wal_dir: &'a Path,
         member_dir: &'a Path,
         applied: u64,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, Rejection> {
         let failed = |error| log_error(error, member_dir);
         let mut marks = wal::valid_snapshots(disk, wal_dir).map_err(failed)?;
         marks.extend(wal::newest_snapshot(disk, wal_dir, applied).map_err(failed)?);
@@ -350,7 +350,7 @@ impl<'a> Log<'a> {
         marks.max_by_key(|mark| mark.index)
     }
 
-    fn read(&self, from: &WalSnapshot) -> Result<Recovered, Refusal> {
+    fn read(&self, from: &WalSnapshot) -> Result<Recovered, Rejection> {
         let read = wal::read(self.disk, self.wal_dir, from);
         read.map_err(|error| log_error(error, self.member_dir))
     }
@@ -387,14 +387,14 @@ impl<'a> Log<'a> {
     }
 }
 
-fn log_error(error: WalError, member_dir: &Path) -> Refusal {
+fn log_error(error: WalError, member_dir: &Path) -> Rejection {
     match error {
         WalError::Io {
             operation,
             path,
             source,
-        } => Refusal::io(operation, &path, member_dir)(source),
-        error => Refusal::Log(error),
+        } => Rejection::io(operation, &path, member_dir)(source),
+        error => Rejection::Log(error),
     }
 }
 
@@ -412,13 +412,13 @@ struct Database {
 }
 
 impl Database {
-    fn open(disk: &dyn Disk, path: PathBuf, member_dir: &Path) -> Result<Self, Refusal> {
+    fn open(disk: &dyn Disk, path: PathBuf, member_dir: &Path) -> Result<Self, Rejection> {
         let file = File::open(disk, &path).map_err(|error| match error {
             BboltError::Io { error, .. } => {
                 let error = std::io::Error::new(error.kind(), error.to_string());
-                Refusal::io("read", &path, member_dir)(error)
+                Rejection::io("read", &path, member_dir)(error)
             }
-            error => Refusal::Database(error),
+            error => Rejection::Database(error),
         })?;
         let mut this = Self {
             applied: applied_index(&file)?,
@@ -459,12 +459,12 @@ impl Database {
         disk: &dyn Disk,
         snapshot: &WalSnapshot,
         member_dir: &Path,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, Rejection> {
         let name = format!("{:016x}.snap.db", snapshot.index);
         let path = self.path.with_file_name(name);
         let mut received = match Self::open(disk, path.clone(), member_dir) {
-            Err(Refusal::Io { error, .. }) if error.kind() == std::io::ErrorKind::NotFound => {
-                return Err(Refusal::SnapshotMissing {
+            Err(Rejection::Io { error, .. }) if error.kind() == std::io::ErrorKind::NotFound => {
+                return Err(Rejection::SnapshotMissing {
                     database: self.path,
                     applied: self.applied,
                     index: snapshot.index,
@@ -483,42 +483,42 @@ impl Database {
         &self,
         bucket: Bucket,
         mut row: impl FnMut(&[u8], &[u8]) -> Option<()>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         let found = self.file.find_bucket(bucket.name());
-        let Some(found) = found.map_err(Refusal::Database)? else {
+        let Some(found) = found.map_err(Rejection::Database)? else {
             return Ok(());
         };
         let mut rows = self.file.rows(&found);
-        while let Some((key, value)) = rows.next().map_err(Refusal::Database)? {
+        while let Some((key, value)) = rows.next().map_err(Rejection::Database)? {
             row(key, value).ok_or_else(|| self.malformed(key))?;
         }
         Ok(())
     }
 
-    fn malformed(&self, key: &[u8]) -> Refusal {
-        Refusal::Row {
+    fn malformed(&self, key: &[u8]) -> Rejection {
+        Rejection::Row {
             database: self.path.clone(),
             row: String::from_utf8_lossy(key).into_owned(),
         }
     }
 
-    fn has_keys(&self) -> Result<bool, Refusal> {
+    fn has_keys(&self) -> Result<bool, Rejection> {
         let found = self.file.find_bucket(KEY_BUCKET);
-        let Some(found) = found.map_err(Refusal::Database)? else {
+        let Some(found) = found.map_err(Rejection::Database)? else {
             return Ok(false);
         };
         let mut rows = self.file.rows(&found);
-        Ok(rows.next().map_err(Refusal::Database)?.is_some())
+        Ok(rows.next().map_err(Rejection::Database)?.is_some())
     }
 
     /// Whether no member has ever stored anything in it.
-    fn is_unused(&self) -> Result<bool, Refusal> {
+    fn is_unused(&self) -> Result<bool, Rejection> {
         let (members, _) = self.members()?;
         Ok(self.applied == 0 && members.members().next().is_none() && !self.has_keys()?)
     }
 
     /// The members, and the IDs of removed ones.
-    fn members(&self) -> Result<(Membership, BTreeSet<u64>), Refusal> {
+    fn members(&self) -> Result<(Membership, BTreeSet<u64>), Rejection> {
         let mut members = Membership::default();
         let mut removed = BTreeSet::new();
         self.visit(Bucket::Members, |key, value| {
@@ -533,7 +533,7 @@ impl Database {
     }
 
     /// The minor version of the etcd that wrote it.
-    fn version(&self) -> Result<String, Refusal> {
+    fn version(&self) -> Result<String, Rejection> {
         let Some(noted) = &self.storage_version else {
             let version = if self.term > 0 { "3.5" } else { "3.4" };
             return Ok(version.to_owned());
@@ -541,7 +541,7 @@ impl Database {
         let mut numbers = noted.split('.').map(str::parse::<u64>);
         match (numbers.next(), numbers.next()) {
             (Some(Ok(3)), Some(Ok(minor))) if minor <= NEWEST_MINOR => Ok(format!("3.{minor}")),
-            _ => Err(Refusal::TooNew(noted.clone())),
+            _ => Err(Rejection::TooNew(noted.clone())),
         }
     }
 }

@@ -65,8 +65,8 @@ pub fn write(
 pub fn purge(disk: &dyn Disk, snap_dir: &Path, kept: usize) -> io::Result<()> {
     let mut names = disk.names(snap_dir)?;
     names.retain(|name| name.ends_with(SUFFIX));
-    let surplus = names.len().saturating_sub(kept);
-    for name in &names[..surplus] {
+    let obsolete = names.len().saturating_sub(kept);
+    for name in &names[..obsolete] {
         disk.remove_file(&snap_dir.join(name))?;
     }
     Ok(())

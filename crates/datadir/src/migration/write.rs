@@ -36,7 +36,7 @@ pub const NEWEST: Version = Version::new(3, 7, 0);
 
 /// Why the data could not be written for etcd. The member can still be started as before.
 #[derive(Debug, thiserror::Error)]
-pub enum Obstacle {
+pub enum ExportError {
     #[error("the directory is already in the format of upstream etcd")]
     MigratedAlready,
     #[error("this member has not applied anything yet: start it once, then stop it")]
@@ -74,27 +74,27 @@ pub struct Written {
 }
 
 /// Writes the data of a stopped member for a version of upstream etcd.
-pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Written, Obstacle> {
+pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Written, ExportError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let member_dir = &std::path::absolute(member_dir)?;
     let wal_dir = &std::path::absolute(wal_dir)?;
     if !Store::exists(&*disk, member_dir) && store::database_path(member_dir).exists() {
-        return Err(Obstacle::MigratedAlready);
+        return Err(ExportError::MigratedAlready);
     }
     let (store, loaded) = Store::open(disk.clone(), member_dir, PAGE_CACHE_BYTES)?;
     let (index, term) = (loaded.applied_index, loaded.applied_term);
     let conf_state = loaded.conf_state.clone();
     if index == 0 {
-        return Err(Obstacle::NothingApplied);
+        return Err(ExportError::NothingApplied);
     }
     let at = wal::newest_snapshot(&*disk, wal_dir, index)?;
-    let at = at.ok_or(Obstacle::LogMissing)?;
+    let at = at.ok_or(ExportError::LogMissing)?;
     let (mut wal, log_tail) = Wal::open(disk.clone(), wal_dir, &at, wal::Options::default())?;
     let mut later = log_tail.entries.iter().filter(|entry| entry.index > index);
     if log_tail.snapshots.iter().any(|mark| mark.index > index)
         || later.any(|entry| is_newer(entry, target))
     {
-        return Err(Obstacle::NewerEntries);
+        return Err(ExportError::NewerEntries);
     }
 
     let mut membership = membership(&loaded)?;
@@ -113,10 +113,10 @@ pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Writ
     let snap_dir = member_dir.join("snap");
     create_dir_all(&*disk, &snap_dir)?;
     let frozen = store.frozen()?;
-    let state = ForGo::new(&frozen, &loaded, &membership, target);
+    let state = UpstreamState::new(&frozen, &loaded, &membership, target);
     let database = write_beside(&state, &snap_dir.join(NEW_FILE));
-    if let Some((revision, key)) = store.damage().records().first() {
-        return Err(Obstacle::Damaged {
+    if let Some((revision, key)) = store.corruption().records().first() {
+        return Err(ExportError::Damaged {
             key: String::from_utf8_lossy(key).into_owned(),
             revision: revision.main,
         });
@@ -162,25 +162,25 @@ fn is_newer(entry: &Entry, target: &Version) -> bool {
     }
 }
 
-fn membership(loaded: &Loaded) -> Result<Membership, Obstacle> {
+fn membership(loaded: &Loaded) -> Result<Membership, ExportError> {
     let mut membership = Membership::default();
     for row in &loaded.buckets {
         if [Bucket::Members, Bucket::MembersRemoved, Bucket::Cluster].contains(&row.bucket) {
             let restored = membership.restore(row.bucket, &row.key, &row.value);
-            restored.ok_or(Obstacle::Members)?;
+            restored.ok_or(ExportError::Members)?;
         }
     }
     Ok(membership)
 }
 
 /// The state with the version of another etcd.
-struct ForGo<'a> {
+struct UpstreamState<'a> {
     state: &'a Frozen,
     /// Buckets with changed rows.
     changed: BTreeMap<&'static str, BTreeMap<Vec<u8>, Vec<u8>>>,
 }
 
-impl<'a> ForGo<'a> {
+impl<'a> UpstreamState<'a> {
     fn new(state: &'a Frozen, loaded: &Loaded, members: &Membership, target: &Version) -> Self {
         let mut changed = BTreeMap::new();
         for bucket in [Bucket::Meta, Bucket::Cluster] {
@@ -213,7 +213,7 @@ impl<'a> ForGo<'a> {
     }
 }
 
-impl RowSource for ForGo<'_> {
+impl RowSource for UpstreamState<'_> {
     type Error = StoreError;
 
     fn buckets(&self) -> Vec<&str> {

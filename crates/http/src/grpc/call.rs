@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 
 use super::head::Head;
 use super::messages::{Messages, decode_reason};
-use super::reply::{MessageSource, Outgoing, Reply, ReplyBody, SourceBody};
+use super::response::{GrpcBody, GrpcResponse, MessageSource, Outgoing, SourceBody};
 use etcd_accounting::{BacklogShare, Meter, RequestMemory, UNCOUNTED_BYTES_MAX};
 use etcd_core::auth::Right;
 use etcd_platform::metrics::GrpcMethod;
@@ -83,7 +83,7 @@ impl<B: Body<Data = Bytes> + Unpin> Call<B> {
         remote: Option<SocketAddr>,
         common_name: Option<Arc<str>>,
         method: Method,
-    ) -> Result<Self, Response<ReplyBody>> {
+    ) -> Result<Self, Response<GrpcBody>> {
         let (parts, body) = request.into_parts();
         let head = Head::read(&parts)?;
         method.counters.started.inc();
@@ -168,11 +168,11 @@ pub async fn unary<B, Q, R>(
     identify: impl Fn(&Context),
     handler: impl AsyncFnOnce(&Context, Q) -> Result<R, Status>,
     log: impl FnOnce(&Context, Duration, Bytes, Option<&R>),
-) -> Response<ReplyBody>
+) -> Response<GrpcBody>
 where
     B: Body<Data = Bytes> + Unpin,
     Q: Message + Default,
-    R: Reply,
+    R: GrpcResponse,
 {
     let Call {
         context,
@@ -216,15 +216,15 @@ where
         result.as_ref().ok(),
     );
     let out = Outgoing::new(head.gzip, counted.method);
-    match result.and_then(|reply| ReplyBody::unary(reply, out, &context.meter)) {
+    match result.and_then(|response| GrpcBody::unary(response, out, &context.meter)) {
         Ok(body) => {
             counted.code = Code::Ok;
             respond(head, body)
         }
         Err(status) => {
-            counted.method.sent_refusal();
+            counted.method.sent_rejection();
             counted.code = status.code();
-            head.refuse(status)
+            head.reject(status)
         }
     }
 }
@@ -234,7 +234,7 @@ pub async fn server_stream<B, Q, S, M, G>(
     call: Call<B>,
     guard: G,
     handler: impl AsyncFnOnce(&Context, Q) -> Result<S, Status>,
-) -> Response<ReplyBody>
+) -> Response<GrpcBody>
 where
     B: Body<Data = Bytes> + Unpin,
     Q: Message + Default,
@@ -257,7 +257,7 @@ pub fn stream<B, S, G>(
     call: Call<B>,
     guard: G,
     handler: impl FnOnce(&Context, Messages<B>) -> Result<S, Status>,
-) -> Response<ReplyBody>
+) -> Response<GrpcBody>
 where
     B: Body<Data = Bytes> + Unpin,
     S: MessageSource + 'static,
@@ -273,7 +273,7 @@ fn finish_stream<S, G>(
     meter: Meter,
     guard: G,
     source: Result<S, Status>,
-) -> Response<ReplyBody>
+) -> Response<GrpcBody>
 where
     S: MessageSource + 'static,
     G: Future<Output = Status> + Send + 'static,
@@ -282,7 +282,7 @@ where
         Ok(source) => source,
         Err(status) => {
             counted.code = status.code();
-            return head.refuse(status);
+            return head.reject(status);
         }
     };
     let out = Outgoing::new(head.gzip, counted.method);
@@ -291,7 +291,7 @@ where
         counted.code = code;
     };
     let body = match deadline(&head) {
-        None => ReplyBody::stream(SourceBody::new(source, guard, out, meter, ended)),
+        None => GrpcBody::stream(SourceBody::new(source, guard, out, meter, ended)),
         Some(deadline) => {
             let guard = async move {
                 tokio::select! {
@@ -299,34 +299,36 @@ where
                     () = deadline => Status::deadline_exceeded(DEADLINE_EXCEEDED),
                 }
             };
-            ReplyBody::stream(SourceBody::new(source, guard, out, meter, ended))
+            GrpcBody::stream(SourceBody::new(source, guard, out, meter, ended))
         }
     };
     respond(head, body)
 }
 
-fn respond(head: Head, body: ReplyBody) -> Response<ReplyBody> {
-    let mut reply = Response::new(body);
+fn respond(head: Head, body: GrpcBody) -> Response<GrpcBody> {
+    let mut response = Response::new(body);
     if head.gzip {
-        reply
+        response
             .headers_mut()
             .insert("grpc-encoding", HeaderValue::from_static("gzip"));
     }
-    reply.headers_mut().insert(CONTENT_TYPE, head.content_type);
-    reply
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, head.content_type);
+    response
 }
 
 pin_project_lite::pin_project! {
     /// Adapts a stream of messages to [`MessageSource`].
     pub struct FromStream<S> {
         #[pin]
-        replies: S,
+        responses: S,
     }
 }
 
 impl<S> FromStream<S> {
-    pub fn new(replies: S) -> Self {
-        Self { replies }
+    pub fn new(responses: S) -> Self {
+        Self { responses }
     }
 }
 
@@ -340,9 +342,9 @@ where
         cx: &mut task::Context<'_>,
         out: &mut Outgoing,
     ) -> Poll<Result<(), Status>> {
-        let mut replies = self.project().replies;
+        let mut responses = self.project().responses;
         while !out.is_full() {
-            match std::task::ready!(replies.as_mut().poll_next(cx)) {
+            match std::task::ready!(responses.as_mut().poll_next(cx)) {
                 Some(Ok(message)) => out.message(&message),
                 Some(Err(status)) => return Poll::Ready(Err(status)),
                 None => return Poll::Ready(Ok(())),

@@ -7,7 +7,7 @@ use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode};
 use tonic::Status;
 
-use super::reply::ReplyBody;
+use super::response::GrpcBody;
 use super::status::add_status;
 use etcd_base::go::parse_uint;
 
@@ -28,13 +28,13 @@ pub(super) struct Head {
 
 impl Head {
     /// Parses the headers, or returns the response to invalid ones.
-    pub(super) fn read(parts: &Parts) -> Result<Self, Response<ReplyBody>> {
+    pub(super) fn read(parts: &Parts) -> Result<Self, Response<GrpcBody>> {
         let content_type = parts.headers.get(CONTENT_TYPE);
-        let Some(content_type) = content_type.and_then(reply_content_type) else {
+        let Some(content_type) = content_type.and_then(response_content_type) else {
             let found = content_type.map_or("", |value| value.to_str().unwrap_or(""));
             let status =
                 Status::invalid_argument(format!("invalid gRPC request content-type {found:?}"));
-            return Err(reject(StatusCode::UNSUPPORTED_MEDIA_TYPE, status));
+            return Err(reject_with(StatusCode::UNSUPPORTED_MEDIA_TYPE, status));
         };
         let timeout = match parts
             .headers
@@ -45,7 +45,7 @@ impl Head {
             Ok(timeout) => timeout,
             Err(reason) => {
                 let status = Status::internal(format!("malformed grpc-timeout: {reason}"));
-                return Err(reject(StatusCode::BAD_REQUEST, status));
+                return Err(reject_with(StatusCode::BAD_REQUEST, status));
             }
         };
         if parts.method != Method::POST {
@@ -53,7 +53,7 @@ impl Head {
                 "Received a HEADERS frame with :method {:?} which should be POST",
                 parts.method.as_str()
             ));
-            return Err(reject(StatusCode::METHOD_NOT_ALLOWED, status));
+            return Err(reject_with(StatusCode::METHOD_NOT_ALLOWED, status));
         }
         let gzip = match parts
             .headers
@@ -64,7 +64,7 @@ impl Head {
             Some(b"gzip") => true,
             Some(other) => {
                 let other = String::from_utf8_lossy(other);
-                return Err(refuse(Status::unimplemented(format!(
+                return Err(reject(Status::unimplemented(format!(
                     "grpc: Decompressor is not installed for grpc-encoding {other:?}"
                 ))));
             }
@@ -76,19 +76,21 @@ impl Head {
         })
     }
 
-    /// [`refuse`], with the content type that the client asked for.
-    pub(super) fn refuse(self, status: Status) -> Response<ReplyBody> {
-        let mut reply = refuse(status);
-        reply.headers_mut().insert(CONTENT_TYPE, self.content_type);
-        reply
+    /// [`reject`], with the content type that the client asked for.
+    pub(super) fn reject(self, status: Status) -> Response<GrpcBody> {
+        let mut response = reject(status);
+        response
+            .headers_mut()
+            .insert(CONTENT_TYPE, self.content_type);
+        response
     }
 }
 
 /// The response to a call of a method that does not exist.
-pub fn unknown_method(parts: &Parts, has_service: impl Fn(&str) -> bool) -> Response<ReplyBody> {
+pub fn unknown_method(parts: &Parts, has_service: impl Fn(&str) -> bool) -> Response<GrpcBody> {
     let head = match Head::read(parts) {
         Ok(head) => head,
-        Err(reply) => return reply,
+        Err(response) => return response,
     };
     let path = parts.uri.path();
     let text = match path.strip_prefix('/').unwrap_or(path).rsplit_once('/') {
@@ -98,11 +100,11 @@ pub fn unknown_method(parts: &Parts, has_service: impl Fn(&str) -> bool) -> Resp
         }
         Some((service, _)) => format!("unknown service {service}"),
     };
-    head.refuse(Status::unimplemented(text))
+    head.reject(Status::unimplemented(text))
 }
 
 /// The content type of the response, if the request's is gRPC.
-fn reply_content_type(asked: &HeaderValue) -> Option<HeaderValue> {
+fn response_content_type(asked: &HeaderValue) -> Option<HeaderValue> {
     if asked == GRPC {
         return Some(HeaderValue::from_static(GRPC));
     }
@@ -143,18 +145,18 @@ fn parse_timeout(value: &HeaderValue) -> Result<Duration, String> {
 }
 
 /// A response that only has a status.
-pub fn refuse(status: Status) -> Response<ReplyBody> {
-    reject(StatusCode::OK, status)
+pub fn reject(status: Status) -> Response<GrpcBody> {
+    reject_with(StatusCode::OK, status)
 }
 
-fn reject(http: StatusCode, status: Status) -> Response<ReplyBody> {
-    let mut reply = Response::new(ReplyBody::empty());
-    *reply.status_mut() = http;
-    reply
+fn reject_with(http: StatusCode, status: Status) -> Response<GrpcBody> {
+    let mut response = Response::new(GrpcBody::empty());
+    *response.status_mut() = http;
+    response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static(GRPC));
-    add_status(reply.headers_mut(), &status);
-    reply
+    add_status(response.headers_mut(), &status);
+    response
 }
 
 #[cfg(test)]
@@ -163,7 +165,7 @@ mod tests {
 
     use super::*;
 
-    fn read(headers: &[(&str, &str)]) -> Result<Head, Response<ReplyBody>> {
+    fn read(headers: &[(&str, &str)]) -> Result<Head, Response<GrpcBody>> {
         let mut request = Request::builder().method("POST").uri("/s/m");
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -171,16 +173,16 @@ mod tests {
         Head::read(&request.body(()).unwrap().into_parts().0)
     }
 
-    fn refusal(headers: &[(&str, &str)]) -> (u16, String, String) {
-        let reply = read(headers).unwrap_err();
-        let text = |name: &str| reply.headers()[name].to_str().unwrap().to_owned();
+    fn rejection(headers: &[(&str, &str)]) -> (u16, String, String) {
+        let response = read(headers).unwrap_err();
+        let text = |name: &str| response.headers()[name].to_str().unwrap().to_owned();
         let message = text("grpc-message");
-        (reply.status().as_u16(), text("grpc-status"), message)
+        (response.status().as_u16(), text("grpc-status"), message)
     }
 
     #[test]
     fn content_types_are_accepted_and_echoed_like_etcds() {
-        for (asked, reply) in [
+        for (asked, response) in [
             ("application/grpc", Some("application/grpc")),
             ("application/grpc+proto", Some("application/grpc+proto")),
             ("application/grpc+x", Some("application/grpc+x")),
@@ -192,9 +194,9 @@ mod tests {
             let read = read(&[("content-type", asked)])
                 .ok()
                 .map(|head| head.content_type);
-            assert_eq!(read, reply.map(HeaderValue::from_static), "{asked}");
+            assert_eq!(read, response.map(HeaderValue::from_static), "{asked}");
         }
-        let (http, code, message) = refusal(&[("content-type", "text/plain")]);
+        let (http, code, message) = rejection(&[("content-type", "text/plain")]);
         assert_eq!((http, code.as_str()), (415, "3"));
         assert_eq!(message, "invalid gRPC request content-type \"text/plain\"");
     }
@@ -202,10 +204,10 @@ mod tests {
     #[test]
     fn errors_have_the_content_type_of_the_request() {
         let request = Request::post("/s/m").header("content-type", "application/grpc+proto");
-        let reply = unknown_method(&request.body(()).unwrap().into_parts().0, |_| true);
-        assert_eq!(reply.headers()["content-type"], "application/grpc+proto");
+        let response = unknown_method(&request.body(()).unwrap().into_parts().0, |_| true);
+        assert_eq!(response.headers()["content-type"], "application/grpc+proto");
         assert_eq!(
-            reply.headers()["grpc-message"],
+            response.headers()["grpc-message"],
             "unknown method m for service s"
         );
     }
@@ -230,7 +232,8 @@ mod tests {
             ("5x", "transport: timeout unit is not recognized: \"5x\""),
             ("-1S", "strconv.ParseUint: parsing \"-1\": invalid syntax"),
         ] {
-            let (http, code, message) = refusal(&[("content-type", GRPC), ("grpc-timeout", value)]);
+            let (http, code, message) =
+                rejection(&[("content-type", GRPC), ("grpc-timeout", value)]);
             assert_eq!((http, code.as_str()), (400, "13"));
             assert_eq!(message, format!("malformed grpc-timeout: {reason}"));
         }
@@ -243,7 +246,8 @@ mod tests {
                 .unwrap()
                 .gzip
         );
-        let (http, code, message) = refusal(&[("content-type", GRPC), ("grpc-encoding", "snappy")]);
+        let (http, code, message) =
+            rejection(&[("content-type", GRPC), ("grpc-encoding", "snappy")]);
         assert_eq!((http, code.as_str()), (200, "12"));
         assert_eq!(
             message,

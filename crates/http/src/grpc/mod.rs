@@ -14,13 +14,13 @@ mod frames;
 mod fuzz;
 mod head;
 mod messages;
-mod reply;
+mod response;
 mod status;
 
 pub use call::{Call, Context, FromStream, Method, server_stream, stream, unary};
 pub use frames::{FRAME_HEAD_BYTES, Frames};
 #[cfg(any(test, feature = "fuzz"))]
 pub use fuzz::read_messages;
-pub use head::{refuse, unknown_method};
+pub use head::{reject, unknown_method};
 pub use messages::Messages;
-pub use reply::{MessageSource, Outgoing, Pieces, Reply, ReplyBody};
+pub use response::{GrpcBody, GrpcResponse, MessageSource, Outgoing, Pieces};

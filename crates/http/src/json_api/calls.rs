@@ -12,9 +12,9 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::call_limits::CallLimits;
-use super::replies::Replies;
 use super::requests::{RequestBody, Requests, many, one};
-use crate::grpc::ReplyBody;
+use super::responses::Responses;
+use crate::grpc::GrpcBody;
 use etcd_accounting::Connection;
 use etcd_base::pb::schema;
 
@@ -26,7 +26,7 @@ pub type GrpcCall = Box<
             Connection,
             Option<Arc<str>>,
             Request<RequestBody>,
-        ) -> Pin<Box<dyn Future<Output = Response<ReplyBody>> + Send>>
+        ) -> Pin<Box<dyn Future<Output = Response<GrpcBody>> + Send>>
         + Send
         + Sync,
 >;
@@ -52,7 +52,7 @@ pub(super) struct Call {
 
 impl Calls {
     /// Begins a call as soon as its first message is there. Errors are those of the request.
-    pub(super) async fn begin<B>(&self, call: Call, body: B) -> Result<Replies, Status>
+    pub(super) async fn begin<B>(&self, call: Call, body: B) -> Result<Responses, Status>
     where
         B: http_body::Body<Data = Bytes> + Unpin + Send + 'static,
     {
@@ -106,7 +106,7 @@ impl Calls {
         *request.uri_mut() = Uri::from_static(method.path);
         *request.headers_mut() = metadata;
         let response = (self.call)(connection, common_name, request).await;
-        Ok(Replies::new(method, response, permit))
+        Ok(Responses::new(method, response, permit))
     }
 }
 

@@ -19,13 +19,13 @@ use tonic::Status;
 
 use super::call_limits::CallPermit;
 use super::calls::{Calls, GRPC};
-use super::errors::refuse;
-use super::replies::failure;
-use crate::grpc::{FRAME_HEAD_BYTES, ReplyBody};
+use super::errors::reject;
+use super::responses::failure;
+use crate::grpc::{FRAME_HEAD_BYTES, GrpcBody};
 use crate::listener::RemoteEnd;
 use etcd_base::pb::etcdserverpb::SnapshotResponse;
 use etcd_base::pb::schema;
-use etcd_platform::net::reply::Reply;
+use etcd_platform::net::response::HttpResponse;
 
 const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 /// Maximum size of the form. Tokens are the longest part.
@@ -59,7 +59,7 @@ pub(super) async fn begin(
     remote: &RemoteEnd,
     common_name: Option<Arc<str>>,
     token: &str,
-) -> Reply {
+) -> HttpResponse {
     let empty = Full::new(Bytes::from_static(&[0; FRAME_HEAD_BYTES]));
     let mut request = Request::new(empty.boxed_unsync());
     *request.method_mut() = Method::POST;
@@ -74,9 +74,9 @@ pub(super) async fn begin(
     let permit = calls.limits.take(address.map(|address| address.ip())).await;
     let response = (calls.call)(remote.connection.clone(), common_name, request).await;
     if let Some(status) = failure(response.headers()) {
-        return refuse(&status);
+        return reject(&status);
     }
-    let mut reply = Reply::new(
+    let mut result = HttpResponse::new(
         Download {
             messages: response.into_body(),
             received: BytesMut::new(),
@@ -92,16 +92,16 @@ pub(super) async fn begin(
         ),
         (CACHE_CONTROL, "no-store"),
     ] {
-        reply
+        result
             .headers_mut()
             .insert(name, HeaderValue::from_static(value));
     }
-    reply
+    result
 }
 
 /// The content of the messages, one after the other.
 struct Download {
-    messages: ReplyBody,
+    messages: GrpcBody,
     received: BytesMut,
     _permit: CallPermit,
 }

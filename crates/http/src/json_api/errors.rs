@@ -5,27 +5,27 @@ use http::{HeaderValue, StatusCode};
 use serde_json::json;
 use tonic::{Code, Status};
 
-use etcd_platform::net::reply::{JSON, Reply, ok};
+use etcd_platform::net::response::{HttpResponse, JSON, ok};
 
 pub(super) fn not_found() -> Status {
     Status::not_found("Not Found")
 }
 
 /// The response to a call that has failed.
-pub(super) fn refuse(status: &Status) -> Reply {
-    let mut reply = refuse_with(status, error_text(status));
+pub(super) fn reject(status: &Status) -> HttpResponse {
+    let mut response = reject_with(status, error_text(status));
     if status.code() == Code::Unauthenticated
         && let Ok(message) = HeaderValue::try_from(status.message())
     {
-        reply.headers_mut().insert(WWW_AUTHENTICATE, message);
+        response.headers_mut().insert(WWW_AUTHENTICATE, message);
     }
-    reply
+    response
 }
 
-pub(super) fn refuse_with(status: &Status, text: String) -> Reply {
-    let mut reply = ok(JSON, text);
-    *reply.status_mut() = http_status(status.code());
-    reply
+pub(super) fn reject_with(status: &Status, text: String) -> HttpResponse {
+    let mut response = ok(JSON, text);
+    *response.status_mut() = http_status(status.code());
+    response
 }
 
 pub(super) fn error_text(status: &Status) -> String {

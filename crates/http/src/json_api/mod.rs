@@ -1,8 +1,8 @@
 //! The JSON API below `/v3/`, as etcd's gRPC gateway serves it.
 //!
 //! A request becomes a call of the same services that serve gRPC, within this process, so permissions, limits,
-//! metrics and log lines are the same. Flow: `Gateway::answer` → `routes` (path to rpc) → `requests` (text to
-//! messages: `decode`) → the call → `replies` (messages to text: `encode`). Texts are translated directly to
+//! metrics and log lines are the same. Flow: `Gateway::response` → `routes` (path to rpc) → `requests` (text to
+//! messages: `decode`) → the call → `responses` (messages to text: `encode`). Texts are translated directly to
 //! and from encoded messages by the tables in `pb::schema`; no message is ever built in memory, and long responses are
 //! translated while they are sent.
 //!
@@ -20,8 +20,8 @@ mod errors;
 #[cfg(any(test, feature = "fuzz"))]
 mod fuzz;
 mod headers;
-mod replies;
 mod requests;
+mod responses;
 mod routes;
 mod websocket;
 
@@ -46,11 +46,11 @@ use crate::listener::RemoteEnd;
 use call_limits::CallLimits;
 pub use calls::GrpcCall;
 use calls::{Call, Calls, GRPC};
-use errors::{error_line, not_found, refuse, refuse_with};
-use etcd_platform::net::reply::{Body, JSON, Reply, chunked, error, ok};
+use errors::{error_line, not_found, reject, reject_with};
+use etcd_platform::net::response::{Body, HttpResponse, JSON, chunked, error, ok};
 #[cfg(any(test, feature = "fuzz"))]
 pub use fuzz::{read_json, read_websocket};
-use replies::Replies;
+use responses::Responses;
 use routes::{Routes, routes};
 
 /// The type of the response that was translated; etcd's gateway reports it.
@@ -60,7 +60,7 @@ const MADE_BY: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// Answers requests below `/v3/`.
 pub type JsonApi = Box<
-    dyn Fn(Arc<RemoteEnd>, Request<Incoming>) -> Pin<Box<dyn Future<Output = Reply> + Send>>
+    dyn Fn(Arc<RemoteEnd>, Request<Incoming>) -> Pin<Box<dyn Future<Output = HttpResponse> + Send>>
         + Send
         + Sync,
 >;
@@ -89,7 +89,7 @@ pub fn json_api(backend: Backend) -> JsonApi {
         routes: routes(),
         certificates_name_users: backend.certificates_name_users,
     });
-    Box::new(move |remote, request| Box::pin(gateway.clone().answer(remote, request)))
+    Box::new(move |remote, request| Box::pin(gateway.clone().respond(remote, request)))
 }
 
 struct Gateway {
@@ -100,11 +100,11 @@ struct Gateway {
 
 impl Gateway {
     /// Answers a request whose path begins with `/v3/` or, as in old versions, `/v3beta/`.
-    async fn answer(
+    async fn respond(
         self: Arc<Self>,
         remote: Arc<RemoteEnd>,
         mut request: Request<Incoming>,
-    ) -> Reply {
+    ) -> HttpResponse {
         let name = remote.common_name.clone();
         let name = name.filter(|name| !name.is_empty() && (self.certificates_name_users)());
         let is_own_page = request
@@ -119,25 +119,25 @@ impl Gateway {
         }
         let name = name.filter(|_| is_own_page);
         let method = self.routes.get(&*route(request.uri())).copied();
-        if let Some(reply) = websocket::upgrade(&self.calls, method, &remote, &mut request) {
-            return reply;
+        if let Some(response) = websocket::upgrade(&self.calls, method, &remote, &mut request) {
+            return response;
         }
         let Some(method) = method else {
-            return refuse(&not_found());
+            return reject(&not_found());
         };
         if request.method() != Method::POST {
-            return refuse(&Status::unimplemented("Method Not Allowed"));
+            return reject(&Status::unimplemented("Method Not Allowed"));
         }
         let timeout = match headers::timeout(request.headers()) {
             Ok(timeout) => timeout,
-            Err(status) => return refuse(&status),
+            Err(status) => return reject(&status),
         };
         let may_be_form = download::may_be_form(method, &request);
         let (parts, body) = request.into_parts();
         let body = if may_be_form {
             let form = match download::read_form(body).await {
                 Ok(form) => form,
-                Err(status) => return refuse(&status),
+                Err(status) => return reject(&status),
             };
             if let Some(token) = download::token(&form) {
                 return download::begin(&self.calls, &remote, name, &token).await;
@@ -155,8 +155,8 @@ impl Gateway {
             reads_all: true,
         };
         match self.calls.begin(call, body).await {
-            Ok(replies) => respond(replies).await,
-            Err(status) => refuse(&status),
+            Ok(responses) => respond(responses).await,
+            Err(status) => reject(&status),
         }
     }
 }
@@ -168,30 +168,30 @@ fn route(uri: &Uri) -> Cow<'_, str> {
     percent_decode_str(path.unwrap_or_default()).decode_utf8_lossy()
 }
 
-async fn respond(mut replies: Replies) -> Reply {
-    let mut reply = match replies.next().await {
-        None => return Reply::new(chunked(Bytes::new())),
-        Some(Err(status)) if replies.has_lines() => {
-            return refuse_with(&status, error_line(&status));
+async fn respond(mut responses: Responses) -> HttpResponse {
+    let mut response = match responses.next().await {
+        None => return HttpResponse::new(chunked(Bytes::new())),
+        Some(Err(status)) if responses.has_lines() => {
+            return reject_with(&status, error_line(&status));
         }
-        Some(Err(status)) => return refuse(&status),
-        Some(Ok(text)) if replies.is_complete() => ok(JSON, text),
+        Some(Err(status)) => return reject(&status),
+        Some(Ok(text)) if responses.is_complete() => ok(JSON, text),
         Some(Ok(text)) => {
-            let mut reply = Reply::new(rest(text, replies));
-            reply.headers_mut().insert(CONTENT_TYPE, JSON);
-            reply
+            let mut response = HttpResponse::new(rest(text, responses));
+            response.headers_mut().insert(CONTENT_TYPE, JSON);
+            response
         }
     };
-    reply.headers_mut().insert(METADATA_CONTENT_TYPE, GRPC);
-    reply
+    response.headers_mut().insert(METADATA_CONTENT_TYPE, GRPC);
+    response
 }
 
 /// Translates the rest of a response while it is sent.
-fn rest(first: Bytes, mut replies: Replies) -> Body {
+fn rest(first: Bytes, mut responses: Responses) -> Body {
     let rest = stream::poll_fn(move |cx| {
-        let next = ready!(replies.poll_next(cx));
+        let next = ready!(responses.poll_next(cx));
         Poll::Ready(next.map(|next| match next {
-            Err(status) if replies.has_lines() => Ok(error_line(&status).into()),
+            Err(status) if responses.has_lines() => Ok(error_line(&status).into()),
             // Closes the connection, because the text is incomplete.
             next => next.map_err(io::Error::other),
         }))

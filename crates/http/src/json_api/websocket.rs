@@ -34,9 +34,9 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message, Role, WebSoc
 use super::calls::{Call, Calls};
 use super::errors::{error_line, error_text, not_found};
 use super::headers;
-use crate::listener::{RemoteEnd, Takeover};
+use crate::listener::{RemoteEnd, UpgradeHandler};
 use etcd_base::pb::schema;
-use etcd_platform::net::reply::{Body, Reply, error};
+use etcd_platform::net::response::{Body, HttpResponse, error};
 
 /// The only version of the protocol.
 const VERSION: HeaderValue = HeaderValue::from_static("13");
@@ -53,23 +53,25 @@ pub(super) fn upgrade(
     method: Option<&'static schema::Method>,
     remote: &RemoteEnd,
     request: &mut Request<Incoming>,
-) -> Option<Reply> {
+) -> Option<HttpResponse> {
     let headers = request.headers();
     if !has_word(headers, CONNECTION, "upgrade") || !has_word(headers, UPGRADE, "websocket") {
         return None;
     }
-    let takeover = request.extensions().get::<Takeover>()?.clone();
-    let refuse = |status: StatusCode| {
-        let mut reply = error(status, status.canonical_reason().unwrap_or_default());
-        reply.headers_mut().insert(SEC_WEBSOCKET_VERSION, VERSION);
-        Some(reply)
+    let upgrade_handler = request.extensions().get::<UpgradeHandler>()?.clone();
+    let reject = |status: StatusCode| {
+        let mut response = error(status, status.canonical_reason().unwrap_or_default());
+        response
+            .headers_mut()
+            .insert(SEC_WEBSOCKET_VERSION, VERSION);
+        Some(response)
     };
     if request.method() != Method::GET {
-        return refuse(StatusCode::METHOD_NOT_ALLOWED);
+        return reject(StatusCode::METHOD_NOT_ALLOWED);
     }
     let is_known = headers.get(SEC_WEBSOCKET_VERSION) == Some(&VERSION);
     let Some(key) = headers.get(SEC_WEBSOCKET_KEY).filter(|_| is_known) else {
-        return refuse(StatusCode::BAD_REQUEST);
+        return reject(StatusCode::BAD_REQUEST);
     };
     let accept = STANDARD.encode(Sha1::digest([key.as_bytes(), ACCEPT_SUFFIX].concat()));
     let call = method.map(|method| Call {
@@ -80,21 +82,21 @@ pub(super) fn upgrade(
         deadline: None,
         reads_all: false,
     });
-    let mut reply = Reply::new(Body::default());
-    *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    let agreed = reply.headers_mut();
+    let mut response = HttpResponse::new(Body::default());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let agreed = response.headers_mut();
     agreed.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     agreed.insert(UPGRADE, HeaderValue::from_static("websocket"));
     agreed.extend(HeaderValue::try_from(accept).map(|accept| (SEC_WEBSOCKET_ACCEPT, accept)));
     agreed.extend(headers::websocket_protocol(headers).map(|own| (SEC_WEBSOCKET_PROTOCOL, own)));
     let (calls, upgraded) = (calls.clone(), hyper::upgrade::on(request));
-    takeover.set(async move {
+    upgrade_handler.set(async move {
         // Fails if the client has gone.
         if let Ok(upgraded) = upgraded.await {
             run(&calls, call, TokioIo::new(upgraded)).await;
         }
     });
-    Some(reply)
+    Some(response)
 }
 
 /// Whether a header has a list with this word.
@@ -123,7 +125,7 @@ where
             None => return,
             reason => reason,
         },
-        sent = answer(calls, call, receiver, &mut responses) => match sent {
+        sent = respond(calls, call, receiver, &mut responses) => match sent {
             Err(_) => return,
             Ok(()) => None,
         },
@@ -169,7 +171,7 @@ where
 }
 
 /// Makes the call and sends its responses.
-async fn answer<S>(
+async fn respond<S>(
     calls: &Calls,
     call: Option<Call>,
     texts: mpsc::Receiver<Bytes>,
@@ -183,17 +185,17 @@ where
         Some(call) => calls.begin(call, StreamBody::new(texts)).await,
         None => Err(not_found()),
     };
-    let mut replies = match begun {
-        Ok(replies) => replies,
+    let mut responses = match begun {
+        Ok(responses) => responses,
         Err(status) => return socket.send(Message::text(error_text(&status))).await,
     };
     let mut text = Vec::new();
-    while let Some(piece) = replies.next().await {
+    while let Some(piece) = responses.next().await {
         match piece {
             Ok(piece) => text.extend_from_slice(&piece),
             Err(status) => {
                 // What there is of a single message is useless.
-                text = match replies.has_lines() {
+                text = match responses.has_lines() {
                     true => error_line(&status).into(),
                     false => error_text(&status).into(),
                 };

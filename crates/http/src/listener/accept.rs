@@ -25,7 +25,7 @@ use etcd_accounting::cancellable;
 use etcd_platform::logging::RateLimit;
 use etcd_platform::metrics;
 use etcd_platform::net::Stream;
-use etcd_platform::net::reply::Reply;
+use etcd_platform::net::response::HttpResponse;
 use etcd_platform::tls;
 
 /// Connection limits by audience. Clients that use up theirs do not affect probes, scrapes and other members.
@@ -193,20 +193,20 @@ pub fn serve_http<A, F>(
     serving: &Serving,
     audience: Audience,
     tls: Option<Arc<tls::Server>>,
-    answer: A,
+    response: A,
 ) where
     A: Fn(Request<Incoming>) -> F + Clone + Send + Sync + 'static,
-    F: Future<Output = Reply> + Send + 'static,
+    F: Future<Output = HttpResponse> + Send + 'static,
 {
     let shutdown = serving.shutdown.clone();
     let plain = tls.is_none();
     let run = move |Opened { is_http2, io }, remote: Arc<RemoteEnd>| {
-        let (answer, shutdown) = (answer.clone(), shutdown.clone());
+        let (response, shutdown) = (response.clone(), shutdown.clone());
         async move {
             if !is_http2 {
-                run_http1(io, Idle::TimesOut, &shutdown, &remote, answer).await;
+                run_http1(io, Idle::TimesOut, &shutdown, &remote, response).await;
             } else if remote.secure {
-                run_http2(io, &Http2Settings::default(), &shutdown, &remote, answer).await;
+                run_http2(io, &Http2Settings::default(), &shutdown, &remote, response).await;
             }
         }
     };

@@ -9,7 +9,7 @@ use http::header::{
 use http::{Method, Request, StatusCode};
 
 use super::connection::RemoteEnd;
-use etcd_platform::net::reply::{Body, Reply, error};
+use etcd_platform::net::response::{Body, HttpResponse, error};
 
 /// The lists of `--host-whitelist` and `--cors`. An empty list, or one that contains `*`, allows everything.
 #[derive(Clone, Debug, Default)]
@@ -39,7 +39,11 @@ impl Access {
 
     /// Checks the host, applies CORS, and answers OPTIONS requests, in this order. Returns the headers to add to the
     /// response, or the response if the request does not reach an endpoint.
-    pub fn check<B>(&self, request: &Request<B>, remote: &RemoteEnd) -> Result<CorsHeaders, Reply> {
+    pub fn check<B>(
+        &self,
+        request: &Request<B>,
+        remote: &RemoteEnd,
+    ) -> Result<CorsHeaders, HttpResponse> {
         if request.method() == Method::OPTIONS && request.uri().path() == "*" {
             return Err(empty());
         }
@@ -57,9 +61,9 @@ impl Access {
         }
         let cors = self.cors(request.headers());
         if request.method() == Method::OPTIONS {
-            let mut reply = empty();
-            cors.apply(reply.headers_mut());
-            return Err(reply);
+            let mut response = empty();
+            cors.apply(response.headers_mut());
+            return Err(response);
         }
         Ok(cors)
     }
@@ -86,12 +90,12 @@ impl CorsHeaders {
     }
 }
 
-fn empty() -> Reply {
-    let mut reply = Reply::new(Body::default());
-    reply
+fn empty() -> HttpResponse {
+    let mut response = HttpResponse::new(Body::default());
+    response
         .headers_mut()
         .insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
-    reply
+    response
 }
 
 /// The host of a request without its port.
@@ -153,7 +157,7 @@ mod tests {
             origin.map(|origin| origin.to_str().unwrap().to_owned())
         };
         match access.check(request, &remote) {
-            Err(reply) => (reply.status().as_u16(), told(reply.headers())),
+            Err(response) => (response.status().as_u16(), told(response.headers())),
             Ok(cors) => {
                 let mut headers = HeaderMap::new();
                 cors.apply(&mut headers);
@@ -187,7 +191,7 @@ mod tests {
             assert_eq!(outcome(&open, &request("GET", "evil", None), false).0, 0);
         }
         let text = error(StatusCode::MISDIRECTED_REQUEST, misdirected("evil.com"));
-        let text = etcd_platform::net::reply::text(text.into_body());
+        let text = etcd_platform::net::response::text(text.into_body());
         assert_eq!(text.len(), 370);
         assert!(text.starts_with("\netcd received") && text.ends_with("(CVE-2018-5702).\n\n"));
         assert!(text.contains("etcd --host-whitelist \"evil.com\"\n"));

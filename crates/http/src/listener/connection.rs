@@ -144,15 +144,15 @@ pub async fn run_http2<S, H, F, B>(
     let service = service_fn(|request| {
         #[cfg(feature = "failpoints")]
         etcd_base::failpoint::show_authority(request.uri());
-        let (call, reply) = (calls.clone(), handler(request));
+        let (call, response) = (calls.clone(), handler(request));
         async move {
-            let reply = reply.await;
+            let response = response.await;
             call.end();
-            Ok::<_, Infallible>(reply)
+            Ok::<_, Infallible>(response)
         }
     });
     let address = remote.address();
-    let io = AnyAuthority::new(InTurns { io, read_bytes: 0 });
+    let io = AnyAuthority::new(YieldingIo { io, read_bytes: 0 });
     let io = Resets::new(io, move |reason| log_reset(address, reason));
     let io = TokioIo::new(io);
     let connection = settings.builder().serve_connection(io, service);
@@ -174,13 +174,13 @@ pub async fn run_http2<S, H, F, B>(
 }
 
 /// A connection that is read in turns of [`TURN_BYTES_MAX`].
-struct InTurns<S> {
+struct YieldingIo<S> {
     io: S,
     /// Bytes read in this turn.
     read_bytes: usize,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for InTurns<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for YieldingIo<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -201,7 +201,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for InTurns<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for InTurns<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for YieldingIo<S> {
     writes_to!(io);
 }
 
@@ -209,18 +209,18 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for InTurns<S> {
 #[derive(Clone, Default)]
 struct Calls {
     /// Whether there was a reply since the connection last ran.
-    was_answered: Arc<AtomicBool>,
+    had_response: Arc<AtomicBool>,
 }
 
 impl Calls {
     fn end(self) {
-        self.was_answered.store(true, Ordering::Relaxed);
+        self.had_response.store(true, Ordering::Relaxed);
     }
 
     /// Whether the connection has had several since it last ran.
     fn are_several(&self) -> bool {
-        let running = Arc::strong_count(&self.was_answered) - 1;
-        running + usize::from(self.was_answered.load(Ordering::Relaxed)) > 1
+        let running = Arc::strong_count(&self.had_response) - 1;
+        running + usize::from(self.had_response.load(Ordering::Relaxed)) > 1
     }
 }
 
@@ -238,7 +238,7 @@ async fn after_others<F: Future>(mut connection: Pin<&mut F>, calls: &Calls) -> 
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
-        calls.was_answered.store(false, Ordering::Relaxed);
+        calls.had_response.store(false, Ordering::Relaxed);
         connection.as_mut().poll(context)
     })
     .await
@@ -277,14 +277,14 @@ mod tests {
         sent.extend(frame(HEADERS, END_HEADERS | END_STREAM, LAST, CALL));
         near.write_all(&sent).await.unwrap();
         tokio::spawn(async move {
-            let answer = |request: Request<Incoming>| async move {
+            let response = |request: Request<Incoming>| async move {
                 if request.uri().path() != "/" {
                     std::future::pending::<()>().await;
                 }
                 Response::new(Empty::<Bytes>::new())
             };
             let (settings, shutdown) = (Http2Settings::default(), Shutdown::default());
-            run_http2(far, &settings, &shutdown, &RemoteEnd::default(), answer).await;
+            run_http2(far, &settings, &shutdown, &RemoteEnd::default(), response).await;
         });
         loop {
             let length_and_kind = near.read_u32().await.unwrap();
@@ -340,7 +340,7 @@ mod tests {
     #[test]
     fn calls_begin_before_all_that_arrived_is_read() {
         let arrived = [0; 1 << 20];
-        let mut connection = InTurns {
+        let mut connection = YieldingIo {
             io: &arrived[..],
             read_bytes: 0,
         };
@@ -379,7 +379,7 @@ mod tests {
         let running = Arc::new(());
         let held = running.clone();
         let server = tokio::spawn(async move {
-            let answer = |_: Request<Incoming>| {
+            let response = |_: Request<Incoming>| {
                 let held = held.clone();
                 async move {
                     std::future::pending::<()>().await;
@@ -388,7 +388,7 @@ mod tests {
                 }
             };
             let (settings, shutdown) = (Http2Settings::default(), Shutdown::default());
-            run_http2(far, &settings, &shutdown, &RemoteEnd::default(), answer).await;
+            run_http2(far, &settings, &shutdown, &RemoteEnd::default(), response).await;
         });
         let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
         sent.extend(frame(SETTINGS, 0, 0, b""));

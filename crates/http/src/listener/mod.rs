@@ -36,7 +36,7 @@ pub use accept::{Audience, ConnectionLimits, Opened, Serving, serve, serve_http}
 pub use access::{Access, CorsHeaders};
 pub use bind::{Bound, bind};
 pub use connection::{Http2Settings, RemoteEnd, run_http2};
-pub use http1::{Idle, Takeover, run_http1};
+pub use http1::{Idle, UpgradeHandler, run_http1};
 pub use profile::profiles;
 pub use requests::serve_requests;
 pub use scrape::metrics as scrape_metrics;

@@ -20,7 +20,7 @@ pub fn serve_requests<A, F, B>(
     serving: &Serving,
     tls: Option<Arc<tls::Server>>,
     http2: Http2Settings,
-    answer: A,
+    handler: A,
 ) where
     A: Fn(&Arc<RemoteEnd>, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
     F: Future<Output = Response<B>> + Send + 'static,
@@ -28,9 +28,9 @@ pub fn serve_requests<A, F, B>(
 {
     let (shutdown, http2, plain) = (serving.shutdown.clone(), Arc::new(http2), tls.is_none());
     let run = move |Opened { is_http2, io }, remote: Arc<RemoteEnd>| {
-        let (answer, shutdown, http2) = (answer.clone(), shutdown.clone(), http2.clone());
+        let (handler, shutdown, http2) = (handler.clone(), shutdown.clone(), http2.clone());
         async move {
-            let answer = |request| answer(&remote, request);
+            let handler = |request| handler(&remote, request);
             match is_http2 {
                 true => {
                     run_http2(
@@ -38,11 +38,11 @@ pub fn serve_requests<A, F, B>(
                         &http2,
                         &shutdown,
                         &remote,
-                        answer,
+                        handler,
                     )
                     .await
                 }
-                false => run_http1(io, Idle::StaysOpen, &shutdown, &remote, answer).await,
+                false => run_http1(io, Idle::StaysOpen, &shutdown, &remote, handler).await,
             }
         }
     };

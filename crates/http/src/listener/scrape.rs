@@ -10,14 +10,14 @@ use http::header::{
 use http::{Method, Request};
 
 use etcd_platform::metrics;
-use etcd_platform::net::reply::{Reply, chunked};
+use etcd_platform::net::response::{HttpResponse, chunked};
 
 const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 const DELIMITED: &str = "application/vnd.google.protobuf; \
      proto=io.prometheus.client.MetricFamily; encoding=delimited; escaping=underscores";
 
 /// Serves all metrics in the format the client prefers: text, or length-delimited protobuf.
-pub fn metrics<B>(request: &Request<B>) -> Reply {
+pub fn metrics<B>(request: &Request<B>) -> HttpResponse {
     let all = metrics::global();
     all.scrapes_in_flight.add(1);
     let families = all.gather();
@@ -40,17 +40,17 @@ pub fn metrics<B>(request: &Request<B>) -> Reply {
     all.scrapes_in_flight.add(-1);
     all.scraped("200");
 
-    let mut reply = Reply::new(chunked(body));
+    let mut response = HttpResponse::new(chunked(body));
     let content_type = if delimited { DELIMITED } else { TEXT };
-    reply
+    response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     if gzip {
-        reply
+        response
             .headers_mut()
             .insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     }
-    reply
+    response
 }
 
 fn compressed(body: &[u8]) -> Vec<u8> {
@@ -101,7 +101,7 @@ mod tests {
 
     use super::*;
 
-    fn ask(name: http::HeaderName, value: &str) -> Reply {
+    fn ask(name: http::HeaderName, value: &str) -> HttpResponse {
         metrics(&Request::builder().header(name, value).body(()).unwrap())
     }
 
@@ -122,18 +122,18 @@ mod tests {
             ),
             (format!("{proto};encoding=text"), false),
         ] {
-            let reply = ask(ACCEPT, &accept);
+            let response = ask(ACCEPT, &accept);
             let wanted = if delimited { DELIMITED } else { TEXT };
-            assert_eq!(reply.headers()[CONTENT_TYPE], wanted, "{accept}");
+            assert_eq!(response.headers()[CONTENT_TYPE], wanted, "{accept}");
         }
     }
 
     #[test]
     fn compression_only_when_accepted() {
         for (accept, gzip) in [("gzip", true), ("gzip;q=0, br", false), ("br", false)] {
-            let reply = ask(ACCEPT_ENCODING, accept);
+            let response = ask(ACCEPT_ENCODING, accept);
             assert_eq!(
-                reply.headers().contains_key(CONTENT_ENCODING),
+                response.headers().contains_key(CONTENT_ENCODING),
                 gzip,
                 "{accept}"
             );

@@ -51,7 +51,7 @@ impl Shutdown {
     }
 
     /// Asks open connections to finish their current work, and closes new ones, so that clients go on elsewhere.
-    pub fn send_away(&self) {
+    pub fn start_drain(&self) {
         self.leave.lock().cancel();
     }
 

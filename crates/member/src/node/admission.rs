@@ -99,14 +99,14 @@ impl Admission {
         Some(self.permit(meter, Share::Unqueued(ENTRY_COST + work)))
     }
 
-    /// Waits for the client's turn. `None`: it has too many requests waiting, it has not been served for `patience`,
+    /// Waits for the client's turn. `None`: it has too many requests waiting, it has not been served for `timeout`,
     /// or the client may have given up meanwhile.
     pub(crate) async fn acquire(
         self: &Arc<Self>,
         meter: &Meter,
         tenant: Tenant,
         work: u64,
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<Box<Permit>> {
         let queue = if work > CHEAP_WORK_MAX { EXPENSIVE } else { 0 };
         let (admit, mut admitted) = oneshot::channel();
@@ -114,7 +114,7 @@ impl Admission {
             .change(|scheduler| scheduler.submit(&tenant, ENTRY_COST + work, admit))?;
         let permit = self.permit(meter, Share::Queued(queue, tenant, ticket));
         if admitted.try_recv().is_err() {
-            meter.wait(Limit::Writes, patience, admitted).await?.ok()?;
+            meter.wait(Limit::Writes, timeout, admitted).await?.ok()?;
             if meter.may_be_abandoned() {
                 return None;
             }

@@ -152,7 +152,7 @@ impl NodeHandle {
         }
         let points = needed.iter().filter(|it| it.is_point()).map(|it| it.start);
         // Reading a whole range twice would cost too much.
-        let known = self.shared.damage.records();
+        let known = self.shared.corruption.records();
         let known = known.iter().map(|(_, key)| &**key);
         let mut keys = points.chain(known.filter(|key| needed.iter().any(|it| it.contains(key))));
         let Some(MvccError::Store(error @ StoreError::DamagedRecord { .. })) =

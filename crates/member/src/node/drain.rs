@@ -30,7 +30,7 @@ const LAST_CONNECTIONS: Duration = Duration::from_millis(50);
 
 impl NodeHandle {
     /// Drains the clients of a member. Returns when their requests have finished.
-    pub(crate) async fn relieve_clients(&self, id: MemberId) {
+    pub(crate) async fn drain_clients(&self, id: MemberId) {
         let membership = self.view().membership.clone();
         let Some(member) = membership.member(id) else {
             return;
@@ -47,7 +47,7 @@ impl NodeHandle {
         let asking = self.shared.ask(member, &request);
         match timeout(DRAIN_TIMEOUT, asking).await {
             // Upstream etcd does not support this request.
-            Ok(Ok(reply)) if reply.status() == StatusCode::NOT_FOUND => {}
+            Ok(Ok(responder)) if responder.status() == StatusCode::NOT_FOUND => {}
             _ => return,
         }
         if self.status().role == Role::Leader {

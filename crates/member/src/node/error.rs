@@ -1,10 +1,10 @@
 //! Errors of requests, and failures that stop the process.
 
-use crate::node::queue::Refused;
+use crate::node::queue::SendError;
 use etcd_accounting::Overloaded;
 use etcd_base::types::MemberId;
 use etcd_core::machine::ApplyError;
-use etcd_core::membership::ChangeRefused;
+use etcd_core::membership::ChangeRejected;
 use etcd_core::mvcc::MvccError;
 use etcd_core::quota::Exceeded;
 use etcd_datadir::state::LoadError;
@@ -53,7 +53,7 @@ pub enum NodeError {
     TransferTimeout,
     /// The membership change could lose quorum.
     #[error(transparent)]
-    ChangeRefused(#[from] ChangeRefused),
+    ChangeRejected(#[from] ChangeRejected),
     #[error("etcdserver: server stopped")]
     Stopped,
     /// Stored state could not be read.
@@ -67,11 +67,11 @@ impl From<Overloaded> for NodeError {
     }
 }
 
-impl<T> From<Refused<T>> for NodeError {
-    fn from(refused: Refused<T>) -> Self {
-        match refused {
-            Refused::Full(_) => Self::TooManyRequests,
-            Refused::Ended => Self::Stopped,
+impl<T> From<SendError<T>> for NodeError {
+    fn from(rejected: SendError<T>) -> Self {
+        match rejected {
+            SendError::Full(_) => Self::TooManyRequests,
+            SendError::Ended => Self::Stopped,
         }
     }
 }
@@ -94,12 +94,12 @@ pub enum Exclusion {
 pub enum StartError {
     /// The data cannot be used as it is. A restart does not help; the text says what does.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     #[error(transparent)]
     Excluded(#[from] Exclusion),
     /// The database or the log has lost some of what was written to it.
     #[error("start: {0}")]
-    Damaged(String),
+    Corrupt(String),
     /// Any other failure.
     #[error(transparent)]
     Failed(#[from] Failure),
@@ -108,8 +108,8 @@ pub enum StartError {
 impl From<StoreError> for StartError {
     fn from(error: StoreError) -> Self {
         match error {
-            StoreError::Damaged { .. } => Self::Damaged(error.to_string()),
-            StoreError::Format { .. } => Self::Refused(error.to_string()),
+            StoreError::Damaged { .. } => Self::Corrupt(error.to_string()),
+            StoreError::Format { .. } => Self::Rejected(error.to_string()),
             other => failed(other),
         }
     }
@@ -126,8 +126,8 @@ impl From<LoadError> for StartError {
 
 impl From<WalError> for StartError {
     fn from(error: WalError) -> Self {
-        match error.is_damage() {
-            true => Self::Damaged(error.to_string()),
+        match error.is_corruption() {
+            true => Self::Corrupt(error.to_string()),
             false => failed(error),
         }
     }
@@ -168,7 +168,7 @@ impl Failure {
     }
 
     /// This member must not take part in its cluster.
-    pub fn refused(text: String) -> Self {
+    pub fn rejected(text: String) -> Self {
         Self {
             text,
             is_final: true,
@@ -182,7 +182,7 @@ impl From<Exclusion> for Failure {
     fn from(exclusion: Exclusion) -> Self {
         Self {
             exclusion: Some(exclusion.clone()),
-            ..Self::refused(exclusion.to_string())
+            ..Self::rejected(exclusion.to_string())
         }
     }
 }

@@ -10,7 +10,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::node::admission::Permit;
 use crate::node::error::{NodeError, StartError, failed};
-use crate::node::messages::{ApplyInput, RaftInput, Then, Waiter, WalTask};
+use crate::node::messages::{AfterCheckpoint, ApplyInput, RaftInput, Waiter, WalTask};
 use crate::node::passwords::Passwords;
 use crate::node::proposal_meter::ProposalMeter;
 use crate::node::proposal_trace::{ProposalTrace, Stages};
@@ -95,8 +95,8 @@ impl NodeHandle {
     }
 
     /// Number of values known to be damaged on disk.
-    pub fn damaged_values(&self) -> usize {
-        self.shared.damage.count()
+    pub fn corrupt_values(&self) -> usize {
+        self.shared.corruption.count()
     }
 
     pub fn watches(&self) -> &Watches {
@@ -148,7 +148,7 @@ impl NodeHandle {
         async move {
             let result = match sent {
                 // The raft thread enforces the timeout, so no timer is needed here.
-                Ok(answer) => answer.await.unwrap_or(Err(NodeError::Stopped)),
+                Ok(response) => response.await.unwrap_or(Err(NodeError::Stopped)),
                 Err(error) => Err(error),
             };
             meter.end(&result);
@@ -174,7 +174,7 @@ impl NodeHandle {
         if data.len() > bytes_max.saturating_add(Request::TIME_BYTES) {
             return Err(NodeError::RequestTooLarge);
         }
-        let (reply, answer) = oneshot::channel();
+        let (responder, response) = oneshot::channel();
         self.send(RaftInput::Propose(Proposal {
             id,
             data,
@@ -182,12 +182,12 @@ impl NodeHandle {
                 request: Some(request),
                 stages,
                 permit,
-                reply,
+                responder,
                 is_forwarded: false,
             }),
             only_in_term,
         }))?;
-        Ok(answer)
+        Ok(response)
     }
 
     /// Waits until [`NodeHandle::view`] includes every write acknowledged before this call.
@@ -201,16 +201,16 @@ impl NodeHandle {
     /// The same, and shows in any case that the raft thread works.
     pub async fn read_index_from_raft(&self) -> Result<(), NodeError> {
         let _span = Waiting::begin("read index");
-        let (reply, answer) = oneshot::channel();
-        self.send(RaftInput::Read(reply))?;
+        let (responder, response) = oneshot::channel();
+        self.send(RaftInput::Read(responder))?;
         // The raft thread enforces the timeout.
-        let answer = answer.await.unwrap_or(Err(NodeError::Stopped));
-        match &answer {
+        let response = response.await.unwrap_or(Err(NodeError::Stopped));
+        match &response {
             Ok(()) | Err(NodeError::Stopped) => {}
             Err(NodeError::Timeout) => metrics::global().slow_read_indexes.inc(),
             Err(_) => metrics::global().read_indexes_failed.inc(),
         }
-        answer
+        response
     }
 
     /// For health checks: a linearizable read, except that it does not wait for an expensive entry that is being applied.
@@ -228,9 +228,9 @@ impl NodeHandle {
 
     /// Waits until a quorum has confirmed the leader, however far the apply thread lags.
     pub(crate) async fn confirm_leader(&self) -> Result<(), NodeError> {
-        let (reply, answer) = oneshot::channel();
-        self.send(RaftInput::ConfirmLeader(reply))?;
-        answer.await.unwrap_or(Err(NodeError::Stopped))
+        let (responder, response) = oneshot::channel();
+        self.send(RaftInput::ConfirmLeader(responder))?;
+        response.await.unwrap_or(Err(NodeError::Stopped))
     }
 
     /// The transport, which also handles the other members' requests below `/raft`.
@@ -247,7 +247,7 @@ impl NodeHandle {
     }
 
     /// Transfers leadership to any member that can take it, because this one is about to stop. Returns the new leader.
-    pub async fn hand_over(&self) -> Result<MemberId, NodeError> {
+    pub async fn transfer_to_any(&self) -> Result<MemberId, NodeError> {
         let own = self.identity().member_id.0;
         self.replace_leader(own, RaftInput::Leave).await
     }
@@ -284,11 +284,11 @@ impl NodeHandle {
         &self,
         question: impl FnOnce(&Machine) -> R + Send + 'static,
     ) -> Result<R, NodeError> {
-        let (reply, answer) = oneshot::channel();
+        let (responder, response) = oneshot::channel();
         self.send_apply(ApplyInput::Ask(Box::new(move |machine| {
-            let _ = reply.send(question(machine));
+            let _ = responder.send(question(machine));
         })))?;
-        answer.await.map_err(|_| NodeError::Stopped)
+        response.await.map_err(|_| NodeError::Stopped)
     }
 
     /// Checks the caller's permissions for the keys attached to a lease or, without one, to all leases.
@@ -419,9 +419,9 @@ impl NodeHandle {
 
     /// A durable view of everything applied so far, for a client's snapshot or hash.
     pub async fn freeze(&self, client: ClientAddress) -> Result<Arc<FrozenView>, NodeError> {
-        let (reply, answer) = oneshot::channel();
-        self.send_apply(ApplyInput::Checkpoint(Then::Freeze(reply)))?;
-        let frozen = answer.await.unwrap_or(Err(NodeError::Stopped))?;
+        let (responder, response) = oneshot::channel();
+        self.send_apply(ApplyInput::Checkpoint(AfterCheckpoint::Freeze(responder)))?;
+        let frozen = response.await.unwrap_or(Err(NodeError::Stopped))?;
         Ok(self.shared.frozen_views.hold(frozen, client))
     }
 
@@ -430,10 +430,10 @@ impl NodeHandle {
         &self,
         work: impl FnOnce(&mut Store) -> R + Send + 'static,
     ) -> Result<R, NodeError> {
-        let (reply, answer) = oneshot::channel();
-        let run = move |store: &mut Store| drop(reply.send(work(store)));
-        self.send_apply(ApplyInput::Checkpoint(Then::Run(Box::new(run))))?;
-        answer.await.map_err(|_| NodeError::Stopped)
+        let (responder, response) = oneshot::channel();
+        let run = move |store: &mut Store| drop(responder.send(work(store)));
+        self.send_apply(ApplyInput::Checkpoint(AfterCheckpoint::Run(Box::new(run))))?;
+        response.await.map_err(|_| NodeError::Stopped)
     }
 
     /// Runs on the log's thread. An error stops the member.
@@ -441,10 +441,10 @@ impl NodeHandle {
         &self,
         work: impl FnOnce(&mut Wal) -> Result<R, WalError> + Send + 'static,
     ) -> Result<R, NodeError> {
-        let (reply, answer) = oneshot::channel();
-        let run = move |wal: &mut Wal| work(wal).map(|result| drop(reply.send(result)));
+        let (responder, response) = oneshot::channel();
+        let run = move |wal: &mut Wal| work(wal).map(|result| drop(responder.send(result)));
         self.wal.try_send(WalTask::Run(Box::new(run)))?;
-        answer.await.map_err(|_| NodeError::Stopped)
+        response.await.map_err(|_| NodeError::Stopped)
     }
 
     /// Bytes that the current defragmentation has copied, and their total.
@@ -455,9 +455,11 @@ impl NodeHandle {
     /// Releases unused space without interrupting reads and writes. Returns once the database file has been replaced by
     /// one without the history of earlier compactions.
     pub async fn defragment(&self) -> Result<(), NodeError> {
-        let (reply, answer) = oneshot::channel();
-        self.send_apply(ApplyInput::Checkpoint(Then::Defragment(reply)))?;
-        answer.await.unwrap_or(Err(NodeError::Stopped))
+        let (responder, response) = oneshot::channel();
+        self.send_apply(ApplyInput::Checkpoint(AfterCheckpoint::Defragment(
+            responder,
+        )))?;
+        response.await.unwrap_or(Err(NodeError::Stopped))
     }
 
     /// The hash computed for the compaction at this revision, if it is one of the latest.
@@ -524,16 +526,16 @@ impl NodeHandle {
             &shared.settings,
             &shared.values,
         )?;
-        let (refused, answer) = oneshot::channel();
+        let (rejected, response) = oneshot::channel();
         let input = RaftInput::Snapshot {
             message: Box::new(message),
             received: Box::new(received),
-            refused,
+            rejected,
         };
         // If the raft thread has ended, there is no answer.
         let _ = shared.raft.send(input);
-        let refused = answer.blocking_recv();
-        if let Some(received) = refused.map_err(|_| failed(NodeError::Stopped))? {
+        let rejected = response.blocking_recv();
+        if let Some(received) = rejected.map_err(|_| failed(NodeError::Stopped))? {
             received.discard();
         }
         Ok(())

@@ -115,9 +115,9 @@ impl NodeHandle {
         work: impl Future<Output = Result<T, NodeError>>,
     ) -> Result<T, NodeError> {
         let settings = &self.shared.settings;
-        let patience =
+        let timeout =
             LEADERSHIP_PROOF_ELECTIONS * (settings.election_timeout + settings.heartbeat_interval);
-        let outcome = tokio::time::timeout(patience, work).await;
+        let outcome = tokio::time::timeout(timeout, work).await;
         outcome.unwrap_or(Err(NodeError::LeaderChanged))
     }
 
@@ -168,18 +168,19 @@ impl NodeHandle {
                 leases: leases.iter().map(|lease| lease.0).collect(),
                 ttls: Vec::new(),
             };
-            let reply: Option<Renewals> = self.ask_leader(Renewals::PATH, &request).await?;
-            if let Some(reply) = reply.filter(|reply| reply.ttls.len() == leases.len()) {
-                return Ok(reply.ttls);
+            let response: Option<Renewals> = self.ask_leader(Renewals::PATH, &request).await?;
+            if let Some(response) = response.filter(|response| response.ttls.len() == leases.len())
+            {
+                return Ok(response.ttls);
             }
         }
         // A leader of another implementation renews one at a time.
         let mut ttls = Vec::with_capacity(leases.len());
         for lease in leases {
             let request = LeaseKeepAliveRequest { id: lease.0 };
-            let reply: Option<LeaseKeepAliveResponse> =
+            let response: Option<LeaseKeepAliveResponse> =
                 self.ask_leader("/leases", &request).await?;
-            ttls.push(reply.map_or(0, |reply| reply.ttl));
+            ttls.push(response.map_or(0, |response| response.ttl));
         }
         Ok(ttls)
     }
@@ -228,9 +229,9 @@ impl NodeHandle {
         let request = LeaseInternalRequest {
             lease_time_to_live_request: Some(LeaseTimeToLiveRequest { id: lease.0, keys }),
         };
-        let reply: Option<LeaseInternalResponse> =
+        let response: Option<LeaseInternalResponse> =
             self.ask_leader("/leases/internal", &request).await?;
-        let left = reply.and_then(|reply| reply.lease_time_to_live_response);
+        let left = response.and_then(|response| response.lease_time_to_live_response);
         Ok(left.map(|left| LeaseLeft {
             seconds: left.ttl,
             granted_seconds: left.granted_ttl,
@@ -250,9 +251,9 @@ impl NodeHandle {
         let protobuf = HeaderValue::from_static("application/protobuf");
         request.headers_mut().insert(CONTENT_TYPE, protobuf);
         let is_final = |status| matches!(status, StatusCode::OK | StatusCode::NOT_FOUND);
-        let reply = self.shared.ask_leader(&request, is_final).await?;
-        Ok(match reply.status() {
-            StatusCode::OK => A::decode(reply.into_body()).ok(),
+        let response = self.shared.ask_leader(&request, is_final).await?;
+        Ok(match response.status() {
+            StatusCode::OK => A::decode(response.into_body()).ok(),
             _ => None,
         })
     }

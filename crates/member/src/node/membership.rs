@@ -14,7 +14,7 @@ use crate::node::messages::{RaftInput, Waiter};
 use crate::node::threads::raft::status::Role;
 use etcd_base::types::MemberId;
 use etcd_core::machine::ApplyError;
-use etcd_core::membership::{ChangeRefused, ConfigurationChange, MembershipError, check_learner};
+use etcd_core::membership::{ChangeRejected, ConfigurationChange, MembershipError, check_learner};
 use etcd_core::raft::{self, Proposal};
 use etcd_platform::metrics;
 
@@ -29,9 +29,11 @@ impl NodeHandle {
             let leader = self.status().leader;
             if id.0 == leader {
                 // Saves an election timeout. If it fails, the cluster elects a new leader after the removal.
-                let _ = self.replace_leader(leader, RaftInput::RelieveLeader).await;
+                let _ = self
+                    .replace_leader(leader, RaftInput::RequestLeadershipTransfer)
+                    .await;
             }
-            self.relieve_clients(id).await;
+            self.drain_clients(id).await;
         }
         let deadline = Instant::now() + self.shared.settings.request_timeout();
         loop {
@@ -85,7 +87,7 @@ impl NodeHandle {
 
     async fn propose_change(&self, change: &ConfigurationChange) -> Result<(), NodeError> {
         let id = self.next_request_id();
-        let (reply, answer) = oneshot::channel();
+        let (responder, response) = oneshot::channel();
         self.send(RaftInput::ChangeMembers(Proposal {
             id,
             data: change.encode(id),
@@ -93,20 +95,20 @@ impl NodeHandle {
                 request: None,
                 stages: None,
                 permit: None,
-                reply,
+                responder,
                 is_forwarded: false,
             }),
             only_in_term: None,
         }))?;
-        answer.await.unwrap_or(Err(NodeError::Stopped))?;
+        response.await.unwrap_or(Err(NodeError::Stopped))?;
         Ok(())
     }
 
     /// The state of raft; on the leader with the progress of all members.
     pub async fn replication(&self) -> Result<raft::CoreStatus, NodeError> {
-        let (reply, answer) = oneshot::channel();
-        self.send(RaftInput::Status(reply))?;
-        answer.await.map_err(|_| NodeError::Stopped)
+        let (responder, response) = oneshot::channel();
+        self.send(RaftInput::Status(responder))?;
+        response.await.map_err(|_| NodeError::Stopped)
     }
 
     fn check_quorum(&self, change: &ConfigurationChange) -> Result<(), NodeError> {
@@ -121,13 +123,13 @@ impl NodeHandle {
         let own = self.identity().member_id;
         let membership = &self.view().membership;
         let judged = membership.check_quorum(change, own, connected_for);
-        if let Err(refused) = &judged {
+        if let Err(rejected) = &judged {
             tracing::warn!(
                 "local-member-id" = %own,
                 change = ?change,
-                error = %refused,
+                error = %rejected,
                 "{}",
-                reason(change, *refused)
+                reason(change, *rejected)
             );
         }
         Ok(judged?)
@@ -171,21 +173,21 @@ impl NodeHandle {
         };
         let is_learner = || self.view().membership.member(id).map(|it| it.is_learner);
         let (before, was_learner) = (self.status(), is_learner());
-        let reply = self.shared.ask_leader(&request, is_final).await;
+        let response = self.shared.ask_leader(&request, is_final).await;
         let has_new_term = self.status().term != before.term;
-        let reply = reply.map_err(|error| match error {
+        let response = response.map_err(|error| match error {
             // A leader may have got the request.
             NodeError::NoLeader if before.leader != 0 || has_new_term => NodeError::Timeout,
             error => error,
         })?;
-        let text = String::from_utf8_lossy(reply.body());
-        match reply.status() {
+        let text = String::from_utf8_lossy(response.body());
+        match response.status() {
             // Wait until the change is applied here as well.
             StatusCode::OK => self.read_index().await,
             StatusCode::NOT_FOUND => {
                 Err(ApplyError::Membership(MembershipError::IdNotFound).into())
             }
-            _ if text.contains("in sync") => Err(ChangeRefused::LearnerNotReady.into()),
+            _ if text.contains("in sync") => Err(ChangeRejected::LearnerNotReady.into()),
             // The previous leader has committed the request, but has not responded.
             _ if has_new_term && was_learner == Some(true) => self.read_index().await,
             _ => Err(ApplyError::Membership(MembershipError::NotLearner).into()),
@@ -203,16 +205,16 @@ fn promotion(id: MemberId, token: Option<&HeaderValue>) -> http::Result<Request<
 }
 
 /// etcd's log message for a rejected change.
-fn reason(change: &ConfigurationChange, refused: ChangeRefused) -> &'static str {
+fn reason(change: &ConfigurationChange, rejected: ChangeRejected) -> &'static str {
     use ConfigurationChange::{Add, Promote, Remove, Update};
-    match (change, refused) {
-        (Add(_), ChangeRefused::Unhealthy) => {
+    match (change, rejected) {
+        (Add(_), ChangeRejected::Unhealthy) => {
             "rejecting member add request; local member has not been connected to majority peers, reconfigure breaks active \
              quorum"
         }
         (Add(_), _) => "rejecting member add request; not enough healthy members",
         (Promote(_), _) => "rejecting member promote request; not enough healthy members",
-        (Remove(_) | Update(_), ChangeRefused::Unhealthy) => {
+        (Remove(_) | Update(_), ChangeRejected::Unhealthy) => {
             "rejecting member remove request; local member has not been connected to all peers, reconfigure breaks active \
              quorum"
         }

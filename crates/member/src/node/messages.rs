@@ -23,7 +23,7 @@ use etcd_storage::wal::{Wal, WalError};
 pub(crate) struct Waiter {
     /// The decoded data of the entry, so that the apply thread need not decode it again. `None` for membership changes.
     pub(crate) request: Option<Request>,
-    pub(crate) reply: Reply,
+    pub(crate) responder: Responder,
     /// Only if the call is traced.
     pub(crate) stages: Option<Stages>,
     /// Only for clients' writes; released once the entry is applied or refused.
@@ -40,7 +40,7 @@ impl Proposer for Box<Waiter> {
             .is_some_and(|permit| permit.meter.may_be_abandoned());
         match (
             self.is_forwarded,
-            self.reply.is_closed() || may_be_abandoned,
+            self.responder.is_closed() || may_be_abandoned,
         ) {
             (true, _) => Interest::Remote,
             (false, true) => Interest::Abandoned,
@@ -50,20 +50,20 @@ impl Proposer for Box<Waiter> {
 }
 
 /// Receives the response to a request.
-pub(crate) type Reply = oneshot::Sender<Result<Response, NodeError>>;
+pub(crate) type Responder = oneshot::Sender<Result<Response, NodeError>>;
 
 /// Notified when a read may proceed.
-pub(crate) type ReadReply = oneshot::Sender<Result<(), NodeError>>;
+pub(crate) type ReadResponder = oneshot::Sender<Result<(), NodeError>>;
 
 /// Notified when a defragmentation has ended.
-pub(crate) type DefragmentReply = oneshot::Sender<Result<(), NodeError>>;
+pub(crate) type DefragmentResponder = oneshot::Sender<Result<(), NodeError>>;
 
 /// Committed entries with the callers waiting for them.
 pub(crate) type Committed = Vec<(Entry, Option<Box<Waiter>>)>;
 
 /// The raft driver with this server's waiters. Writers are boxed because they pass through three queues, which this way
 /// hold one word for each.
-pub(crate) type RaftDriver = Driver<Box<Waiter>, ReadReply>;
+pub(crate) type RaftDriver = Driver<Box<Waiter>, ReadResponder>;
 
 /// Input of the raft thread.
 pub(crate) enum RaftInput {
@@ -73,15 +73,15 @@ pub(crate) enum RaftInput {
     /// Append a configuration change to the log, after those before it.
     ChangeMembers(Proposal<Box<Waiter>>),
     /// Notify when a read may be served.
-    Read(ReadReply),
+    Read(ReadResponder),
     /// Notify when a quorum has confirmed the leader, without waiting for the apply thread.
-    ConfirmLeader(ReadReply),
+    ConfirmLeader(ReadResponder),
     /// Report the state of raft; on the leader with the progress of all members.
     Status(oneshot::Sender<CoreStatus>),
     /// A configuration change was accepted, or rejected (the empty change).
     Configure {
         change: ConfChange,
-        reply: flume::Sender<Option<ConfState>>,
+        responder: flume::Sender<Option<ConfState>>,
     },
     /// A checkpoint is durable and should be recorded in the log.
     Checkpointed {
@@ -93,7 +93,7 @@ pub(crate) enum RaftInput {
     Snapshot {
         message: Box<Message>,
         received: Box<Received>,
-        refused: oneshot::Sender<Option<Box<Received>>>,
+        rejected: oneshot::Sender<Option<Box<Received>>>,
     },
     /// A message from another member.
     Message(Box<Message>),
@@ -113,7 +113,7 @@ pub(crate) enum RaftInput {
     /// Transfer leadership to any other member, now and whenever this one leads again: it is about to stop.
     Leave,
     /// Move leadership to another member, before the leader is removed.
-    RelieveLeader,
+    RequestLeadershipTransfer,
     /// Hold back the writes of all members but this one, which leaves, until a moment or [`RaftInput::ReleaseWrites`].
     HoldWrites {
         leaving: MemberId,
@@ -122,7 +122,7 @@ pub(crate) enum RaftInput {
     /// Go on with the writes that were held back.
     ReleaseWrites,
     /// Start the first election early, because the other members are connected.
-    Hurry,
+    FastForwardElection,
     /// A snapshot for a member that needs one, or `None` if there is none. `message` receives the message to send it
     /// with, and is dropped if the member does not need it any more.
     OfferSnapshot {
@@ -152,13 +152,13 @@ pub(crate) enum WalTask {
 }
 
 /// The responses to one batch of applied entries.
-pub(crate) type Answers = Vec<(Reply, Result<Response, NodeError>)>;
+pub(crate) type Responses = Vec<(Responder, Result<Response, NodeError>)>;
 
 /// Input of the apply thread.
 pub(crate) enum ApplyInput {
     Entries(Committed),
     /// Make everything applied so far durable, then do this.
-    Checkpoint(Then),
+    Checkpoint(AfterCheckpoint),
     /// Answer a question about the applied state.
     Ask(Box<dyn FnOnce(&Machine) + Send>),
     /// The history below a compact revision has been hashed and can be removed.
@@ -179,8 +179,8 @@ pub(crate) enum CheckpointInput {
     /// Replace the database by a received snapshot.
     Install {
         received: Box<Received>,
-        reply: oneshot::Sender<State>,
-        then: Vec<Then>,
+        responder: oneshot::Sender<State>,
+        then: Vec<AfterCheckpoint>,
     },
 }
 
@@ -194,21 +194,21 @@ pub(crate) struct CheckpointTask {
     /// If a snapshot of raft is due: the index of the previous one.
     pub(crate) snapshot: Option<u64>,
     pub(crate) membership: Arc<Membership>,
-    pub(crate) then: Vec<Then>,
+    pub(crate) then: Vec<AfterCheckpoint>,
 }
 
 /// An operation that waits for a checkpoint.
-pub(crate) enum Then {
+pub(crate) enum AfterCheckpoint {
     /// Take a view of exactly this state.
     Freeze(oneshot::Sender<Result<Frozen, NodeError>>),
     /// Keep the records of this state readable.
     Retain(oneshot::Sender<Arc<Retained>>),
     /// Replace the database by a copy without its unused space.
-    Defragment(DefragmentReply),
+    Defragment(DefragmentResponder),
     /// Record the checkpoint in the log, whether or not that is due.
     Mark,
     /// Maintenance between two checkpoints.
     Run(Box<dyn FnOnce(&mut Store) + Send>),
     /// Respond to a request whose effects must also be durable in the database.
-    Answer(Reply, Box<Result<Response, NodeError>>),
+    PlannedResponse(Responder, Box<Result<Response, NodeError>>),
 }

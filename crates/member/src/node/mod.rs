@@ -22,7 +22,6 @@
 //! process stops: nothing is retried after an unknown outcome.
 
 mod admission;
-mod answers;
 mod backups;
 mod client_writes;
 mod clock;
@@ -41,6 +40,7 @@ mod reads;
 mod repair;
 mod reports;
 mod request_id;
+mod responses;
 mod settings;
 mod shared;
 mod startup;
@@ -74,7 +74,7 @@ pub use settings::{
     Settings,
 };
 pub use startup::bootstrap::Bootstrap;
-pub use startup::foreign_data::refuse_others_data;
+pub use startup::foreign_data::reject_foreign_data;
 pub use startup::open::{has_begun, open};
 pub use startup::start::{Running, start};
 pub use startup::state::Received;

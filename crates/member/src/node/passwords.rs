@@ -173,7 +173,7 @@ impl Passwords {
         }
         let free = self.free.clone().acquire_owned().await;
         let free = free.map_err(|_| NodeError::Stopped)?;
-        let (reply, answer) = oneshot::channel();
+        let (responder, response) = oneshot::channel();
         // The permits are kept until the task ends, even if the client has given up.
         let client = client.clone();
         let work = move || {
@@ -186,12 +186,12 @@ impl Passwords {
             let (began, result) = (now(), work());
             client.used(now().saturating_sub(began));
             drop((turn, free));
-            let _ = reply.send(result);
+            let _ = responder.send(result);
         };
         let threads = self.work.get_or_init(|| start(self.threads));
         let _ = threads.send(Box::new(work));
-        let answer = answer.await.map_err(|_| NodeError::Stopped)?;
-        Ok(Some(answer))
+        let response = response.await.map_err(|_| NodeError::Stopped)?;
+        Ok(Some(response))
     }
 }
 
@@ -316,16 +316,16 @@ mod tests {
             passwords.check(client(address), user, &hash, password.to_owned())
         };
         let mut guesses = Vec::new();
-        let refused = loop {
+        let rejected = loop {
             let mut guess = Box::pin(check(1, "ann", "wrong"));
             match futures_util::poll!(&mut guess) {
                 Poll::Pending => guesses.push(guess),
                 // Nobody was before it, and it took less time than this thread.
                 Poll::Ready(Ok(_)) => {}
-                Poll::Ready(Err(refused)) => break refused,
+                Poll::Ready(Err(rejected)) => break rejected,
             }
         };
-        assert!(matches!(refused, NodeError::TooManyRequests));
+        assert!(matches!(rejected, NodeError::TooManyRequests));
         // One more than the limit if the first has finished meanwhile.
         let expected = WAITING_PER_ADDRESS_MAX..=WAITING_PER_ADDRESS_MAX + 1;
         assert!(expected.contains(&guesses.len()), "{}", guesses.len());

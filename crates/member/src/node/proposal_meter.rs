@@ -16,7 +16,7 @@ pub(crate) struct ProposalMeter {
 #[derive(Clone, Copy, PartialEq)]
 enum ProposalOutcome {
     /// Got a response, possibly an error.
-    Answered,
+    Responded,
     /// Rejected without being proposed.
     Refused,
     /// Got no response, or not in time.
@@ -41,7 +41,7 @@ impl ProposalMeter {
 
     fn judge<T>(&mut self, result: &Result<T, NodeError>) {
         self.outcome = match result {
-            Ok(_) | Err(NodeError::Apply(_)) => ProposalOutcome::Answered,
+            Ok(_) | Err(NodeError::Apply(_)) => ProposalOutcome::Responded,
             Err(NodeError::RequestTooLarge | NodeError::Stopped) => ProposalOutcome::Refused,
             Err(NodeError::TooManyRequests) => ProposalOutcome::TurnedAway,
             Err(_) => ProposalOutcome::Failed,
@@ -57,7 +57,7 @@ impl Drop for ProposalMeter {
             metrics.proposals_failed.inc();
         }
         if self.outcome != ProposalOutcome::TurnedAway {
-            let success = self.outcome == ProposalOutcome::Answered;
+            let success = self.outcome == ProposalOutcome::Responded;
             let seconds = self.began.elapsed().as_secs_f64();
             metrics.request.observe(self.request, success, seconds);
         }
@@ -77,8 +77,8 @@ mod tests {
             meter.judge(&result);
             meter.outcome
         };
-        assert!(outcome(Ok(())) == ProposalOutcome::Answered);
-        assert!(outcome(Err(ApplyError::NoSpace.into())) == ProposalOutcome::Answered);
+        assert!(outcome(Ok(())) == ProposalOutcome::Responded);
+        assert!(outcome(Err(ApplyError::NoSpace.into())) == ProposalOutcome::Responded);
         assert!(outcome(Err(NodeError::RequestTooLarge)) == ProposalOutcome::Refused);
         assert!(outcome(Err(NodeError::TooManyRequests)) == ProposalOutcome::TurnedAway);
         assert!(outcome(Err(NodeError::Timeout)) == ProposalOutcome::Failed);

@@ -46,7 +46,7 @@ pub(crate) struct Ended;
 
 /// Why a message was rejected.
 #[derive(Debug)]
-pub(crate) enum Refused<T> {
+pub(crate) enum SendError<T> {
     /// There is no room; returns the message.
     Full(T),
     /// The receiver is gone.
@@ -75,12 +75,12 @@ impl<T> Sender<T> {
     }
 
     /// Does not wait.
-    pub(crate) fn try_send(&self, message: T) -> Result<(), Refused<T>> {
+    pub(crate) fn try_send(&self, message: T) -> Result<(), SendError<T>> {
         let sent = self.queue.try_send(message);
         if self.not_ended().is_err() {
-            return Err(Refused::Ended);
+            return Err(SendError::Ended);
         }
-        sent.map_err(|refused| Refused::Full(refused.into_inner()))
+        sent.map_err(|rejected| SendError::Full(rejected.into_inner()))
     }
 
     /// Whether sending would block.
@@ -130,12 +130,12 @@ mod tests {
     #[test]
     fn what_is_left_at_the_end_is_dropped() {
         let (sender, receiver) = queue(2);
-        let (reply, answer) = flume::bounded::<()>(1);
-        sender.send(Some(reply)).unwrap();
+        let (responder, response) = flume::bounded::<()>(1);
+        sender.send(Some(responder)).unwrap();
         drop(receiver);
-        assert_eq!(answer.recv(), Err(flume::RecvError::Disconnected));
+        assert_eq!(response.recv(), Err(flume::RecvError::Disconnected));
         assert_eq!(sender.send(None), Err(Ended));
-        assert!(matches!(sender.try_send(None), Err(Refused::Ended)));
+        assert!(matches!(sender.try_send(None), Err(SendError::Ended)));
     }
 
     #[test]
@@ -143,7 +143,7 @@ mod tests {
         let (sender, receiver) = queue(1);
         sender.try_send(1).unwrap();
         assert!(sender.is_full());
-        assert!(matches!(sender.try_send(2), Err(Refused::Full(2))));
+        assert!(matches!(sender.try_send(2), Err(SendError::Full(2))));
         assert_eq!(receiver.recv(), Ok(1));
         assert_eq!(receiver.try_recv(), Err(flume::TryRecvError::Empty));
     }
@@ -167,10 +167,10 @@ mod tests {
                     let sender = sender.clone();
                     thread::spawn(move || {
                         // The sender remains alive, as it does in a handle, so the queue itself never disconnects.
-                        let (reply, answer) = flume::bounded::<()>(1);
-                        while sender.send(reply.clone()).is_ok() {}
-                        drop(reply);
-                        answer.recv_timeout(Duration::from_secs(20))
+                        let (responder, response) = flume::bounded::<()>(1);
+                        while sender.send(responder.clone()).is_ok() {}
+                        drop(responder);
+                        response.recv_timeout(Duration::from_secs(20))
                     })
                 })
                 .collect();

@@ -90,15 +90,15 @@ impl NodeHandle {
         }
     }
 
-    /// The reports of all members, or why there is none. Takes no longer than `patience`. Members of another implementation
+    /// The reports of all members, or why there is none. Takes no longer than `timeout`. Members of another implementation
     /// answer with an empty report.
-    pub async fn reports(&self, patience: Duration) -> Vec<(Member, Result<MemberReport, String>)> {
+    pub async fn reports(&self, timeout: Duration) -> Vec<(Member, Result<MemberReport, String>)> {
         let own = self.identity().member_id.0;
         let membership = self.view().membership.clone();
         let asking = membership.members().map(async |member| {
             let report = match member.id == own {
                 true => Ok(self.report()),
-                false => tokio::time::timeout(patience, self.ask_for_report(member))
+                false => tokio::time::timeout(timeout, self.ask_for_report(member))
                     .await
                     .unwrap_or_else(|_| Err("no answer to the connection attempt".to_owned())),
             };
@@ -110,11 +110,11 @@ impl NodeHandle {
     pub(super) async fn ask_for_report(&self, member: &Member) -> Result<MemberReport, String> {
         let mut request = Request::new(Bytes::new());
         *request.uri_mut() = Uri::from_static(REPORT_PATH);
-        let reply = self.shared.ask(member, &request).await;
-        let reply = reply.map_err(|error| error.to_string())?;
-        match reply.status() {
+        let response = self.shared.ask(member, &request).await;
+        let response = response.map_err(|error| error.to_string())?;
+        match response.status() {
             StatusCode::OK => {
-                MemberReport::decode(reply.into_body()).map_err(|error| error.to_string())
+                MemberReport::decode(response.into_body()).map_err(|error| error.to_string())
             }
             _ => Ok(MemberReport::default()),
         }

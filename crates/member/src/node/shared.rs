@@ -31,7 +31,7 @@ use etcd_core::auth::Tokens;
 use etcd_core::lease::{Expiry, Zones};
 use etcd_peer::Peers;
 use etcd_platform::net::HttpClient;
-use etcd_storage::store::{Damage, Importer, Reader, Values};
+use etcd_storage::store::{Corruption, Importer, Reader, Values};
 
 /// The member's status in cluster and log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub(crate) struct Shared {
     /// Makes databases of received snapshots.
     pub(crate) importer: Importer,
     /// Records damaged on disk.
-    pub(crate) damage: Arc<Damage>,
+    pub(crate) corruption: Arc<Corruption>,
     /// Reads the last checkpoint.
     pub(crate) reader: Reader,
     pub(crate) repairs: Arc<Repairs>,

@@ -23,8 +23,8 @@ async fn value(running: &Running, key: &str) -> Option<String> {
         key: Bytes::from(key.to_owned()),
         ..RangeRequest::default()
     };
-    let reply = running.handle.view().mvcc.range(&request).unwrap();
-    let kv = reply.kvs.first()?.fields();
+    let responder = running.handle.view().mvcc.range(&request).unwrap();
+    let kv = responder.kvs.first()?.fields();
     Some(String::from_utf8(kv.value.to_vec()).unwrap())
 }
 
@@ -44,15 +44,15 @@ fn what_is_acknowledged_is_there_after_a_restart() {
             }
             for number in 0..300 {
                 let request = put(&format!("key {round}"), &format!("value {number}"));
-                let reply = running
+                let responder = running
                     .handle
                     .propose(Caller::Anonymous, request)
                     .await
                     .unwrap();
-                let Response::Put(reply) = reply else {
-                    panic!("{reply:?}")
+                let Response::Put(responder) = responder else {
+                    panic!("{responder:?}")
                 };
-                let next = reply.header.unwrap().revision;
+                let next = responder.header.unwrap().revision;
                 assert!(next > revision, "revisions increase");
                 revision = next;
             }
@@ -231,12 +231,12 @@ fn leases_run_out_and_refusals_reach_the_caller() {
             lease: 9,
             ..PutRequest::default()
         });
-        let refused = running
+        let rejected = running
             .handle
             .propose(Caller::Anonymous, lost.clone())
             .await;
         let not_found = ApplyError::from(KeySpaceError::LeaseNotFound);
-        assert!(matches!(refused, Err(NodeError::Apply(error)) if error == not_found));
+        assert!(matches!(rejected, Err(NodeError::Apply(error)) if error == not_found));
         let grant = Command::LeaseGrant(LeaseGrantRequest { ttl: 2, id: 9 });
         running
             .handle
@@ -515,10 +515,10 @@ fn automatic_compaction_does_not_wait_until_the_database_is_full() {
             }
             // The size is taken ten times a second.
             tokio::time::sleep(Duration::from_millis(250)).await;
-            let patience = tokio::time::Instant::now() + Duration::from_secs(60);
+            let timeout = tokio::time::Instant::now() + Duration::from_secs(60);
             // Less than the next four values are free.
             while node.view().size_bytes > 36 << 20 {
-                assert!(tokio::time::Instant::now() < patience, "history stays");
+                assert!(tokio::time::Instant::now() < timeout, "history stays");
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
@@ -555,9 +555,9 @@ fn a_full_database_takes_writes_again_after_a_compaction_and_its_file_shrinks() 
         };
         let compaction = Command::Compaction(compaction);
         node.propose(Caller::Anonymous, compaction).await.unwrap();
-        let patience = tokio::time::Instant::now() + Duration::from_secs(60);
+        let timeout = tokio::time::Instant::now() + Duration::from_secs(60);
         while write().await.is_err() || allocated_bytes() > full_bytes / 4 {
-            assert!(tokio::time::Instant::now() < patience, "{full_bytes} bytes");
+            assert!(tokio::time::Instant::now() < timeout, "{full_bytes} bytes");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         tokio::task::spawn_blocking(move || running.stop())

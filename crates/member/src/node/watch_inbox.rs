@@ -109,7 +109,7 @@ impl Inbox {
     }
 
     /// Reports the changes of the next main revision, which must already be published.
-    pub(crate) fn tell(&self, changes: Arc<[Change]>) {
+    pub(crate) fn notify(&self, changes: Arc<[Change]>) {
         let Some(revision) = changes.first().map(|change| change.row.revision.main) else {
             return;
         };
@@ -193,7 +193,7 @@ struct QueueState {
     credit: Option<Reservation>,
     waker: Option<Waker>,
     /// Whether a delivery was rejected, so that the hub is waiting for room.
-    refused: bool,
+    rejected: bool,
     /// Whether the hub is waiting because deliveries were taken back.
     retracted: bool,
     closed: bool,
@@ -271,9 +271,9 @@ impl Queue {
     /// Returns whether the hub is waiting for room.
     pub(crate) fn credit(&self, memory: Reservation) -> bool {
         let mut state = self.state.lock();
-        let is_refused = std::mem::take(&mut state.refused);
-        state.credit = is_refused.then_some(memory);
-        is_refused
+        let is_rejected = std::mem::take(&mut state.rejected);
+        state.credit = is_rejected.then_some(memory);
+        is_rejected
     }
 
     /// Number of events in the queue.
@@ -297,7 +297,7 @@ impl Queue {
         let full = state.deliveries.len() >= DELIVERIES_QUEUED_MAX
             || state.bytes > 0 && state.bytes + bytes > BYTES_QUEUED_MAX;
         if full {
-            state.refused = true;
+            state.rejected = true;
             return false;
         }
         let credit = state.credit.take();
@@ -305,7 +305,7 @@ impl Queue {
         if state.bytes + bytes > BYTES_UNCOUNTED_MAX {
             memory = credit.or_else(|| self.meter.try_reserve_events(bytes, &self.retract));
             if memory.is_none() {
-                (state.refused, state.needed_bytes) = (true, Some(bytes));
+                (state.rejected, state.needed_bytes) = (true, Some(bytes));
                 wake(state.waker.take());
                 return false;
             }
@@ -350,7 +350,7 @@ impl QueueState {
     /// Returns whether the hub is waiting for room, which it now has.
     fn drain(&mut self) -> bool {
         self.needed_bytes = None;
-        std::mem::take(&mut self.refused) | std::mem::take(&mut self.retracted)
+        std::mem::take(&mut self.rejected) | std::mem::take(&mut self.retracted)
     }
 }
 

@@ -348,7 +348,7 @@ async fn simulate(seed: u64) -> usize {
     };
     let mut drawn = std::iter::repeat_with(|| operator.authorities());
     let first = drawn.find(|it| rehearse(it, &[].into()).is_ok()).unwrap();
-    let host = TestHost::founder(&first, now()).await;
+    let host = TestHost::initial_member(&first, now()).await;
     let ports = [
         (names::SERVER_CERT, names::CLIENT_CA),
         (names::PEER_CERT, names::PEER_CA),
@@ -398,7 +398,7 @@ async fn every_library_connects_with_every_valid_credential() {
 
 #[tokio::test]
 async fn a_browser_trusts_the_ca_only_for_the_cluster() {
-    let host = TestHost::founder(&generated(now()), now()).await;
+    let host = TestHost::initial_member(&generated(now()), now()).await;
     let (state, directory) = (host.store.state().unwrap(), host.directory.path());
     let authority = state.client_authority().unwrap();
     let user = authority.issue(Role::User("alice"), now(), DAY).unwrap();

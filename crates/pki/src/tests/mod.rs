@@ -62,7 +62,7 @@ impl TestHost {
         }
     }
 
-    async fn founder(authorities: &(Authority, Authority), now: i64) -> Self {
+    async fn initial_member(authorities: &(Authority, Authority), now: i64) -> Self {
         let host = Self::new("first").await;
         host.store
             .create(host.details.clone(), authorities, now)
@@ -134,7 +134,7 @@ fn generated(now: i64) -> (Authority, Authority) {
 #[tokio::test]
 async fn certificates_renew_alone_after_any_time_and_any_damage() {
     let past = now() - 730 * DAY;
-    let host = TestHost::founder(&generated(past), past).await;
+    let host = TestHost::initial_member(&generated(past), past).await;
     let (store, peer) = (&host.store, host.store.path(names::PEER_CERT));
     let all = [names::PEER_CERT, names::SERVER_CERT, names::ADMIN_CERT];
     assert_eq!(store.refresh(past + 182 * DAY).unwrap(), [""; 0]);
@@ -169,7 +169,7 @@ async fn certificates_renew_alone_after_any_time_and_any_damage() {
 #[tokio::test]
 async fn only_the_private_directory_has_the_ca_keys() {
     let authorities = generated(now());
-    let host = TestHost::founder(&authorities, now()).await;
+    let host = TestHost::initial_member(&authorities, now()).await;
     let mode = |name| {
         fs::metadata(host.store.path(name))
             .unwrap()
@@ -202,7 +202,7 @@ async fn only_the_private_directory_has_the_ca_keys() {
 
 #[tokio::test]
 async fn a_token_survives_any_way_of_saving_it_and_no_typo() {
-    let token = TestHost::founder(&generated(now()), now())
+    let token = TestHost::initial_member(&generated(now()), now())
         .await
         .invite(1, 60);
     let text = token.to_string();
@@ -229,8 +229,8 @@ async fn a_token_survives_any_way_of_saving_it_and_no_typo() {
 
 #[tokio::test]
 async fn a_refused_token_says_why_and_changes_nothing() {
-    let first = TestHost::founder(&generated(now()), now()).await;
-    let stranger = TestHost::founder(&generated(now()), now()).await;
+    let first = TestHost::initial_member(&generated(now()), now()).await;
+    let stranger = TestHost::initial_member(&generated(now()), now()).await;
     let (used, expired, revoked) = (first.invite(1, 60), first.invite(1, 0), first.invite(1, 60));
     first.change(|state| {
         state
@@ -344,7 +344,7 @@ async fn an_operators_cas_must_be_fit_and_separate() {
             .unwrap();
         assert!(error.to_string().contains("must be separate"), "{error}");
     }
-    let host = TestHost::founder(&authorities, now()).await;
+    let host = TestHost::initial_member(&authorities, now()).await;
     let (admin, peer) = (
         host.store.path(names::ADMIN_CERT),
         host.store.path(names::PEER_CERT),

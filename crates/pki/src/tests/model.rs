@@ -271,7 +271,7 @@ async fn run(seed: u64) {
     println!("seed {seed}");
     let mut world = World {
         random: StdRng::seed_from_u64(seed),
-        hosts: vec![TestHost::founder(&generated(now()), now()).await],
+        hosts: vec![TestHost::initial_member(&generated(now()), now()).await],
         members: vec![0],
         tokens: Vec::new(),
         applications: Vec::new(),

@@ -223,9 +223,9 @@ mod tests {
     fn a_full_socket_costs_the_line() {
         let (_dir, receiver, journal) = receiver();
         let line = Line::info("line");
-        let refused = (0..10_000).find_map(|_| journal.send(&line).err());
+        let rejected = (0..10_000).find_map(|_| journal.send(&line).err());
         assert_eq!(
-            refused.map(|error| error.kind()),
+            rejected.map(|error| error.kind()),
             Some(io::ErrorKind::WouldBlock)
         );
         receiver.recv(&mut [0; 64]).unwrap();

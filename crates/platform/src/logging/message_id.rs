@@ -6,7 +6,7 @@ pub const SLOW_FSYNC: &str = "1de6562e6a604a049697418e4f699f1a";
 /// The storage quota is exceeded; writes are refused.
 pub const QUOTA_EXCEEDED: &str = "4ad0aa0604714ee9a3a60c99bc5ebb61";
 /// The database or the log is damaged.
-pub const DISK_DAMAGED: &str = "b7e1c04a52d94f6b8a3d9c17e5f2608d";
+pub const DISK_CORRUPT: &str = "b7e1c04a52d94f6b8a3d9c17e5f2608d";
 /// Disk damage was repaired.
 pub const DISK_REPAIRED: &str = "3f9a6d28c1b04e75a6f8d03b94c7e152";
 /// The disk is full, or nearly so.
@@ -29,7 +29,7 @@ mod tests {
             super::LEADER_CHANGED,
             super::SLOW_FSYNC,
             super::QUOTA_EXCEEDED,
-            super::DISK_DAMAGED,
+            super::DISK_CORRUPT,
             super::DISK_REPAIRED,
             super::DISK_FULL,
             super::CERTIFICATES_RELOADED,

@@ -13,7 +13,7 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
 use super::options::Rotation;
-use etcd_base::disk::{hand_over_directory, open_or_create, resemble};
+use etcd_base::disk::{copy_owner_and_mode, inherit_directory_owner, open_or_create};
 
 const MIB: u64 = 1 << 20;
 /// Default size limit of a file.
@@ -43,7 +43,7 @@ impl RotatingFile {
             let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.exists();
             let missing: Vec<_> = dir.ancestors().take_while(is_missing).collect();
             fs::create_dir_all(dir)?;
-            missing.into_iter().rev().for_each(hand_over_directory);
+            missing.into_iter().rev().for_each(inherit_directory_owner);
         }
         let file = open_or_create(path, OpenOptions::new().append(true).mode(0o600))?;
         let size_bytes = file.metadata()?.len();
@@ -68,7 +68,7 @@ impl RotatingFile {
         let old = self.old_name();
         fs::rename(&self.path, &old)?;
         self.file = open_or_create(&self.path, OpenOptions::new().append(true).mode(0o600))?;
-        resemble(&self.path, &old);
+        copy_owner_and_mode(&self.path, &old);
         self.size_bytes = 0;
         self.tidy();
         Ok(())
@@ -167,7 +167,7 @@ fn compress(path: &Path) -> io::Result<()> {
     let mut options = OpenOptions::new();
     let out = options.write(true).create(true).truncate(true).mode(0o600);
     let out = out.open(&name)?;
-    resemble(Path::new(&name), path);
+    copy_owner_and_mode(Path::new(&name), path);
     let mut encoder = flate2::write::GzEncoder::new(out, flate2::Compression::default());
     io::copy(&mut File::open(path)?, &mut encoder)?;
     encoder.finish()?;

@@ -106,7 +106,7 @@ impl GrpcMethod {
     }
 
     /// Counts the rejection of a unary call, which etcd's library counts as a message.
-    pub fn sent_refusal(&self) {
+    pub fn sent_rejection(&self) {
         self.sent.inc();
     }
 

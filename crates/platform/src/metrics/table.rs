@@ -190,8 +190,8 @@ families! {
     build_info: Labelled<Gauge> = Labelled::new(&["release"], Gauge::new), "etcd_server_build_info", "1 for this implementation's release, which is in the label.";
     db_physical_size: Gauge = Gauge::new(), "etcd_disk_db_physical_size_bytes", "Size of the database file.";
     contradicted_settings: Labelled<Gauge> = Labelled::new(&["option"], Gauge::new), "etcd_server_contradicted_settings", "1 if the setting conflicts with the member's stored data; see the log for the fix.";
-    damaged_files: Labelled<Gauge> = Labelled::new(&["file"], Gauge::new), "etcd_disk_damaged_files", "1 if the database (apart from its values) or the WAL has unrepaired damage.";
-    damaged_values: Gauge = Gauge::new(), "etcd_disk_damaged_values", "Number of values that are damaged on disk and not yet repaired; the log names each key.";
+    corrupt_files: Labelled<Gauge> = Labelled::new(&["file"], Gauge::new), "etcd_disk_damaged_files", "1 if the database (apart from its values) or the WAL has unrepaired damage.";
+    corrupt_values: Gauge = Gauge::new(), "etcd_disk_damaged_values", "Number of values that are damaged on disk and not yet repaired; the log names each key.";
     disk_free: Gauge = Gauge::new(), "etcd_disk_free_bytes", "Free space on the fullest file system of the database and the WAL, without the reserve.";
     disk_full: Gauge = Gauge::new(), "etcd_disk_full", "1 if further growth would draw on the disk reserve.";
     disk_low: Gauge = Gauge::new(), "etcd_disk_space_low", "1 if a file system of the database or the WAL is low on space.";

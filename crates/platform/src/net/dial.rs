@@ -117,8 +117,8 @@ mod tests {
         drop(listener);
         let nobody = Address::Tcp("127.0.0.1".to_owned(), port);
         let error = dial(&nobody, None, MOMENT).await.unwrap_err();
-        let refused = format!("dial tcp 127.0.0.1:{port}: connect: connection refused");
-        assert_eq!(error.to_string(), refused);
+        let rejected = format!("dial tcp 127.0.0.1:{port}: connect: connection refused");
+        assert_eq!(error.to_string(), rejected);
 
         let nowhere = Address::Unix("/nowhere/etcd.sock".into());
         let error = dial(&nowhere, None, MOMENT).await.unwrap_err();

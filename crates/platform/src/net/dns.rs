@@ -228,25 +228,25 @@ impl Resolver {
                 let (length, from) = socket.recv_from(&mut bytes).await.unwrap();
                 let question = Message::from_vec(&bytes[..length]).unwrap();
                 let query = question.query().unwrap().clone();
-                let mut reply = Message::new();
+                let mut response = Message::new();
                 for record in &records {
                     if record.name() == query.name() && record.record_type() == query.query_type() {
-                        reply.add_answer(record.clone());
+                        response.add_answer(record.clone());
                     }
                 }
-                let code = match reply.answers().is_empty() {
+                let code = match response.answers().is_empty() {
                     true if failing.contains(&query.name().to_string()) => ResponseCode::ServFail,
                     true => ResponseCode::NXDomain,
                     false => ResponseCode::NoError,
                 };
-                reply
+                response
                     .set_id(question.id())
                     .set_message_type(MessageType::Response)
                     .set_response_code(code)
                     .set_recursion_available(true)
                     .add_query(query);
                 socket
-                    .send_to(&reply.to_vec().unwrap(), from)
+                    .send_to(&response.to_vec().unwrap(), from)
                     .await
                     .unwrap();
             }

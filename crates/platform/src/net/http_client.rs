@@ -132,7 +132,7 @@ impl HttpClient {
         }
         let body = body.map_err(Into::into).boxed_unsync();
         let response = self.client.request(Request::from_parts(head, body)).await;
-        let response = response.map_err(|error| in_gos_words(&error, "EOF"))?;
+        let response = response.map_err(|error| upstream_error_text(&error, "EOF"))?;
         Ok(response.map(|body| body.map_err(broken as fn(_) -> _)))
     }
 
@@ -141,10 +141,10 @@ impl HttpClient {
         &self,
         url: &Url,
         request: Request<Bytes>,
-        answer_bytes_max: usize,
+        response_bytes_max: usize,
     ) -> io::Result<Response<Bytes>> {
         let (head, body) = self.send(url, request.map(Full::new)).await?.into_parts();
-        let body = Limited::new(body, answer_bytes_max).collect().await;
+        let body = Limited::new(body, response_bytes_max).collect().await;
         let body = body.map_err(|error| match error.downcast::<io::Error>() {
             Ok(error) => *error,
             Err(error) => io::Error::other(error),
@@ -157,11 +157,11 @@ impl HttpClient {
         &self,
         url: &Url,
         path: &str,
-        answer_bytes_max: usize,
+        response_bytes_max: usize,
     ) -> io::Result<Response<Bytes>> {
         let request = Request::get(path).body(Bytes::new());
         let request = request.map_err(io::Error::other)?;
-        self.ask(url, request, answer_bytes_max).await
+        self.ask(url, request, response_bytes_max).await
     }
 }
 
@@ -179,7 +179,7 @@ fn target(url: &Url, path: &Uri) -> Result<Uri, BoxError> {
 }
 
 /// Returns the first system error, or error of this program, among the causes.
-fn in_gos_words(error: &(dyn Error + 'static), end: &str) -> io::Error {
+fn upstream_error_text(error: &(dyn Error + 'static), end: &str) -> io::Error {
     let ended = || io::Error::new(io::ErrorKind::UnexpectedEof, end.to_owned());
     let mut last = error;
     loop {
@@ -205,7 +205,7 @@ fn in_gos_words(error: &(dyn Error + 'static), end: &str) -> io::Error {
 }
 
 fn broken(error: hyper::Error) -> io::Error {
-    in_gos_words(&error, "unexpected EOF")
+    upstream_error_text(&error, "unexpected EOF")
 }
 
 /// Opens connections for the client.
@@ -304,7 +304,7 @@ mod tests {
 
     use super::*;
 
-    type Reply = Response<UnsyncBoxBody<Bytes, Infallible>>;
+    type HttpResponse = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
     fn proxies(variable: &str, url: String) -> ForwardProxies {
         ForwardProxies::from_variables(|name| (name == variable).then(|| url.clone()))
@@ -320,19 +320,19 @@ mod tests {
         }
     }
 
-    fn reply(text: impl Into<Bytes>) -> Reply {
+    fn response(text: impl Into<Bytes>) -> HttpResponse {
         Response::new(Full::new(text.into()).boxed_unsync())
     }
 
     /// Serves the requests of one connection.
-    async fn answer<S, F>(io: S, handler: impl Fn(Request<Incoming>) -> F)
+    async fn respond<S, F>(io: S, handler: impl Fn(Request<Incoming>) -> F)
     where
         S: AsyncRead + AsyncWrite + Unpin,
-        F: Future<Output = Reply>,
+        F: Future<Output = HttpResponse>,
     {
         let service = service_fn(|request| {
-            let reply = handler(request);
-            async { Ok::<_, Infallible>(reply.await) }
+            let response = handler(request);
+            async { Ok::<_, Infallible>(response.await) }
         });
         let _ = http1::Builder::new()
             .serve_connection(TokioIo::new(io), service)
@@ -344,7 +344,7 @@ mod tests {
         handler: impl Fn(u16, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
     ) -> Url
     where
-        F: Future<Output = Reply> + Send,
+        F: Future<Output = HttpResponse> + Send,
     {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -352,21 +352,21 @@ mod tests {
             for number in 0.. {
                 let (stream, _) = listener.accept().await.unwrap();
                 let handler = handler.clone();
-                tokio::spawn(async move { answer(stream, move |it| handler(number, it)).await });
+                tokio::spawn(async move { respond(stream, move |it| handler(number, it)).await });
             }
         });
         Url::parse(&format!("http://{address}")).unwrap()
     }
 
     async fn text(client: &HttpClient, url: &Url, path: &str) -> io::Result<String> {
-        let answer = client.get(url, path, 1000).await?;
-        Ok(String::from_utf8(answer.into_body().to_vec()).unwrap())
+        let respond = client.get(url, path, 1000).await?;
+        Ok(String::from_utf8(respond.into_body().to_vec()).unwrap())
     }
 
     #[tokio::test]
     async fn connections_are_kept_or_each_request_has_its_own() {
         let url = serve(|number, request| async move {
-            reply(format!(
+            response(format!(
                 "{number} {} {}",
                 request.uri(),
                 request.headers()[HOST].to_str().unwrap()
@@ -386,8 +386,8 @@ mod tests {
         }
         let fresh = HttpClient::new(options());
         for number in 1..3 {
-            let answer = text(&fresh, &url, "/").await.unwrap();
-            assert_eq!(answer, format!("{number} / {host}"));
+            let respond = text(&fresh, &url, "/").await.unwrap();
+            assert_eq!(respond, format!("{number} / {host}"));
         }
     }
 
@@ -411,8 +411,8 @@ mod tests {
             ..options()
         });
         sender.send(Bytes::from_static(b"0")).unwrap();
-        let answer = client.send(&url, Request::new(Full::default())).await;
-        let mut pieces = answer.unwrap().into_body().into_data_stream();
+        let respond = client.send(&url, Request::new(Full::default())).await;
+        let mut pieces = respond.unwrap().into_body().into_data_stream();
         assert_eq!(pieces.next().await.unwrap().unwrap(), "0");
         for _ in 0..3 {
             tokio::time::sleep(Duration::from_millis(400)).await;
@@ -432,7 +432,7 @@ mod tests {
         let url = serve(|_, request| async move {
             let pieces = request.into_body().into_data_stream();
             let bytes = pieces.try_fold(0, |sum, piece| async move { Ok(sum + piece.len()) });
-            reply(bytes.await.unwrap().to_string())
+            response(bytes.await.unwrap().to_string())
         })
         .await;
         let client = HttpClient::new(HttpOptions {
@@ -450,15 +450,15 @@ mod tests {
             }
         });
         let request = Request::post("/").body(StreamBody::new(pieces)).unwrap();
-        let answer = client.send(&url, request).await.unwrap();
-        let answer = answer.into_body().collect().await.unwrap().to_bytes();
-        assert_eq!(answer, (PIECES << 20).to_string());
+        let respond = client.send(&url, request).await.unwrap();
+        let respond = respond.into_body().collect().await.unwrap().to_bytes();
+        assert_eq!(respond, (PIECES << 20).to_string());
     }
 
     #[tokio::test]
     async fn what_goes_wrong_is_told_in_gos_words() {
         let client = HttpClient::new(options());
-        let url = serve(|_, _| async { reply(vec![b'x'; 1001]) }).await;
+        let url = serve(|_, _| async { response(vec![b'x'; 1001]) }).await;
         let error = text(&client, &url, "/").await.unwrap_err().to_string();
         assert_eq!(error, "length limit exceeded");
 
@@ -474,8 +474,8 @@ mod tests {
         assert_eq!(error.unwrap_err().to_string(), "EOF");
         drop(listener);
         let error = text(&client, &url, "/").await.unwrap_err().to_string();
-        let refused = format!("dial tcp {}: connect: connection refused", url.authority());
-        assert_eq!(error, refused);
+        let rejected = format!("dial tcp {}: connect: connection refused", url.authority());
+        assert_eq!(error, rejected);
     }
 
     /// TLS settings for a server, and for a client that trusts it, for one host.
@@ -503,12 +503,12 @@ mod tests {
         tokio::spawn(async move {
             let name = |request: Request<Incoming>| {
                 let host = request.headers()[HOST].clone();
-                async move { reply(host.as_bytes().to_vec()) }
+                async move { response(host.as_bytes().to_vec()) }
             };
-            answer(listener.accept().await.unwrap().0, name).await;
+            respond(listener.accept().await.unwrap().0, name).await;
             let acceptor = tokio_rustls::TlsAcceptor::from(server.config());
             let stream = listener.accept().await.unwrap().0;
-            answer(acceptor.accept(stream).await.unwrap(), name).await;
+            respond(acceptor.accept(stream).await.unwrap(), name).await;
         });
         let tls = Some(tls);
         let client = HttpClient::new(HttpOptions { tls, ..options() });
@@ -522,7 +522,7 @@ mod tests {
     async fn proxies_pass_on_what_is_not_for_this_host() {
         let proxy = serve(|_, request| async move {
             let login = request.headers().get(PROXY_AUTHORIZATION).cloned();
-            reply(format!(
+            response(format!(
                 "{} {}",
                 request.uri(),
                 login.unwrap().to_str().unwrap()
@@ -540,7 +540,7 @@ mod tests {
             passed,
             "http://etcd.example:2380/version Basic bWU6c2VjcmV0"
         );
-        let near = serve(|_, request| async move { reply(request.uri().to_string()) }).await;
+        let near = serve(|_, request| async move { response(request.uri().to_string()) }).await;
         assert_eq!(text(&client, &near, "/version").await.unwrap(), "/version");
     }
 
@@ -563,17 +563,16 @@ mod tests {
             stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
             let acceptor = tokio_rustls::TlsAcceptor::from(server.config());
             let stream = acceptor.accept(stream).await.unwrap();
-            answer(
-                stream,
-                |request| async move { reply(request.uri().to_string()) },
-            )
+            respond(stream, |request| async move {
+                response(request.uri().to_string())
+            })
             .await;
         });
         let tls = Some(tls);
         let client = HttpClient::with_proxies(HttpOptions { tls, ..options() }, IDLE_MAX, proxy);
         let url = Url::parse("https://etcd.example:2380").unwrap();
-        let answer = client.get(&url, "/version", 1000).await.unwrap();
-        assert!(answer.headers().contains_key(DATE));
-        assert_eq!(answer.into_body(), "/version");
+        let respond = client.get(&url, "/version", 1000).await.unwrap();
+        assert!(respond.headers().contains_key(DATE));
+        assert_eq!(respond.into_body(), "/version");
     }
 }

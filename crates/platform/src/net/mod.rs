@@ -13,8 +13,8 @@ mod dial;
 mod dns;
 mod forward_proxy;
 mod http_client;
-pub mod reply;
 mod resolv_conf;
+pub mod response;
 mod stream;
 pub mod url;
 

@@ -25,7 +25,7 @@ pub struct Notifier {
 struct State {
     status: String,
     /// A problem, shown instead of the status.
-    trouble: Option<String>,
+    problem: Option<String>,
     failed: bool,
 }
 
@@ -71,8 +71,8 @@ impl Notifier {
     pub fn ready(&self) {
         let status = self.state.lock().status.clone();
         match status.is_empty() {
-            true => self.tell(&[NotifyState::Ready]),
-            false => self.tell(&[NotifyState::Ready, NotifyState::Status(&status)]),
+            true => self.notify(&[NotifyState::Ready]),
+            false => self.notify(&[NotifyState::Ready, NotifyState::Status(&status)]),
         }
     }
 
@@ -84,38 +84,38 @@ impl Notifier {
                 return;
             }
             text.clone_into(&mut state.status);
-            if state.trouble.is_some() {
+            if state.problem.is_some() {
                 return;
             }
         }
-        self.tell(&[NotifyState::Status(text)]);
+        self.notify(&[NotifyState::Status(text)]);
     }
 
     /// Shows a problem instead of the status; `None` ends it. Only sent if it has changed.
-    pub fn trouble(&self, trouble: Option<String>) {
+    pub fn problem(&self, problem: Option<String>) {
         let shown = {
             let mut state = self.state.lock();
-            if state.trouble == trouble {
+            if state.problem == problem {
                 return;
             }
-            state.trouble.clone_from(&trouble);
-            trouble.unwrap_or_else(|| state.status.clone())
+            state.problem.clone_from(&problem);
+            problem.unwrap_or_else(|| state.status.clone())
         };
-        self.tell(&[NotifyState::Status(&shown)]);
+        self.notify(&[NotifyState::Status(&shown)]);
     }
 
     /// Reports that the service is stopping.
     pub fn stopping(&self, text: &str) {
         text.clone_into(&mut self.state.lock().status);
-        self.tell(&[NotifyState::Stopping, NotifyState::Status(text)]);
+        self.notify(&[NotifyState::Stopping, NotifyState::Status(text)]);
     }
 
     /// Reports a reload that lasts until the notice is dropped. Includes a timestamp, without which `systemctl reload`
     /// of a `notify-reload` unit would wait forever.
     pub fn reloading(&self) -> ReloadNotice<'_> {
         match NotifyState::monotonic_usec_now() {
-            Ok(now) => self.tell(&[NotifyState::Reloading, now]),
-            Err(_) => self.tell(&[NotifyState::Reloading]),
+            Ok(now) => self.notify(&[NotifyState::Reloading, now]),
+            Err(_) => self.notify(&[NotifyState::Reloading]),
         }
         ReloadNotice(self)
     }
@@ -123,22 +123,22 @@ impl Notifier {
     /// Extends the timeout for starting, reloading or stopping, counted from now.
     pub fn extend_timeout(&self, more: Duration) {
         let microseconds = u32::try_from(more.as_micros()).unwrap_or(u32::MAX);
-        self.tell(&[NotifyState::ExtendTimeoutUsec(microseconds)]);
+        self.notify(&[NotifyState::ExtendTimeoutUsec(microseconds)]);
     }
 
     /// Reports that the process is alive, as decided by `Watchdog`.
     pub fn watchdog(&self) {
-        self.tell(&[NotifyState::Watchdog]);
+        self.notify(&[NotifyState::Watchdog]);
     }
 
     /// Reports why the process stops.
     pub fn failed(&self, errno: i32, text: &str) {
         text.clone_into(&mut self.state.lock().status);
         let errno = NotifyState::Errno(errno.unsigned_abs());
-        self.tell(&[errno, NotifyState::Status(text)]);
+        self.notify(&[errno, NotifyState::Status(text)]);
     }
 
-    fn tell(&self, states: &[NotifyState<'_>]) {
+    fn notify(&self, states: &[NotifyState<'_>]) {
         let shown = |state: &NotifyState<'_>| match state {
             NotifyState::Status(text) => without_secrets(text).into_owned(),
             _ => String::new(),
@@ -221,11 +221,11 @@ mod tests {
 
         notifier.watchdog();
         assert_eq!(received(), "WATCHDOG=1\n");
-        notifier.trouble(Some("STALLED".into()));
+        notifier.problem(Some("STALLED".into()));
         assert_eq!(received(), "STATUS=STALLED\n");
         notifier.status("leader");
-        notifier.trouble(Some("STALLED".into()));
-        notifier.trouble(None);
+        notifier.problem(Some("STALLED".into()));
+        notifier.problem(None);
         assert_eq!(received(), "STATUS=leader\n");
         notifier.stopping("stopping");
         assert_eq!(received(), "STOPPING=1\nSTATUS=stopping\n");

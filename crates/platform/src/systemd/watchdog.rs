@@ -129,7 +129,7 @@ pub async fn feed_watchdog(notifier: &Notifier, progress: impl Fn() -> Progress)
         match watchdog.look(progress(), now - last) {
             Verdict::Alive => {
                 notifier.watchdog();
-                notifier.trouble(None);
+                notifier.problem(None);
                 stalled = None;
             }
             Verdict::Stalled(part) if stalled != Some(part) => {
@@ -137,7 +137,7 @@ pub async fn feed_watchdog(notifier: &Notifier, progress: impl Fn() -> Progress)
                     part,
                     "a component makes no progress; not feeding the watchdog"
                 );
-                notifier.trouble(Some(format!("STALLED: {part} makes no progress")));
+                notifier.problem(Some(format!("STALLED: {part} makes no progress")));
                 stalled = Some(part);
             }
             Verdict::Stalled(_) => {}

@@ -44,7 +44,7 @@ fn trust(roots: Roots<'_>, purpose: Purpose, provider: &CryptoProvider) -> Optio
 }
 
 /// The reasons to reject a chain that apply to clients and servers alike.
-fn flaws(
+fn defects(
     chain: &[Certificate<'_>],
     purpose: Purpose,
     roots: Roots<'_>,
@@ -83,7 +83,7 @@ fn is_allowed(own: &Certificate<'_>, options: &ServerOptions) -> bool {
 pub fn server_rejections(options: &ServerOptions, hosts: &[&str], roots: Roots<'_>) -> Vec<String> {
     let chain = chain_in(&options.cert_file);
     let chain = parsed(&chain);
-    let mut found = flaws(&chain, Purpose::Server, roots, options);
+    let mut found = defects(&chain, Purpose::Server, roots, options);
     let names = hosts.iter().flat_map(|host| ServerName::try_from(*host));
     let mismatches = names.filter_map(|name| chain.first()?.check_host(&name).err());
     found.extend(mismatches.map(|reason| reason.to_string()));
@@ -98,7 +98,7 @@ pub fn client_rejections(cert_file: &Path, options: &ServerOptions, hosts: &[&st
     let (Some(own), Some(ca_file)) = (chain.first(), &options.trusted_ca_file) else {
         return Vec::new();
     };
-    let mut found = flaws(&chain, Purpose::Client, Roots::File(ca_file), options);
+    let mut found = defects(&chain, Purpose::Client, Roots::File(ca_file), options);
     let revoked = options.crl_file.as_deref().map(files::revoked_serials);
     let revoked = revoked.and_then(Result::ok).unwrap_or_default();
     if chain.iter().any(|it| revoked.contains(it.serial)) {

@@ -16,7 +16,7 @@ use x509_parser::prelude::{FromDer, X509Certificate, X509Name, X509Version};
 
 use super::der::{contents, element, elements};
 use super::names::{Constraints, Name};
-use super::{Distrust, Malformed};
+use super::{Malformed, VerificationError};
 
 /// The purpose for which a certificate is presented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,8 +86,8 @@ fn malformed<E>(_: E) -> Malformed {
     Malformed("malformed certificate")
 }
 
-fn unfit(text: &str) -> Distrust {
-    Distrust::Unfit(text.to_owned())
+fn unfit(text: &str) -> VerificationError {
+    VerificationError::Unfit(text.to_owned())
 }
 
 /// Extensions that affect trust, and the error if one of them cannot be parsed: the certificate is then rejected.
@@ -283,17 +283,17 @@ impl<'a> Certificate<'a> {
     }
 
     /// Checks the certificate by itself, independently of its issuer.
-    pub(super) fn check(&self, now: i64) -> Result<(), Distrust> {
+    pub(super) fn check(&self, now: i64) -> Result<(), VerificationError> {
         if self.has_unknown_critical {
-            return Err(Distrust::UnhandledCriticalExtension);
+            return Err(VerificationError::UnhandledCriticalExtension);
         }
         if now < self.not_before {
             let not_before = self.not_before;
-            return Err(Distrust::NotValidYet { now, not_before });
+            return Err(VerificationError::NotValidYet { now, not_before });
         }
         if now > self.not_after {
             let not_after = self.not_after;
-            return Err(Distrust::Expired { now, not_after });
+            return Err(VerificationError::Expired { now, not_after });
         }
         Ok(())
     }
@@ -305,7 +305,7 @@ impl<'a> Certificate<'a> {
         intermediates: usize,
         is_trusted: bool,
         now: i64,
-    ) -> Result<(), Distrust> {
+    ) -> Result<(), VerificationError> {
         self.check(now)?;
         if !is_trusted && self.is_authority != Some(true) {
             return Err(unfit(

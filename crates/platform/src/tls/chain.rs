@@ -11,7 +11,7 @@ use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::certificate::{Certificate, Purpose};
-use super::{Distrust, Malformed};
+use super::{Malformed, VerificationError};
 
 /// Maximum number of signatures checked per certificate, so that a maliciously complex set of certificates is rejected.
 const SIGNATURE_CHECKS_MAX: usize = 100;
@@ -59,10 +59,10 @@ impl Trust {
         certificates: &[Certificate<'_>],
         purpose: Purpose,
         now: UnixTime,
-    ) -> Result<(), Distrust> {
+    ) -> Result<(), VerificationError> {
         let (end_entity, others) = certificates
             .split_first()
-            .ok_or(Distrust::UnknownAuthority(None))?;
+            .ok_or(VerificationError::UnknownAuthority(None))?;
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
         end_entity.check(now)?;
         if self.roots.iter().any(|root| *root.der == *end_entity.der) {
@@ -78,7 +78,9 @@ impl Trust {
         };
         match search.is_trusted(&mut vec![end_entity]) {
             true => Ok(()),
-            false => Err(search.reason.unwrap_or(Distrust::UnknownAuthority(None))),
+            false => Err(search
+                .reason
+                .unwrap_or(VerificationError::UnknownAuthority(None))),
         }
     }
 }
@@ -91,7 +93,7 @@ struct Search<'a> {
     now: i64,
     checks: usize,
     /// Why the first CA with a matching name was rejected.
-    reason: Option<Distrust>,
+    reason: Option<VerificationError>,
 }
 
 impl<'a> Search<'a> {
@@ -143,8 +145,11 @@ impl<'a> Search<'a> {
         false
     }
 
-    fn note(&mut self, reason: Distrust) {
-        if matches!(self.reason, None | Some(Distrust::UnknownAuthority(None))) {
+    fn note(&mut self, reason: VerificationError) {
+        if matches!(
+            self.reason,
+            None | Some(VerificationError::UnknownAuthority(None))
+        ) {
             self.reason = Some(reason);
         }
     }
@@ -155,11 +160,11 @@ impl<'a> Search<'a> {
         chain: &[&Certificate<'_>],
         authority: &Certificate<'_>,
         is_trusted: bool,
-    ) -> Result<(), Distrust> {
+    ) -> Result<(), VerificationError> {
         self.checks += 1;
         if self.checks > SIGNATURE_CHECKS_MAX {
             let text = "signature check attempts limit reached while verifying certificate chain";
-            return Err(Distrust::Unfit(text.to_owned()));
+            return Err(VerificationError::Unfit(text.to_owned()));
         }
         let is_same = |one: &&Certificate<'_>| {
             one.subject == authority.subject
@@ -167,22 +172,22 @@ impl<'a> Search<'a> {
                 && one.names == authority.names
         };
         let Some(last) = chain.last().filter(|_| !chain.iter().any(is_same)) else {
-            return Err(Distrust::UnknownAuthority(None));
+            return Err(VerificationError::UnknownAuthority(None));
         };
         last.check_signature(authority, &self.trust.algorithms)
             .map_err(|reason| {
                 let name = authority
                     .common_name()
                     .unwrap_or_else(|| authority.subject());
-                Distrust::UnknownAuthority(Some((reason, name)))
+                VerificationError::UnknownAuthority(Some((reason, name)))
             })?;
         authority.check_as_authority(chain.len() - 1, is_trusted, self.now)
     }
 }
 
 /// Checks a complete chain, from the end entity to the trusted certificate.
-fn check_chain(chain: &[&Certificate<'_>], purpose: Purpose) -> Result<(), Distrust> {
-    let unfit = |text: &str| Err(Distrust::Unfit(text.to_owned()));
+fn check_chain(chain: &[&Certificate<'_>], purpose: Purpose) -> Result<(), VerificationError> {
+    let unfit = |text: &str| Err(VerificationError::Unfit(text.to_owned()));
     let below_root = &chain[..chain.len() - 1];
     if below_root.iter().any(|one| one.needs_policies()) {
         return unfit("no valid chains built: checking of certificate policies is not supported");

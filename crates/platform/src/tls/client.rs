@@ -14,10 +14,10 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::certificate::Purpose;
+use super::defect::FileError;
 use super::files::{self, Watched};
-use super::flaw::FileError;
 use super::verify::{Allowed, ServerVerifier};
-use super::{Distrust, Protocol, TlsError, handshake_error_text};
+use super::{Protocol, TlsError, VerificationError, handshake_error_text};
 use crate::environment::Environment;
 
 /// Options of outgoing connections.
@@ -121,18 +121,22 @@ impl Client {
             // The authority may be the one that could not be read.
             let loaded = self.current.load();
             if let (true, Some(broken)) = (text.contains(UNKNOWN), loaded.broken.first()) {
-                text = format!("{text}; skipped {}", broken.flaw.at(&broken.path));
+                text = format!("{text}; skipped {}", broken.defect.at(&broken.path));
             }
             io::Error::new(error.kind(), text)
         })
     }
 
     /// Verifies a certificate chain, leaf first, as a handshake would.
-    pub fn check(&self, host: &str, certificates: &[CertificateDer<'_>]) -> Result<(), Distrust> {
+    pub fn check(
+        &self,
+        host: &str,
+        certificates: &[CertificateDer<'_>],
+    ) -> Result<(), VerificationError> {
         let [own, others @ ..] = certificates else {
-            return Err(Distrust::Unfit("no certificate".to_owned()));
+            return Err(VerificationError::Unfit("no certificate".to_owned()));
         };
-        let host = self.server_name(host).map_err(Distrust::Unfit)?;
+        let host = self.server_name(host).map_err(VerificationError::Unfit)?;
         let verifier = self.current.load().verifier.clone();
         verifier.check(&host, own, others, UnixTime::now())
     }

@@ -10,7 +10,7 @@ use rustls::{
     AlertDescription, CertificateError, InvalidMessage, PeerIncompatible, PeerMisbehaved,
 };
 
-use super::flaw::{FileError, Malformed, file_name};
+use super::defect::{FileError, Malformed, file_name};
 use etcd_base::go::os_error_text;
 
 /// Why a TLS configuration cannot be built.
@@ -58,7 +58,7 @@ pub enum TlsError {
     SelfSigned(String),
 }
 
-impl From<Malformed> for Distrust {
+impl From<Malformed> for VerificationError {
     fn from(reason: Malformed) -> Self {
         Self::Unfit(reason.to_string())
     }
@@ -66,13 +66,13 @@ impl From<Malformed> for Distrust {
 
 impl From<Malformed> for rustls::Error {
     fn from(reason: Malformed) -> Self {
-        Distrust::from(reason).into()
+        VerificationError::from(reason).into()
     }
 }
 
 /// Why a certificate is not trusted, in the words of Go's library.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Distrust {
+pub enum VerificationError {
     /// Not valid yet. Unix times.
     #[error("{EXPIRED}: current time {} is before {}", time(*now), time(*not_before))]
     NotValidYet { now: i64, not_before: i64 },
@@ -109,19 +109,23 @@ fn hint(authority: &Option<(String, String)>) -> String {
 }
 
 /// The error determines the alert sent to the peer, so the library's errors are used where they have the right one.
-impl From<Distrust> for rustls::Error {
-    fn from(reason: Distrust) -> Self {
+impl From<VerificationError> for rustls::Error {
+    fn from(reason: VerificationError) -> Self {
         let error = match reason {
-            Distrust::NotValidYet { now, not_before } => CertificateError::NotValidYetContext {
-                time: unix_time(now),
-                not_before: unix_time(not_before),
-            },
-            Distrust::Expired { now, not_after } => CertificateError::ExpiredContext {
+            VerificationError::NotValidYet { now, not_before } => {
+                CertificateError::NotValidYetContext {
+                    time: unix_time(now),
+                    not_before: unix_time(not_before),
+                }
+            }
+            VerificationError::Expired { now, not_after } => CertificateError::ExpiredContext {
                 time: unix_time(now),
                 not_after: unix_time(not_after),
             },
-            Distrust::UnhandledCriticalExtension => CertificateError::UnhandledCriticalExtension,
-            Distrust::UnknownAuthority(None) => CertificateError::UnknownIssuer,
+            VerificationError::UnhandledCriticalExtension => {
+                CertificateError::UnhandledCriticalExtension
+            }
+            VerificationError::UnknownAuthority(None) => CertificateError::UnknownIssuer,
             other => CertificateError::Other(rustls::OtherError(Arc::new(other))),
         };
         Self::InvalidCertificate(error)
@@ -212,18 +216,22 @@ fn certificate_text(reason: &CertificateError) -> String {
             return "client certificate authentication failed".to_owned();
         }
         CertificateError::Revoked => return "transport: certificate revoked".to_owned(),
-        CertificateError::UnknownIssuer => Distrust::UnknownAuthority(None),
-        CertificateError::UnhandledCriticalExtension => Distrust::UnhandledCriticalExtension,
-        CertificateError::ExpiredContext { time, not_after } => Distrust::Expired {
+        CertificateError::UnknownIssuer => VerificationError::UnknownAuthority(None),
+        CertificateError::UnhandledCriticalExtension => {
+            VerificationError::UnhandledCriticalExtension
+        }
+        CertificateError::ExpiredContext { time, not_after } => VerificationError::Expired {
             now: seconds(time),
             not_after: seconds(not_after),
         },
-        CertificateError::NotValidYetContext { time, not_before } => Distrust::NotValidYet {
-            now: seconds(time),
-            not_before: seconds(not_before),
-        },
-        CertificateError::Other(reason) => Distrust::Unfit(reason.to_string()),
-        other => Distrust::Unfit(other.to_string()),
+        CertificateError::NotValidYetContext { time, not_before } => {
+            VerificationError::NotValidYet {
+                now: seconds(time),
+                not_before: seconds(not_before),
+            }
+        }
+        CertificateError::Other(reason) => VerificationError::Unfit(reason.to_string()),
+        other => VerificationError::Unfit(other.to_string()),
     };
     format!("tls: failed to verify certificate: x509: {reason}")
 }

@@ -13,7 +13,7 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use super::certificate::{Certificate, Purpose, without_zeros};
 use super::chain::Trust;
-use super::flaw::{Cause, FileError, Flaw, Input};
+use super::defect::{Cause, FileError, Input, PemDefect};
 use super::{TlsError, pem};
 use crate::environment::Environment;
 
@@ -90,27 +90,27 @@ pub(super) fn certified_key(
     provider: &CryptoProvider,
     broken: &mut Vec<FileError>,
 ) -> Result<CertifiedKey, TlsError> {
-    let in_cert = |flaw| FileError::new(cert, Input::Certificate, flaw);
-    let in_key = |flaw| FileError::new(key, Input::Key, flaw);
-    let (chain, flaws) = pem::certificates(&read(cert)?, None).map_err(in_cert)?;
+    let in_cert = |defect| FileError::new(cert, Input::Certificate, defect);
+    let in_key = |defect| FileError::new(key, Input::Key, defect);
+    let (chain, defects) = pem::certificates(&read(cert)?, None).map_err(in_cert)?;
     let end_entity = Certificate::parse(&chain[0].item);
     let end_entity =
-        end_entity.map_err(|reason| in_cert(chain[0].flaw(Cause::Certificate(reason))))?;
+        end_entity.map_err(|reason| in_cert(chain[0].defect(Cause::Certificate(reason))))?;
     let found = pem::private_key(&read(key)?).map_err(in_key)?;
     let unsupported = found.unsupported();
     let private = provider.key_provider.load_private_key(found.item);
     let private = private.map_err(|_| in_key(unsupported))?;
     if private.public_key().as_deref() != Some(end_entity.public_key) {
         // The one that matches may be the one that is broken.
-        return Err(match flaws.first() {
-            Some(flaw) => in_cert(*flaw).into(),
+        return Err(match defects.first() {
+            Some(defect) => in_cert(*defect).into(),
             None => TlsError::KeyMismatch {
                 cert: cert.to_owned(),
                 key: key.to_owned(),
             },
         });
     }
-    broken.extend(flaws.into_iter().map(in_cert));
+    broken.extend(defects.into_iter().map(in_cert));
     let chain = chain.into_iter().map(|found| found.item).collect();
     Ok(CertifiedKey::new(chain, private))
 }
@@ -120,13 +120,13 @@ pub fn read_pair(
     cert: &Path,
     key: &Path,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
-    let in_cert = |flaw| FileError::new(cert, Input::Certificate, flaw);
-    let (chain, flaws) = pem::certificates(&read(cert)?, None).map_err(in_cert)?;
-    if let Some(flaw) = flaws.first() {
-        return Err(in_cert(*flaw).into());
+    let in_cert = |defect| FileError::new(cert, Input::Certificate, defect);
+    let (chain, defects) = pem::certificates(&read(cert)?, None).map_err(in_cert)?;
+    if let Some(defect) = defects.first() {
+        return Err(in_cert(*defect).into());
     }
     let found = pem::private_key(&read(key)?);
-    let found = found.map_err(|flaw| FileError::new(key, Input::Key, flaw))?;
+    let found = found.map_err(|defect| FileError::new(key, Input::Key, defect))?;
     Ok((chain.into_iter().map(|it| it.item).collect(), found.item))
 }
 
@@ -137,18 +137,18 @@ pub(super) fn trust(
     provider: &CryptoProvider,
     broken: &mut Vec<FileError>,
 ) -> Result<Trust, TlsError> {
-    let in_file = |flaw| FileError::new(path, Input::Authorities, flaw);
-    let (found, mut flaws) = pem::certificates(&read(path)?, Some(purpose)).map_err(in_file)?;
+    let in_file = |defect| FileError::new(path, Input::Authorities, defect);
+    let (found, mut defects) = pem::certificates(&read(path)?, Some(purpose)).map_err(in_file)?;
     let mut trust = Trust::new(provider.signature_verification_algorithms);
     for one in found {
-        let flaw = |reason| one.flaw(Cause::Certificate(reason));
-        flaws.extend(trust.add(one.item.clone()).map_err(flaw).err());
+        let defect = |reason| one.defect(Cause::Certificate(reason));
+        defects.extend(trust.add(one.item.clone()).map_err(defect).err());
     }
     let is_useless = trust.certificates().next().is_none();
-    if let Some(flaw) = flaws.first().filter(|_| is_useless) {
-        return Err(in_file(*flaw).into());
+    if let Some(defect) = defects.first().filter(|_| is_useless) {
+        return Err(in_file(*defect).into());
     }
-    broken.extend(flaws.into_iter().map(in_file));
+    broken.extend(defects.into_iter().map(in_file));
     Ok(trust)
 }
 
@@ -164,7 +164,7 @@ pub(super) fn newly_broken(now: &[FileError], before: &[FileError]) -> Result<()
 /// Logs which certificates cannot be read while others of their file are used.
 pub(super) fn warn(broken: &[FileError]) {
     for error in broken {
-        let reason = error.flaw.at(&error.path);
+        let reason = error.defect.at(&error.path);
         tracing::warn!(reason, "skipped a certificate that cannot be read");
     }
 }
@@ -211,11 +211,11 @@ pub(super) fn system_trust(provider: &CryptoProvider, environment: &Environment)
 
 /// The serial numbers in certificate revocation lists in PEM or DER.
 pub(super) fn revoked_serials(path: &Path) -> Result<HashSet<Vec<u8>>, TlsError> {
-    let in_file = |flaw| FileError::new(path, Input::RevocationList, flaw);
+    let in_file = |defect| FileError::new(path, Input::RevocationList, defect);
     let mut serials = HashSet::new();
     for list in pem::revocation_lists(&read(path)?).map_err(in_file)? {
         let list = CertificateRevocationList::from_der(&list);
-        let (_, list) = list.map_err(|_| in_file(Flaw::of_file(Cause::CutOff)))?;
+        let (_, list) = list.map_err(|_| in_file(PemDefect::of_file(Cause::CutOff)))?;
         let revoked = list.iter_revoked_certificates();
         serials.extend(revoked.map(|one| without_zeros(one.raw_serial()).to_vec()));
     }

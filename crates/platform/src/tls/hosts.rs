@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use rustls::pki_types::ServerName;
 
-use super::Distrust;
+use super::VerificationError;
 use super::certificate::Certificate;
 use super::names::{Name, address};
 
@@ -49,7 +49,7 @@ impl Certificate<'_> {
     }
 
     /// Checks that it is valid for a host. Errors have the words of Go's library.
-    pub fn check_host(&self, host: &ServerName<'_>) -> Result<(), Distrust> {
+    pub fn check_host(&self, host: &ServerName<'_>) -> Result<(), VerificationError> {
         if self.is_for_host(host) {
             return Ok(());
         }
@@ -62,7 +62,7 @@ impl Certificate<'_> {
             let name = self.common_name();
             name.is_some_and(|name| name.eq_ignore_ascii_case(&wanted))
         };
-        Err(Distrust::NotForHost(if !alike.is_empty() {
+        Err(VerificationError::NotForHost(if !alike.is_empty() {
             format!("certificate is valid for {alike}, not {wanted}")
         } else if self.names.is_none() && is_common_name() {
             "certificate relies on legacy Common Name field, use SANs instead".to_owned()

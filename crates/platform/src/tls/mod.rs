@@ -20,10 +20,10 @@ mod certificate;
 mod chain;
 mod cipher;
 mod client;
+mod defect;
 mod der;
 mod error;
 mod files;
-mod flaw;
 #[cfg(feature = "fuzz")]
 mod fuzz;
 mod hosts;
@@ -42,11 +42,12 @@ pub use audit::{Roots, client_rejections, server_rejections, shared_authority};
 pub use certificate::Certificate;
 pub use cipher::{Protocol, Version, check_cipher_suite};
 pub use client::{Client, ClientOptions};
+pub use defect::Malformed;
 pub use error::{
-    Distrust, TlsError, handshake_error_text, is_end_of_stream, not_a_handshake, rejected_names,
+    TlsError, VerificationError, handshake_error_text, is_end_of_stream, not_a_handshake,
+    rejected_names,
 };
 pub use files::read_pair;
-pub use flaw::Malformed;
 #[cfg(feature = "fuzz")]
 pub use fuzz::verify_chain;
 pub use pem::{certificate, private_key, public_key};

@@ -9,7 +9,7 @@ use x509_parser::asn1_rs::{Any, FromDer as _};
 use x509_parser::extensions::GeneralName;
 
 use super::der::{contents, elements};
-use super::{Distrust, Malformed};
+use super::{Malformed, VerificationError};
 
 /// A subject alternative name, or a subtree of names in a constraint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -190,25 +190,25 @@ impl<'a> Constraints<'a> {
     }
 
     /// Checks a name in a certificate below the CA.
-    pub(super) fn check(&self, name: &Name<'_>) -> Result<(), Distrust> {
-        let refused = |why: String| {
-            Err(Distrust::Unfit(format!(
+    pub(super) fn check(&self, name: &Name<'_>) -> Result<(), VerificationError> {
+        let rejected = |why: String| {
+            Err(VerificationError::Unfit(format!(
                 "a root or intermediate certificate is not authorized to sign for this name: {why}"
             )))
         };
         if !matches!(name, Name::Address(_)) && name.domain().is_none() {
-            return refused(format!("cannot parse {name}"));
+            return rejected(format!("cannot parse {name}"));
         }
         let alike = self.permitted.iter();
         let mut alike = alike
             .filter(|tree| discriminant(*tree) == discriminant(name))
             .peekable();
         if alike.peek().is_some() && !alike.any(|tree| tree.contains(name)) {
-            return refused(format!("{name} is not permitted by any constraint"));
+            return rejected(format!("{name} is not permitted by any constraint"));
         }
         let mut excluded = self.excluded.iter();
         match excluded.find(|tree| tree.contains(name) || tree.may_contain(name)) {
-            Some(_) => refused(format!("{name} is excluded by a constraint")),
+            Some(_) => rejected(format!("{name} is excluded by a constraint")),
             None => Ok(()),
         }
     }

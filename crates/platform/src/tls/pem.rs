@@ -4,7 +4,7 @@
 //! letters, indented, joined, in UTF-16, under a wrong label, or in DER. Whatever is unambiguous is read, which includes
 //! everything that Go's library reads. What a block holds is decided by its contents, not by its label.
 //!
-//! Invariant: no error contains anything from a file; see `flaw`.
+//! Invariant: no error contains anything from a file; see `defect`.
 
 use std::borrow::Cow;
 
@@ -17,8 +17,8 @@ use x509_parser::prelude::{
 };
 
 use super::certificate::{Certificate, Purpose};
+use super::defect::{Cause, PemContent, PemDefect};
 use super::der::{contents, element, elements};
-use super::flaw::{Cause, Flaw, PemContent};
 
 /// Something read from a file, and the line in which its block begins.
 #[derive(Debug)]
@@ -29,14 +29,14 @@ pub struct Found<T> {
 
 impl<T> Found<T> {
     /// What turned out to be wrong with it.
-    pub(super) fn flaw(&self, cause: Cause) -> Flaw {
+    pub(super) fn defect(&self, cause: Cause) -> PemDefect {
         let line = self.line;
-        Flaw { line, cause }
+        PemDefect { line, cause }
     }
 
     /// No library accepts this key.
-    pub fn unsupported(&self) -> Flaw {
-        self.flaw(Cause::UnsupportedKey)
+    pub fn unsupported(&self) -> PemDefect {
+        self.defect(Cause::UnsupportedKey)
     }
 }
 
@@ -45,8 +45,8 @@ impl<T> Found<T> {
 pub(super) fn certificates(
     file: &[u8],
     purpose: Option<Purpose>,
-) -> Result<(Vec<Found<CertificateDer<'static>>>, Vec<Flaw>), Flaw> {
-    let (found, mut flaws) = pick(file, |content, mut der| {
+) -> Result<(Vec<Found<CertificateDer<'static>>>, Vec<PemDefect>), PemDefect> {
+    let (found, mut defects) = pick(file, |content, mut der| {
         if content != PemContent::Certificate {
             return Err(Cause::Holds(content));
         }
@@ -58,38 +58,38 @@ pub(super) fn certificates(
         der.truncate(der.len() - behind.len());
         Ok(CertificateDer::from(der))
     });
-    for flaw in &mut flaws {
-        if let Cause::Holds(PemContent::EncryptedKey | PemContent::OpenSshKey) = flaw.cause {
-            flaw.cause = Cause::Holds(PemContent::Key);
+    for defect in &mut defects {
+        if let Cause::Holds(PemContent::EncryptedKey | PemContent::OpenSshKey) = defect.cause {
+            defect.cause = Cause::Holds(PemContent::Key);
         }
     }
     if found.is_empty() {
-        return Err(decisive(&flaws));
+        return Err(decisive(&defects));
     }
     // A key, for example, is merely no certificate.
-    flaws.retain(|flaw| flaw.is_damage());
-    Ok((found, flaws))
+    defects.retain(|defect| defect.is_corruption());
+    Ok((found, defects))
 }
 
 /// The first certificate of a file.
-pub fn certificate(file: &[u8]) -> Result<Found<CertificateDer<'static>>, Flaw> {
+pub fn certificate(file: &[u8]) -> Result<Found<CertificateDer<'static>>, PemDefect> {
     let (found, _) = certificates(file, None)?;
     let first = found.into_iter().next();
-    first.ok_or(Flaw::of_file(Cause::Empty))
+    first.ok_or(PemDefect::of_file(Cause::Empty))
 }
 
 /// The first private key of a file.
-pub fn private_key(file: &[u8]) -> Result<Found<PrivateKeyDer<'static>>, Flaw> {
-    let (found, flaws) = pick(file, |content, der| match content {
+pub fn private_key(file: &[u8]) -> Result<Found<PrivateKeyDer<'static>>, PemDefect> {
+    let (found, defects) = pick(file, |content, der| match content {
         PemContent::Key => PrivateKeyDer::try_from(der).map_err(|_| Cause::CutOff),
         other => Err(Cause::Holds(other)),
     });
-    found.into_iter().next().ok_or_else(|| decisive(&flaws))
+    found.into_iter().next().ok_or_else(|| decisive(&defects))
 }
 
 /// The first public key of a file, or that of its first certificate: the bare key, without its algorithm.
-pub fn public_key(file: &[u8]) -> Result<Vec<u8>, Flaw> {
-    let (found, flaws) = pick(file, |content, der| match content {
+pub fn public_key(file: &[u8]) -> Result<Vec<u8>, PemDefect> {
+    let (found, defects) = pick(file, |content, der| match content {
         PemContent::Certificate => {
             let certificate = Certificate::parse(&der).map_err(Cause::Certificate)?;
             let (_, key) = certificate.key().map_err(Cause::Certificate)?;
@@ -103,18 +103,18 @@ pub fn public_key(file: &[u8]) -> Result<Vec<u8>, Flaw> {
         other => Err(Cause::Holds(other)),
     });
     let first = found.into_iter().next().map(|found| found.item);
-    first.ok_or_else(|| decisive(&flaws))
+    first.ok_or_else(|| decisive(&defects))
 }
 
 /// The certificate revocation lists of a file. Whoever is on a list that cannot be read would be let in, so all must be
 /// readable.
-pub(super) fn revocation_lists(file: &[u8]) -> Result<Vec<Vec<u8>>, Flaw> {
-    let (found, flaws) = pick(file, |content, der| match content {
+pub(super) fn revocation_lists(file: &[u8]) -> Result<Vec<Vec<u8>>, PemDefect> {
+    let (found, defects) = pick(file, |content, der| match content {
         PemContent::RevocationList => Ok(der),
         other => Err(Cause::Holds(other)),
     });
-    match found.is_empty() || flaws.iter().any(|flaw| flaw.is_damage()) {
-        true => Err(decisive(&flaws)),
+    match found.is_empty() || defects.iter().any(|defect| defect.is_corruption()) {
+        true => Err(decisive(&defects)),
         false => Ok(found.into_iter().map(|found| found.item).collect()),
     }
 }
@@ -123,40 +123,40 @@ pub(super) fn revocation_lists(file: &[u8]) -> Result<Vec<Vec<u8>>, Flaw> {
 fn pick<T>(
     file: &[u8],
     take: impl Fn(PemContent, Vec<u8>) -> Result<T, Cause>,
-) -> (Vec<Found<T>>, Vec<Flaw>) {
-    let (mut found, mut flaws) = (Vec::new(), Vec::new());
+) -> (Vec<Found<T>>, Vec<PemDefect>) {
+    let (mut found, mut defects) = (Vec::new(), Vec::new());
     for block in blocks(file) {
         let taken = block.and_then(|Found { line, item: der }| {
             let item = content(&der).and_then(|content| take(content, der));
-            let item = item.map_err(|cause| Flaw { line, cause })?;
+            let item = item.map_err(|cause| PemDefect { line, cause })?;
             Ok(Found { line, item })
         });
         match taken {
             Ok(one) => found.push(one),
-            Err(flaw) => flaws.push(flaw),
+            Err(defect) => defects.push(defect),
         }
     }
-    (found, flaws)
+    (found, defects)
 }
 
 /// The flaw that keeps a file from being used: rather a broken block or an encrypted key than something that belongs to
 /// another use.
-fn decisive(flaws: &[Flaw]) -> Flaw {
-    let is_key = |flaw: &Flaw| {
+fn decisive(defects: &[PemDefect]) -> PemDefect {
+    let is_key = |defect: &PemDefect| {
         use PemContent::{EncryptedKey, OpenSshKey};
-        matches!(flaw.cause, Cause::Holds(EncryptedKey | OpenSshKey))
+        matches!(defect.cause, Cause::Holds(EncryptedKey | OpenSshKey))
     };
-    let mut all = flaws.iter();
-    let decisive = all.find(|flaw| flaw.is_damage() || is_key(flaw));
-    let decisive = decisive.or(flaws.first()).copied();
-    decisive.unwrap_or(Flaw::of_file(Cause::Empty))
+    let mut all = defects.iter();
+    let decisive = all.find(|defect| defect.is_corruption() || is_key(defect));
+    let decisive = decisive.or(defects.first()).copied();
+    decisive.unwrap_or(PemDefect::of_file(Cause::Empty))
 }
 
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END";
 
 /// The contents of all blocks of a file, or the file itself if it is in DER.
-fn blocks(file: &[u8]) -> Vec<Result<Found<Vec<u8>>, Flaw>> {
+fn blocks(file: &[u8]) -> Vec<Result<Found<Vec<u8>>, PemDefect>> {
     // Large lists are often in DER, which is no text.
     if let [SEQUENCE, 0x80..=0xff, ..] = file {
         return vec![whole(file, "-")];
@@ -195,16 +195,16 @@ fn text(file: &[u8]) -> Cow<'_, str> {
 }
 
 /// Decodes what is between `-----BEGIN ` and the next block.
-fn block(part: &str, line: usize) -> Result<Found<Vec<u8>>, Flaw> {
-    let flaw = |line, cause| Flaw {
+fn block(part: &str, line: usize) -> Result<Found<Vec<u8>>, PemDefect> {
+    let defect = |line, cause| PemDefect {
         line: Some(line),
         cause,
     };
     let body = part.split_once("-----").map(|(_, behind)| behind);
     let body = body.and_then(|behind| behind.split_once(END));
-    let (body, _) = body.ok_or(flaw(line, Cause::NoEnd))?;
+    let (body, _) = body.ok_or(defect(line, Cause::NoEnd))?;
     if body.contains("Proc-Type: 4,ENCRYPTED") {
-        return Err(flaw(line, Cause::Holds(PemContent::EncryptedKey)));
+        return Err(defect(line, Cause::Holds(PemContent::EncryptedKey)));
     }
     let mut encoded = String::with_capacity(body.len());
     for (row, line) in body.split('\n').zip(line..) {
@@ -220,7 +220,7 @@ fn block(part: &str, line: usize) -> Result<Found<Vec<u8>>, Flaw> {
         let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
         for word in row.split_whitespace() {
             if !word.chars().all(is_base64) {
-                return Err(flaw(line, Cause::NotBase64));
+                return Err(defect(line, Cause::NotBase64));
             }
             encoded.push_str(word);
         }
@@ -231,12 +231,12 @@ fn block(part: &str, line: usize) -> Result<Found<Vec<u8>>, Flaw> {
     let der = GeneralPurpose::new(&STANDARD, lenient).decode(encoded);
     Ok(Found {
         line: Some(line),
-        item: der.map_err(|_| flaw(line, Cause::CutOff))?,
+        item: der.map_err(|_| defect(line, Cause::CutOff))?,
     })
 }
 
 /// A file without any PEM block.
-fn whole(file: &[u8], text: &str) -> Result<Found<Vec<u8>>, Flaw> {
+fn whole(file: &[u8], text: &str) -> Result<Found<Vec<u8>>, PemDefect> {
     let text = text.trim();
     let cause = match file {
         _ if text.is_empty() => Cause::Empty,
@@ -250,7 +250,7 @@ fn whole(file: &[u8], text: &str) -> Result<Found<Vec<u8>>, Flaw> {
         }
         _ => Cause::NoPem,
     };
-    Err(Flaw::of_file(cause))
+    Err(PemDefect::of_file(cause))
 }
 
 const INTEGER: u8 = 0x02;

@@ -14,8 +14,8 @@ use rustls::sign::SingleCertAndKey;
 use tokio::sync::watch;
 
 use super::certificate::{Certificate, Purpose};
+use super::defect::FileError;
 use super::files::{self, Watched};
-use super::flaw::FileError;
 use super::verify::{Allowed, ClientVerifier};
 use super::{Protocol, TlsError};
 use crate::logging::message_id;
@@ -58,7 +58,7 @@ pub struct Server {
     files: Watched,
     current: ArcSwap<Loaded>,
     /// Why the files as they are now are not in use.
-    refused: Mutex<Option<String>>,
+    rejected: Mutex<Option<String>>,
     /// The serial numbers of the CRL in use, for open connections.
     revoked: watch::Sender<HashSet<Vec<u8>>>,
 }
@@ -91,7 +91,7 @@ impl Server {
             files,
             revoked: watch::Sender::new(loaded.revoked.clone()),
             current: ArcSwap::from_pointee(loaded),
-            refused: Mutex::default(),
+            rejected: Mutex::default(),
         };
         server.publish_expiry(&[]);
         Ok(Arc::new(server))
@@ -130,7 +130,7 @@ impl Server {
                 let former = self.current.swap(Arc::new(loaded));
                 self.publish_expiry(&former.certificates);
                 self.warn_of_expiry(jiff::Timestamp::now().as_second());
-                *self.refused.lock() = None;
+                *self.rejected.lock() = None;
                 count("success");
                 tracing::info!(
                     message_id = message_id::CERTIFICATES_RELOADED,
@@ -139,7 +139,7 @@ impl Server {
                 Ok(())
             }
             Err(error) => {
-                *self.refused.lock() = Some(error.to_string());
+                *self.rejected.lock() = Some(error.to_string());
                 count("failure");
                 tracing::error!(
                     message_id = message_id::CERTIFICATES_KEPT,
@@ -182,8 +182,8 @@ impl Server {
     }
 
     /// Why the files as they are now are not in use, but earlier ones.
-    pub fn refused(&self) -> Option<String> {
-        self.refused.lock().clone()
+    pub fn rejected(&self) -> Option<String> {
+        self.rejected.lock().clone()
     }
 
     /// All certificates in use: the server's own chain and the CAs of clients.

@@ -408,7 +408,7 @@ async fn files_that_do_not_fit_leave_the_former_ones_in_use() {
     let error = server.reload().unwrap_err().to_string();
     let key = files.path("server.key").display().to_string();
     assert_eq!(error, format!("open {key}: no such file or directory"));
-    assert_eq!(server.refused(), Some(error), "for the status of the unit");
+    assert_eq!(server.rejected(), Some(error), "for the status of the unit");
     connect(&server, client.clone()).await.unwrap();
 
     let family = &crate::metrics::global().tls_reloads;
@@ -423,7 +423,7 @@ async fn files_that_do_not_fit_leave_the_former_ones_in_use() {
     fs::write(files.path("server.key"), good_key).unwrap();
     server.check();
     assert_eq!(family.with(&["success", "unfit"]).get(), 1);
-    assert_eq!(server.refused(), None);
+    assert_eq!(server.rejected(), None);
     assert!(cert.ends_with("server.crt"));
 }
 

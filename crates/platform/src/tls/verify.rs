@@ -13,7 +13,7 @@ use rustls::{
 
 use super::certificate::{Certificate, Purpose};
 use super::chain::Trust;
-use super::{Distrust, TlsError};
+use super::{TlsError, VerificationError};
 
 /// Whom a connection may be with, beyond having a certificate of the CA.
 #[derive(Clone, Debug)]
@@ -174,7 +174,7 @@ impl ServerVerifier {
         end_entity: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<(), Distrust> {
+    ) -> Result<(), VerificationError> {
         let Some(trust) = &self.trust else {
             return Ok(());
         };
@@ -205,7 +205,7 @@ impl ServerCertVerifier for ServerVerifier {
 fn parse<'a>(
     end_entity: &'a CertificateDer<'_>,
     others: &'a [CertificateDer<'_>],
-) -> Result<Vec<Certificate<'a>>, Distrust> {
+) -> Result<Vec<Certificate<'a>>, VerificationError> {
     let all = std::iter::once(end_entity).chain(others);
     all.map(|der| Ok(Certificate::parse(der)?)).collect()
 }

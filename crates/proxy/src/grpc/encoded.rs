@@ -93,14 +93,14 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Requests<B> {
 }
 
 /// The messages of a response.
-pub(super) struct Replies<B> {
+pub(super) struct Responses<B> {
     body: B,
     frames: Frames,
     /// Whether the call has succeeded without a message.
     is_over: bool,
 }
 
-impl<B: Body<Data = Bytes, Error = Status> + Unpin> Replies<B> {
+impl<B: Body<Data = Bytes, Error = Status> + Unpin> Responses<B> {
     /// The error is that of a call that was refused at once.
     pub(super) fn new(response: Response<B>, bytes_max: usize) -> Result<Self, Status> {
         let (head, body) = response.into_parts();
@@ -163,7 +163,7 @@ fn failure(headers: &HeaderMap) -> Option<Status> {
 }
 
 /// The revision in the header of an encoded response; 0 if it has none.
-pub(super) fn revision(reply: &[u8]) -> i64 {
+pub(super) fn revision(response: &[u8]) -> i64 {
     const HEADER: u32 = 1;
     const REVISION: u32 = 3;
     let find = |mut message: &[u8], number| {
@@ -174,7 +174,7 @@ pub(super) fn revision(reply: &[u8]) -> i64 {
         }
         None
     };
-    let header = find(reply, HEADER).map(|(_, header)| header);
+    let header = find(response, HEADER).map(|(_, header)| header);
     let revision = header.and_then(|header| find(&header, REVISION));
     revision.map_or(0, |(revision, _)| revision as i64)
 }
@@ -203,10 +203,13 @@ mod tests {
 
     fn read(pieces: Vec<Frame<Bytes>>) -> Vec<Result<Bytes, (Code, String)>> {
         let response = Response::new(Pieces(pieces.into()));
-        let mut replies = Replies::new(response, 100).unwrap();
+        let mut responses = Responses::new(response, 100).unwrap();
         let mut read = Vec::new();
         loop {
-            match poll_fn(|cx| replies.poll_next(cx)).now_or_never().unwrap() {
+            match poll_fn(|cx| responses.poll_next(cx))
+                .now_or_never()
+                .unwrap()
+            {
                 Some(Ok(message)) => read.push(Ok(message)),
                 Some(Err(status)) => {
                     read.push(Err((status.code(), status.message().to_owned())));
@@ -241,8 +244,8 @@ mod tests {
     #[test]
     fn a_failure_keeps_its_code() {
         let pieces = vec![Frame::data(framed(b"x")), trailers("7")];
-        let refused = Err((Code::PermissionDenied, "why".to_owned()));
-        assert_eq!(read(pieces), [Ok(Bytes::from("x")), refused]);
+        let rejected = Err((Code::PermissionDenied, "why".to_owned()));
+        assert_eq!(read(pieces), [Ok(Bytes::from("x")), rejected]);
         let cut = read(vec![Frame::data(framed(b"x").slice(..3))]);
         assert_eq!(cut[0].as_ref().unwrap_err().0, Code::Internal);
         let large = read(vec![Frame::data(framed(&[0; 101]))]);
@@ -257,11 +260,11 @@ mod tests {
             revision: 300,
             raft_term: 2,
         };
-        let reply = PutResponse {
+        let response = PutResponse {
             header: Some(header),
             prev_kv: None,
         };
-        assert_eq!(revision(&reply.encode_to_vec()), 300);
+        assert_eq!(revision(&response.encode_to_vec()), 300);
         assert_eq!(revision(&[]), 0);
         assert_eq!(revision(&[0xff, 0xff]), 0);
     }

@@ -37,14 +37,14 @@ impl Kv {
     {
         let request = self.namespace.translated::<Q>(request.0)?;
         let send = || self.send(path, headers, &request);
-        let reply = match &self.ordering {
+        let response = match &self.ordering {
             Some(mark) => {
                 mark.call(&self.upstream, (path, headers, &request), send)
                     .await?
             }
             None => send().await?,
         };
-        self.namespace.translated::<R>(reply).map(Encoded)
+        self.namespace.translated::<R>(response).map(Encoded)
     }
 
     async fn send(
@@ -54,9 +54,9 @@ impl Kv {
         request: &Bytes,
     ) -> Result<Bytes, Status> {
         if let Some(leasing) = &self.leasing
-            && let Some(reply) = leasing.call(path, headers, request).await?
+            && let Some(response) = leasing.call(path, headers, request).await?
         {
-            return Ok(reply);
+            return Ok(response);
         }
         self.upstream.unary(path, headers, request).await
     }
@@ -72,11 +72,11 @@ impl Kv {
         // A stale stream could not be repeated: its revision comes last.
         request.serializable &= self.ordering.is_none();
         let body = tonic::body::Body::new(Full::new(framed(&request.encode_to_vec())));
-        let replies = self.upstream.stream(path, headers, body);
-        Ok(replies.map(move |reply| {
-            let reply = reply?.0;
+        let responses = self.upstream.stream(path, headers, body);
+        Ok(responses.map(move |response| {
+            let response = response?.0;
             if let Some(mark) = &self.ordering {
-                let range = decoded::<RangeStreamResponse>(reply.clone())?.range_response;
+                let range = decoded::<RangeStreamResponse>(response.clone())?.range_response;
                 mark.raise(
                     range
                         .and_then(|range| range.header)
@@ -85,7 +85,7 @@ impl Kv {
                 );
             }
             self.namespace
-                .translated::<RangeStreamResponse>(reply)
+                .translated::<RangeStreamResponse>(response)
                 .map(Encoded)
         }))
     }

@@ -106,11 +106,11 @@ impl Leasing {
             failure: owners.collect(),
         };
         loop {
-            let reply: TxnResponse = self.upstream.ask(TXN, headers, &txn).await?;
-            let header = reply.header;
-            if !reply.succeeded {
+            let response: TxnResponse = self.upstream.ask(TXN, headers, &txn).await?;
+            let header = response.header;
+            if !response.succeeded {
                 let revision = header.unwrap_or_default().revision;
-                for found in reply.responses.into_iter().filter_map(|it| it.response) {
+                for found in response.responses.into_iter().filter_map(|it| it.response) {
                     if let Response::ResponseRange(range) = found {
                         for note in range.kvs {
                             self.revoke(headers, note.into_fields().key, revision)
@@ -120,7 +120,7 @@ impl Leasing {
                 }
                 continue;
             }
-            let reply = match first(reply.responses) {
+            let response = match first(response.responses) {
                 Some(Response::ResponsePut(put)) => PutResponse { header, ..put }.encode_to_vec(),
                 Some(Response::ResponseDeleteRange(delete)) => {
                     DeleteRangeResponse { header, ..delete }.encode_to_vec()
@@ -128,7 +128,7 @@ impl Leasing {
                 Some(Response::ResponseTxn(txn)) => TxnResponse { header, ..txn }.encode_to_vec(),
                 _ => return Err(unexpected()),
             };
-            return Ok(Some(reply.into()));
+            return Ok(Some(response.into()));
         }
     }
 
@@ -148,8 +148,8 @@ impl Leasing {
             success: vec![operation(Request::RequestPut(put))],
             failure: Vec::new(),
         };
-        let reply: TxnResponse = self.upstream.ask(TXN, headers, &txn).await?;
-        if !reply.succeeded {
+        let outcome: TxnResponse = self.upstream.ask(TXN, headers, &txn).await?;
+        if !outcome.succeeded {
             return Ok(());
         }
         let token = token(headers).and_then(|token| Some(token.to_str().ok()?.to_owned()));

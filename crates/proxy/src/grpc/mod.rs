@@ -46,7 +46,7 @@ use etcd_http::listener::{
     ConnectionLimits, CorsHeaders, RemoteEnd, Serving, bind, serve_requests,
 };
 use etcd_platform::logging::List;
-use etcd_platform::net::reply::Reply;
+use etcd_platform::net::response::HttpResponse;
 use etcd_platform::net::{Address, HttpClient, HttpOptions, Resolver};
 use etcd_platform::systemd::Notifier;
 use kv::Kv;
@@ -255,7 +255,7 @@ fn serve(
             listen.http2.clone(),
             move |_, request| {
                 let pages = pages.clone();
-                async move { pages.answer(&request).await }
+                async move { pages.respond(&request).await }
             },
         );
     }
@@ -267,7 +267,7 @@ fn serve(
         certificates_name_users: Box::new(|| false),
     }));
     let access = listen.access;
-    let answer = move |remote: &Arc<RemoteEnd>, request: Request<Incoming>| {
+    let response = move |remote: &Arc<RemoteEnd>, request: Request<Incoming>| {
         let content_type = request.headers().get(CONTENT_TYPE);
         let is_grpc = request.version() == Version::HTTP_2
             && content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
@@ -288,28 +288,28 @@ fn serve(
             }
         }
     };
-    serve_requests(bound, &serving, listen.tls, listen.http2, answer);
+    serve_requests(bound, &serving, listen.tls, listen.http2, response);
     Ok(())
 }
 
 /// Everything that is not gRPC.
 async fn page(
-    admitted: Result<CorsHeaders, Reply>,
+    admitted: Result<CorsHeaders, HttpResponse>,
     json: Arc<JsonApi>,
     pages: Arc<Pages>,
     remote: Arc<RemoteEnd>,
     request: Request<Incoming>,
-) -> Reply {
+) -> HttpResponse {
     let cors = match admitted {
         Ok(cors) => cors,
-        Err(refusal) => return refusal,
+        Err(rejection) => return rejection,
     };
     let path = request.uri().path();
     let is_json = path.starts_with("/v3/") || path.starts_with("/v3beta/");
-    let mut reply = match is_json {
+    let mut response = match is_json {
         true => json(remote, request).await,
-        false => pages.answer(&request).await,
+        false => pages.respond(&request).await,
     };
-    cors.apply(reply.headers_mut());
-    reply
+    cors.apply(response.headers_mut());
+    response
 }

@@ -37,16 +37,16 @@ impl HighWaterMark {
     ) -> Result<Bytes, Status> {
         let Some(key) = serializable_key(path, request) else {
             let mark = self.get();
-            let reply = send().await?;
-            self.set_latest(mark, revision(&reply));
-            return Ok(reply);
+            let response = send().await?;
+            self.set_latest(mark, revision(&response));
+            return Ok(response);
         };
         for attempt in 1..=ATTEMPTS_MAX {
             let mark = self.get();
-            let reply = send().await?;
-            if key.is_empty() || mark != UNKNOWN && revision(&reply) >= mark {
-                self.raise(revision(&reply));
-                return Ok(reply);
+            let response = send().await?;
+            if key.is_empty() || mark != UNKNOWN && revision(&response) >= mark {
+                self.raise(revision(&response));
+                return Ok(response);
             }
             if mark == UNKNOWN || attempt == ATTEMPTS_BEFORE_CHECK {
                 // With the caller's token, and a key that it may read.

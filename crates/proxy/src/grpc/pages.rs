@@ -13,7 +13,7 @@ use etcd_client::{Client, text};
 use etcd_http::listener::scrape_metrics;
 use etcd_platform::logging::List;
 use etcd_platform::metrics;
-use etcd_platform::net::reply::{self, Reply, error, method_not_allowed, not_found};
+use etcd_platform::net::response::{self, HttpResponse, error, method_not_allowed, not_found};
 use etcd_platform::net::{HttpClient, Url};
 
 /// Time limit for the read of a health check, and for its watch.
@@ -37,7 +37,7 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    pub(super) async fn answer<B>(&self, request: &Request<B>) -> Reply {
+    pub(super) async fn respond<B>(&self, request: &Request<B>) -> HttpResponse {
         match request.uri().path() {
             // Clients of the JSON API look at the version first.
             path @ ("/metrics" | "/version") => self.member_page(path).await,
@@ -52,16 +52,17 @@ impl Pages {
     }
 
     /// A page of the first member that responds.
-    async fn member_page(&self, path: &str) -> Reply {
+    async fn member_page(&self, path: &str) -> HttpResponse {
         let mut reason = String::new();
         for member in &self.members {
             match self.http.get(member, path, PAGE_BYTES_MAX).await {
                 Ok(response) => {
                     let (head, body) = response.into_parts();
                     let content_type = head.headers.get(CONTENT_TYPE).cloned();
-                    let mut reply = reply::ok(content_type.unwrap_or(reply::PLAIN_TEXT), body);
-                    *reply.status_mut() = head.status;
-                    return reply;
+                    let mut result =
+                        response::ok(content_type.unwrap_or(response::PLAIN_TEXT), body);
+                    *result.status_mut() = head.status;
+                    return result;
                 }
                 Err(error) => reason = error.to_string(),
             }
@@ -106,7 +107,10 @@ async fn read(client: &Client) -> Result<(), String> {
 }
 
 /// The response in the format of a member's `/health`.
-async fn health<B>(request: &Request<B>, check: impl Future<Output = Result<(), String>>) -> Reply {
+async fn health<B>(
+    request: &Request<B>,
+    check: impl Future<Output = Result<(), String>>,
+) -> HttpResponse {
     if request.method() != Method::GET {
         return method_not_allowed(Some("GET"));
     }
@@ -115,7 +119,7 @@ async fn health<B>(request: &Request<B>, check: impl Future<Output = Result<(), 
     let output = json!({ "health": checked.is_ok().to_string(), "reason": reason }).to_string();
     if checked.is_ok() {
         metrics::global().health_success.inc();
-        return reply::ok(reply::PLAIN_TEXT, output);
+        return response::ok(response::PLAIN_TEXT, output);
     }
     metrics::global().health_failures.inc();
     tracing::warn!(output, "status-code" = 503, "/health error");

@@ -22,13 +22,13 @@ use etcd_base::pb::etcdserverpb::*;
 use etcd_base::pb::schema::METHODS;
 use etcd_core::auth::Right;
 use etcd_http::grpc::{
-    Call, Context, FromStream, MessageSource, Messages, Method, ReplyBody, refuse, server_stream,
+    Call, Context, FromStream, GrpcBody, MessageSource, Messages, Method, reject, server_stream,
     stream, unary, unknown_method,
 };
 use etcd_platform::logging::GoDuration;
 use etcd_platform::metrics;
 
-type Running = Pin<Box<dyn Future<Output = Response<ReplyBody>> + Send>>;
+type Running = Pin<Box<dyn Future<Output = Response<GrpcBody>> + Send>>;
 
 /// Methods that are not in the schema, and whether they have a stream of responses.
 const HEALTH: [(&str, bool); 3] = [
@@ -108,11 +108,11 @@ impl Services {
             let text = format!(
                 "grpc-proxy: {path} is not available with --namespace; connect to a member"
             );
-            return Box::pin(std::future::ready(refuse(Status::unimplemented(text))));
+            return Box::pin(std::future::ready(reject(Status::unimplemented(text))));
         }
         match Call::begin(request, remote, None, method) {
             Ok(call) => self.run(route, is_stream, call),
-            Err(reply) => Box::pin(std::future::ready(reply)),
+            Err(response) => Box::pin(std::future::ready(response)),
         }
     }
 
@@ -122,15 +122,15 @@ impl Services {
     {
         let (inner, path) = (self.0.clone(), call.method.path);
         macro_rules! unary {
-            (|$context:ident, $request:ident| $answer:expr) => {{
+            (|$context:ident, $request:ident| $result:expr) => {{
                 let logs_calls = inner.logs_calls;
                 Box::pin(unary(
                     call,
                     |_| {},
-                    async move |$context: &Context, $request: Encoded| $answer.await,
-                    move |context, took, _, reply| {
+                    async move |$context: &Context, $request: Encoded| $result.await,
+                    move |context, took, _, outcome| {
                         if logs_calls {
-                            log(path, context, took, reply.is_some());
+                            log(path, context, took, outcome.is_some());
                         }
                     },
                 ))
@@ -170,10 +170,10 @@ impl Services {
             Route::DeleteRange => keys!(DeleteRangeRequest DeleteRangeResponse),
             Route::Txn => keys!(TxnRequest TxnResponse),
             Route::TimeToLive => unary!(|context, request| async {
-                let reply = inner.pass_on(path, context, request).await?;
+                let outcome = inner.pass_on(path, context, request).await?;
                 let namespace = &inner.kv.namespace;
                 namespace
-                    .translated::<LeaseTimeToLiveResponse>(reply.0)
+                    .translated::<LeaseTimeToLiveResponse>(outcome.0)
                     .map(Encoded)
             }),
             Route::RangeStream => Box::pin(server_stream(
@@ -216,9 +216,11 @@ impl Inner {
             let inward = namespace.clone();
             let translate = Box::new(move |request| inward.translated::<WatchRequest>(request));
             let body = tonic::body::Body::new(Requests::new(requests, translate));
-            let replies = self.upstream.stream(path, &context.headers, body);
-            Ok(FromStream::new(replies.map(move |reply| {
-                namespace.translated::<WatchResponse>(reply?.0).map(Encoded)
+            let responses = self.upstream.stream(path, &context.headers, body);
+            Ok(FromStream::new(responses.map(move |response| {
+                namespace
+                    .translated::<WatchResponse>(response?.0)
+                    .map(Encoded)
             })))
         })
     }
@@ -229,11 +231,11 @@ impl Inner {
         context: &Context,
         request: Encoded,
     ) -> Result<Encoded, Status> {
-        let reply = self
+        let response = self
             .upstream
             .unary(path, &context.headers, &request.0)
             .await?;
-        Ok(Encoded(reply))
+        Ok(Encoded(response))
     }
 }
 

@@ -16,7 +16,7 @@ use prost::Message;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::encoded::{Encoded, Replies, framed};
+use super::encoded::{Encoded, Responses, framed};
 use super::pool::Pool;
 use etcd_base::pb::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use etcd_client::{Client, ForwardedBody};
@@ -86,7 +86,7 @@ impl Upstream {
             let failed = match self.client.forward(&path_and_query, request).await {
                 Ok(response) => match self.only(response).await {
                     Err(Broken(status)) => status,
-                    Ok(answer) => return answer,
+                    Ok(result) => return result,
                 },
                 Err(status) => status,
             };
@@ -105,8 +105,8 @@ impl Upstream {
         headers: &HeaderMap,
         request: &impl Message,
     ) -> Result<R, Status> {
-        let reply = self.unary(path, headers, &request.encode_to_vec()).await?;
-        R::decode(reply).map_err(|error| Status::internal(error.to_string()))
+        let response = self.unary(path, headers, &request.encode_to_vec()).await?;
+        R::decode(response).map_err(|error| Status::internal(error.to_string()))
     }
 
     /// The header of a linearizable read of a key.
@@ -131,7 +131,7 @@ impl Upstream {
         Relay::Opening(Box::pin(async move {
             let path = PathAndQuery::from_static(path);
             let response = client.forward(&path, || request.take()).await?;
-            Ok((Replies::new(response, bytes_max)?, client))
+            Ok((Responses::new(response, bytes_max)?, client))
         }))
     }
 
@@ -140,13 +140,13 @@ impl Upstream {
         &self,
         response: Response<ForwardedBody>,
     ) -> Result<Result<Bytes, Status>, Broken> {
-        let mut replies = match Replies::new(response, self.receive_bytes_max) {
-            Ok(replies) => replies,
+        let mut responses = match Responses::new(response, self.receive_bytes_max) {
+            Ok(responses) => responses,
             Err(status) => return Ok(Err(status)),
         };
         let mut message = None;
         loop {
-            match poll_fn(|cx| replies.poll_next(cx)).await {
+            match poll_fn(|cx| responses.poll_next(cx)).await {
                 Some(Ok(only)) => message = Some(only),
                 Some(Err(status)) if is_broken(&status) => return Err(Broken(status)),
                 Some(Err(status)) => return Ok(Err(status)),
@@ -184,7 +184,7 @@ fn request(headers: &HeaderMap, messages: Body) -> Request<Body> {
 }
 
 /// With the client, which counts the stream.
-type Opened = (Replies<ForwardedBody>, Arc<Client>);
+type Opened = (Responses<ForwardedBody>, Arc<Client>);
 type Opening = Pin<Box<dyn Future<Output = Result<Opened, Status>> + Send>>;
 
 /// The responses of a stream, passed on as fast as the client takes them.
@@ -200,11 +200,11 @@ impl Stream for Relay {
         loop {
             match &mut *self {
                 Self::Opening(opening) => {
-                    let replies = ready!(opening.as_mut().poll(cx))?;
-                    *self = Self::Open(replies);
+                    let responses = ready!(opening.as_mut().poll(cx))?;
+                    *self = Self::Open(responses);
                 }
-                Self::Open((replies, _)) => {
-                    let next = ready!(replies.poll_next(cx));
+                Self::Open((responses, _)) => {
+                    let next = ready!(responses.poll_next(cx));
                     return Poll::Ready(next.map(|message| message.map(Encoded)));
                 }
             }

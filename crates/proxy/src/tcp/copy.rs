@@ -62,7 +62,7 @@ impl Pair {
     }
 
     /// Does what is possible after something has changed on a side.
-    pub(super) fn go_on(
+    pub(super) fn advance(
         &mut self,
         side: Side,
         change: EpollFlags,
@@ -87,9 +87,9 @@ impl Pair {
             return Err(io::ErrorKind::ConnectionReset.into());
         }
         from_near.has_ended |= is_gone || change.contains(EpollFlags::EPOLLRDHUP);
-        from_near.go_on(near, far, buffer)?;
+        from_near.advance(near, far, buffer)?;
         if to_near.is_held_up() || to_near.is_unfinished {
-            to_near.go_on(far, near, buffer)?;
+            to_near.advance(far, near, buffer)?;
         }
         let is_unfinished = from_near.is_unfinished || to_near.is_unfinished;
         Ok(match self.requests.is_over && self.responses.is_over {
@@ -121,7 +121,7 @@ impl Direction {
     }
 
     /// Passes on what there is, as far as a turn goes.
-    fn go_on(&mut self, from: &TcpStream, to: &TcpStream, buffer: &mut [u8]) -> io::Result<()> {
+    fn advance(&mut self, from: &TcpStream, to: &TcpStream, buffer: &mut [u8]) -> io::Result<()> {
         for _ in 0..STEPS_MAX {
             self.is_unfinished = !self.is_over && self.step(from, to, buffer)?;
             if !self.is_unfinished {

@@ -40,7 +40,7 @@ const SOCKETS_PER_CLIENT: usize = 2;
 /// have, and it is passed on together; an idle processor still takes up each message at once (ADR 30).
 ///
 /// Applies to this thread and to those that it starts.
-pub(super) fn interrupt_nobody() {
+pub(super) fn use_batch_scheduling() {
     // SAFETY: all fields are numbers, and zero is the only priority there is for this policy.
     let priority: libc::sched_param = unsafe { std::mem::zeroed() };
     // SAFETY: the call only reads the priority. A sandbox may refuse it; the unit has the same setting.

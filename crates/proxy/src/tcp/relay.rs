@@ -106,7 +106,7 @@ impl Thread {
                 let Some(pair) = pairs.get_mut(key) else {
                     continue;
                 };
-                match pair.go_on(side, flags, &mut buffer) {
+                match pair.advance(side, flags, &mut buffer) {
                     Ok(Turn::Waits) => {}
                     Ok(Turn::IsUnfinished) => unfinished.push(token),
                     // Both sides learn of an error by the end of their connections.

@@ -17,7 +17,7 @@ impl File {
         while walk.advance()? {
             let element = walk.current()?;
             if !element.is_bucket {
-                return Err(walk.damaged("a row is outside any bucket"));
+                return Err(walk.corrupt("a row is outside any bucket"));
             }
             let name = Bytes::copy_from_slice(element.key);
             buckets.push((name, bucket_at(&walk, &element)?));
@@ -62,7 +62,7 @@ fn bucket_at(walk: &Walk<'_>, entry: &LeafElement<'_>) -> Result<Bucket, BboltEr
     let root = u64_at(entry.value, 0);
     let root = root.filter(|_| entry.value.len() >= BUCKET_BYTES);
     Ok(Bucket(match root {
-        None => return Err(walk.damaged("a bucket is truncated")),
+        None => return Err(walk.corrupt("a bucket is truncated")),
         Some(0) => Root::Inline {
             inside: walk.page(),
             page: Bytes::copy_from_slice(&entry.value[BUCKET_BYTES..]),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::page::{Header, META, Meta, PAGE_BYTES};
-use super::read_ahead::Ahead;
+use super::read_ahead::ReadAhead;
 use super::{BboltError, has_sha256, verify_sha256};
 use etcd_base::disk::{Access, Disk, DiskFile};
 
@@ -144,20 +144,20 @@ impl File {
         &self,
         id: u64,
         buffer: &mut Vec<u8>,
-        ahead: &mut Ahead,
+        ahead: &mut ReadAhead,
     ) -> Result<Header, BboltError> {
         let pages_left = match self.meta.high_water.checked_sub(id) {
             Some(left) if left > 0 && id >= 2 => left,
-            _ => return Err(self.damaged(id, "it is beyond the end of the file")),
+            _ => return Err(self.corrupt(id, "it is beyond the end of the file")),
         };
         self.read_pages(id, 1, buffer, ahead)?;
-        let header = Header::decode(buffer).ok_or_else(|| self.damaged(id, "it is truncated"))?;
+        let header = Header::decode(buffer).ok_or_else(|| self.corrupt(id, "it is truncated"))?;
         if header.id != id {
-            return Err(self.damaged(id, "its header has another page's number"));
+            return Err(self.corrupt(id, "its header has another page's number"));
         }
         let pages = 1 + u64::from(header.overflow);
         if pages > pages_left {
-            return Err(self.damaged(id, "it is longer than the file"));
+            return Err(self.corrupt(id, "it is longer than the file"));
         }
         if pages > 1 {
             self.read_pages(id, pages, buffer, ahead)?;
@@ -170,13 +170,13 @@ impl File {
         id: u64,
         pages: u64,
         buffer: &mut Vec<u8>,
-        ahead: &mut Ahead,
+        ahead: &mut ReadAhead,
     ) -> Result<(), BboltError> {
         let bytes = (pages * u64::from(self.meta.page_bytes)) as usize;
         buffer.resize(bytes, 0);
         let read = |buffer: &mut [u8], offset| self.read(buffer, offset);
         if ahead.read(buffer, self.page_offset(id), read)? < bytes {
-            return Err(self.damaged(id, "the file ends within it"));
+            return Err(self.corrupt(id, "the file ends within it"));
         }
         Ok(())
     }
@@ -202,7 +202,7 @@ impl File {
         id.saturating_mul(u64::from(self.meta.page_bytes))
     }
 
-    pub(super) fn damaged(&self, page: u64, reason: &'static str) -> BboltError {
+    pub(super) fn corrupt(&self, page: u64, reason: &'static str) -> BboltError {
         BboltError::Page {
             name: self.name.clone(),
             page,

@@ -56,14 +56,14 @@ impl Layout {
     pub fn plan<S: RowSource>(source: &S) -> Result<Self, WriteError<S::Error>> {
         let mut file = Builder::plan();
         for bucket in source.buckets() {
-            let mut refused = Ok(());
+            let mut rejected = Ok(());
             let sizes = source.sizes(bucket, &mut |key, value_bytes| {
-                if refused.is_ok() {
-                    refused = file.size(key, value_bytes);
+                if rejected.is_ok() {
+                    rejected = file.size(key, value_bytes);
                 }
             });
             sizes.map_err(WriteError::Source)?;
-            refused?;
+            rejected?;
             file.end_bucket(bucket)?;
         }
         Ok(file.end())
@@ -82,16 +82,16 @@ impl Layout {
     ) -> Result<(), WriteError<S::Error>> {
         let mut file = Builder::write(self);
         for bucket in source.buckets() {
-            let mut refused = Ok(());
+            let mut rejected = Ok(());
             let rows = source.rows(bucket, &mut |key, value| {
-                refused = file.row(key, value);
-                if refused.is_err() {
+                rejected = file.row(key, value);
+                if rejected.is_err() {
                     return Err(io::ErrorKind::InvalidData.into());
                 }
                 file.write_to(out, BUFFER_BYTES)
             });
             let rows = rows.map_err(WriteError::Source)?;
-            refused?;
+            rejected?;
             rows?;
             file.end_bucket(bucket)?;
         }

@@ -6,14 +6,14 @@ const AHEAD_BYTES_MAX: usize = 256 << 10;
 
 /// What was read, and is to be asked for next.
 #[derive(Debug, Default)]
-pub(super) struct Ahead {
+pub(super) struct ReadAhead {
     offset: u64,
     content: Vec<u8>,
     /// How much is read once there is no more. 0: pages are read one by one.
     bytes: usize,
 }
 
-impl Ahead {
+impl ReadAhead {
     /// Fills `buffer` up to the end of the file, from which `read` reads.
     pub(super) fn read<E>(
         &mut self,

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::page::{
     BRANCH, ELEMENT_BYTES, HEADER_BYTES, Header, LEAF, LeafElement, branch_element, leaf_element,
 };
-use super::read_ahead::Ahead;
+use super::read_ahead::ReadAhead;
 use super::{BboltError, File};
 
 /// Deepest tree accepted. Full branches have dozens of children, so real trees have fewer than ten levels.
@@ -42,7 +42,7 @@ impl<'a> Rows<'a> {
         }
         let element = self.0.current()?;
         if element.is_bucket {
-            return Err(self.0.damaged("it has a nested bucket"));
+            return Err(self.0.corrupt("it has a nested bucket"));
         }
         Ok(Some((element.key, element.value)))
     }
@@ -60,7 +60,7 @@ pub(super) struct Walk<'a> {
     path: Vec<Level>,
     /// Reusable buffers of pages already left.
     spare: Vec<Vec<u8>>,
-    ahead: Ahead,
+    ahead: ReadAhead,
     last_key: Vec<u8>,
     started: bool,
     /// Start of the walk: smaller keys are skipped while descending to the first leaf.
@@ -86,7 +86,7 @@ impl<'a> Walk<'a> {
             root: Some(root),
             path: Vec::new(),
             spare: Vec::new(),
-            ahead: Ahead::default(),
+            ahead: ReadAhead::default(),
             last_key: Vec::new(),
             started: false,
             from: Vec::new(),
@@ -121,7 +121,7 @@ impl<'a> Walk<'a> {
                 return Ok(true);
             }
             let child = branch_element(&level.content, level.next - 1).map(|(_, child)| child);
-            let child = child.ok_or_else(|| self.damaged("an element extends beyond it"))?;
+            let child = child.ok_or_else(|| self.corrupt("an element extends beyond it"))?;
             self.descend(child)?;
         }
         Ok(false)
@@ -131,7 +131,7 @@ impl<'a> Walk<'a> {
         if self.path.len() == LEVELS_MAX || self.path.iter().any(|level| level.page == page) {
             return Err(self
                 .file
-                .damaged(page, "it is reached twice, or the tree is too deep"));
+                .corrupt(page, "it is reached twice, or the tree is too deep"));
         }
         let mut content = self.spare.pop().unwrap_or_default();
         let header = self.file.read_page(page, &mut content, &mut self.ahead)?;
@@ -152,7 +152,7 @@ impl<'a> Walk<'a> {
         let Some(Header { flags, count, .. }) = header else {
             return Err(self
                 .file
-                .damaged(page, "an inline bucket in it is not a leaf"));
+                .corrupt(page, "an inline bucket in it is not a leaf"));
         };
         let count = usize::from(count);
         let reason = match flags {
@@ -175,7 +175,7 @@ impl<'a> Walk<'a> {
             }
             _ => "neither branch nor leaf",
         };
-        Err(self.file.damaged(page, reason))
+        Err(self.file.corrupt(page, reason))
     }
 
     /// The element to start at: on the way down to the first leaf the one that leads to `from`, otherwise the first.
@@ -205,10 +205,10 @@ impl<'a> Walk<'a> {
         let mut last_key = std::mem::take(&mut self.last_key);
         let element = self.current()?;
         if self.started && element.key <= last_key.as_slice() {
-            return Err(self.damaged("its keys are not in ascending order"));
+            return Err(self.corrupt("its keys are not in ascending order"));
         }
         if element.key.is_empty() {
-            return Err(self.damaged("it has an empty key"));
+            return Err(self.corrupt("it has an empty key"));
         }
         last_key.clear();
         last_key.extend_from_slice(element.key);
@@ -221,7 +221,7 @@ impl<'a> Walk<'a> {
     pub(super) fn current(&self) -> Result<LeafElement<'_>, BboltError> {
         let level = self.path.last();
         let element = level.and_then(|level| leaf_element(&level.content, level.next - 1));
-        element.ok_or_else(|| self.damaged("an element extends beyond it"))
+        element.ok_or_else(|| self.corrupt("an element extends beyond it"))
     }
 
     /// The current page.
@@ -230,7 +230,7 @@ impl<'a> Walk<'a> {
     }
 
     /// An error about the current page.
-    pub(super) fn damaged(&self, reason: &'static str) -> BboltError {
-        self.file.damaged(self.page(), reason)
+    pub(super) fn corrupt(&self, reason: &'static str) -> BboltError {
+        self.file.corrupt(self.page(), reason)
     }
 }

@@ -271,8 +271,8 @@ fn rows_that_do_not_fit_the_format_are_refused() {
     for key in [Vec::new(), vec![1; 32_769]] {
         let rows = Rows::from([(key, Vec::new())]);
         let contents = Contents::from([("a".to_owned(), rows)]);
-        let refused = Layout::plan(&contents).unwrap_err();
-        assert!(matches!(refused, WriteError::RowTooLarge(_)));
+        let rejected = Layout::plan(&contents).unwrap_err();
+        assert!(matches!(rejected, WriteError::RowTooLarge(_)));
     }
 }
 

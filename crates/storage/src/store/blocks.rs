@@ -69,14 +69,14 @@ pub(super) fn has_head(block: &[u8; BLOCK_BYTES]) -> bool {
 /// The error for a damaged block, wrapped in an [`io::Error`].
 #[derive(Debug, thiserror::Error)]
 #[error("damaged at offset {offset}: {reason}")]
-pub(super) struct DamagedBlock {
+pub(super) struct CorruptBlock {
     /// Offset of the damage in the file.
     pub(super) offset: u64,
     pub(super) reason: &'static str,
 }
 
-fn damaged(offset: u64, reason: &'static str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, DamagedBlock { offset, reason })
+fn corrupt(offset: u64, reason: &'static str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, CorruptBlock { offset, reason })
 }
 
 /// What the disk does for a database.
@@ -137,7 +137,7 @@ pub(super) struct BlockFile {
     is_draft: Arc<AtomicBool>,
     is_detached: Arc<AtomicBool>,
     /// Set when a block does not match its checksum.
-    pub(super) has_damage: Arc<AtomicBool>,
+    pub(super) has_corruption: Arc<AtomicBool>,
     traffic: Arc<Traffic>,
 }
 
@@ -180,7 +180,7 @@ impl BlockFile {
         let head = match file_bytes {
             0 => Head::empty(),
             bytes if bytes < BLOCK_BYTES as u64 => {
-                return Err(damaged(0, "truncated within the header"));
+                return Err(corrupt(0, "truncated within the header"));
             }
             _ => {
                 let mut block = [0; BLOCK_BYTES];
@@ -190,7 +190,7 @@ impl BlockFile {
         };
         let blocks = logical_blocks(file_bytes);
         if blocks < head.blocks {
-            return Err(damaged(file_bytes, "the rest of the file is missing"));
+            return Err(corrupt(file_bytes, "the rest of the file is missing"));
         }
         let this = Self {
             file,
@@ -199,7 +199,7 @@ impl BlockFile {
             buffered: RwLock::default(),
             is_draft: Arc::default(),
             is_detached: Arc::default(),
-            has_damage: Arc::default(),
+            has_corruption: Arc::default(),
             traffic: Arc::default(),
         };
         this.resize_groups(blocks);
@@ -309,7 +309,7 @@ impl BlockFile {
         read_whole(&*self.file, &mut block, offset)?;
         decode_sums(&block).map_err(|sector| {
             let at = offset + (sector * SECTOR_BYTES) as u64;
-            damaged(at, "a sector of checksums is corrupted")
+            corrupt(at, "a sector of checksums is corrupted")
         })
     }
 
@@ -322,7 +322,7 @@ impl BlockFile {
                 _ => continue,
             };
             let offset = run.file_offset + (index * BLOCK_BYTES) as u64;
-            return Err(damaged(offset, reason));
+            return Err(corrupt(offset, reason));
         }
         Ok(())
     }
@@ -363,7 +363,7 @@ impl StorageBackend for BlockFile {
         if self.is_detached.load(Ordering::Relaxed) {
             return Err(io::Error::other("the file is detached"));
         }
-        let mut damage = None;
+        let mut corruption = None;
         for run in runs(offset, out.len())? {
             let part = &mut out[run.buffer_offset..run.buffer_offset + run.blocks * BLOCK_BYTES];
             let is_buffered = self.buffered.read().overlaps(run.file_offset, part.len());
@@ -374,15 +374,15 @@ impl StorageBackend for BlockFile {
             match self.check_run(&run, part) {
                 // Disk errors may be temporary, and data must not be discarded because of them.
                 Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
-                checked => damage = damage.or(checked.err()),
+                checked => corruption = corruption.or(checked.err()),
             }
         }
-        if damage.is_some() {
-            self.has_damage.store(true, Ordering::Relaxed);
+        if corruption.is_some() {
+            self.has_corruption.store(true, Ordering::Relaxed);
         }
         // redb reads whole pages.
-        match damage {
-            Some(damage) if !keep_records(out) => Err(damage),
+        match corruption {
+            Some(corruption) if !keep_records(out) => Err(corruption),
             _ => Ok(()),
         }
     }
@@ -454,7 +454,7 @@ impl Head {
             .flatten()
             .max_by_key(|copy| copy.sequence);
         let newest = newest.ok_or_else(|| {
-            damaged(
+            corrupt(
                 0,
                 "this is not a state file, or both copies of its header are lost",
             )
@@ -505,7 +505,7 @@ impl Run {
 
 fn read_whole(file: &dyn DiskFile, out: &mut [u8], offset: u64) -> io::Result<()> {
     if file.read_at(out, offset)? < out.len() {
-        return Err(damaged(offset, "the file ends within this block"));
+        return Err(corrupt(offset, "the file ends within this block"));
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use super::schema::{
     ABOUT, ABOUT_CONTENT_BYTES, ABOUT_FORMAT, ABOUT_RESTORE, BUCKETS, FORMAT, RECORDS, ROWS,
 };
 use super::write_behind::WriteBehind;
-use super::{Damage, DiskUse, StoreError};
+use super::{Corruption, DiskUse, StoreError};
 use etcd_base::disk::DiskFile;
 use etcd_base::types::RestoreId;
 
@@ -27,7 +27,7 @@ pub(super) struct Database {
     is_detached: Arc<AtomicBool>,
     traffic: Arc<Traffic>,
     path: PathBuf,
-    damage: Arc<Damage>,
+    corruption: Arc<Corruption>,
     /// The original error; redb itself only reports that there was a previous one.
     first_error: OnceLock<StoreError>,
 }
@@ -68,7 +68,7 @@ impl Database {
         let path = paths.path();
         let bytes = file.size().map_err(|error| StoreError::io(&path, error))?;
         if bytes == 0 {
-            return Err(StoreError::damaged(&path, Some(0), "the file is empty"));
+            return Err(StoreError::corrupt(&path, Some(0), "the file is empty"));
         }
         let database = Self::attach(file, paths, cache_bytes, opening)?;
         database.check_format()?;
@@ -113,7 +113,7 @@ impl Database {
         let path = paths.path();
         let failed = |error| StoreError::io(&path, error);
         let mut file = BlockFile::open(file).map_err(failed)?;
-        file.has_damage = paths.damage().has_damaged_blocks.clone();
+        file.has_corruption = paths.corruption().has_corrupt_blocks.clone();
         let (traffic, is_draft) = (file.traffic(), file.is_draft());
         let is_detached = file.is_detached();
         let mut builder = redb::Builder::new();
@@ -132,7 +132,7 @@ impl Database {
             is_detached,
             traffic,
             path,
-            damage: paths.damage().clone(),
+            corruption: paths.corruption().clone(),
             first_error: OnceLock::new(),
         })
     }
@@ -145,7 +145,7 @@ impl Database {
                 found,
                 expected: FORMAT,
             }),
-            None => Err(StoreError::damaged(
+            None => Err(StoreError::corrupt(
                 &self.path,
                 None,
                 "it has no format version",
@@ -186,8 +186,8 @@ impl Database {
     }
 
     /// The damaged records found in it.
-    pub(super) fn damage(&self) -> &Damage {
-        &self.damage
+    pub(super) fn corruption(&self) -> &Corruption {
+        &self.corruption
     }
 
     /// Its first error.
@@ -249,7 +249,7 @@ impl Database {
         with().map_err(|error| {
             let error = StoreError::redb(&self.path, error);
             let error = self.first_error.get_or_init(|| error).clone();
-            self.damage.notify();
+            self.corruption.notify();
             error
         })
     }

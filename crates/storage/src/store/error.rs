@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::blocks::DamagedBlock;
-use super::damage::shown_key;
+use super::blocks::CorruptBlock;
+use super::corruption::shown_key;
 use crate::bbolt::BboltError;
 use etcd_base::disk::REBUILD;
 use etcd_base::go::HumanBytes;
@@ -51,7 +51,7 @@ pub enum StoreError {
         path: PathBuf,
         reason: String,
         /// Whether blocks do not match their checksums. Otherwise they are intact, but of different commits.
-        has_damaged_blocks: bool,
+        has_corrupt_blocks: bool,
     },
     /// A defragmentation would take the disk space that the member needs.
     #[error(
@@ -94,14 +94,14 @@ pub enum StoreError {
 impl StoreError {
     /// An I/O error on `path`.
     pub(super) fn io(path: &Path, error: io::Error) -> Self {
-        let damaged = error
+        let corrupt = error
             .get_ref()
-            .and_then(|inner| inner.downcast_ref::<DamagedBlock>());
-        if let Some(DamagedBlock { offset, reason }) = damaged {
-            return Self::damaged(path, Some(*offset), *reason);
+            .and_then(|inner| inner.downcast_ref::<CorruptBlock>());
+        if let Some(CorruptBlock { offset, reason }) = corrupt {
+            return Self::corrupt(path, Some(*offset), *reason);
         }
         if error.kind() == io::ErrorKind::InvalidData {
-            return Self::damaged(path, None, error.to_string());
+            return Self::corrupt(path, None, error.to_string());
         }
         let full = [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded];
         if full.contains(&error.kind()) {
@@ -128,12 +128,12 @@ impl StoreError {
             }
             // Another thread has the cause, which need not be damage.
             other @ redb::Error::PreviousIo => Self::io(path, io::Error::other(other.to_string())),
-            other => Self::damaged(path, None, other.to_string()),
+            other => Self::corrupt(path, None, other.to_string()),
         }
     }
 
     /// Invalid contents of `path`, which no version of this program writes.
-    pub(super) fn damaged(path: &Path, offset: Option<u64>, reason: impl Into<String>) -> Self {
+    pub(super) fn corrupt(path: &Path, offset: Option<u64>, reason: impl Into<String>) -> Self {
         Self::Damaged {
             path: path.to_owned(),
             offset,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::database::Database;
 use super::loaded::BucketTable;
-use super::revisions::{Revisions, damaged_record, record_of_row, row_of};
+use super::revisions::{Revisions, corrupt_record, record_of_row, row_of};
 use super::schema::{
     BUCKETS, META_CONF_STATE, META_INDEX, META_STORAGE_VERSION, META_TERM, bucket_key,
     revision_key, revision_of,
@@ -210,7 +210,7 @@ impl Frozen {
             let revision = revision_of(&stored.key);
             let (decoded, deletion) = self.shown(row_of(&self.database, revision, stored.row)?);
             let record = deletion.as_deref().or(stored.record());
-            let record = record.ok_or_else(|| damaged_record(&decoded))?;
+            let record = record.ok_or_else(|| corrupt_record(&decoded))?;
             Ok(row(bucket_row_key(&decoded).as_bytes(), record))
         })
     }
@@ -358,18 +358,18 @@ impl Snapshot {
     pub fn plan(&mut self, frozen: &Frozen) -> Result<Option<u64>, WriteError<StoreError>> {
         let mut rows = 0;
         while let Some(bucket) = self.position.bucket(frozen) {
-            let (file, mut refused) = (&mut self.file, Ok(()));
+            let (file, mut rejected) = (&mut self.file, Ok(()));
             let ended =
                 frozen.sizes_from(bucket, &mut self.position.from, &mut |key, value_bytes| {
                     if rows == STEP_ROWS {
                         return false;
                     }
                     rows += 1;
-                    refused = file.size(key, value_bytes);
-                    refused.is_ok()
+                    rejected = file.size(key, value_bytes);
+                    rejected.is_ok()
                 });
             let ended = ended.map_err(WriteError::Source)?;
-            refused?;
+            rejected?;
             if !ended {
                 return Ok(None);
             }
@@ -388,17 +388,17 @@ impl Snapshot {
     /// Returns the next part of the file; empty at the end. Planning must be complete, with the same view.
     pub fn write(&mut self, frozen: &Frozen) -> Result<Vec<u8>, WriteError<StoreError>> {
         while let Some(bucket) = self.position.bucket(frozen) {
-            let (file, mut refused) = (&mut self.file, Ok(()));
+            let (file, mut rejected) = (&mut self.file, Ok(()));
             let from = &mut self.position.from;
             let ended = frozen.rows_from(bucket, from, &mut |key, value| {
                 if file.written().len() >= STEP_BYTES {
                     return false;
                 }
-                refused = file.row(key, value);
-                refused.is_ok()
+                rejected = file.row(key, value);
+                rejected.is_ok()
             });
             let ended = ended.map_err(WriteError::Source)?;
-            refused?;
+            rejected?;
             if !ended {
                 return Ok(std::mem::take(self.file.written()));
             }

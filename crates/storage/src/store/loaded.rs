@@ -78,7 +78,7 @@ pub(super) fn load_by(
     loaded.buckets = latest_bucket_rows(database)?;
     let malformed = |key: &[u8]| {
         let reason = format!("meta row {} is malformed", String::from_utf8_lossy(key));
-        StoreError::damaged(database.path(), None, reason)
+        StoreError::corrupt(database.path(), None, reason)
     };
     for row in loaded
         .buckets
@@ -128,7 +128,7 @@ pub(super) fn bucket_rows(
     for entry in entries {
         let (key, value) = database.check(|| Ok(entry?))?;
         let (bucket, key) = split_bucket_key(key.value())
-            .ok_or_else(|| StoreError::damaged(database.path(), None, "unknown bucket"))?;
+            .ok_or_else(|| StoreError::corrupt(database.path(), None, "unknown bucket"))?;
         rows.push(BucketRow {
             bucket,
             key: Bytes::copy_from_slice(key),

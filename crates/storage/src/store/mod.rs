@@ -15,7 +15,7 @@
 //! - [`Frozen`]: the complete state as of one checkpoint, for hashes and snapshots.
 //! - `location`: where in a member's directory the file is.
 //! - `successor`: a database that replaces the current one after defragmentation or `import`.
-//! - `damage`, `scrub`, `rescue`: damaged records are repaired from other members, searched for, or omitted (ADR 43).
+//! - `corruption`, `scrub`, `rescue`: damaged records are repaired from other members, searched for, or omitted (ADR 43).
 //!
 //! # Invariants
 //! - Applied index and effects are one transaction.
@@ -30,7 +30,7 @@ mod batch;
 mod blocks;
 mod change;
 mod checkpoint;
-mod damage;
+mod corruption;
 mod database;
 mod error;
 mod foreign;
@@ -58,7 +58,7 @@ mod write_buffer;
 
 pub use blocks::DiskUse;
 pub use change::{Bucket, BucketWrite, Change, Checkpoint, RevisionRow, RowRef};
-pub use damage::{Damage, DamageHandler, is_record_of, shown_key};
+pub use corruption::{Corruption, CorruptionHandler, is_record_of, shown_key};
 pub use database::PAGE_CACHE_BYTES;
 pub use database::Retained;
 pub use error::StoreError;

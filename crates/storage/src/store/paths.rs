@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{Damage, StoreError, location};
+use super::{Corruption, StoreError, location};
 use etcd_base::disk::{Access, Disk, DiskFile, Overlay, RealDisk, with_suffix};
 use etcd_base::types::RestoreId;
 
@@ -29,7 +29,7 @@ pub(super) struct DatabasePaths {
     path: PathBuf,
     /// The successor, which takes its name.
     new_path: PathBuf,
-    damage: Arc<Damage>,
+    corruption: Arc<Corruption>,
     /// The restore that has created the database. Its successors have the same.
     restore_id: Option<RestoreId>,
 }
@@ -42,7 +42,7 @@ impl DatabasePaths {
             member_dir: member_dir.to_owned(),
             new_path: with_suffix(&path, NEW),
             path,
-            damage: Arc::default(),
+            corruption: Arc::default(),
             restore_id: None,
         }
     }
@@ -54,7 +54,7 @@ impl DatabasePaths {
             member_dir: PathBuf::new(),
             new_path: with_suffix(path, NEW),
             path: path.to_owned(),
-            damage: Arc::default(),
+            corruption: Arc::default(),
             restore_id: None,
         }
     }
@@ -92,8 +92,8 @@ impl DatabasePaths {
     }
 
     /// The damaged records found here.
-    pub(super) fn damage(&self) -> &Arc<Damage> {
-        &self.damage
+    pub(super) fn corruption(&self) -> &Arc<Corruption> {
+        &self.corruption
     }
 
     /// Path of the database file.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use redb::{ReadTransaction, TableDefinition};
 
 use super::database::{CurrentDatabase, Database};
-use super::revisions::{RevisionTable, damaged_record, recover, row_of, scan_rows};
+use super::revisions::{RevisionTable, corrupt_record, recover, row_of, scan_rows};
 use super::schema::{RECORDS, ROWS, RevisionKey, StoredKey, decode_record, revision_key};
 use super::{RevisionRow, RevisionSource, RowRef, StoreError};
 use etcd_base::types::Revision;
@@ -238,6 +238,6 @@ fn missing(
         return Ok(None);
     };
     let row = row_of(database, revision, row.value())?;
-    let record = recover(database, &row).ok_or_else(|| damaged_record(&row))?;
+    let record = recover(database, &row).ok_or_else(|| corrupt_record(&row))?;
     Ok(Some(record))
 }

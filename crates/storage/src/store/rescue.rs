@@ -65,7 +65,7 @@ impl Rescue {
     }
 
     /// The rows whose records are damaged.
-    pub fn damaged(&self) -> Result<Vec<RevisionRow>, StoreError> {
+    pub fn corrupt(&self) -> Result<Vec<RevisionRow>, StoreError> {
         Ok(self.scan(|_| Ok(()))?.0)
     }
 
@@ -114,7 +114,7 @@ impl Rescue {
             }
             opened => opened?,
         };
-        let (mut records, mut damaged) = (None, Vec::new());
+        let (mut records, mut corrupt) = (None, Vec::new());
         let mut next = Some(Revision::default());
         while let Some(from) = next.take() {
             let (mut batch, mut bytes) = (Vec::new(), 0);
@@ -128,18 +128,18 @@ impl Rescue {
             });
             if let Err(error @ StoreError::Damaged { .. }) = scanned {
                 self.scan_records(from, &mut take)?;
-                return Ok((damaged, Some(error)));
+                return Ok((corrupt, Some(error)));
             }
             scanned?;
             for (row, record) in batch.iter_mut().filter(|(_, record)| record.is_none()) {
                 *record = self.record(&mut records, row.revision)?;
                 if record.is_none() {
-                    damaged.push(row.clone());
+                    corrupt.push(row.clone());
                 }
             }
             take(&batch)?;
         }
-        Ok((damaged, None))
+        Ok((corrupt, None))
     }
 
     /// The same from a revision on, without reading rows.
@@ -157,7 +157,7 @@ impl Rescue {
                 .clone()
                 .and_then(|it| KeyValueFields::decode(it).ok());
             let invalid = || {
-                StoreError::damaged(
+                StoreError::corrupt(
                     &self.path,
                     None,
                     "both a row and its record are lost".to_owned(),

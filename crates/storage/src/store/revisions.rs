@@ -137,7 +137,7 @@ pub(super) fn row_of<'a>(
     decode_row(revision, stored).ok_or_else(|| {
         let Revision { main, sub } = revision;
         let reason = format!("the row of revision {main}/{sub} is invalid");
-        StoreError::damaged(database.path(), None, reason)
+        StoreError::corrupt(database.path(), None, reason)
     })
 }
 
@@ -155,11 +155,11 @@ pub(super) fn record_of_row(row: &RowRef<'_>) -> Option<Bytes> {
 
 /// The record of a row whose own is missing or corrupted, if it can be derived or fetched.
 pub(super) fn recover(database: &Database, row: &RowRef<'_>) -> Option<Bytes> {
-    record_of_row(row).or_else(|| database.damage().recover(row))
+    record_of_row(row).or_else(|| database.corruption().recover(row))
 }
 
 fn zeros_if_planted(row: &RowRef<'_>) -> Option<Bytes> {
-    if !is_planted(Fault::ZerosForDamage) || row.tombstone {
+    if !is_planted(Fault::ZerosForCorruption) || row.tombstone {
         return None;
     }
     let mut record = KeyValueFields {
@@ -178,7 +178,7 @@ fn zeros_if_planted(row: &RowRef<'_>) -> Option<Bytes> {
 }
 
 /// The error for a record that cannot be recovered.
-pub(super) fn damaged_record(row: &RowRef<'_>) -> StoreError {
+pub(super) fn corrupt_record(row: &RowRef<'_>) -> StoreError {
     StoreError::DamagedRecord {
         revision: row.revision,
         key: Bytes::copy_from_slice(row.key),

@@ -115,7 +115,7 @@ impl Drop for ScrubView {
     }
 }
 
-/// See the module documentation. Damaged records are reported to [`Damage`](super::Damage), as by any read.
+/// See the module documentation. Damaged records are reported to [`Corruption`](super::Damage), as by any read.
 #[derive(Clone, Copy, Default)]
 pub struct TreeScrub {
     next: RevisionKey,

@@ -12,7 +12,9 @@ use super::location;
 use super::paths::{DatabasePaths, open_read_only};
 use super::scrub::{BlockScrub, ScrubView};
 use super::successor::{Defragmentation, Finished, Successor};
-use super::{Checkpoint, Damage, DiskUse, Frozen, Imported, Importer, Loaded, Reader, StoreError};
+use super::{
+    Checkpoint, Corruption, DiskUse, Frozen, Imported, Importer, Loaded, Reader, StoreError,
+};
 use etcd_base::disk::Disk;
 use etcd_base::failpoint;
 use etcd_base::types::RestoreId;
@@ -99,14 +101,14 @@ impl Store {
     pub fn open_copy(disk: &dyn Disk, path: &Path) -> Result<(Self, Loaded), StoreError> {
         let file = open_read_only(disk, path)?;
         let paths = DatabasePaths::of_file(path);
-        let damage = paths.damage().clone();
+        let corruption = paths.corruption().clone();
         let opened = Database::open_verified(file, &paths, PAGE_CACHE_BYTES)
             .and_then(|database| Self::loaded(database, paths, PAGE_CACHE_BYTES));
         opened.map_err(|error| match error {
             StoreError::Damaged { path, reason, .. } => StoreError::Torn {
                 path,
                 reason,
-                has_damaged_blocks: damage.has_damaged_blocks.load(Ordering::Relaxed),
+                has_corrupt_blocks: corruption.has_corrupt_blocks.load(Ordering::Relaxed),
             },
             other => other,
         })
@@ -222,7 +224,7 @@ impl Store {
         failpoint::hit("afterStartDBTxn");
         failpoint::hit("commitBeforePreCommitHook");
         transaction.write(checkpoint)?;
-        let copies = self.paths.damage().copies();
+        let copies = self.paths.corruption().copies();
         transaction.repair(&copies)?;
         failpoint::hit("commitAfterPreCommitHook");
         let filled = database.disk_use();
@@ -232,8 +234,8 @@ impl Store {
         let committed = database.disk_use();
         let took = began.elapsed();
         self.applied_index = checkpoint.applied_index;
-        self.paths.damage().written(&copies);
-        self.paths.damage().forget(&checkpoint.removed);
+        self.paths.corruption().written(&copies);
+        self.paths.corruption().forget(&checkpoint.removed);
         if let Some(defragmentation) = &mut self.defragmentation {
             defragmentation.note_removed(&checkpoint.removed);
         }
@@ -324,7 +326,7 @@ impl Store {
         } = imported;
         self.defragmentation = None;
         let built = self.shared.attempt(|| finished.install())?;
-        self.paths.damage().clear();
+        self.paths.corruption().clear();
         self.replace(built);
         self.applied_index = loaded.applied_index;
         Ok(loaded)
@@ -343,8 +345,14 @@ impl Store {
     }
 
     /// The damaged records found so far, including those in replaced databases.
-    pub fn damage(&self) -> Arc<Damage> {
-        self.paths.damage().clone()
+    pub fn corruption(&self) -> Arc<Corruption> {
+        self.paths.corruption().clone()
+    }
+
+    /// The name of [`Self::corruption`] in earlier releases.
+    #[doc(hidden)]
+    pub fn damage(&self) -> Arc<Corruption> {
+        self.corruption()
     }
 
     /// Path of the database file.

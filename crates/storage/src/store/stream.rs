@@ -13,7 +13,7 @@ use std::io::Read;
 
 use super::batch::{BATCH_BYTES, Batch};
 use super::loaded::bucket_rows;
-use super::revisions::{damaged_record, row_of};
+use super::revisions::{corrupt_record, row_of};
 use super::schema::{REVISION_KEY_BYTES, RevisionKey, bucket_key, revision_of};
 use super::{Frozen, StoreError};
 
@@ -90,7 +90,7 @@ impl StreamWriter {
                     }
                     let Some(record) = stored.stored_record else {
                         let row = row_of(database, revision_of(&stored.key), stored.row)?;
-                        return Err(damaged_record(&row));
+                        return Err(corrupt_record(&row));
                     };
                     frame.index.extend(stored.key);
                     frame.push(stored.row);

@@ -1,8 +1,8 @@
 //! Tests of the whole store: everything written can be read, also after a restart.
 
 mod copies;
+mod corruption;
 mod crash;
-mod damage;
 mod sample;
 mod snapshots;
 

@@ -97,7 +97,7 @@ impl Queue {
         tasks.send(task).map_err(|_| failed_before())
     }
 
-    fn hand_over(&mut self) -> io::Result<()> {
+    fn submit(&mut self) -> io::Result<()> {
         if self.batch.places.is_empty() {
             return Ok(());
         }
@@ -110,7 +110,7 @@ impl Queue {
     }
 
     fn settle(&mut self) -> io::Result<()> {
-        self.hand_over()?;
+        self.submit()?;
         if self.is_settled {
             return Ok(());
         }
@@ -174,7 +174,7 @@ impl StorageBackend for WriteBehind {
             return self.settled()?.sync_data();
         }
         let mut queue = self.queue.lock();
-        queue.hand_over()?;
+        queue.submit()?;
         queue.add(Task::Sync)
     }
 
@@ -183,7 +183,7 @@ impl StorageBackend for WriteBehind {
         queue.batch.places.push((offset, data.len()));
         queue.batch.bytes.extend_from_slice(data);
         match queue.batch.bytes.len() >= BATCH_BYTES {
-            true => queue.hand_over(),
+            true => queue.submit(),
             false => Ok(()),
         }
     }

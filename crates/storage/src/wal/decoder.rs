@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::error::{WalError, io_error};
 use super::record::{FRAME_BYTES, Length, Record, RecordKind};
 use super::segment_reader::SegmentReader;
-use super::tail::{self, Mend, Tail};
+use super::tail::{self, Tail, TailRepair};
 use etcd_base::fault::{Fault, is_planted};
 
 /// How far the zeros after the last complete record are searched for a sync marker. Searching all would slow every start.
@@ -22,7 +22,7 @@ pub(super) struct Decoder<'a> {
     /// Current value of the chain; `None` until it is known from the first segment read.
     crc: Option<u32>,
     torn: bool,
-    mends: Vec<Mend>,
+    mends: Vec<TailRepair>,
 }
 
 /// The state at the end of a segment.
@@ -35,7 +35,7 @@ pub(super) struct Ending {
     /// Whether an incompletely written record follows.
     pub(super) torn: bool,
     /// Changes needed before others can read the segment.
-    pub(super) mends: Vec<Mend>,
+    pub(super) mends: Vec<TailRepair>,
 }
 
 impl<'a> Decoder<'a> {
@@ -115,7 +115,7 @@ impl<'a> Decoder<'a> {
         match self.frame(self.at).map_err(io_error("read", &self.path))? {
             Frame::Record(..) => Ok(()),
             _ => self
-                .damage(
+                .corruption(
                     self.at,
                     "a record is missing, although later ones were written after it was synced",
                 )
@@ -123,12 +123,12 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    fn damage(
+    fn corruption(
         &self,
         at: u64,
         what: impl Into<String>,
     ) -> Result<Option<(Record, Length)>, WalError> {
-        match is_planted(Fault::KeepIdAfterLogDamage) {
+        match is_planted(Fault::KeepIdAfterLogCorruption) {
             true => Ok(None),
             false => Err(self.corrupt(at, what)),
         }
@@ -179,7 +179,7 @@ impl<'a> Decoder<'a> {
                 self.mends.push(mend);
                 Ok(Some((record, length)))
             }
-            Tail::Damaged => self.damage(at, what),
+            Tail::Damaged => self.corruption(at, what),
         }
     }
 

@@ -89,7 +89,7 @@ pub enum WalError {
 
 impl WalError {
     /// Whether the files have lost some of what was written to them.
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         matches!(self, Self::Corrupt { .. } | Self::MissingSegment { .. })
     }
 }

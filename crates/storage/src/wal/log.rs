@@ -11,7 +11,7 @@ use super::last_block::LastBlock;
 use super::record::{self, Encoder};
 use super::repair;
 use super::replay::{Keep, Recovered, Replay};
-use super::scrub::{DamagedSegment, LogScrub};
+use super::scrub::{CorruptSegment, LogScrub};
 use super::segment::{self, Name, Segment, open_all};
 use super::{Metadata, Options, WalSnapshot};
 use etcd_base::disk::{Access, BLOCK_BYTES, Disk, with_suffix};
@@ -219,12 +219,12 @@ impl Wal {
 
     /// Removes the segments up to a damaged one, which gets this suffix instead. Without one, removes all that the last
     /// snapshot record makes unnecessary. Returns false, having done nothing, while the damaged one is needed.
-    pub fn retire(&mut self, damaged: Option<(&DamagedSegment, &str)>) -> Result<bool, WalError> {
+    pub fn retire(&mut self, corrupt: Option<(&CorruptSegment, &str)>) -> Result<bool, WalError> {
         let mut names = self.segments.iter().map(|segment| segment.name);
         let Some(kept) = names.rfind(|name| name.first_index <= self.snapshot_index) else {
             return Ok(false);
         };
-        let last = damaged.map(|(damaged, _)| damaged.name);
+        let last = corrupt.map(|(corrupt, _)| corrupt.name);
         if last.is_some_and(|last| last >= kept) {
             return Ok(false);
         }
@@ -235,7 +235,7 @@ impl Wal {
             .filter(is_retired)
         {
             let path = name.path(&self.dir);
-            let retired = match damaged.filter(|_| Some(name) == last) {
+            let retired = match corrupt.filter(|_| Some(name) == last) {
                 Some((_, suffix)) => self.disk.rename(&path, &with_suffix(&path, suffix)),
                 None => self.disk.remove_file(&path),
             };
@@ -285,7 +285,7 @@ impl Wal {
     }
 
     /// Releases segments that are not needed to continue from the snapshot at `index`, so that they become surplus
-    /// ([`Wal::surplus`]). Their contents must be durable elsewhere.
+    /// ([`Wal::obsolete`]). Their contents must be durable elsewhere.
     pub fn release_to(&mut self, index: u64) {
         let at = self
             .segments
@@ -296,7 +296,7 @@ impl Wal {
     }
 
     /// Released segments, oldest first, without which at most `segments_max` remain or all are needed; 0 keeps all.
-    pub fn surplus(&self, segments_max: usize) -> Result<Surplus, WalError> {
+    pub fn obsolete(&self, segments_max: usize) -> Result<ObsoleteSegments, WalError> {
         let mut files = Vec::new();
         if segments_max > 0 {
             let names = segment::list(&*self.disk, &self.dir)?;
@@ -305,7 +305,7 @@ impl Wal {
             let released = names.into_iter().take_while(|name| Some(*name) < held);
             files.extend(released.take(count).map(|name| name.path(&self.dir)));
         }
-        Ok(Surplus {
+        Ok(ObsoleteSegments {
             disk: self.disk.clone(),
             dir: self.dir.clone(),
             files,
@@ -535,13 +535,13 @@ fn tail_error<'a>(
 }
 
 /// Segments that are no longer needed.
-pub struct Surplus {
+pub struct ObsoleteSegments {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     files: Vec<PathBuf>,
 }
 
-impl Surplus {
+impl ObsoleteSegments {
     pub fn is_empty(&self) -> bool {
         self.files.is_empty()
     }

@@ -44,9 +44,9 @@ pub use log::Wal;
 pub use reader::LogReader;
 pub use replay::{
     Decoded, Recovered, decode_segment, exists, last_snapshot, metadata, newest_snapshot, read,
-    read_until_damage, read_with_end, valid_snapshots,
+    read_until_corruption, read_with_end, valid_snapshots,
 };
-pub use scrub::{DamagedSegment, LogScrub};
+pub use scrub::{CorruptSegment, LogScrub};
 pub use segment::set_aside;
 pub use tailer::LogTailer;
 

@@ -51,7 +51,7 @@ pub fn metadata(disk: &dyn Disk, dir: &Path) -> Result<Metadata, WalError> {
     // Every segment repeats it.
     for name in segment::list(disk, dir)?.iter().rev() {
         found = segment_metadata(disk, name.path(dir));
-        if !found.as_ref().is_err_and(WalError::is_damage) {
+        if !found.as_ref().is_err_and(WalError::is_corruption) {
             break;
         }
     }
@@ -142,7 +142,7 @@ fn marks_of(disk: &dyn Disk, dir: &Path, name: Name, is_last: bool) -> Result<Re
 }
 
 /// The entries after `applied` that precede the first damage. For rescuing data, never for starting a member.
-pub fn read_until_damage(
+pub fn read_until_corruption(
     disk: &dyn Disk,
     dir: &Path,
     applied: u64,
@@ -152,7 +152,7 @@ pub fn read_until_damage(
     let segments = open_all(disk, dir, &names[start.unwrap_or(0)..], Access::Read)?;
     let mut replay = Replay::new(Keep::Behind(applied));
     match replay.segments(dir, &segments, true) {
-        Err(error) if !error.is_damage() => Err(error),
+        Err(error) if !error.is_corruption() => Err(error),
         _ => Ok(replay.entries),
     }
 }

@@ -16,7 +16,7 @@ const STEP_BYTES: u64 = if cfg!(test) { 2_000 } else { 1 << 20 };
 
 /// A segment that has lost some of what was written to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DamagedSegment {
+pub struct CorruptSegment {
     pub(super) name: Name,
     /// The file and the damage.
     pub reason: String,
@@ -68,7 +68,7 @@ impl LogScrub {
     }
 
     /// Verifies the next part. A segment that was deleted after the scrub began counts as damaged if the log needed it then.
-    pub fn step(&mut self) -> Result<Option<DamagedSegment>, WalError> {
+    pub fn step(&mut self) -> Result<Option<CorruptSegment>, WalError> {
         let Some(name) = self.names.front().copied() else {
             return Ok(None);
         };
@@ -88,7 +88,7 @@ impl LogScrub {
             Err(error) => return Err(error),
         };
         self.names.clear();
-        Ok(Some(DamagedSegment { name, reason }))
+        Ok(Some(CorruptSegment { name, reason }))
     }
 
     fn verify(&mut self, path: &Path) -> Result<(), WalError> {

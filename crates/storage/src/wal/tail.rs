@@ -30,7 +30,7 @@ const POLYNOMIAL: u32 = 0x82f6_3b78;
 
 /// Bytes that must be written to a segment so that others can read what was read here.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Mend {
+pub(super) struct TailRepair {
     pub(super) offset: u64,
     pub(super) bytes: Vec<u8>,
 }
@@ -43,7 +43,7 @@ pub(super) enum Tail {
     /// An incompletely written record: the log ends here.
     Torn,
     /// This record, with a frame of this length, after the repair.
-    Kept(Record, Length, Mend),
+    Kept(Record, Length, TailRepair),
     Damaged,
 }
 
@@ -117,7 +117,7 @@ fn lost_length(source: &mut SegmentReader<'_>, at: u64, crc: u32) -> io::Result<
     Ok(
         match Record::decode(&bytes).filter(|record| record.continues(crc)) {
             Some(record) => {
-                let mend = Mend {
+                let mend = TailRepair {
                     offset: at,
                     bytes: length.field().to_le_bytes().to_vec(),
                 };
@@ -161,14 +161,14 @@ fn broken_record(
         None => Tail::Torn,
         Some((position, byte)) => {
             let offset = head + position as u64;
-            let mut mended = bytes.to_vec();
-            mended[position] = byte;
-            match Record::decode(&mended.into()) {
+            let mut with_tail_repair = bytes.to_vec();
+            with_tail_repair[position] = byte;
+            match Record::decode(&with_tail_repair.into()) {
                 Some(record) if missing.iter().any(|sector| sector.contains(&offset)) => {
                     Tail::Kept(
                         record,
                         length,
-                        Mend {
+                        TailRepair {
                             offset,
                             bytes: vec![byte],
                         },
@@ -218,13 +218,13 @@ fn mended_bit(record: &Bytes, header: RecordHeader, crc: u32) -> Option<(usize, 
         let position = header.bytes as usize - 1;
         return Some((position, *record.get(position)?));
     }
-    let from_end = turned_bit(difference, payload.len())?;
+    let from_end = flipped_bit(difference, payload.len())?;
     let position = record.len() - 1 - from_end / 8;
     Some((position, record.get(position)? ^ 0x80 >> (from_end % 8)))
 }
 
 /// The bit, counted from the last one, that changes the checksum of `bytes` bytes by `difference`.
-fn turned_bit(difference: u32, bytes: usize) -> Option<usize> {
+fn flipped_bit(difference: u32, bytes: usize) -> Option<usize> {
     let mut change = POLYNOMIAL;
     (0..bytes * 8).find(|_| {
         let found = change == difference;
@@ -293,13 +293,13 @@ mod tests {
 
     #[test]
     fn zeros_that_are_not_a_whole_sector_are_damage() {
-        let mut damaged = segment(400, &[7; 1500], 4096);
-        damaged[1030..1500].fill(0);
-        assert_eq!(verdict(&damaged, 400), Tail::Damaged);
-        let mut damaged = segment(400, &[7; 50], 4096);
-        damaged[430..512].fill(0);
+        let mut corrupt = segment(400, &[7; 1500], 4096);
+        corrupt[1030..1500].fill(0);
+        assert_eq!(verdict(&corrupt, 400), Tail::Damaged);
+        let mut corrupt = segment(400, &[7; 50], 4096);
+        corrupt[430..512].fill(0);
         assert_eq!(
-            verdict(&damaged, 400),
+            verdict(&corrupt, 400),
             Tail::Damaged,
             "the frame's own sector"
         );
@@ -318,10 +318,10 @@ mod tests {
             (430, 0),
             (1700, 7),
         ] {
-            let mut damaged = whole.clone();
-            damaged[byte] ^= 1 << bit;
+            let mut corrupt = whole.clone();
+            corrupt[byte] ^= 1 << bit;
             assert_eq!(
-                verdict(&damaged, 400),
+                verdict(&corrupt, 400),
                 Tail::Damaged,
                 "bit {bit} of byte {byte}"
             );
@@ -351,9 +351,9 @@ mod tests {
 
     #[test]
     fn a_length_that_is_gone_is_damage_or_mended() {
-        let mut damaged = segment(400, &[7; 300], 4096);
-        damaged[400..408].fill(0);
-        assert_eq!(verdict(&damaged, 400), Tail::Damaged);
+        let mut corrupt = segment(400, &[7; 300], 4096);
+        corrupt[400..408].fill(0);
+        assert_eq!(verdict(&corrupt, 400), Tail::Damaged);
 
         let whole = segment(504, &[7; 300], 4096);
         let mut lost = whole.clone();
@@ -387,7 +387,7 @@ mod tests {
         };
         assert_eq!(
             mend,
-            Mend {
+            TailRepair {
                 offset: byte as u64,
                 bytes: vec![4]
             }
@@ -403,7 +403,7 @@ mod tests {
             let mut turned = bytes.clone();
             turned[bit / 8] ^= 1 << (bit % 8);
             let difference = crc32c::crc32c_append(9, &turned) ^ right;
-            let found = turned_bit(difference, bytes.len()).unwrap();
+            let found = flipped_bit(difference, bytes.len()).unwrap();
             assert_eq!(bytes.len() * 8 - 1 - found, bit);
         }
     }

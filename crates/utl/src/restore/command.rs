@@ -8,7 +8,7 @@ use crate::stopped_member::OMIT_DAMAGED;
 use etcd_base::go::quote;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
-use etcd_ctl::archived;
+use etcd_ctl::recovery_flags;
 
 pub(crate) static COMMAND: Command = Command {
     name: "restore",
@@ -60,12 +60,12 @@ pub(crate) static COMMAND: Command = Command {
         )
         .beyond(),
         OMIT_DAMAGED,
-        archived::FROM,
-        archived::AT,
-        archived::REVISION,
-        archived::INDEX,
-        archived::TIMELINE,
-        archived::ACCEPT_EARLIER,
+        recovery_flags::FROM,
+        recovery_flags::AT,
+        recovery_flags::REVISION,
+        recovery_flags::INDEX,
+        recovery_flags::TIMELINE,
+        recovery_flags::ACCEPT_EARLIER,
     ],
     run: Some(|invocation| Box::pin(async move { run(&invocation).await })),
     ..Command::NEW
@@ -117,7 +117,7 @@ fn point(invocation: &Invocation) -> Result<RestorePoint, Failure> {
     let flags = &invocation.flags;
     if flags.is_given("from") {
         return Ok(RestorePoint::Archive {
-            wanted: archived::wanted(invocation)?,
+            wanted: recovery_flags::wanted(invocation)?,
             location: flags.text("from"),
         });
     }

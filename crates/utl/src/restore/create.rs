@@ -27,17 +27,17 @@ use etcd_storage::store::{
 
 use super::options::{DataFormat, RestoreOptions, RestoreResult};
 use super::source::RestoreSource;
-use crate::bootstrap::{self, Founding, TERM};
-use crate::bump::{Bump, Raised};
+use crate::bootstrap::{self, NewCluster, TERM};
+use crate::bump::{Bump, BumpedRevision};
 use crate::member::compacted_until;
 use crate::stopped_member;
-use crate::{diagnosis, go_member, restore_id};
+use crate::{diagnosis, restore_id, upstream_member};
 use etcd_ctl::log::log;
 
 /// Creates the data directory of a member. It blocks, except while it waits for an archive.
 pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> {
     let (bump, is_upstream) = (options.bump, options.format == DataFormat::Upstream);
-    let founding = bootstrap::found(
+    let new_cluster = bootstrap::new_cluster(
         &options.name,
         &options.initial_cluster,
         &options.initial_cluster_token,
@@ -116,17 +116,17 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
             Content::Snapshot(file) => last_revision(file),
             Content::Archive(replay) => Ok(Some(replay.revision())),
         };
-        let raised = match latest {
+        let bumped = match latest {
             // Its checksum or its import says what is wrong with it.
-            Err(_) if bump == Bump::None => Raised::default(),
+            Err(_) if bump == Bump::None => BumpedRevision::default(),
             latest => bump.raise(latest?.unwrap_or(0), located.known)?,
         };
-        log_members(&founding);
+        log_members(&new_cluster);
         let _shown = progress::spinner(format!("restoring to {}", directories.data_text));
         let wal_dir = std::path::absolute(&directories.wal)?;
-        let member = New {
-            founding: &founding,
-            raised: &raised,
+        let member = NewMember {
+            new_cluster: &new_cluster,
+            bumped: &bumped,
             origin: located.origin,
             member_dir: &member_dir,
             wal_dir: &wal_dir,
@@ -142,8 +142,8 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
                 remove_scratch()?;
                 match is_upstream {
                     true => {
-                        let restore_id = restore_id::of(&file, raised.revision, false)?;
-                        member.write_for_go(&file, restore_id, &disk)
+                        let restore_id = restore_id::of(&file, bumped.revision, false)?;
+                        member.write_for_upstream(&file, restore_id, &disk)
                     }
                     false => member.write(&file, || verify(&Shown::nothing()), &disk),
                 }
@@ -151,14 +151,14 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
             Content::Archive(replay) if is_upstream => {
                 let (restore_id, file) = member.snapshot_of(*replay, &scratch)?;
                 remove_scratch()?;
-                member.write_for_go(&file, restore_id, &disk)
+                member.write_for_upstream(&file, restore_id, &disk)
             }
             Content::Archive(replay) => {
                 member.adopt(*replay, &disk)?;
                 Ok(remove_scratch()?)
             }
         };
-        written.map(|()| (located.point, raised.amount))
+        written.map(|()| (located.point, bumped.amount))
     }
     .await;
     let (point, revision_bump) = restored.map_err(|reason| {
@@ -179,8 +179,8 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
         );
     }
     say("restored snapshot");
-    let mut others = founding.members;
-    others.retain(|member| member.id != founding.own.0);
+    let mut others = new_cluster.members;
+    others.retain(|member| member.id != new_cluster.own.0);
     Ok(RestoreResult {
         point,
         revision_bump,
@@ -201,10 +201,10 @@ enum Content {
     Archive(Box<Replay>),
 }
 
-fn log_members(founding: &Founding) {
-    for member in &founding.members {
+fn log_members(new_cluster: &NewCluster) {
+    for member in &new_cluster.members {
         log(Line::info("added member")
-            .display("cluster-id", founding.cluster_id)
+            .display("cluster-id", new_cluster.cluster_id)
             .with("local-member-id", "0")
             .with("added-peer-id", format!("{:x}", member.id))
             .list("added-peer-peer-urls", &member.peer_urls)
@@ -215,8 +215,8 @@ fn log_members(founding: &Founding) {
 /// Rejects a snapshot whose checksum does not match. `shown` counts the bytes.
 pub(crate) fn check_sha256(path: &Path, skip: bool, shown: &Shown) -> Result<(), BoxError> {
     let file = OsFile::open(path).map_err(|error| path_error("open", path, &error))?;
-    let in_words = |error: io::Error| path_error("read", path, &error);
-    let bytes = file.metadata().map_err(in_words)?.len();
+    let error_text = |error: io::Error| path_error("read", path, &error);
+    let bytes = file.metadata().map_err(error_text)?.len();
     if bytes < SHA256_BYTES as u64 {
         return Err(format!("seek {}: invalid argument", path.display()).into());
     }
@@ -228,7 +228,7 @@ pub(crate) fn check_sha256(path: &Path, skip: bool, shown: &Shown) -> Result<(),
     }
     verify_sha256(bytes, |buffer, offset| {
         shown.add(buffer.len() as u64);
-        Ok(file.read_at(buffer, offset).map_err(in_words)?)
+        Ok(file.read_at(buffer, offset).map_err(error_text)?)
     })
 }
 
@@ -322,16 +322,16 @@ pub(crate) fn remove_remains(disk: &dyn Disk, member_dir: &Path) -> Result<(), B
 const MEMBERS: [Bucket; 2] = [Bucket::Members, Bucket::MembersRemoved];
 
 /// A member to be created in a marked directory.
-pub(crate) struct New<'a> {
-    pub(crate) founding: &'a Founding,
-    pub(crate) raised: &'a Raised,
+pub(crate) struct NewMember<'a> {
+    pub(crate) new_cluster: &'a NewCluster,
+    pub(crate) bumped: &'a BumpedRevision,
     pub(crate) origin: Option<Origin>,
     pub(crate) member_dir: &'a Path,
     pub(crate) wal_dir: &'a Path,
     pub(crate) disable_auth: bool,
 }
 
-impl New<'_> {
+impl NewMember<'_> {
     /// Creates a member for this server, unless `verify` refuses the file meanwhile.
     pub(crate) fn write(
         &self,
@@ -351,7 +351,7 @@ impl New<'_> {
         // All three read everything, and take seconds for each gigabyte.
         let (restore_id, imported) = thread::scope(|scope| {
             let verifying = thread::Builder::new().spawn_scoped(scope, verify)?;
-            let identity = || restore_id::of(file, self.raised.revision, self.disable_auth);
+            let identity = || restore_id::of(file, self.bumped.revision, self.disable_auth);
             let identity = thread::Builder::new().spawn_scoped(scope, identity)?;
             let imported = importer.import(file, &edit);
             // The others may fail because of what this one finds.
@@ -411,8 +411,8 @@ impl New<'_> {
         disable_auth: bool,
     ) -> Result<RestoreId, BoxError> {
         match unchanged {
-            Some(snapshot) => restore_id::of(snapshot, self.raised.revision, disable_auth),
-            None => restore_id::of_state(state, self.raised.revision, disable_auth),
+            Some(snapshot) => restore_id::of(snapshot, self.bumped.revision, disable_auth),
+            None => restore_id::of_state(state, self.bumped.revision, disable_auth),
         }
     }
 
@@ -425,29 +425,30 @@ impl New<'_> {
     }
 
     /// Creates a member for etcd. Its database replaces the mark.
-    fn write_for_go(
+    fn write_for_upstream(
         &self,
         file: &File,
         restore_id: RestoreId,
         disk: &Arc<dyn Disk>,
     ) -> Result<(), BoxError> {
         let snap_dir = self.member_dir.join("snap");
-        let database = go_member::write(file, self.founding, self.raised.revision, &snap_dir)?;
+        let database =
+            upstream_member::write(file, self.new_cluster, self.bumped.revision, &snap_dir)?;
         self.write_log(disk, restore_id)?;
         Ok(database.install()?)
     }
 
     /// What makes the database that of a new cluster, apart from the old members.
     fn bootstrap(&self) -> Result<Checkpoint, BoxError> {
-        let (_, members) = self.founding.membership()?;
+        let (_, members) = self.new_cluster.membership()?;
         let mut then = Checkpoint {
-            applied_index: self.founding.index(),
+            applied_index: self.new_cluster.index(),
             applied_term: TERM,
-            conf_state: self.founding.conf_state(),
+            conf_state: self.new_cluster.conf_state(),
             buckets: members,
             ..Checkpoint::default()
         };
-        if let Some(revision) = self.raised.revision {
+        if let Some(revision) = self.bumped.revision {
             then.buckets.push(compacted_until(revision));
             then.changes.push(Arc::from([without_content(revision)]));
         }
@@ -455,17 +456,22 @@ impl New<'_> {
     }
 
     fn write_log(&self, disk: &Arc<dyn Disk>, restore_id: RestoreId) -> Result<(), BoxError> {
-        self.raised.admit(restore_id)?;
+        self.bumped.check(restore_id)?;
         // etcd's raft starts from this file, and its tools read the log from there.
-        let (founding, snap_dir) = (self.founding, self.member_dir.join("snap"));
-        let (at, members) = ((founding.index(), TERM), founding.membership()?.0.to_tree());
+        let (new_cluster, snap_dir) = (self.new_cluster, self.member_dir.join("snap"));
+        let (at, members) = (
+            (new_cluster.index(), TERM),
+            new_cluster.membership()?.0.to_tree(),
+        );
         create_dir_all(&**disk, &snap_dir)
-            .and_then(|()| snap_file::write(&**disk, &snap_dir, at, founding.conf_state(), members))
+            .and_then(|()| {
+                snap_file::write(&**disk, &snap_dir, at, new_cluster.conf_state(), members)
+            })
             .map_err(|error| format!("write a .snap file in {}: {error}", snap_dir.display()))?;
         let parent = self.wal_dir.parent().unwrap_or(self.wal_dir);
         create_dir_all(&**disk, parent).map_err(|error| path_error("mkdir", parent, &error))?;
         Ok(self
-            .founding
+            .new_cluster
             .write_log(disk, self.wal_dir, restore_id, self.origin)?)
     }
 }

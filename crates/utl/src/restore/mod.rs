@@ -17,6 +17,6 @@ pub(crate) use command::COMMAND;
 pub use options::{DataFormat, RestoreOptions, RestorePoint, RestoreResult};
 
 pub use create::restore;
-pub(crate) use create::{New, as_snapshot};
+pub(crate) use create::{NewMember, as_snapshot};
 #[cfg(test)]
 pub(crate) use create::{check_sha256, remove_remains};

@@ -3,14 +3,17 @@
 use std::path::PathBuf;
 
 use crate::bump::Bump;
-use etcd_archive::Wanted;
+use etcd_archive::RecoveryOptions;
 use etcd_core::membership::Member;
 
 /// The state to restore.
 #[derive(Clone, Debug)]
 pub enum RestorePoint {
     File(PathBuf),
-    Archive { location: String, wanted: Wanted },
+    Archive {
+        location: String,
+        wanted: RecoveryOptions,
+    },
 }
 
 impl RestorePoint {

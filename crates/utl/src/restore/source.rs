@@ -4,18 +4,20 @@ use std::path::{Path, PathBuf};
 
 use super::options::RestorePoint;
 use crate::bump::KnownRevisions;
-use etcd_archive::{Archive, Name, Recovered, Replay, Replayed, SnapshotName, Target, Wanted};
+use etcd_archive::{
+    Archive, Name, Recovered, RecoveryOptions, Replay, Replayed, SnapshotName, Target,
+};
 use etcd_base::secrets::without_secrets;
 use etcd_base::types::Origin;
 use etcd_cli::exit::Failure;
-use etcd_ctl::archived;
+use etcd_ctl::recovery_flags;
 
 pub(super) enum RestoreSource {
     File(PathBuf),
     Archive {
         location: String,
         archive: Archive,
-        wanted: Wanted,
+        wanted: RecoveryOptions,
     },
 }
 
@@ -37,7 +39,7 @@ impl RestoreSource {
         Ok(match point.clone() {
             RestorePoint::File(path) => Self::File(path),
             RestorePoint::Archive { location, wanted } => Self::Archive {
-                archive: archived::open_location(&location, variables).await?,
+                archive: recovery_flags::open_location(&location, variables).await?,
                 location,
                 wanted,
             },
@@ -62,7 +64,7 @@ impl RestoreSource {
                 wanted,
             } => (location, archive, wanted),
         };
-        let found = archived::find(archive, wanted, scratch).await?;
+        let found = recovery_flags::find(archive, wanted, scratch).await?;
         let (index, revision) = found.state.position();
         let exact = found.is_last.then_some(revision);
         Ok(Located {
@@ -86,7 +88,7 @@ async fn locate_file(path: &Path) -> Result<Located, Failure> {
     let root = Path::new(&file).ancestors().nth(2);
     let inside = root.and_then(|root| Path::new(&file).strip_prefix(root).ok()?.to_str());
     if let (Some(root), Some(Name::Snapshot(name))) = (root, inside.and_then(Name::parse)) {
-        let archive = archived::open_location(&root.to_string_lossy(), &[]).await?;
+        let archive = recovery_flags::open_location(&root.to_string_lossy(), &[]).await?;
         located.known = KnownRevisions::of_archive(&archive.catalog, name.timeline, None);
         located.origin = Some(origin(&name, name.index, name.revision));
     }
@@ -104,12 +106,12 @@ fn fixed_point(location: &str, target: Target, found: &Recovered<Replay>) -> Res
     } else {
         absolute(location.trim())
     };
-    let chain = Some(found.snapshot.timeline.selector());
+    let selector = Some(found.snapshot.timeline.selector());
     RestorePoint::Archive {
         location,
-        wanted: Wanted {
+        wanted: RecoveryOptions {
             target,
-            chain,
+            selector,
             accepts_earlier: false,
         },
     }

@@ -138,8 +138,8 @@ fn a_moment_is_restored_from_a_snapshot_of_etcd_and_the_log_behind_it() {
     assert_eq!(archive.restore("--revision=100"), Ok((100, 20)));
     // Minutes after the lease was granted for seconds.
     assert_eq!(archive.restore(""), Ok((101, 20)));
-    let raised = archive.restore("--revision=99 --bump-revision=100 --mark-compacted");
-    assert_eq!(raised.map(|(revision, _)| revision), Ok(199));
+    let bumped = archive.restore("--revision=99 --bump-revision=100 --mark-compacted");
+    assert_eq!(bumped.map(|(revision, _)| revision), Ok(199));
 
     // A snapshot that is cut or empty is passed over.
     archive.snapshot(3, 3, &unpack(SNAPSHOT)[..40_000]);
@@ -155,8 +155,8 @@ fn a_moment_is_restored_from_a_snapshot_of_etcd_and_the_log_behind_it() {
     let late = archive.restore("--at=2020-02-02T10:05:00Z").unwrap_err();
     assert!(late.contains("its timeline ends earlier"), "{late}");
     for empty in ["--at=", "--revision=0"] {
-        let refused = archive.restore(empty).unwrap_err();
-        assert!(refused.contains("leave it out"), "{refused}");
+        let rejected = archive.restore(empty).unwrap_err();
+        assert!(rejected.contains("leave it out"), "{rejected}");
     }
     let both = archive.restore("--at=now --revision=5").unwrap_err();
     assert!(both.contains("mutually exclusive"), "{both}");
@@ -220,10 +220,10 @@ fn nobody_restores_across_a_gap() {
     archive.log(3, 4, vec![put("a4", 0)]);
     assert_eq!(archive.restore("--at=2020-02-02T10:01:30Z"), Ok((99, 19)));
     for flags in ["--at=2020-02-02T10:04:00Z", "--revision=102", ""] {
-        let refused = archive.restore(flags).unwrap_err();
+        let rejected = archive.restore(flags).unwrap_err();
         let missing = format!("lacks entry {}", archive.index + 3);
-        let names_nearest = refused.contains("is revision 100 at 2020-02-0");
-        assert!(refused.contains(&missing) && names_nearest, "{refused}");
+        let names_nearest = rejected.contains("is revision 100 at 2020-02-0");
+        assert!(rejected.contains(&missing) && names_nearest, "{rejected}");
         let accepted = archive.restore(format!("{flags} --accept-earlier").trim());
         assert_eq!(accepted, Ok((100, 20)));
     }
@@ -237,26 +237,26 @@ fn a_truncated_last_file_fails_the_restore_and_the_verification() {
     let archive = Written::new();
     archive.log(0, 1, vec![put("a1", 0)]);
     let verify = || call(&archive.directory, "backup verify --from=$/archive");
-    let refused = verify().unwrap_err().message.unwrap();
-    assert!(refused.contains("no cluster hash"), "{refused}");
+    let rejected = verify().unwrap_err().message.unwrap();
+    assert!(rejected.contains("no cluster hash"), "{rejected}");
 
     let (first, last) = (archive.index + 2, archive.index + 3);
     let name = format!("a-0/etcd-20200202T100300Z-entries{first}-{last}.log.gz");
     archive.write(&name, b"\x1f\x8b");
     for flags in ["", "--at=2020-02-02T10:02:00Z"] {
-        let refused = archive.restore(flags).unwrap_err();
-        assert!(refused.contains("lacks entry"), "{refused}");
+        let rejected = archive.restore(flags).unwrap_err();
+        assert!(rejected.contains("lacks entry"), "{rejected}");
     }
-    let refused = verify().unwrap_err().message.unwrap();
-    assert!(refused.contains("is truncated or damaged"), "{refused}");
+    let rejected = verify().unwrap_err().message.unwrap();
+    assert!(rejected.contains("is truncated or damaged"), "{rejected}");
 }
 
 #[test]
 fn two_histories_in_one_directory_of_format_1_are_refused() {
     let archive = Written::new();
     archive.snapshot(-30, 40, &unpack(SNAPSHOT));
-    let refused = archive.restore("").unwrap_err();
-    assert!(refused.contains("files of two histories"), "{refused}");
+    let rejected = archive.restore("").unwrap_err();
+    assert!(rejected.contains("files of two histories"), "{rejected}");
 }
 
 #[test]
@@ -269,6 +269,9 @@ fn the_revision_goes_past_the_archive_or_the_bump_is_refused() {
     };
     assert_eq!(revision("auto"), Ok(2_000_000_000));
     assert_eq!(revision("3 --mark-compacted"), Ok(102));
-    let refused = revision("2 --mark-compacted").unwrap_err();
-    assert!(refused.contains("may have seen revision 101"), "{refused}");
+    let rejected = revision("2 --mark-compacted").unwrap_err();
+    assert!(
+        rejected.contains("may have seen revision 101"),
+        "{rejected}"
+    );
 }

@@ -10,7 +10,7 @@ async fn clients_that_are_sent_away_may_come_back_later() {
     let keep_open = b"GET /version HTTP/1.1\r\nHost: h\r\n\r\n";
     open.write_all(keep_open).await.unwrap();
     assert!(open.read(&mut [0; 4096]).await.unwrap() > 0);
-    serving.shutdown.send_away();
+    serving.shutdown.start_drain();
     assert_eq!(open.read(&mut [0]).await.unwrap(), 0, "it is closed");
     // The request may be there before the server looks at the connection.
     for _ in 0..50 {
@@ -38,8 +38,8 @@ async fn only_its_own_cluster_can_have_a_member_send_its_clients_away() {
             .uri(format!("/members/farewell{path}"))
             .header("x-etcd-cluster-id", cluster);
         let request = request.body(Empty::<Bytes>::new()).unwrap();
-        let reply = peer::route(&endpoints, request).await;
-        assert_eq!(reply.status(), status, "{method} {path} {cluster}");
+        let response = peer::route(&endpoints, request).await;
+        assert_eq!(response.status(), status, "{method} {path} {cluster}");
         assert_eq!(member.alarm.load(Ordering::Relaxed), done);
     }
 }

@@ -10,7 +10,7 @@ struct Recorded<'a> {
     path: &'a str,
     headers: Vec<&'a str>,
     body: Option<Vec<u8>>,
-    reply: Vec<&'a str>,
+    response: Vec<&'a str>,
 }
 
 impl<'a> Recorded<'a> {
@@ -35,12 +35,12 @@ impl<'a> Recorded<'a> {
             path,
             headers,
             body,
-            reply: lines.collect(),
+            response: lines.collect(),
         }
     }
 
     fn request(&self, address: SocketAddr) -> Vec<u8> {
-        let version = if self.reply[0].starts_with("HTTP/1.0") {
+        let version = if self.response[0].starts_with("HTTP/1.0") {
             "1.0"
         } else {
             "1.1"
@@ -101,17 +101,17 @@ const CORS: [&str; 3] = [
 ];
 
 /// A response in the format of the recording: status, sorted headers, body.
-fn shown(reply: &[u8]) -> Vec<String> {
-    let end = reply
+fn shown(response: &[u8]) -> Vec<String> {
+    let end = response
         .windows(4)
         .position(|window| window == b"\r\n\r\n")
         .expect("a whole head");
-    let head = String::from_utf8(reply[..end].to_vec()).unwrap();
+    let head = String::from_utf8(response[..end].to_vec()).unwrap();
     let mut lines: Vec<String> = head.lines().map(str::to_owned).collect();
     let chunked = lines
         .iter()
         .any(|line| line == "Transfer-Encoding: chunked");
-    let body = &reply[end + 4..];
+    let body = &response[end + 4..];
     let body = if chunked {
         dechunked(body)
     } else {
@@ -202,21 +202,21 @@ async fn endpoints_answer_as_recorded_from_etcd() {
             "peer" => peer_port,
             _ => metrics_port,
         };
-        let reply = shown(&plain_exchange(port, &recorded.request(port)).await);
-        let same = reply.len() == recorded.reply.len()
+        let response = shown(&plain_exchange(port, &recorded.request(port)).await);
+        let same = response.len() == recorded.response.len()
             && recorded
-                .reply
+                .response
                 .iter()
-                .zip(&reply)
+                .zip(&response)
                 .all(|(recorded, line)| matches(recorded, line));
-        let head: Vec<String> = reply
+        let head: Vec<String> = response
             .iter()
             .map(|line| line.chars().take(300).collect())
             .collect();
         assert!(
             same,
             "{}\nrecorded {:#?}\nanswered {head:#?}",
-            recorded.title, recorded.reply
+            recorded.title, recorded.response
         );
         replayed += 1;
     }

@@ -106,13 +106,13 @@ impl Auditing<'_> {
     pub(super) fn end(&mut self, result: Result<&impl Outcome, &Status>) {
         self.has_ended = true;
         match result {
-            Ok(reply) => {
-                self.subject.lease = reply.lease().unwrap_or(self.subject.lease);
-                let outcomes = reply.outcomes();
+            Ok(response) => {
+                self.subject.lease = response.lease().unwrap_or(self.subject.lease);
+                let outcomes = response.outcomes();
                 self.subject.resolve(&outcomes);
                 self.record(
                     &Ending::Done {
-                        revision: reply.revision(),
+                        revision: response.revision(),
                         succeeded: outcomes.first().copied(),
                     },
                     false,

@@ -35,7 +35,7 @@ const UNDECIDED_MAX: usize = 20;
 const UNBOUNDED: i64 = i64::MAX;
 
 /// One change that stands for its revision. Keys and values of puts are hashed: a collision only widens bounds.
-enum Witness {
+enum SampledChange {
     Put { key: u64, value: u64 },
     Delete { key: Box<[u8]>, lease: i64 },
 }
@@ -62,15 +62,15 @@ struct Proposed {
 }
 
 impl Proposed {
-    fn explains(&self, witness: &Witness) -> bool {
-        self.intents.iter().any(|intent| match (intent, witness) {
-            (Intent::Put { key, value }, Witness::Put { key: k, value: v }) => {
+    fn explains(&self, sample: &SampledChange) -> bool {
+        self.intents.iter().any(|intent| match (intent, sample) {
+            (Intent::Put { key, value }, SampledChange::Put { key: k, value: v }) => {
                 key == k && value.is_none_or(|value| value == *v)
             }
-            (Intent::Delete { key, end }, Witness::Delete { key: deleted, .. }) => {
+            (Intent::Delete { key, end }, SampledChange::Delete { key: deleted, .. }) => {
                 KeyRange::new(key, end).contains(deleted)
             }
-            (Intent::Revoke(revoked), Witness::Delete { lease, .. }) => revoked == lease,
+            (Intent::Revoke(revoked), SampledChange::Delete { lease, .. }) => revoked == lease,
             _ => false,
         })
     }
@@ -87,9 +87,9 @@ pub(super) struct RevisionSearch {
     logged_from: RevisionTime,
     /// The span whose history is being read, and the next revision there.
     cursor: (usize, i64),
-    /// The revision up to which `witnesses` is complete.
+    /// The revision up to which `samples` is complete.
     last_revision: i64,
-    witnesses: BTreeMap<i64, Witness>,
+    samples: BTreeMap<i64, SampledChange>,
     /// The keys of witnessed puts and the leases of witnessed deletions.
     put_keys: HashSet<u64>,
     leases: HashSet<i64>,
@@ -123,7 +123,7 @@ impl RevisionSearch {
             logged_from,
             cursor: (0, 0),
             last_revision: end.revision,
-            witnesses: BTreeMap::new(),
+            samples: BTreeMap::new(),
             put_keys: HashSet::new(),
             leases: HashSet::new(),
             hasher: RandomState::new(),
@@ -160,13 +160,13 @@ impl RevisionSearch {
         self.cursor.1 = read.next;
         for change in read.changes {
             let revision = change.row.revision.main;
-            if revision > self.last_revision || self.witnesses.contains_key(&revision) {
+            if revision > self.last_revision || self.samples.contains_key(&revision) {
                 continue;
             }
-            let witness = self.witness(change)?;
-            self.witnesses.insert(revision, witness);
-            if self.witnesses.len() > ITEMS_MAX
-                && let Some((dropped, _)) = self.witnesses.pop_last()
+            let sample = self.sample(change)?;
+            self.samples.insert(revision, sample);
+            if self.samples.len() > ITEMS_MAX
+                && let Some((dropped, _)) = self.samples.pop_last()
             {
                 self.last_revision = dropped - 1;
             }
@@ -174,18 +174,21 @@ impl RevisionSearch {
         Ok(true)
     }
 
-    fn witness(&mut self, PastChange { row, record }: PastChange) -> Result<Witness, MvccError> {
+    fn sample(
+        &mut self,
+        PastChange { row, record }: PastChange,
+    ) -> Result<SampledChange, MvccError> {
         if row.tombstone {
             let before = self.view.get(&row.key, row.revision.main - 1)?;
             let lease = before.map_or(0, |pair| pair.fields().lease);
             self.leases.insert(lease);
             let key = row.key[..].into();
-            return Ok(Witness::Delete { key, lease });
+            return Ok(SampledChange::Delete { key, lease });
         }
         let value = self.hash(&KeyValue::from_encoded(record).into_fields().value);
         let key = self.hash(&row.key);
         self.put_keys.insert(key);
-        Ok(Witness::Put { key, value })
+        Ok(SampledChange::Put { key, value })
     }
 
     fn hash(&self, bytes: &Bytes) -> u64 {
@@ -194,7 +197,7 @@ impl RevisionSearch {
 
     /// The index of the next entry that it asks for.
     pub(super) fn next_index(&self) -> Option<u64> {
-        let is_needed = !self.witnesses.is_empty() || self.is_partly_compacted();
+        let is_needed = !self.samples.is_empty() || self.is_partly_compacted();
         let has_room = self.items <= ITEMS_MAX;
         (is_needed && has_room && self.next_index <= self.last_index).then_some(self.next_index)
     }
@@ -318,7 +321,7 @@ impl RevisionSearch {
 
     /// The latest time of compacted changes, and the bounds of all witnessed ones.
     fn bounds(&self) -> (i64, Vec<UndecidedChange>) {
-        let revisions = self.witnesses.keys();
+        let revisions = self.samples.keys();
         let mut changes: Vec<_> = revisions.map(|it| self.noted_bounds(*it)).collect();
         let compacted = self.view.compact_revision();
         let mut compacted_latest = self.noted_bounds(compacted).latest;
@@ -356,17 +359,17 @@ impl RevisionSearch {
         if self.next_index <= self.last_index {
             return None;
         }
-        let witnesses = self.witnesses.range(self.logged_from.revision + 1..);
-        let witnesses = witnesses.map(|(_, witness)| witness);
+        let samples = self.samples.range(self.logged_from.revision + 1..);
+        let samples = samples.map(|(_, sample)| sample);
         let mut entries = self.proposed.iter().enumerate();
         let mut matches = Vec::new();
-        for witness in witnesses.clone() {
-            let (first, _) = entries.find(|(_, entry)| entry.explains(witness))?;
+        for sample in samples.clone() {
+            let (first, _) = entries.find(|(_, entry)| entry.explains(sample))?;
             matches.push((first, first));
         }
         let mut entries = self.proposed.iter().enumerate();
-        for (witness, (_, last)) in witnesses.rev().zip(matches.iter_mut().rev()) {
-            (*last, _) = entries.rfind(|(_, entry)| entry.explains(witness))?;
+        for (sample, (_, last)) in samples.rev().zip(matches.iter_mut().rev()) {
+            (*last, _) = entries.rfind(|(_, entry)| entry.explains(sample))?;
         }
         Some(matches)
     }
@@ -462,8 +465,8 @@ mod tests {
             for step in 0..if is_plain { 45 } else { 150 } {
                 past.now += 2 * random.random_range(i64::from(is_plain)..400);
                 let command = past.command(random, if is_plain { step } else { step % 2 });
-                let is_refused = !is_plain && random.random_bool(0.2);
-                past.propose(command, is_refused, random.random_bool(untimed));
+                let is_rejected = !is_plain && random.random_bool(0.2);
+                past.propose(command, is_rejected, random.random_bool(untimed));
                 if random.random_bool(noted) {
                     past.note();
                 }
@@ -506,10 +509,10 @@ mod tests {
             self.mvcc.view().range(&all).unwrap().kvs
         }
 
-        fn propose(&mut self, command: Command, is_refused: bool, is_untimed: bool) {
+        fn propose(&mut self, command: Command, is_rejected: bool, is_untimed: bool) {
             let before = self.pairs("/a/", "/a0");
             match &command {
-                _ if is_refused => {}
+                _ if is_rejected => {}
                 Command::Put(put) => drop(self.mvcc.put(put, &|_| true).unwrap()),
                 Command::Txn(txn) => drop(self.mvcc.txn(txn, &|_| true).unwrap()),
                 Command::DeleteRange(delete) => drop(self.mvcc.delete_range(delete).unwrap()),

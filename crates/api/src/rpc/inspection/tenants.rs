@@ -27,7 +27,7 @@ impl Server {
         context: &Context,
         _: QuotasRequest,
     ) -> Result<QuotasResponse, Status> {
-        self.admit(context)?;
+        self.check_call(context)?;
         self.node.read_index().await?;
         let caller = self.caller(context).await?;
         self.node

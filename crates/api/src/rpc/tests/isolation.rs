@@ -289,7 +289,7 @@ fn unread_responses_and_events_stay_within_the_budget_and_resume() {
         let waiting = loop {
             let mut call = list(&user);
             match poll!(&mut call) {
-                std::task::Poll::Ready(reply) => unread.push(reply),
+                std::task::Poll::Ready(response) => unread.push(response),
                 std::task::Poll::Pending => break call,
             }
         };

@@ -35,13 +35,13 @@ fn start<R: Message + Default + 'static>(
     path: &str,
     request: &impl Message,
 ) -> Call<R> {
-    let reply = world.services.call(
+    let response = world.services.call(
         Default::default(),
         None,
         with_token(user, asked(path, request)),
     );
     tokio::spawn(async move {
-        let (parts, body) = reply.await.into_parts();
+        let (parts, body) = response.await.into_parts();
         if let Some(text) = parts.headers.get("grpc-message") {
             return Err(text.to_str().unwrap().to_owned());
         }
@@ -153,8 +153,8 @@ fn who_may_not_read_the_queue_does_not_enter_it() {
         let (_, user) = root_and(world, "s", &[(Readwrite, "l/2", "")]).await;
         let revision = || world.services.server.node.view().mvcc.revision();
         let before = revision();
-        let refused = Err("etcdserver: permission denied".to_owned());
-        assert_eq!(end(lock(world, &user, 2)).await, refused);
+        let rejected = Err("etcdserver: permission denied".to_owned());
+        assert_eq!(end(lock(world, &user, 2)).await, rejected);
         assert_eq!(revision(), before);
     });
 }
@@ -180,8 +180,8 @@ fn rights_end_while_their_owners_wait() {
         root.must(world, "Auth/UserChangePassword", &change).await;
 
         unlock(world, &root, "l/1").await;
-        let refused = Err("etcdserver: user name is empty".to_owned());
-        assert_eq!(end(anonymous).await, refused);
+        let rejected = Err("etcdserver: user name is empty".to_owned());
+        assert_eq!(end(anonymous).await, rejected);
         // His token has ended, but his call began with it.
         assert_eq!(end(known).await.unwrap().key, "l/3");
     });

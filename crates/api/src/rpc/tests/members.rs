@@ -12,51 +12,54 @@ fn the_members_of_a_cluster_of_one_change_as_in_etcd() {
             .call(&call("List"), &MemberListRequest::default())
             .await;
         let own = list.members[0].id;
-        let refused = |code: &str, text: &str| (code.to_owned(), text.to_owned());
-        let answer = world
-            .refused(&call("Remove"), &MemberRemoveRequest { id: own })
+        let rejected = |code: &str, text: &str| (code.to_owned(), text.to_owned());
+        let response = world
+            .rejected(&call("Remove"), &MemberRemoveRequest { id: own })
             .await;
         let text = "etcdserver: re-configuration failed due to not enough started members";
-        assert_eq!(answer, refused("2", text));
-        let answer = world
-            .refused(&call("Remove"), &MemberRemoveRequest { id: 5 })
+        assert_eq!(response, rejected("2", text));
+        let response = world
+            .rejected(&call("Remove"), &MemberRemoveRequest { id: 5 })
             .await;
-        assert_eq!(answer, refused("5", "etcdserver: member not found"));
-        let answer = world
-            .refused(&call("Promote"), &MemberPromoteRequest { id: own })
+        assert_eq!(response, rejected("5", "etcdserver: member not found"));
+        let response = world
+            .rejected(&call("Promote"), &MemberPromoteRequest { id: own })
             .await;
         assert_eq!(
-            answer,
-            refused("9", "etcdserver: can only promote a learner member")
+            response,
+            rejected("9", "etcdserver: can only promote a learner member")
         );
         let add = |url: &str| MemberAddRequest {
             peer_ur_ls: vec![url.to_owned()],
             is_learner: true,
             promote: false,
         };
-        let answer = world
-            .refused(&call("Add"), &add(&list.members[0].peer_ur_ls[0]))
+        let response = world
+            .rejected(&call("Add"), &add(&list.members[0].peer_ur_ls[0]))
             .await;
-        assert_eq!(answer, refused("9", "etcdserver: Peer URLs already exists"));
+        assert_eq!(
+            response,
+            rejected("9", "etcdserver: Peer URLs already exists")
+        );
 
         // Nobody serves there.
         let added: MemberAddResponse = world.call(&call("Add"), &add("http://127.0.0.1:1")).await;
         let learner = added.member.unwrap();
         assert!(learner.is_learner && learner.name.is_empty());
         assert_eq!(added.members.len(), 2);
-        let answer = world
-            .refused(&call("Add"), &add("http://127.0.0.1:2"))
+        let response = world
+            .rejected(&call("Add"), &add("http://127.0.0.1:2"))
             .await;
         assert_eq!(
-            answer,
-            refused("9", "etcdserver: too many learner members in cluster")
+            response,
+            rejected("9", "etcdserver: too many learner members in cluster")
         );
         let id = learner.id;
-        let answer = world
-            .refused(&call("Promote"), &MemberPromoteRequest { id })
+        let response = world
+            .rejected(&call("Promote"), &MemberPromoteRequest { id })
             .await;
         let text = "etcdserver: can only promote a learner member which is in sync with leader";
-        assert_eq!(answer, refused("9", text));
+        assert_eq!(response, rejected("9", text));
         let update = MemberUpdateRequest {
             id,
             peer_ur_ls: vec!["http://127.0.0.1:3".to_owned()],

@@ -401,10 +401,10 @@ async fn lock_call(world: &TestMember, root: &User, label: &str) -> (&'static st
         "Campaign" => return (path, framed(&campaign(0))),
         _ => campaign(10),
     };
-    let (replies, _, _) = world
+    let (responses, _, _) = world
         .call_with::<_, CampaignResponse>(path, &root.headers(), &request)
         .await;
-    let leader = replies[0].leader.clone().unwrap();
+    let leader = responses[0].leader.clone().unwrap();
     match verb {
         "Leader" => {
             let path = "/v3electionpb.Election/Leader";
@@ -443,12 +443,12 @@ async fn watch(world: &TestMember, user: &User, label: &str) -> (String, String)
         prev_kv: flag == "prev_kv",
         ..WatchCreateRequest::default()
     }));
-    let reply: WatchResponse = stream.next().await;
+    let response: WatchResponse = stream.next().await;
     assert_eq!(
-        (reply.created, reply.canceled),
-        (true, reply.watch_id == -1)
+        (response.created, response.canceled),
+        (true, response.watch_id == -1)
     );
-    let reason = reply.cancel_reason;
+    let reason = response.cancel_reason;
     let Some((code, text)) = reason
         .strip_prefix("rpc error: code = ")
         .and_then(|reason| reason.split_once(" desc = "))

@@ -39,10 +39,10 @@ impl User {
             name: name.to_owned(),
             password: password.to_owned(),
         };
-        let reply: AuthenticateResponse = world
+        let response: AuthenticateResponse = world
             .call("/etcdserverpb.Auth/Authenticate", &request)
             .await;
-        Self(Some(reply.token))
+        Self(Some(response.token))
     }
 
     pub(super) fn headers(&self) -> Vec<(&'static str, &str)> {
@@ -143,7 +143,7 @@ impl User {
     }
 }
 
-fn refused(code: &str, text: &str) -> (String, String) {
+fn rejected(code: &str, text: &str) -> (String, String) {
     (code.to_owned(), format!("etcdserver: {text}"))
 }
 
@@ -184,13 +184,13 @@ fn a_refused_watch_leaves_the_others_of_its_stream_alone() {
         watch.watch(create("k"));
         assert_eq!(watch.next::<WatchResponse>().await.watch_id, 0);
         watch.watch(create("z"));
-        let reply: WatchResponse = watch.next().await;
+        let response: WatchResponse = watch.next().await;
         assert_eq!(
-            (reply.watch_id, reply.created, reply.canceled),
+            (response.watch_id, response.created, response.canceled),
             (-1, true, true)
         );
         assert_eq!(
-            reply.cancel_reason,
+            response.cancel_reason,
             "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
         );
         root.put(world, "k", 0).await;
@@ -211,10 +211,10 @@ fn a_made_up_token_is_refused_without_a_wait() {
         ] {
             let user = User::with_token(token);
             let call = user.call(world, "Auth/AuthStatus", &AuthStatusRequest {});
-            let answer = tokio::time::timeout(std::time::Duration::from_secs(2), call);
+            let response = tokio::time::timeout(std::time::Duration::from_secs(2), call);
             assert_eq!(
-                answer.await.expect(token),
-                refused("16", "invalid auth token")
+                response.await.expect(token),
+                rejected("16", "invalid auth token")
             );
         }
     });
@@ -251,7 +251,7 @@ fn leases_run_out_for_all_and_belong_to_who_may_write_their_keys() {
             user.must(world, "Lease/LeaseGrant", &grant).await;
             root.put(world, if id == 5 { "z" } else { "k" }, id).await;
         }
-        let denied = refused("7", "permission denied");
+        let denied = rejected("7", "permission denied");
         let revoke = LeaseRevokeRequest { id: 5 };
         assert_eq!(user.call(world, "Lease/LeaseRevoke", &revoke).await, denied);
         let keep_alive = LeaseKeepAliveRequest { id: 5 };
@@ -289,7 +289,7 @@ fn a_writer_learns_nothing_by_writing() {
             }],
             ..TxnRequest::default()
         };
-        let denied = refused("7", "permission denied");
+        let denied = rejected("7", "permission denied");
         assert_eq!(user.call(world, "KV/Put", &put(false)).await, fine());
         assert_eq!(user.call(world, "KV/Put", &put(true)).await, denied);
         assert_eq!(user.call(world, "KV/Txn", &txn(put(true))).await, denied);
@@ -334,15 +334,16 @@ fn no_method_forgets_to_ask_who_calls() {
             };
             let call = async |user: &User| user.exchange(world, path, request.clone()).await;
             // The Lock and Election services use a single code.
-            let refused = |code, text| match path.starts_with("/v3") {
-                true => refused("2", text),
-                false => refused(code, text),
+            let rejected = |code, text| match path.starts_with("/v3") {
+                true => rejected("2", text),
+                false => rejected(code, text),
             };
-            let invalid = call(&User::with_token("x")).await == refused("16", "invalid auth token");
+            let invalid =
+                call(&User::with_token("x")).await == rejected("16", "invalid auth token");
             assert_eq!(invalid, *right != Right::Nothing, "{path}");
             let anonymous = call(&User::anonymous()).await;
             if matches!(right, Right::User | Right::Root) {
-                assert_eq!(anonymous, refused("3", "user name is empty"), "{path}");
+                assert_eq!(anonymous, rejected("3", "user name is empty"), "{path}");
             }
             let is_denied = match right {
                 Right::Nothing | Right::User => false,
@@ -351,7 +352,7 @@ fn no_method_forgets_to_ask_who_calls() {
                 }
                 Right::Root => true,
             };
-            let denied = call(&user).await == refused("7", "permission denied");
+            let denied = call(&user).await == rejected("7", "permission denied");
             assert_eq!(denied, is_denied, "{path}");
         }
     });
@@ -369,9 +370,9 @@ fn permissions_are_checked_before_a_password_is_hashed() {
             ..AuthUserAddRequest::default()
         };
         let add = async |user: &User| user.call(world, "Auth/UserAdd", &add).await;
-        let empty = refused("3", "user name is empty");
+        let empty = rejected("3", "user name is empty");
         assert_eq!(add(&User::anonymous()).await, empty);
-        assert_eq!(add(&user).await, refused("7", "permission denied"));
+        assert_eq!(add(&user).await, rejected("7", "permission denied"));
         let too_long = "bcrypt: password length exceeds 72 bytes".to_owned();
         assert_eq!(add(&root).await, ("2".to_owned(), too_long));
     });
@@ -391,11 +392,11 @@ fn a_certificate_identifies_its_user_unless_there_is_a_token() {
             sender.send(request).unwrap();
             drop(sender);
             let http = http.body(Sent(receiver)).unwrap();
-            let reply = world
+            let response = world
                 .services
                 .call(Default::default(), Some(name.into()), http)
                 .await;
-            let (parts, body) = reply.into_parts();
+            let (parts, body) = response.into_parts();
             let trailers = body.collect().await.unwrap().trailers().cloned();
             let trailers = trailers.unwrap_or(parts.headers);
             trailers["grpc-status"].to_str().unwrap().to_owned()
@@ -455,8 +456,8 @@ fn a_signed_token_gives_access_until_users_or_roles_change() {
             name: "s".to_owned(),
             password: PASSWORD.to_owned(),
         });
-        let (_, replies) = call(&User::anonymous(), "Auth/Authenticate", login).await;
-        let token = AuthenticateResponse::decode(replies[0].clone())
+        let (_, responses) = call(&User::anonymous(), "Auth/Authenticate", login).await;
+        let token = AuthenticateResponse::decode(responses[0].clone())
             .unwrap()
             .token;
         let user = User::with_token(&token);

@@ -296,7 +296,7 @@ impl DiskFile for SimulatedFile {
     }
 
     fn write_durably(&self, blocks: &[u8], offset: u64) -> io::Result<bool> {
-        let mut is_refused = false;
+        let mut is_rejected = false;
         let written = self.disk.call(
             Some(self.boot),
             |tree| match tree.file(self.inode)?.write_durably(offset, blocks) {
@@ -306,13 +306,13 @@ impl DiskFile for SimulatedFile {
                 )),
             },
             |tree, fault| {
-                is_refused = fault == Fault::Refused;
+                is_rejected = fault == Fault::Refused;
                 if let Ok(file) = tree.file(self.inode) {
                     file.write(offset, done_before(fault, offset, blocks));
                 }
             },
         );
-        match is_refused {
+        match is_rejected {
             true => Ok(false),
             false => written,
         }

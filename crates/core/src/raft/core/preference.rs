@@ -126,7 +126,7 @@ impl Core {
     }
 
     /// Transfers leadership to the voter that is connected and caught up, then has the highest priority, then the longest log.
-    pub(super) fn hand_over(&mut self) {
+    pub(super) fn transfer_to_any(&mut self) {
         let (raft, preference) = (&self.node.raft, &self.preference);
         if raft.state != Role::Leader || raft.lead_transferee.is_some() {
             return;

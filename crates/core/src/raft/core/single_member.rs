@@ -16,15 +16,15 @@ impl Core {
             && self.node.raft.prs().iter().len() == 1
     }
 
-    /// Whether these entries, which follow `handed_over`, are committed once they are on this member's disk, whatever
+    /// Whether these entries, which follow `delivered`, are committed once they are on this member's disk, whatever
     /// happens until then. Behind earlier writes they have time to be committed the usual way, in larger batches.
     #[must_use]
-    pub fn commits_alone(&self, handed_over: u64, entries: &[Entry]) -> bool {
+    pub fn commits_alone(&self, delivered: u64, entries: &[Entry]) -> bool {
         self.outstanding.len() <= 1
             && self.is_sole_leader()
             && !self.node.raft.has_pending_conf()
             && entries
                 .first()
-                .is_some_and(|first| first.index == handed_over + 1)
+                .is_some_and(|first| first.index == delivered + 1)
     }
 }

@@ -54,7 +54,7 @@ fn false_notices_at_one_follower_change_nothing() {
             assert_eq!([1, 2, 3].map(|id| trio.authority(id)), [(1, 1); 3]);
             trio.pass(1);
         }
-        assert_eq!((trio.answered.len(), trio.refused.len()), (50, 0));
+        assert_eq!((trio.responded.len(), trio.rejected.len()), (50, 0));
     }
 }
 
@@ -94,9 +94,9 @@ fn every_request_is_answered_with_the_first_commit_of_the_next_leader() {
     trio.at(2).core.report_dead(1);
     trio.propose(2, 40, None);
     kill_leader(&mut trio, &[2, 3]);
-    trio.answered.sort_unstable();
+    trio.responded.sort_unstable();
     assert_eq!(
-        (trio.answered, trio.refused),
+        (trio.responded, trio.rejected),
         (vec![10, 20, 30, 40], vec![])
     );
 }
@@ -115,7 +115,7 @@ fn a_deposed_leader_drops_bound_proposals_and_repeats_its_own() {
     trio.deliver(late);
     trio.pass(2);
     assert_eq!(trio.at(2).core.last_index(), last_index);
-    assert_eq!((trio.answered, trio.refused), (vec![10, 20], vec![]));
+    assert_eq!((trio.responded, trio.rejected), (vec![10, 20], vec![]));
 }
 
 #[test]
@@ -129,11 +129,11 @@ fn only_writes_that_are_awaited_here_are_repeated() {
     kill_leader(&mut trio, &[2, 3]);
     trio.partitioned.clear();
     trio.pass(2);
-    trio.refused.sort_unstable_by_key(|(id, _)| *id);
-    assert_eq!(trio.answered, [10]);
+    trio.rejected.sort_unstable_by_key(|(id, _)| *id);
+    assert_eq!(trio.responded, [10]);
     assert_eq!(
-        trio.refused,
-        [20, ABANDONED, REMOTE].map(|id| (id, Refused::LeaderChanged))
+        trio.rejected,
+        [20, ABANDONED, REMOTE].map(|id| (id, RequestRejected::LeaderChanged))
     );
 }
 
@@ -145,8 +145,8 @@ fn a_write_that_is_abandoned_while_it_waits_for_a_leader_is_dropped() {
         trio.propose(2, id, None);
     }
     kill_leader(&mut trio, &[2, 3]);
-    assert_eq!(trio.answered, [REMOTE, 10]);
-    assert_eq!(trio.refused, [(ABANDONED, Refused::LeaderChanged)]);
+    assert_eq!(trio.responded, [REMOTE, 10]);
+    assert_eq!(trio.rejected, [(ABANDONED, RequestRejected::LeaderChanged)]);
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn a_leader_is_relieved_only_by_a_member_that_can_be_dialled() {
     trio.at(1).core.report_connectivity(report);
     trio.pass(2);
     for (asked, leader) in [(3, 1), (1, 2)] {
-        trio.at(asked).core.relieve_leader();
+        trio.at(asked).core.request_leadership_transfer();
         trio.settle();
         assert_eq!(trio.leader(), leader);
     }
@@ -178,11 +178,11 @@ fn a_write_to_a_leader_of_etcd_is_not_repeated_and_fails_only_at_the_timeout() {
     trio.deliver(late);
     trio.pass(47);
     assert_eq!(
-        (&trio.answered[..], &trio.refused[..]),
+        (&trio.responded[..], &trio.rejected[..]),
         (&[10][..], &[][..])
     );
     trio.pass(1);
-    assert_eq!(trio.refused, [(20, Refused::TimedOut)]);
+    assert_eq!(trio.rejected, [(20, RequestRejected::TimedOut)]);
 }
 
 #[test]
@@ -214,7 +214,7 @@ fn another_implementation_succeeds_an_unsettled_leader_no_sooner_than_in_etcd() 
     trio.at(1).core.transfer_leader(3);
     trio.propose(2, 10, None);
     trio.pass(11);
-    assert_eq!((trio.leader(), &trio.answered[..]), (1, &[10][..]));
+    assert_eq!((trio.leader(), &trio.responded[..]), (1, &[10][..]));
     trio.pass(1);
     assert_eq!(trio.leader(), 3);
 
@@ -268,22 +268,22 @@ fn writes_keep_their_order_when_a_silent_leader_is_replaced() {
     trio.pass(5);
     trio.propose(2, 20, None);
     trio.pass(5);
-    assert_eq!((trio.answered, trio.refused), (vec![10, 20], vec![]));
+    assert_eq!((trio.responded, trio.rejected), (vec![10, 20], vec![]));
 }
 
 /// Whether a read at the second member is done after one round trip.
 fn reads_in_one_round_trip(trio: &mut Trio) -> bool {
-    trio.answered.clear();
+    trio.responded.clear();
     trio.at(2).read(99);
     for id in [2, 1] {
         let messages = trio.act(id);
         trio.deliver(messages);
     }
     let responses = trio.act(2);
-    let is_done = trio.answered.contains(&99);
+    let is_done = trio.responded.contains(&99);
     trio.deliver(responses);
     trio.settle();
-    assert!(trio.answered.contains(&99));
+    assert!(trio.responded.contains(&99));
     is_done
 }
 

@@ -124,8 +124,8 @@ fn what_is_behind_by_too_much_is_refused() {
     (0..=APPLY_GAP_MAX).for_each(|id| propose(&mut driver, id));
     while run(&mut driver).0 > 0 {}
     propose(&mut driver, 9_999);
-    let refused = driver.take_actions().expect("an answer").refused;
-    assert_eq!(refused, [(9_999, Refused::TooMany)]);
+    let rejected = driver.take_actions().expect("an answer").refused;
+    assert_eq!(rejected, [(9_999, RequestRejected::TooMany)]);
     driver.applied(driver.core.last_index());
     propose(&mut driver, 10_000);
     assert_eq!(run(&mut driver).0, 1);
@@ -189,8 +189,11 @@ fn without_a_leader_everybody_hears_of_it_in_the_end() {
     }
     driver.tick();
     let actions = driver.take_actions().expect("answers");
-    assert_eq!(actions.refused, [(1, Refused::NoLeader)]);
-    assert_eq!(actions.readers, [("reader", Err(Refused::TimedOut))]);
+    assert_eq!(actions.refused, [(1, RequestRejected::NoLeader)]);
+    assert_eq!(
+        actions.readers,
+        [("reader", Err(RequestRejected::TimedOut))]
+    );
 }
 
 #[test]
@@ -207,13 +210,13 @@ fn a_transfer_loses_no_request_wherever_it_was_made() {
         let forwarded = trio.act(id);
         trio.deliver(forwarded);
     }
-    assert!(trio.answered.is_empty());
+    assert!(trio.responded.is_empty());
     trio.deliver(to_next);
     trio.settle();
     assert_eq!(trio.leader(), 3, "of two that have the whole log");
-    trio.answered.sort_unstable();
-    assert_eq!(trio.answered, [10, 20, 30, 40]);
-    assert_eq!(trio.refused, []);
+    trio.responded.sort_unstable();
+    assert_eq!(trio.responded, [10, 20, 30, 40]);
+    assert_eq!(trio.rejected, []);
 }
 
 /// The other one may have acknowledged writes behind its own removal.
@@ -251,11 +254,11 @@ fn a_leader_that_another_member_wants_to_remove_hands_over_first() {
     trio.settle();
     let state = trio.at(3).core.soft_state();
     assert_eq!((state.role, state.term), (Role::Leader, 2), "{state:?}");
-    assert_eq!(trio.refused, [(20, Refused::LeaderChanged)]);
+    assert_eq!(trio.rejected, [(20, RequestRejected::LeaderChanged)]);
     trio.propose_change(2, 20, 1, 1);
     trio.settle();
     assert_eq!(trio.at(3).core.conf_state().voters, [2, 3]);
-    assert_eq!(trio.answered, [20]);
+    assert_eq!(trio.responded, [20]);
 }
 
 #[test]
@@ -275,7 +278,7 @@ fn requests_wait_while_the_leader_is_unreachable() {
     assert!(trio.act(2).is_empty(), "it would be lost");
     trio.at(1).tick();
     trio.settle();
-    assert_eq!(trio.answered, [20]);
+    assert_eq!(trio.responded, [20]);
 }
 
 #[test]
@@ -286,7 +289,7 @@ fn a_lost_request_is_repeated_after_a_transfer() {
     trio.at(1).core.leave();
     trio.settle();
     assert_eq!(trio.leader(), 3);
-    assert_eq!((trio.answered, trio.refused), (vec![20], vec![]));
+    assert_eq!((trio.responded, trio.rejected), (vec![20], vec![]));
 }
 
 #[test]
@@ -304,9 +307,9 @@ fn what_one_leader_decided_is_not_asked_of_the_next() {
     trio.propose(1, 30, Some(term));
     trio.propose(3, 40, Some(term));
     trio.settle();
-    assert_eq!(trio.answered, [10]);
-    let late = [20, 30, 40].map(|id| (id, Refused::LeaderChanged));
-    assert_eq!(trio.refused, late);
+    assert_eq!(trio.responded, [10]);
+    let late = [20, 30, 40].map(|id| (id, RequestRejected::LeaderChanged));
+    assert_eq!(trio.rejected, late);
 }
 
 #[test]
@@ -355,8 +358,8 @@ fn a_leader_that_needs_an_answer_gets_one() {
     trio.deliver(vec![message(MessageType::MsgHeartbeat, 3, term + 1, 0)]);
     drop(trio.act(2));
     trio.deliver(vec![message(MessageType::MsgAppend, 1, term, index)]);
-    let answers = trio.act(2);
-    assert_eq!((answers.len(), answers[0].term), (1, term + 1));
+    let responses = trio.act(2);
+    assert_eq!((responses.len(), responses[0].term), (1, term + 1));
 
     let mut trio = Trio::new();
     trio.propose(1, 10, None);
@@ -373,7 +376,7 @@ fn changes_of_members_asked_for_at_the_same_time_are_all_made() {
         trio.propose_change(member, id, 3, id);
     }
     trio.settle();
-    trio.answered.sort_unstable();
-    assert_eq!(trio.answered, [10, 20, 30, 40]);
+    trio.responded.sort_unstable();
+    assert_eq!(trio.responded, [10, 20, 30, 40]);
     assert_eq!(trio.at(2).core.conf_state().learners, [10, 20, 30, 40]);
 }

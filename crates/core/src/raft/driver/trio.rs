@@ -12,8 +12,8 @@ use etcd_base::pb::etcdserverpb::{InternalRaftRequest, RequestHeader};
 pub(super) struct Trio {
     members: BTreeMap<u64, Driver<u64, u64>>,
     /// Callers whose entries were committed or whose reads were permitted.
-    pub(super) answered: Vec<u64>,
-    pub(super) refused: Vec<(u64, Refused)>,
+    pub(super) responded: Vec<u64>,
+    pub(super) rejected: Vec<(u64, RequestRejected)>,
     /// Members whose messages are lost, in both directions.
     pub(super) partitioned: Vec<u64>,
     /// The member whose messages have no features, like those of etcd.
@@ -58,13 +58,13 @@ impl Trio {
         };
         let mut trio = Self {
             members: (1..=3).map(member).collect(),
-            answered: Vec::new(),
-            refused: Vec::new(),
+            responded: Vec::new(),
+            rejected: Vec::new(),
             partitioned: Vec::new(),
             upstream: None,
             stalled: None,
         };
-        trio.at(1).core.hurry();
+        trio.at(1).core.fast_forward_election();
         for _ in 0..12 {
             if trio.leader() == 0 {
                 trio.at(1).tick();
@@ -119,19 +119,19 @@ impl Trio {
 
     /// Performs a member's pending work and returns its messages.
     pub(super) fn act(&mut self, id: u64) -> Vec<Message> {
-        let (mut messages, mut answered) = (Vec::new(), Vec::new());
-        let mut refused = Vec::new();
+        let (mut messages, mut responded) = (Vec::new(), Vec::new());
+        let mut rejected = Vec::new();
         let is_stalled = self.stalled == Some(id);
         let member = self.at(id);
         while let Some(actions) = member.take_actions() {
-            refused.extend(actions.refused);
+            rejected.extend(actions.refused);
             messages.extend(actions.messages);
-            answered.extend(actions.readers.into_iter().map(|(reader, outcome)| {
+            responded.extend(actions.readers.into_iter().map(|(reader, outcome)| {
                 assert_eq!(outcome, Ok(()));
                 reader
             }));
             for (entry, waiter) in actions.committed {
-                answered.extend(waiter);
+                responded.extend(waiter);
                 if let Ok(change) = ConfChange::decode(entry.data.clone())
                     && entry.entry_type == EntryType::EntryConfChange as i32
                 {
@@ -147,8 +147,8 @@ impl Trio {
                 messages.extend(write.messages);
             }
         }
-        self.answered.extend(answered);
-        self.refused.extend(refused);
+        self.responded.extend(responded);
+        self.rejected.extend(rejected);
         messages
     }
 

@@ -53,11 +53,11 @@ pub enum Idle {
 /// What a connection is used for after a response with status 101. Requests for another protocol have it among their
 /// extensions.
 #[derive(Clone, Default)]
-pub struct Takeover(Arc<Mutex<Option<Session>>>);
+pub struct UpgradeHandler(Arc<Mutex<Option<Session>>>);
 
 type Session = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-impl Takeover {
+impl UpgradeHandler {
     /// Runs `session` in the task of the connection once the response is sent.
     pub fn set(&self, session: impl Future<Output = ()> + Send + 'static) {
         *self.0.lock() = Some(Box::pin(session));
@@ -94,20 +94,20 @@ pub async fn run_http1<S, H, F, B>(
     B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
     let io = SharedIo::new(io);
-    let takeover = Takeover::default();
+    let upgrade_handler = UpgradeHandler::default();
     let ends_at_eof = AtomicBool::new(false);
     let is_call_pending = &AtomicBool::new(false);
     let service = service_fn(|mut request| {
         if request.headers().contains_key(UPGRADE) {
-            request.extensions_mut().insert(takeover.clone());
+            request.extensions_mut().insert(upgrade_handler.clone());
         }
         ends_at_eof.store(is_cancelled_by_eof(request.uri().path()), Ordering::Relaxed);
         is_call_pending.store(request.uri().path().starts_with("/v3"), Ordering::Relaxed);
-        let reply = handler(request);
+        let response = handler(request);
         async move {
-            let reply = reply.await;
+            let response = response.await;
             is_call_pending.store(false, Ordering::Relaxed);
-            Ok::<_, Infallible>(reply)
+            Ok::<_, Infallible>(response)
         }
     });
     let mut builder = http1::Builder::new();
@@ -147,7 +147,7 @@ pub async fn run_http1<S, H, F, B>(
         })
         .await
     };
-    let session = takeover.0.lock().take();
+    let session = upgrade_handler.0.lock().take();
     if let Some(session) = session {
         // The session closes the connection by dropping it.
         drop(io);

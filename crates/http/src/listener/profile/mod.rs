@@ -11,7 +11,7 @@ use http::header::{CONTENT_DISPOSITION, HeaderValue};
 use http::{StatusCode, Uri};
 use tokio::sync::oneshot;
 
-use etcd_platform::net::reply::{PLAIN_TEXT, Reply, error, ok, query_values};
+use etcd_platform::net::response::{HttpResponse, PLAIN_TEXT, error, ok, query_values};
 
 /// As in Go.
 const SAMPLES_PER_SECOND: i32 = 100;
@@ -24,7 +24,7 @@ const NOT_SAMPLED: [&str; 3] = ["libgcc", "ld-linux", "vdso"];
 const INDEX: &str = "profile?seconds=30: a CPU profile for go tool pprof\n";
 
 /// Serves everything below `/debug/pprof/`.
-pub async fn profiles(uri: &Uri) -> Reply {
+pub async fn profiles(uri: &Uri) -> HttpResponse {
     match uri.path() {
         "/debug/pprof/" => ok(PLAIN_TEXT, INDEX),
         "/debug/pprof/profile" => cpu(uri).await,
@@ -36,7 +36,7 @@ pub async fn profiles(uri: &Uri) -> Reply {
     }
 }
 
-async fn cpu(uri: &Uri) -> Reply {
+async fn cpu(uri: &Uri) -> HttpResponse {
     let seconds = match query_values(uri, "seconds").first().map(|it| it.parse()) {
         None | Some(Ok(0)) => SECONDS_DEFAULT,
         Some(Ok(seconds @ ..=SECONDS_MAX)) => seconds,
@@ -47,8 +47,8 @@ async fn cpu(uri: &Uri) -> Reply {
     };
     // Dropped with this future, which ends the profile of a client that has left.
     let (_waiting, cancelled) = channel();
-    let (reply, recorded) = oneshot::channel();
-    let record = move || drop(reply.send(record(Duration::from_secs(seconds), &cancelled)));
+    let (response, recorded) = oneshot::channel();
+    let record = move || drop(response.send(record(Duration::from_secs(seconds), &cancelled)));
     // Resolving symbols takes too long for the runtime's threads.
     let recorded = match std::thread::Builder::new()
         .name("profile".to_owned())
@@ -61,13 +61,13 @@ async fn cpu(uri: &Uri) -> Reply {
     };
     match recorded {
         Ok(profile) => {
-            let mut reply = ok(
+            let mut response = ok(
                 HeaderValue::from_static("application/octet-stream"),
                 profile,
             );
             let name = HeaderValue::from_static("attachment; filename=\"profile\"");
-            reply.headers_mut().insert(CONTENT_DISPOSITION, name);
-            reply
+            response.headers_mut().insert(CONTENT_DISPOSITION, name);
+            response
         }
         Err(reason) => error(
             StatusCode::INTERNAL_SERVER_ERROR,

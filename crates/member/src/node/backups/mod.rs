@@ -29,16 +29,16 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 /// This member's copy of the table.
 pub(crate) struct Backups {
     member_dir: PathBuf,
-    current: Timed<Ageing>,
+    current: Timed<TimedTable>,
     /// What the file has.
-    saved: Timed<Ageing>,
+    saved: Timed<TimedTable>,
     changed: Notify,
 }
 
 /// A table, and the time on the member's clock to which its ages refer.
-struct Ageing(BackupTable, u64);
+struct TimedTable(BackupTable, u64);
 
-impl Ageing {
+impl TimedTable {
     fn at(&mut self, now: u64) -> &mut BackupTable {
         self.0.age(now.saturating_sub(self.1));
         self.1 = self.1.max(now);
@@ -66,8 +66,8 @@ impl Backups {
         let now = clock.now_milliseconds();
         Self {
             member_dir,
-            current: Timed::new(clock, Ageing(current, now)),
-            saved: Timed::new(clock, Ageing(saved, now)),
+            current: Timed::new(clock, TimedTable(current, now)),
+            saved: Timed::new(clock, TimedTable(saved, now)),
             changed: Notify::new(),
         }
     }
@@ -103,7 +103,7 @@ impl Backups {
             // The runtime is shutting down.
             let Ok(result) = saving.await else { return };
             match &result {
-                Ok(()) => self.saved.with(|saved, _| *saved = Ageing(table, now)),
+                Ok(()) => self.saved.with(|saved, _| *saved = TimedTable(table, now)),
                 Err(_) if is_failing => {}
                 Err(error) => tracing::warn!(
                     path = %self.member_dir.join(file::NAME).display(),

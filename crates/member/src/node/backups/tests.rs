@@ -203,8 +203,8 @@ fn ages_grow_in_the_file_and_damage_is_noticed() {
     for at in 0..whole.len() {
         let mut flipped = whole.clone();
         flipped[at] ^= 1;
-        for damaged in [&flipped[..], &whole[..at]] {
-            fs::write(&path, damaged).unwrap();
+        for corrupt in [&flipped[..], &whole[..at]] {
+            fs::write(&path, corrupt).unwrap();
             assert!(load(0).is_err(), "{at}");
         }
     }

@@ -211,12 +211,12 @@ impl LongRead {
         R: Send + 'static,
         S: FnOnce(&dyn Fn() -> bool) -> R + Send + 'static,
     {
-        let (reply, answer) = oneshot::channel();
+        let (responder, response) = oneshot::channel();
         let meter = self.counted.meter.clone();
         let step = move || {
-            if !reply.is_closed() {
-                let result = meter.timed(|| step(&|| !reply.is_closed()));
-                let _ = reply.send(result);
+            if !responder.is_closed() {
+                let result = meter.timed(|| step(&|| !responder.is_closed()));
+                let _ = responder.send(result);
             }
         };
         let steps = self.counted.steps.fetch_add(1, Ordering::Relaxed);
@@ -231,7 +231,7 @@ impl LongRead {
             Box::new(step),
             steps < FIRST_STEPS,
         );
-        async move { answer.await.map_err(|_| NodeError::Stopped) }
+        async move { response.await.map_err(|_| NodeError::Stopped) }
     }
 
     /// A stream of the results of repeated steps, until one returns nothing more. The next result is computed while one
@@ -318,8 +318,8 @@ mod tests {
         for one in &mut waiting {
             assert!(one.now_or_never().is_none());
         }
-        let refused = pool.begin(greedy).await;
-        assert!(matches!(refused, Err(NodeError::TooManyRequests)));
+        let rejected = pool.begin(greedy).await;
+        assert!(matches!(rejected, Err(NodeError::TooManyRequests)));
         drop(pool.begin(client(2)).await.unwrap());
         // Reads that end, and reads cancelled while waiting, make room immediately.
         drop(waiting.pop());

@@ -42,7 +42,7 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(3);
 const MEMBERS_BYTES_MAX: usize = 1 << 20;
 
 /// Why a repair was not made.
-enum Obstacle {
+enum RepairError {
     /// A rebuild needs an intact log.
     Log(String),
     Alone,
@@ -53,21 +53,21 @@ enum Obstacle {
     Other(StartError),
 }
 
-impl From<StartError> for Obstacle {
+impl From<StartError> for RepairError {
     fn from(error: StartError) -> Self {
         Self::Other(error)
     }
 }
 
 /// Why one member has not helped.
-enum Unhelpful {
+enum PeerFailure {
     Unsupported,
     Failed(String),
     /// No other member would fare better.
     Local(StartError),
 }
 
-impl<E: std::error::Error> From<E> for Unhelpful {
+impl<E: std::error::Error> From<E> for PeerFailure {
     fn from(error: E) -> Self {
         Self::Failed(error.to_string())
     }
@@ -141,7 +141,7 @@ impl Repairer {
     /// Makes the repair that was requested or interrupted, if any. Returns the cluster to join if the member is being replaced.
     pub async fn resume(&self) -> Result<Option<Bootstrap>, StartError> {
         let request = RepairRequest::load(&*self.disk, &self.settings.member_dir);
-        let outcome = match request.map_err(StartError::Refused)? {
+        let outcome = match request.map_err(StartError::Rejected)? {
             None => return Ok(None),
             Some(RepairRequest::Replacement(replacement)) => {
                 let resumed = self.continue_replacement(replacement).await;
@@ -152,8 +152,8 @@ impl Repairer {
             Some(RepairRequest::Database { reason }) => {
                 // If there is no rebuild, the member runs for as long as it does not meet the damage.
                 let is_wanted = self.settings.auto_repair >= AutoRepair::Data;
-                if is_wanted && let Err(obstacle) = self.rebuild_automatically(&reason).await {
-                    let error = self.explain(&reason, obstacle);
+                if is_wanted && let Err(failure) = self.rebuild_automatically(&reason).await {
+                    let error = self.explain(&reason, failure);
                     tracing::warn!(%error, "failed to rebuild the database");
                 }
                 Ok(None)
@@ -161,17 +161,17 @@ impl Repairer {
             Some(RepairRequest::Manual { replace }) => {
                 let reason = "etcd cluster repair was run";
                 let rebuilt = match replace {
-                    true => Err(Obstacle::Log(reason.to_owned())),
+                    true => Err(RepairError::Log(reason.to_owned())),
                     false => self.rebuild(reason).await,
                 };
                 let outcome = match rebuilt {
-                    Err(Obstacle::Log(reason)) => self.replace(&reason).await,
+                    Err(RepairError::Log(reason)) => self.replace(&reason).await,
                     rebuilt => rebuilt.map(|()| None),
                 };
                 // The command learns the outcome from the exit status.
-                let refused =
-                    |it| StartError::Refused(self.explain("the repair failed", it).to_string());
-                outcome.map_err(refused)
+                let rejected =
+                    |it| StartError::Rejected(self.explain("the repair failed", it).to_string());
+                outcome.map_err(rejected)
             }
         };
         let request = RepairRequest::load(&*self.disk, &self.settings.member_dir);
@@ -182,18 +182,18 @@ impl Repairer {
     }
 
     /// Repairs what a start has failed with, as far as the settings permit. Returns like [`Repairer::resume`].
-    pub async fn repair(&self, damage: String) -> Result<Option<Bootstrap>, StartError> {
+    pub async fn repair(&self, corruption: String) -> Result<Option<Bootstrap>, StartError> {
         if self.settings.auto_repair == AutoRepair::Off {
-            return Err(StartError::Damaged(damage));
+            return Err(StartError::Corrupt(corruption));
         }
-        let (reason, outcome) = match self.rebuild_automatically(&damage).await {
-            Err(Obstacle::Log(reason)) if self.settings.auto_repair == AutoRepair::Member => {
+        let (reason, outcome) = match self.rebuild_automatically(&corruption).await {
+            Err(RepairError::Log(reason)) if self.settings.auto_repair == AutoRepair::Member => {
                 let replaced = self.replace(&reason).await;
                 (reason, replaced)
             }
-            rebuilt => (damage, rebuilt.map(|()| None)),
+            rebuilt => (corruption, rebuilt.map(|()| None)),
         };
-        outcome.map_err(|obstacle| self.explain(&reason, obstacle))
+        outcome.map_err(|error| self.explain(&reason, error))
     }
 
     /// Ends a replacement, if any, once the member has started.
@@ -217,7 +217,7 @@ impl Repairer {
     }
 
     /// The error for damage that remains, with the remedy that fits.
-    fn explain(&self, damage: &str, obstacle: Obstacle) -> StartError {
+    fn explain(&self, corruption: &str, failure: RepairError) -> StartError {
         let data_dir = parent_of(&self.settings.member_dir).display();
         let (name, urls) = (&self.settings.name, self.settings.peer_urls.join(","));
         let rescue = format!(
@@ -229,38 +229,38 @@ impl Repairer {
              that it prints",
             self.settings.member_dir.display()
         );
-        let (cause, remedy) = match &obstacle {
-            Obstacle::Log(reason) if self.others().is_empty() => {
+        let (cause, remedy) = match &failure {
+            RepairError::Log(reason) if self.others().is_empty() => {
                 (&**reason, format!("There is no other member: {rescue}"))
             }
-            Obstacle::Log(reason) => (
+            RepairError::Log(reason) => (
                 &**reason,
                 format!(
                     "This member must not vote again: run etcd cluster repair on this host, or {replace}"
                 ),
             ),
-            Obstacle::Alone => (damage, format!("There is no other member: {rescue}")),
-            Obstacle::Unsupported => (
-                damage,
+            RepairError::Alone => (corruption, format!("There is no other member: {rescue}")),
+            RepairError::Unsupported => (
+                corruption,
                 format!("The other members do not support repairs: {replace}"),
             ),
-            Obstacle::Peers(errors) => (
-                damage,
+            RepairError::Peers(errors) => (
+                corruption,
                 format!(
                     "No other member could help ({errors}). Start the others; if they are lost, run etcd cluster recover on a \
                      survivor, or {rescue}"
                 ),
             ),
-            Obstacle::Other(StartError::Refused(text)) => {
-                return StartError::Refused(format!("{}. {text}", without_remedy(damage)));
+            RepairError::Other(StartError::Rejected(text)) => {
+                return StartError::Rejected(format!("{}. {text}", without_remedy(corruption)));
             }
-            Obstacle::Other(StartError::Excluded(exclusion)) => return exclusion.clone().into(),
-            Obstacle::Other(error) => (damage, format!("The repair failed: {error}")),
+            RepairError::Other(StartError::Excluded(exclusion)) => return exclusion.clone().into(),
+            RepairError::Other(error) => (corruption, format!("The repair failed: {error}")),
         };
-        StartError::Damaged(format!("{}. {remedy}", without_remedy(cause)))
+        StartError::Corrupt(format!("{}. {remedy}", without_remedy(cause)))
     }
 
-    async fn rebuild_automatically(&self, reason: &str) -> Result<(), Obstacle> {
+    async fn rebuild_automatically(&self, reason: &str) -> Result<(), RepairError> {
         let member_dir = &self.settings.member_dir;
         let database = store::locate(&*self.disk, member_dir);
         let names = self.disk.names(parent_of(&database)).unwrap_or_default();
@@ -273,7 +273,7 @@ impl Repairer {
         }
         if RepairState::load(&*self.disk, member_dir).is_recent(RepairKind::Database) {
             self.begin().await?;
-            return Err(Obstacle::Other(StartError::Refused(format!(
+            return Err(RepairError::Other(StartError::Rejected(format!(
                 "The database was already rebuilt within the last 24 hours: replace the disk of {}, then run etcd cluster repair",
                 member_dir.display()
             ))));
@@ -281,20 +281,20 @@ impl Repairer {
         self.rebuild(reason).await
     }
 
-    async fn begin(&self) -> Result<Rebuild, Obstacle> {
+    async fn begin(&self) -> Result<Rebuild, RepairError> {
         require_log(&*self.disk, &self.settings.wal_dir)?;
         let this = self.clone();
         match blocking(move || Rebuild::begin(&this.disk, &this.settings)).await {
-            Err(StartError::Damaged(reason)) => Err(Obstacle::Log(reason)),
+            Err(StartError::Corrupt(reason)) => Err(RepairError::Log(reason)),
             begun => Ok(begun?),
         }
     }
 
-    async fn rebuild(&self, reason: &str) -> Result<(), Obstacle> {
+    async fn rebuild(&self, reason: &str) -> Result<(), RepairError> {
         let rebuild = self.begin().await?;
         let error = without_remedy(reason);
         tracing::error!(
-            message_id = message_id::DISK_DAMAGED,
+            message_id = message_id::DISK_CORRUPT,
             error,
             "rebuilding the database"
         );
@@ -323,23 +323,24 @@ impl Repairer {
         client: &RepairClient,
         url: String,
         rebuild: &Arc<parking_lot::Mutex<Rebuild>>,
-    ) -> Result<(String, Option<PathBuf>), Unhelpful> {
+    ) -> Result<(String, Option<PathBuf>), PeerFailure> {
         (self.status)(&format!("REPAIRING: rebuilding the database from {url}"));
-        let reply = client.send(std::slice::from_ref(&url), protocol::DATABASE, Bytes::new());
-        let reply = reply.await?;
-        if reply.status() != StatusCode::OK {
-            return Err(refusal(&collect(reply).await?));
+        let response = client.send(std::slice::from_ref(&url), protocol::DATABASE, Bytes::new());
+        let response = response.await?;
+        if response.status() != StatusCode::OK {
+            return Err(rejection(&collect(response).await?));
         }
-        let header = |name| number(reply.headers(), &name, 10).unwrap_or(0);
+        let header = |name| number(response.headers(), &name, 10).unwrap_or(0);
         let (term, needed_bytes) = (header(protocol::TERM), header(protocol::DATABASE_BYTES));
-        self.require_space(needed_bytes).map_err(Unhelpful::Local)?;
+        self.require_space(needed_bytes)
+            .map_err(PeerFailure::Local)?;
         let (settings, rebuild) = (&self.settings, rebuild.clone());
         let importer = Importer::replacing(
             self.disk.clone(),
             &settings.member_dir,
             settings.page_cache_bytes_max,
         );
-        let installed = read_blocking(BodyDataStream::new(reply.into_body()), move |input| {
+        let installed = read_blocking(BodyDataStream::new(response.into_body()), move |input| {
             let snapshot = StreamReader::open(input).map_err(failed)?;
             rebuild
                 .lock()
@@ -367,16 +368,16 @@ impl Repairer {
         }
     }
 
-    async fn replace(&self, reason: &str) -> Result<Option<Bootstrap>, Obstacle> {
+    async fn replace(&self, reason: &str) -> Result<Option<Bootstrap>, RepairError> {
         let (settings, others) = (&self.settings, self.others());
         let metadata = wal::metadata(&*self.disk, &settings.wal_dir).ok();
         let http = self.http();
         let find = async |url: String| {
-            let url = Url::parse(&url).map_err(Unhelpful::Failed)?;
+            let url = Url::parse(&url).map_err(PeerFailure::Failed)?;
             let asking = http.ask(&url, question("/members"), MEMBERS_BYTES_MAX);
-            let reply = tokio::time::timeout(MEMBERS_TIMEOUT, asking).await??;
-            let cluster_id = number(reply.headers(), &protocol::CLUSTER_ID, 16).unwrap_or(0);
-            let members: Vec<Member> = serde_json::from_slice(reply.body())?;
+            let response = tokio::time::timeout(MEMBERS_TIMEOUT, asking).await??;
+            let cluster_id = number(response.headers(), &protocol::CLUSTER_ID, 16).unwrap_or(0);
+            let members: Vec<Member> = serde_json::from_slice(response.body())?;
             let is_own = |member: &Member| {
                 let urls = BTreeSet::from_iter(&member.peer_urls);
                 let ids = (ClusterId(cluster_id), MemberId(member.id));
@@ -385,17 +386,17 @@ impl Repairer {
             };
             let own = members.iter().find(|it| is_own(it)).cloned();
             let own = own.ok_or_else(|| {
-                Unhelpful::Failed("it does not list this member with its peer URLs".to_owned())
+                PeerFailure::Failed("it does not list this member with its peer URLs".to_owned())
             })?;
             // Nothing is begun that cannot be finished.
-            let restore_id = known_restore_id(reply.headers());
+            let restore_id = known_restore_id(response.headers());
             let client = self.client((ClusterId(cluster_id), MemberId(own.id)), restore_id);
             match client
                 .ask(&[url.to_string()], protocol::HEALTH, Bytes::new())
                 .await?
             {
-                reply if reply.status() == StatusCode::OK => Ok((cluster_id, own, members)),
-                reply => Err(refusal(&reply)),
+                response if response.status() == StatusCode::OK => Ok((cluster_id, own, members)),
+                response => Err(rejection(&response)),
             }
         };
         let (cluster_id, own, members) = self.try_each(&others, find).await?;
@@ -406,7 +407,7 @@ impl Repairer {
         let voters = members.iter().filter(|it| !it.is_learner).count();
         if !own.is_learner && voters < 3 {
             let text = "Its removal needs its own vote: run etcd cluster recover on the other member, then add this one again";
-            return Err(StartError::Refused(text.to_owned()).into());
+            return Err(StartError::Rejected(text.to_owned()).into());
         }
         let database = store::locate(&*self.disk, &settings.member_dir);
         let used_bytes =
@@ -429,7 +430,7 @@ impl Repairer {
             ))
         })?;
         tracing::error!(
-            message_id = message_id::DISK_DAMAGED,
+            message_id = message_id::DISK_CORRUPT,
             error = without_remedy(reason),
             "replacing this member"
         );
@@ -439,7 +440,7 @@ impl Repairer {
     async fn continue_replacement(
         &self,
         replacement: Replacement,
-    ) -> Result<Option<Bootstrap>, Obstacle> {
+    ) -> Result<Option<Bootstrap>, RepairError> {
         let (old, new) = (MemberId(replacement.old_id), MemberId(replacement.new_id));
         let (cluster_id, settings) = (ClusterId(replacement.cluster_id), &self.settings);
         let is_set_aside =
@@ -453,11 +454,11 @@ impl Repairer {
         let body = Bytes::from(serde_json::to_vec(&replacement).map_err(failed)?);
         let ask =
             async |url: String| match client.ask(&[url], protocol::REPLACE, body.clone()).await? {
-                reply if reply.status() == StatusCode::OK => Ok((
-                    serde_json::from_slice(reply.body())?,
-                    known_restore_id(reply.headers()),
+                response if response.status() == StatusCode::OK => Ok((
+                    serde_json::from_slice(response.body())?,
+                    known_restore_id(response.headers()),
                 )),
-                reply => Err(refusal(&reply)),
+                response => Err(rejection(&response)),
             };
         let (members, restore_id) = self.try_each(&replacement.others, ask).await?;
         if !is_set_aside {
@@ -480,18 +481,19 @@ impl Repairer {
     fn record(&self, kind: RepairKind, details: &str) {
         let repairs = Repairs::open(self.disk.clone(), &self.settings.member_dir);
         repairs.repaired(kind, details);
-        repairs.update(|state| (state.database_damage, state.has_damaged_values) = (None, false));
+        repairs
+            .update(|state| (state.database_corruption, state.has_corrupt_values) = (None, false));
         repairs.save();
     }
 
     /// Tries the URLs in turn, again and again, until one helps.
-    async fn try_each<T, F: Future<Output = Result<T, Unhelpful>>>(
+    async fn try_each<T, F: Future<Output = Result<T, PeerFailure>>>(
         &self,
         urls: &[String],
         attempt: impl Fn(String) -> F,
-    ) -> Result<T, Obstacle> {
+    ) -> Result<T, RepairError> {
         if urls.is_empty() {
-            return Err(Obstacle::Alone);
+            return Err(RepairError::Alone);
         }
         let began = Instant::now();
         loop {
@@ -499,17 +501,17 @@ impl Repairer {
             for url in urls {
                 match attempt(url.clone()).await {
                     Ok(result) => return Ok(result),
-                    Err(Unhelpful::Unsupported) => {}
-                    Err(Unhelpful::Local(error)) => return Err(error.into()),
-                    Err(Unhelpful::Failed(error)) => errors.push(format!("{url}: {error}")),
+                    Err(PeerFailure::Unsupported) => {}
+                    Err(PeerFailure::Local(error)) => return Err(error.into()),
+                    Err(PeerFailure::Failed(error)) => errors.push(format!("{url}: {error}")),
                 }
             }
             if errors.is_empty() {
-                return Err(Obstacle::Unsupported);
+                return Err(RepairError::Unsupported);
             }
             let errors = errors.join("; ");
             if began.elapsed() >= ATTEMPTS_MAX {
-                return Err(Obstacle::Peers(errors));
+                return Err(RepairError::Peers(errors));
             }
             (self.status)(&format!("REPAIRING: waiting for another member ({errors})"));
             tokio::time::sleep(RETRY).await;
@@ -579,10 +581,10 @@ fn require_log(disk: &dyn Disk, wal_dir: &Path) -> Result<(), StartError> {
     )))
 }
 
-fn refusal(reply: &Response<Bytes>) -> Unhelpful {
-    match reply.status() {
-        StatusCode::NOT_FOUND => Unhelpful::Unsupported,
-        _ => Unhelpful::Failed(String::from_utf8_lossy(reply.body()).trim().to_owned()),
+fn rejection(response: &Response<Bytes>) -> PeerFailure {
+    match response.status() {
+        StatusCode::NOT_FOUND => PeerFailure::Unsupported,
+        _ => PeerFailure::Failed(String::from_utf8_lossy(response.body()).trim().to_owned()),
     }
 }
 
@@ -616,7 +618,7 @@ pub fn diagnose(
     };
     // A running member may delete a file while it is being read.
     let marked = match read().or_else(|_| read()) {
-        Err(StartError::Damaged(reason)) => {
+        Err(StartError::Corrupt(reason)) => {
             return Ok(Some((
                 RepairKind::Member,
                 without_remedy(&reason).to_owned(),
@@ -625,7 +627,7 @@ pub fn diagnose(
         marked => marked?,
     };
     let known = RepairState::load(&*disk, member_dir);
-    let damage = match database.and_then(|it| it.damaged()) {
+    let corruption = match database.and_then(|it| it.corrupt()) {
         Ok(rows) => match rows.first() {
             Some(row) => Some(format!(
                 "damaged values: {}; the first is that of key {:?} at revision {}",
@@ -633,19 +635,19 @@ pub fn diagnose(
                 shown_key(&row.key),
                 row.revision.main
             )),
-            None if known.database_damage.is_some() => known.database_damage,
+            None if known.database_corruption.is_some() => known.database_corruption,
             None => (applied < marked && !store::received_path(&path).exists())
                 .then(|| "the database is older than the log".to_owned()),
         },
-        Err(StoreError::InUse(_)) => known.database_damage.or(known
-            .has_damaged_values
+        Err(StoreError::InUse(_)) => known.database_corruption.or(known
+            .has_corrupt_values
             .then(|| "values are damaged".to_owned())),
         Err(error @ (StoreError::Damaged { .. } | StoreError::Missing(_))) => {
             Some(error.to_string())
         }
         Err(error) => return Err(failed(error)),
     };
-    Ok(damage.map(|reason| (RepairKind::Database, without_remedy(&reason).to_owned())))
+    Ok(corruption.map(|reason| (RepairKind::Database, without_remedy(&reason).to_owned())))
 }
 
 /// Whether the others have a quorum without a member, and whether one of them can help with its repair.
@@ -659,6 +661,6 @@ pub async fn others_can_repair(
         (metadata.cluster_id, metadata.node_id),
         metadata.restore_id,
     );
-    let others = client.others_have_quorum(&stored.membership, |_| true, |it| !it.is_damaged);
+    let others = client.others_have_quorum(&stored.membership, |_| true, |it| !it.is_corrupt);
     others.await
 }

@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::node::error::{Failure, NodeError};
 use crate::node::handle::NodeHandle;
-use crate::node::messages::{ApplyInput, Then};
+use crate::node::messages::{AfterCheckpoint, ApplyInput};
 use crate::node::repair::protocol::RepairClient;
 use crate::node::repair::scrub;
 use crate::node::repair::state::{RepairKind, RepairState, now, suffix};
@@ -23,7 +23,7 @@ use etcd_core::machine::{Command, Fatal};
 use etcd_core::mvcc::MvccError;
 use etcd_platform::logging::{GoDuration, message_id};
 use etcd_storage::store::{StoreError, shown_key};
-use etcd_storage::wal::{DamagedSegment, Wal};
+use etcd_storage::wal::{CorruptSegment, Wal};
 
 /// Pauses between attempts to repair what is still damaged.
 const RETRY_MIN: Duration = Duration::from_secs(1);
@@ -37,19 +37,19 @@ const RETIRE_ATTEMPTS: u32 = 100;
 const RETIRE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Ends when it has stopped the member.
-pub(crate) async fn keep(node: NodeHandle, failures: mpsc::UnboundedSender<Failure>) {
+pub(crate) async fn run(node: NodeHandle, failures: mpsc::UnboundedSender<Failure>) {
     let (shared, repairs) = (&node.shared, &node.shared.repairs);
     let (mut retry_at, mut pause) = (Instant::now(), RETRY_MIN);
     loop {
         let _ = timeout(pause, repairs.changed.notified()).await;
-        if let Some(damage) = fatal_damage(shared, None) {
-            return drop(failures.send(Failure::new("database", damage)));
+        if let Some(corruption) = fatal_corruption(shared, None) {
+            return drop(failures.send(Failure::new("database", corruption)));
         }
         let is_due = Instant::now() >= retry_at;
         // Errors mean that the member is stopping or overloaded.
         let _ = repair_values(&node, is_due).await;
-        let has_log_damage = repairs.state().log_damage.is_some() && is_enabled(shared);
-        if is_due && (repairs.is_log_suspect.swap(false, Ordering::Relaxed) || has_log_damage) {
+        let has_log_corruption = repairs.state().log_corruption.is_some() && is_enabled(shared);
+        if is_due && (repairs.is_log_suspect.swap(false, Ordering::Relaxed) || has_log_corruption) {
             // A running scrub checks the log as well.
             match repairs.scrubbing.try_lock() {
                 Ok(_scrubbing) => drop(awaited(&node, repair_log(&node)).await),
@@ -61,9 +61,9 @@ pub(crate) async fn keep(node: NodeHandle, failures: mpsc::UnboundedSender<Failu
         }
         save(&node).await;
         let state = repairs.state();
-        let is_damaged =
-            state.has_damaged_values || state.database_damage.or(state.log_damage).is_some();
-        if !is_damaged {
+        let is_corrupt = state.has_corrupt_values
+            || state.database_corruption.or(state.log_corruption).is_some();
+        if !is_corrupt {
             pause = RETRY_MIN;
             retry_at = Instant::now();
         } else if is_due {
@@ -88,7 +88,7 @@ fn is_enabled(shared: &Shared) -> bool {
 
 /// If the database is unusable because of damage, or a thread has failed with `error` because of that, requests a rebuild and
 /// returns the message. Blocks.
-pub(crate) fn fatal_damage(shared: &Shared, error: Option<&BoxError>) -> Option<String> {
+pub(crate) fn fatal_corruption(shared: &Shared, error: Option<&BoxError>) -> Option<String> {
     let reason = match (
         shared.reader.failure(),
         error.and_then(|it| it.downcast_ref()),
@@ -103,7 +103,7 @@ pub(crate) fn fatal_damage(shared: &Shared, error: Option<&BoxError>) -> Option<
     };
     shared
         .repairs
-        .update(|state| state.database_damage = Some(reason.clone()));
+        .update(|state| state.database_corruption = Some(reason.clone()));
     shared.repairs.save();
     if let Err(error) = shared.repairs.request_rebuild(&reason) {
         tracing::warn!(%error, "failed to request a rebuild of the database");
@@ -114,17 +114,17 @@ pub(crate) fn fatal_damage(shared: &Shared, error: Option<&BoxError>) -> Option<
 /// Writes the copies of damaged values. `retry`: first looks for those that are missing.
 async fn repair_values(node: &NodeHandle, retry: bool) -> Result<(), NodeError> {
     let shared = &node.shared;
-    if retry && is_enabled(shared) && shared.damage.count() > 0 {
-        let (values, damage) = (shared.values.clone(), shared.damage.clone());
+    if retry && is_enabled(shared) && shared.corruption.count() > 0 {
+        let (values, corruption) = (shared.values.clone(), shared.corruption.clone());
         let (done, ended) = oneshot::channel::<()>();
         // Not on a thread of the runtime, which would not wait for slow members.
         let _ = std::thread::Builder::new()
             .name("repair".to_owned())
             .spawn(move || {
-                for (revision, _) in damage.records() {
+                for (revision, _) in corruption.records() {
                     match values.record(revision) {
-                        Ok(Some(record)) => damage.offer(revision, record),
-                        Ok(None) => damage.forget(&[revision]),
+                        Ok(Some(record)) => corruption.offer(revision, record),
+                        Ok(None) => corruption.forget(&[revision]),
                         Err(_) => {}
                     }
                 }
@@ -132,10 +132,10 @@ async fn repair_values(node: &NodeHandle, retry: bool) -> Result<(), NodeError> 
             });
         let _ = ended.await;
     }
-    if shared.damage.has_copies() {
+    if shared.corruption.has_copies() {
         node.with_store(|_| {}).await?;
     }
-    for (revision, key) in shared.damage.take_repaired() {
+    for (revision, key) in shared.corruption.take_repaired() {
         let details = format!(
             "rewrote key {:?} at revision {}",
             shown_key(&key),
@@ -143,11 +143,11 @@ async fn repair_values(node: &NodeHandle, retry: bool) -> Result<(), NodeError> 
         );
         shared.repairs.repaired(RepairKind::Value, &details);
     }
-    let has_damaged_values = shared.damage.count() > 0;
+    let has_corrupt_values = shared.corruption.count() > 0;
     shared.repairs.update(|state| {
         // What an earlier run has found is only known again after a scrub.
-        let is_unknown = state.has_damaged_values && !shared.repairs.is_current();
-        state.has_damaged_values = has_damaged_values || is_unknown;
+        let is_unknown = state.has_corrupt_values && !shared.repairs.is_current();
+        state.has_corrupt_values = has_corrupt_values || is_unknown;
     });
     Ok(())
 }
@@ -157,28 +157,28 @@ async fn repair_values(node: &NodeHandle, retry: bool) -> Result<(), NodeError> 
 async fn repair_log(node: &NodeHandle) -> Result<u64, BoxError> {
     let repairs = &node.shared.repairs;
     loop {
-        let (bytes, damaged) = scrub::log(node).await?;
-        let reason = damaged.as_ref().map(|damaged| damaged.reason.clone());
-        let is_new = repairs.state().log_damage != reason;
-        repairs.update(|state| state.log_damage = reason);
-        let Some(damaged) = damaged else {
+        let (bytes, corrupt) = scrub::log(node).await?;
+        let reason = corrupt.as_ref().map(|corrupt| corrupt.reason.clone());
+        let is_new = repairs.state().log_corruption != reason;
+        repairs.update(|state| state.log_corruption = reason);
+        let Some(corrupt) = corrupt else {
             return Ok(bytes);
         };
         if is_new {
             tracing::error!(
-                message_id = message_id::DISK_DAMAGED,
-                error = damaged.reason,
+                message_id = message_id::DISK_CORRUPT,
+                error = corrupt.reason,
                 "the write-ahead log is damaged"
             );
             // Also without repairs, so that archivers can read what follows.
             node.with_wal(Wal::rotate).await?;
         }
-        if !is_enabled(&node.shared) || !retire(node, Some(damaged.clone())).await? {
+        if !is_enabled(&node.shared) || !retire(node, Some(corrupt.clone())).await? {
             return Ok(bytes);
         }
         repairs.repaired(
             RepairKind::Wal,
-            &format!("{}; it is no longer needed", damaged.reason),
+            &format!("{}; it is no longer needed", corrupt.reason),
         );
     }
 }
@@ -186,7 +186,7 @@ async fn repair_log(node: &NodeHandle) -> Result<u64, BoxError> {
 /// Makes the segments before the current one unnecessary, and removes them as [`Wal::retire`] does. Needs a quorum.
 pub(crate) async fn retire(
     node: &NodeHandle,
-    damaged: Option<DamagedSegment>,
+    corrupt: Option<CorruptSegment>,
 ) -> Result<bool, NodeError> {
     // Any entry will do: the snapshot record must be for one in the current segment.
     let entry = Command::Alarm(AlarmRequest::default());
@@ -194,12 +194,12 @@ pub(crate) async fn retire(
         return Ok(false);
     }
     let index = node.status().applied_index;
-    node.send_apply(ApplyInput::Checkpoint(Then::Mark))?;
+    node.send_apply(ApplyInput::Checkpoint(AfterCheckpoint::Mark))?;
     for _ in 0..RETIRE_ATTEMPTS {
         sleep(RETIRE_INTERVAL).await;
-        let damaged = damaged.clone();
+        let corrupt = corrupt.clone();
         let retired = node.with_wal(move |wal| match wal.snapshot_index() >= index {
-            true => wal.retire(damaged.as_ref().zip(Some(&*suffix()))).map(Some),
+            true => wal.retire(corrupt.as_ref().zip(Some(&*suffix()))).map(Some),
             false => Ok(None),
         });
         if let Some(is_retired) = retired.await? {
@@ -213,7 +213,7 @@ pub(crate) async fn retire(
 async fn stop_for_rebuild(node: &NodeHandle) -> Option<Failure> {
     let (shared, state) = (node.shared.clone(), node.shared.repairs.state());
     let reason = state
-        .database_damage
+        .database_corruption
         .clone()
         .filter(|_| is_enabled(&shared))?;
     let has_tried = state
@@ -225,7 +225,7 @@ async fn stop_for_rebuild(node: &NodeHandle) -> Option<Failure> {
     let (client, membership) = (node.repair_client(), node.view().membership.clone());
     let is_connected = |id| shared.peers.connected_since(id).is_some();
     let others = client.others_have_quorum(&membership, is_connected, |it| {
-        !it.is_damaged && !it.is_full
+        !it.is_corrupt && !it.is_full
     });
     if others.await != (true, true) {
         return None;
@@ -272,7 +272,7 @@ pub(crate) async fn scrub_periodically(node: NodeHandle, interval: Duration) {
     let age = state
         .scrubbed_at
         .map(|at| Duration::from_secs(now().abs_diff(at)));
-    let mut pause = match state.has_damaged_values || state.database_damage.is_some() {
+    let mut pause = match state.has_corrupt_values || state.database_corruption.is_some() {
         true => START_PAUSE.min(interval),
         false => age.map_or(first, |age| interval.saturating_sub(age).max(first)),
     };
@@ -291,15 +291,15 @@ async fn scrub(node: &NodeHandle) -> Result<ScrubResponse, BoxError> {
     let (began, repairs_before) = (Instant::now(), repairs.count.load(Ordering::Relaxed));
     let scrubbed = async {
         let wal_bytes = repair_log(node).await?;
-        let (database_bytes, damage) = scrub::database(node).await?;
-        if let Some(error) = damage.as_deref() {
+        let (database_bytes, corruption) = scrub::database(node).await?;
+        if let Some(error) = corruption.as_deref() {
             tracing::error!(
-                message_id = message_id::DISK_DAMAGED,
+                message_id = message_id::DISK_CORRUPT,
                 error,
                 "the database is damaged"
             );
         }
-        repairs.scrubbed(damage);
+        repairs.scrubbed(corruption);
         repair_values(node, true).await?;
         Ok::<_, BoxError>((database_bytes, wal_bytes))
     };
@@ -309,7 +309,7 @@ async fn scrub(node: &NodeHandle) -> Result<ScrubResponse, BoxError> {
     save(node).await;
     repairs.changed.notify_one();
     let state = repairs.state();
-    let values = node.shared.damage.records().into_iter();
+    let values = node.shared.corruption.records().into_iter();
     let values =
         values.map(|(revision, key)| StoreError::DamagedRecord { revision, key }.to_string());
     let response = ScrubResponse {
@@ -317,7 +317,7 @@ async fn scrub(node: &NodeHandle) -> Result<ScrubResponse, BoxError> {
         database_bytes,
         wal_bytes,
         repairs: repairs.count.load(Ordering::Relaxed) - repairs_before,
-        damage: [state.database_damage, state.log_damage]
+        damage: [state.database_corruption, state.log_corruption]
             .into_iter()
             .flatten()
             .chain(values)

@@ -41,7 +41,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 #[serde(default)]
 pub(crate) struct DiskHealth {
     pub(crate) is_full: bool,
-    pub(crate) is_damaged: bool,
+    pub(crate) is_corrupt: bool,
     /// False for members that know none of these requests.
     pub(crate) can_repair: bool,
 }
@@ -134,13 +134,13 @@ impl RepairClient {
             .filter(|it| wanted(MemberId(it.id)))
             .map(async |member| {
                 let asking = self.ask(&member.peer_urls, HEALTH, Bytes::new());
-                let reply = tokio::time::timeout(HEALTH_TIMEOUT, asking)
+                let response = tokio::time::timeout(HEALTH_TIMEOUT, asking)
                     .await
                     .ok()?
                     .ok()?;
-                match reply.status() {
+                match response.status() {
                     StatusCode::NOT_FOUND => Some(DiskHealth::default()),
-                    _ => serde_json::from_slice(reply.body()).ok(),
+                    _ => serde_json::from_slice(response.body()).ok(),
                 }
             });
         let mut healths: Vec<_> = join_all(asked).await.into_iter().flatten().collect();

@@ -31,7 +31,7 @@ pub struct Rebuild {
 pub(crate) fn log_start(disk: &dyn Disk, dir: &Path) -> Result<WalSnapshot, StartError> {
     let missing = || {
         let dir = dir.display();
-        StartError::Damaged(format!(
+        StartError::Corrupt(format!(
             "log files are missing in {dir}: restore them, or {REBUILD}"
         ))
     };
@@ -42,7 +42,7 @@ pub(crate) fn log_start(disk: &dyn Disk, dir: &Path) -> Result<WalSnapshot, Star
 }
 
 impl Rebuild {
-    /// Fails with [`StartError::Damaged`] unless the log is intact.
+    /// Fails with [`StartError::Corrupt`] unless the log is intact.
     pub fn begin(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Self, StartError> {
         let at = log_start(&**disk, &settings.wal_dir)?;
         let (wal, log) = Wal::open(disk.clone(), &settings.wal_dir, &at, settings.wal_options())?;

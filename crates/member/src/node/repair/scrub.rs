@@ -9,7 +9,7 @@ use crate::node::settings::AutoRepair;
 use etcd_base::disk::RealDisk;
 use etcd_base::types::BoxError;
 use etcd_storage::store::{Store, StoreError, TreeScrub, database_path};
-use etcd_storage::wal::DamagedSegment;
+use etcd_storage::wal::CorruptSegment;
 
 /// How long a view of the database is kept: the file grows meanwhile.
 const VIEW_MAX: Duration = Duration::from_secs(2);
@@ -19,9 +19,9 @@ const BACKGROUND_PAUSES: u32 = 19;
 const AWAITED_PAUSES: u32 = 1;
 
 #[derive(Clone, Copy)]
-struct Pace<'a>(&'a NodeHandle);
+struct Throttle<'a>(&'a NodeHandle);
 
-impl Pace<'_> {
+impl Throttle<'_> {
     /// Runs a step on a blocking thread, and pauses.
     async fn step<S: Send + 'static, R: Send + 'static>(
         self,
@@ -63,7 +63,7 @@ pub(super) async fn database(node: &NodeHandle) -> Result<(u64, Option<String>),
             Ok(view) => {
                 let (began, mut state) = (Instant::now(), (scrub, view));
                 while matches!(outcome, Ok(false)) && began.elapsed() < VIEW_MAX {
-                    (state, outcome) = Pace(node)
+                    (state, outcome) = Throttle(node)
                         .step(state, |(scrub, view)| scrub.step(view))
                         .await?;
                     failures *= u32::from(outcome.is_err());
@@ -88,7 +88,7 @@ async fn blocks(node: &NodeHandle) -> Result<(), BoxError> {
     let mut scrub = node.with_store(|store| store.scrub_blocks()).await??;
     loop {
         let (is_suspect, rewritten);
-        (scrub, is_suspect) = Pace(node).step(scrub, |scrub| scrub.step()).await?;
+        (scrub, is_suspect) = Throttle(node).step(scrub, |scrub| scrub.step()).await?;
         match is_suspect? {
             None => return Ok(()),
             Some(false) => continue,
@@ -105,18 +105,18 @@ async fn blocks(node: &NodeHandle) -> Result<(), BoxError> {
 }
 
 /// Returns the number of bytes verified, and the first damaged segment.
-pub(super) async fn log(node: &NodeHandle) -> Result<(u64, Option<DamagedSegment>), BoxError> {
+pub(super) async fn log(node: &NodeHandle) -> Result<(u64, Option<CorruptSegment>), BoxError> {
     let mut suspected = None;
     loop {
-        let (mut scrub, mut damaged) = (node.with_wal(|wal| Ok(wal.scrub())).await??, Ok(None));
-        while !scrub.is_finished() && damaged.is_ok() {
-            (scrub, damaged) = Pace(node).step(scrub, |scrub| scrub.step()).await?;
+        let (mut scrub, mut corrupt) = (node.with_wal(|wal| Ok(wal.scrub())).await??, Ok(None));
+        while !scrub.is_finished() && corrupt.is_ok() {
+            (scrub, corrupt) = Throttle(node).step(scrub, |scrub| scrub.step()).await?;
         }
         // A segment may have been purged in the meantime, so only damage that is found twice counts.
-        let damaged = damaged?;
-        if damaged.is_none() || damaged == suspected {
-            return Ok((scrub.bytes, damaged));
+        let corrupt = corrupt?;
+        if corrupt.is_none() || corrupt == suspected {
+            return Ok((scrub.bytes, corrupt));
         }
-        suspected = damaged;
+        suspected = corrupt;
     }
 }

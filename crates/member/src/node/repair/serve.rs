@@ -15,12 +15,12 @@ use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::types::{BoxError, MemberId, Revision};
 use etcd_core::membership::{ConfigurationChange, Member};
 use etcd_peer::{RESTORE_ID, has_same_data, restore_id_header};
-use etcd_platform::net::reply::{JSON, Reply, error, not_found, ok};
+use etcd_platform::net::response::{HttpResponse, JSON, error, not_found, ok};
 
 const BINARY: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
 impl NodeHandle {
-    pub async fn serve_repair(&self, request: Request<Bytes>) -> Reply {
+    pub async fn serve_repair(&self, request: Request<Bytes>) -> HttpResponse {
         let (identity, headers) = (self.identity(), request.headers());
         if number(headers, &protocol::CLUSTER_ID, 16) != Some(identity.cluster_id.0) {
             return error(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch");
@@ -48,16 +48,16 @@ impl NodeHandle {
         served.unwrap_or_else(|reason| error(StatusCode::SERVICE_UNAVAILABLE, reason))
     }
 
-    fn disk_health(&self) -> Result<Reply, BoxError> {
+    fn disk_health(&self) -> Result<HttpResponse, BoxError> {
         let health = DiskHealth {
             is_full: self.shared.disk_space.state().is_full,
-            is_damaged: self.shared.repairs.state().database_damage.is_some(),
+            is_corrupt: self.shared.repairs.state().database_corruption.is_some(),
             can_repair: true,
         };
         Ok(ok(JSON, serde_json::to_vec(&health)?))
     }
 
-    async fn record(&self, revision: Revision) -> Result<Reply, BoxError> {
+    async fn record(&self, revision: Revision) -> Result<HttpResponse, BoxError> {
         let shared = self.shared.clone();
         let read = move || match shared.values.remembered(revision) {
             Some(record) => Ok(Some(record)),
@@ -69,19 +69,19 @@ impl NodeHandle {
         Ok(ok(BINARY, [&crc[..], &record].concat()))
     }
 
-    async fn database(&self) -> Result<Reply, BoxError> {
+    async fn database(&self) -> Result<HttpResponse, BoxError> {
         let prepared = snapshot_sender::prepare(self, true).await?;
         // Afterwards, so that it is at least the term in which the snapshot was committed.
         let term = self.replication().await?.term;
         let body = StreamBody::new(prepared.into_stream().map_ok(Frame::data));
-        let mut reply = ok(BINARY, "").map(|_| body.boxed_unsync());
-        let headers = reply.headers_mut();
+        let mut response = ok(BINARY, "").map(|_| body.boxed_unsync());
+        let headers = response.headers_mut();
         headers.insert(protocol::TERM, term.into());
         headers.insert(protocol::DATABASE_BYTES, self.view().size_bytes.into());
-        Ok(reply)
+        Ok(response)
     }
 
-    async fn replace(&self, body: &[u8]) -> Result<Reply, BoxError> {
+    async fn replace(&self, body: &[u8]) -> Result<HttpResponse, BoxError> {
         let asked: Replacement = serde_json::from_slice(body)?;
         let (old, new) = (MemberId(asked.old_id), MemberId(asked.new_id));
         let confirmed = self.read_index_from_raft().await;
@@ -124,10 +124,10 @@ impl NodeHandle {
                 .await;
         }
         let members: Vec<_> = self.view().membership.members().cloned().collect();
-        let mut reply = ok(JSON, serde_json::to_vec(&members)?);
+        let mut response = ok(JSON, serde_json::to_vec(&members)?);
         let restore_id = restore_id_header(self.identity().restore_id);
-        reply.headers_mut().insert(RESTORE_ID, restore_id);
-        Ok(reply)
+        response.headers_mut().insert(RESTORE_ID, restore_id);
+        Ok(response)
     }
 }
 

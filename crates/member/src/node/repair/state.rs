@@ -63,13 +63,13 @@ pub struct RepairState {
     /// When the member last stopped in order to rebuild its database.
     pub stopped_at: Option<i64>,
     /// Unrepaired damage to the database, other than to values.
-    pub database_damage: Option<String>,
-    pub has_damaged_values: bool,
+    pub database_corruption: Option<String>,
+    pub has_corrupt_values: bool,
     /// A NOSPACE alarm is active because of this member's disk.
     pub has_disk_alarm: bool,
     /// Unrepaired damage to the log. Each start checks the log anew.
     #[serde(skip)]
-    pub log_damage: Option<String>,
+    pub log_corruption: Option<String>,
 }
 
 impl RepairState {
@@ -127,7 +127,7 @@ impl Repairs {
             disk,
             member_dir: member_dir.to_owned(),
             saved: state.clone().into(),
-            is_current: (!state.has_damaged_values && state.database_damage.is_none()).into(),
+            is_current: (!state.has_corrupt_values && state.database_corruption.is_none()).into(),
             waiting: AtomicU64::default(),
             state: state.into(),
             changed: Notify::new(),
@@ -155,9 +155,9 @@ impl Repairs {
     }
 
     /// Records the end of a scrub.
-    pub(crate) fn scrubbed(&self, database_damage: Option<String>) {
+    pub(crate) fn scrubbed(&self, database_corruption: Option<String>) {
         self.update(|state| {
-            (state.scrubbed_at, state.database_damage) = (Some(now()), database_damage)
+            (state.scrubbed_at, state.database_corruption) = (Some(now()), database_corruption)
         });
         self.is_current.store(true, Ordering::Relaxed);
     }
@@ -220,14 +220,14 @@ fn publish(state: &RepairState) {
         metrics.last_repair.with(&[kind.name()]).set(at);
         metrics.repairs.with(&[kind.name()]).add(0);
     }
-    for (file, damage) in [
-        ("database", &state.database_damage),
-        ("wal", &state.log_damage),
+    for (file, corruption) in [
+        ("database", &state.database_corruption),
+        ("wal", &state.log_corruption),
     ] {
         metrics
-            .damaged_files
+            .corrupt_files
             .with(&[file])
-            .set(damage.is_some().into());
+            .set(corruption.is_some().into());
     }
 }
 

@@ -21,7 +21,7 @@ use crate::node::settings::{AutoRepair, Identity, Settings};
 use crate::node::threads::apply::status::ApplyStatus;
 use etcd_base::types::Revision;
 use etcd_platform::net::{HttpClient, HttpOptions};
-use etcd_storage::store::{DamageHandler, RevisionRow, is_record_of, shown_key};
+use etcd_storage::store::{CorruptionHandler, RevisionRow, is_record_of, shown_key};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The runtime also carries raft's messages, so its threads wait much less than an election timeout.
@@ -77,7 +77,7 @@ impl ValueFetcher {
     }
 }
 
-impl DamageHandler for ValueFetcher {
+impl CorruptionHandler for ValueFetcher {
     fn fetch(&self, row: &RevisionRow) -> Option<Bytes> {
         let membership = self.published.upgrade()?.load().membership.clone();
         let others = membership.members().filter(|member| member.id != self.own);
@@ -131,11 +131,11 @@ async fn ask(
     let mut asked: FuturesUnordered<_> = asked.collect();
     let mut deadline = tokio::time::Instant::now() + timeout;
     let (mut copies, mut is_served) = (Vec::new(), false);
-    while let Ok(Some(reply)) = timeout_at(deadline, asked.next()).await {
-        let Ok(reply) = reply else { continue };
-        is_served |= reply.status() != StatusCode::NOT_FOUND;
-        let is_ok = reply.status() == StatusCode::OK;
-        if let Some(copy) = verified(reply.into_body()).filter(|_| is_ok) {
+    while let Ok(Some(response)) = timeout_at(deadline, asked.next()).await {
+        let Ok(response) = response else { continue };
+        is_served |= response.status() != StatusCode::NOT_FOUND;
+        let is_ok = response.status() == StatusCode::OK;
+        if let Some(copy) = verified(response.into_body()).filter(|_| is_ok) {
             copies.push(copy);
             deadline = deadline.min(tokio::time::Instant::now() + OTHERS_TIMEOUT);
         }

@@ -89,16 +89,16 @@ fn append_committed(
 }
 
 /// The initial members, according to the first entries of the log.
-pub(crate) fn founders(entries: &[Entry]) -> Membership {
+pub(crate) fn initial_members(entries: &[Entry]) -> Membership {
     let is_new_cluster = |entry: &&Entry| {
         entry.entry_type() == EntryType::EntryConfChange && entry.term == BOOTSTRAP_TERM
     };
     let changes = entries.iter().take_while(is_new_cluster);
-    let founder = |entry: &Entry| match ConfigurationChange::decode(&entry.data) {
+    let initial_member = |entry: &Entry| match ConfigurationChange::decode(&entry.data) {
         Ok((_, ConfigurationChange::Add(member))) => Some(member),
         _ => None,
     };
-    changes.filter_map(founder).collect()
+    changes.filter_map(initial_member).collect()
 }
 
 /// The error for the data of a removed member. Its ID cannot be used again, not even with `--force-new-cluster`.
@@ -222,7 +222,7 @@ mod tests {
         };
         assert_eq!(restored.hard_state, state);
         let everybody: Membership = members(3).into_iter().collect();
-        assert_eq!(founders(&restored.entries), everybody);
+        assert_eq!(initial_members(&restored.entries), everybody);
         assert_eq!(opened.known_members, everybody);
         drop(opened);
         assert!(is_begun(&disk));
@@ -319,8 +319,8 @@ mod tests {
         };
         for is_applied in [false, true] {
             let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
-            let founding = Bootstrap::new_cluster(MemberId(2), members(3));
-            let mut opened = begin(&disk, Some(founding)).unwrap();
+            let new_cluster = Bootstrap::new_cluster(MemberId(2), members(3));
+            let mut opened = begin(&disk, Some(new_cluster)).unwrap();
             let change = ConfigurationChange::Remove(MemberId(2));
             let removal = Entry {
                 entry_type: EntryType::EntryConfChange as i32,
@@ -335,18 +335,18 @@ mod tests {
                 .unwrap();
             opened.wal.sync().unwrap();
             if is_applied {
-                let founding = opened.restored.entries.iter();
-                for entry in founding.chain([&removal]) {
+                let new_cluster = opened.restored.entries.iter();
+                for entry in new_cluster.chain([&removal]) {
                     opened.state.machine.apply(entry, None).unwrap();
                 }
                 let checkpoint = opened.state.machine.take_checkpoint();
                 opened.store.write(&checkpoint).unwrap();
             }
             drop(opened);
-            let refused = open(&disk, &forced).map(drop).unwrap_err();
+            let rejected = open(&disk, &forced).map(drop).unwrap_err();
             assert!(
-                matches!(refused, StartError::Excluded(Exclusion::Removed(_))),
-                "{refused}"
+                matches!(rejected, StartError::Excluded(Exclusion::Removed(_))),
+                "{rejected}"
             );
             // Without the option, the log is applied first.
             assert_eq!(begin(&disk, None).is_err(), is_applied);
@@ -358,8 +358,8 @@ mod tests {
     fn a_member_that_lacks_files_is_replaced() {
         for lost in ["/data/member/wal", "/data/member/snap/db"] {
             let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
-            let founding = Bootstrap::new_cluster(MemberId(2), members(3));
-            let mut opened = begin(&disk, Some(founding)).unwrap();
+            let new_cluster = Bootstrap::new_cluster(MemberId(2), members(3));
+            let mut opened = begin(&disk, Some(new_cluster)).unwrap();
             for entry in &opened.restored.entries {
                 opened.state.machine.apply(entry, None).unwrap();
             }
@@ -372,8 +372,8 @@ mod tests {
                 true => disk.remove_file(Path::new(lost)).unwrap(),
                 false => disk.remove_dir_all(Path::new(lost)).unwrap(),
             }
-            let refused = begin(&disk, None).map(drop).unwrap_err().to_string();
-            assert!(refused.contains("etcdctl member replace"), "{refused}");
+            let rejected = begin(&disk, None).map(drop).unwrap_err().to_string();
+            assert!(rejected.contains("etcdctl member replace"), "{rejected}");
         }
     }
 }

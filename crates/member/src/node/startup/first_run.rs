@@ -19,9 +19,9 @@ use etcd_peer as peer;
 use etcd_platform::net::{HttpClient, Url};
 
 /// How long the others are waited for. They may start later.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum size of a response.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Refuses a restored member if another one goes on from other data, or has seen this one run. Blocks.
 pub(crate) fn check(
@@ -41,9 +41,9 @@ pub(crate) fn check(
     }
     let http = HttpClient::new(settings.http.clone());
     let asked = urls.iter().map(|url| async {
-        let asked = http.ask(url, peer::question("/members"), ANSWER_BYTES_MAX);
-        let answer = tokio::time::timeout(PATIENCE, asked).await.ok()?.ok()?;
-        goes_on_without(own, &answer).then(|| url.to_string())
+        let asked = http.ask(url, peer::question("/members"), RESPONSE_BYTES_MAX);
+        let response = tokio::time::timeout(TIMEOUT, asked).await.ok()?.ok()?;
+        has_diverged_from(own, &response).then(|| url.to_string())
     });
     let asked = join_all(asked);
     // The caller may be a task, which must not block on another one.
@@ -55,8 +55,8 @@ pub(crate) fn check(
         };
         scope.spawn(ask).join()
     });
-    let answers = asking.map_err(|_| failed("failed to query the other members"))?;
-    match answers.map_err(failed)?.into_iter().flatten().next() {
+    let responses = asking.map_err(|_| failed("failed to query the other members"))?;
+    match responses.map_err(failed)?.into_iter().flatten().next() {
         None => Ok(()),
         Some(url) => Err(StartError::Excluded(Exclusion::Diverged {
             cause: format!(
@@ -69,12 +69,12 @@ pub(crate) fn check(
 }
 
 /// Whether another member's response to `/members` shows that the cluster does not need this data.
-fn goes_on_without(own: &Identity, answer: &Response<impl AsRef<[u8]>>) -> bool {
-    let cluster = answer.headers().get("x-etcd-cluster-id");
+fn has_diverged_from(own: &Identity, response: &Response<impl AsRef<[u8]>>) -> bool {
+    let cluster = response.headers().get("x-etcd-cluster-id");
     if cluster.is_none_or(|id| id.as_bytes() != own.cluster_id.to_string().as_bytes()) {
         return false;
     }
-    let members: Vec<Member> = serde_json::from_slice(answer.body().as_ref()).unwrap_or_default();
+    let members: Vec<Member> = serde_json::from_slice(response.body().as_ref()).unwrap_or_default();
     let has_run = |member: &Member| MemberId(member.id) == own.member_id && member.is_published();
-    members.iter().any(has_run) || peer::has_other_data(own.restore_id, answer.headers())
+    members.iter().any(has_run) || peer::has_other_data(own.restore_id, response.headers())
 }

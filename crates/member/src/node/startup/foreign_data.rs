@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::node::error::{StartError, failed};
-use crate::node::startup::take_over::find;
+use crate::node::startup::migration::find;
 use etcd_base::disk::Disk;
 use etcd_storage::store::{Mark, Store};
 
@@ -12,7 +12,7 @@ const OTHER_PACKAGES_DIRECTORIES: [&str; 2] = ["default", "default.etcd"];
 
 /// Refuses to start a new member on top of or next to data that is not from a member of this etcd: migrating it
 /// requires a tool, not a guess.
-pub fn refuse_others_data(disk: &dyn Disk, member_dir: &Path) -> Result<(), StartError> {
+pub fn reject_foreign_data(disk: &dyn Disk, member_dir: &Path) -> Result<(), StartError> {
     let data_dir = member_dir.parent().unwrap_or(member_dir);
     let beside = OTHER_PACKAGES_DIRECTORIES.map(|name| data_dir.join(name).join("member"));
     for other in std::iter::once(member_dir).chain(beside.iter().map(|path| &**path)) {
@@ -42,7 +42,7 @@ pub fn refuse_others_data(disk: &dyn Disk, member_dir: &Path) -> Result<(), Star
                 directory = other.parent().unwrap_or(other).display(),
             ),
         };
-        return Err(StartError::Refused(reason));
+        return Err(StartError::Rejected(reason));
     }
     Ok(())
 }
@@ -63,10 +63,10 @@ mod tests {
             let disk = SimulatedDisk::new();
             let path = Path::new(at.unwrap_or_default()).join("snap/db");
             disk.put(&path, &[7; 4096]).unwrap();
-            let refused = refuse_others_data(&disk, own).err();
-            let refused = refused.map(|error| error.to_string());
-            assert_eq!(refused.is_some(), text.is_some(), "{refused:?}");
-            assert!(text.is_none_or(|text| refused.unwrap_or_default().contains(text)));
+            let rejected = reject_foreign_data(&disk, own).err();
+            let rejected = rejected.map(|error| error.to_string());
+            assert_eq!(rejected.is_some(), text.is_some(), "{rejected:?}");
+            assert!(text.is_none_or(|text| rejected.unwrap_or_default().contains(text)));
         }
     }
 }

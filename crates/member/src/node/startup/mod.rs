@@ -4,7 +4,7 @@ pub(crate) mod bootstrap;
 pub(crate) mod first_run;
 pub(crate) mod foreign_data;
 pub(crate) mod lines;
+pub(crate) mod migration;
 pub(crate) mod open;
 pub(crate) mod start;
 pub(crate) mod state;
-pub(crate) mod take_over;

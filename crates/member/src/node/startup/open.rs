@@ -11,11 +11,13 @@ use std::time::Instant;
 
 use crate::node::error::{StartError, failed};
 use crate::node::settings::{Identity, Settings};
-use crate::node::startup::bootstrap::{BOOTSTRAP_TERM, force_new_cluster, founders, removed};
-use crate::node::startup::foreign_data::refuse_others_data;
+use crate::node::startup::bootstrap::{
+    BOOTSTRAP_TERM, force_new_cluster, initial_members, removed,
+};
+use crate::node::startup::foreign_data::reject_foreign_data;
 use crate::node::startup::lines;
+use crate::node::startup::migration::{migrate, reject_without_log};
 use crate::node::startup::state::{finish_install, load_state};
-use crate::node::startup::take_over::{refuse_without_log, take_over};
 use crate::node::threads::defragmentation::Defragmentation;
 use etcd_base::disk::{Disk, REBUILD, create_dir_all};
 use etcd_base::types::RestoreId;
@@ -74,7 +76,7 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
     if let Some(bootstrap) = newcomer {
         let whose = |log: Metadata| (log.node_id, log.cluster_id);
         if whose(metadata) != whose(bootstrap.metadata()) {
-            return Err(StartError::Refused(format!(
+            return Err(StartError::Rejected(format!(
                 "the log in {} was created for a different --initial-cluster and never used: remove it",
                 settings.wal_dir.display()
             )));
@@ -102,7 +104,7 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
     let mut known_members = Membership::default();
     if loaded.applied_index == 0 {
         // Founding members are voters before their entries are applied; otherwise nobody could commit these entries.
-        known_members = founders(&recovered.entries);
+        known_members = initial_members(&recovered.entries);
         conf_state.voters = known_members.members().map(|member| member.id).collect();
     }
     let reader = store.reader();
@@ -159,7 +161,7 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
 /// Whether a member has started in these directories before.
 pub fn has_begun(disk: &dyn Disk, member_dir: &Path, wal_dir: &Path) -> Result<bool, StartError> {
     if !wal::exists(disk, wal_dir).map_err(failed)? {
-        refuse_without_log(disk, member_dir, wal_dir)?;
+        reject_without_log(disk, member_dir, wal_dir)?;
         return Ok(false);
     }
     // The database is created last.
@@ -177,16 +179,16 @@ fn open_store(
     settings: &Settings,
 ) -> Result<Option<(Store, Loaded)>, StartError> {
     let member_dir = &settings.member_dir;
-    take_over(disk, settings)?;
+    migrate(disk, settings)?;
     match Store::open(disk.clone(), member_dir, settings.page_cache_bytes_max) {
         Err(StoreError::Missing(_)) => {}
         opened => return Ok(Some(opened?)),
     }
-    refuse_others_data(&**disk, member_dir)?;
+    reject_foreign_data(&**disk, member_dir)?;
     if wal::exists(&**disk, &settings.wal_dir).map_err(failed)? {
         let mark = wal::last_snapshot(&**disk, &settings.wal_dir)?;
         if mark.is_none_or(|mark| mark.index > 0) {
-            return Err(StartError::Damaged(format!(
+            return Err(StartError::Corrupt(format!(
                 "{} is missing, but the log in {} continues from a snapshot: restore the file, or {REBUILD}",
                 database_path(member_dir).display(),
                 settings.wal_dir.display()
@@ -240,7 +242,7 @@ fn defragment(store: &mut Store, threshold_bytes: u64) -> Result<(), StoreError>
 /// The error for a database and a log that a restore has not created together: entries would be applied to data that they do not
 /// belong to.
 fn do_not_match(settings: &Settings) -> StartError {
-    StartError::Refused(format!(
+    StartError::Rejected(format!(
         "{} and the log in {} do not belong together: etcdutl snapshot restore has created one of them, but not the other. \
          Use the --data-dir and --wal-dir that were given to it (without --wal-dir, the log is in the data directory)",
         database_path(&settings.member_dir).display(),
@@ -288,7 +290,7 @@ fn open_log(
     let applied_index = database.map_or(0, |database| database.applied_index);
     let newest = wal::newest_snapshot(&**disk, dir, applied_index)?;
     let at = newest.ok_or_else(|| {
-        StartError::Damaged(format!(
+        StartError::Corrupt(format!(
             "the log in {} starts after entry {applied_index}, the last one applied: log files are missing; restore them, \
              or {REBUILD}",
             dir.display(),
@@ -332,7 +334,7 @@ pub(crate) fn check_log(log: &Recovered, at: &WalSnapshot, applied: u64) -> Resu
         None if commit > last_index => CoreError::CommitBeyondLog { commit, last_index },
         None => return Ok(()),
     };
-    Err(StartError::Damaged(error.to_string()))
+    Err(StartError::Corrupt(error.to_string()))
 }
 
 /// The term of an entry in a log that was read from `at`.

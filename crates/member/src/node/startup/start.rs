@@ -7,7 +7,6 @@ use std::thread::JoinHandle;
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::node::answers::answers;
 use crate::node::backups::Backups;
 use crate::node::clock::{Clock, Timed};
 use crate::node::disk_space::DiskSpace;
@@ -22,6 +21,7 @@ use crate::node::repair::online;
 use crate::node::repair::state::Repairs;
 use crate::node::repair::values::{IS_APPLYING, ValueFetcher};
 use crate::node::request_id::RequestIds;
+use crate::node::responses::responses;
 use crate::node::settings::{Identity, Settings};
 use crate::node::shared::Shared;
 use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
@@ -84,7 +84,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     first_run::check(&opened, &settings, &rejoin_advice)?;
     let (raft_sender, raft_inbox) = queue(RAFT_INBOX);
     let (effect_sender, effects) = mpsc::unbounded_channel();
-    let (answer_sender, answers) = answers().map_err(failed)?;
+    let (response_sender, responses) = responses().map_err(failed)?;
     let (failure_sender, failures) = mpsc::unbounded_channel();
     let (snapshots_wanted_sender, snapshots_wanted) = mpsc::unbounded_channel();
     let (snapshots_incoming_sender, snapshots_incoming) = mpsc::channel(1);
@@ -125,7 +125,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     let token_ttl_milliseconds = settings.logins.token_ttl.as_millis() as u64;
     let repairs = Arc::new(Repairs::open(disk.clone(), &settings.member_dir));
     let fetcher = ValueFetcher::new(&settings, &identity, &published, &repairs);
-    opened.store.damage().set_handler(Arc::new(fetcher));
+    opened.store.corruption().set_handler(Arc::new(fetcher));
     let shared = Arc::new(Shared {
         watches: Watches(Arc::new(watch_inbox::Inbox::new(state.mvcc.revision()))),
         read_pool: Arc::new(ReadPool::new(cores)),
@@ -135,7 +135,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         identity,
         clock,
         values: opened.values,
-        damage: opened.store.damage(),
+        corruption: opened.store.corruption(),
         reader: opened.store.reader(),
         repairs: repairs.clone(),
         disk_space: DiskSpace::new(settings.wal_segment_bytes),
@@ -164,7 +164,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         (opened.state, opened.snapshot_index),
         checkpoints,
         effect_sender,
-        answer_sender,
+        response_sender,
         shared.clone(),
     );
     let (wal, writes) = WalLoop::new(opened.wal, apply_sender.clone(), shared.clone());
@@ -205,7 +205,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     }
     let node = NodeHandle::new(shared, apply_sender, wal_sender);
     let mut tasks: Vec<BoxFuture<'static, ()>> = vec![
-        Box::pin(answers.deliver()),
+        Box::pin(responses.deliver()),
         Box::pin(background::follow_effects(
             node.clone(),
             effects,
@@ -213,19 +213,19 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         )),
         Box::pin(snapshot_sender::run(node.clone(), snapshots_wanted)),
         Box::pin(snapshot_receiver::run(node.clone(), snapshots_incoming)),
-        Box::pin(node.shared.clients.clone().keep()),
+        Box::pin(node.shared.clients.clone().run()),
         Box::pin(forwarded::run(node.clone(), diverted)),
         Box::pin(lease_clock::run(node.clone())),
-        Box::pin(versions::keep(node.clone())),
-        Box::pin(promotion::keep(node.clone())),
-        Box::pin(backup_reports::keep(node.clone())),
-        Box::pin(space::keep(node.clone())),
-        Box::pin(full_disk::keep(
+        Box::pin(versions::run(node.clone())),
+        Box::pin(promotion::run(node.clone())),
+        Box::pin(backup_reports::run(node.clone())),
+        Box::pin(space::run(node.clone())),
+        Box::pin(full_disk::run(
             node.clone(),
             reserve_disk,
             failure_sender.clone(),
         )),
-        Box::pin(online::keep(node.clone(), failure_sender)),
+        Box::pin(online::run(node.clone(), failure_sender)),
     ];
     tasks.extend(chosen_tasks(&node));
     Ok(Running {
@@ -254,7 +254,9 @@ fn chosen_tasks(node: &NodeHandle) -> Vec<BoxFuture<'static, ()>> {
     let shared = &node.shared;
     let mut tasks: Vec<BoxFuture<'static, ()>> = Vec::new();
     if shared.settings.hurries_first_election {
-        tasks.push(Box::pin(background::hurry_first_election(shared.clone())));
+        tasks.push(Box::pin(background::fast_forward_first_election(
+            shared.clone(),
+        )));
     }
     if let Some(interval) = shared.settings.scrub_interval {
         tasks.push(Box::pin(online::scrub_periodically(node.clone(), interval)));
@@ -335,15 +337,15 @@ fn spawn(
         if let Err(error) = run() {
             // After enough restarts there is another leader, which does not know what this member has lost.
             let is_final = matches!(error.downcast_ref(), Some(Rejected::LostData { .. }));
-            let damage = shared
+            let corruption = shared
                 .upgrade()
-                .and_then(|it| online::fatal_damage(&it, Some(&error)));
-            let _ = failures.send(match damage {
+                .and_then(|it| online::fatal_corruption(&it, Some(&error)));
+            let _ = failures.send(match corruption {
                 _ if is_final => Failure::from(Exclusion::Diverged {
                     cause: format!("{error}; "),
                     remedy: "replace it with etcdctl member replace".to_owned(),
                 }),
-                Some(damage) => Failure::new(name, damage),
+                Some(corruption) => Failure::new(name, corruption),
                 None => Failure::new(name, error),
             });
         }

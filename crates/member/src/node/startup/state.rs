@@ -181,7 +181,7 @@ mod tests {
     use etcd_core::mvcc::{MvccError, View};
     use etcd_core::raft::Config;
     use etcd_core::watch::Delivery;
-    use etcd_peer::{SnapshotBody, SnapshotRefused};
+    use etcd_peer::{SnapshotBody, SnapshotRejected};
     use etcd_storage::bbolt;
     use etcd_storage::store::applied_index;
 
@@ -229,7 +229,7 @@ mod tests {
     async fn receive(
         follower: &Running,
         (message, database): (Message, SnapshotBody),
-    ) -> Result<(), SnapshotRefused> {
+    ) -> Result<(), SnapshotRejected> {
         snapshot_receiver::receive(&follower.handle, message, database).await
     }
 
@@ -248,9 +248,9 @@ mod tests {
             key: key.to_owned().into(),
             ..RangeRequest::default()
         };
-        let reply = view.range(&request)?;
+        let responder = view.range(&request)?;
         let value = |kv: &etcd_base::pb::KeyValue| String::from_utf8(kv.fields().value.to_vec());
-        Ok(reply.kvs.first().map(|kv| value(kv).unwrap()))
+        Ok(responder.kvs.first().map(|kv| value(kv).unwrap()))
     }
 
     async fn next(stream: &mut WatchStream) -> Delivery {
@@ -275,13 +275,13 @@ mod tests {
             .await
             .unwrap()
         {
-            Response::Put(reply) => reply.header.unwrap().revision,
+            Response::Put(responder) => responder.header.unwrap().revision,
             other => panic!("{other:?}"),
         }
     }
 
     /// None of them leaves anything behind.
-    async fn refuses_bad_snapshots(leader: &Running, follower: &Running) {
+    async fn rejects_bad_snapshots(leader: &Running, follower: &Running) {
         let is_unchanged = || {
             let snap_dir = follower.handle.shared.settings.member_dir.join("snap");
             let is_clean = RealDisk.names(&snap_dir).unwrap() == ["db"];
@@ -290,8 +290,8 @@ mod tests {
         let unread = || stream::once(async { panic!("it is read") });
         let (stranger, _) = prepare(leader, follower).await;
         follower.handle.shared.raft_status.pretend_leader(7);
-        let refused = receive(follower, (stranger, Box::pin(unread()))).await;
-        assert!(matches!(refused, Err(SnapshotRefused::Rejected(_))));
+        let rejected = receive(follower, (stranger, Box::pin(unread()))).await;
+        assert!(matches!(rejected, Err(SnapshotRejected::Rejected(_))));
 
         let (mut old, _) = prepare(leader, follower).await;
         let metadata = old.snapshot.as_mut().and_then(|old| old.metadata.as_mut());
@@ -302,8 +302,8 @@ mod tests {
         let cut = database
             .take(1)
             .chain(stream::once(async { Err(io::ErrorKind::TimedOut.into()) }));
-        let refused = receive(follower, (message, Box::pin(cut))).await;
-        assert!(matches!(refused, Err(SnapshotRefused::NotSaved(_))));
+        let rejected = receive(follower, (message, Box::pin(cut))).await;
+        assert!(matches!(rejected, Err(SnapshotRejected::NotSaved(_))));
 
         let (mut other, database) = prepare(leader, follower).await;
         let metadata = other
@@ -311,11 +311,11 @@ mod tests {
             .as_mut()
             .and_then(|other| other.metadata.as_mut());
         metadata.unwrap().index += 1;
-        let refused = receive(follower, (other, database)).await.unwrap_err();
+        let rejected = receive(follower, (other, database)).await.unwrap_err();
         let is_told = |text: &str| text.contains("but the message says");
         assert!(
-            matches!(&refused, SnapshotRefused::NotSaved(text) if is_told(text)),
-            "{refused:?}"
+            matches!(&rejected, SnapshotRejected::NotSaved(text) if is_told(text)),
+            "{rejected:?}"
         );
         assert!(is_unchanged());
     }
@@ -352,7 +352,7 @@ mod tests {
             let grant = Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 });
             let granted = leader.handle.propose(Caller::Anonymous, grant);
             granted.await.unwrap();
-            refuses_bad_snapshots(&leader, &follower).await;
+            rejects_bad_snapshots(&leader, &follower).await;
             send(&leader, &follower).await;
             let old = follower.handle.view();
             let old_frozen = follower.handle.freeze(None).await.unwrap();

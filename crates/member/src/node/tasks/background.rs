@@ -19,11 +19,11 @@ use etcd_core::machine::{Command, Effect};
 /// Delay before one of the member's own proposals is retried.
 const RETRY: Duration = Duration::from_millis(500);
 /// Time after startup in which the first election may start early…
-const HURRY_MAX: Duration = Duration::from_secs(5);
+const FAST_FORWARD_WINDOW: Duration = Duration::from_secs(5);
 /// …and the interval at which the connections are checked.
-const HURRY_INTERVAL: Duration = Duration::from_millis(50);
+const FAST_FORWARD_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of other members that must be connected, as in etcd.
-const HURRY_PEERS_MIN: usize = 2;
+const FAST_FORWARD_PEERS_MIN: usize = 2;
 /// Delay while the log rejects proposals until more entries are applied.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(10);
 /// Time for which a removed member continues to run, as in etcd.
@@ -68,24 +68,24 @@ pub(crate) async fn publish_attributes(node: &NodeHandle) {
 }
 
 /// Starts the first election before the timeout once enough other members are connected.
-pub(crate) async fn hurry_first_election(shared: Arc<Shared>) {
+pub(crate) async fn fast_forward_first_election(shared: Arc<Shared>) {
     let own = shared.identity.member_id.0;
-    let polls = HURRY_MAX.as_millis() / HURRY_INTERVAL.as_millis();
+    let polls = FAST_FORWARD_WINDOW.as_millis() / FAST_FORWARD_INTERVAL.as_millis();
     for _ in 0..polls {
-        tokio::time::sleep(HURRY_INTERVAL).await;
+        tokio::time::sleep(FAST_FORWARD_INTERVAL).await;
         let membership = shared.published.load().membership.clone();
         let is_there = |id| shared.peers.connected_since(MemberId(id)).is_some();
         let others = membership.members().filter(|member| member.id != own);
-        if others.filter(|member| is_there(member.id)).count() >= HURRY_PEERS_MIN {
+        if others.filter(|member| is_there(member.id)).count() >= FAST_FORWARD_PEERS_MIN {
             let ticks = shared.settings.election_ticks();
             tracing::info!(
                 "local-member-id" = %shared.identity.member_id,
                 "forward-ticks" = ticks.saturating_sub(2),
                 "election-ticks" = ticks,
-                "active-remote-members" = HURRY_PEERS_MIN,
+                "active-remote-members" = FAST_FORWARD_PEERS_MIN,
                 "initialized peer connections; fast-forwarding election ticks"
             );
-            let _ = shared.raft.try_send(RaftInput::Hurry);
+            let _ = shared.raft.try_send(RaftInput::FastForwardElection);
             return;
         }
     }

@@ -35,7 +35,7 @@ impl NodeHandle {
     }
 }
 
-pub(crate) async fn keep(node: impl QueryPeers + BackupReports) {
+pub(crate) async fn run(node: impl QueryPeers + BackupReports) {
     let polling = async {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;

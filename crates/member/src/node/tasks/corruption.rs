@@ -29,7 +29,7 @@ struct PeerHash {
 }
 
 /// The other members, each with its response if there was one.
-type Answers = Vec<(MemberId, Option<PeerHash>)>;
+type PeerHashes = Vec<(MemberId, Option<PeerHash>)>;
 
 /// Compares this member's data with the other members'. If it differs, this member must not serve.
 pub(crate) async fn check_before_serving(
@@ -47,13 +47,13 @@ pub(crate) async fn check_before_serving(
         log(&reason);
         Failure::new("start", reason)
     })?;
-    let answers = ask_all(node, ours.revision).await;
-    let differs = |answer: &PeerHash| {
-        answer.hash.compact_revision == ours.compact_revision && answer.hash.hash != ours.hash
+    let responses = ask_all(node, ours.revision).await;
+    let differs = |response: &PeerHash| {
+        response.hash.compact_revision == ours.compact_revision && response.hash.hash != ours.hash
     };
     let mut is_corrupt = false;
-    for (member, answer) in answers {
-        if let Some(answer) = answer.filter(differs) {
+    for (member, response) in responses {
+        if let Some(response) = response.filter(differs) {
             is_corrupt = true;
             tracing::warn!(
                 "local-member-id" = %own,
@@ -61,9 +61,9 @@ pub(crate) async fn check_before_serving(
                 "local-member-compact-revision" = ours.compact_revision,
                 "local-member-hash" = ours.hash,
                 "remote-peer-id" = %member,
-                "remote-peer-revision" = answer.revision,
-                "remote-peer-compact-revision" = answer.hash.compact_revision,
-                "remote-peer-hash" = answer.hash.hash,
+                "remote-peer-revision" = response.revision,
+                "remote-peer-compact-revision" = response.hash.compact_revision,
+                "remote-peer-hash" = response.hash.hash,
                 "found different hash values from remote peer"
             );
         }
@@ -71,7 +71,7 @@ pub(crate) async fn check_before_serving(
     if is_corrupt {
         let reason = format!("{own} found data inconsistency with peers");
         log(&reason);
-        return Err(Failure::refused(format!("{reason}: {REBUILD}")));
+        return Err(Failure::rejected(format!("{reason}: {REBUILD}")));
     }
     tracing::info!(
         "local-member-id" = %own,
@@ -97,19 +97,19 @@ pub(crate) async fn check_periodically(
 
 async fn check_all_data(node: &(impl HashData + QueryPeers + SetAlarms)) -> Result<(), NodeError> {
     let before = node.hash_latest().await?;
-    let answers = ask_all(node, before.revision).await;
+    let responses = ask_all(node, before.revision).await;
     node.read_index().await?;
     let revision = node.view().mvcc.revision();
     let after = node.hash_latest().await?;
     let own = node.identity().member_id;
-    if let Some((member, reason)) = suspect(own, (before, after), revision, &answers) {
+    if let Some((member, reason)) = suspect(own, (before, after), revision, &responses) {
         tracing::warn!("member-id" = %member, reason, "found data inconsistency between members");
         node.set_alarm(AlarmAction::Activate, AlarmType::Corrupt, member)
             .await;
     }
-    let checked = answers
+    let checked = responses
         .iter()
-        .filter(|(_, answer)| answer.is_some())
+        .filter(|(_, response)| response.is_some())
         .count();
     tracing::info!(
         "number-of-peers-checked" = checked,
@@ -124,18 +124,18 @@ fn suspect(
     own: MemberId,
     (before, after): (KvHash, KvHash),
     revision: i64,
-    answers: &Answers,
+    responses: &PeerHashes,
 ) -> Option<(MemberId, &'static str)> {
     let is_same =
         (before.revision, before.compact_revision) == (after.revision, after.compact_revision);
     if is_same && before.hash != after.hash {
         return Some((own, "found hash mismatch"));
     }
-    answers.iter().find_map(|(member, answer)| {
+    responses.iter().find_map(|(member, response)| {
         let PeerHash {
             hash,
             revision: theirs,
-        } = answer.as_ref()?;
+        } = response.as_ref()?;
         let reason = if *theirs > revision.max(after.revision) {
             "revision from follower must be less than or equal to leader's"
         } else if hash.compact_revision > after.compact_revision {
@@ -169,16 +169,16 @@ pub(crate) async fn check_compactions(
         // The latest one that all members know is sufficient.
         for hash in hashes.into_iter().rev() {
             count += 1;
-            let answers = ask_all(&node, hash.revision).await;
-            if answers.is_empty() {
+            let responses = ask_all(&node, hash.revision).await;
+            if responses.is_empty() {
                 break;
             }
-            match judge(node.identity().member_id, &hash, &answers) {
+            match judge(node.identity().member_id, &hash, &responses) {
                 Verdict::Incomplete => continue,
                 Verdict::Equal => {
                     checked = hash.revision;
                     tracing::info!(
-                        "number-of-peers-checked" = answers.len(),
+                        "number-of-peers-checked" = responses.len(),
                         revision = hash.revision,
                         compactRevision = hash.compact_revision,
                         "successfully checked hash on whole cluster"
@@ -218,10 +218,10 @@ enum Verdict {
     Corrupt(Vec<MemberId>),
 }
 
-fn judge(own: MemberId, ours: &KvHash, answers: &Answers) -> Verdict {
+fn judge(own: MemberId, ours: &KvHash, responses: &PeerHashes) -> Verdict {
     let mut members: BTreeMap<u32, Vec<MemberId>> = BTreeMap::from([(ours.hash, vec![own])]);
-    let comparable = answers.iter().filter_map(|(member, answer)| {
-        let hash = answer.as_ref()?.hash;
+    let comparable = responses.iter().filter_map(|(member, response)| {
+        let hash = response.as_ref()?.hash;
         (hash.compact_revision == ours.compact_revision).then_some((member, hash.hash))
     });
     let mut count = 0;
@@ -230,12 +230,12 @@ fn judge(own: MemberId, ours: &KvHash, answers: &Answers) -> Verdict {
         count += 1;
     }
     if members.len() == 1 {
-        return match count == answers.len() {
+        return match count == responses.len() {
             true => Verdict::Equal,
             false => Verdict::Incomplete,
         };
     }
-    let quorum = answers.len().div_ceil(2) + 1;
+    let quorum = responses.len().div_ceil(2) + 1;
     let groups = members.into_values();
     let (right, wrong): (Vec<_>, Vec<_>) = groups.partition(|group| group.len() >= quorum);
     Verdict::Corrupt(match right.is_empty() {
@@ -244,13 +244,13 @@ fn judge(own: MemberId, ours: &KvHash, answers: &Answers) -> Verdict {
     })
 }
 
-async fn ask_all(node: &impl QueryPeers, revision: i64) -> Answers {
+async fn ask_all(node: &impl QueryPeers, revision: i64) -> PeerHashes {
     let membership = node.view().membership.clone();
     let own = node.identity().member_id.0;
     let others = membership.members().filter(|member| member.id != own);
     join_all(others.map(async |member| {
-        let answer = ask(node, member, revision).await;
-        let answer = answer.inspect_err(|error| {
+        let response = ask(node, member, revision).await;
+        let response = response.inspect_err(|error| {
             tracing::warn!(
                 "local-member-id" = %node.identity().member_id,
                 "requested-revision" = revision,
@@ -259,22 +259,22 @@ async fn ask_all(node: &impl QueryPeers, revision: i64) -> Answers {
                 "failed hash kv request"
             );
         });
-        (MemberId(member.id), answer.ok())
+        (MemberId(member.id), response.ok())
     }))
     .await
 }
 
 #[derive(Default, serde::Deserialize)]
 #[serde(default)]
-struct ReplyHeader {
+struct HashHeader {
     revision: i64,
 }
 
 /// Go omits fields that are zero.
 #[derive(Default, serde::Deserialize)]
 #[serde(default)]
-struct Reply {
-    header: ReplyHeader,
+struct HashResponse {
+    header: HashHeader,
     hash: u32,
     compact_revision: i64,
 }
@@ -286,19 +286,20 @@ async fn ask(node: &impl QueryPeers, member: &Member, revision: i64) -> Result<P
         .header("x-etcd-cluster-id", node.identity().cluster_id.to_string())
         .body(Bytes::from(question))
         .map_err(|error| error.to_string())?;
-    let reply = node.query(member, &request).await;
-    let reply = reply.map_err(|error| error.to_string())?;
-    if reply.status() != StatusCode::OK {
-        return Err(String::from_utf8_lossy(reply.body()).trim().to_owned());
+    let response = node.query(member, &request).await;
+    let response = response.map_err(|error| error.to_string())?;
+    if response.status() != StatusCode::OK {
+        return Err(String::from_utf8_lossy(response.body()).trim().to_owned());
     }
-    let reply: Reply = serde_json::from_slice(reply.body()).map_err(|error| error.to_string())?;
+    let response: HashResponse =
+        serde_json::from_slice(response.body()).map_err(|error| error.to_string())?;
     Ok(PeerHash {
         hash: KvHash {
-            hash: reply.hash,
-            compact_revision: reply.compact_revision,
+            hash: response.hash,
+            compact_revision: response.compact_revision,
             revision,
         },
-        revision: reply.header.revision,
+        revision: response.header.revision,
     })
 }
 
@@ -314,14 +315,14 @@ mod tests {
         }
     }
 
-    fn answers(all: &[Option<(u32, i64, i64)>]) -> Answers {
-        let answer = |(value, compact_revision, revision)| PeerHash {
+    fn responses(all: &[Option<(u32, i64, i64)>]) -> PeerHashes {
+        let response = |(value, compact_revision, revision)| PeerHash {
             hash: hash(value, compact_revision),
             revision,
         };
         (2..)
             .map(MemberId)
-            .zip(all.iter().map(|one| one.map(answer)))
+            .zip(all.iter().map(|one| one.map(response)))
             .collect()
     }
 
@@ -329,9 +330,9 @@ mod tests {
     fn a_follower_is_suspected_of_what_cannot_be_right() {
         let ours = (hash(7, 10), hash(8, 20));
         let suspected = |ours, all: &[_]| {
-            suspect(MemberId(1), ours, 60, &answers(all)).map(|(member, _)| member.0)
+            suspect(MemberId(1), ours, 60, &responses(all)).map(|(member, _)| member.0)
         };
-        for (answer, is_suspected) in [
+        for (response, is_suspected) in [
             (Some((7, 10, 60)), false),
             (Some((9, 10, 50)), true),
             // It has compacted less than the leader, or as much as the leader has by now.
@@ -341,8 +342,8 @@ mod tests {
             (Some((7, 10, 61)), true),
             (None, false),
         ] {
-            let suspect = suspected(ours, &[None, answer]);
-            assert_eq!(suspect, is_suspected.then_some(3), "{answer:?}");
+            let suspect = suspected(ours, &[None, response]);
+            assert_eq!(suspect, is_suspected.then_some(3), "{response:?}");
         }
         assert_eq!(
             suspected((hash(7, 10), hash(8, 10)), &[]),
@@ -353,7 +354,7 @@ mod tests {
 
     #[test]
     fn a_majority_is_right() {
-        let judged = |all: &[_]| judge(MemberId(1), &hash(7, 10), &answers(all));
+        let judged = |all: &[_]| judge(MemberId(1), &hash(7, 10), &responses(all));
         let (same, other) = (Some((7, 10, 50)), Some((8, 10, 50)));
         let corrupt = |ids: &[u64]| Verdict::Corrupt(ids.iter().copied().map(MemberId).collect());
         assert_eq!(judged(&[same, same]), Verdict::Equal);

@@ -153,7 +153,7 @@ async fn propose(node: &NodeHandle, write: Write) {
     let id = request.header.id;
     let waiter = Box::new(Waiter {
         request: Some(request),
-        reply: oneshot::channel().0,
+        responder: oneshot::channel().0,
         stages: None,
         permit: Some(permit),
         is_forwarded: true,

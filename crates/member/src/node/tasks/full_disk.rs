@@ -23,7 +23,7 @@ const FAST_SEGMENTS: u64 = 32;
 const FAST_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Ends when it has stopped the member.
-pub(crate) async fn keep(
+pub(crate) async fn run(
     node: NodeHandle,
     disk: ReserveDisk,
     failures: mpsc::UnboundedSender<Failure>,

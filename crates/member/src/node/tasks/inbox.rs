@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::node::error::{Exclusion, Failure};
 use crate::node::messages::RaftInput;
-use crate::node::queue::{Refused, Sender};
+use crate::node::queue::{SendError, Sender};
 use crate::node::tasks::forwarded::Diversion;
 use crate::node::tasks::snapshot_receiver::Incoming;
 use crate::node::threads::apply::status::ApplyStatus;
@@ -16,7 +16,7 @@ use crate::node::threads::raft::status::RaftStatus;
 use etcd_base::types::MemberId;
 use etcd_core::membership::Member;
 use etcd_core::raft::eraftpb::Message;
-use etcd_peer::{Receiver, SnapshotBody, SnapshotRefused};
+use etcd_peer::{Receiver, SnapshotBody, SnapshotRejected};
 use etcd_platform::metrics;
 
 /// The receiver of the transport. Nothing here waits: if the raft thread's inbox is full, messages are dropped, and raft
@@ -51,7 +51,7 @@ impl Receiver for Inbox {
         let from = MemberId(message.from);
         let input = RaftInput::Message(Box::new(message));
         // After the raft thread has ended, the others still send for a moment.
-        if let Err(Refused::Full(_)) = self.raft.try_send(input) {
+        if let Err(SendError::Full(_)) = self.raft.try_send(input) {
             let failures = &metrics::global().peer_received_failures;
             failures.with(&[&from.to_string()]).inc();
             tracing::warn!(
@@ -89,7 +89,7 @@ impl Receiver for Inbox {
         member.is_some_and(Member::is_published)
     }
 
-    fn counts_on(&self, member: MemberId) -> Option<bool> {
+    fn has_participated(&self, member: MemberId) -> Option<bool> {
         let published = self.published.load();
         if published.applied_index < self.replayed_index {
             return None;
@@ -120,19 +120,19 @@ impl Receiver for Inbox {
         &self,
         message: Message,
         database: SnapshotBody,
-    ) -> BoxFuture<'_, Result<(), SnapshotRefused>> {
-        let (reply, answer) = oneshot::channel();
+    ) -> BoxFuture<'_, Result<(), SnapshotRejected>> {
+        let (responder, response) = oneshot::channel();
         let incoming = Incoming {
             message,
             database,
-            reply,
+            responder,
         };
         let queued = self.snapshots.try_send(incoming);
         Box::pin(async move {
-            let not_saved = |reason: &str| SnapshotRefused::NotSaved(reason.to_owned());
+            let not_saved = |reason: &str| SnapshotRejected::NotSaved(reason.to_owned());
             queued.map_err(|_| not_saved("another snapshot is being received"))?;
-            let answer = answer.await;
-            answer.unwrap_or_else(|_| Err(not_saved("the member is stopping")))
+            let response = response.await;
+            response.unwrap_or_else(|_| Err(not_saved("the member is stopping")))
         })
     }
 }

@@ -14,7 +14,7 @@ use etcd_core::membership::Member;
 use etcd_platform::net::Url;
 
 /// Maximum size of a response. The longest are lists of a lease's keys.
-const ANSWER_BYTES_MAX: usize = 512 << 20;
+const RESPONSE_BYTES_MAX: usize = 512 << 20;
 /// Delay before the same leader is asked again.
 const RETRY: Duration = Duration::from_millis(50);
 
@@ -28,7 +28,7 @@ impl Shared {
         let mut outcome = Err(io::Error::other("it has no peer URL"));
         for url in &member.peer_urls {
             let url = Url::parse(url).map_err(io::Error::other)?;
-            let asking = self.http.ask(&url, request.clone(), ANSWER_BYTES_MAX);
+            let asking = self.http.ask(&url, request.clone(), RESPONSE_BYTES_MAX);
             let limit = self.settings.request_timeout();
             outcome = tokio::time::timeout(limit, asking)
                 .await
@@ -53,13 +53,13 @@ impl Shared {
                 let leader = self.leader_member().await?;
                 let changes = self.raft_status.leader_changes();
                 let asking = self.ask(&leader, request);
-                let Some(answer) = while_leading(leader.id, changes, asking).await else {
+                let Some(response) = while_leading(leader.id, changes, asking).await else {
                     continue;
                 };
-                match answer {
-                    Ok(reply) if is_final(reply.status()) => return Ok(reply),
-                    Ok(reply) => {
-                        tracing::debug!(path, status = %reply.status(), "response of the leader is not final")
+                match response {
+                    Ok(result) if is_final(result.status()) => return Ok(result),
+                    Ok(result) => {
+                        tracing::debug!(path, status = %result.status(), "response of the leader is not final")
                     }
                     Err(error) => tracing::debug!(path, %error, "failed to reach the leader"),
                 }
@@ -101,7 +101,7 @@ async fn while_leading<R>(
         let _ = changes.wait_for(|id| *id != leader).await;
     };
     tokio::select! {
-        answer = asking => Some(answer),
+        response = asking => Some(response),
         () = replaced => None,
     }
 }
@@ -115,8 +115,8 @@ mod tests {
     #[tokio::test]
     async fn nobody_waits_for_a_leader_that_is_replaced() {
         let (leader, changes) = watch::channel(1);
-        let answered = while_leading(1, changes.clone(), ready("yes")).await;
-        assert_eq!(answered, Some("yes"));
+        let responded = while_leading(1, changes.clone(), ready("yes")).await;
+        assert_eq!(responded, Some("yes"));
         let asking = tokio::spawn(while_leading(1, changes, pending::<()>()));
         leader.send_replace(0);
         assert_eq!(asking.await.unwrap(), None);

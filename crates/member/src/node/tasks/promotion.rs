@@ -14,7 +14,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const ASKING_INTERVALS: u32 = 4;
 
 /// Never ends.
-pub(crate) async fn keep(node: impl Promote) {
+pub(crate) async fn run(node: impl Promote) {
     // For how many intervals each learner has been running.
     let mut waited: BTreeMap<u64, u32> = BTreeMap::new();
     loop {

@@ -16,7 +16,7 @@ use crate::node::handle::NodeHandle;
 use etcd_base::disk::{Access, Disk, RealDisk, open_file};
 use etcd_base::pb::raftpb::Message;
 use etcd_base::types::BoxError;
-use etcd_peer::{SnapshotBody, SnapshotRefused};
+use etcd_peer::{SnapshotBody, SnapshotRejected};
 use etcd_platform::metrics;
 use etcd_storage::bbolt;
 use etcd_storage::store::{STREAM_MAGIC, StreamReader};
@@ -31,14 +31,14 @@ const BUFFER_BYTES: usize = 1 << 20;
 pub(crate) struct Incoming {
     pub(crate) message: Message,
     pub(crate) database: SnapshotBody,
-    pub(crate) reply: oneshot::Sender<Result<(), SnapshotRefused>>,
+    pub(crate) responder: oneshot::Sender<Result<(), SnapshotRejected>>,
 }
 
 /// Receives one snapshot after the other.
 pub(crate) async fn run(node: NodeHandle, mut incoming: mpsc::Receiver<Incoming>) {
     while let Some(snapshot) = incoming.recv().await {
         let taken = receive(&node, snapshot.message, snapshot.database).await;
-        let _ = snapshot.reply.send(taken);
+        let _ = snapshot.responder.send(taken);
     }
 }
 
@@ -46,11 +46,11 @@ pub(crate) async fn receive(
     node: &NodeHandle,
     message: Message,
     database: SnapshotBody,
-) -> Result<(), SnapshotRefused> {
+) -> Result<(), SnapshotRejected> {
     let status = node.status();
     if message.from != status.leader {
         let reason = "the sender is not the leader that this member follows";
-        return Err(SnapshotRefused::Rejected(reason.to_owned()));
+        return Err(SnapshotRejected::Rejected(reason.to_owned()));
     }
     if message.get_snapshot().get_metadata().index <= status.commit_index {
         // The leader learns from the next append how far this member is.
@@ -72,7 +72,7 @@ pub(crate) async fn receive(
         Ok::<_, BoxError>(())
     });
     let taken = taken.await.unwrap_or_else(|error| Err(error.into()));
-    taken.map_err(|error| SnapshotRefused::NotSaved(error.to_string()))
+    taken.map_err(|error| SnapshotRejected::NotSaved(error.to_string()))
 }
 
 /// Writes a bbolt file and opens it. Its name is removed at once, so that its space is freed when it is closed.

@@ -39,12 +39,12 @@ const SOON: Duration = Duration::from_secs(60);
 
 /// When a member got its last snapshot, and how long it waits for another one.
 #[derive(Clone, Copy, Debug)]
-struct Pace {
+struct Backoff {
     last: Instant,
     pause: Duration,
 }
 
-impl Pace {
+impl Backoff {
     fn new(now: Instant) -> Self {
         Self {
             last: now,
@@ -80,13 +80,13 @@ pub(crate) struct Prepared {
 
 /// Serves the members for which raft wants a snapshot.
 pub(crate) async fn run(node: NodeHandle, mut wanted: mpsc::UnboundedReceiver<u64>) {
-    let mut paces: HashMap<u64, Pace> = HashMap::new();
+    let mut backoffs: HashMap<u64, Backoff> = HashMap::new();
     while let Some(to) = wanted.recv().await {
         let now = Instant::now();
-        let pace = paces.entry(to).and_modify(|pace| pace.again(now));
-        let pace = *pace.or_insert_with(|| Pace::new(now));
-        let begin = pace.last;
-        if pace.pause > 2 * PAUSE_MIN {
+        let backoff = backoffs.entry(to).and_modify(|backoff| backoff.again(now));
+        let backoff = *backoff.or_insert_with(|| Backoff::new(now));
+        let begin = backoff.last;
+        if backoff.pause > 2 * PAUSE_MIN {
             tracing::warn!(
                 to = %MemberId(to),
                 "next-attempt-in" = %GoDuration::from(begin.saturating_duration_since(now)),
@@ -108,7 +108,7 @@ async fn send(node: &NodeHandle, to: u64) {
         tracing::warn!(to = %MemberId(to), %error, "failed to create a snapshot for a member");
     });
     let prepared = prepared.ok();
-    let (message, answer) = oneshot::channel();
+    let (message, response) = oneshot::channel();
     let offer = RaftInput::OfferSnapshot {
         to,
         snapshot: prepared.as_ref().map(|prepared| prepared.snapshot.clone()),
@@ -118,7 +118,7 @@ async fn send(node: &NodeHandle, to: u64) {
     let raft = shared.raft.clone();
     let offered = tokio::task::spawn_blocking(move || raft.send(offer)).await;
     // There is no message if the member does not need the snapshot any more.
-    if let (Ok(Ok(())), Ok(message), Some(prepared)) = (offered, answer.await, prepared) {
+    if let (Ok(Ok(())), Ok(message), Some(prepared)) = (offered, response.await, prepared) {
         tracing::info!(
             from = %shared.identity.member_id,
             to = %MemberId(to),
@@ -129,8 +129,8 @@ async fn send(node: &NodeHandle, to: u64) {
         let node = node.clone();
         let pieces = prepared.into_stream().inspect_err(move |_| {
             // Another leader may have all values.
-            if node.damaged_values() > 0 {
-                let _ = node.send(RaftInput::RelieveLeader);
+            if node.corrupt_values() > 0 {
+                let _ = node.send(RaftInput::RequestLeadershipTransfer);
             }
         });
         match is_native {
@@ -239,16 +239,16 @@ mod tests {
     #[test]
     fn a_member_that_can_take_no_snapshot_gets_fewer_and_fewer() {
         let start = Instant::now();
-        let mut pace = Pace::new(start);
+        let mut backoff = Backoff::new(start);
         let mut waits = Vec::new();
         for _ in 0..12 {
             // It fails ten seconds after it was begun.
-            let now = pace.last + Duration::from_secs(10);
-            pace.again(now);
-            waits.push((pace.last - now).as_secs());
+            let now = backoff.last + Duration::from_secs(10);
+            backoff.again(now);
+            waits.push((backoff.last - now).as_secs());
         }
         assert_eq!(waits, [0, 0, 0, 0, 6, 22, 54, 118, 246, 290, 290, 290]);
-        pace.again(pace.last + Duration::from_secs(3600));
-        assert_eq!(pace.pause, PAUSE_MIN);
+        backoff.again(backoff.last + Duration::from_secs(3600));
+        assert_eq!(backoff.pause, PAUSE_MIN);
     }
 }

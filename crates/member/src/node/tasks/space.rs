@@ -21,7 +21,7 @@ const EARLY_INTERVALS: i64 = 10;
 const HISTORY_PERCENT_MIN: i64 = 1;
 
 /// Never ends.
-pub(crate) async fn keep(node: impl Propose + SetAlarms + DiskState) {
+pub(crate) async fn run(node: impl Propose + SetAlarms + DiskState) {
     let quota_bytes = node.settings().quota_bytes.unwrap_or(i64::MAX);
     let mut earlier_bytes = None;
     loop {

@@ -27,7 +27,7 @@ const RETRY: Duration = Duration::from_millis(500);
 const FIRST: Version = Version::new(3, 0, 0);
 
 /// Never ends.
-pub(crate) async fn keep(node: impl Propose + QueryPeers) {
+pub(crate) async fn run(node: impl Propose + QueryPeers) {
     let mut leader = node.leader_changes();
     loop {
         let mut pause = INTERVAL;
@@ -126,9 +126,9 @@ struct Versions {
 async fn version_of(node: &impl QueryPeers, member: &Member) -> Option<Version> {
     let mut request = Request::new(Bytes::new());
     *request.uri_mut() = http::Uri::from_static("/version");
-    let answer = node.query(member, &request).await;
-    let version = answer.and_then(|reply| {
-        let versions: Versions = serde_json::from_slice(reply.body())?;
+    let response = node.query(member, &request).await;
+    let version = response.and_then(|result| {
+        let versions: Versions = serde_json::from_slice(result.body())?;
         Version::parse(&versions.etcdserver).map_err(io::Error::other)
     });
     let id = etcd_base::types::MemberId(member.id);

@@ -13,12 +13,12 @@ use flume::RecvTimeoutError;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::node::admission::{Permit, SLOW_WORK_MIN};
-use crate::node::answers::AnswerSender;
 use crate::node::error::NodeError;
 use crate::node::messages::{
-    Answers, ApplyInput, CheckpointInput, CheckpointTask, RaftInput, Then, Waiter,
+    AfterCheckpoint, ApplyInput, CheckpointInput, CheckpointTask, RaftInput, Responses, Waiter,
 };
 use crate::node::queue::{Receiver, Sender, queue};
+use crate::node::responses::ResponseSender;
 use crate::node::shared::Shared;
 use crate::node::startup::lines;
 use crate::node::startup::state::Received;
@@ -69,7 +69,7 @@ struct Applier {
     effects: mpsc::UnboundedSender<Effect>,
     /// Effects to be sent once the published state shows them.
     unpublished_effects: Vec<Effect>,
-    answers: AnswerSender,
+    responses: ResponseSender,
     shared: Arc<Shared>,
     compactions: Compactions,
     checkpoint: CheckpointDue,
@@ -81,7 +81,7 @@ struct Applier {
 /// The results of entries that are published together.
 #[derive(Default)]
 struct Batch {
-    answers: Answers,
+    responses: Responses,
     changes: Vec<Arc<[Change]>>,
     #[expect(clippy::vec_box, reason = "they arrive boxed")]
     permits: Vec<Box<Permit>>,
@@ -95,7 +95,7 @@ struct CheckpointDue {
     applied_index: u64,
     /// Index of the last snapshot of raft.
     snapshot_index: u64,
-    then: Vec<Then>,
+    then: Vec<AfterCheckpoint>,
     /// Released when the checkpoint is handed over.
     permits: Vec<Permit>,
 }
@@ -118,7 +118,7 @@ impl ApplyLoop {
         (state, snapshot_index): (State, u64),
         checkpoints: Sender<CheckpointInput>,
         effects: mpsc::UnboundedSender<Effect>,
-        answers: AnswerSender,
+        responses: ResponseSender,
         shared: Arc<Shared>,
     ) -> (Self, Sender<ApplyInput>) {
         let (sender, input) = queue(INPUTS_MAX);
@@ -129,7 +129,7 @@ impl ApplyLoop {
             checkpoints,
             effects,
             unpublished_effects: Vec::new(),
-            answers,
+            responses,
             compactions: Compactions::new(sender.clone(), shared.clone()),
             meter: ApplyMeter::new(shared.settings.warning_apply_duration),
             shared,
@@ -193,7 +193,9 @@ impl Applier {
                 ApplyInput::Entries(more) if entries.is_empty() => entries = more,
                 ApplyInput::Entries(more) => entries.extend(more),
                 // What compactions are about to remove is to be released as well.
-                ApplyInput::Checkpoint(then @ Then::Defragment(_)) => self.after_compactions(then),
+                ApplyInput::Checkpoint(then @ AfterCheckpoint::Defragment(_)) => {
+                    self.after_compactions(then)
+                }
                 // It covers everything applied by the time it is handed over.
                 ApplyInput::Checkpoint(then) => self.checkpoint.then.push(then),
                 ApplyInput::Ask(question) => question(&self.machine),
@@ -216,7 +218,7 @@ impl Applier {
 
     fn apply_batch(&mut self, entries: Vec<(Entry, Option<Box<Waiter>>)>) -> Result<(), Fatal> {
         let mut batch = Batch::default();
-        batch.answers.reserve(entries.len());
+        batch.responses.reserve(entries.len());
         for (entry, mut waiter) in entries {
             let request = match &mut waiter {
                 Some(waiter) => waiter.request.take(),
@@ -266,8 +268,8 @@ impl Applier {
         waiter: Option<Box<Waiter>>,
         batch: &mut Batch,
     ) -> Result<(), Fatal> {
-        let (reply, stages, permit) = match waiter {
-            Some(waiter) => (Some(waiter.reply), waiter.stages, waiter.permit),
+        let (responder, stages, permit) = match waiter {
+            Some(waiter) => (Some(waiter.responder), waiter.stages, waiter.permit),
             None => (None, None, None),
         };
         if let Some(stages) = &stages {
@@ -291,7 +293,7 @@ impl Applier {
             &self.machine,
             &applied,
         );
-        self.carry_out(&applied);
+        self.perform(&applied);
         if let Some(permit) = permit {
             permit.meter.used(took.unwrap_or_default());
             batch.permits.push(permit);
@@ -300,15 +302,18 @@ impl Applier {
             stages.applied();
         }
         batch.changes.extend(applied.changes);
-        if let Some(reply) = reply {
+        if let Some(responder) = responder {
             if let Ok(Response::Deferred(deferred)) = &applied.result {
                 self.shared.read_pool.keep_for(deferred);
             }
             let waits = is_physical && is_compacted(&applied.result);
-            let answer = applied.result.map_err(NodeError::from);
+            let response = applied.result.map_err(NodeError::from);
             match waits {
-                true => self.after_compactions(Then::Answer(reply, Box::new(answer))),
-                false => batch.answers.push((reply, answer)),
+                true => self.after_compactions(AfterCheckpoint::PlannedResponse(
+                    responder,
+                    Box::new(response),
+                )),
+                false => batch.responses.push((responder, response)),
             }
         }
         Ok(())
@@ -333,21 +338,21 @@ impl Applier {
             }
         }
         for changes in batch.changes {
-            self.shared.watches.0.tell(changes);
+            self.shared.watches.0.notify(changes);
         }
-        if !batch.answers.is_empty() {
-            self.answers.send(batch.answers);
+        if !batch.responses.is_empty() {
+            self.responses.send(batch.responses);
         }
     }
 
     /// Does something once the compactions accepted so far have ended, and the result is durable.
-    fn after_compactions(&mut self, then: Then) {
+    fn after_compactions(&mut self, then: AfterCheckpoint) {
         let then = self.compactions.hold(then);
         self.checkpoint.then.extend(then);
     }
 
     /// Performs the follow-up work of an entry.
-    fn carry_out(&mut self, applied: &Applied) {
+    fn perform(&mut self, applied: &Applied) {
         let Some(effect) = &applied.effect else {
             return;
         };
@@ -384,15 +389,15 @@ impl Applier {
         self.shared
             .peers
             .set_members(&self.machine.publish().membership);
-        let (reply, answer) = flume::bounded(1);
+        let (responder, response) = flume::bounded(1);
         let input = RaftInput::Configure {
             change: change.clone(),
-            reply,
+            responder,
         };
         if self.shared.raft.send(input).is_err() {
             return;
         }
-        if let Ok(Some(conf_state)) = answer.recv() {
+        if let Ok(Some(conf_state)) = response.recv() {
             self.machine.set_conf_state(conf_state);
         }
     }
@@ -406,10 +411,10 @@ impl Applier {
         let replaced = std::mem::replace(&mut self.checkpoint, next);
         let log_bytes = replaced.bytes as i64;
         metrics::global().checkpoint_lag_bytes.add(-log_bytes);
-        let (reply, state) = oneshot::channel();
+        let (responder, state) = oneshot::channel();
         let input = CheckpointInput::Install {
             received,
-            reply,
+            responder,
             // For callers waiting for a checkpoint, the newer state is as good.
             then: replaced.then,
         };

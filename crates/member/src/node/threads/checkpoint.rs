@@ -10,7 +10,9 @@ use bytes::Bytes;
 use flume::TryRecvError;
 
 use crate::node::error::NodeError;
-use crate::node::messages::{CheckpointInput, CheckpointTask, DefragmentReply, RaftInput, Then};
+use crate::node::messages::{
+    AfterCheckpoint, CheckpointInput, CheckpointTask, DefragmentResponder, RaftInput,
+};
 use crate::node::queue::{Receiver, Sender, queue};
 use crate::node::shared::Shared;
 use crate::node::startup::state::Received;
@@ -42,7 +44,7 @@ pub(crate) struct CheckpointLoop {
     /// The defragmentation in progress.
     defragmentation: Option<Defragmentation>,
     /// Callers that asked for a defragmentation while another one ran. Its copy may have what was compacted since.
-    next_defragmentation: Vec<DefragmentReply>,
+    next_defragmentation: Vec<DefragmentResponder>,
     shrink: ShrinkPolicy,
 }
 
@@ -79,11 +81,11 @@ impl CheckpointLoop {
                 Ok(CheckpointInput::Write(task)) => self.write(task)?,
                 Ok(CheckpointInput::Install {
                     received,
-                    reply,
+                    responder,
                     then,
                 }) => {
                     let state = self.install(*received)?;
-                    let _ = reply.send(state);
+                    let _ = responder.send(state);
                     self.follow_up(then);
                 }
                 Err(TryRecvError::Empty) => self.defragment_step()?,
@@ -114,7 +116,11 @@ impl CheckpointLoop {
         let index = checkpoint.applied_index;
         status.index.store(index, Ordering::Release);
         self.unmarked_log_bytes += log_bytes;
-        if task.then.iter().any(|then| matches!(then, Then::Mark)) {
+        if task
+            .then
+            .iter()
+            .any(|then| matches!(then, AfterCheckpoint::Mark))
+        {
             self.unmarked_log_bytes = UNMARKED_LOG_BYTES_MAX;
         }
         self.mark_in_log(checkpoint, task.snapshot, &task.membership);
@@ -153,18 +159,22 @@ impl CheckpointLoop {
         Ok(state)
     }
 
-    fn follow_up(&mut self, then: Vec<Then>) {
+    fn follow_up(&mut self, then: Vec<AfterCheckpoint>) {
         for then in then {
             match then {
-                Then::Answer(reply, answer) => drop(reply.send(*answer)),
-                Then::Freeze(reply) => {
-                    let _ = reply.send(self.store.frozen().map_err(NodeError::from));
+                AfterCheckpoint::PlannedResponse(responder, response) => {
+                    drop(responder.send(*response))
+                }
+                AfterCheckpoint::Freeze(responder) => {
+                    let _ = responder.send(self.store.frozen().map_err(NodeError::from));
                 }
                 // After an error, the next checkpoint fails as well.
-                Then::Retain(reply) => drop(self.store.retain().map(|it| reply.send(it))),
-                Then::Mark => {}
-                Then::Run(run) => run(&mut self.store),
-                Then::Defragment(reply) => self.next_defragmentation.push(reply),
+                AfterCheckpoint::Retain(responder) => {
+                    drop(self.store.retain().map(|it| responder.send(it)))
+                }
+                AfterCheckpoint::Mark => {}
+                AfterCheckpoint::Run(run) => run(&mut self.store),
+                AfterCheckpoint::Defragment(responder) => self.next_defragmentation.push(responder),
             }
         }
         self.begin_requested_defragmentation();
@@ -203,7 +213,7 @@ impl CheckpointLoop {
         let free_bytes = self.store.free_bytes();
         let is_tight = self.shared.disk_space.state().is_tight;
         self.shrink.limit_reserve(free_bytes.filter(|_| is_tight));
-        self.shrink.admit(self.store.size()?, free_bytes)
+        self.shrink.require_space(self.store.size()?, free_bytes)
     }
 
     /// Runs a database operation and signals the watchdog, as the apply thread may be waiting for it.

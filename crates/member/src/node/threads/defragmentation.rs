@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::node::messages::DefragmentReply;
+use crate::node::messages::DefragmentResponder;
 use etcd_platform::logging::{GoDuration, HumanBytes};
 use etcd_platform::metrics;
 use etcd_storage::store::{Size, Store, StoreError};
@@ -10,12 +10,12 @@ use etcd_storage::store::{Size, Store, StoreError};
 pub(crate) struct Defragmentation {
     began: Instant,
     before: Size,
-    callers: Vec<DefragmentReply>,
+    callers: Vec<DefragmentResponder>,
 }
 
 impl Defragmentation {
     /// Starts it; `store` is in the state before.
-    pub(crate) fn begin(store: &Store, callers: Vec<DefragmentReply>) -> Self {
+    pub(crate) fn begin(store: &Store, callers: Vec<DefragmentResponder>) -> Self {
         metrics::global().defrag_inflight.set(1);
         let before = store.size().unwrap_or_default();
         let (size, in_use) = (before.allocated_bytes, before.in_use_bytes);

@@ -19,7 +19,7 @@ pub(crate) fn run(
         // Without these entries the member gets a snapshot.
         let entries = entries.unwrap_or_else(|error| {
             tracing::warn!(%error, first, last, "failed to read entries for a lagging member");
-            if error.is_damage() {
+            if error.is_corruption() {
                 repairs.suspect_log(0);
             }
             Vec::new()

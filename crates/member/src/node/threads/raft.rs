@@ -14,8 +14,8 @@ use flume::RecvTimeoutError;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::node::error::{Failure, NodeError};
-use crate::node::messages::{ApplyInput, RaftDriver, RaftInput, ReadReply, Waiter, WalTask};
-use crate::node::queue::{Receiver, Refused as NotSent, Sender};
+use crate::node::messages::{ApplyInput, RaftDriver, RaftInput, ReadResponder, Waiter, WalTask};
+use crate::node::queue::{Receiver, SendError, Sender};
 use crate::node::settings::Settings;
 use crate::node::shared::Shared;
 use crate::node::startup::lines;
@@ -29,7 +29,8 @@ use etcd_base::failpoint;
 use etcd_base::pb::raftpb::{Message, MessageType};
 use etcd_base::types::{BoxError, MemberId};
 use etcd_core::raft::{
-    Actions, Config, Fetch, LineKind, LineLevel, LogLine, Refused, Rejected, Restored, SoftState,
+    Actions, Config, Fetch, LineKind, LineLevel, LogLine, Rejected, RequestRejected, Restored,
+    SoftState,
 };
 use etcd_platform::metrics;
 
@@ -167,7 +168,7 @@ impl RaftLoop {
 
     fn drain(&mut self, first: RaftInput) -> Result<bool, Rejected> {
         // The number of unapplied entries decides whether more are accepted.
-        self.look_at_marks();
+        self.poll_progress();
         let mut next = Some(first);
         let mut count = 0;
         while let Some(mut input) = next.take() {
@@ -188,17 +189,17 @@ impl RaftLoop {
                 RaftInput::ReleaseWrites => self.release_writes()?,
                 RaftInput::Propose(proposal) => self.driver.propose(proposal),
                 RaftInput::ChangeMembers(change) => self.driver.propose_conf_change(change),
-                RaftInput::Read(reply) => self.driver.read(reply),
-                RaftInput::ConfirmLeader(reply) => self.driver.confirm_leader(reply),
-                RaftInput::Status(reply) => {
-                    let _ = reply.send(self.driver.core.status());
+                RaftInput::Read(responder) => self.driver.read(responder),
+                RaftInput::ConfirmLeader(responder) => self.driver.confirm_leader(responder),
+                RaftInput::Status(responder) => {
+                    let _ = responder.send(self.driver.core.status());
                 }
-                RaftInput::Configure { change, reply } => {
+                RaftInput::Configure { change, responder } => {
                     let conf_state = self.driver.core.apply_conf_change(&change).ok();
                     // This member may have become a voter.
                     self.publish_leadership(self.driver.core.soft_state());
                     self.publish_sole_leader();
-                    let _ = reply.send(conf_state);
+                    let _ = responder.send(conf_state);
                 }
                 RaftInput::Checkpointed {
                     index,
@@ -213,7 +214,7 @@ impl RaftLoop {
                 RaftInput::Snapshot {
                     message,
                     received,
-                    refused,
+                    rejected,
                 } => {
                     let (index, _) = received.applied();
                     let _ = self.driver.step(*message);
@@ -221,7 +222,7 @@ impl RaftLoop {
                     if self.driver.core.takes_snapshot(index) {
                         self.received = received.take();
                     }
-                    let _ = refused.send(received);
+                    let _ = rejected.send(received);
                 }
                 RaftInput::Message(message) => self.step(*message)?,
                 RaftInput::Unreachable(member) => self.driver.report_unreachable(member.0),
@@ -231,9 +232,11 @@ impl RaftLoop {
                 }
                 RaftInput::Fetched(fetch, entries) => self.driver.core.fetched(&fetch, entries),
                 RaftInput::TransferLeader(to) => self.driver.core.transfer_leader(to.0),
-                RaftInput::RelieveLeader => self.driver.core.relieve_leader(),
+                RaftInput::RequestLeadershipTransfer => {
+                    self.driver.core.request_leadership_transfer()
+                }
                 RaftInput::Leave => self.driver.core.leave(),
-                RaftInput::Hurry => self.driver.core.hurry(),
+                RaftInput::FastForwardElection => self.driver.core.fast_forward_election(),
                 RaftInput::OfferSnapshot {
                     to,
                     snapshot,
@@ -288,9 +291,9 @@ impl RaftLoop {
     /// Passes on the progress of the other threads and performs raft's actions.
     fn act(&mut self) {
         loop {
-            let applied = self.look_at_marks();
+            let applied = self.poll_progress();
             while let Some(actions) = self.driver.take_actions() {
-                self.carry_out(actions);
+                self.perform(actions);
             }
             // It also depends on what has been applied, which alone causes no actions.
             self.publish_sole_leader();
@@ -308,7 +311,7 @@ impl RaftLoop {
     }
 
     /// Reads the progress of the other threads; returns the last applied index.
-    fn look_at_marks(&mut self) -> u64 {
+    fn poll_progress(&mut self) -> u64 {
         let persisted = self.shared.wal_status.persisted();
         self.driver.core.persisted(persisted);
         let applied = self.shared.published.applied_index();
@@ -316,7 +319,7 @@ impl RaftLoop {
         applied
     }
 
-    fn carry_out(&mut self, mut actions: Actions<Box<Waiter>, ReadReply>) {
+    fn perform(&mut self, mut actions: Actions<Box<Waiter>, ReadResponder>) {
         if let Some(state) = actions.state {
             self.publish_leadership(state);
         }
@@ -359,15 +362,15 @@ impl RaftLoop {
             }
             self.wal_backlog.push_back(WalTask::Write(write));
         }
-        for (waiter, refused) in actions.refused {
-            let error = match refused {
-                Refused::TimedOut => self.shared.timeout(),
-                refused => refused.into(),
+        for (waiter, rejected) in actions.refused {
+            let error = match rejected {
+                RequestRejected::TimedOut => self.shared.timeout(),
+                rejected => rejected.into(),
             };
-            let _ = waiter.reply.send(Err(error));
+            let _ = waiter.responder.send(Err(error));
         }
-        for (reply, outcome) in actions.readers {
-            let _ = reply.send(outcome.map_err(NodeError::from));
+        for (responder, outcome) in actions.readers {
+            let _ = responder.send(outcome.map_err(NodeError::from));
         }
         for line in &actions.lines {
             self.log(line);
@@ -449,14 +452,14 @@ impl RaftLoop {
     }
 }
 
-impl From<Refused> for NodeError {
-    fn from(refused: Refused) -> Self {
-        match refused {
-            Refused::TooMany => Self::TooManyRequests,
-            Refused::NoLeader => Self::DeadlineExceeded,
-            Refused::LeaderChanged => Self::LeaderChanged,
-            Refused::LeaderFailed => Self::TimeoutLeaderFailed,
-            Refused::TimedOut => Self::Timeout,
+impl From<RequestRejected> for NodeError {
+    fn from(rejected: RequestRejected) -> Self {
+        match rejected {
+            RequestRejected::TooMany => Self::TooManyRequests,
+            RequestRejected::NoLeader => Self::DeadlineExceeded,
+            RequestRejected::LeaderChanged => Self::LeaderChanged,
+            RequestRejected::LeaderFailed => Self::TimeoutLeaderFailed,
+            RequestRejected::TimedOut => Self::Timeout,
         }
     }
 }
@@ -465,8 +468,8 @@ fn flush_to<T>(sender: &Sender<T>, backlog: &mut VecDeque<T>) {
     while let Some(item) = backlog.pop_front() {
         match sender.try_send(item) {
             Ok(()) => {}
-            Err(NotSent::Full(item)) => return backlog.push_front(item),
-            Err(NotSent::Ended) => return,
+            Err(SendError::Full(item)) => return backlog.push_front(item),
+            Err(SendError::Ended) => return,
         }
     }
 }

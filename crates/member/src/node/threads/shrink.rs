@@ -56,7 +56,11 @@ impl ShrinkPolicy {
     }
 
     /// Refuses to begin a copy without room for it and the reserve. `free_bytes`: `None` if unknown.
-    pub(super) fn admit(&self, size: Size, free_bytes: Option<u64>) -> Result<(), StoreError> {
+    pub(super) fn require_space(
+        &self,
+        size: Size,
+        free_bytes: Option<u64>,
+    ) -> Result<(), StoreError> {
         self.require((self.copy_bytes(size) * MARGIN) as u64, free_bytes)
     }
 
@@ -120,7 +124,9 @@ mod tests {
             let (mut copies, mut attempts) = (0, 0);
             for _ in 0..100 {
                 now += RETRY_INTERVAL;
-                if !policy.is_due(size, now) || policy.admit(size, Some(free_bytes)).is_err() {
+                if !policy.is_due(size, now)
+                    || policy.require_space(size, Some(free_bytes)).is_err()
+                {
                     continue;
                 }
                 attempts += 1;

@@ -183,15 +183,15 @@ impl WalLoop {
         if self.purge.as_ref().is_some_and(is_running) {
             return Ok(());
         }
-        let surplus = self.wal.surplus(segments_max)?;
-        if surplus.is_empty() {
+        let obsolete = self.wal.obsolete(segments_max)?;
+        if obsolete.is_empty() {
             return Ok(());
         }
         let purge = std::thread::Builder::new().name("purge".to_owned());
         // Without a thread, or after an error, the next snapshot record leads here again.
         self.purge = purge
             .spawn(move || {
-                if let Err(error) = surplus.delete() {
+                if let Err(error) = obsolete.delete() {
                     tracing::warn!(%error, "failed to purge log files");
                 }
             })

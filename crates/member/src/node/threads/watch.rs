@@ -35,9 +35,9 @@ impl Outbox for Outboxes {
         self.get(id).is_none_or(|queue| queue.try_push(delivery))
     }
 
-    fn send(&mut self, id: StreamId, reply: Delivery) {
+    fn send(&mut self, id: StreamId, responder: Delivery) {
         if let Some(queue) = self.get(id) {
-            queue.push(reply);
+            queue.push(responder);
         }
     }
 }

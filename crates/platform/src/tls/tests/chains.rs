@@ -36,7 +36,10 @@ fn trust(names: &str) -> Trust {
     trust
 }
 
-fn judge_client(trust: &Trust, certificates: &[CertificateDer<'_>]) -> Result<(), Distrust> {
+fn judge_client(
+    trust: &Trust,
+    certificates: &[CertificateDer<'_>],
+) -> Result<(), VerificationError> {
     let certificates = certificates.iter().map(|der| Certificate::parse(der));
     let certificates: Vec<_> = certificates.collect::<Result<_, _>>()?;
     trust.check(

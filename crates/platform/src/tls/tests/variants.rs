@@ -142,7 +142,7 @@ fn every_unambiguous_form_is_read() {
 fn what_cannot_be_read_is_named_with_a_remedy() {
     let clean = Clean::new();
     let (cert, key) = (clean.cert.as_str(), clean.key.as_str());
-    let damaged = |text: &str| text.replacen("\nM", "\n?", 1);
+    let corrupt = |text: &str| text.replacen("\nM", "\n?", 1);
     let halves = |text: &str| text[..text.len() / 2].to_owned();
     let request = {
         let params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
@@ -165,7 +165,7 @@ fn what_cannot_be_read_is_named_with_a_remedy() {
         ),
         (
             cert,
-            &damaged(key),
+            &corrupt(key),
             format!("{no_key}, line 2: this is not base64; copy the file again"),
         ),
         (
@@ -207,7 +207,7 @@ fn what_cannot_be_read_is_named_with_a_remedy() {
         ),
         // The authority's certificate is left, which the key does not match.
         (
-            &damaged(cert),
+            &corrupt(cert),
             key,
             format!("{no_certificate}, line 2: this is not base64; copy the file again"),
         ),
@@ -333,8 +333,8 @@ proptest! {
             text.replace_range(start..end, &inserted);
         }
         let path = Path::new("key");
-        if let Err(flaw) = pem::private_key(text.as_bytes()) {
-            assert_without(&format!("{} {flaw:?}", flaw.at(path)), key);
+        if let Err(defect) = pem::private_key(text.as_bytes()) {
+            assert_without(&format!("{} {defect:?}", defect.at(path)), key);
         }
         let _ = pem::certificates(text.as_bytes(), None);
         let _ = pem::public_key(text.as_bytes());

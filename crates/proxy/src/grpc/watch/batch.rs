@@ -36,7 +36,7 @@ struct Change {
 
 /// What a watcher wants to know.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Wishes {
+pub(super) struct EventFilter {
     pub(super) watch_id: i64,
     /// The first revision.
     pub(super) next: i64,
@@ -73,13 +73,13 @@ impl Batch {
     }
 
     /// Writes the response for a watcher, if it has events for it.
-    pub(super) fn write(&self, wishes: &Wishes, out: &mut Outgoing) {
+    pub(super) fn write(&self, filter: &EventFilter, out: &mut Outgoing) {
         let wanted = self
             .changes
             .iter()
-            .filter(|change| change.revision >= wishes.next);
+            .filter(|change| change.revision >= filter.next);
         let wanted: Vec<&Bytes> = wanted
-            .map(|change| match wishes.previous_pair {
+            .map(|change| match filter.previous_pair {
                 true => &change.whole,
                 false => &change.plain,
             })
@@ -92,12 +92,12 @@ impl Batch {
                 bytes += event.len();
                 is_first || bytes < RESPONSE_BYTES_MAX
             };
-            let count = match wishes.fragments {
+            let count = match filter.fragments {
                 true => rest.iter().take_while(fits).count(),
                 false => rest.len(),
             };
             let (piece, more) = rest.split_at(count);
-            self.write_response(wishes.watch_id, piece, !more.is_empty(), out);
+            self.write_response(filter.watch_id, piece, !more.is_empty(), out);
             rest = more;
         }
     }
@@ -205,10 +205,10 @@ pub(super) mod tests {
     }
 
     /// What a watcher receives.
-    pub(in super::super) fn written(batch: &Batch, wishes: Wishes) -> Vec<WatchResponse> {
+    pub(in super::super) fn written(batch: &Batch, filter: EventFilter) -> Vec<WatchResponse> {
         let method = metrics::global().grpc.method("/etcdserverpb.Watch/Watch");
         let mut out = Outgoing::new(false, method.unwrap());
-        batch.write(&wishes, &mut out);
+        batch.write(&filter, &mut out);
         let mut bytes = out.take().unwrap_or_default();
         let mut responses = Vec::new();
         while !bytes.is_empty() {
@@ -226,8 +226,8 @@ pub(super) mod tests {
         response.events.push(event(7, "team/a", b"", true));
         let batch = Batch::new(response, "team/".len()).unwrap();
         assert_eq!(batch.last(), 7);
-        let revisions = |wishes| {
-            let responses = written(&batch, wishes);
+        let revisions = |filter| {
+            let responses = written(&batch, filter);
             let events = responses.into_iter().flat_map(|response| response.events);
             let revision = |event: Event| {
                 let event = event.into_fields();
@@ -237,19 +237,19 @@ pub(super) mod tests {
             };
             events.map(revision).collect::<Vec<_>>()
         };
-        let all = Wishes {
+        let all = EventFilter {
             watch_id: 3,
             ..Default::default()
         };
         assert_eq!(revisions(all), [(5, false), (6, false), (7, false)]);
-        let later = Wishes {
+        let later = EventFilter {
             next: 6,
             previous_pair: true,
             ..all
         };
         assert_eq!(revisions(later), [(6, true), (7, true)]);
         assert_eq!(written(&batch, all)[0].watch_id, 3);
-        let future = Wishes { next: 8, ..all };
+        let future = EventFilter { next: 8, ..all };
         assert_eq!(written(&batch, future), []);
     }
 
@@ -257,11 +257,11 @@ pub(super) mod tests {
     fn large_responses_are_split_for_those_who_can_join_them() {
         let batch = Batch::new(puts(&[2, 3, 4], 900 << 10), 0).unwrap();
         let parts = |fragments| {
-            let wishes = Wishes {
+            let filter = EventFilter {
                 fragments,
                 ..Default::default()
             };
-            let responses = written(&batch, wishes).into_iter();
+            let responses = written(&batch, filter).into_iter();
             let part = |response: WatchResponse| (response.events.len(), response.fragment);
             responses.map(part).collect::<Vec<_>>()
         };

@@ -151,7 +151,7 @@ impl Hub {
         loop {
             match self.upstream.latest(headers, vec![0].into()).await {
                 Err(status) if status.code() == Code::Unavailable => tokio::time::sleep(TICK).await,
-                answered => return answered.ok(),
+                responded => return responded.ok(),
             }
         }
     }

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::batch::{Batch, Wishes};
+use super::batch::{Batch, EventFilter};
 use etcd_base::pb::etcdserverpb::WatchResponse;
 
 /// What may wait for a client before its watchers are paused.
@@ -16,7 +16,7 @@ const WAITING_BYTES_MAX: usize = if cfg!(test) { 2_000 } else { 8 << 20 };
 const DELIVERY_BYTES: usize = 256;
 
 pub(super) enum Delivery {
-    Events(Arc<Batch>, Wishes),
+    Events(Arc<Batch>, EventFilter),
     Response(WatchResponse),
     /// The client has read everything from before the pause of its watchers.
     Resume,

@@ -19,7 +19,7 @@ use hashbrown::{HashMap, HashSet};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::batch::{Batch, Wishes};
+use super::batch::{Batch, EventFilter};
 use super::feed::{Feed, Topic, WatcherId};
 use super::outbox::{Delivery, Outbox};
 use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
@@ -45,7 +45,7 @@ pub(super) struct Sharing {
     /// `None`: not connected.
     upstream: Option<mpsc::UnboundedSender<WatchRequest>>,
     /// Create requests in their order, since a refusal has no ID; for probes, with their watcher.
-    unanswered: VecDeque<(i64, Option<WatcherId>)>,
+    pending: VecDeque<(i64, Option<WatcherId>)>,
     progress: ProgressRequests,
     /// The latest state of the cluster that is known.
     header: ResponseHeader,
@@ -64,7 +64,7 @@ struct ClientStream {
 struct SharedWatcher {
     topic: Topic,
     /// Its `next` is where the watcher was when it joined its feed.
-    wishes: Wishes,
+    filter: EventFilter,
     wants_progress: bool,
     /// Whether the client has been told that it exists.
     is_created: bool,
@@ -140,10 +140,10 @@ impl Sharing {
             chosen => chosen,
         };
         if create.start_revision < 0 {
-            return self.refuse(stream_id, text::COMPACTED);
+            return self.reject(stream_id, text::COMPACTED);
         }
         if stream.watchers.contains_key(&watch_id) {
-            return self.refuse(
+            return self.reject(
                 stream_id,
                 "mvcc: duplicate watch ID provided on the WatchStream",
             );
@@ -155,7 +155,7 @@ impl Sharing {
         feeds.watchers += 1;
         let watcher = SharedWatcher {
             topic,
-            wishes: Wishes {
+            filter: EventFilter {
                 watch_id,
                 next: create.start_revision,
                 previous_pair: create.prev_kv,
@@ -214,7 +214,7 @@ impl Sharing {
         for feed in self.feeds.keys().copied().collect::<Vec<_>>() {
             self.end_feed(feed);
         }
-        self.unanswered.clear();
+        self.pending.clear();
         for stream in self.streams.values_mut() {
             for watcher in stream.watchers.values_mut() {
                 if watcher.source != Source::Paused {
@@ -259,7 +259,7 @@ impl Sharing {
             self.header = header;
         }
         if response.created {
-            return self.answered(response);
+            return self.responded(response);
         }
         if response.canceled || response.compact_revision != 0 {
             self.ended_by_member(&response);
@@ -282,10 +282,10 @@ impl Sharing {
     }
 
     /// Handles the response to the oldest create request.
-    fn answered(&mut self, response: WatchResponse) -> Result<(), Status> {
-        let is_refused = response.canceled || response.watch_id == NO_WATCH_ID;
-        let oldest = self.unanswered.pop_front();
-        let Some((id, asker)) = oldest.filter(|(id, _)| is_refused || *id == response.watch_id)
+    fn responded(&mut self, response: WatchResponse) -> Result<(), Status> {
+        let is_rejected = response.canceled || response.watch_id == NO_WATCH_ID;
+        let oldest = self.pending.pop_front();
+        let Some((id, asker)) = oldest.filter(|(id, _)| is_rejected || *id == response.watch_id)
         else {
             return Err(Status::unimplemented(
                 "the endpoint does not support watch IDs",
@@ -295,9 +295,9 @@ impl Sharing {
             self.watcher(*it)
                 .is_some_and(|it| it.source == Source::Probe(id))
         });
-        if is_refused {
+        if is_rejected {
             for watcher in self.end_feed(id).into_iter().chain(asker) {
-                self.refused(watcher, &response);
+                self.rejected(watcher, &response);
             }
             return Ok(());
         }
@@ -317,11 +317,11 @@ impl Sharing {
             && let Some(watcher) = stream.watchers.get_mut(&watch_id)
             && !std::mem::replace(&mut watcher.is_created, true)
         {
-            if watcher.wishes.next == 0 {
-                watcher.wishes.next = first;
+            if watcher.filter.next == 0 {
+                watcher.filter.next = first;
             }
             // Only the member knows whether past events have been compacted.
-            may_replay = watcher.wishes.next >= first;
+            may_replay = watcher.filter.next >= first;
             stream.next_watch_id += i64::from(stream.next_watch_id == watch_id);
             stream.outbox.send(Delivery::Response(WatchResponse {
                 watch_id,
@@ -332,7 +332,7 @@ impl Sharing {
         Ok(())
     }
 
-    fn refused(&mut self, id: WatcherId, response: &WatchResponse) {
+    fn rejected(&mut self, id: WatcherId, response: &WatchResponse) {
         if self.watcher(id).is_some_and(|watcher| watcher.is_created) {
             // Authentication was enabled meanwhile. On a new stream, the client can log in.
             let text = format!(
@@ -354,7 +354,7 @@ impl Sharing {
         for id in self.end_feed(response.watch_id) {
             if self
                 .watcher(id)
-                .is_some_and(|it| it.wishes.next >= available)
+                .is_some_and(|it| it.filter.next >= available)
             {
                 self.attach(id);
             } else if self.remove(id) {
@@ -399,7 +399,7 @@ impl Sharing {
         let Some(watcher) = self.watcher(id) else {
             return;
         };
-        let (topic, next) = (watcher.topic.clone(), watcher.wishes.next);
+        let (topic, next) = (watcher.topic.clone(), watcher.filter.next);
         let Some(feeds) = self.topics.get(&topic) else {
             return;
         };
@@ -437,7 +437,7 @@ impl Sharing {
             return;
         };
         let watcher = stream.watchers.get_mut(&id.1);
-        let Some(watcher) = watcher.filter(|it| batch.last() >= it.wishes.next) else {
+        let Some(watcher) = watcher.filter(|it| batch.last() >= it.filter.next) else {
             return;
         };
         let Source::Feed(feed) = watcher.source else {
@@ -446,9 +446,9 @@ impl Sharing {
         if !stream.outbox.is_full() {
             return stream
                 .outbox
-                .send(Delivery::Events(batch.clone(), watcher.wishes));
+                .send(Delivery::Events(batch.clone(), watcher.filter));
         }
-        watcher.wishes.next = watcher.wishes.next.max(batch.first());
+        watcher.filter.next = watcher.filter.next.max(batch.first());
         watcher.source = Source::Paused;
         if !std::mem::replace(&mut stream.is_paused, true) {
             stream.outbox.send(Delivery::Resume);
@@ -509,7 +509,7 @@ impl Sharing {
         }
         for watcher in &feed.watchers {
             if let Some(watcher) = self.watcher_mut(*watcher) {
-                watcher.wishes.next = watcher.wishes.next.max(feed.next);
+                watcher.filter.next = watcher.filter.next.max(feed.next);
                 watcher.source = Source::Disconnected;
             }
         }
@@ -547,7 +547,7 @@ impl Sharing {
     ) -> i64 {
         self.last_upstream_id += 1;
         let id = self.last_upstream_id;
-        self.unanswered.push_back((id, asker));
+        self.pending.push_back((id, asker));
         self.send(RequestUnion::CreateRequest(
             topic.request(id, start_revision),
         ));
@@ -573,7 +573,7 @@ impl Sharing {
         }
     }
 
-    fn refuse(&mut self, stream: u64, reason: &str) {
+    fn reject(&mut self, stream: u64, reason: &str) {
         let response = WatchResponse {
             header: Some(self.header),
             watch_id: NO_WATCH_ID,

@@ -83,7 +83,7 @@ impl<B: Body<Data = Bytes> + Unpin + Send> MessageSource for Watching<B> {
                 }
             }
             match ready!(this.inbox.poll_next(cx)) {
-                Some(Delivery::Events(batch, wishes)) => batch.write(&wishes, out),
+                Some(Delivery::Events(batch, filter)) => batch.write(&filter, out),
                 Some(Delivery::Response(response)) => {
                     this.is_creating &= !response.created;
                     out.message(&response);

@@ -1,6 +1,6 @@
 //! Shared by all tests here. The files below are named after the kind of failure they test.
 
-mod damage;
+mod corruption;
 mod faults;
 mod interchange;
 mod power_cuts;

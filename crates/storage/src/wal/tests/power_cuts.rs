@@ -194,7 +194,7 @@ fn work(wal: &mut Wal, model: &mut Model, random: &mut SmallRng) -> Result<(), W
             wal.append_snapshot(mark.index, mark.term, &conf_state())?;
             model.synced = model.written.len();
             wal.release_to(mark.index);
-            wal.surplus(random.random_range(0..3))?.delete()?;
+            wal.obsolete(random.random_range(0..3))?.delete()?;
         }
     }
     Ok(())

@@ -70,7 +70,7 @@ fn entries_that_were_removed_are_not_there() {
     let (mut wal, _) = written(&disk);
     wal.append_snapshot(255, 4, &conf_state()).unwrap();
     wal.release_to(250);
-    wal.surplus(1).unwrap().delete().unwrap();
+    wal.obsolete(1).unwrap().delete().unwrap();
     let mut reader = LogReader::new(shared(&disk), dir());
     assert_eq!(reader.read(20, 60, 1, 500).unwrap(), []);
     assert_eq!(reader.read(251, 260, 4, 100_000).unwrap().len(), 10);

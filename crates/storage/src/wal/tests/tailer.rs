@@ -116,7 +116,7 @@ fn who_is_too_late_learns_it() {
     assert_eq!(tailer.next_index(), 41);
 
     wal.release_to(61);
-    wal.surplus(1).unwrap().delete().unwrap();
+    wal.obsolete(1).unwrap().delete().unwrap();
     let mut late = LogTailer::new(shared(&disk), dir(), 10);
     assert_eq!(late.read((61, 2), 5_000).unwrap(), None);
     let mut next = LogTailer::new(shared(&disk), dir(), 61);

@@ -47,7 +47,7 @@ fn a_log_read_from_a_snapshot_begins_behind_it() {
     assert_eq!(marks, [WalSnapshot::default(), mark.clone()]);
     let recovered = read(&disk, dir(), &mark).unwrap();
     assert_eq!(recovered.entries.first().unwrap().index, 5);
-    let refused = |index, term| {
+    let rejected = |index, term| {
         let at = WalSnapshot {
             index,
             term,
@@ -55,8 +55,8 @@ fn a_log_read_from_a_snapshot_begins_behind_it() {
         };
         read(&disk, dir(), &at).unwrap_err().to_string()
     };
-    assert!(refused(4, 3).contains("has the snapshot at index 4 with term 2, not 3"));
-    assert!(refused(5, 3).contains("no record of the snapshot at index 5, term 3"));
+    assert!(rejected(4, 3).contains("has the snapshot at index 4 with term 2, not 3"));
+    assert!(rejected(5, 3).contains("no record of the snapshot at index 5, term 3"));
 }
 
 #[test]
@@ -253,20 +253,20 @@ fn released_segments_are_purged_down_to_the_limit() {
     }
     // The segments start at indices 0, 2, 3, 4, 5, 6 and 7.
     assert_eq!(
-        wal.surplus(1).unwrap().delete().unwrap(),
+        wal.obsolete(1).unwrap().delete().unwrap(),
         Vec::<PathBuf>::new(),
         "all in use"
     );
     wal.append_snapshot(4, 1, &conf_state()).unwrap();
     wal.release_to(4);
     assert_eq!(
-        wal.surplus(0).unwrap().delete().unwrap(),
+        wal.obsolete(0).unwrap().delete().unwrap(),
         Vec::<PathBuf>::new(),
         "no limit"
     );
     let before = segments(&disk);
-    assert_eq!(wal.surplus(6).unwrap().delete().unwrap(), before[..1]);
-    assert_eq!(wal.surplus(1).unwrap().delete().unwrap(), before[1..2]);
+    assert_eq!(wal.obsolete(6).unwrap().delete().unwrap(), before[..1]);
+    assert_eq!(wal.obsolete(1).unwrap().delete().unwrap(), before[1..2]);
     assert_eq!(segments(&disk), before[2..]);
     wal.append(Some(&state(1, 7)), &[entry(1, 7, "on")])
         .unwrap();
@@ -409,7 +409,7 @@ fn it_works_on_the_file_system() {
     assert_eq!(recovered.entries.len(), 30);
     assert_eq!(recovered.entries[29].data, vec![30; 100_000]);
     wal.release_to(25);
-    assert_eq!(wal.surplus(1).unwrap().delete().unwrap().len(), 2);
+    assert_eq!(wal.obsolete(1).unwrap().delete().unwrap().len(), 2);
     wal.append(None, &[entry(1, 31, "on")]).unwrap();
     wal.sync().unwrap();
     let at = valid_snapshots(&RealDisk, &dir).unwrap().pop().unwrap();

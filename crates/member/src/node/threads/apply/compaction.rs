@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use crate::node::messages::{ApplyInput, Then};
+use crate::node::messages::{AfterCheckpoint, ApplyInput};
 use crate::node::queue::Sender;
 use crate::node::shared::Shared;
 use etcd_base::failpoint;
@@ -35,7 +35,7 @@ struct Job {
     /// hash may be gone.
     previous: Option<i64>,
     /// What waits until its history has been removed.
-    then: Vec<Then>,
+    then: Vec<AfterCheckpoint>,
 }
 
 struct Running {
@@ -77,7 +77,7 @@ impl Compactions {
     }
 
     /// Keeps `then` until the compactions accepted so far have ended. Returns it if there are none.
-    pub(crate) fn hold(&mut self, then: Then) -> Option<Then> {
+    pub(crate) fn hold(&mut self, then: AfterCheckpoint) -> Option<AfterCheckpoint> {
         let running = self.running.as_mut().map(|running| &mut running.job);
         match self.queue.back_mut().or(running) {
             Some(last) => last.then.push(then),
@@ -87,7 +87,7 @@ impl Compactions {
     }
 
     /// Drops all compactions, because the state was replaced. Returns what waited for them.
-    pub(crate) fn clear(&mut self) -> Vec<Then> {
+    pub(crate) fn clear(&mut self) -> Vec<AfterCheckpoint> {
         let running = self.running.take().map(|running| running.job);
         let jobs = running.into_iter().chain(self.queue.drain(..));
         jobs.flat_map(|job| job.then).collect()
@@ -123,7 +123,7 @@ impl Compactions {
         // Hashing reads all history up to the compact revision; pruning starts when it is done.
         let hashing = std::thread::Builder::new().name("compact-hash".to_owned());
         let spawned = hashing.spawn(move || {
-            give_way();
+            lower_thread_priority();
             let hash = hash(view, revision, previous);
             let _ = apply.send(ApplyInput::Prune { revision, hash });
         });
@@ -159,7 +159,7 @@ impl Compactions {
     }
 
     /// Lets a defragmentation pass slow readers, which continue from the old file. Returns a request for the next checkpoint.
-    pub(crate) fn retain_for_readers(&mut self) -> Option<Then> {
+    pub(crate) fn retain_for_readers(&mut self) -> Option<AfterCheckpoint> {
         let (is_urgent, reads) = (self.is_urgent(), &self.shared.read_pool);
         self.retained
             .retain(|(revision, began, _)| reads.holds_up(*revision, *began));
@@ -167,9 +167,9 @@ impl Compactions {
         let (revision, began) = (running.job.revision, running.began);
         match &mut running.retaining {
             None if is_urgent && reads.holds_up(revision, began) => {
-                let (reply, retaining) = oneshot::channel();
+                let (responder, retaining) = oneshot::channel();
                 running.retaining = Some(retaining);
-                return Some(Then::Retain(reply));
+                return Some(AfterCheckpoint::Retain(responder));
             }
             None => {}
             Some(retaining) => {
@@ -187,7 +187,7 @@ impl Compactions {
     fn is_urgent(&self) -> bool {
         let running = self.running.iter().map(|running| &running.job);
         let mut then = running.chain(&self.queue).flat_map(|job| &job.then);
-        then.any(|then| matches!(then, Then::Defragment(_)))
+        then.any(|then| matches!(then, AfterCheckpoint::Defragment(_)))
     }
 
     /// Records a pruning step.
@@ -204,7 +204,7 @@ impl Compactions {
     }
 
     /// Ends the current compaction. Returns what waited for it.
-    pub(crate) fn finished(&mut self, revision: i64) -> Vec<Then> {
+    pub(crate) fn finished(&mut self, revision: i64) -> Vec<AfterCheckpoint> {
         let Some(running) = self.running.take() else {
             return Vec::new();
         };
@@ -244,7 +244,7 @@ fn milliseconds(duration: Duration) -> f64 {
 }
 
 /// Lowers the priority of the calling thread, whose work is long-running and not urgent.
-fn give_way() {
+fn lower_thread_priority() {
     // SAFETY: a system call without pointers. On Linux it applies to the calling thread. A sandbox may refuse it, and then
     // the work has the same priority as all other.
     unsafe { libc::nice(NICE) };
@@ -313,7 +313,7 @@ mod tests {
             stat.unwrap().nice as i32
         };
         let background = std::thread::spawn(move || {
-            give_way();
+            lower_thread_priority();
             niceness()
         });
         assert_eq!(background.join().unwrap(), (niceness() + NICE).min(19));
@@ -398,9 +398,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         runtime().block_on(async {
             let running = compacting(directory.path(), Duration::from_millis(300)).await;
-            let refused = compact(&running, true).await;
+            let rejected = compact(&running, true).await;
             let compacted = ApplyError::Mvcc(KeySpaceError::Compacted);
-            assert!(matches!(refused, Err(NodeError::Apply(error)) if error == compacted));
+            assert!(matches!(rejected, Err(NodeError::Apply(error)) if error == compacted));
             assert!(running.handle.compaction_hash(PUTS + 1).is_some());
             stop(running).await;
         });

@@ -81,7 +81,7 @@ mod tests {
             write(7, EntryType::EntryNormal),
             write(8, EntryType::EntryConfChange),
             RaftInput::Message(Box::default()),
-            RaftInput::Hurry,
+            RaftInput::FastForwardElection,
         ] {
             assert!(held.hold(passes).is_some());
         }

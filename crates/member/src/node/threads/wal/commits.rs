@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-use crate::node::messages::{Committed, Reply};
+use crate::node::messages::{Committed, Responder};
 
 #[derive(Default)]
 pub(crate) struct Commits(Mutex<VecDeque<Commit>>);
@@ -51,12 +51,12 @@ impl Commits {
     }
 
     /// Returns callers that have waited too long. Their entries stay.
-    pub(crate) fn expire(&self, now: Instant) -> Vec<Reply> {
+    pub(crate) fn expire(&self, now: Instant) -> Vec<Responder> {
         let mut waiting = self.0.lock();
         let late = waiting.iter_mut().take_while(|it| it.deadline <= now);
         let entries = late.flat_map(|commit| &mut commit.entries);
         entries
-            .filter_map(|(_, waiter)| Some(waiter.take()?.reply))
+            .filter_map(|(_, waiter)| Some(waiter.take()?.responder))
             .collect()
     }
 }
@@ -82,7 +82,7 @@ mod tests {
         let (commits, now) = (Commits::default(), Instant::now());
         let mut callers = Vec::new();
         for index in 1..=3 {
-            let (reply, caller) = oneshot::channel();
+            let (responder, caller) = oneshot::channel();
             callers.push(caller);
             let entry = Entry {
                 index,
@@ -93,7 +93,7 @@ mod tests {
                 request: None,
                 stages: None,
                 permit: None,
-                reply,
+                responder,
             };
             let deadline = now + Duration::from_secs(index);
             commits.put(10 * index, vec![(entry, Some(Box::new(waiter)))], deadline);

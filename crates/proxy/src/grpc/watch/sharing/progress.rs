@@ -41,8 +41,8 @@ impl Sharing {
     /// Passes on the response to a progress request.
     pub(super) fn report_progress(&mut self, header: ResponseHeader) {
         // It may be the late response to an earlier request, from before the member knew the newest feeds.
-        let last_answered = self.unanswered.front().map_or(i64::MAX, |(id, _)| id - 1);
-        let last_feed = self.progress.last_feed.min(last_answered);
+        let last_responded = self.pending.front().map_or(i64::MAX, |(id, _)| id - 1);
+        let last_feed = self.progress.last_feed.min(last_responded);
         let has_more = !self.progress.waiting.is_empty();
         let is_behind = |watcher: &SharedWatcher| {
             let is_covered = matches!(watcher.source, Source::Feed(feed) if feed <= last_feed);
@@ -84,7 +84,7 @@ impl Sharing {
 
 /// A client resumes after the revision of a notification, so that must not be before the watcher's start.
 fn has_started(watcher: &SharedWatcher, header: ResponseHeader) -> bool {
-    watcher.wishes.next - 1 <= header.revision
+    watcher.filter.next - 1 <= header.revision
 }
 
 fn progress(header: ResponseHeader, watch_id: i64) -> WatchResponse {

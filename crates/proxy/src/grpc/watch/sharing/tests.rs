@@ -172,9 +172,9 @@ impl World {
             return false;
         };
         match delivery.unwrap() {
-            Delivery::Events(batch, wishes) => {
-                let next = client.watchers.get_mut(&wishes.watch_id).unwrap();
-                for event in written(&batch, wishes).into_iter().flat_map(|it| it.events) {
+            Delivery::Events(batch, filter) => {
+                let next = client.watchers.get_mut(&filter.watch_id).unwrap();
+                for event in written(&batch, filter).into_iter().flat_map(|it| it.events) {
                     assert_eq!(event.fields().kv.unwrap().fields().mod_revision, *next);
                     *next += 1;
                 }

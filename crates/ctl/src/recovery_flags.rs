@@ -7,7 +7,9 @@ use jiff::Zoned;
 use parking_lot::Mutex;
 
 use super::log::log;
-use etcd_archive::{Archive, Recovered, Replay, Target, Wanted, local, parse_time, storage};
+use etcd_archive::{
+    Archive, Recovered, RecoveryOptions, Replay, Target, local, parse_time, storage,
+};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Flag, Invocation};
 use etcd_platform::logging::Line;
@@ -66,8 +68,8 @@ pub async fn open_location(
 }
 
 /// The value of `--timeline`.
-pub fn chain(invocation: &Invocation) -> Option<String> {
-    Some(invocation.flags.text("timeline")).filter(|chain| !chain.is_empty())
+pub fn selector(invocation: &Invocation) -> Option<String> {
+    Some(invocation.flags.text("timeline")).filter(|selector| !selector.is_empty())
 }
 
 /// The target that `--at`, `--revision` and `--index` name. An empty value, as of a variable that is not set, never means the
@@ -100,14 +102,14 @@ pub fn target(
 }
 
 /// What the flags ask for.
-pub fn wanted(invocation: &Invocation) -> Result<Wanted, Failure> {
+pub fn wanted(invocation: &Invocation) -> Result<RecoveryOptions, Failure> {
     let flags = &invocation.flags;
     let number = |name| flags.is_given(name).then(|| flags.uint(name));
     let at = flags.is_given("at").then(|| flags.text("at"));
     let target = target(at.as_deref(), number("revision"), number("index"))?;
-    Ok(Wanted {
+    Ok(RecoveryOptions {
         target,
-        chain: chain(invocation),
+        selector: selector(invocation),
         accepts_earlier: flags.bool("accept-earlier"),
     })
 }
@@ -115,7 +117,7 @@ pub fn wanted(invocation: &Invocation) -> Result<Wanted, Failure> {
 /// Finds a state, and says which one it is. Needs the directory for itself.
 pub async fn find(
     archive: &Archive,
-    wanted: &Wanted,
+    wanted: &RecoveryOptions,
     scratch: &Path,
 ) -> Result<Recovered<Replay>, Failure> {
     let found = archive.recover::<Replay>(wanted, scratch).await;

@@ -11,7 +11,7 @@ use etcd_storage::wal::WalError;
 
 /// See the module documentation.
 #[derive(Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum Rejection {
     #[error(
         "{} has the state of a member, but there is no log in {}: if that etcd ran with --wal-dir, set the same \
          --wal-dir (ETCD_WAL_DIR) here; otherwise restore the log files, or {REBUILD}",
@@ -91,7 +91,7 @@ pub enum Refusal {
     Store(#[from] StoreError),
 }
 
-impl Refusal {
+impl Rejection {
     /// Whether a later attempt may succeed although nobody changes the data.
     pub fn may_pass(&self) -> bool {
         matches!(

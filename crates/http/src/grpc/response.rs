@@ -34,12 +34,12 @@ const COPIED_BYTES_MAX: usize = 16 * 1024;
 pub type Pieces = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
 
 /// The response to a unary call.
-pub trait Reply {
+pub trait GrpcResponse {
     /// Writes the message to `out`, which must be empty.
     fn write_to(self, out: &mut Outgoing);
 }
 
-impl<M: Message> Reply for M {
+impl<M: Message> GrpcResponse for M {
     fn write_to(self, out: &mut Outgoing) {
         out.message(&self);
     }
@@ -166,7 +166,7 @@ impl Outgoing {
     }
 
     /// The status with which the call ends if a message was too large.
-    fn refusal(&mut self) -> Option<Status> {
+    fn rejection(&mut self) -> Option<Status> {
         self.too_large.take().map(|length| {
             Status::resource_exhausted(format!(
                 "trying to send message larger than max ({length} vs. {MESSAGE_BYTES_MAX})"
@@ -200,7 +200,7 @@ impl Outgoing {
     }
 }
 
-pub struct ReplyBody(BodyKind);
+pub struct GrpcBody(BodyKind);
 
 enum BodyKind {
     /// No messages; the status is in the headers.
@@ -217,19 +217,19 @@ enum BodyKind {
     Stream(Pin<Box<dyn Body<Data = Bytes, Error = Infallible> + Send>>),
 }
 
-impl ReplyBody {
+impl GrpcBody {
     pub(super) fn empty() -> Self {
         Self(BodyKind::Empty)
     }
 
     pub(super) fn unary(
-        reply: impl Reply,
+        response: impl GrpcResponse,
         mut out: Outgoing,
         meter: &Meter,
     ) -> Result<Self, Status> {
-        reply.write_to(&mut out);
+        response.write_to(&mut out);
         meter.sent(out.uncounted_bytes);
-        if let Some(status) = out.refusal() {
+        if let Some(status) = out.rejection() {
             let text = format!("grpc: {}", status.message());
             return Err(Status::new(status.code(), text));
         }
@@ -249,7 +249,7 @@ impl ReplyBody {
     }
 }
 
-impl std::fmt::Debug for ReplyBody {
+impl std::fmt::Debug for GrpcBody {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self.0 {
             BodyKind::Empty => "no message",
@@ -259,7 +259,7 @@ impl std::fmt::Debug for ReplyBody {
     }
 }
 
-impl Body for ReplyBody {
+impl Body for GrpcBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -380,7 +380,7 @@ where
             {
                 *this.over = Some(result.err().unwrap_or_else(|| Status::ok("")));
             }
-            if let Some(status) = this.out.refusal() {
+            if let Some(status) = this.out.rejection() {
                 *this.over = Some(status);
             }
         }
@@ -426,7 +426,7 @@ mod tests {
     /// A message of which only the length matters; its memory is never accessed.
     struct Zeroes(usize);
 
-    impl Reply for Zeroes {
+    impl GrpcResponse for Zeroes {
         fn write_to(self, out: &mut Outgoing) {
             out.only(&RangeResponse::default(), vec![0; self.0].into());
         }
@@ -442,7 +442,7 @@ mod tests {
     #[test]
     fn a_reply_is_sent_up_to_2_gib_in_frames_that_http2_takes() {
         let mut body =
-            ReplyBody::unary(Zeroes(MESSAGE_BYTES_MAX), out(), &Meter::default()).unwrap();
+            GrpcBody::unary(Zeroes(MESSAGE_BYTES_MAX), out(), &Meter::default()).unwrap();
         let mut bytes = 0;
         while let Ok(data) = body
             .frame()
@@ -457,11 +457,11 @@ mod tests {
         }
         assert_eq!(bytes, FRAME_HEAD_BYTES + MESSAGE_BYTES_MAX);
 
-        let refused =
-            ReplyBody::unary(Zeroes(MESSAGE_BYTES_MAX + 1), out(), &Meter::default()).unwrap_err();
-        assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
+        let rejected =
+            GrpcBody::unary(Zeroes(MESSAGE_BYTES_MAX + 1), out(), &Meter::default()).unwrap_err();
+        assert_eq!(rejected.code(), tonic::Code::ResourceExhausted);
         assert_eq!(
-            refused.message(),
+            rejected.message(),
             "grpc: trying to send message larger than max (2147483648 vs. 2147483647)"
         );
     }
@@ -484,7 +484,7 @@ mod tests {
     #[test]
     fn a_stream_ends_at_a_message_that_is_too_large() {
         let guard = std::future::pending();
-        let mut body = ReplyBody::stream(SourceBody::new(
+        let mut body = GrpcBody::stream(SourceBody::new(
             Large,
             guard,
             out(),

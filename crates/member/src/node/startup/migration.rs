@@ -12,7 +12,7 @@ use crate::node::error::{StartError, failed};
 use crate::node::settings::Settings;
 use crate::node::startup::state::load_state;
 use etcd_base::disk::{Disk, DiskFile, create_dir_all};
-use etcd_datadir::migration::{self, Found, GoMember, Refusal};
+use etcd_datadir::migration::{self, Found, Rejection, UpstreamMember};
 use etcd_storage::store::{self, Importer, Mark, Store, StoreError, Unfinished, Values};
 
 /// The directory for etcd's database and snapshot files, beside the new database.
@@ -21,11 +21,11 @@ const FORMER_FILES: &str = "snap.before-take-over";
 /// a downgrade is one.
 const LATER_FILES: &str = "snap.before-take-over.2";
 
-impl From<Refusal> for StartError {
-    fn from(refusal: Refusal) -> Self {
-        match refusal.may_pass() {
-            true => failed(refusal),
-            false => Self::Refused(refusal.to_string()),
+impl From<Rejection> for StartError {
+    fn from(rejection: Rejection) -> Self {
+        match rejection.may_pass() {
+            true => failed(rejection),
+            false => Self::Rejected(rejection.to_string()),
         }
     }
 }
@@ -35,14 +35,14 @@ pub(crate) fn find(disk: &dyn Disk, member_dir: &Path) -> Result<Mark, StartErro
     Unfinished::find(disk, member_dir).map_err(|error| match error {
         StoreError::Io { path, error } if error.kind() == io::ErrorKind::PermissionDenied => {
             let directory = member_dir.to_owned();
-            Refusal::Forbidden { path, directory }.into()
+            Rejection::Forbidden { path, directory }.into()
         }
         error => failed(error),
     })
 }
 
 /// Takes over the data of upstream etcd, if there is any and it has not been taken over yet.
-pub(crate) fn take_over(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<(), StartError> {
+pub(crate) fn migrate(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<(), StartError> {
     let member_dir = &settings.member_dir;
     if Store::exists(&**disk, member_dir) {
         // The previous attempt ended after its last important step.
@@ -70,7 +70,7 @@ pub(crate) fn take_over(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<(),
 }
 
 /// Refuses a database without its log, which would otherwise count as that of a new member.
-pub(crate) fn refuse_without_log(
+pub(crate) fn reject_without_log(
     disk: &dyn Disk,
     member_dir: &Path,
     wal_dir: &Path,
@@ -84,7 +84,7 @@ pub(crate) fn refuse_without_log(
 fn convert(
     disk: &Arc<dyn Disk>,
     settings: &Settings,
-    member: &GoMember,
+    member: &UpstreamMember,
     lock: Option<Box<dyn DiskFile>>,
 ) -> Result<(), StartError> {
     member.check_v2_keys(settings.drops_v2_keys)?;
@@ -97,12 +97,12 @@ fn convert(
         "cluster-id" = %member.metadata.cluster_id,
         "migrating the data of upstream etcd"
     );
-    let refused = |error: StoreError| StartError::from(Refusal::from(error));
+    let rejected = |error: StoreError| StartError::from(Rejection::from(error));
     let cache_bytes = settings.page_cache_bytes_max;
     let importer = Importer::vacant(disk.clone(), &settings.member_dir, cache_bytes);
     let imported = importer
         .and_then(|importer| member.import(&importer))
-        .map_err(refused)?;
+        .map_err(rejected)?;
     // What cannot be served must not replace anything.
     let (reader, loaded) = (imported.reader(), imported.loaded());
     let values = Values::new(Some(Arc::new(reader.clone())), loaded.current_revision(), 0);
@@ -115,7 +115,7 @@ fn convert(
     if let Err(error) = state.map(drop) {
         drop((values, reader));
         imported.discard();
-        return Err(StartError::Refused(error.to_string()));
+        return Err(StartError::Rejected(error.to_string()));
     }
     drop((values, reader));
     drop(lock);

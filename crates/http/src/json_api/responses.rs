@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 use super::call_limits::CallPermit;
 use super::encode::{Malformed, Object};
-use crate::grpc::{FRAME_HEAD_BYTES, ReplyBody};
+use crate::grpc::{FRAME_HEAD_BYTES, GrpcBody};
 use etcd_base::pb::schema::Method;
 
 /// Text of this size is sent even if the message has more.
@@ -19,9 +19,9 @@ const PIECE_BYTES: usize = 64 << 10;
 
 /// The text of a response: a single message in pieces, or a stream with one piece for each message. Clients such as
 /// etcd3gw rely on the latter: they take each chunk of the HTTP body for a message, as it is with etcd.
-pub(super) struct Replies {
+pub(super) struct Responses {
     method: &'static Method,
-    body: ReplyBody,
+    body: GrpcBody,
     /// Data that has been received, and the part of it that is being translated.
     data: Bytes,
     encoded: BytesMut,
@@ -34,10 +34,10 @@ pub(super) struct Replies {
     _permit: CallPermit,
 }
 
-impl Replies {
+impl Responses {
     pub(super) fn new(
         method: &'static Method,
-        response: Response<ReplyBody>,
+        response: Response<GrpcBody>,
         permit: CallPermit,
     ) -> Self {
         // Calls that are refused at once have their status in front.

@@ -13,39 +13,39 @@ use parking_lot::Mutex;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::node::messages::Answers;
+use crate::node::messages::Responses;
 
 /// Belongs to the apply thread. Dropping it ends the delivery.
-pub(crate) struct AnswerSender(Arc<Waiting>);
+pub(crate) struct ResponseSender(Arc<Waiting>);
 
 /// Belongs to the runtime.
-pub(crate) struct AnswerReceiver(Arc<Waiting>);
+pub(crate) struct ResponseReceiver(Arc<Waiting>);
 
 struct Waiting {
-    answers: Mutex<Answers>,
+    responses: Mutex<Responses>,
     /// Whether the sender is gone.
     ended: AtomicBool,
     event: EventFd,
 }
 
-pub(crate) fn answers() -> io::Result<(AnswerSender, AnswerReceiver)> {
+pub(crate) fn responses() -> io::Result<(ResponseSender, ResponseReceiver)> {
     let flags = EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK;
     let waiting = Arc::new(Waiting {
-        answers: Mutex::default(),
+        responses: Mutex::default(),
         ended: AtomicBool::default(),
         event: EventFd::from_flags(flags)?,
     });
-    Ok((AnswerSender(waiting.clone()), AnswerReceiver(waiting)))
+    Ok((ResponseSender(waiting.clone()), ResponseReceiver(waiting)))
 }
 
-impl AnswerSender {
-    pub(crate) fn send(&self, answers: Answers) {
+impl ResponseSender {
+    pub(crate) fn send(&self, responses: Responses) {
         let was_empty = {
-            let mut waiting = self.0.answers.lock();
+            let mut waiting = self.0.responses.lock();
             let was_empty = waiting.is_empty();
             match was_empty {
-                true => *waiting = answers,
-                false => waiting.extend(answers),
+                true => *waiting = responses,
+                false => waiting.extend(responses),
             }
             was_empty
         };
@@ -55,7 +55,7 @@ impl AnswerSender {
     }
 }
 
-impl Drop for AnswerSender {
+impl Drop for ResponseSender {
     fn drop(&mut self) {
         self.0.ended.store(true, Ordering::Release);
         self.0.wake();
@@ -69,22 +69,24 @@ impl Waiting {
     }
 }
 
-impl AnswerReceiver {
+impl ResponseReceiver {
     /// Answers all callers until the sender is gone. A single task that wakes all others from within the runtime is cheaper
     /// than waking each from the apply thread, and all callers become ready before the connections they belong to.
     pub(crate) async fn deliver(self) {
         // SAFETY: the descriptor is that of `event`, which is never replaced and lives as long as `Waiting`.
         let waiting = unsafe { AsyncFd::register_with_interest(self.0, Interest::READABLE) };
         let waiting = waiting.expect("the runtime can wait for descriptors");
-        let Waiting { answers, ended, .. } = &**waiting.get_ref();
+        let Waiting {
+            responses, ended, ..
+        } = &**waiting.get_ref();
         while let Ok(mut ready) = waiting.readable().await {
             // The next answers wake the task again. Nobody has to read the counter: tokio is told of each change.
             ready.clear_ready();
             let is_last = ended.load(Ordering::Acquire);
-            let batch = std::mem::take(&mut *answers.lock());
-            for (reply, answer) in batch {
+            let batch = std::mem::take(&mut *responses.lock());
+            for (responder, response) in batch {
                 // The caller may have gone.
-                let _ = reply.send(answer);
+                let _ = responder.send(response);
             }
             if is_last {
                 return;
@@ -110,21 +112,21 @@ mod tests {
 
     #[tokio::test]
     async fn every_answer_arrives_and_the_end_is_noticed() {
-        const THREAD_ANSWERS: usize = 20_000;
-        let (sender, receiver) = answers().unwrap();
+        const THREAD_RESPONSES: usize = 20_000;
+        let (sender, receiver) = responses().unwrap();
         let delivery = tokio::spawn(receiver.deliver());
-        let (replies, received): (Vec<_>, Vec<_>) =
-            (0..THREAD_ANSWERS).map(|_| oneshot::channel()).unzip();
+        let (responses, received): (Vec<_>, Vec<_>) =
+            (0..THREAD_RESPONSES).map(|_| oneshot::channel()).unzip();
         let thread = std::thread::spawn(move || {
-            for (number, reply) in replies.into_iter().enumerate() {
-                sender.send(vec![(reply, Err(NodeError::Stopped))]);
+            for (number, responder) in responses.into_iter().enumerate() {
+                sender.send(vec![(responder, Err(NodeError::Stopped))]);
                 if number % 1000 == 0 {
                     std::thread::sleep(Duration::from_millis(1));
                 }
             }
         });
-        for answer in received {
-            assert!(matches!(answer.await, Ok(Err(NodeError::Stopped))));
+        for response in received {
+            assert!(matches!(response.await, Ok(Err(NodeError::Stopped))));
         }
         thread.join().unwrap();
         delivery.await.unwrap();

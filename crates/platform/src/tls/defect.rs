@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 ///
 /// As it is `Copy`, it can only refer to texts of this program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Flaw {
+pub struct PemDefect {
     /// `None`: the file as a whole.
     pub(super) line: Option<usize>,
     pub(super) cause: Cause,
@@ -48,13 +48,13 @@ pub(super) enum PemContent {
     Unknown,
 }
 
-impl Flaw {
+impl PemDefect {
     pub(super) const fn of_file(cause: Cause) -> Self {
         Self { line: None, cause }
     }
 
     /// Whether a block cannot be read, and is not merely something else.
-    pub(super) fn is_damage(&self) -> bool {
+    pub(super) fn is_corruption(&self) -> bool {
         !matches!(self.cause, Cause::Holds(_) | Cause::Distrusted)
     }
 
@@ -134,18 +134,22 @@ pub(super) enum Input {
     RevocationList,
 }
 
-/// A file that cannot be used, or only in part. Like [`Flaw`], it has no room for contents of the file.
+/// A file that cannot be used, or only in part. Like [`PemDefect`], it has no room for contents of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileError {
     pub(super) path: PathBuf,
     pub(super) input: Input,
-    pub(super) flaw: Flaw,
+    pub(super) defect: PemDefect,
 }
 
 impl FileError {
-    pub(super) fn new(path: &Path, input: Input, flaw: Flaw) -> Self {
+    pub(super) fn new(path: &Path, input: Input, defect: PemDefect) -> Self {
         let path = path.to_owned();
-        Self { path, input, flaw }
+        Self {
+            path,
+            input,
+            defect,
+        }
     }
 }
 
@@ -159,7 +163,7 @@ impl fmt::Display for FileError {
                               a private key; PEM inputs may have been switched";
         const IS_CERTIFICATE: &str =
             "tls: found a certificate rather than a key in the PEM for the private key";
-        let text = match (self.input, self.flaw.cause) {
+        let text = match (self.input, self.defect.cause) {
             (Input::Certificate, Cause::Holds(PemContent::Key)) => IS_KEY,
             (Input::Key, Cause::Holds(PemContent::Certificate)) => IS_CERTIFICATE,
             (Input::Key, Cause::Holds(_) | Cause::UnsupportedKey) => {
@@ -170,7 +174,7 @@ impl fmt::Display for FileError {
             (_, Cause::Certificate(_) | Cause::CutOff) => "x509: malformed certificate",
             (Input::Certificate | Input::Authorities, _) => NO_CERTIFICATE,
         };
-        write!(f, "{text}: {}", self.flaw.at(&self.path))
+        write!(f, "{text}: {}", self.defect.at(&self.path))
     }
 }
 
@@ -187,7 +191,7 @@ pub(super) fn file_name(path: &Path) -> String {
     }
 }
 
-/// Why a certificate cannot be parsed. Like [`Flaw`], it has no room for contents of a file.
+/// Why a certificate cannot be parsed. Like [`PemDefect`], it has no room for contents of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Malformed(pub(super) &'static str);

@@ -1,6 +1,6 @@
 //! Directories of real etcds, in the states that they were left in, together with their last answers.
 //!
-//! `tests/takeover` has a few of each kind. `ETCD_DIRECTORIES=path cargo test -p etcd-member take_over` also runs all below
+//! `tests/upgrade_handler` has a few of each kind. `ETCD_DIRECTORIES=path cargo test -p etcd-member take_over` also runs all below
 //! `path`: directories with an `expected.json` and the data of members `m1`, `m2`, ….
 
 mod downgrade;
@@ -19,7 +19,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
-use super::{FORMER_FILES, Refusal, set_aside};
+use super::{FORMER_FILES, Rejection, set_aside};
 use crate::node::startup::open::{Opened, open};
 use crate::node::{Settings, StartError};
 use crate::test_support::settings;
@@ -100,7 +100,7 @@ fn start_on(disk: Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartErr
         etcd_core::raft::Config::new(opened.identity.member_id.0, 1),
         opened.restored.clone(),
     )
-    .map_err(|error| StartError::Refused(format!("after the start: {error}")))?;
+    .map_err(|error| StartError::Rejected(format!("after the start: {error}")))?;
     let applied = opened.state.machine.applied_index();
     let entries = std::mem::take(&mut opened.restored.entries);
     for entry in entries.iter().filter(|entry| entry.index > applied) {
@@ -142,7 +142,7 @@ fn base64(bytes: &[u8]) -> String {
 }
 
 /// What the member says about everything but itself, in the form of the recorded answers.
-fn answers(opened: &Opened, at_revision: i64) -> Value {
+fn responses(opened: &Opened, at_revision: i64) -> Value {
     let machine = &opened.state.machine;
     let state = machine.publish();
     let hash = state.mvcc.hash_kv(at_revision).unwrap().finish().unwrap();
@@ -255,8 +255,11 @@ fn differences(directory: &Path) -> (Vec<String>, usize) {
         .collect();
     for (place, name) in names.iter().enumerate() {
         let before = expected["before"].as_array().unwrap();
-        let has_answered = |said: &&Value| !said["hashkv"]["hash"].is_null();
-        let last = before.get(place).filter(has_answered).unwrap_or(&before[0]);
+        let has_responded = |said: &&Value| !said["hashkv"]["hash"].is_null();
+        let last = before
+            .get(place)
+            .filter(has_responded)
+            .unwrap_or(&before[0]);
         let said = match &expected["again"] {
             Value::Null => last,
             again => again,
@@ -276,12 +279,12 @@ fn differences(directory: &Path) -> (Vec<String>, usize) {
             say(format!("revision {found} instead of {revision}"));
             continue;
         }
-        let (found, mut recorded) = (answers(&opened, revision), recorded(said));
+        let (found, mut recorded) = (responses(&opened, revision), recorded(said));
         for (field, found) in found.as_object().unwrap() {
             let recorded = recorded[field].take();
             // Without a quorum, some questions were not answered.
-            let is_answered = !recorded.is_null() && recorded.get("0").is_none();
-            if is_answered && *found != recorded {
+            let has_response = !recorded.is_null() && recorded.get("0").is_none();
+            if has_response && *found != recorded {
                 say(format!("{field}: {found} instead of {recorded}"));
             }
         }
@@ -319,7 +322,7 @@ fn differences(directory: &Path) -> (Vec<String>, usize) {
 
 /// The directories that come with the tests, unpacked.
 fn own_directories(to: &Path) -> Vec<PathBuf> {
-    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/takeover");
+    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/upstream-data");
     let mut directories = Vec::new();
     for entry in fs::read_dir(packed).unwrap() {
         let path = entry.unwrap().path();
@@ -374,7 +377,7 @@ fn a_member_goes_on_as_the_one_it_was() {
 fn a_member_that_is_alone_goes_on_without_the_end_of_its_log() {
     for (state, is_alone) in [("etcd-3.5.36-plain", true), ("etcd-3.6.17-upgraded", false)] {
         let directory = tempfile::tempdir().unwrap();
-        let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/takeover");
+        let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/upstream-data");
         unpack(&packed.join(format!("{state}.tar.gz")), directory.path());
         let settings = member_settings(directory.path(), "m1");
         let wal_dir = &settings.wal_dir;
@@ -423,7 +426,7 @@ fn listing(directory: &Path) -> String {
 }
 
 /// Damages one file in a way that disks, people and half-finished copies do; returns what was done.
-fn damage(directory: &Path, random: &mut SmallRng) -> String {
+fn corruption(directory: &Path, random: &mut SmallRng) -> String {
     let files = Command::new("find")
         .arg(directory.join("m1"))
         .args(["-type", "f"])
@@ -469,14 +472,14 @@ fn damaged_data_is_taken_over_right_or_refused_unchanged() {
     let seeds: u64 = std::env::var("DAMAGES").map_or(20, |count| count.parse().unwrap());
     let directory = tempfile::tempdir().unwrap();
     let own = own_directories(directory.path());
-    let (mut taken, mut refused) = (0, 0);
+    let (mut taken, mut rejected) = (0, 0);
     for seed in 0..seeds {
         let mut random = SmallRng::seed_from_u64(seed);
         let from = &own[random.random_range(0..own.len())];
         let copied = tempfile::tempdir().unwrap();
         let state = copied.path().join("state");
         copy(from, &state);
-        let what = format!("seed {seed}: {}", damage(&state, &mut random));
+        let what = format!("seed {seed}: {}", corruption(&state, &mut random));
         let settings = member_settings(&state, "m1");
         fs::create_dir_all(settings.member_dir.join("snap")).unwrap();
         let before = listing(&state);
@@ -487,7 +490,7 @@ fn damaged_data_is_taken_over_right_or_refused_unchanged() {
                     "{what}: {error}\n{before}\n{}",
                     listing(&state)
                 );
-                refused += 1;
+                rejected += 1;
             }
             Ok(opened) => {
                 drop(opened);
@@ -509,8 +512,8 @@ fn damaged_data_is_taken_over_right_or_refused_unchanged() {
             }
         }
     }
-    println!("{taken} taken over, {refused} refused");
-    assert!(taken > 0 && refused > 0);
+    println!("{taken} taken over, {rejected} refused");
+    assert!(taken > 0 && rejected > 0);
 }
 
 /// A member's files on a simulated disk, without the reserved end of its log.
@@ -531,15 +534,16 @@ fn simulated(directory: &Path) -> SimulatedDisk {
 /// An etcd that is still stopping, or a full disk, are no reason for a service manager to give up.
 #[test]
 fn only_what_lasts_ends_with_status_78() {
-    let refused = |refusal: Refusal| matches!(StartError::from(refusal), StartError::Refused(_));
+    let rejected =
+        |rejection: Rejection| matches!(StartError::from(rejection), StartError::Rejected(_));
     let directory = PathBuf::from("/data/member");
-    assert!(!refused(Refusal::InUse(directory.clone())));
-    assert!(!refused(Refusal::Space {
+    assert!(!rejected(Rejection::InUse(directory.clone())));
+    assert!(!rejected(Rejection::Space {
         directory: directory.clone(),
         needed_bytes: 2,
         free_bytes: 1,
     }));
-    assert!(refused(Refusal::IndexMissing(directory)));
+    assert!(rejected(Rejection::IndexMissing(directory)));
 }
 
 #[test]
@@ -547,7 +551,7 @@ fn no_interruption_of_a_take_over_is_more_than_a_delay() {
     let directory = tempfile::tempdir().unwrap();
     unpack(
         &Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("../../tests/takeover/etcd-3.5.36-plain.tar.gz"),
+            .join("../../tests/upstream-data/etcd-3.5.36-plain.tar.gz"),
         directory.path(),
     );
     let member = simulated(directory.path());
@@ -613,7 +617,7 @@ fn repeated_take_overs_keep_the_first_files_and_the_last() {
 #[test]
 fn only_data_with_v2_keys_needs_the_operators_consent() {
     let directory = tempfile::tempdir().unwrap();
-    let mut refused = Vec::new();
+    let mut rejected = Vec::new();
     for state in own_directories(directory.path()) {
         let settings = member_settings(&state, "m1");
         let Ok(Found::Member(member)) =
@@ -630,12 +634,12 @@ fn only_data_with_v2_keys_needs_the_operators_consent() {
             .err()
             .unwrap();
             assert!(
-                matches!(&error, StartError::Refused(text) if text.contains("--drop-v2-keys")),
+                matches!(&error, StartError::Rejected(text) if text.contains("--drop-v2-keys")),
                 "{error}"
             );
             assert_eq!(listing(&state), before);
-            refused.push(state.file_name().unwrap().to_owned());
+            rejected.push(state.file_name().unwrap().to_owned());
         }
     }
-    assert_eq!(refused, ["etcd-3.4.13-v2"]);
+    assert_eq!(rejected, ["etcd-3.4.13-v2"]);
 }

@@ -1,4 +1,4 @@
-//! Starts on directories of upstream etcd, and writes them back. `tests/takeover` has the directories.
+//! Starts on directories of upstream etcd, and writes them back. `tests/upgrade_handler` has the directories.
 
 use std::fs::File;
 use std::os::unix::process::ExitStatusExt;
@@ -16,7 +16,7 @@ const START_MAX: Duration = Duration::from_secs(60);
 fn unpack(state: &str) -> TempDir {
     let directory = tempfile::tempdir().expect("temporary directory");
     let packed = format!(
-        "{}/tests/takeover/etcd-{state}.tar.gz",
+        "{}/tests/upstream-data/etcd-{state}.tar.gz",
         env!("CARGO_MANIFEST_DIR")
     );
     let unpacked = Command::new("tar")

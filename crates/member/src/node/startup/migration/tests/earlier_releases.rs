@@ -17,11 +17,11 @@ fn members(directory: &Path) -> [(Settings, u32); 2] {
 }
 
 fn check(opened: &Opened, hash: u32) {
-    let answers = answers(opened, 0);
-    assert_eq!(answers["hash"], json!([hash, 10]));
-    assert_eq!(answers["leases"].as_object().unwrap().len(), 1);
+    let responses = responses(opened, 0);
+    assert_eq!(responses["hash"], json!([hash, 10]));
+    assert_eq!(responses["leases"].as_object().unwrap().len(), 1);
     assert_eq!(
-        (&answers["users"], &answers["roles"]),
+        (&responses["users"], &responses["roles"]),
         (&json!([[]]), &json!(1))
     );
 }

@@ -98,9 +98,9 @@ fn sectors_missing_from_the_last_record_lose_just_that() {
 }
 
 /// Opens a log with a flipped bit: it must either be rejected with file and offset, or read correctly.
-fn check_flip(disk: &SimulatedDisk, path: &Path, damaged: &[u8], expected: &Recovered) -> bool {
+fn check_flip(disk: &SimulatedDisk, path: &Path, corrupt: &[u8], expected: &Recovered) -> bool {
     let disk = disk.fork();
-    disk.put(path, damaged).unwrap();
+    disk.put(path, corrupt).unwrap();
     match open(&disk).map(|(_, recovered)| recovered) {
         Ok(recovered) => {
             assert_eq!(
@@ -135,7 +135,7 @@ fn every_flipped_bit_is_harmless_or_refused() {
     let disk = disk();
     drop(rich(&disk));
     let expected = open(&disk).unwrap().1;
-    let (mut harmless, mut refused) = (0, 0);
+    let (mut harmless, mut rejected) = (0, 0);
     // `FLIP_EVERY=1` tests all of them.
     let all = std::env::var_os("FLIP_EVERY").is_some();
     for path in segments(&disk) {
@@ -151,9 +151,9 @@ fn every_flipped_bit_is_harmless_or_refused() {
                 if repeats && (byte + bit) % 61 != 0 {
                     continue;
                 }
-                let mut damaged = whole.clone();
-                damaged[byte] ^= 1 << bit;
-                let accepted = check_flip(&disk, &path, &damaged, &expected);
+                let mut corrupt = whole.clone();
+                corrupt[byte] ^= 1 << bit;
+                let accepted = check_flip(&disk, &path, &corrupt, &expected);
                 assert!(
                     accepted || byte < used,
                     "{path:?}: the zeros at {byte} belong to no record"
@@ -161,15 +161,15 @@ fn every_flipped_bit_is_harmless_or_refused() {
                 *(if accepted {
                     &mut harmless
                 } else {
-                    &mut refused
+                    &mut rejected
                 }) += 1;
             }
         }
     }
-    println!("log: {refused} flipped bits refused, {harmless} harmless");
+    println!("log: {rejected} flipped bits refused, {harmless} harmless");
     assert!(
-        refused > 5_000 && harmless > 300,
-        "{refused} refused, {harmless} harmless"
+        rejected > 5_000 && harmless > 300,
+        "{rejected} refused, {harmless} harmless"
     );
 }
 
@@ -197,9 +197,9 @@ fn damage_in_front_of_a_sound_record_is_not_taken_for_the_end() {
         let payloads = (end - 800..end).step_by(31);
         for byte in heads.chain(payloads) {
             for bit in 0..8 {
-                let mut damaged = whole.clone();
-                damaged[byte] ^= 1 << bit;
-                check_flip(&disk, &path, &damaged, &expected);
+                let mut corrupt = whole.clone();
+                corrupt[byte] ^= 1 << bit;
+                check_flip(&disk, &path, &corrupt, &expected);
             }
         }
     }
@@ -210,10 +210,10 @@ fn refusals_say_where_and_what_to_do() {
     let disk = disk();
     drop(rich(&disk));
     let path = segments(&disk)[1].clone();
-    let mut damaged = disk.content(&path).unwrap();
-    let (start, _) = last_record(&damaged);
-    damaged[start + 20] ^= 0x10;
-    disk.put(&path, &damaged).unwrap();
+    let mut corrupt = disk.content(&path).unwrap();
+    let (start, _) = last_record(&corrupt);
+    corrupt[start + 20] ^= 0x10;
+    disk.put(&path, &corrupt).unwrap();
     let error = open(&disk).unwrap_err().to_string();
     let position = format!(
         ": in file {} at position: {start}. The log is damaged",
@@ -238,9 +238,9 @@ fn lengths_from_disk_are_not_believed() {
         0x7fff_ffff_ffff_fff8,
         1,
     ] {
-        let mut damaged = whole.clone();
-        damaged[start..start + 8].copy_from_slice(&field.to_le_bytes());
-        let error = decode_segment(&damaged).unwrap_err();
+        let mut corrupt = whole.clone();
+        corrupt[start..start + 8].copy_from_slice(&field.to_le_bytes());
+        let error = decode_segment(&corrupt).unwrap_err();
         assert!(matches!(error, WalError::Corrupt { offset, .. } if offset == start as u64));
     }
 }
@@ -295,14 +295,14 @@ fn a_hole_before_a_later_write_is_damage_and_changes_nothing() {
     // A record that has only lost its length is recovered.
     let stale = stale.filter(|hole| hole.end <= last_write && hole.len() > 8);
     for hole in sectors.chain(stale) {
-        let (disk, mut damaged) = (disk.fork(), whole.clone());
-        damaged[hole.clone()].fill(0);
-        disk.put(&path, &damaged).unwrap();
+        let (disk, mut corrupt) = (disk.fork(), whole.clone());
+        corrupt[hole.clone()].fill(0);
+        disk.put(&path, &corrupt).unwrap();
         assert!(
-            open(&disk).is_err_and(|error| error.is_damage()),
+            open(&disk).is_err_and(|error| error.is_corruption()),
             "{hole:?}"
         );
-        assert!(disk.content(&path).unwrap() == damaged, "{hole:?}");
+        assert!(disk.content(&path).unwrap() == corrupt, "{hole:?}");
         let mut tailer = LogTailer::new(shared(&disk), dir(), 1);
         assert!(
             (0..3).any(|_| tailer.read((40, 1), usize::MAX).is_err()),
@@ -326,7 +326,7 @@ fn a_torn_value_that_contains_a_log_is_no_damage() {
     }
 }
 
-fn scrub(wal: &Wal) -> Option<DamagedSegment> {
+fn scrub(wal: &Wal) -> Option<CorruptSegment> {
     let mut scrub = wal.scrub().unwrap();
     (0..1000).find_map(|_| scrub.step().unwrap())
 }
@@ -352,20 +352,20 @@ fn an_open_log_finds_any_lost_sector_and_retires_its_segment() {
         };
         lost.fill(0);
         disk.put(&path, &content).unwrap();
-        let damaged = scrub(&wal).unwrap();
+        let corrupt = scrub(&wal).unwrap();
         assert!(
-            damaged.reason.contains(path.to_str().unwrap()),
-            "{damaged:?}"
+            corrupt.reason.contains(path.to_str().unwrap()),
+            "{corrupt:?}"
         );
         wal.rotate().unwrap();
         assert!(
-            !wal.retire(Some((&damaged, ".aside"))).unwrap(),
+            !wal.retire(Some((&corrupt, ".aside"))).unwrap(),
             "it is still needed"
         );
         let entries = [entry(1, 41, ""), entry(1, 42, "kept")];
         wal.append(None, &entries).unwrap();
         wal.append_snapshot(41, 1, &conf_state()).unwrap();
-        assert!(wal.retire(Some((&damaged, ".aside"))).unwrap());
+        assert!(wal.retire(Some((&corrupt, ".aside"))).unwrap());
         assert_eq!(scrub(&wal), None);
         drop(wal);
         disk.crash(0);

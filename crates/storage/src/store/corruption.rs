@@ -18,39 +18,39 @@ const KNOWN_MAX: usize = 1000;
 const SHOWN_BYTES_MAX: usize = 200;
 
 /// Is told of damage by the thread that meets it.
-pub trait DamageHandler: Send + Sync {
+pub trait CorruptionHandler: Send + Sync {
     /// Fetches the record of a row from other members. May block.
     fn fetch(&self, row: &RevisionRow) -> Option<Bytes>;
-    /// [`Damage`] has changed, or a database has failed.
+    /// [`Corruption`] has changed, or a database has failed.
     fn notify(&self) {}
 }
 
 /// The damaged records of a database, until they are repaired or compacted.
 #[derive(Default)]
-pub struct Damage {
-    records: Mutex<BTreeMap<Revision, Damaged>>,
-    handler: OnceLock<Arc<dyn DamageHandler>>,
+pub struct Corruption {
+    records: Mutex<BTreeMap<Revision, CorruptRecords>>,
+    handler: OnceLock<Arc<dyn CorruptionHandler>>,
     /// Set when a block does not match its checksum.
-    pub(super) has_damaged_blocks: Arc<AtomicBool>,
-    /// Repaired since the last [`Damage::take_repaired`].
+    pub(super) has_corrupt_blocks: Arc<AtomicBool>,
+    /// Repaired since the last [`Corruption::take_repaired`].
     repaired: Mutex<Vec<(Revision, Bytes)>>,
 }
 
-struct Damaged {
+struct CorruptRecords {
     key: Bytes,
     /// An intact copy of the record.
     copy: Option<Bytes>,
 }
 
-impl std::fmt::Debug for Damage {
+impl std::fmt::Debug for Corruption {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Damage").field(&self.count()).finish()
     }
 }
 
-impl Damage {
+impl Corruption {
     /// Only the first call has an effect.
-    pub fn set_handler(&self, handler: Arc<dyn DamageHandler>) {
+    pub fn set_handler(&self, handler: Arc<dyn CorruptionHandler>) {
         let _ = self.handler.set(handler);
     }
 
@@ -75,12 +75,12 @@ impl Damage {
 
     fn found(&self, row: &RowRef<'_>) -> Option<Bytes> {
         let mut records = self.records.lock();
-        if let Some(damaged) = records.get(&row.revision) {
-            return damaged.copy.clone();
+        if let Some(corrupt) = records.get(&row.revision) {
+            return corrupt.copy.clone();
         }
         if records.len() < KNOWN_MAX {
             let key = Bytes::copy_from_slice(row.key);
-            records.insert(row.revision, Damaged { key, copy: None });
+            records.insert(row.revision, CorruptRecords { key, copy: None });
             tracing::error!(
                 key = shown_key(row.key),
                 revision = row.revision.main,
@@ -92,8 +92,8 @@ impl Damage {
 
     /// Provides an intact copy of a damaged record.
     pub fn offer(&self, revision: Revision, copy: Bytes) {
-        if let Some(damaged) = self.records.lock().get_mut(&revision) {
-            damaged.copy.get_or_insert(copy);
+        if let Some(corrupt) = self.records.lock().get_mut(&revision) {
+            corrupt.copy.get_or_insert(copy);
         }
     }
 

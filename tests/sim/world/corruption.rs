@@ -14,14 +14,14 @@ use etcd_base::disk::{Disk, SECTOR_BYTES};
 use etcd_member::node::{Rebuild, StartError, set_member_aside};
 use etcd_storage::bbolt::RowSource;
 use etcd_storage::store::{
-    self, DamageHandler, Importer, Reader, RevisionRow, StreamReader, TreeScrub, Values,
+    self, CorruptionHandler, Importer, Reader, RevisionRow, StreamReader, TreeScrub, Values,
 };
 
 use super::{Event, World};
 use crate::member::Member;
 use crate::random::{MILLISECOND, SECOND};
 use crate::request::{MemberChange, members};
-use crate::swarm::Trouble;
+use crate::swarm::FaultKind;
 
 const SECTOR: usize = SECTOR_BYTES as usize;
 
@@ -44,7 +44,7 @@ impl Replicas {
 
 struct Fetcher(u64, Weak<Replicas>);
 
-impl DamageHandler for Fetcher {
+impl CorruptionHandler for Fetcher {
     fn fetch(&self, row: &RevisionRow) -> Option<Bytes> {
         let replicas = self
             .1
@@ -76,7 +76,7 @@ impl World {
         let served = (up.values.clone(), up.store.reader());
         self.replicas.members.lock().unwrap().insert(id, served);
         up.store
-            .damage()
+            .corruption()
             .set_handler(Arc::new(Fetcher(id, Arc::downgrade(&self.replicas))));
         if member.has_bad_disk {
             let scrub = Event::Scrub(id, member.incarnation);
@@ -85,7 +85,7 @@ impl World {
     }
 
     /// Also hits members that are down, or in the middle of a repair.
-    pub(super) fn damage(&mut self, trouble: Trouble) {
+    pub(super) fn corruption(&mut self, fault: FaultKind) {
         let is_replaced = |id: &u64| self.replacements.values().any(|new| new == id);
         let bad = self
             .members
@@ -93,12 +93,12 @@ impl World {
             .filter(|it| it.has_bad_disk && !it.is_gone);
         let bad: Vec<_> = bad
             .map(|it| it.id)
-            .filter(|id| trouble != Trouble::DamageLog || !is_replaced(id))
+            .filter(|id| fault != FaultKind::CorruptLog || !is_replaced(id))
             .collect();
         let Some(id) = self.random.pick(&bad) else {
             return;
         };
-        if trouble == Trouble::FillDisk {
+        if fault == FaultKind::FillDisk {
             let member = self.members.get_mut(&id).unwrap();
             member
                 .disk
@@ -110,9 +110,9 @@ impl World {
         // A start finds either file complete, so that the loss of the other is no first start.
         let may_delete = self.up(id).is_some() && self.random.one_in(6);
         self.crash(id);
-        match trouble {
-            Trouble::DamageLog => self.damage_log(id, may_delete),
-            _ => self.damage_database(id, may_delete),
+        match fault {
+            FaultKind::CorruptLog => self.corrupt_log(id, may_delete),
+            _ => self.corrupt_database(id, may_delete),
         }
     }
 
@@ -122,7 +122,7 @@ impl World {
         member.is_full = false;
     }
 
-    fn damage_database(&mut self, id: u64, deletes: bool) {
+    fn corrupt_database(&mut self, id: u64, deletes: bool) {
         let member = self.members.get_mut(&id).unwrap();
         let path = store::locate(&member.disk, &member.settings.member_dir);
         let Ok(content) = member.disk.content(&path) else {
@@ -153,7 +153,7 @@ impl World {
         }
     }
 
-    pub(super) fn damage_value(&mut self, id: u64, value: &[u8]) {
+    pub(super) fn corrupt_value(&mut self, id: u64, value: &[u8]) {
         let member = &self.members[&id];
         let path = store::locate(&member.disk, &member.settings.member_dir);
         let mut content = member.disk.content(&path).unwrap();
@@ -163,7 +163,7 @@ impl World {
         member.disk.put(&path, &content).unwrap();
     }
 
-    fn damage_log(&mut self, id: u64, deletes: bool) {
+    fn corrupt_log(&mut self, id: u64, deletes: bool) {
         let member = &self.members[&id];
         let dir = &member.settings.wal_dir;
         let names = member.disk.names(dir).unwrap_or_default();
@@ -248,7 +248,7 @@ impl World {
             let mut log = up.wal.scrub()?;
             while !log.is_finished() {
                 match log.step()? {
-                    Some(damaged) if up.wal.retire(Some((&damaged, ".damaged")))? => retired += 1,
+                    Some(corrupt) if up.wal.retire(Some((&corrupt, ".damaged")))? => retired += 1,
                     Some(_) => up.wal.rotate()?,
                     None => {}
                 }
@@ -258,7 +258,7 @@ impl World {
             Ok(())
         };
         let scrubbed = scrub();
-        self.summary.repaired_values += up.store.damage().take_repaired().len() as u64;
+        self.summary.repaired_values += up.store.corruption().take_repaired().len() as u64;
         self.summary.retired_segments += retired;
         let again = Event::Scrub(id, self.members[&id].incarnation);
         self.after(SECOND, 3 * SECOND, again);
@@ -292,7 +292,7 @@ impl World {
         let importer = Importer::replacing(disk.clone(), &member.settings.member_dir, 1 << 20);
         let suffix = ".damaged";
         let rebuilt = match Rebuild::begin(&disk, &member.settings) {
-            Err(StartError::Damaged(why)) => return self.begin_replacement(id, &why),
+            Err(StartError::Corrupt(why)) => return self.begin_replacement(id, &why),
             Err(error) => Err(error),
             Ok(rebuild) if rebuild.is_log_complete() => rebuild.set_aside(suffix).map(|_| true),
             Ok(mut rebuild) => match self.download(id) {

@@ -8,10 +8,10 @@ use etcd_base::disk::RealDisk;
 use etcd_base::types::MemberId;
 use etcd_cli::Invocation;
 use etcd_cli::exit::Failure;
-use etcd_datadir::migration::{self, Found, GoMember};
+use etcd_datadir::migration::{self, Found, UpstreamMember};
 use etcd_storage::store::Store;
 
-pub(super) fn tell(invocation: &Invocation) -> Result<(), Failure> {
+pub(super) fn report(invocation: &Invocation) -> Result<(), Failure> {
     let data_dir = PathBuf::from(invocation.flags.text("data-dir"));
     let (member_dir, wal_dir) = directories(invocation);
     if Store::exists(&RealDisk, &member_dir) {
@@ -52,7 +52,7 @@ pub(super) fn directories(invocation: &Invocation) -> (PathBuf, PathBuf) {
     (member_dir, wal_dir)
 }
 
-fn text(member: &GoMember, data_dir: &Path) -> String {
+fn text(member: &UpstreamMember, data_dir: &Path) -> String {
     let mut text = format!(
         "{}: member {} of cluster {}, written by etcd {}\n\
          {} has the state up to entry {}, the WAL continues to entry {}\n",

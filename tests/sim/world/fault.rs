@@ -7,22 +7,22 @@ use super::{Event, World};
 use crate::member::{Member, Writer};
 use crate::random::{MILLISECOND, SECOND};
 use crate::request::{MemberChange, members};
-use crate::swarm::Trouble;
+use crate::swarm::FaultKind;
 
 /// Largest cluster a run grows to.
 const MEMBERS_MAX: usize = 7;
 
 impl World {
-    pub(super) fn trouble(&mut self) {
+    pub(super) fn fault(&mut self) {
         if self.is_healed {
             return;
         }
         self.after(
             50 * MILLISECOND,
-            self.swarm.trouble_every_max,
-            Event::Trouble,
+            self.swarm.fault_every_max,
+            Event::FaultKind,
         );
-        let Some(trouble) = self.random.pick(&self.swarm.troubles) else {
+        let Some(fault) = self.random.pick(&self.swarm.faults) else {
             return;
         };
         let up = self.members.values().filter(|member| member.up.is_some());
@@ -32,65 +32,65 @@ impl World {
         };
         self.note(
             "trouble",
-            &[trouble as u64, victim],
-            format_args!("{trouble:?} {victim}"),
+            &[fault as u64, victim],
+            format_args!("{fault:?} {victim}"),
         );
-        match trouble {
-            Trouble::Crash => {
+        match fault {
+            FaultKind::Crash => {
                 self.crash(victim);
                 // After a power failure, nothing refuses connections.
                 if !self.random.one_in(3) {
                     self.report_dead(victim, &up);
                 }
             }
-            Trouble::FalseDeathNotice => {
+            FaultKind::FalseDeathNotice => {
                 let dead = self.leader().filter(|_| !self.random.one_in(4));
                 let mut told = up;
                 told.retain(|_| !self.random.one_in(4));
                 self.report_dead(dead.unwrap_or(victim), &told);
             }
-            Trouble::CrashWriting => {
+            FaultKind::CrashWriting => {
                 if let Some(member) = self.members.get_mut(&victim) {
                     member.is_to_crash_writing = true;
                 }
             }
-            Trouble::CrashAll => up.into_iter().for_each(|id| self.crash(id)),
-            Trouble::Split => self.split(&up),
-            Trouble::IsolateLeader => self.isolate_leader(&up),
-            Trouble::Clog => {
+            FaultKind::CrashAll => up.into_iter().for_each(|id| self.crash(id)),
+            FaultKind::Split => self.split(&up),
+            FaultKind::IsolateLeader => self.isolate_leader(&up),
+            FaultKind::Clog => {
                 let Some(other) = self.random.pick(&up) else {
                     return;
                 };
                 let until = self.now + self.random.between(SECOND / 2, 4 * SECOND);
                 self.net.clog(victim, other, until);
             }
-            Trouble::Freeze => {
+            FaultKind::Freeze => {
                 let until = self.now + self.random.between(SECOND / 5, 4 * SECOND);
                 if let Some(member) = self.members.get_mut(&victim) {
                     member.frozen_until = until;
                 }
             }
-            Trouble::StallDisk => {
+            FaultKind::StallDisk => {
                 let until = self.now + self.random.between(SECOND / 2, 5 * SECOND);
                 if let Some(member) = self.members.get_mut(&victim) {
                     member.disk_stalled_until = until;
                 }
             }
-            Trouble::FailDisk => {
+            FaultKind::FailDisk => {
                 if let Some(member) = self.members.get_mut(&victim) {
                     member.fail_disk(&mut self.random);
                 }
             }
-            Trouble::Transfer => {
+            FaultKind::Transfer => {
                 let Some(to) = self.random.pick(&up) else {
                     return;
                 };
                 self.with(victim, |up| up.driver.core.transfer_leader(to));
             }
-            Trouble::ChangeMembers => self.change_members(victim),
-            Trouble::BlockPeerPort => self.blocked = self.blocked.or(Some(victim)),
-            Trouble::DamageDatabase | Trouble::DamageLog | Trouble::FillDisk => {
-                self.damage(trouble)
+            FaultKind::ChangeMembers => self.change_members(victim),
+            FaultKind::BlockPeerPort => self.blocked = self.blocked.or(Some(victim)),
+            FaultKind::CorruptDatabase | FaultKind::CorruptLog | FaultKind::FillDisk => {
+                self.corruption(fault)
             }
         }
     }
@@ -131,7 +131,7 @@ impl World {
         }
         let is_one_way = self.random.one_in(3);
         self.net.split(&here, &there, is_one_way);
-        self.after(SECOND / 5, 6 * SECOND, Event::Mend);
+        self.after(SECOND / 5, 6 * SECOND, Event::TailRepair);
     }
 
     fn isolate_leader(&mut self, up: &[u64]) {
@@ -145,7 +145,7 @@ impl World {
         if self.random.one_in(2) {
             self.report_dead(leader, &others);
         }
-        self.after(2 * SECOND, 6 * SECOND, Event::Mend);
+        self.after(2 * SECOND, 6 * SECOND, Event::TailRepair);
     }
 
     /// The first member that leads, or believes that it does.

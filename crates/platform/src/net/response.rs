@@ -10,7 +10,7 @@ use http_body::Frame;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 
-pub type Reply = Response<Body>;
+pub type HttpResponse = Response<Body>;
 
 /// A body that is complete, or one that is produced while it is sent: an error then closes the connection, or resets the
 /// HTTP/2 stream.
@@ -34,42 +34,46 @@ pub const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const NO_SNIFF: HeaderValue = HeaderValue::from_static("nosniff");
 
 /// A response with status 200.
-pub fn ok(content_type: HeaderValue, body: impl Into<Bytes>) -> Reply {
+pub fn ok(content_type: HeaderValue, body: impl Into<Bytes>) -> HttpResponse {
     let body = Full::new(body.into()).map_err(|never| match never {});
-    let mut reply = Response::new(body.boxed_unsync());
-    reply.headers_mut().insert(CONTENT_TYPE, content_type);
-    reply
+    let mut response = Response::new(body.boxed_unsync());
+    response.headers_mut().insert(CONTENT_TYPE, content_type);
+    response
 }
 
 /// Go's `http.Error`: plain text with a newline, protected from content sniffing.
-pub fn error(status: StatusCode, text: impl std::fmt::Display) -> Reply {
-    let mut reply = ok(PLAIN_TEXT, format!("{text}\n"));
-    *reply.status_mut() = status;
-    reply.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, NO_SNIFF);
-    reply
+pub fn error(status: StatusCode, text: impl std::fmt::Display) -> HttpResponse {
+    let mut response = ok(PLAIN_TEXT, format!("{text}\n"));
+    *response.status_mut() = status;
+    response
+        .headers_mut()
+        .insert(X_CONTENT_TYPE_OPTIONS, NO_SNIFF);
+    response
 }
 
 /// Status 200 with the framing of [`error`], as Go's health checks send it.
-pub fn checked(body: String) -> Reply {
-    let mut reply = ok(PLAIN_TEXT, body);
-    reply.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, NO_SNIFF);
-    reply
+pub fn checked(body: String) -> HttpResponse {
+    let mut response = ok(PLAIN_TEXT, body);
+    response
+        .headers_mut()
+        .insert(X_CONTENT_TYPE_OPTIONS, NO_SNIFF);
+    response
 }
 
 /// A response with status 404.
-pub fn not_found() -> Reply {
+pub fn not_found() -> HttpResponse {
     error(StatusCode::NOT_FOUND, "404 page not found")
 }
 
 /// Status 405; `allowed` is the only supported method, if it is to be named.
-pub fn method_not_allowed(allowed: Option<&'static str>) -> Reply {
-    let mut reply = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+pub fn method_not_allowed(allowed: Option<&'static str>) -> HttpResponse {
+    let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
     if let Some(allowed) = allowed {
-        reply
+        response
             .headers_mut()
             .insert(ALLOW, HeaderValue::from_static(allowed));
     }
-    reply
+    response
 }
 
 /// The decoded values of a query parameter.

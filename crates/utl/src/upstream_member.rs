@@ -10,7 +10,7 @@ use etcd_base::types::{BoxError, Revision};
 use etcd_storage::bbolt::{File, write_beside};
 use etcd_storage::store::{Bucket, BucketWrite};
 
-use super::bootstrap::Founding;
+use super::bootstrap::NewCluster;
 use super::bootstrap::TERM;
 use super::edited::Edited;
 use super::member::compacted_until;
@@ -18,20 +18,20 @@ use super::member::compacted_until;
 /// Writes `db` into an existing directory; it still has to be installed under its name.
 pub(super) fn write(
     file: &File,
-    founding: &Founding,
-    raised: Option<Revision>,
+    new_cluster: &NewCluster,
+    bumped: Option<Revision>,
     snap_dir: &Path,
 ) -> Result<StagedFile, BoxError> {
-    let (_, rows) = founding.membership()?;
-    let edited = edited(file, founding, rows, raised)?;
+    let (_, rows) = new_cluster.membership()?;
+    let edited = edited(file, new_cluster, rows, bumped)?;
     Ok(write_beside(&edited, &snap_dir.join("db"))?)
 }
 
 fn edited<'a>(
     file: &'a File,
-    founding: &Founding,
+    new_cluster: &NewCluster,
     members: Vec<BucketWrite>,
-    raised: Option<Revision>,
+    bumped: Option<Revision>,
 ) -> Result<Edited<'a>, BoxError> {
     let mut edited = Edited::new(file)?;
     edited.empty(Bucket::Members);
@@ -42,15 +42,15 @@ fn edited<'a>(
         key: Bytes::from_static(key.as_bytes()),
         value: Some(value.into()),
     };
-    let voters: Vec<_> = founding.members.iter().map(|member| member.id).collect();
+    let voters: Vec<_> = new_cluster.members.iter().map(|member| member.id).collect();
     let conf_state = json!({ "voters": voters, "auto_leave": false });
     edited.write(meta(
         "consistent_index",
-        founding.index().to_be_bytes().to_vec(),
+        new_cluster.index().to_be_bytes().to_vec(),
     ));
     edited.write(meta("term", TERM.to_be_bytes().to_vec()));
     edited.write(meta("confState", conf_state.to_string().into_bytes()));
-    if let Some(revision) = raised {
+    if let Some(revision) = bumped {
         edited.write_revision(&revision.to_key(), &[]);
         edited.write(compacted_until(revision));
     }

@@ -1,6 +1,6 @@
 //! The response to a read, encoded incrementally while it is sent.
 //!
-//! An [`Answer`] is planned from the index, which knows the length of every record, so the length of the response is
+//! An [`PlannedResponse`] is planned from the index, which knows the length of every record, so the length of the response is
 //! known before any record is read. It is then written by copying records, as much at a time as there is room for. A
 //! response of one gigabyte therefore takes only 16 bytes of memory per pair, however slowly its client reads.
 
@@ -26,8 +26,8 @@ pub(super) const RESPONSE_RANGE: u32 = 1;
 const RECORDS_TOGETHER: usize = if cfg!(test) { 3 } else { 128 };
 
 /// The encoded response to a range or a read-only transaction, without its header.
-pub struct Answer {
-    pub about: About,
+pub struct PlannedResponse {
+    pub about: ResponseSummary,
     parts: Vec<Part>,
     /// Encoded fields after the last part.
     end: Vec<u8>,
@@ -39,7 +39,7 @@ pub struct Answer {
 
 /// A summary of a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct About {
+pub struct ResponseSummary {
     /// The current revision at the time of the read.
     pub revision: i64,
     /// Whether the conditions of a transaction were met.
@@ -76,10 +76,13 @@ struct RangePart {
 
 impl StateReader<'_> {
     /// Plans the response to a range request.
-    pub(super) fn answer_range(&self, request: &RangeRequest) -> Result<Answer, MvccError> {
-        let range = self.answer_part(request)?;
-        Ok(Answer {
-            about: About {
+    pub(super) fn range_response(
+        &self,
+        request: &RangeRequest,
+    ) -> Result<PlannedResponse, MvccError> {
+        let range = self.response_part(request)?;
+        Ok(PlannedResponse {
+            about: ResponseSummary {
                 revision: self.revision,
                 succeeded: false,
                 nested: Vec::new(),
@@ -95,12 +98,12 @@ impl StateReader<'_> {
     }
 
     /// Plans the response to a read-only transaction.
-    pub(super) fn answer_txn(&self, request: &TxnRequest) -> Result<Answer, MvccError> {
+    pub(super) fn txn_response(&self, request: &TxnRequest) -> Result<PlannedResponse, MvccError> {
         let (succeeded, ranges) = txn::read_only(self, request)?;
-        let mut about = About {
+        let mut about = ResponseSummary {
             revision: self.revision,
             succeeded,
-            ..About::default()
+            ..ResponseSummary::default()
         };
         let mut parts = Vec::with_capacity(ranges.len());
         // Encoded fields that precede the next pairs.
@@ -110,7 +113,7 @@ impl StateReader<'_> {
         }
         about.bytes = fields.len();
         for range in ranges {
-            let range = self.answer_part(range)?;
+            let range = self.response_part(range)?;
             let first = RangeResponse {
                 header: header(self.revision),
                 ..RangeResponse::default()
@@ -130,7 +133,7 @@ impl StateReader<'_> {
             });
             fields = range.end;
         }
-        Ok(Answer {
+        Ok(PlannedResponse {
             about,
             parts,
             end: fields,
@@ -139,7 +142,7 @@ impl StateReader<'_> {
         })
     }
 
-    fn answer_part(&self, request: &RangeRequest) -> Result<RangePart, MvccError> {
+    fn response_part(&self, request: &RangeRequest) -> Result<RangePart, MvccError> {
         let at = self.at(request.revision)?;
         let picked = self.pick(request, at)?;
         let mut part = Part {
@@ -216,7 +219,7 @@ impl Plan {
         request: &RangeRequest,
         field: u32,
     ) -> Result<(), MvccError> {
-        let range = reader.answer_part(request)?;
+        let range = reader.response_part(request)?;
         self.push(Part {
             field,
             ..range.part
@@ -234,9 +237,9 @@ impl Plan {
         self.parts.push(part);
     }
 
-    pub(super) fn finish(self, about: About) -> Answer {
-        Answer {
-            about: About {
+    pub(super) fn finish(self, about: ResponseSummary) -> PlannedResponse {
+        PlannedResponse {
+            about: ResponseSummary {
                 bytes: self.bytes,
                 ..about
             },
@@ -248,7 +251,7 @@ impl Plan {
     }
 }
 
-impl Answer {
+impl PlannedResponse {
     /// The memory that it holds until it has been written.
     pub fn memory(&self) -> u64 {
         let part =
@@ -336,7 +339,7 @@ fn field_bytes(field: u32, content_bytes: usize) -> usize {
 }
 
 #[cfg(test)]
-impl Answer {
+impl PlannedResponse {
     /// Writes the whole response, `bytes_max` at a time, with a header that only contains the revision, and checks that
     /// it has the planned length.
     pub(super) fn finish<M: Message + Default>(

@@ -46,11 +46,11 @@ impl MemberLog {
 }
 
 fn last_certain(log: &Recovered) -> u64 {
-    let is_founder = |entry: &&Entry| entry.entry_type() == EntryType::EntryConfChange;
+    let is_initial_member = |entry: &&Entry| entry.entry_type() == EntryType::EntryConfChange;
     let mut states = log.snapshots.iter().rev();
     let voters = match states.find_map(|mark| mark.conf_state.as_ref()) {
         Some(state) => state.voters.len(),
-        None => log.entries.iter().take_while(is_founder).count(),
+        None => log.entries.iter().take_while(is_initial_member).count(),
     };
     match (voters, log.entries.last()) {
         // Nobody else has a say.

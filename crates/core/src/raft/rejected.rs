@@ -2,7 +2,7 @@
 
 /// Why a proposal was rejected. Nothing of it is in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ProposalRefused {
+pub enum ProposalRejected {
     /// There is no leader; wait for one.
     #[error("no leader")]
     NoLeader,
@@ -21,7 +21,7 @@ pub enum ProposalRefused {
 
 /// Why a waiter gets no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum RequestRejected {
     /// Too many requests are pending. Nothing was done.
     TooMany,
     /// There was no leader in time. Nothing was done.

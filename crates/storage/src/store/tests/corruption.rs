@@ -36,8 +36,8 @@ fn sample() -> (Vec<u8>, Model) {
 #[derive(Debug, Default)]
 struct Outcomes {
     harmless: usize,
-    refused_at_open: usize,
-    refused_at_read: usize,
+    rejected_at_open: usize,
+    rejected_at_read: usize,
     with_offset: usize,
     /// Records were lost, and nothing else.
     records_only: usize,
@@ -51,7 +51,7 @@ impl Outcomes {
         let opened = Store::open(Arc::new(disk), Path::new("/member"), PAGE_CACHE_BYTES);
         let error = match opened {
             Err(error) => {
-                self.refused_at_open += 1;
+                self.rejected_at_open += 1;
                 error
             }
             Ok((store, loaded)) => match state(&store, &loaded) {
@@ -66,7 +66,7 @@ impl Outcomes {
                     return;
                 }
                 Err(error) => {
-                    self.refused_at_read += 1;
+                    self.rejected_at_read += 1;
                     error
                 }
             },
@@ -76,26 +76,26 @@ impl Outcomes {
         self.with_offset += usize::from(text.contains("damaged at offset"));
     }
 
-    fn refused(&self) -> usize {
-        self.refused_at_open + self.refused_at_read
+    fn rejected(&self) -> usize {
+        self.rejected_at_open + self.rejected_at_read
     }
 }
 
 /// Every record is correct or known to be damaged, and the store works until compaction has removed all of them.
 fn check_others(mut store: Store, model: &Model, what: &str) {
     let reader = store.reader();
-    let mut damaged = Vec::new();
+    let mut corrupt = Vec::new();
     for (revision, (row, record)) in &model.state.revisions {
         match reader.record(*revision) {
             Ok(found) => assert_eq!(found.as_ref(), Some(record), "{what}"),
             Err(StoreError::DamagedRecord { revision, key }) => {
                 assert_eq!(key, row.key);
-                damaged.push((revision, key));
+                corrupt.push((revision, key));
             }
             Err(error) => panic!("{what}: {error}"),
         }
     }
-    assert_eq!(store.damage().records(), damaged, "{what}");
+    assert_eq!(store.corruption().records(), corrupt, "{what}");
     store.defragment().unwrap();
     // One at a time, so that leaves are merged with their neighbours, including the damaged one.
     for &revision in model.state.revisions.keys() {
@@ -107,7 +107,7 @@ fn check_others(mut store: Store, model: &Model, what: &str) {
         store.write(&checkpoint).unwrap();
         assert_eq!(reader.record(revision).unwrap(), None, "{what}");
     }
-    assert_eq!(store.damage().count(), 0, "{what}");
+    assert_eq!(store.corruption().count(), 0, "{what}");
 }
 
 #[test]
@@ -128,8 +128,8 @@ fn every_flipped_bit_is_harmless_or_refused_with_file_and_offset() {
         "database: {} bytes, every {every}th bit: {outcomes:?}",
         content.len()
     );
-    assert!(outcomes.harmless > 0 && outcomes.refused() > 0 && outcomes.records_only > 0);
-    assert_eq!(outcomes.with_offset, outcomes.refused());
+    assert!(outcomes.harmless > 0 && outcomes.rejected() > 0 && outcomes.records_only > 0);
+    assert_eq!(outcomes.with_offset, outcomes.rejected());
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn lost_blocks_and_cut_off_files_are_refused() {
         outcomes.count(&content[..bytes], &model, &format!("cut to {bytes}"));
     }
     outcomes.count(b"not a database, but a text", &model, "text");
-    assert!(outcomes.refused() > 10);
+    assert!(outcomes.rejected() > 10);
 }
 
 fn pair(main: i64, value_bytes: usize) -> KeyValueFields {
@@ -163,7 +163,7 @@ fn pair(main: i64, value_bytes: usize) -> KeyValueFields {
 
 /// A store with a flipped bit in the values of some revisions between 2 and 60; `value_bytes` gives the size of each
 /// value.
-fn with_damaged_values(value_bytes: fn(i64) -> usize, damaged: &[i64]) -> (SimulatedDisk, Store) {
+fn with_corrupt_values(value_bytes: fn(i64) -> usize, corrupt: &[i64]) -> (SimulatedDisk, Store) {
     let disk = SimulatedDisk::new();
     let member = Path::new("/member");
     disk.create_dir_all(member).unwrap();
@@ -186,7 +186,7 @@ fn with_damaged_values(value_bytes: fn(i64) -> usize, damaged: &[i64]) -> (Simul
     store.write(&checkpoint).unwrap();
     drop(store);
     let mut content = disk.content(Path::new(FILE)).unwrap();
-    for &main in damaged {
+    for &main in corrupt {
         let value = vec![main as u8; value_bytes(main).min(40)];
         let found = content
             .windows(value.len())
@@ -207,13 +207,13 @@ fn a_damaged_value_costs_neither_its_neighbours_nor_the_store() {
         |main| if main == 20 { 100_000 } else { 300 },
     ];
     for value_bytes in sizes {
-        let damaged = [20, 33];
-        let (disk, mut store) = with_damaged_values(value_bytes, &damaged);
+        let corrupt = [20, 33];
+        let (disk, mut store) = with_corrupt_values(value_bytes, &corrupt);
         let reader = store.reader();
         let check = |reader: &Reader| {
             for main in 2..=60 {
                 let record = reader.record(Revision::new(main, 0));
-                match damaged.contains(&main) {
+                match corrupt.contains(&main) {
                     true => {
                         let text = record.unwrap_err().to_string();
                         let named = format!("key \"key {main}\" at revision {main} is damaged");
@@ -240,24 +240,24 @@ fn a_damaged_value_costs_neither_its_neighbours_nor_the_store() {
         let opened = Store::open(Arc::new(disk), Path::new("/member"), PAGE_CACHE_BYTES);
         let (mut store, _) = opened.unwrap();
         check(&store.reader());
-        assert_eq!(store.damage().count(), 2);
+        assert_eq!(store.corruption().count(), 2);
         assert!(store.frozen().unwrap().hash().is_err());
         // Compaction removes it.
         let checkpoint = Checkpoint {
             applied_index: 2,
-            removed: damaged.map(|main| Revision::new(main, 0)).into(),
+            removed: corrupt.map(|main| Revision::new(main, 0)).into(),
             ..Checkpoint::default()
         };
         store.write(&checkpoint).unwrap();
         store.frozen().unwrap().hash().unwrap();
-        assert_eq!(store.damage().count(), 0);
+        assert_eq!(store.corruption().count(), 0);
     }
 }
 
-/// Serves the records of `with_damaged_values`, changed by a function.
+/// Serves the records of `with_corrupt_values`, changed by a function.
 struct Peer(fn(&mut KeyValueFields));
 
-impl DamageHandler for Peer {
+impl CorruptionHandler for Peer {
     fn fetch(&self, row: &RevisionRow) -> Option<Bytes> {
         let mut pair = pair(row.revision.main, 300);
         self.0(&mut pair);
@@ -275,7 +275,7 @@ fn records(state: &Frozen) -> Result<Vec<KeyValueFields>, StoreError> {
 
 #[test]
 fn a_snapshot_fails_at_a_damaged_value_and_names_its_key() {
-    let (_, store) = with_damaged_values(|_| 300, &[20]);
+    let (_, store) = with_corrupt_values(|_| 300, &[20]);
     let frozen = store.frozen().unwrap();
     let (mut bbolt, mut native) = (Snapshot::default(), StreamWriter::default());
     while bbolt.plan(&frozen).unwrap().is_none() {}
@@ -288,18 +288,21 @@ fn a_snapshot_fails_at_a_damaged_value_and_names_its_key() {
 
 #[test]
 fn a_fetched_value_is_served_at_once_and_written_by_the_next_checkpoint() {
-    let (disk, mut store) = with_damaged_values(|_| 300, &[20, 33]);
-    store.damage().set_handler(Arc::new(Peer(|_| {})));
+    let (disk, mut store) = with_corrupt_values(|_| 300, &[20, 33]);
+    store.corruption().set_handler(Arc::new(Peer(|_| {})));
     let expected: Vec<_> = (2..=60).map(|main| pair(main, 300)).collect();
     assert_eq!(records(&store.frozen().unwrap()).unwrap(), expected);
-    assert_eq!(store.damage().count(), 2);
+    assert_eq!(store.corruption().count(), 2);
     let checkpoint = Checkpoint {
         applied_index: 2,
         ..Checkpoint::default()
     };
     store.write(&checkpoint).unwrap();
     assert_eq!(
-        (store.damage().count(), store.damage().take_repaired().len()),
+        (
+            store.corruption().count(),
+            store.corruption().take_repaired().len()
+        ),
         (0, 2)
     );
     drop(store);
@@ -317,8 +320,8 @@ fn a_fetched_value_must_match_its_row() {
         |pair| pair.value.truncate(299),
     ];
     for change in changes {
-        let (_, store) = with_damaged_values(|_| 300, &[20]);
-        store.damage().set_handler(Arc::new(Peer(change)));
+        let (_, store) = with_corrupt_values(|_| 300, &[20]);
+        store.corruption().set_handler(Arc::new(Peer(change)));
         let read = store.reader().record(Revision::new(20, 0));
         assert!(
             matches!(read, Err(StoreError::DamagedRecord { .. })),
@@ -329,7 +332,7 @@ fn a_fetched_value_must_match_its_row() {
 
 /// Zeros the page that has the value of revision 20, under the open store.
 fn with_lost_page() -> (SimulatedDisk, Store) {
-    let (disk, store) = with_damaged_values(|_| 300, &[]);
+    let (disk, store) = with_corrupt_values(|_| 300, &[]);
     let mut content = disk.content(Path::new(FILE)).unwrap();
     let at = content.windows(40).rposition(|it| it == [20; 40]).unwrap();
     content[at - at % 4096..][..4096].fill(0);
@@ -366,7 +369,7 @@ fn a_rescue_omits_the_values_of_a_lost_page_and_nothing_else() {
     let (disk, _) = with_lost_page();
     let rescue = Rescue::open(Arc::new(disk.clone()), Path::new(FILE)).unwrap();
     let lost: BTreeSet<_> = rescue
-        .damaged()
+        .corrupt()
         .unwrap()
         .iter()
         .map(|row| row.revision)
@@ -390,7 +393,7 @@ fn a_rescue_omits_the_values_of_a_lost_page_and_nothing_else() {
 
 #[test]
 fn a_stream_is_imported_exactly_or_not_at_all() {
-    let (disk, store) = with_damaged_values(|_| 300, &[]);
+    let (disk, store) = with_corrupt_values(|_| 300, &[]);
     let (frozen, mut writer) = (store.frozen().unwrap(), StreamWriter::default());
     let pieces = std::iter::repeat_with(|| writer.write(&frozen).unwrap());
     let stream: Vec<u8> = pieces
@@ -410,9 +413,9 @@ fn a_stream_is_imported_exactly_or_not_at_all() {
     for at in (0..stream.len()).rev().step_by(499).chain(0..60) {
         let mut flipped = stream.clone();
         flipped[at] ^= 0x40;
-        for damaged in [flipped, stream[..at].to_vec()] {
+        for corrupt in [flipped, stream[..at].to_vec()] {
             assert!(
-                matches!(import(damaged), Err(StoreError::Stream(_))),
+                matches!(import(corrupt), Err(StoreError::Stream(_))),
                 "byte {at}"
             );
         }
@@ -450,7 +453,7 @@ fn a_file_of_a_newer_format_is_refused() {
 
 #[test]
 fn a_rescue_derives_lost_rows_from_their_records() {
-    let (disk, store) = with_damaged_values(|_| 300, &[]);
+    let (disk, store) = with_corrupt_values(|_| 300, &[]);
     let expected = store.frozen().unwrap().hash().unwrap();
     drop(store);
     let mut content = disk.content(Path::new(FILE)).unwrap();
@@ -461,7 +464,7 @@ fn a_rescue_derives_lost_rows_from_their_records() {
     assert!(rows.map(|page| page.fill(0)).count() > 0);
     disk.put(Path::new(FILE), &content).unwrap();
     let rescue = Rescue::open(Arc::new(disk.clone()), Path::new(FILE)).unwrap();
-    assert!(rescue.damaged().unwrap().is_empty());
+    assert!(rescue.corrupt().unwrap().is_empty());
     let copy = rescue.copy_to(Arc::new(disk), Path::new("/")).unwrap();
     assert_eq!(copy.frozen().unwrap().hash().unwrap(), expected);
 }

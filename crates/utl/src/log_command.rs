@@ -11,9 +11,9 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use serde_json::json;
 
-use super::member_log::MemberLog;
+use super::wal_reader::MemberLog;
 use etcd_archive::{
-    Archive, ArchivedEntry, Piece, Replay, Stretch, TimeBounds, Timeline, TimelineId,
+    Archive, ArchivedEntry, Piece, RecoveryWindow, Replay, TimeBounds, Timeline, TimelineId,
     at_millisecond, local, read,
 };
 use etcd_base::go::escape_controls;
@@ -22,12 +22,12 @@ use etcd_base::types::BoxError;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 use etcd_client::prefix_end;
-use etcd_core::machine::{Command as Asked, Request};
+use etcd_core::machine::{Command as SignalRequest, Request};
 use etcd_ctl::GlobalFlags;
-use etcd_ctl::archived;
 use etcd_ctl::log::log;
 use etcd_ctl::print::json::push_value;
 use etcd_ctl::print::{Printable, Printed};
+use etcd_ctl::recovery_flags;
 use etcd_platform::logging::Line;
 use etcd_storage::store::RevisionRow;
 
@@ -35,8 +35,8 @@ pub(super) static COMMAND: Command = Command {
     name: "log",
     short: "Prints who changed a key, and when, from an archive or a member's WAL",
     flags: &[
-        archived::FROM,
-        archived::TIMELINE,
+        recovery_flags::FROM,
+        recovery_flags::TIMELINE,
         Flag::text(
             "data-dir",
             "data directory of a running or stopped member (instead of --from)",
@@ -110,9 +110,9 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
     let lacking = match wal_dir {
         Some(wal_dir) => history.read_member(&wal_dir).map(|()| None),
         None => {
-            let archive = archived::open(&invocation).await?;
+            let archive = recovery_flags::open(&invocation).await?;
             history
-                .read_archive(&archive, archived::chain(&invocation))
+                .read_archive(&archive, recovery_flags::selector(&invocation))
                 .await
         }
     };
@@ -131,9 +131,9 @@ impl History {
     async fn read_archive(
         &mut self,
         archive: &Archive,
-        chain: Option<String>,
+        selector: Option<String>,
     ) -> Result<Option<String>, BoxError> {
-        let timelines = archive.catalog.selected(chain.as_deref())?;
+        let timelines = archive.catalog.selected(selector.as_deref())?;
         if timelines
             .iter()
             .all(|timeline| timeline.snapshots.is_empty())
@@ -144,16 +144,16 @@ impl History {
         for timeline in &timelines {
             self.timeline = Some(timeline.id);
             let before = self.found.len();
-            let stretches = timeline.stretches();
-            for stretch in stretches.iter().filter(|it| it.last_index > it.first.index) {
-                let read = self.read_stretch(archive, timeline, stretch).await?;
+            let windows = timeline.windows();
+            for window in windows.iter().filter(|it| it.last_index > it.first.index) {
+                let read = self.read_stretch(archive, timeline, window).await?;
                 lacking = lacking.or(read.err());
             }
-            if stretches.is_empty() && timeline.logs.iter().any(|log| !log.is_idle()) {
+            if windows.is_empty() && timeline.logs.iter().any(|log| !log.is_idle()) {
                 lacking.get_or_insert(format!("timeline {} has no usable snapshot", timeline.id));
             }
             // Retention leaves bare snapshots, so any other gap is a loss.
-            for stretch in stretches
+            for window in windows
                 .iter()
                 .rev()
                 .skip(1)
@@ -161,9 +161,9 @@ impl History {
             {
                 log(Line::warn("changes in a gap of the archive are not shown")
                     .display("chain", timeline.id.selector())
-                    .display("after", local(stretch.last_time)));
+                    .display("after", local(window.last_time)));
             }
-            if let Some(last) = stretches
+            if let Some(last) = windows
                 .last()
                 .filter(|it| it.last_index < timeline.last_index())
             {
@@ -194,15 +194,15 @@ impl History {
         &mut self,
         archive: &Archive,
         timeline: &Timeline,
-        stretch: &Stretch,
+        window: &RecoveryWindow,
     ) -> Result<Result<(), String>, BoxError> {
         let scratch = tempfile::tempdir()?;
-        let mut replay: Replay = match archive.load(&stretch.first, scratch.path()).await {
+        let mut replay: Replay = match archive.load(&window.first, scratch.path()).await {
             Ok(replay) => replay?,
             Err(unusable) => return Ok(Err(unusable.to_string())),
         };
-        self.time = Some(stretch.first.time);
-        let pieces = read(archive.storage.clone(), timeline.clone(), &stretch.first)?;
+        self.time = Some(window.first.time);
+        let pieces = read(archive.storage.clone(), timeline.clone(), &window.first)?;
         let mut lost = None;
         loop {
             match pieces.recv()? {
@@ -274,7 +274,7 @@ impl History {
         let request = archived.request.as_ref();
         let user = request.map_or(String::new(), |it| it.header.username.clone());
         let lease = request.and_then(|request| match &request.command {
-            Asked::LeaseRevoke(revoke) => Some(revoke.id),
+            SignalRequest::LeaseRevoke(revoke) => Some(revoke.id),
             _ => None,
         });
         let applied = replay.apply(archived)?;
@@ -302,15 +302,15 @@ impl History {
         };
         let mut asked = Vec::new();
         match &request.command {
-            Asked::Put(put) => self.put(&put.key, put.lease, "put", &mut asked),
-            Asked::DeleteRange(delete) => {
+            SignalRequest::Put(put) => self.put(&put.key, put.lease, "put", &mut asked),
+            SignalRequest::DeleteRange(delete) => {
                 self.delete(&delete.key, &delete.range_end, "delete", &mut asked);
             }
-            Asked::Txn(txn) => {
+            SignalRequest::Txn(txn) => {
                 self.operations(&txn.success, &mut asked);
                 self.operations(&txn.failure, &mut asked);
             }
-            Asked::LeaseRevoke(revoke) => {
+            SignalRequest::LeaseRevoke(revoke) => {
                 let ended = self.leased.iter().filter(|(_, lease)| **lease == revoke.id);
                 let ended = ended.map(|(key, _)| (key.clone(), ended_with(revoke.id)));
                 asked.extend(ended);
@@ -468,7 +468,7 @@ mod tests {
     }
 
     /// What requests ask for, as far as it concerns keys that begin with `a/`.
-    fn asked(commands: Vec<Asked>) -> Vec<String> {
+    fn asked(commands: Vec<SignalRequest>) -> Vec<String> {
         let mut history = History {
             key: b"a/".to_vec(),
             end: b"a0".to_vec(),
@@ -507,13 +507,13 @@ mod tests {
         };
         assert_eq!(
             asked(vec![
-                Asked::Put(put("a/1", 0)),
-                Asked::Put(put("a", 0)),
-                Asked::Put(put("a0", 0)),
-                Asked::DeleteRange(delete("a/1", "")),
-                Asked::DeleteRange(delete("b", "\0")),
-                Asked::DeleteRange(delete("", "\0")),
-                Asked::Txn(txn),
+                SignalRequest::Put(put("a/1", 0)),
+                SignalRequest::Put(put("a", 0)),
+                SignalRequest::Put(put("a0", 0)),
+                SignalRequest::DeleteRange(delete("a/1", "")),
+                SignalRequest::DeleteRange(delete("b", "\0")),
+                SignalRequest::DeleteRange(delete("", "\0")),
+                SignalRequest::Txn(txn),
             ]),
             [
                 "-|-|alice|put|a/1",
@@ -527,13 +527,13 @@ mod tests {
 
     #[test]
     fn a_lease_ends_with_the_keys_that_were_last_put_with_it() {
-        let revoke = || Asked::LeaseRevoke(LeaseRevokeRequest { id: 7 });
+        let revoke = || SignalRequest::LeaseRevoke(LeaseRevokeRequest { id: 7 });
         let found = asked(vec![
-            Asked::Put(put("a/1", 7)),
-            Asked::Put(put("a/2", 7)),
-            Asked::Put(put("a/3", 7)),
-            Asked::Put(put("a/2", 0)),
-            Asked::DeleteRange(delete("a/3", "a/4")),
+            SignalRequest::Put(put("a/1", 7)),
+            SignalRequest::Put(put("a/2", 7)),
+            SignalRequest::Put(put("a/3", 7)),
+            SignalRequest::Put(put("a/2", 0)),
+            SignalRequest::DeleteRange(delete("a/3", "a/4")),
             revoke(),
             revoke(),
         ]);
