@@ -313,9 +313,10 @@ async fn stop(
     notifier.stopping("stopping");
     announce::closing(config, "closing etcd server");
     // Must come first: requests that arrive in the meantime wait for the next leader.
-    let drain = match transfer_leadership(&running.handle).await {
-        true => DRAIN,
-        false => Duration::ZERO,
+    let drain = if transfer_leadership(&running.handle).await {
+        DRAIN
+    } else {
+        Duration::ZERO
     };
     let drained = async {
         serving.reject_clients();

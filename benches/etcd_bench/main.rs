@@ -116,9 +116,10 @@ fn run(endpoint: &str, shape: &Shape, workload: &load::Workload) -> anyhow::Resu
     };
     let runtime = runtime.enable_all().build()?;
     let figures = runtime.block_on(load::run(endpoint, shape, workload))?;
-    match shape.json {
-        true => println!("{}", serde_json::to_string(&figures)?),
-        false => print!("{}", report::text(&figures)),
+    if shape.json {
+        println!("{}", serde_json::to_string(&figures)?)
+    } else {
+        print!("{}", report::text(&figures))
     }
     Ok(())
 }

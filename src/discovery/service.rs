@@ -161,9 +161,10 @@ impl Registry<'_> {
         };
         let mut first = registered.members.iter().take(registered.size);
         let is_in = first.any(|(_, key, _)| *key == self.own_key);
-        match is_in || registered.members.len() < registered.size {
-            true => Ok(registered),
-            false => Err(rejected("discovery: cluster is full")),
+        if is_in || registered.members.len() < registered.size {
+            Ok(registered)
+        } else {
+            Err(rejected("discovery: cluster is full"))
         }
     }
 

@@ -10,9 +10,10 @@ const QUOTA_NAME: &str = "v3-applier";
 
 /// Logs whether there is existing data, and repeats the warnings about the configuration, as etcd does.
 pub(super) fn initializing(config: &Config) {
-    let (directory_type, text) = match config.member.member_dir().exists() {
-        true => ("member", "server has already been initialized"),
-        false => ("empty", "Initialize and start etcd server"),
+    let (directory_type, text) = if config.member.member_dir().exists() {
+        ("member", "server has already been initialized")
+    } else {
+        ("empty", "Initialize and start etcd server")
     };
     logging::emit(
         Line::info(text)
@@ -78,9 +79,10 @@ fn quota(config: &Config) {
                 .with("quota-name", QUOTA_NAME)
                 .with("quota-size-bytes", given)
         }
-        Some(bytes) => Line::info(match config.storage.quota_is_default {
-            true => "enabled backend quota with default value",
-            false => "enabled backend quota",
+        Some(bytes) => Line::info(if config.storage.quota_is_default {
+            "enabled backend quota with default value"
+        } else {
+            "enabled backend quota"
         })
         .with("quota-name", QUOTA_NAME)
         .with("quota-size-bytes", bytes)

@@ -11,16 +11,17 @@ pub(super) fn gather(table: &BackupTable, metrics: &Metrics) {
                 .filter(|it| it.is_snapshot_only == is_snapshot_only)
         };
         // 0 tells backups that were forgotten from those of which a restore has left no trace.
-        match table
+        if table
             .all()
             .iter()
             .any(|it| it.is_snapshot_only == is_snapshot_only)
         {
-            true => metrics
+            metrics
                 .backup_archivers
                 .with(&kind)
-                .set(active().count() as i64),
-            false => metrics.backup_archivers.remove(&kind),
+                .set(active().count() as i64)
+        } else {
+            metrics.backup_archivers.remove(&kind)
         }
         let Some(best) = table.best(is_snapshot_only) else {
             metrics.backup_failing.remove(&kind);

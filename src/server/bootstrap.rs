@@ -123,9 +123,10 @@ pub(super) async fn bootstrap(
     let others = cluster.members().iter().filter(|(other, _)| other != name);
     let mut others: Vec<Url> = others.flat_map(|(_, urls)| urls).cloned().collect();
     others.sort_by_key(Url::to_string);
-    match config.cluster.join_existing {
-        true => join(config, &members, &others, http).await,
-        false => bootstrap_new_cluster(config, members, &others, http).await,
+    if config.cluster.join_existing {
+        join(config, &members, &others, http).await
+    } else {
+        bootstrap_new_cluster(config, members, &others, http).await
     }
 }
 
@@ -140,13 +141,14 @@ async fn check_advertised(config: &Config, cluster: InitialCluster) -> Result<()
     let name = config.member.name.clone();
     let advertised = config.cluster.advertise_peer_urls.clone();
     let checked = blocking(move || cluster.check_advertised(&name, &advertised, &logging::emit));
-    checked.await.map_err(|mismatch| match mismatch.is_unresolved {
-        true => failure(mismatch.text, "every member must be able to resolve the others' names"),
-        false => mistake(
+    checked.await.map_err(|mismatch| if mismatch.is_unresolved {
+failure(mismatch.text, "every member must be able to resolve the others' names")
+} else {
+mistake(
             mismatch.text,
             "--initial-cluster must contain this member's --initial-advertise-peer-urls, spelled identically on every member",
-        ),
-    })
+        )
+})
 }
 
 async fn blocking<T: Send + 'static>(
@@ -183,12 +185,13 @@ async fn bootstrap_new_cluster(
             ));
         }
     }
-    match uses_discovery_service(config) {
-        true => discover(config, own).await,
-        false => Ok(Bootstrap {
+    if uses_discovery_service(config) {
+        discover(config, own).await
+    } else {
+        Ok(Bootstrap {
             restore_id,
             ..Bootstrap::new_cluster(own, members)
-        }),
+        })
     }
 }
 
@@ -585,10 +588,11 @@ pub(super) mod tests {
                     is_downgrading,
                 },
             );
-            let expected = match text.is_empty() {
-                true => "incompatible with current running cluster".to_owned(),
-                false => cluster(&known.join(" ")) + &text,
-            };
+            let expected = if text.is_empty() {
+"incompatible with current running cluster".to_owned()
+} else {
+cluster(&known.join(" ")) + &text
+};
             let rejection = begin(&format!(",a={url}"), &[JOIN]).await.unwrap_err();
             assert!(rejection.text.starts_with(&expected), "{}\n{expected}", rejection.text);
             assert_eq!(rejection.exit_code, EXIT_FAILURE);

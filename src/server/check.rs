@@ -199,9 +199,10 @@ async fn cluster(config: &Config) -> Result<(), Stop> {
     let http = HttpClient::new(etcd_config::peer_http_options(config)?);
     let cluster = bootstrap::initial_cluster(config).await?;
     // A discovery service would count this as the member's registration.
-    match bootstrap::uses_discovery_service(config) {
-        true => bootstrap::check_cluster(config, &cluster).await?,
-        false => drop(bootstrap::bootstrap(config, cluster, &http).await?),
+    if bootstrap::uses_discovery_service(config) {
+        bootstrap::check_cluster(config, &cluster).await?
+    } else {
+        drop(bootstrap::bootstrap(config, cluster, &http).await?)
     }
     Ok(())
 }
@@ -407,9 +408,10 @@ impl Trace {
     /// Removes files, and directories that are empty.
     fn remove(self) {
         for path in self.0 {
-            let _ = match path.is_dir() {
-                true => fs::remove_dir(path),
-                false => fs::remove_file(path),
+            let _ = if path.is_dir() {
+                fs::remove_dir(path)
+            } else {
+                fs::remove_file(path)
             };
         }
     }

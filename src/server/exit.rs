@@ -134,9 +134,10 @@ impl Stop {
             Self::Failure(error) => account(NOT_STARTED, error, EXIT_FAILURE),
             Self::Ended(error) => account("the server has failed", error, EXIT_FAILURE),
             Self::Rejected(rejection) => {
-                let heading = match rejection.text.contains("discovery cluster") {
-                    true => "discovery failed",
-                    false => NOT_STARTED,
+                let heading = if rejection.text.contains("discovery cluster") {
+                    "discovery failed"
+                } else {
+                    NOT_STARTED
                 };
                 ExitReport {
                     fix: Some(rejection.fix.to_owned()),

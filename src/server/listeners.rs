@@ -416,9 +416,10 @@ fn no_certificate(usage: &str, url: &Url, metrics: &[Url]) -> String {
              (--peer-cert-file, --peer-key-file)"
         );
     }
-    match metrics.contains(url) {
-        true => format!("client {CLIENT} metrics secure url"),
-        false => format!("{CLIENT} client url {url} with HTTPS scheme"),
+    if metrics.contains(url) {
+        format!("client {CLIENT} metrics secure url")
+    } else {
+        format!("{CLIENT} client url {url} with HTTPS scheme")
     }
 }
 

@@ -82,10 +82,8 @@ impl Overview {
             self.latest = Some((Instant::now(), responses));
         }
         let responses = self.latest.as_ref().map(|(_, responses)| responses);
-        let response = responses.map(|[full, discreet]| match may_name_keys {
-            true => full,
-            false => discreet,
-        });
+        let response =
+            responses.map(|[full, discreet]| if may_name_keys { full } else { discreet });
         response.cloned().unwrap_or_default()
     }
 
@@ -134,9 +132,10 @@ impl Overview {
         let state = |(member, report): &(Member, Result<MemberReport, String>)| {
             let id = member.id;
             let mut state = MemberState {
-                name: match member.name.is_empty() {
-                    true => MemberId(id).to_string(),
-                    false => member.name.clone(),
+                name: if member.name.is_empty() {
+                    MemberId(id).to_string()
+                } else {
+                    member.name.clone()
                 },
                 url: member.client_urls.first().cloned().unwrap_or_default(),
                 alarm: alarm_of(alarms, id).to_owned(),
@@ -218,9 +217,10 @@ fn without_errors(reports: &Reports) -> Reports {
 fn seconds_left((then, before): (Instant, u64), (now, behind): (Instant, u64)) -> u64 {
     let caught_up = before.saturating_sub(behind) as f64;
     let seconds = (now - then).as_secs_f64();
-    match caught_up > 0.0 && behind > 0 {
-        true => (behind as f64 / caught_up * seconds).ceil() as u64,
-        false => 0,
+    if caught_up > 0.0 && behind > 0 {
+        (behind as f64 / caught_up * seconds).ceil() as u64
+    } else {
+        0
     }
 }
 

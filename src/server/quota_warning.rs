@@ -61,9 +61,10 @@ impl QuotaWarning {
     fn report(&mut self, percent: i64, largest: Option<UsageEntry>) {
         let largest = largest.unwrap_or_default();
         let usage = largest.usage.unwrap_or_default();
-        let prefix = match largest.name.is_empty() {
-            true => "keys of different prefixes".to_owned(),
-            false => largest.name.escape_ascii().to_string(),
+        let prefix = if largest.name.is_empty() {
+            "keys of different prefixes".to_owned()
+        } else {
+            largest.name.escape_ascii().to_string()
         };
         let since = self.low.1.strftime("%Y-%m-%d %H:%M UTC");
         let (live, history) = (

@@ -24,9 +24,10 @@ pub(super) async fn resume(
     repairer: &Repairer,
     settings: &Settings,
 ) -> Result<Option<Bootstrap>, Stop> {
-    match settings.force_new_cluster {
-        true => Ok(None),
-        false => Ok(repairer.resume().await?),
+    if settings.force_new_cluster {
+        Ok(None)
+    } else {
+        Ok(repairer.resume().await?)
     }
 }
 

@@ -223,12 +223,11 @@ impl RunningCluster {
 /// accepted, so that members of the version being left cannot join.
 fn version_window(is_downgrading: bool) -> (Version, Version) {
     let own = Version::parse(COMPATIBLE_VERSION).unwrap_or(CLUSTER_VERSION_MIN);
-    match is_downgrading {
-        true => {
-            let above = Version::new(own.major, own.minor + 1, 0);
-            (above.clone(), above)
-        }
-        false => (CLUSTER_VERSION_MIN, Version::new(own.major, own.minor, 0)),
+    if is_downgrading {
+        let above = Version::new(own.major, own.minor + 1, 0);
+        (above.clone(), above)
+    } else {
+        (CLUSTER_VERSION_MIN, Version::new(own.major, own.minor, 0))
     }
 }
 

@@ -43,9 +43,10 @@ impl Observations {
         }
         let others = self.entries.iter().filter(|it| it.subject == entry.subject);
         let values: Vec<_> = others.map(|it| it.value.as_str()).collect();
-        match values.is_empty() {
-            true => "absent".to_owned(),
-            false => format!("{:.300}", values.join(corpus::SEPARATOR)),
+        if values.is_empty() {
+            "absent".to_owned()
+        } else {
+            format!("{:.300}", values.join(corpus::SEPARATOR))
         }
     }
 }

@@ -70,11 +70,12 @@ impl History {
         let found = event.is_some_and(|event| {
             event.key == put.key && event.put.is_some() && event.number() == put.number
         });
-        match found {
-            true => Ok(()),
-            false => Err(format!(
+        if found {
+            Ok(())
+        } else {
+            Err(format!(
                 "lost: {put:?} was acknowledged, that revision has {event:?}"
-            )),
+            ))
         }
     }
 

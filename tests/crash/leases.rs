@@ -162,9 +162,10 @@ async fn check(clients: &Clients, lease: &Lease) -> Result<(), String> {
         Known::Held => found == Found::HELD,
         Known::Revoked => found == Found::GONE,
     };
-    match is_right {
-        true => Ok(()),
-        false => Err(format!("{lease:?} of {age:?} ago is {found:?}")),
+    if is_right {
+        Ok(())
+    } else {
+        Err(format!("{lease:?} of {age:?} ago is {found:?}"))
     }
 }
 

@@ -92,9 +92,10 @@ fn kills(options: &Options) -> Result<(), libtest_mimic::Failed> {
     let outcome = trial.finish();
     outcome.map_err(|loss| format!("at the end: {loss}\n{}", trial.member.log()))?;
     println!("{}", trial.summary(options.kills));
-    match trial.acknowledged > options.kills * options.writers as u64 {
-        true => Ok(()),
-        false => Err("too few writes were acknowledged to test anything".into()),
+    if trial.acknowledged > options.kills * options.writers as u64 {
+        Ok(())
+    } else {
+        Err("too few writes were acknowledged to test anything".into())
     }
 }
 
@@ -169,9 +170,10 @@ impl Trial {
             self.kills_at_start += 1;
         }
         self.member.restart();
-        match self.member.log().contains("failed to publish") {
-            true => Err("the start gave up too early on its first request".to_owned()),
-            false => Ok(()),
+        if self.member.log().contains("failed to publish") {
+            Err("the start gave up too early on its first request".to_owned())
+        } else {
+            Ok(())
         }
     }
 

@@ -76,10 +76,7 @@ fn main() -> ExitCode {
 
 /// Fails with this message unless the condition is true.
 pub fn ensure(so: bool, otherwise: impl FnOnce() -> String) -> Result<(), String> {
-    match so {
-        true => Ok(()),
-        false => Err(otherwise()),
-    }
+    if so { Ok(()) } else { Err(otherwise()) }
 }
 
 /// Converts an error within the test itself to text.

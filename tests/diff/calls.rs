@@ -471,9 +471,10 @@ fn settle(request: &pb::RangeRequest, response: &mut pb::RangeResponse) {
     let cut_first = request.limit > 0
         && request.sort_order == pb::range_request::SortOrder::None as i32
         && !has_filters(request);
-    let sorted = match cut_first {
-        true => response.count.min(request.limit + 1),
-        false => response.count,
+    let sorted = if cut_first {
+        response.count.min(request.limit + 1)
+    } else {
+        response.count
     };
     if sorted > STABLE_SORT_KEYS {
         settle_ties(request, response);

@@ -168,9 +168,10 @@ fn etcdutl(variables: &Variables<'_>, arguments: &[&str]) -> Result<String, Stri
         .output();
     let output = output.expect("etcdutl");
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    match output.status.success() {
-        true => Ok(text(&output.stdout)),
-        false => Err(text(&output.stderr)),
+    if output.status.success() {
+        Ok(text(&output.stdout))
+    } else {
+        Err(text(&output.stderr))
     }
 }
 
@@ -186,9 +187,10 @@ fn state(data_dir: &Path) -> State {
     while let Some((revision, record)) = rows.next().expect("database") {
         let pair = KeyValueFields::decode(record).expect("record");
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("text");
-        match revision.last() == Some(&b't') {
-            true => state.remove(&text(&pair.key)),
-            false => state.insert(text(&pair.key), text(&pair.value)),
+        if revision.last() == Some(&b't') {
+            state.remove(&text(&pair.key))
+        } else {
+            state.insert(text(&pair.key), text(&pair.value))
         };
     }
     state

@@ -145,9 +145,10 @@ fn configuration(seed: u64, directory: &Path) -> (Vec<String>, Vec<TcpListener>)
     let has = |wanted: fn(&Change) -> bool| changes.iter().any(|change| wanted(change));
     let scheme = |is_tls| if is_tls { "https" } else { "http" };
     let (client_port, peer_port) = (free_port(), free_port());
-    let peer_port = match has(|change| matches!(change, Change::SharedPort)) {
-        true => client_port,
-        false => peer_port,
+    let peer_port = if has(|change| matches!(change, Change::SharedPort)) {
+        client_port
+    } else {
+        peer_port
     };
     let client_scheme = scheme(has(|change| matches!(change, Change::ClientTls)));
     let peer_scheme = scheme(has(|change| matches!(change, Change::PeerTls)));

@@ -62,9 +62,10 @@ fn attempt(program: &str, arguments: &str, input: &[u8]) -> Result<String, Strin
     child.stdin.take().unwrap().write_all(input).unwrap();
     let output = child.wait_with_output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    match output.status.success() {
-        true => Ok(text),
-        false => Err(text + &String::from_utf8_lossy(&output.stderr)),
+    if output.status.success() {
+        Ok(text)
+    } else {
+        Err(text + &String::from_utf8_lossy(&output.stderr))
     }
 }
 

@@ -42,9 +42,10 @@ fn parse(response: &[u8]) -> (Vec<String>, String) {
     let response = String::from_utf8_lossy(response);
     let (head, body) = split(&response, "\r\n\r\n");
     let head: Vec<String> = head.split("\r\n").map(str::to_owned).collect();
-    let body = match head.iter().any(|line| line == "Transfer-Encoding: chunked") {
-        true => join_chunks(body),
-        false => body.to_owned(),
+    let body = if head.iter().any(|line| line == "Transfer-Encoding: chunked") {
+        join_chunks(body)
+    } else {
+        body.to_owned()
     };
     (head, body)
 }

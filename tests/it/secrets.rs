@@ -173,9 +173,10 @@ fn no_secret_is_written_down() {
     while let Some(directory) = directories.pop() {
         for entry in std::fs::read_dir(directory).expect("directory") {
             let path = entry.expect("entry").path();
-            match path.is_dir() {
-                true => directories.push(path),
-                false => assert_absent(&passwords, &std::fs::read(&path).expect("file"), &path),
+            if path.is_dir() {
+                directories.push(path)
+            } else {
+                assert_absent(&passwords, &std::fs::read(&path).expect("file"), &path)
             }
         }
     }

@@ -329,15 +329,14 @@ impl Member {
     pub(crate) fn receive(&self, snapshot: &Snapshot, body: &Bytes) -> Result<Received, String> {
         let up = self.up.as_ref().ok_or("it is down")?;
         let file;
-        let source = match body.starts_with(&STREAM_MAGIC) {
-            true => ImportSource::Stream(
+        let source = if body.starts_with(&STREAM_MAGIC) {
+            ImportSource::Stream(
                 StreamReader::open(Cursor::new(body.clone())).map_err(|error| error.to_string())?,
-            ),
-            false => {
-                file = bbolt::File::from_bytes("snapshot", body.clone())
-                    .map_err(|error| error.to_string())?;
-                ImportSource::File(&file)
-            }
+            )
+        } else {
+            file = bbolt::File::from_bytes("snapshot", body.clone())
+                .map_err(|error| error.to_string())?;
+            ImportSource::File(&file)
         };
         let importer = up.store.importer();
         Received::import(&importer, source, snapshot, &self.settings, &up.values)
@@ -383,9 +382,10 @@ impl Up {
         while !is_native && snapshot.plan(&frozen)?.is_none() {}
         let mut body = Vec::new();
         loop {
-            let piece = match is_native {
-                true => stream.write(&frozen)?,
-                false => snapshot.write(&frozen)?,
+            let piece = if is_native {
+                stream.write(&frozen)?
+            } else {
+                snapshot.write(&frozen)?
             };
             if piece.is_empty() {
                 return Ok((checkpoint, body.into()));

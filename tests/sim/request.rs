@@ -124,9 +124,10 @@ impl MemberChange {
             id,
             change_type,
             node_id,
-            context: match context.is_null() {
-                true => Bytes::new(),
-                false => context.to_string().into(),
+            context: if context.is_null() {
+                Bytes::new()
+            } else {
+                context.to_string().into()
             },
         }
         .encode_to_vec()

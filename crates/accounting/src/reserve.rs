@@ -98,9 +98,10 @@ impl Meter {
             .clients
             .backlog
             .add(&call.connection, call.account(), bytes as u64);
-        match call.clients.backlog.is_within_limit(&call.connection) {
-            true => Ok(Some(share)),
-            false => Err(self.rejected(Limit::Memory)),
+        if call.clients.backlog.is_within_limit(&call.connection) {
+            Ok(Some(share))
+        } else {
+            Err(self.rejected(Limit::Memory))
         }
     }
 

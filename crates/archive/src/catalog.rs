@@ -98,15 +98,17 @@ pub(super) fn nearest(timelines: &[&Timeline], target: Target) -> String {
     let said = |window: &RecoveryWindow| {
         let (from, to) = (local(window.first_time), local(window.last_time));
         let revision = window.first.revision;
-        match from == to {
-            true => format!("{from} (revision {revision})"),
-            false => format!("{from} (revision {revision}) to {to}"),
+        if from == to {
+            format!("{from} (revision {revision})")
+        } else {
+            format!("{from} (revision {revision}) to {to}")
         }
     };
     let said: Vec<_> = before.into_iter().chain(after).map(said).collect();
-    match said.is_empty() {
-        true => "it has no usable snapshot at all".to_owned(),
-        false => format!("it has {}", said.join(" and ")),
+    if said.is_empty() {
+        "it has no usable snapshot at all".to_owned()
+    } else {
+        format!("it has {}", said.join(" and "))
     }
 }
 

@@ -118,9 +118,10 @@ pub fn local(time: Timestamp) -> String {
 fn in_zone(time: Timestamp, zone: TimeZone) -> String {
     let time = time.to_zoned(zone.clone());
     // The hour after the end of daylight saving time occurs twice.
-    match zone.to_ambiguous_zoned(time.datetime()).is_ambiguous() {
-        true => time.strftime("%Y-%m-%d %H:%M:%S%:z").to_string(),
-        false => time.strftime("%Y-%m-%d %H:%M:%S").to_string(),
+    if zone.to_ambiguous_zoned(time.datetime()).is_ambiguous() {
+        time.strftime("%Y-%m-%d %H:%M:%S%:z").to_string()
+    } else {
+        time.strftime("%Y-%m-%d %H:%M:%S").to_string()
     }
 }
 

@@ -151,9 +151,10 @@ impl DecodedLog {
             covered,
         };
         let digest = name.proof.map(|proof| proof.digest);
-        match digest.is_none() || digest == log.digest_at(name.last_index, None) {
-            true => Ok(log),
-            false => Err("contains entries that do not match its name".to_owned()),
+        if digest.is_none() || digest == log.digest_at(name.last_index, None) {
+            Ok(log)
+        } else {
+            Err("contains entries that do not match its name".to_owned())
         }
     }
 
@@ -213,9 +214,10 @@ fn unpack(name: &LogName, content: &[u8]) -> Result<LogFile, String> {
         && file.first_index == name.first_index
         && file.previous_digest == name.proof.map_or(0, |proof| proof.previous.0)
         && name.first_index + entries as u64 == name.last_index + 1;
-    match is_named {
-        true => Ok(file),
-        false => Err("contains entries that do not match its name".to_owned()),
+    if is_named {
+        Ok(file)
+    } else {
+        Err("contains entries that do not match its name".to_owned())
     }
 }
 

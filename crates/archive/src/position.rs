@@ -56,9 +56,10 @@ impl LogPosition {
     pub(super) fn then(self, entry: &Entry, request: Option<&Request>) -> Self {
         Self {
             index: entry.index,
-            anchor: match is_anchor(request) {
-                true => entry.index,
-                false => self.anchor,
+            anchor: if is_anchor(request) {
+                entry.index
+            } else {
+                self.anchor
             },
             digest: self.digest.then(entry, request),
         }

@@ -26,9 +26,10 @@ pub fn parse(text: &str, now: &Zoned) -> Result<Timestamp, String> {
         Some(time) => time,
         None => absolute(text, now).map_err(|why| format!("{text:?} {why}"))?,
     };
-    match time > now.timestamp() {
-        true => Err(format!("{text:?} is in the future")),
-        false => Ok(time),
+    if time > now.timestamp() {
+        Err(format!("{text:?} is in the future"))
+    } else {
+        Ok(time)
     }
 }
 

@@ -50,12 +50,13 @@ impl Catalog {
         };
         let mut selected = all.clone();
         selected.retain(|timeline| timeline.id.is_selected_by(selector));
-        match selected.is_empty() {
-            true => Err(RecoveryError::NotCovered(format!(
+        if selected.is_empty() {
+            Err(RecoveryError::NotCovered(format!(
                 "the archive has no history {selector:?}; {}",
                 choices(&all)
-            ))),
-            false => Ok(selected),
+            )))
+        } else {
+            Ok(selected)
         }
     }
 
@@ -149,10 +150,11 @@ fn candidates<'a>(timelines: &[&'a Timeline], target: Target) -> Vec<&'a Timelin
                 those(&|it| has_begun(it) && it.ends() >= Some(time_min))
             };
             let certain = covering(time);
-            match certain.is_empty() {
+            if certain.is_empty() {
                 // Names have whole seconds.
-                true => covering(time - SignedDuration::from_millis(999)),
-                false => certain,
+                covering(time - SignedDuration::from_millis(999))
+            } else {
+                certain
             }
         }
         Target::Revision(revision) => {
@@ -207,9 +209,10 @@ fn choices(timelines: &[&Timeline]) -> String {
         format!("--chain={} ({from} to {to})", timeline.id.selector())
     };
     let choices: Vec<_> = timelines.iter().map(choice).collect();
-    match choices.is_empty() {
-        true => "it is empty".to_owned(),
-        false => format!("choose with {}", choices.join(" or ")),
+    if choices.is_empty() {
+        "it is empty".to_owned()
+    } else {
+        format!("choose with {}", choices.join(" or "))
     }
 }
 

@@ -181,9 +181,10 @@ impl QueuePosition {
     ) -> Result<ResponseHeader, S::Error> {
         let put = Request::RequestPut(self.put(value));
         let response = store.txn(self.if_taken(put)).await?;
-        match response.succeeded {
-            true => Ok(response.header.unwrap_or_default()),
-            false => Err(LockError::NotLeader.into()),
+        if response.succeeded {
+            Ok(response.header.unwrap_or_default())
+        } else {
+            Err(LockError::NotLeader.into())
         }
     }
 

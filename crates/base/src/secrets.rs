@@ -22,9 +22,10 @@ pub fn without_secrets(text: &str) -> Cow<'_, str> {
         shown.push_str(CONCEALED);
         rest = &rest[end..];
     }
-    match shown.is_empty() {
-        true => Cow::Borrowed(text),
-        false => Cow::Owned(shown + rest),
+    if shown.is_empty() {
+        Cow::Borrowed(text)
+    } else {
+        Cow::Owned(shown + rest)
     }
 }
 
@@ -73,9 +74,10 @@ fn password(text: &str) -> Option<(usize, usize)> {
 
 /// The name of a file as it may be shown. Instead of the name of a key's file, some set the secret itself.
 pub fn file_name(name: &str) -> &str {
-    match name.is_empty() || name.starts_with('/') || name.contains('.') {
-        true => name,
-        false => CONCEALED,
+    if name.is_empty() || name.starts_with('/') || name.contains('.') {
+        name
+    } else {
+        CONCEALED
     }
 }
 

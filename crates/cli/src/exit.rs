@@ -52,9 +52,10 @@ impl Failure {
 
 /// The result of a command that has reported its failures itself.
 pub fn reported(succeeded: bool) -> Result<(), Failure> {
-    match succeeded {
-        true => Ok(()),
-        false => Err(Failure::silent(code::ERROR)),
+    if succeeded {
+        Ok(())
+    } else {
+        Err(Failure::silent(code::ERROR))
     }
 }
 

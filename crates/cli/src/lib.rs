@@ -159,9 +159,10 @@ impl Invocation {
         count: impl RangeBounds<usize>,
         otherwise: impl std::fmt::Display,
     ) -> Result<(), Failure> {
-        match count.contains(&self.args.len()) {
-            true => Ok(()),
-            false => Err(Failure::args(otherwise)),
+        if count.contains(&self.args.len()) {
+            Ok(())
+        } else {
+            Err(Failure::args(otherwise))
         }
     }
 

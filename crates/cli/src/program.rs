@@ -76,18 +76,20 @@ impl Program {
     }
 
     fn mistake(&self, message: &str, usage: &str) -> Failure {
-        let again = match self.repeats_mistakes {
-            true => format!("\nError: {message}"),
-            false => String::new(),
+        let again = if self.repeats_mistakes {
+            format!("\nError: {message}")
+        } else {
+            String::new()
         };
         Failure::error(format!("{message}\n{usage}{again}"))
     }
 
     fn print_help(&self, path: &Path) -> Result<(), Failure> {
         // Requested help is read by a person, even through a pager.
-        let text = match self.help_with_text {
-            true => help::help(path, help::HelpReader::Person),
-            false => help::usage(path, help::HelpReader::Person),
+        let text = if self.help_with_text {
+            help::help(path, help::HelpReader::Person)
+        } else {
+            help::usage(path, help::HelpReader::Person)
         };
         say(format!("{text}{}", self.footer).trim_end())
     }
@@ -103,9 +105,10 @@ impl Invocation {
     pub fn require_flags(&self, names: &[&str]) -> Result<(), Failure> {
         let missing = names.iter().filter(|name| !self.flags.is_given(name));
         let missing: Vec<_> = missing.map(|name| format!("{name:?}")).collect();
-        match missing.is_empty() {
-            true => Ok(()),
-            false => Err(self.misused(&format!("required flag(s) {} not set", missing.join(", ")))),
+        if missing.is_empty() {
+            Ok(())
+        } else {
+            Err(self.misused(&format!("required flag(s) {} not set", missing.join(", "))))
         }
     }
 }

@@ -62,12 +62,13 @@ impl Error {
 
     /// Converts an error that a server reports as text, as in a cancelled watch.
     pub fn from_reason(reason: &str) -> Self {
-        match is_known(reason) {
-            true => Self::Etcd {
+        if is_known(reason) {
+            Self::Etcd {
                 code: Code::Unknown,
                 text: reason.to_owned(),
-            },
-            false => Self::Local(reason.to_owned()),
+            }
+        } else {
+            Self::Local(reason.to_owned())
         }
     }
 

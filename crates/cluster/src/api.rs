@@ -67,9 +67,10 @@ pub(super) fn member(wire: pb::Member) -> ClusterMember {
 
 /// A member's name, or its ID if it has not started.
 pub(super) fn label(member: &ClusterMember) -> String {
-    match member.name.is_empty() {
-        true => format!("{:x}", member.id),
-        false => member.name.clone(),
+    if member.name.is_empty() {
+        format!("{:x}", member.id)
+    } else {
+        member.name.clone()
     }
 }
 

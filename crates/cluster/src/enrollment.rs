@@ -288,9 +288,10 @@ impl Host {
         });
         let results = join_all(attempts).await;
         let errors: String = results.iter().filter_map(|it| it.clone().err()).collect();
-        match errors.is_empty() {
-            true => Ok(results.into_iter().flatten().collect()),
-            false => Err(format!("not all members are reachable:{errors}").into()),
+        if errors.is_empty() {
+            Ok(results.into_iter().flatten().collect())
+        } else {
+            Err(format!("not all members are reachable:{errors}").into())
         }
     }
 

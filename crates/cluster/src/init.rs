@@ -87,14 +87,14 @@ pub(super) async fn run(host: &Host, options: Init) -> Outcome {
     let is_changed = host.configure(plan, true).await?;
     host.start_member(is_changed).await?;
     host.wait_for(MEMBER).await?;
-    let members = match host.is_dry_run() && !(is_configured && service::is_ready(MEMBER).await?) {
-        true => host
-            .step("create the user root and enable authentication", async {
-                Ok(())
-            })
-            .await
-            .map(|()| 1)?,
-        false => finish_cluster(host, &details).await?,
+    let members = if host.is_dry_run() && !(is_configured && service::is_ready(MEMBER).await?) {
+        host.step("create the user root and enable authentication", async {
+            Ok(())
+        })
+        .await
+        .map(|()| 1)?
+    } else {
+        finish_cluster(host, &details).await?
     };
     host.configure(
         host.plan(&vec![(CLUSTER_STATE, "existing".to_owned())])?,
@@ -191,9 +191,10 @@ fn first_settings(
 
 fn name_affected_clients(host: &Host, config: &Config) {
     let clients = Vec::from_iter(network::connected_clients(&config.listen.client_urls));
-    let which = match clients.is_empty() {
-        true => "none is connected now".to_owned(),
-        false => format!("those connected now are at {}", clients.join(", ")),
+    let which = if clients.is_empty() {
+        "none is connected now".to_owned()
+    } else {
+        format!("those connected now are at {}", clients.join(", "))
     };
     host.report.note(format!(
         "the data is kept. Every client needs https:// and credentials from etcd cert issue NAME --prefix PREFIX; {which}"

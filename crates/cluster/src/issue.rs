@@ -264,9 +264,10 @@ async fn grant(
         unless(ROLE_NOT_FOUND, client.role_get(request, deadline()).await)
     });
     let granted = granted.await?.map(|it| it.perm).unwrap_or_default();
-    let (access, kind) = match options.read_only {
-        true => ("only read", permission::Type::Read),
-        false => ("read and write", permission::Type::Readwrite),
+    let (access, kind) = if options.read_only {
+        ("only read", permission::Type::Read)
+    } else {
+        ("read and write", permission::Type::Readwrite)
     };
     for prefix in &options.prefix {
         let permission = Permission {
@@ -330,20 +331,22 @@ async fn check_password(
                 client.user_change_password(request, deadline()).await
             })
             .await?;
-            match is_accepted().await? {
-                true => Ok(()),
-                false => Err("the user was created for certificates only, and cannot have a password: choose another name".into()),
-            }
+            if is_accepted().await? {
+Ok(())
+} else {
+Err("the user was created for certificates only, and cannot have a password: choose another name".into())
+}
         })
         .await;
     }
-    match is_accepted().await? {
-        true => Ok(()),
-        false => Err(format!(
+    if is_accepted().await? {
+        Ok(())
+    } else {
+        Err(format!(
             "the user {name} exists: put its password into {}, or pass --reset-password",
             output.path(PASSWORD)
         )
-        .into()),
+        .into())
     }
 }
 

@@ -288,12 +288,15 @@ fn inherit(service: &ServiceConfig, inviter: &Inviter, own: &HostDetails) -> Vec
         .settings
         .iter()
         .filter(|(name, _)| service.variable(name).is_none());
-    let adapted = missing.map(|(name, value)| match name == METRICS {
-        true => (
-            name.clone(),
-            value.replace(&host_of(&inviter.address), &host_of(&own.peer_address)),
-        ),
-        false => (name.clone(), value.clone()),
+    let adapted = missing.map(|(name, value)| {
+        if name == METRICS {
+            (
+                name.clone(),
+                value.replace(&host_of(&inviter.address), &host_of(&own.peer_address)),
+            )
+        } else {
+            (name.clone(), value.clone())
+        }
     });
     adapted.collect()
 }
@@ -383,9 +386,10 @@ async fn become_learner(
         host.step(format!("add {} as a learner", urls[0]), add)
             .await?;
     }
-    let current = match host.is_dry_run() {
-        true => members.to_vec(),
-        false => api()?.members().await?,
+    let current = if host.is_dry_run() {
+        members.to_vec()
+    } else {
+        api()?.members().await?
     };
     let inherited: Vec<_> = host.read_journal(JOURNAL)?.unwrap_or_default();
     host.configure(

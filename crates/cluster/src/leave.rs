@@ -20,9 +20,10 @@ pub(super) async fn run(host: &Host, force: bool) -> Outcome {
         host.store.directory(),
         files::with_suffix(host.store.directory(), ".discarded"),
     );
-    let mut changes = match host.is_configured(&config) {
-        true => standalone_settings(host, &config),
-        false => Changes::new(),
+    let mut changes = if host.is_configured(&config) {
+        standalone_settings(host, &config)
+    } else {
+        Changes::new()
     };
     let original = if force {
         Box::pin(host.original()).await

@@ -17,9 +17,10 @@ const HOST_ONLY: [&str; 7] = [
 
 /// `host:port`, with brackets around an IPv6 address.
 pub(super) fn authority(host: &str, port: &str) -> String {
-    match host.contains(':') {
-        true => format!("[{host}]:{port}"),
-        false => format!("{host}:{port}"),
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
     }
 }
 
@@ -124,9 +125,10 @@ pub(super) async fn require_own(address: &str) -> Result<(), String> {
     reach(&[format!("https://{address}")])
         .await
         .map_err(|error| reject(&error))?;
-    match listener.is_some_and(|it| it.accept().is_err()) {
-        true => Err(reject(&"another host accepts the connection")),
-        false => Ok(()),
+    if listener.is_some_and(|it| it.accept().is_err()) {
+        Err(reject(&"another host accepts the connection"))
+    } else {
+        Ok(())
     }
 }
 

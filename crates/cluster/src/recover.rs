@@ -93,11 +93,11 @@ pub(super) async fn run(host: &Host, omit_damaged: bool) -> Outcome {
         "writes that had not reached this member are lost, so the revision is raised and watchers reload. The old members must never \
          run with their data again, or they form a second cluster: run etcd cluster leave --force on any that returns",
     );
-    match is_managed {
-        true => host.offer_token("join", progress.lost.len()).await?,
-        false => host
-            .report
-            .line("Add members with etcdctl member add --promote."),
+    if is_managed {
+        host.offer_token("join", progress.lost.len()).await?
+    } else {
+        host.report
+            .line("Add members with etcdctl member add --promote.")
     }
     host.clear_journal(JOURNAL)
 }

@@ -71,9 +71,10 @@ async fn repair_data(host: &Host, replace: bool) -> Outcome {
     host.report
         .field("repair", found.as_ref().map(|(kind, _)| kind.name()));
     let Some((kind, reason)) = found else {
-        host.report.line(match service::is_ready(MEMBER).await? {
-            true => "No disk damage is known. etcdctl scrub checks a running member thoroughly.",
-            false => "No disk damage was found.",
+        host.report.line(if service::is_ready(MEMBER).await? {
+            "No disk damage is known. etcdctl scrub checks a running member thoroughly."
+        } else {
+            "No disk damage was found."
         });
         return Ok(());
     };
@@ -84,9 +85,10 @@ async fn repair_data(host: &Host, replace: bool) -> Outcome {
     }
     host.stop_member().await?;
     let replace = kind == RepairKind::Member;
-    let step = match replace {
-        true => "have the next start set the data aside, and rejoin under a new ID",
-        false => "have the next start set the database aside, and rebuild it",
+    let step = if replace {
+        "have the next start set the data aside, and rejoin under a new ID"
+    } else {
+        "have the next start set the database aside, and rebuild it"
     };
     let request = async {
         // The member may have begun one since the diagnosis.

@@ -512,8 +512,9 @@ async fn conclude(host: &Host, config: &Config, progress: &Progress, is_new: boo
             config.member.name
         ));
     }
-    match progress.alone && host.store.load()?.is_some() {
-        true => host.offer_token("join", if is_new { 2 } else { 0 }).await,
-        false => Ok(()),
+    if progress.alone && host.store.load()?.is_some() {
+        host.offer_token("join", if is_new { 2 } else { 0 }).await
+    } else {
+        Ok(())
     }
 }

@@ -450,9 +450,10 @@ async fn wait_for_others(host: &Host, config: &Config) -> Outcome {
     let probe = async |member: &ClusterMember| -> Outcome {
         let url = Url::parse(member.peer_urls.first().ok_or("it has no peer URL")?)?;
         let response = http.get(&url, "/downgrade/enabled", 4096).await?;
-        match response.status().is_success() {
-            true => Ok(()),
-            false => Err(String::from_utf8_lossy(response.body()).trim().into()),
+        if response.status().is_success() {
+            Ok(())
+        } else {
+            Err(String::from_utf8_lossy(response.body()).trim().into())
         }
     };
     let began = Instant::now();

@@ -27,14 +27,15 @@ async fn systemctl(arguments: &[&str]) -> Outcome<String> {
         format!("systemctl: {error}: this command needs a host that runs systemd")
     })?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-    match output.status.success() {
-        true => Ok(text(&output.stdout)),
-        false => Err(format!(
+    if output.status.success() {
+        Ok(text(&output.stdout))
+    } else {
+        Err(format!(
             "systemctl {}: {}",
             arguments.join(" "),
             text(&output.stderr)
         )
-        .into()),
+        .into())
     }
 }
 

@@ -36,12 +36,13 @@ impl Settings {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let member_dir = Path::new(self.text("data-dir")).join("member");
         // A member that has data ignores the initial cluster.
-        let (initial_cluster, token) = match member_initialized {
-            true => (InitialCluster::default(), "".into()),
-            false => (
+        let (initial_cluster, token) = if member_initialized {
+            (InitialCluster::default(), "".into())
+        } else {
+            (
                 InitialCluster::parse(self.text("initial-cluster")).unwrap_or_default(),
                 value("initial-cluster-token"),
-            ),
+            )
         };
         let quota = self.int("quota-backend-bytes");
         let quota = quota_bytes(quota).map_or(quota, |bytes| bytes as i64);

@@ -9,9 +9,10 @@ pub fn edit(file: &[u8], changes: &[(&str, Option<&str>)]) -> Result<Vec<u8>, St
     let before = parse(file).map_err(|reason| reason.to_string())?;
     let mut expected = values(&before);
     let mut lines = lines(file);
-    let newline = match lines.first().is_some_and(|line| line.ends_with(b"\r\n")) {
-        true => "\r\n",
-        false => "\n",
+    let newline = if lines.first().is_some_and(|line| line.ends_with(b"\r\n")) {
+        "\r\n"
+    } else {
+        "\n"
     };
     let mut appended = String::new();
     for &(name, value) in changes {
@@ -46,11 +47,10 @@ pub fn edit(file: &[u8], changes: &[(&str, Option<&str>)]) -> Result<Vec<u8>, St
     let after = parse(&edited).map_err(|reason| reason.to_string())?;
     let is_same = after.skipped.len() == before.skipped.len()
         && after.open_comments.len() == before.open_comments.len();
-    match values(&after) == expected && is_same {
-        true => Ok(edited),
-        false => Err(
-            "a value spans several lines or has an unclosed quote: put it on one line".to_owned(),
-        ),
+    if values(&after) == expected && is_same {
+        Ok(edited)
+    } else {
+        Err("a value spans several lines or has an unclosed quote: put it on one line".to_owned())
     }
 }
 

@@ -372,9 +372,10 @@ fn mismatch(node: &YamlNode, path: &str, go_type: &str) -> FileError {
         _ => String::new(),
     };
     let top = path.split('.').next().unwrap_or_default();
-    let outer = match OUTER_KEYS.contains(&top) {
-        true => "configJSON",
-        false => "Config",
+    let outer = if OUTER_KEYS.contains(&top) {
+        "configJSON"
+    } else {
+        "Config"
     };
     let section = path.rsplit_once('.').map(|(section, _)| section);
     let holder = SECTIONS

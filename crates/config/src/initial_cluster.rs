@@ -100,9 +100,10 @@ impl InitialCluster {
         let count = urls.len();
         urls.sort_unstable();
         urls.dedup();
-        match urls.len() == count {
-            true => Ok(()),
-            false => Err(format!("initial cluster {self} has duplicate url")),
+        if urls.len() == count {
+            Ok(())
+        } else {
+            Err(format!("initial cluster {self} has duplicate url"))
         }
     }
 

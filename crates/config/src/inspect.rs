@@ -39,13 +39,14 @@ pub(super) fn discovery<'a>(sources: &Sources<'a>) -> Result<Sources<'a>, Done> 
 
 /// What clap says instead of reading a command line: a mistake, or help.
 fn not_run(error: &clap::Error) -> Done {
-    match error.use_stderr() {
-        true => Done {
+    if error.use_stderr() {
+        Done {
             stderr: error.to_string(),
             exit_code: EXIT_USAGE,
             ..Done::default()
-        },
-        false => Done::printed(error.to_string()),
+        }
+    } else {
+        Done::printed(error.to_string())
     }
 }
 

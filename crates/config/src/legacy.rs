@@ -116,9 +116,10 @@ fn translate_option(settings: &mut Settings, option: &Opt, row: Setting) -> Opti
             ("feature-gates", value, gates.is_set(gate))
         }
     };
-    let message = match is_overridden {
-        true => "option was replaced, and its replacement is also set; it has no effect",
-        false => "option was replaced; using its replacement",
+    let message = if is_overridden {
+        "option was replaced, and its replacement is also set; it has no effect"
+    } else {
+        "option was replaced; using its replacement"
     };
     let line = warning(message, option, &row).with("successor", option.support.successor()?);
     if let Some(value) = value.filter(|_| !is_overridden) {

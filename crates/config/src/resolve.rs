@@ -492,9 +492,10 @@ fn path(s: &Settings, name: &'static str) -> Option<PathBuf> {
 }
 
 fn or_duration(duration: Duration, default: Duration) -> Duration {
-    match duration.is_zero() {
-        true => default,
-        false => duration,
+    if duration.is_zero() {
+        default
+    } else {
+        duration
     }
 }
 

@@ -27,9 +27,10 @@ impl Opt {
 
 /// What is shown for a secret; empty if there is none.
 pub fn secret(text: &str) -> String {
-    match text.is_empty() {
-        true => String::new(),
-        false => CONCEALED.to_owned(),
+    if text.is_empty() {
+        String::new()
+    } else {
+        CONCEALED.to_owned()
     }
 }
 

@@ -63,9 +63,10 @@ const ALWAYS_WRITABLE: [&str; 4] = ["/dev", "/proc", "/sys", "/tmp"];
 impl Unit {
     /// Reads a unit with its drop-ins. `name` may lack `.service`.
     pub(super) fn load(name: &str, sources: &Sources<'_>) -> Result<Self, String> {
-        let name = match name.contains('.') {
-            true => name.to_owned(),
-            false => format!("{name}.service"),
+        let name = if name.contains('.') {
+            name.to_owned()
+        } else {
+            format!("{name}.service")
         };
         let names = Names::of(&name, &(sources.host_name)());
         let mut secret_file = None;

@@ -118,9 +118,10 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         archived = Box::pin(archiver.run(stop, &keep)) => archived.map_err(Failure::error)?,
         () = reloads => {}
     }
-    match is_once {
-        true => host.outcome().map_err(Failure::error),
-        false => Ok(()),
+    if is_once {
+        host.outcome().map_err(Failure::error)
+    } else {
+        Ok(())
     }
 }
 

@@ -55,11 +55,12 @@ impl Destination {
     }
 
     fn stream(text: &str, stream: File, is_stdout: bool) -> Result<(Self, File), String> {
-        match stream.is_terminal() {
-            true => Err(format!(
+        if stream.is_terminal() {
+            Err(format!(
                 "{text} is a terminal: specify a file, or redirect the output"
-            )),
-            false => Ok((Self::Stream { is_stdout }, stream)),
+            ))
+        } else {
+            Ok((Self::Stream { is_stdout }, stream))
         }
     }
 

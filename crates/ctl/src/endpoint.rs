@@ -82,9 +82,10 @@ async fn health(mut invocation: Invocation) -> Result<(), Failure> {
     // In the order in which the responses arrive.
     let all = checks.join_all().await;
     display.show(&all)?;
-    match all.iter().all(|health| health.healthy) {
-        true => Ok(()),
-        false => Err(Failure::error("unhealthy cluster")),
+    if all.iter().all(|health| health.healthy) {
+        Ok(())
+    } else {
+        Err(Failure::error("unhealthy cluster"))
     }
 }
 

@@ -248,9 +248,10 @@ impl GlobalFlags for Invocation {
                 )));
             }
         }
-        let server_name = match self.flags.bool("insecure-discovery") {
-            true => String::new(),
-            false => self.flags.text("discovery-srv"),
+        let server_name = if self.flags.bool("insecure-discovery") {
+            String::new()
+        } else {
+            self.flags.text("discovery-srv")
         };
         let tls = TlsOptions {
             cert: self.flags.text("cert"),

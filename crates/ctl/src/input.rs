@@ -12,12 +12,11 @@ const UTF_16_MARKS: [&[u8]; 2] = [b"\xff\xfe", b"\xfe\xff"];
 
 /// Refuses text that begins as UTF-16.
 pub(super) fn require_utf8(text: &[u8]) -> std::io::Result<()> {
-    match UTF_16_MARKS.iter().any(|mark| text.starts_with(mark)) {
-        true => {
-            let text = "standard input is UTF-16 text: save it as UTF-8";
-            Err(Error::new(ErrorKind::InvalidData, text))
-        }
-        false => Ok(()),
+    if UTF_16_MARKS.iter().any(|mark| text.starts_with(mark)) {
+        let text = "standard input is UTF-16 text: save it as UTF-8";
+        Err(Error::new(ErrorKind::InvalidData, text))
+    } else {
+        Ok(())
     }
 }
 

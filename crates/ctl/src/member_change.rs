@@ -101,9 +101,10 @@ mod tests {
             let (began, count) = (Instant::now(), Cell::new(0));
             let change = async || {
                 count.set(count.get() + 1);
-                match began.elapsed() >= Duration::from_secs(settled_after) {
-                    true => Ok(()),
-                    false => Err(rejected(text)),
+                if began.elapsed() >= Duration::from_secs(settled_after) {
+                    Ok(())
+                } else {
+                    Err(rejected(text))
                 }
             };
             let result = once_settled(Duration::from_secs(5), change).await;

@@ -136,9 +136,10 @@ fn find<'a>(members: &'a [pb::Member], wanted: &str, new: &str) -> Result<&'a pb
             let known = members.iter();
             let known = known.map(|member| format!("{:x} {}", member.id, member.name));
             let known = known.collect::<Vec<_>>().join(", ");
-            let next = match members.iter().any(|member| member.name == new) {
-                true => format!("If {new} is its replacement, nothing is left to do"),
-                false => "If it has been removed already, use etcdctl member add".to_owned(),
+            let next = if members.iter().any(|member| member.name == new) {
+                format!("If {new} is its replacement, nothing is left to do")
+            } else {
+                "If it has been removed already, use etcdctl member add".to_owned()
             };
             Err(Failure::args(format!(
                 "there is no member {wanted}; the members are {known}. {next}"

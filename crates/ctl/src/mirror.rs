@@ -70,9 +70,10 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let first_revision = flags.int("rev");
     // As in etcd, the prefix is only kept if existing keys are copied.
     let copies = first_revision < 2;
-    let destination_prefix = match given.is_empty() && !bare && copies {
-        true => prefix.clone(),
-        false => given,
+    let destination_prefix = if given.is_empty() && !bare && copies {
+        prefix.clone()
+    } else {
+        given
     };
     let mirror = Mirror {
         source,
@@ -97,9 +98,10 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         }
     };
     let work = async {
-        let revision = match copies {
-            true => mirror.copy().await?,
-            false => first_revision - 1,
+        let revision = if copies {
+            mirror.copy().await?
+        } else {
+            first_revision - 1
         };
         mirror.follow(revision + 1).await.map_err(Failure::from)
     };
@@ -142,9 +144,10 @@ impl Mirror {
     /// Copies all current keys; returns the revision that was copied.
     async fn copy(&self) -> Result<i64, Error> {
         // Any permitted read returns the revision.
-        let probe = match self.prefix.is_empty() {
-            true => b"foo".to_vec(),
-            false => self.prefix.clone(),
+        let probe = if self.prefix.is_empty() {
+            b"foo".to_vec()
+        } else {
+            self.prefix.clone()
         };
         let now = self.source.get(probe, None).await?.header;
         let now = now.unwrap_or_default().revision;
@@ -226,9 +229,10 @@ impl Mirror {
             operations.push(pb::RequestOp { request });
             self.total.fetch_add(1, Ordering::Relaxed);
         }
-        match operations.is_empty() {
-            true => Ok(()),
-            false => self.commit(operations).await,
+        if operations.is_empty() {
+            Ok(())
+        } else {
+            self.commit(operations).await
         }
     }
 

@@ -107,9 +107,10 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         apply::apply(&cluster, &mut plan, progress).await
     };
     let written = interrupted.run_until_cancelled(Box::pin(writing)).await;
-    match is_json {
-        true => report::json(&origin, &plan)?,
-        false => emit(&report::result(&plan))?,
+    if is_json {
+        report::json(&origin, &plan)?
+    } else {
+        emit(&report::result(&plan))?
     }
     if options.is_dry_run {
         return written.unwrap_or_else(|| Err(interruption()));

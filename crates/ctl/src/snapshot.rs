@@ -52,12 +52,13 @@ async fn save(mut invocation: Invocation) -> Result<(), Failure> {
     let path = invocation.text(0);
     let saved = download(config, deadline, &path).await;
     let saved = saved.map_err(|message| Failure::new(code::INTERRUPTED, message))?;
-    let say = |message: String| match saved.is_stdout {
-        true => {
+    let say = |message: String| {
+        if saved.is_stdout {
             print::eprint(message);
             Ok(())
+        } else {
+            print::say(message)
         }
-        false => print::say(message),
     };
     say(format!("Snapshot saved at {path}"))?;
     match saved.version.as_str() {

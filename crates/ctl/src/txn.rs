@@ -50,9 +50,12 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     invocation.takes(..=0, "txn command does not accept argument")?;
     let (client, display) = invocation.connect().await?;
     let interactive = invocation.flags.bool("interactive");
-    let prompt = |text: &str| match interactive {
-        true => print::say(text),
-        false => Ok(()),
+    let prompt = |text: &str| {
+        if interactive {
+            print::say(text)
+        } else {
+            Ok(())
+        }
     };
     let mut lines = Lines::open()?;
     let request = read(&mut lines, prompt)?;
@@ -100,9 +103,10 @@ fn section<T, R: Read>(
             line => items.push(parse(line)?),
         }
     }
-    match lines.is_terminal {
-        true => Err(Failure::new(code::INVALID_INPUT, "EOF")),
-        false => Ok(items),
+    if lines.is_terminal {
+        Err(Failure::new(code::INVALID_INPUT, "EOF"))
+    } else {
+        Ok(items)
     }
 }
 

@@ -33,9 +33,10 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
     print::say(format_args!(
         "{program} version: {COMPATIBLE_VERSION}\nAPI version: {api}"
     ))?;
-    match invocation.flags.bool("release") {
-        true => print::say(format_args!("{}", release_text())),
-        false => Ok(()),
+    if invocation.flags.bool("release") {
+        print::say(format_args!("{}", release_text()))
+    } else {
+        Ok(())
     }
 }
 

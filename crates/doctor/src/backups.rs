@@ -23,9 +23,10 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
 }
 
 fn judge(backup: &Backup, table: &BackupTable) -> Option<Finding> {
-    let (kind, age_max) = match backup.is_snapshot_only {
-        true => ("snapshot", SNAPSHOT_MILLISECONDS_MAX),
-        false => ("continuous", CONTINUOUS_MILLISECONDS_MAX),
+    let (kind, age_max) = if backup.is_snapshot_only {
+        ("snapshot", SNAPSHOT_MILLISECONDS_MAX)
+    } else {
+        ("continuous", CONTINUOUS_MILLISECONDS_MAX)
     };
     let is_current = |it: &Backup| {
         it.recovery_point_age_milliseconds
@@ -50,9 +51,10 @@ fn judge(backup: &Backup, table: &BackupTable) -> Option<Finding> {
         "if this backup was decommissioned, run `etcdctl snapshot report --forget --archiver";
     // The command is meant to be pasted into a shell.
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._:/@".contains(c);
-    let name = match backup.archiver.chars().all(is_plain) {
-        true => backup.archiver.as_str(),
-        false => "NAME",
+    let name = if backup.archiver.chars().all(is_plain) {
+        backup.archiver.as_str()
+    } else {
+        "NAME"
     };
     let (subject, problem, first_step) = match backup.version {
         0 => (

@@ -152,9 +152,10 @@ pub fn is_nearly_full(size: u64, quota: u64) -> bool {
 pub fn named_with_size(prefix: &UsageEntry) -> String {
     let taken = prefix.usage.unwrap_or_default();
     let size = HumanBytes(taken.live_bytes + taken.history_bytes);
-    match prefix.name.is_empty() {
-        true => format!("keys of different prefixes ({size})"),
-        false => format!("{} ({size})", prefix.name.escape_ascii()),
+    if prefix.name.is_empty() {
+        format!("keys of different prefixes ({size})")
+    } else {
+        format!("{} ({size})", prefix.name.escape_ascii())
     }
 }
 

@@ -396,9 +396,10 @@ fn space(
     let (size, used, quota) = (status.db_size, status.db_size_in_use, status.db_size_quota);
     if quota > 0 {
         let share = size as f64 / quota as f64;
-        let severity = match share >= QUOTA_SHARE_CRITICAL {
-            true => Severity::Critical,
-            false => Severity::Warning,
+        let severity = if share >= QUOTA_SHARE_CRITICAL {
+            Severity::Critical
+        } else {
+            Severity::Warning
         };
         if facts.is_nearly_full() {
             let largest = largest_prefix(all);

@@ -16,15 +16,16 @@ impl ClockOffset {
     pub(super) fn of_probe(round_trip: Duration, local: Timestamp, remote: Timestamp) -> Self {
         let difference = local.duration_since(remote);
         let distance = difference.unsigned_abs();
-        match difference.is_negative() {
-            true => Self {
+        if difference.is_negative() {
+            Self {
                 ahead: distance,
                 ..Self::default()
-            },
-            false => Self {
+            }
+        } else {
+            Self {
                 behind: distance.saturating_sub(round_trip),
                 ..Self::default()
-            },
+            }
         }
     }
 

@@ -12,9 +12,12 @@ pub fn read_stream(
     is_of_appends: bool,
 ) -> (Vec<Message>, Option<String>) {
     let mut appends = AppendDecoder::new(1, 2);
-    let mut decode = |read: &mut BytesMut| match is_of_appends {
-        true => appends.decode(read),
-        false => codec::decode(read, MESSAGE_BYTES_MAX),
+    let mut decode = |read: &mut BytesMut| {
+        if is_of_appends {
+            appends.decode(read)
+        } else {
+            codec::decode(read, MESSAGE_BYTES_MAX)
+        }
     };
     let (mut read, mut messages) = (BytesMut::new(), Vec::new());
     for piece in bytes.chunks(piece_bytes.max(1)) {

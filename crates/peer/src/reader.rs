@@ -167,9 +167,10 @@ async fn read(remote: &Remote, kind: StreamKind, mut stream: ResponseBody) -> Lo
         }
         if kind == StreamKind::Append {
             reorderer.arrange(&mut messages);
-            gap_since = match reorderer.has_gap() {
-                true => gap_since.or_else(|| Some(Instant::now())),
-                false => None,
+            gap_since = if reorderer.has_gap() {
+                gap_since.or_else(|| Some(Instant::now()))
+            } else {
+                None
             };
         }
         messages

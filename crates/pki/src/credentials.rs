@@ -134,9 +134,10 @@ impl DerivedFiles<'_> {
                 let revoked = list.iter_revoked_certificates();
                 revoked.map(|it| it.raw_serial().to_vec()).collect()
             });
-        match listed.as_ref() == Some(serials) {
-            true => Ok(()),
-            false => self.file(names::REVOKED, signer.revocation_list(serials, self.now)?),
+        if listed.as_ref() == Some(serials) {
+            Ok(())
+        } else {
+            self.file(names::REVOKED, signer.revocation_list(serials, self.now)?)
         }
     }
 

@@ -110,9 +110,10 @@ pub fn rename(from: &Path, to: &Path) -> Result<(), Error> {
 
 /// Removes a file or a directory tree, if it exists.
 pub fn remove(path: &Path) -> Result<(), Error> {
-    let removed = match path.is_dir() {
-        true => fs::remove_dir_all(path),
-        false => fs::remove_file(path),
+    let removed = if path.is_dir() {
+        fs::remove_dir_all(path)
+    } else {
+        fs::remove_file(path)
     };
     match removed {
         Ok(()) => sync_parent(path),

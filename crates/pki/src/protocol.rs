@@ -87,12 +87,13 @@ pub(crate) fn unexpected() -> Error {
 /// Connects to an agent of the token's cluster. Nothing has been sent to it yet.
 async fn connect(address: &str, token: &Token, key: &HostKey) -> Result<Channel, Error> {
     let channel = Channel::connect(address, key).await?;
-    match channel.is_agent_of(&token.fingerprint) {
-        true => Ok(channel),
-        false => Err(Error::Invalid(format!(
+    if channel.is_agent_of(&token.fingerprint) {
+        Ok(channel)
+    } else {
+        Err(Error::Invalid(format!(
             "the CA at {address} is not the one in the token, so the secret was not sent: the token belongs to another cluster, \
              or the CA has been rotated. Create a new one with etcd cluster invite on a member"
-        ))),
+        )))
     }
 }
 

@@ -34,9 +34,10 @@ pub(super) async fn discover(
     let tls = tls.load().map_err(|error| error.to_string())?;
     let mut valid = Vec::new();
     for (url, record) in listed {
-        let found = match url.starts_with("https://") {
-            true => probe(&Endpoint::parse(&url), tls.as_deref()).await,
-            false => Default::default(),
+        let found = if url.starts_with("https://") {
+            probe(&Endpoint::parse(&url), tls.as_deref()).await
+        } else {
+            Default::default()
         };
         let distrust = found.distrust.map(|distrust| distrust.to_string());
         let unencrypted = (found.speaks_tls != Some(true)).then(|| "no TLS".to_owned());

@@ -67,9 +67,10 @@ async fn list(invocation: Invocation) -> Result<(), Failure> {
 
 /// What a restore accepts.
 fn offered(timeline: &Timeline) -> Vec<RecoveryWindow> {
-    match timeline.is_mixed() {
-        true => Vec::new(),
-        false => timeline.windows(),
+    if timeline.is_mixed() {
+        Vec::new()
+    } else {
+        timeline.windows()
     }
 }
 
@@ -142,9 +143,10 @@ fn rows(timeline: &Timeline) -> Vec<Vec<String>> {
                 &gap(before.last_index + 1, first.index),
             );
         }
-        let what = match window.last_time == window.first_time && window.last_index == first.index {
-            true => "this snapshot",
-            false => "every moment",
+        let what = if window.last_time == window.first_time && window.last_index == first.index {
+            "this snapshot"
+        } else {
+            "every moment"
         };
         let (mut from, mut revision) = (window.first_time, Some(first.revision));
         for &(begins, ends) in &window.uncertain {

@@ -118,11 +118,12 @@ impl Bump {
                 }
             },
         };
-        match (bump != Self::None) == flags.bool("mark-compacted") {
-            true => Ok(bump),
-            false => Err(Failure::args(
+        if (bump != Self::None) == flags.bool("mark-compacted") {
+            Ok(bump)
+        } else {
+            Err(Failure::args(
                 "--mark-compacted required if --revision-bump > 0",
-            )),
+            ))
         }
     }
 

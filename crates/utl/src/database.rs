@@ -42,9 +42,10 @@ pub(super) struct UpstreamFile {
 /// The path of a member's database, of either etcd.
 pub(super) fn path_of(data_dir: &str) -> PathBuf {
     let member_dir = Path::new(data_dir).join("member");
-    match Store::exists(&RealDisk, &member_dir) {
-        true => store::locate(&RealDisk, &member_dir),
-        false => store::database_path(&member_dir),
+    if Store::exists(&RealDisk, &member_dir) {
+        store::locate(&RealDisk, &member_dir)
+    } else {
+        store::database_path(&member_dir)
     }
 }
 
@@ -65,20 +66,22 @@ pub(super) fn open_member(invocation: &Invocation, data_dir: &str) -> Result<Dat
         .map_err(Failure::error)?
         .join("member");
     let (path, deadline) = (path_of(data_dir), deadline(invocation));
-    let opened = match Store::exists(&RealDisk, &member_dir) {
-        true => open_native(deadline, || {
+    let opened = if Store::exists(&RealDisk, &member_dir) {
+        open_native(deadline, || {
             Store::open(Arc::new(RealDisk), &member_dir, PAGE_CACHE_BYTES)
-        })?,
-        false => open_upstream(&path, deadline),
+        })?
+    } else {
+        open_upstream(&path, deadline)
     };
     or_panic(opened, &path, false)
 }
 
 /// Opens a snapshot, a database or a copy of one, to read it.
 pub(super) fn open_file(invocation: &Invocation, path: &Path) -> Result<Database, Failure> {
-    let opened = match is_native(path) {
-        true => open_native(deadline(invocation), || Store::open_copy(&RealDisk, path))?,
-        false => open_upstream(path, deadline(invocation)),
+    let opened = if is_native(path) {
+        open_native(deadline(invocation), || Store::open_copy(&RealDisk, path))?
+    } else {
+        open_upstream(path, deadline(invocation))
     };
     or_panic(opened, path, true)
 }

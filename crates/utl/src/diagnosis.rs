@@ -87,8 +87,9 @@ fn cause(head: &[u8], reason: &str) -> String {
             .to_owned();
     }
     let is_text = |byte: &u8| byte.is_ascii_graphic() || byte.is_ascii_whitespace();
-    match head.iter().all(is_text) {
-        true => "is text, perhaps an error message that was saved instead of a snapshot".to_owned(),
-        false => "is not an etcd snapshot".to_owned(),
+    if head.iter().all(is_text) {
+        "is text, perhaps an error message that was saved instead of a snapshot".to_owned()
+    } else {
+        "is not an etcd snapshot".to_owned()
     }
 }

@@ -95,9 +95,10 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
     }
     let display = invocation.display(false)?;
     let key = flags.bytes("key");
-    let end = match flags.bool("prefix") {
-        true => prefix_end(&key),
-        false => [&key[..], &[0]].concat(),
+    let end = if flags.bool("prefix") {
+        prefix_end(&key)
+    } else {
+        [&key[..], &[0]].concat()
     };
     let mut history = History {
         key,
@@ -222,9 +223,10 @@ impl History {
     fn read_member(&mut self, wal_dir: &Path) -> Result<(), BoxError> {
         let member = MemberLog::read(wal_dir)?;
         let scratch = tempfile::tempdir()?;
-        let mut replay = match member.is_whole {
-            true => Some(Replay::begin_empty(&scratch.path().join("state"))?),
-            false => None,
+        let mut replay = if member.is_whole {
+            Some(Replay::begin_empty(&scratch.path().join("state"))?)
+        } else {
+            None
         };
         let mut certain = None;
         for entry in member.entries {

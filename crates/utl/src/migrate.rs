@@ -158,10 +158,10 @@ fn migrate(
         Err(reason) => {
             log(Line::info("normal migrate failed, trying with force").with("error", reason));
             set_version(file, path, target)?;
-            log(match *target < FIRST_NOTED {
-                true => Line::warn("forcefully cleared storage version"),
-                false => Line::warn("forcefully set storage version")
-                    .with("storage-version", short(target)),
+            log(if *target < FIRST_NOTED {
+                Line::warn("forcefully cleared storage version")
+            } else {
+                Line::warn("forcefully set storage version").with("storage-version", short(target))
             });
         }
     }
@@ -206,14 +206,15 @@ fn plan(
         ));
     }
     // The changes of each step are defined by the newer of its two versions.
-    let steps: Vec<(u64, u64)> = match current.minor < target.minor {
-        true => (current.minor + 1..=target.minor)
+    let steps: Vec<(u64, u64)> = if current.minor < target.minor {
+        (current.minor + 1..=target.minor)
             .map(|minor| (minor, minor))
-            .collect(),
-        false => (target.minor..current.minor)
+            .collect()
+    } else {
+        (target.minor..current.minor)
             .rev()
             .map(|minor| (minor, minor + 1))
-            .collect(),
+            .collect()
     };
     let version = |minor| Version::new(current.major, minor, 0);
     let is_unknown = |newer: &u64| !(FIRST_NOTED.minor..=NEWEST_MINOR).contains(newer);

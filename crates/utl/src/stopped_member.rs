@@ -93,9 +93,10 @@ impl Files {
                 Vec::new()
             }
         };
-        let (store, revision) = match entries.is_empty() {
-            true => (store, loaded.current_revision()),
-            false => replay(store, &loaded, &entries)?,
+        let (store, revision) = if entries.is_empty() {
+            (store, loaded.current_revision())
+        } else {
+            replay(store, &loaded, &entries)?
         };
         for row in &corrupt {
             log(

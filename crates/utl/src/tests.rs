@@ -73,9 +73,10 @@ fn open(path: &Path) -> File {
 }
 
 fn hash(path: &Path) -> (u32, i64, i64) {
-    let source = match database::is_native(path) {
-        true => Database::Native(Box::new(Store::open_copy(&RealDisk, path).unwrap())),
-        false => database::open_upstream(path, None).unwrap(),
+    let source = if database::is_native(path) {
+        Database::Native(Box::new(Store::open_copy(&RealDisk, path).unwrap()))
+    } else {
+        database::open_upstream(path, None).unwrap()
     };
     let hash = hashkv::hash(source, 0).unwrap();
     (hash.hash, hash.revision, hash.compact_revision)

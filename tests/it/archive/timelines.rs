@@ -11,9 +11,10 @@ fn etcdctl(member: &Member, arguments: &[&str]) -> Result<String, String> {
         .output();
     let output = output.expect("etcdctl");
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    match output.status.success() {
-        true => Ok(text(&output.stdout)),
-        false => Err(text(&output.stderr)),
+    if output.status.success() {
+        Ok(text(&output.stdout))
+    } else {
+        Err(text(&output.stderr))
     }
 }
 

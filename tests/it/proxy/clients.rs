@@ -193,9 +193,10 @@ impl Caller {
             ..Default::default()
         };
         let is_txn = self.random.random_ratio(1, 3);
-        let time_limit = match self.random.random_ratio(1, 15) {
-            true => Duration::from_millis(self.random.random_range(0..3)),
-            false => 3 * TIMEOUT,
+        let time_limit = if self.random.random_ratio(1, 15) {
+            Duration::from_millis(self.random.random_range(0..3))
+        } else {
+            3 * TIMEOUT
         };
         let before = self.run.now();
         let writing = async {

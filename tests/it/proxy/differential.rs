@@ -240,9 +240,10 @@ impl Cluster {
     fn restart(&mut self, random: &mut StdRng) {
         self.run.situation.lock().is_disturbed = true;
         let at = random.random_range(0..self.members.len());
-        match random.random() {
-            true => self.members[at].kill(),
-            false => _ = self.members[at].terminate(),
+        if random.random() {
+            self.members[at].kill()
+        } else {
+            _ = self.members[at].terminate()
         }
         self.members[at].start_again();
         self.revision();
@@ -380,9 +381,10 @@ fn simulate(seed: u64) -> (Vec<String>, usize) {
     }
     for step in 1..=6 {
         std::thread::sleep(Duration::from_millis(random.random_range(30..300)));
-        match users_from_step == Some(step) {
-            true => cluster.enable_authentication(),
-            false => cluster.disturb(&mut random),
+        if users_from_step == Some(step) {
+            cluster.enable_authentication()
+        } else {
+            cluster.disturb(&mut random)
         }
     }
     std::thread::sleep(Duration::from_millis(300));

@@ -68,11 +68,12 @@ impl Linearizable {
             changes: applied.changes,
         };
         if let Some(known) = self.history.get(&index) {
-            return match *known == done {
-                true => Ok(()),
-                false => Err(format!(
+            return if *known == done {
+                Ok(())
+            } else {
+                Err(format!(
                     "linearizable: entry {index} is applied as {done:?} and as {known:?}"
-                )),
+                ))
             };
         }
         if done.outcome.has_changed {

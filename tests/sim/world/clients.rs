@@ -38,9 +38,10 @@ impl World {
 
     /// A client starts its next operation.
     pub(super) fn client_calls(&mut self, id: u64) {
-        let at = match self.random.one_in(2) {
-            true => self.some_leader(),
-            false => None,
+        let at = if self.random.one_in(2) {
+            self.some_leader()
+        } else {
+            None
         };
         let Some(at) = at.or_else(|| self.somebody()) else {
             return self.after(50 * MILLISECOND, 100 * MILLISECOND, Event::ClientCalls(id));

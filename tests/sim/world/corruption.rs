@@ -141,12 +141,12 @@ impl World {
         let used: Vec<_> = (0..content.len() / SECTOR)
             .filter(|it| content[it * SECTOR..][..SECTOR] != [0; SECTOR])
             .collect();
-        let at = match self.random.one_in(2) {
-            true => self.random.pick(&values),
-            false => self
-                .random
+        let at = if self.random.one_in(2) {
+            self.random.pick(&values)
+        } else {
+            self.random
                 .pick(&used)
-                .map(|it| it * SECTOR + self.random.between(0, SECTOR_BYTES) as usize),
+                .map(|it| it * SECTOR + self.random.between(0, SECTOR_BYTES) as usize)
         };
         if let Some(at) = at {
             self.spoil(id, &path, at, &earlier);

@@ -39,9 +39,10 @@ impl World {
         if may_fail && self.random.one_in(4) {
             member.fail_disk(&mut self.random);
         }
-        let started = match member.needs_rebuild {
-            true => Err(format!("a rebuild was requested: {REBUILD}")),
-            false => member.start(&self.swarm, seed, self.now),
+        let started = if member.needs_rebuild {
+            Err(format!("a rebuild was requested: {REBUILD}"))
+        } else {
+            member.start(&self.swarm, seed, self.now)
         };
         if member.has_bad_disk && started.as_ref().is_err_and(|why| why.contains(REBUILD)) {
             return self.repair(id);
@@ -482,21 +483,20 @@ impl World {
         let Some(up) = self.up(id) else { return };
         up.persisted = write.number;
         let is_next = |(by, _): &(u64, _)| *by == write.number;
-        match up.commits.front().is_some_and(is_next) {
-            true => {
-                let committed = up.commits.pop_front().unwrap_or_default().1;
-                let checks = &mut self.checks;
-                let verdict = committed.iter().try_for_each(|(entry, _)| {
-                    checks.committed.commits(id, entry)?;
-                    let place = (entry.index, entry.term);
-                    checks.durable.commits(id, place, &[id])
-                });
-                checks.judge(|_| verdict);
-                if let Some(up) = self.up(id) {
-                    up.commit(committed);
-                }
+        if up.commits.front().is_some_and(is_next) {
+            let committed = up.commits.pop_front().unwrap_or_default().1;
+            let checks = &mut self.checks;
+            let verdict = committed.iter().try_for_each(|(entry, _)| {
+                checks.committed.commits(id, entry)?;
+                let place = (entry.index, entry.term);
+                checks.durable.commits(id, place, &[id])
+            });
+            checks.judge(|_| verdict);
+            if let Some(up) = self.up(id) {
+                up.commit(committed);
             }
-            false => up.poll_progress(),
+        } else {
+            up.poll_progress()
         }
         for message in write.messages {
             self.send(message);

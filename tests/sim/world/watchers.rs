@@ -11,9 +11,10 @@ use crate::random::{MILLISECOND, SECOND};
 impl World {
     /// A watcher takes what was delivered. Now and then it pauses, or goes on at another member.
     pub(super) fn watcher_looks(&mut self, id: u64) {
-        let pause_max = match self.random.one_in(20) && !self.is_healed {
-            true => 8 * SECOND,
-            false => 200 * MILLISECOND,
+        let pause_max = if self.random.one_in(20) && !self.is_healed {
+            8 * SECOND
+        } else {
+            200 * MILLISECOND
         };
         self.after(10 * MILLISECOND, pause_max, Event::WatcherLooks(id));
         let moves = self.random.one_in(20);

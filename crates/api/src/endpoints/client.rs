@@ -130,9 +130,10 @@ where
         && request.version() == Version::HTTP_2
         && content_type.is_some_and(|value| contains(value.as_bytes(), b"application/grpc"));
     let admitted = endpoints.access.check(&request, remote);
-    let next = match is_grpc && admitted.is_ok() {
-        true => Either::Right(grpc(remote, request)),
-        false => Either::Left((endpoints.clone(), remote.clone(), request)),
+    let next = if is_grpc && admitted.is_ok() {
+        Either::Right(grpc(remote, request))
+    } else {
+        Either::Left((endpoints.clone(), remote.clone(), request))
     };
     async move {
         let cors = match admitted {

@@ -107,18 +107,22 @@ impl Check {
         match self {
             Check::DataCorruption => {
                 let corrupt = |alarm: &AlarmMember| alarm.alarm() == AlarmType::Corrupt;
-                match member.alarms().iter().any(corrupt) {
-                    true => Err("alarm activated: CORRUPT".to_owned()),
-                    false => Ok(()),
+                if member.alarms().iter().any(corrupt) {
+                    Err("alarm activated: CORRUPT".to_owned())
+                } else {
+                    Ok(())
                 }
             }
             // The member's state is in memory, so it is readable whenever the process responds.
             Check::SerializableRead => Ok(()),
             Check::LinearizableRead => member.linearizable_read().await,
-            Check::NonLearner => match member.is_learner() {
-                true => Err("not supported for learner".to_owned()),
-                false => Ok(()),
-            },
+            Check::NonLearner => {
+                if member.is_learner() {
+                    Err("not supported for learner".to_owned())
+                } else {
+                    Ok(())
+                }
+            }
         }
     }
 }

@@ -95,21 +95,23 @@ where
 }
 
 fn check_method<B>(request: &Request<B>, allowed: &'static str) -> Result<(), HttpResponse> {
-    match request.method() == allowed {
-        true => Ok(()),
-        false => Err(method_not_allowed(Some(allowed))),
+    if request.method() == allowed {
+        Ok(())
+    } else {
+        Err(method_not_allowed(Some(allowed)))
     }
 }
 
 fn check_cluster<B>(member: &impl ServedMember, request: &Request<B>) -> Result<(), HttpResponse> {
     let named = request.headers().get("x-etcd-cluster-id");
     let own = member.cluster_id().to_string();
-    match named.is_none_or(|id| id.is_empty() || id.as_bytes() == own.as_bytes()) {
-        true => Ok(()),
-        false => Err(error(
+    if named.is_none_or(|id| id.is_empty() || id.as_bytes() == own.as_bytes()) {
+        Ok(())
+    } else {
+        Err(error(
             StatusCode::PRECONDITION_FAILED,
             "cluster ID mismatch",
-        )),
+        ))
     }
 }
 
@@ -263,9 +265,10 @@ where
         .collect()
         .await;
     body.map(|body| body.to_bytes()).map_err(|reason| {
-        match reason.is::<http_body_util::LengthLimitError>() {
-            true => error(StatusCode::PAYLOAD_TOO_LARGE, "request body too large"),
-            false => error(StatusCode::BAD_REQUEST, "error reading body"),
+        if reason.is::<http_body_util::LengthLimitError>() {
+            error(StatusCode::PAYLOAD_TOO_LARGE, "request body too large")
+        } else {
+            error(StatusCode::BAD_REQUEST, "error reading body")
         }
     })
 }

@@ -461,9 +461,10 @@ async fn unix_sockets_serve_like_ports() {
         let response = |peer: &Arc<RemoteEnd>, request| grpc(peer.clone(), request);
         serve_clients(bound, &serving, BOTH, plain, tls, endpoints, response);
         let stream = UnixStream::connect(&path).await.unwrap();
-        let result = match plain {
-            true => exchange(stream, GET_VERSION).await,
-            false => exchange(certificate.connect(stream, "http/1.1").await, GET_VERSION).await,
+        let result = if plain {
+            exchange(stream, GET_VERSION).await
+        } else {
+            exchange(certificate.connect(stream, "http/1.1").await, GET_VERSION).await
         };
         assert!(is_ok(&result));
     }

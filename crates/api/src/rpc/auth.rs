@@ -236,9 +236,10 @@ impl Server {
         let hash = auth.password_hash(name).map_err(status::of)?;
         let passwords = self.node.passwords();
         let checked = passwords.check(&context.meter, name, hash, password.to_owned());
-        match checked.await? {
-            true => Ok(()),
-            false => Err(status::of(AuthError::Failed)),
+        if checked.await? {
+            Ok(())
+        } else {
+            Err(status::of(AuthError::Failed))
         }
     }
 }

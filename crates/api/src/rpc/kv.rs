@@ -37,9 +37,10 @@ impl Server {
         context: &Context,
         request: RangeRequest,
     ) -> Result<ReadResponse, Status> {
-        match request.serializable {
-            true => self.admit_learner(context)?,
-            false => self.check_call(context)?,
+        if request.serializable {
+            self.admit_learner(context)?
+        } else {
+            self.check_call(context)?
         }
         check_range(&request).map_err(status::of)?;
         let began = Instant::now();

@@ -200,18 +200,20 @@ impl Server {
         let caller = self.caller(context).await?;
         if request.work(&self.node.view().mvcc) <= WORK_INLINE_MAX {
             let short = self.begin(request, &caller, true, &|| true)?;
-            let bytes_max = match is_compressed(context) {
-                true => COMPRESSED_INLINE_MAX,
-                false => BYTES_INLINE_MAX,
+            let bytes_max = if is_compressed(context) {
+                COMPRESSED_INLINE_MAX
+            } else {
+                BYTES_INLINE_MAX
             };
             let bytes = short.response.about.bytes;
             if short.complete && bytes <= bytes_max {
-                let rest = match bytes <= UNCOUNTED_BYTES_MAX {
-                    true => Some(short.written.into()),
-                    false => context
+                let rest = if bytes <= UNCOUNTED_BYTES_MAX {
+                    Some(short.written.into())
+                } else {
+                    context
                         .meter
                         .try_reserve_response(bytes)
-                        .map(|memory| memory.attach_to(short.written)),
+                        .map(|memory| memory.attach_to(short.written))
                 };
                 if let Some(rest) = rest {
                     return Ok(self.response(short.response.about, Rest::Whole(rest)));

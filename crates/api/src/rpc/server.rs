@@ -303,9 +303,10 @@ async fn cut_off(mut leader: watch::Receiver<u64>, own: u64, election_timeout: D
             leader.changed().await
         } else {
             // A leader that is replaced knows the next one after a heartbeat.
-            let timeout = match before == own {
-                true => election_timeout / HEARTBEATS_PER_ELECTION,
-                false => election_timeout,
+            let timeout = if before == own {
+                election_timeout / HEARTBEATS_PER_ELECTION
+            } else {
+                election_timeout
             };
             match tokio::time::timeout(timeout, leader.changed()).await {
                 Ok(changed) => changed,

@@ -84,9 +84,10 @@ impl Slow {
                 )
             };
         }
-        match tracing::enabled!(tracing::Level::DEBUG) {
-            true => emit!(debug),
-            false => emit!(warn),
+        if tracing::enabled!(tracing::Level::DEBUG) {
+            emit!(debug)
+        } else {
+            emit!(warn)
         }
     }
 }

@@ -216,14 +216,17 @@ impl Jwt {
         };
         let [public_file, private_file] =
             ["pub-key", "priv-key"].map(|name| Path::new(option(name)));
-        let read = |path: &Path| match path.as_os_str().is_empty() {
-            true => Ok(Vec::new()),
-            false => std::fs::read(path).map_err(|error| {
-                let shown = path
-                    .to_str()
-                    .map_or(path, |name| Path::new(file_name(name)));
-                invalid(&TlsError::open(shown, &error))
-            }),
+        let read = |path: &Path| {
+            if path.as_os_str().is_empty() {
+                Ok(Vec::new())
+            } else {
+                std::fs::read(path).map_err(|error| {
+                    let shown = path
+                        .to_str()
+                        .map_or(path, |name| Path::new(file_name(name)));
+                    invalid(&TlsError::open(shown, &error))
+                })
+            }
         };
         let (public, private) = (read(public_file)?, read(private_file)?);
         let method = METHODS
@@ -240,9 +243,10 @@ impl Jwt {
         if private.is_empty() && (public.is_empty() || is_shared) {
             return Err("auth: missing key data".to_owned());
         }
-        let signer = match private.is_empty() {
-            true => None,
-            false => Some(Signer::read(method.scheme, private_file, &private)?),
+        let signer = if private.is_empty() {
+            None
+        } else {
+            Some(Signer::read(method.scheme, private_file, &private)?)
         };
         let own = signer.as_ref().map(|signer| signer.public_key().to_vec());
         let public_key = match (own, public.is_empty() || is_shared) {

@@ -84,9 +84,10 @@ impl Server {
     ) -> Result<(), Status> {
         let caller = self.identify(credentials, Right::Named).await?;
         // An empty key stands for the first one.
-        let key: &[u8] = match create.key.is_empty() {
-            true => &[0],
-            false => &create.key,
+        let key: &[u8] = if create.key.is_empty() {
+            &[0]
+        } else {
+            &create.key
         };
         let auth = &self.node.view().auth;
         let checked = auth.check(&caller, Access::Read, key, &create.range_end);
@@ -307,9 +308,10 @@ impl<B: Body<Data = Bytes> + Unpin> Watch<B> {
         };
         out.message(&response);
         let metrics = metrics::global();
-        let family = match is_progress {
-            true => &metrics.watch_loop_progress,
-            false => &metrics.watch_loop_control,
+        let family = if is_progress {
+            &metrics.watch_loop_progress
+        } else {
+            &metrics.watch_loop_control
         };
         family.observe_duration(began.elapsed());
     }

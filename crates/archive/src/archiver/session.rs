@@ -177,13 +177,14 @@ impl<'a> LogSession<'a> {
         if !is_skewed && health.is_failing(Activity::Clocks) {
             self.context.wants_audit.set(true);
         }
-        match is_skewed {
-            true => health.fails(
+        if is_skewed {
+            health.fails(
                 Activity::Clocks,
                 "the clocks of the members and of this machine differ by more than a second, so changes can be restored by \
                  revision only: synchronise them",
-            ),
-            false => health.works(Activity::Clocks, "the clocks are synchronised again"),
+            )
+        } else {
+            health.works(Activity::Clocks, "the clocks are synchronised again")
         }
     }
 
@@ -222,12 +223,11 @@ impl<'a> LogSession<'a> {
             return;
         }
         let closed = self.collector.close();
-        let packed = match prost::Message::encoded_len(&closed.file) <= INLINE_ENTRIES_BYTES_MAX {
-            true => pack(&closed.file),
-            false => {
-                let packed = tokio::task::spawn_blocking(move || pack(&closed.file)).await;
-                packed.unwrap_or_else(|error| Err(error.into()))
-            }
+        let packed = if prost::Message::encoded_len(&closed.file) <= INLINE_ENTRIES_BYTES_MAX {
+            pack(&closed.file)
+        } else {
+            let packed = tokio::task::spawn_blocking(move || pack(&closed.file)).await;
+            packed.unwrap_or_else(|error| Err(error.into()))
         };
         match packed {
             Ok(content) => {

@@ -36,9 +36,10 @@ pub(super) struct Directory {
 
 impl Directory {
     pub(super) fn named(path: &str) -> Result<Self, String> {
-        match path.is_empty() {
-            true => Err("no location for the archive was given".to_owned()),
-            false => Ok(Self { path: path.into() }),
+        if path.is_empty() {
+            Err("no location for the archive was given".to_owned())
+        } else {
+            Ok(Self { path: path.into() })
         }
     }
 
@@ -100,9 +101,12 @@ impl Storage for Directory {
     async fn size(&self, name: &str) -> Result<u64, StorageError> {
         let path = self.path.join(name);
         let found = tokio::fs::metadata(&path).await;
-        let size = found.and_then(|found| match found.is_dir() {
-            true => Err(io::ErrorKind::IsADirectory.into()),
-            false => Ok(found.len()),
+        let size = found.and_then(|found| {
+            if found.is_dir() {
+                Err(io::ErrorKind::IsADirectory.into())
+            } else {
+                Ok(found.len())
+            }
         });
         size.map_err(|error| unreadable(named(&path, &error)))
     }

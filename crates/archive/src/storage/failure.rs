@@ -215,9 +215,10 @@ impl Explainer {
     /// Why no client could be built.
     pub(super) fn unusable(&self, error: &Error) -> StorageError {
         let (reason, credentials) = (self.reason(error), self.remedies.credentials);
-        self.unavailable(&match reason.contains(credentials) {
-            true => reason,
-            false => format!("{reason}; the credentials are in {credentials}"),
+        self.unavailable(&if reason.contains(credentials) {
+            reason
+        } else {
+            format!("{reason}; the credentials are in {credentials}")
         })
     }
 
@@ -239,9 +240,10 @@ impl Explainer {
             Some(RequestFailure::Response(response)) => self.advice(response),
             Some(failure) => {
                 let text = self.quoted(&failure.to_string());
-                match text.contains("unknown authority") {
-                    true => format!("{text}: {}", self.trust_advice()),
-                    false => text,
+                if text.contains("unknown authority") {
+                    format!("{text}: {}", self.trust_advice())
+                } else {
+                    text
                 }
             }
             None => self.quoted(&error.to_string()),

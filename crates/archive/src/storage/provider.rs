@@ -265,9 +265,10 @@ fn settings<K: FromStr + Copy>(
 fn check_bucket(url: &str, is_in_host_name: bool) -> Result<(), String> {
     let url = url::Url::parse(url).map_err(|error| format!("not the URL of a bucket: {error}"))?;
     let bucket = url.host_str().ok_or("the URL names no bucket")?;
-    let checked = match is_in_host_name {
-        true => variables::parse(bucket.trim_start_matches('$'), Syntax::Label),
-        false => variables::parse(&format!("http://host/{bucket}"), Syntax::Endpoint),
+    let checked = if is_in_host_name {
+        variables::parse(bucket.trim_start_matches('$'), Syntax::Label)
+    } else {
+        variables::parse(&format!("http://host/{bucket}"), Syntax::Endpoint)
     };
     let invalid = |_| "the bucket's name has a character that is not allowed".to_owned();
     checked.map(drop).map_err(invalid)

@@ -535,9 +535,12 @@ async fn an_upload_that_fails_is_stopped_or_is_dropped_leaves_no_parts() {
     let store = MockStore::start().await;
     let (bucket, file) = (store.bucket(), store.file(&content(950)));
     let never = CancellationToken::new();
-    store.act(|request| match request.is_part() {
-        true => reject(507, "XMinioStorageFull"),
-        false => Act::Serve,
+    store.act(|request| {
+        if request.is_part() {
+            reject(507, "XMinioStorageFull")
+        } else {
+            Act::Serve
+        }
     });
     let text = unavailable(bucket.upload("a-0/x", &file, &never).await);
     assert!(text.contains("XMinioStorageFull"), "{text}");
@@ -607,9 +610,10 @@ async fn writes_have_checksums_if_and_only_if_the_store_demands_them() {
         store.act(move |request| {
             let has_checksum = request.headers.contains_key("x-amz-checksum-sha256");
             let demand = "Content-MD5 OR x-amz-checksum- HTTP header is required";
-            match request.method == "PUT" && has_checksum != is_locked {
-                true => Act::Respond(400, error_body("InvalidRequest", demand)),
-                false => Act::Serve,
+            if request.method == "PUT" && has_checksum != is_locked {
+                Act::Respond(400, error_body("InvalidRequest", demand))
+            } else {
+                Act::Serve
             }
         });
         let (bucket, file) = (store.bucket(), store.file(&content(bytes)));

@@ -79,9 +79,10 @@ impl Replayed for Model {
             revision: revision as i64,
             content: state,
         };
-        match model.encode() == content {
-            true => Ok(Ok(model)),
-            false => Err("wrong checksum".into()),
+        if model.encode() == content {
+            Ok(Ok(model))
+        } else {
+            Err("wrong checksum".into())
         }
     }
 

@@ -475,9 +475,10 @@ impl World {
         let Some((task, stop)) = self.processes[at].running.take() else {
             return;
         };
-        match self.random.random_bool(0.5) {
-            true => stop.cancel(),
-            false => task.abort(),
+        if self.random.random_bool(0.5) {
+            stop.cancel()
+        } else {
+            task.abort()
         }
         let began = Instant::now();
         assert!(!task.await.is_err_and(|error| error.is_panic()));
@@ -577,9 +578,10 @@ impl World {
             .unwrap();
         let is_member = self.random.random_bool(0.5);
         self.trace(format!("  by {offset}, the member's: {is_member}"));
-        match is_member {
-            true => life.borrow_mut().members[member].clock_offset = offset,
-            false => self.processes[process].host.clock_offset.set(offset),
+        if is_member {
+            life.borrow_mut().members[member].clock_offset = offset
+        } else {
+            self.processes[process].host.clock_offset.set(offset)
         }
     }
 

@@ -88,13 +88,12 @@ impl Disk for ReserveDisk {
         let is_draft = DRAFTS
             .map(|it| Some(it.as_ref()))
             .contains(&path.extension());
-        let is_draft = match is_draft {
-            true => {
-                let mut drafts = self.0.drafts.lock();
-                let flag = drafts.entry(path.to_owned());
-                flag.or_insert_with(|| Arc::new(true.into())).clone()
-            }
-            false => Arc::default(),
+        let is_draft = if is_draft {
+            let mut drafts = self.0.drafts.lock();
+            let flag = drafts.entry(path.to_owned());
+            flag.or_insert_with(|| Arc::new(true.into())).clone()
+        } else {
+            Arc::default()
         };
         Ok(Box::new(ReserveFile {
             disk: self.clone(),
@@ -151,9 +150,10 @@ struct ReserveFile {
 
 impl ReserveFile {
     fn retry<T>(&self, mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-        match self.is_draft.load(Ordering::Relaxed) {
-            true => call(),
-            false => self.disk.retry(&self.path, call),
+        if self.is_draft.load(Ordering::Relaxed) {
+            call()
+        } else {
+            self.disk.retry(&self.path, call)
         }
     }
 

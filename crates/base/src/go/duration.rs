@@ -53,9 +53,10 @@ pub fn parse_duration(text: &str) -> Result<i64, String> {
             .ok_or_else(invalid)?;
         rest = after;
     }
-    let signed = match text.starts_with('-') {
-        true => 0i64.checked_sub_unsigned(total),
-        false => i64::try_from(total).ok(),
+    let signed = if text.starts_with('-') {
+        0i64.checked_sub_unsigned(total)
+    } else {
+        i64::try_from(total).ok()
     };
     signed.ok_or_else(invalid)
 }

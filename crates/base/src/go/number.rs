@@ -54,9 +54,10 @@ pub fn parse_bool(text: &str) -> Result<bool, NumberError> {
 pub fn parse_int(text: &str, radix: u32) -> Result<i64, NumberError> {
     let magnitude = magnitude(text.strip_prefix(['-', '+']).unwrap_or(text), radix);
     let number = magnitude.and_then(|magnitude| {
-        let number = match text.starts_with('-') {
-            true => 0i64.checked_sub_unsigned(magnitude),
-            false => i64::try_from(magnitude).ok(),
+        let number = if text.starts_with('-') {
+            0i64.checked_sub_unsigned(magnitude)
+        } else {
+            i64::try_from(magnitude).ok()
         };
         number.ok_or(RANGE)
     });

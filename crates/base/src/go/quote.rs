@@ -38,9 +38,10 @@ pub fn escape_controls(text: &[u8]) -> Cow<'_, str> {
     let mut out = String::with_capacity(text.len());
     for chunk in text.utf8_chunks() {
         for c in chunk.valid().chars() {
-            match is_plain(c) {
-                true => out.push(c),
-                false => push_char(&mut out, c),
+            if is_plain(c) {
+                out.push(c)
+            } else {
+                push_char(&mut out, c)
             }
         }
         for byte in chunk.invalid() {

@@ -148,9 +148,10 @@ impl<'a, 'f> Fields<'a, 'f> {
     where
         T: Display + Default + PartialEq,
     {
-        match *value == T::default() {
-            true => Ok(()),
-            false => self.value(name, value),
+        if *value == T::default() {
+            Ok(())
+        } else {
+            self.value(name, value)
         }
     }
 

@@ -104,11 +104,12 @@ impl Expected {
         let has_always_been_alone = members.members().count() == 1 && members.removed_count() == 0;
         let (option, problem) = if !foreign_members.is_empty() {
             let names = foreign_members.join(", ");
-            let problem = match has_always_been_alone {
-                true => format!(
+            let problem = if has_always_been_alone {
+                format!(
                     "--initial-cluster lists {names}, but this member is a single-member cluster"
-                ),
-                false => format!("--initial-cluster lists {names}: not members of this cluster"),
+                )
+            } else {
+                format!("--initial-cluster lists {names}: not members of this cluster")
             };
             ("initial-cluster", problem)
         } else {
@@ -158,9 +159,10 @@ impl Expected {
             .filter(|(name, _)| *name != self.name);
         let missing: Vec<_> = others.filter(|listed| !is_member(listed)).collect();
         // Each of them may be one that was removed.
-        match missing.len() > members.removed_count() {
-            true => missing.into_iter().map(|(name, _)| name.as_str()).collect(),
-            false => Vec::new(),
+        if missing.len() > members.removed_count() {
+            missing.into_iter().map(|(name, _)| name.as_str()).collect()
+        } else {
+            Vec::new()
         }
     }
 

@@ -90,10 +90,11 @@ fn open_urls(config: &Config) -> Vec<Open<'_>> {
     let peers = peers.map(|url| (&PEER, &config.peer_tls, url));
     let open = |(side, tls, url): (&'static Side, &Tls, _)| {
         let lacks_authentication = config.settings.bool(side.client_cert_auth);
-        let is_open = match Url::is_tls(url) {
+        let is_open = if Url::is_tls(url) {
             // With a certificate of its own making, a member verifies nobody.
-            true => lacks_authentication && tls.auto_tls && tls.cert_file.is_none(),
-            false => lacks_authentication || tls.auto_tls || tls.cert_file.is_some(),
+            lacks_authentication && tls.auto_tls && tls.cert_file.is_none()
+        } else {
+            lacks_authentication || tls.auto_tls || tls.cert_file.is_some()
         };
         is_open.then_some(Open {
             side,
@@ -106,9 +107,10 @@ fn open_urls(config: &Config) -> Vec<Open<'_>> {
 
 impl Open<'_> {
     fn fix(&self) -> &'static str {
-        match self.url.is_tls() {
-            true => "use CA-signed certificates",
-            false => self.side.fix,
+        if self.url.is_tls() {
+            "use CA-signed certificates"
+        } else {
+            self.side.fix
         }
     }
 

@@ -96,9 +96,10 @@ fn parts(skipped: &Skipped) -> (String, String) {
     };
     let bare = PREFIXES.iter().find_map(|prefix| line.strip_prefix(prefix));
     let bare = bare.unwrap_or(&line);
-    let split = match bare.starts_with("ETCD_") {
-        true => bare.split_once([':', ' ', '\t']),
-        false => bare.split_once(':'),
+    let split = if bare.starts_with("ETCD_") {
+        bare.split_once([':', ' ', '\t'])
+    } else {
+        bare.split_once(':')
     };
     let (name, value) = split.unwrap_or((bare, ""));
     (name.to_owned(), value.to_owned())
@@ -213,17 +214,18 @@ fn suspicious_value(option: &Opt, value: &str, origin: &Origin) -> Option<(Strin
         _ => format!("write --{name}={}", quoted(value)),
     };
     if without_secrets(value) != value && name != "discovery-proxy" {
-        return Some(match value.contains("://") {
-            true => (
+        return Some(if value.contains("://") {
+            (
                 format!(
                     "the value of {name} contains a password, which is not used and is visible to others"
                 ),
                 "remove user:password@".to_owned(),
-            ),
-            false => (
+            )
+        } else {
+            (
                 format!("the value of {name} is the content of a key or certificate, not a path"),
                 "save it to a file, and specify the path".to_owned(),
-            ),
+            )
         });
     }
     if let Some(intended) = intended(value) {

@@ -78,9 +78,10 @@ impl Auth {
             (Right::User, Caller::User { .. }) => Ok(()),
             (Right::Root, Caller::User { name, .. }) if !name.is_empty() => {
                 let user = self.users.get(name).ok_or(AuthError::UserNotFound)?;
-                match user.is_root() {
-                    true => Ok(()),
-                    false => Err(AuthError::PermissionDenied),
+                if user.is_root() {
+                    Ok(())
+                } else {
+                    Err(AuthError::PermissionDenied)
                 }
             }
             (Right::User, Caller::Anonymous) | (Right::Root, _) => Err(AuthError::UserEmpty),

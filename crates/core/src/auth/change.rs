@@ -70,9 +70,10 @@ impl Auth {
             return Err(AuthError::UserExists);
         }
         let options = request.options.unwrap_or_default();
-        let password = match options.no_password {
-            true => Bytes::new(),
-            false => password_hash(&request.hashed_password)?,
+        let password = if options.no_password {
+            Bytes::new()
+        } else {
+            password_hash(&request.hashed_password)?
         };
         let user = authpb::User {
             name: request.name.clone().into(),

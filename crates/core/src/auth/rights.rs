@@ -106,9 +106,10 @@ impl Auth {
                 end if end > key => ranges.covers(key, end),
                 end => backward::covers(self.intervals(&user.record, access), key, end),
             };
-        match may {
-            true => Ok(()),
-            false => Err(AuthError::PermissionDenied),
+        if may {
+            Ok(())
+        } else {
+            Err(AuthError::PermissionDenied)
         }
     }
 
@@ -123,14 +124,18 @@ impl Auth {
         let user = self.users.get(caller.name());
         let ranges = user.into_iter().flat_map(|user| user.readable.iter());
         let ranges: Vec<_> = ranges
-            .map(|(begin, end)| match end.is_empty() {
-                true => (begin.clone(), everything.clone()),
-                false => (begin.clone(), end.clone()),
+            .map(|(begin, end)| {
+                if end.is_empty() {
+                    (begin.clone(), everything.clone())
+                } else {
+                    (begin.clone(), end.clone())
+                }
             })
             .collect();
-        match ranges.is_empty() {
-            true => Err(AuthError::PermissionDenied),
-            false => Ok(ranges),
+        if ranges.is_empty() {
+            Err(AuthError::PermissionDenied)
+        } else {
+            Ok(ranges)
         }
     }
 
@@ -154,9 +159,10 @@ impl Auth {
     ) -> Result<(), AuthError> {
         self.check(caller, Access::Write, &put.key, &[])?;
         lease(put.lease)?;
-        match put.prev_kv {
-            true => self.check(caller, Access::Read, &put.key, &[]),
-            false => Ok(()),
+        if put.prev_kv {
+            self.check(caller, Access::Read, &put.key, &[])
+        } else {
+            Ok(())
         }
     }
 
@@ -168,9 +174,10 @@ impl Auth {
     ) -> Result<(), AuthError> {
         let check = |access| self.check(caller, access, &delete.key, &delete.range_end);
         check(Access::Write)?;
-        match delete.prev_kv {
-            true => check(Access::Read),
-            false => Ok(()),
+        if delete.prev_kv {
+            check(Access::Read)
+        } else {
+            Ok(())
         }
     }
 

@@ -279,9 +279,10 @@ fn random_permissions_permit_the_same_as_in_etcd() {
         let auth = store(&permissions.iter().map(Vec::as_slice).collect::<Vec<_>>());
         for verdict in verdicts.split(' ') {
             let (access, range) = (&verdict[..2], &verdict[2..]);
-            let kind = match access.starts_with('r') {
-                true => Access::Read,
-                false => Access::Write,
+            let kind = if access.starts_with('r') {
+                Access::Read
+            } else {
+                Access::Write
             };
             compared += 1;
             if may(&auth, kind, range) != access.ends_with('+') {

@@ -194,9 +194,10 @@ impl Expiry {
         if !leads {
             self.follow();
         }
-        match self.leading {
-            true => self.take_expired(now, EXPIRED_PER_TICK_MAX, retry_milliseconds),
-            false => Vec::new(),
+        if self.leading {
+            self.take_expired(now, EXPIRED_PER_TICK_MAX, retry_milliseconds)
+        } else {
+            Vec::new()
         }
     }
 

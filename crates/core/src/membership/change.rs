@@ -193,9 +193,10 @@ impl Membership {
     fn reject_shared_urls(&self, member: &Member) -> Result<(), MembershipError> {
         let others = self.members.values().filter(|other| other.id != member.id);
         let taken: Vec<_> = others.flat_map(|other| &other.peer_urls).collect();
-        match member.peer_urls.iter().any(|url| taken.contains(&url)) {
-            true => Err(MembershipError::PeerUrlExists),
-            false => Ok(()),
+        if member.peer_urls.iter().any(|url| taken.contains(&url)) {
+            Err(MembershipError::PeerUrlExists)
+        } else {
+            Ok(())
         }
     }
 }

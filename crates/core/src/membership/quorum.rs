@@ -92,9 +92,10 @@ impl Membership {
         let members = joining + staying().count();
         // A single member may always add a second one: every cluster starts like this.
         let grows_from_one = joining == 1 && (started, members) == (1, 2);
-        match started >= quorum(members) || grows_from_one {
-            true => Ok(()),
-            false => Err(ChangeRejected::NotEnoughStarted),
+        if started >= quorum(members) || grows_from_one {
+            Ok(())
+        } else {
+            Err(ChangeRejected::NotEnoughStarted)
         }
     }
 }
@@ -104,9 +105,10 @@ impl Membership {
 /// # Errors
 /// The learner has too little of the log.
 pub fn check_learner(learner_index: u64, leader_index: u64) -> Result<(), ChangeRejected> {
-    match u128::from(learner_index) * 100 >= u128::from(leader_index) * u128::from(READY_PERCENT) {
-        true => Ok(()),
-        false => Err(ChangeRejected::LearnerNotReady),
+    if u128::from(learner_index) * 100 >= u128::from(leader_index) * u128::from(READY_PERCENT) {
+        Ok(())
+    } else {
+        Err(ChangeRejected::LearnerNotReady)
     }
 }
 

@@ -35,9 +35,10 @@ fn holds(reader: &StateReader<'_>, compare: &Compare) -> Result<bool, MvccError>
     let mut missing = true;
     let broken = reader.tree.walk(&range, reader.revision, 0, |found| {
         missing = false;
-        match result(compare, number(compare, Some(&found))) {
-            true => ControlFlow::Continue(()),
-            false => ControlFlow::Break(()),
+        if result(compare, number(compare, Some(&found))) {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
         }
     });
     Ok(broken.is_continue() && (!missing || result(compare, number(compare, None))))

@@ -109,9 +109,10 @@ impl View {
             lease: previous.map_or(put.lease, |head| head.lease),
         };
         let previous_bytes = previous.map_or(0, |head| i64::from(head.record_bytes));
-        let record_bytes = match put.ignore_value {
-            true => previous_bytes,
-            false => (others.encoded_len() + value_bytes) as i64,
+        let record_bytes = if put.ignore_value {
+            previous_bytes
+        } else {
+            (others.encoded_len() + value_bytes) as i64
         };
         Growth {
             keys: i64::from(previous.is_none()),
@@ -134,9 +135,10 @@ fn intersections<'a>(
     let rank = |end: &[u8]| (end == ALL_KEYS, end.to_vec());
     let limit = rank(&prefix_end(prefix));
     let clipped = deletions.map(|delete| {
-        let end = match delete.range_end.is_empty() {
-            true => (false, [&delete.key[..], &[0]].concat()),
-            false => rank(&delete.range_end),
+        let end = if delete.range_end.is_empty() {
+            (false, [&delete.key[..], &[0]].concat())
+        } else {
+            rank(&delete.range_end)
         };
         (
             (false, prefix.max(&delete.key).to_vec()),

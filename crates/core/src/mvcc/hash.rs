@@ -49,9 +49,10 @@ impl Hashing {
                 revision,
             },
             // If no key exists, etcd counts what the compaction left.
-            state: match view.any_alive(revision) {
-                true => revision,
-                false => compact_revision,
+            state: if view.any_alive(revision) {
+                revision
+            } else {
+                compact_revision
             },
             view: view.clone(),
             from: 0,

@@ -136,16 +136,17 @@ impl Head {
     /// The usage of a key without its older revisions.
     pub(super) fn usage(&self) -> Usage {
         let bytes = u64::from(self.record_bytes);
-        match self.is_tombstone() {
-            true => Usage {
+        if self.is_tombstone() {
+            Usage {
                 history_bytes: bytes,
                 ..Usage::default()
-            },
-            false => Usage {
+            }
+        } else {
+            Usage {
                 keys: 1,
                 live_bytes: bytes,
                 ..Usage::default()
-            },
+            }
         }
     }
 
@@ -517,9 +518,10 @@ impl Pruning {
             Ok(at) if self.settled[at] => Keep::Remove,
             Ok(at) => {
                 self.settled[at] = true;
-                match row.is_tombstone() && row.main() < self.revision {
-                    true => Keep::Remove,
-                    false => Keep::Yes,
+                if row.is_tombstone() && row.main() < self.revision {
+                    Keep::Remove
+                } else {
+                    Keep::Yes
                 }
             }
         };

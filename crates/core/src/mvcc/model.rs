@@ -146,13 +146,15 @@ impl Model {
             create_revision: previous.as_ref().map_or(main, |old| old.create_revision),
             mod_revision: main,
             version: old.version + 1,
-            value: match request.ignore_value {
-                true => old.value,
-                false => request.value.clone(),
+            value: if request.ignore_value {
+                old.value
+            } else {
+                request.value.clone()
             },
-            lease: match request.ignore_lease {
-                true => old.lease,
-                false => request.lease,
+            lease: if request.ignore_lease {
+                old.lease
+            } else {
+                request.lease
             },
         };
         self.store(&request.key, Some(pair));
@@ -171,9 +173,10 @@ impl Model {
         DeleteRangeResponse {
             header: header(self.now()),
             deleted: pairs.len() as i64,
-            prev_kvs: match request.prev_kv {
-                true => pairs.into_iter().map(KeyValue::from).collect(),
-                false => Vec::new(),
+            prev_kvs: if request.prev_kv {
+                pairs.into_iter().map(KeyValue::from).collect()
+            } else {
+                Vec::new()
             },
         }
     }
@@ -217,9 +220,10 @@ impl Model {
 
     fn do_txn(&mut self, before: &Self, request: &TxnRequest) -> Result<TxnResponse, MvccError> {
         let succeeded = request.compare.iter().all(|compare| before.holds(compare));
-        let ops = match succeeded {
-            true => &request.success,
-            false => &request.failure,
+        let ops = if succeeded {
+            &request.success
+        } else {
+            &request.failure
         };
         let mut responses = Vec::new();
         for op in ops {

@@ -229,9 +229,10 @@ impl<'a> StateReader<'a> {
         let limit = limit(request);
         // As in etcd, without a sort order the limit is applied before sorting.
         let unsorted = request.sort_order() == SortOrder::None && !has_filters(request);
-        let take = match unsorted {
-            true => limit.saturating_add(1),
-            false => usize::MAX,
+        let take = if unsorted {
+            limit.saturating_add(1)
+        } else {
+            usize::MAX
         };
         let order = Order::of(request);
         let mut first = Vec::new();
@@ -465,9 +466,10 @@ impl Order {
     }
 
     fn compare(&self, a: &Item<'_>, b: &Item<'_>) -> Ordering {
-        let values = match self.descend {
-            true => b.value.cmp(&a.value),
-            false => a.value.cmp(&b.value),
+        let values = if self.descend {
+            b.value.cmp(&a.value)
+        } else {
+            a.value.cmp(&b.value)
         };
         a.rank.cmp(&b.rank).then(values).then(a.place.cmp(&b.place))
     }

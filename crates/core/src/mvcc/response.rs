@@ -316,9 +316,10 @@ impl PlannedResponse {
                         return Ok(false);
                     }
                     // A compaction has removed the record since the response was planned.
-                    return Err(match part.at == self.about.revision {
-                        true => MvccError::Stale,
-                        false => MvccError::Compacted,
+                    return Err(if part.at == self.about.revision {
+                        MvccError::Stale
+                    } else {
+                        MvccError::Compacted
                     });
                 }
             }

@@ -133,9 +133,10 @@ impl Script {
         while next <= view.revision() {
             let some = view.changes(&KeyRange::new(&key, &end), next, max as usize)?;
             for change in &some.changes {
-                let what = match change.row.tombstone {
-                    true => format!("deleted {}", text_of(&change.row.key)),
-                    false => pair_text(&KeyValue::from_encoded(change.record.clone())),
+                let what = if change.row.tombstone {
+                    format!("deleted {}", text_of(&change.row.key))
+                } else {
+                    pair_text(&KeyValue::from_encoded(change.record.clone()))
                 };
                 let at = change.row.revision;
                 writeln!(text, "{}.{} {what}", at.main, at.sub)?;

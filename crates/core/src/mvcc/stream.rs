@@ -58,9 +58,10 @@ impl RangeStream {
         self.advance(&response);
         if self.done {
             response.header = header(self.view.revision);
-            response.count = match response.more {
-                true => self.sent + keys + self.left()?,
-                false => self.sent + response.count,
+            response.count = if response.more {
+                self.sent + keys + self.left()?
+            } else {
+                self.sent + response.count
             };
         } else {
             response.header = None;

@@ -375,9 +375,10 @@ fn add_up(node: &Node, range: &KeyRange<'_>, of_key: fn(&Leaf, usize) -> Usage, 
             let some = inner.children_of(range);
             for at in some.clone() {
                 let child = &inner.children[at];
-                match is_inside(at, &some, range) {
-                    true => sum.add(child.summary.usage),
-                    false => add_up(&child.node, range, of_key, sum),
+                if is_inside(at, &some, range) {
+                    sum.add(child.summary.usage)
+                } else {
+                    add_up(&child.node, range, of_key, sum)
                 }
             }
         }

@@ -55,9 +55,10 @@ pub fn nested_outcomes(response: &TxnResponse) -> Vec<bool> {
 }
 
 pub(super) fn branch(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
-    match succeeded {
-        true => &request.success,
-        false => &request.failure,
+    if succeeded {
+        &request.success
+    } else {
+        &request.failure
     }
 }
 

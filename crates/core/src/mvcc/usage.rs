@@ -193,9 +193,10 @@ impl Survey {
 
     /// The length of a key's prefix with as many parts as asked for, or with all it has; and whether it has that many.
     fn parts_of(&self, key: KeyRef<'_>) -> (usize, bool) {
-        let given = match key.starts_with(&self.request.key) {
-            true => self.request.key.len(),
-            false => 0,
+        let given = if key.starts_with(&self.request.key) {
+            self.request.key.len()
+        } else {
+            0
         };
         let depth = self.request.depth as usize;
         let (mut bytes, mut parts, mut is_in_part) = (given, 0, false);

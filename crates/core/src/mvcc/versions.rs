@@ -52,9 +52,10 @@ impl View {
             if revisions.last().is_none_or(|last| last.0 != revision.main) {
                 revisions.push((revision.main, is_tombstone));
             }
-            match revisions.len() < revisions_max {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
+            if revisions.len() < revisions_max {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
             }
         });
         revisions

@@ -45,9 +45,10 @@ impl StateReader<'_> {
         }
         let is_in_order =
             request.sort_target() == SortTarget::Key || request.sort_order() == SortOrder::None;
-        let picked = match is_in_order && !has_filters(request) {
-            true => live.min(limit(request) as u64),
-            false => live,
+        let picked = if is_in_order && !has_filters(request) {
+            live.min(limit(request) as u64)
+        } else {
+            live
         };
         let values = match request.sort_target() {
             SortTarget::Value => bytes_work(self.tree.live_usage(&range).live_bytes),
@@ -81,9 +82,10 @@ impl View {
         let sorted = usage
             .keys
             .min(limit.max(KEYS_TOGETHER as u64).saturating_mul(3));
-        let pair_bytes = match request.keys_only {
-            true => ITEM_BYTES,
-            false => size_of::<StoredPair>() as u64 + if is_buffered { record_bytes } else { 0 },
+        let pair_bytes = if request.keys_only {
+            ITEM_BYTES
+        } else {
+            size_of::<StoredPair>() as u64 + if is_buffered { record_bytes } else { 0 }
         };
         sorted * sorted_bytes + usage.keys.min(limit) * pair_bytes
     }
@@ -144,9 +146,10 @@ impl View {
 
     fn keys_in(&self, key: &[u8], range_end: &[u8]) -> u64 {
         let range = KeyRange::new(key, range_end);
-        match range.is_point() {
-            true => 1,
-            false => self.tree.count(&range, self.revision),
+        if range.is_point() {
+            1
+        } else {
+            self.tree.count(&range, self.revision)
         }
     }
 }

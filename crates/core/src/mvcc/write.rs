@@ -99,13 +99,15 @@ impl WriteTxn<'_> {
 
     pub fn put(&mut self, request: &PutRequest) -> Result<PutResponse, MvccError> {
         self.done.ranges += u64::from(operations::reads(request));
-        let previous = match request.prev_kv || request.ignore_value {
-            true => self.reader().pair(&request.key, self.revision()),
-            false => Ok(None),
+        let previous = if request.prev_kv || request.ignore_value {
+            self.reader().pair(&request.key, self.revision())
+        } else {
+            Ok(None)
         };
-        let previous = match request.ignore_value {
-            true => previous?,
-            false => self.for_response(previous)?,
+        let previous = if request.ignore_value {
+            previous?
+        } else {
+            self.for_response(previous)?
         };
         let value = match &previous {
             Some(pair) if request.ignore_value => pair.fields().value,
@@ -378,15 +380,16 @@ impl WriteTxn<'_> {
     fn changed(&mut self, row: RevisionRow, record: Bytes, previous: Option<Head>) {
         self.mvcc.stored_bytes += stored_bytes(row.record_bytes, row.tombstone);
         if let Some(tallies) = &mut self.mvcc.tallies {
-            let head = match row.tombstone {
-                true => Head::tombstone(row.revision, row.record_bytes),
-                false => Head {
+            let head = if row.tombstone {
+                Head::tombstone(row.revision, row.record_bytes)
+            } else {
+                Head {
                     revision: row.revision,
                     create_revision: row.create_revision,
                     version: row.version,
                     lease: row.lease,
                     record_bytes: row.record_bytes,
-                },
+                }
             };
             Arc::make_mut(tallies).follow(&row.key, &head, previous.as_ref());
         }

@@ -705,9 +705,10 @@ impl Core {
                 entries,
                 hard_state: has_changed.then_some(hard_state),
                 // A snapshot can only be sent with its database, which the owner adds to messages of outputs.
-                messages: match late.iter().any(is_snapshot) {
-                    true => Vec::new(),
-                    false => std::mem::take(&mut late),
+                messages: if late.iter().any(is_snapshot) {
+                    Vec::new()
+                } else {
+                    std::mem::take(&mut late)
                 },
             });
         }

@@ -324,9 +324,10 @@ impl<W: Proposer, R> Driver<W, R> {
         self.append();
         self.ask();
         let has_output = self.core.has_output();
-        let output = match has_output {
-            true => self.core.take_output(),
-            false => Output::default(),
+        let output = if has_output {
+            self.core.take_output()
+        } else {
+            Output::default()
         };
         for ready in output.reads {
             let is_asked = |(ticket, _): &mut (u64, _)| ready.tickets.contains(ticket);

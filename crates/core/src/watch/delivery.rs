@@ -138,9 +138,10 @@ impl Delivery {
 /// key and revision.
 pub(super) fn encode_event(row: &RevisionRow, record: &[u8], prev: Option<&[u8]>) -> Bytes {
     let main_revision = row.revision.main as u64;
-    let kv_bytes = match row.tombstone {
-        true => field_bytes(row.key.len()) + 1 + encoded_len_varint(main_revision),
-        false => record.len(),
+    let kv_bytes = if row.tombstone {
+        field_bytes(row.key.len()) + 1 + encoded_len_varint(main_revision)
+    } else {
+        record.len()
     };
     let event_bytes = if row.tombstone { 2 } else { 0 }
         + field_bytes(kv_bytes)

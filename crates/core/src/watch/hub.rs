@@ -429,9 +429,10 @@ impl Hub {
         for share in hits.chunk_by(|a, b| a.0 == b.0) {
             let mut rest = share;
             while !rest.is_empty() {
-                let count = match several {
-                    true => self.scratch.fitting_hits(rest, &fields),
-                    false => rest.len(),
+                let count = if several {
+                    self.scratch.fitting_hits(rest, &fields)
+                } else {
+                    rest.len()
                 };
                 let (part, later) = rest.split_at(count);
                 self.allot(part);

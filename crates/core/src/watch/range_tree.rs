@@ -155,9 +155,10 @@ impl RangeTree {
         };
         // The inner subtree of the one that stays on top is merged with the other.
         let mut inner = trees;
-        let (top, side) = match self.node(smaller).priority > self.node(larger).priority {
-            true => (smaller, 1),
-            false => (larger, 0),
+        let (top, side) = if self.node(smaller).priority > self.node(larger).priority {
+            (smaller, 1)
+        } else {
+            (larger, 0)
         };
         inner[1 - side] = self.node(top).children[side];
         let inner = self.merge(watchers, inner);

@@ -90,9 +90,10 @@ async fn memory_bytes(server: &str, tls: &TlsOptions, moment: &str) -> Result<f6
 }
 
 async fn read_memory(server: &str, tls: &TlsOptions) -> Result<f64, String> {
-    let url = match server.starts_with("http://") || server.starts_with("https://") {
-        true => server.to_owned(),
-        false => format!("http://{server}"),
+    let url = if server.starts_with("http://") || server.starts_with("https://") {
+        server.to_owned()
+    } else {
+        format!("http://{server}")
     };
     let endpoint = Endpoint::parse(&url);
     let tls = tls.load().and_then(|tls| endpoint.tls(tls));

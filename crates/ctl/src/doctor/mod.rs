@@ -54,9 +54,10 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
 /// Control sequences: bold and normal text. Empty unless the output can have colour.
 pub(super) fn bold() -> (&'static str, &'static str) {
     let wanted = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    match wanted && std::io::stdout().is_terminal() {
-        true => ("\x1b[1m", "\x1b[0m"),
-        false => ("", ""),
+    if wanted && std::io::stdout().is_terminal() {
+        ("\x1b[1m", "\x1b[0m")
+    } else {
+        ("", "")
     }
 }
 

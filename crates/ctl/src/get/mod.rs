@@ -73,9 +73,10 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     {
         return emit(&tree);
     }
-    let response = match flags.bool("stream") {
-        true => client.range_stream(request, deadline).await?.into(),
-        false => client.range_encoded(request, deadline).await?,
+    let response = if flags.bool("stream") {
+        client.range_stream(request, deadline).await?.into()
+    } else {
+        client.range_encoded(request, deadline).await?
     };
     if flags.bool("tree") {
         return emit(&tree::draw(&pairs(&response)?));

@@ -62,9 +62,10 @@ impl KeyTreeNode {
     }
 
     fn size(&self) -> String {
-        match self.children.is_empty() {
-            true => HumanBytes(self.bytes).to_string(),
-            false => self.total(),
+        if self.children.is_empty() {
+            HumanBytes(self.bytes).to_string()
+        } else {
+            self.total()
         }
     }
 
@@ -141,9 +142,10 @@ pub(super) async fn without_values(
             let part = level(&prefix, next).await?;
             for row in part.rows {
                 // A key may end with a slash, too, and is then named like its level.
-                match row.name.len() > prefix.len().max(1) && row.name.ends_with(b"/") {
-                    true => levels.push(row.name),
-                    false => keys.push((row.name, row.usage?.live_bytes)),
+                if row.name.len() > prefix.len().max(1) && row.name.ends_with(b"/") {
+                    levels.push(row.name)
+                } else {
+                    keys.push((row.name, row.usage?.live_bytes))
                 }
             }
             next = part.next;

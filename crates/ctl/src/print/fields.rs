@@ -30,16 +30,18 @@ pub(super) fn pairs(out: Out<'_>, prefix: &str, pairs: &[KeyValue], hex: bool) -
 }
 
 pub(super) fn lease(out: Out<'_>, name: &str, id: i64, hex: bool) -> Printed {
-    match hex {
-        true => plain(out, name, format_args!("{id:016x}")),
-        false => plain(out, name, id),
+    if hex {
+        plain(out, name, format_args!("{id:016x}"))
+    } else {
+        plain(out, name, id)
     }
 }
 
 pub(super) fn id(out: Out<'_>, name: &str, id: u64, hex: bool) -> Printed {
-    match hex {
-        true => plain(out, name, format_args!("{id:x}")),
-        false => plain(out, name, id),
+    if hex {
+        plain(out, name, format_args!("{id:x}"))
+    } else {
+        plain(out, name, id)
     }
 }
 

@@ -54,9 +54,10 @@ impl Printable for UsageResponse {
 }
 
 fn name(entry: &UsageEntry) -> String {
-    match entry.name.is_empty() {
-        true => "(keys without a slash)".to_owned(),
-        false => entry.name.escape_ascii().to_string(),
+    if entry.name.is_empty() {
+        "(keys without a slash)".to_owned()
+    } else {
+        entry.name.escape_ascii().to_string()
     }
 }
 

@@ -115,11 +115,12 @@ fn selection(invocation: &Invocation) -> Result<Vec<Selector>, Failure> {
             }
         }
     }
-    match selectors.is_empty() {
-        true => Err(Failure::args(
+    if selectors.is_empty() {
+        Err(Failure::args(
             "select the keys to restore with --prefix or --exact-key",
-        )),
-        false => Ok(selection::disjoint(selectors)),
+        ))
+    } else {
+        Ok(selection::disjoint(selectors))
     }
 }
 

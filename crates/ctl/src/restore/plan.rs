@@ -233,9 +233,10 @@ impl<'a, R: Readable> Pager<'a, R> {
                     };
                     request.key = [&last.key[..], &[0]].concat().into();
                     let sizes = self.page.iter().map(|it| it.key.len() + it.value.len());
-                    request.limit = match sizes.sum::<usize>() > PAGE_BYTES {
-                        true => (request.limit / 2).max(1),
-                        false => (request.limit * 2).min(PAGE_KEYS_MAX),
+                    request.limit = if sizes.sum::<usize>() > PAGE_BYTES {
+                        (request.limit / 2).max(1)
+                    } else {
+                        (request.limit * 2).min(PAGE_KEYS_MAX)
                     };
                 }
                 // Large values after many small ones also show as a timeout.

@@ -16,18 +16,20 @@ pub(super) struct Selector {
 impl Selector {
     /// As in a range request.
     pub(super) fn range_end(&self) -> Bytes {
-        match self.is_prefix {
-            true => prefix_end(&self.key).into(),
-            false => Bytes::new(),
+        if self.is_prefix {
+            prefix_end(&self.key).into()
+        } else {
+            Bytes::new()
         }
     }
 }
 
 impl fmt::Display for Selector {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.is_prefix {
-            true => write!(out, "key with the prefix {}", quote(&self.key)),
-            false => write!(out, "key {}", quote(&self.key)),
+        if self.is_prefix {
+            write!(out, "key with the prefix {}", quote(&self.key))
+        } else {
+            write!(out, "key {}", quote(&self.key))
         }
     }
 }
@@ -35,9 +37,12 @@ impl fmt::Display for Selector {
 /// The same keys in order, each selected once.
 pub(super) fn disjoint(mut selectors: Vec<Selector>) -> Vec<Selector> {
     selectors.sort_by_key(|selector| (selector.key.clone(), !selector.is_prefix));
-    selectors.dedup_by(|next, kept| match kept.is_prefix {
-        true => next.key.starts_with(&kept.key),
-        false => next == kept,
+    selectors.dedup_by(|next, kept| {
+        if kept.is_prefix {
+            next.key.starts_with(&kept.key)
+        } else {
+            next == kept
+        }
     });
     selectors
 }

@@ -124,12 +124,13 @@ impl<'a> RestoreSource<'a> {
             };
             keys += self.range(count).await?.count;
         }
-        match keys == expected {
-            true => Ok(()),
-            false => Err(Failure::error(
+        if keys == expected {
+            Ok(())
+        } else {
+            Err(Failure::error(
                 "the time lookup and the read cover different keys, as with a namespaced proxy: connect to a member \
                  instead of a proxy, or use --revision",
-            )),
+            ))
         }
     }
 }

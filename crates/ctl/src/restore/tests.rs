@@ -127,12 +127,13 @@ impl Model {
 impl Readable for View {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         let response = View::range(self, &request).unwrap();
-        match response.encoded_len() > RESPONSE_BYTES_MAX {
-            true => Err(Error::Rpc {
+        if response.encoded_len() > RESPONSE_BYTES_MAX {
+            Err(Error::Rpc {
                 code: Code::ResourceExhausted,
                 text: "grpc: received message larger than max".to_owned(),
-            }),
-            false => Ok(response),
+            })
+        } else {
+            Ok(response)
         }
     }
 }
@@ -179,9 +180,10 @@ fn respond(model: &mut Model, request: TxnRequest) -> Result<TxnResponse, Error>
         return Err(Error::DeadlineExceeded);
     }
     let response = model.execute(&request);
-    match model.is_disturbed() {
-        true => Err(etcd(Code::Unavailable, "etcdserver: request timed out")),
-        false => response,
+    if model.is_disturbed() {
+        Err(etcd(Code::Unavailable, "etcdserver: request timed out"))
+    } else {
+        response
     }
 }
 
@@ -289,9 +291,10 @@ fn simulate(seed: u64) -> Vec<WriteStatus> {
             }
             pair.lease = 0;
         }
-        match shown.is_some_and(|it| it.fate == WriteStatus::TooLarge) {
-            true => assert!(pair.value.len() > model.request_bytes_max),
-            false => drop(expected.insert(key, pair)),
+        if shown.is_some_and(|it| it.fate == WriteStatus::TooLarge) {
+            assert!(pair.value.len() > model.request_bytes_max)
+        } else {
+            drop(expected.insert(key, pair))
         }
     }
     let content =

@@ -108,9 +108,10 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             () = tokio::time::sleep(interval) => {}
         }
         let now = read_all(&members).await;
-        let load = match with_clients {
-            true => clients::read(&members, RESPONSE_TIMEOUT).await.map(Some),
-            false => Ok(None),
+        let load = if with_clients {
+            clients::read(&members, RESPONSE_TIMEOUT).await.map(Some)
+        } else {
+            Ok(None)
         };
         if live && load.is_err() {
             emit(SCREEN_OFF)?;
@@ -118,9 +119,10 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         let screen = Screen {
             load: load?,
             members: table::rows(&members, &before, &now),
-            prefixes: match with_prefixes {
-                true => Some(prefixes::slowest(&client).await),
-                false => None,
+            prefixes: if with_prefixes {
+                Some(prefixes::slowest(&client).await)
+            } else {
+                None
             },
         };
         if !live {

@@ -74,9 +74,10 @@ async fn largest(client: &Client) -> Option<Vec<Vec<u8>>> {
     };
     let mut found = Vec::new();
     for (keys, name) in level(Bytes::new()).await? {
-        match name.len() > 1 && name.ends_with(b"/") {
-            true => found.extend(level(name).await?),
-            false => found.push((keys, name)),
+        if name.len() > 1 && name.ends_with(b"/") {
+            found.extend(level(name).await?)
+        } else {
+            found.push((keys, name))
         }
     }
     found.sort_by_key(|(keys, _)| Reverse(*keys));

@@ -140,9 +140,10 @@ fn requests_per_second(before: &Reading, now: &Reading) -> Option<f64> {
 }
 
 fn milliseconds(seconds: f64) -> String {
-    match seconds.is_finite() {
-        true => format!("{} ms", seconds * 1000.0),
-        false => "slow".to_owned(),
+    if seconds.is_finite() {
+        format!("{} ms", seconds * 1000.0)
+    } else {
+        "slow".to_owned()
     }
 }
 

@@ -137,9 +137,10 @@ pub(super) struct Lists<'a> {
 impl Lists<'_> {
     /// The members of a configuration. Fails with one that is in neither list.
     pub(super) fn members(&self, conf_state: &ConfState) -> Result<Vec<Member>, MemberId> {
-        let (first, second) = match self.is_log_right {
-            true => (self.log, Some(self.database)),
-            false => (Some(self.database), self.log),
+        let (first, second) = if self.is_log_right {
+            (self.log, Some(self.database))
+        } else {
+            (Some(self.database), self.log)
         };
         let voters = conf_state.voters.iter().map(|id| (*id, false));
         let learners = conf_state.learners.iter().map(|id| (*id, true));
@@ -180,9 +181,10 @@ impl Lists<'_> {
         for member in members {
             let id = MemberId(member.id);
             let mut outdated = Vec::new();
-            let other = match self.is_log_right {
-                true => Some(self.database),
-                false => self.log,
+            let other = if self.is_log_right {
+                Some(self.database)
+            } else {
+                self.log
             };
             match other.map(|list| list.member(id)) {
                 None => continue,
@@ -197,9 +199,10 @@ impl Lists<'_> {
                 }
             }
             if !outdated.is_empty() {
-                let list = match self.is_log_right {
-                    true => "the database",
-                    false => "the v2 store",
+                let list = if self.is_log_right {
+                    "the database"
+                } else {
+                    "the v2 store"
                 };
                 differences.push(format!(
                     "member {} is a {} at {}, although {list} {}",

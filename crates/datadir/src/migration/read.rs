@@ -99,12 +99,13 @@ pub fn read(disk: &dyn Disk, member_dir: &Path, wal_dir: &Path) -> Result<Found,
     let mut database = Database::open(disk, path, member_dir)?;
     if !wal::exists(disk, wal_dir).map_err(|error| log_error(error, member_dir))? {
         // etcd creates the file before it knows whether it may join a cluster.
-        return match database.is_unused()? {
-            true => Ok(Found::Unused),
-            false => Err(Rejection::LogMissing {
+        return if database.is_unused()? {
+            Ok(Found::Unused)
+        } else {
+            Err(Rejection::LogMissing {
                 database: database.path,
                 wal_dir: wal_dir.to_owned(),
-            }),
+            })
         };
     }
     let log = Log::new(disk, wal_dir, member_dir, database.applied)?;
@@ -113,9 +114,10 @@ pub fn read(disk: &dyn Disk, member_dir: &Path, wal_dir: &Path) -> Result<Found,
         database = database.received(disk, &newest, member_dir)?;
     }
     if database.applied == 0 {
-        return match database.has_keys()? {
-            true => Err(Rejection::IndexMissing(database.path)),
-            false => Ok(Found::Unused),
+        return if database.has_keys()? {
+            Err(Rejection::IndexMissing(database.path))
+        } else {
+            Ok(Found::Unused)
         };
     }
     member(&log, database, &snap_dir).map(|member| Found::Member(Box::new(member)))
@@ -141,11 +143,12 @@ fn member(log: &Log<'_>, database: Database, snap_dir: &Path) -> Result<Upstream
             reached,
         });
     }
-    let term = match applied == start.index {
-        true => start.term,
-        false => (recovered.entries.iter())
+    let term = if applied == start.index {
+        start.term
+    } else {
+        (recovered.entries.iter())
             .find(|entry| entry.index == applied)
-            .map_or(database.term, |entry| entry.term),
+            .map_or(database.term, |entry| entry.term)
     };
     let version = database.version()?;
     let is_noted = database.storage_version.is_some();
@@ -377,9 +380,10 @@ impl<'a> Log<'a> {
             if matches!(file, Some(None)) {
                 continue;
             }
-            let log = match mark.index == start.index {
-                true => recovered.take(),
-                false => self.read(mark).ok(),
+            let log = if mark.index == start.index {
+                recovered.take()
+            } else {
+                self.read(mark).ok()
             };
             return Some((file.flatten(), log?.entries));
         }

@@ -114,9 +114,10 @@ impl Calls {
 fn timeout_header(left: Duration) -> HeaderValue {
     const DIGITS_END: u128 = 100_000_000;
     let milliseconds = left.as_millis() + 1;
-    let text = match milliseconds < DIGITS_END {
-        true => format!("{milliseconds}m"),
-        false => format!("{}S", (milliseconds / 1000).min(DIGITS_END - 1)),
+    let text = if milliseconds < DIGITS_END {
+        format!("{milliseconds}m")
+    } else {
+        format!("{}S", (milliseconds / 1000).min(DIGITS_END - 1))
     };
     HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static("1m"))
 }

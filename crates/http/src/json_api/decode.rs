@@ -195,9 +195,10 @@ impl<'de> Visitor<'de> for JsonMember<'_> {
     }
 
     fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<bool, D::Error> {
-        match self.field.is_repeated {
-            true => deserializer.deserialize_seq(self),
-            false => Element(self).deserialize(deserializer).map(|()| true),
+        if self.field.is_repeated {
+            deserializer.deserialize_seq(self)
+        } else {
+            Element(self).deserialize(deserializer).map(|()| true)
         }
     }
 
@@ -291,18 +292,20 @@ fn encode_scalar(field: &Field, value: &str, out: &mut Vec<u8>) -> Option<()> {
 
 /// The content of a string.
 fn unquoted(quoted: &str) -> serde_json::Result<Cow<'_, str>> {
-    match quoted.contains('\\') {
-        true => serde_json::from_str(quoted).map(Cow::Owned),
-        false => Ok(quoted[1..quoted.len() - 1].into()),
+    if quoted.contains('\\') {
+        serde_json::from_str(quoted).map(Cow::Owned)
+    } else {
+        Ok(quoted[1..quoted.len() - 1].into())
     }
 }
 
 /// The value of a number, which can be in quotes. `1.0` and `10e-1` are integers, too. No digit is lost, as one would be
 /// by way of a float.
 fn integer<T: TryFrom<i128>>(value: &str) -> Option<T> {
-    let text = match value.starts_with('"') {
-        true => unquoted(value).ok()?,
-        false => value.into(),
+    let text = if value.starts_with('"') {
+        unquoted(value).ok()?
+    } else {
+        value.into()
     };
     let is_number = serde_json::from_str::<Number>(&text).is_ok();
     if !is_number || text.trim_ascii().len() < text.len() {

@@ -71,9 +71,10 @@ impl Responses {
 
     /// Whether the text can be sent although more could be translated.
     fn has_piece(&self) -> bool {
-        match self.has_lines() {
-            true => self.object.is_none() && !self.text.is_empty(),
-            false => self.text.len() >= PIECE_BYTES,
+        if self.has_lines() {
+            self.object.is_none() && !self.text.is_empty()
+        } else {
+            self.text.len() >= PIECE_BYTES
         }
     }
 
@@ -88,9 +89,10 @@ impl Responses {
                 self.failure = Some(Status::internal("etcdserver: a response is malformed"));
             }
             let has_piece = self.is_over || self.has_piece();
-            let frame = match has_piece {
-                true => Poll::Pending,
-                false => Pin::new(&mut self.body).poll_frame(cx),
+            let frame = if has_piece {
+                Poll::Pending
+            } else {
+                Pin::new(&mut self.body).poll_frame(cx)
             };
             let is_sendable = has_piece || !self.has_lines();
             if frame.is_pending() && is_sendable && !self.text.is_empty() {
@@ -146,9 +148,10 @@ impl Responses {
         };
         if rest == 0 {
             object.end(&mut self.text);
-            match self.method.has_many_responses {
-                true => self.text.extend_from_slice(b"}\n"),
-                false => self.is_over = true,
+            if self.method.has_many_responses {
+                self.text.extend_from_slice(b"}\n")
+            } else {
+                self.is_over = true
             }
             return Ok(true);
         }

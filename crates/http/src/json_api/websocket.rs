@@ -195,9 +195,10 @@ where
             Ok(piece) => text.extend_from_slice(&piece),
             Err(status) => {
                 // What there is of a single message is useless.
-                text = match responses.has_lines() {
-                    true => error_line(&status).into(),
-                    false => error_text(&status).into(),
+                text = if responses.has_lines() {
+                    error_line(&status).into()
+                } else {
+                    error_text(&status).into()
                 };
             }
         }
@@ -205,9 +206,10 @@ where
             socket.send(message(std::mem::take(&mut text))?).await?;
         }
     }
-    match text.is_empty() {
-        true => Ok(()),
-        false => socket.send(message(text)?).await,
+    if text.is_empty() {
+        Ok(())
+    } else {
+        socket.send(message(text)?).await
     }
 }
 

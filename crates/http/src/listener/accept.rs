@@ -339,9 +339,10 @@ async fn open(
             Some((opened, remote))
         }
         (_, Some(_)) => {
-            let error = match end_of_stream {
-                true => io::ErrorKind::UnexpectedEof.into(),
-                false => tls::not_a_handshake(),
+            let error = if end_of_stream {
+                io::ErrorKind::UnexpectedEof.into()
+            } else {
+                tls::not_a_handshake()
             };
             rejections.log(&remote, "", &error);
             None

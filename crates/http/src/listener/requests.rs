@@ -31,18 +31,17 @@ pub fn serve_requests<A, F, B>(
         let (handler, shutdown, http2) = (handler.clone(), shutdown.clone(), http2.clone());
         async move {
             let handler = |request| handler(&remote, request);
-            match is_http2 {
-                true => {
-                    run_http2(
-                        CoalescingWriter::new(io),
-                        &http2,
-                        &shutdown,
-                        &remote,
-                        handler,
-                    )
-                    .await
-                }
-                false => run_http1(io, Idle::StaysOpen, &shutdown, &remote, handler).await,
+            if is_http2 {
+                run_http2(
+                    CoalescingWriter::new(io),
+                    &http2,
+                    &shutdown,
+                    &remote,
+                    handler,
+                )
+                .await
+            } else {
+                run_http1(io, Idle::StaysOpen, &shutdown, &remote, handler).await
             }
         }
     };

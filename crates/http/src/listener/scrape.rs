@@ -22,13 +22,12 @@ pub fn metrics<B>(request: &Request<B>) -> HttpResponse {
     all.scrapes_in_flight.add(1);
     let families = all.gather();
     let delimited = wants_delimited(request.headers());
-    let mut body = match delimited {
-        true => metrics::encode_delimited(&families),
-        false => {
-            let mut text = String::with_capacity(256 * 1024);
-            metrics::encode_text(&families, &mut text);
-            text.into_bytes()
-        }
+    let mut body = if delimited {
+        metrics::encode_delimited(&families)
+    } else {
+        let mut text = String::with_capacity(256 * 1024);
+        metrics::encode_text(&families, &mut text);
+        text.into_bytes()
     };
     let gzip = accepts_gzip(request.headers());
     if gzip {

@@ -127,9 +127,10 @@ impl Volume {
         let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
         let database = store::locate(&RealDisk, &settings.member_dir);
         let database_device = device(parent_of(&database));
-        let directory = match database_device == device(&settings.member_dir) {
-            true => settings.member_dir.clone(),
-            false => parent_of(&database).to_owned(),
+        let directory = if database_device == device(&settings.member_dir) {
+            settings.member_dir.clone()
+        } else {
+            parent_of(&database).to_owned()
         };
         let has_log =
             device(&settings.wal_dir) == database_device && directory == settings.member_dir;
@@ -198,9 +199,10 @@ impl SpacePolicy {
         let is_exhausted = is_exhausted(available, unit);
         let mut room = available as i64 - unit as i64;
         if let Some(file_bytes) = now.database_bytes {
-            self.peak = match file_bytes.abs_diff(self.peak.1) > unit / 16 {
-                true => (content_bytes, file_bytes),
-                false => (self.peak.0.max(content_bytes), self.peak.1),
+            self.peak = if file_bytes.abs_diff(self.peak.1) > unit / 16 {
+                (content_bytes, file_bytes)
+            } else {
+                (self.peak.0.max(content_bytes), self.peak.1)
             };
             // Compaction frees pages within the file. Partly empty ones are not reused.
             let reusable_bytes = if is_exhausted {

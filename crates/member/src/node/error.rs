@@ -126,9 +126,10 @@ impl From<LoadError> for StartError {
 
 impl From<WalError> for StartError {
     fn from(error: WalError) -> Self {
-        match error.is_corruption() {
-            true => Self::Corrupt(error.to_string()),
-            false => failed(error),
+        if error.is_corruption() {
+            Self::Corrupt(error.to_string())
+        } else {
+            failed(error)
         }
     }
 }

@@ -192,9 +192,10 @@ impl NodeHandle {
 
     /// Waits until [`NodeHandle::view`] includes every write acknowledged before this call.
     pub async fn read_index(&self) -> Result<(), NodeError> {
-        match self.shared.raft_status.is_sole_leader() {
-            true => Ok(()),
-            false => self.read_index_from_raft().await,
+        if self.shared.raft_status.is_sole_leader() {
+            Ok(())
+        } else {
+            self.read_index_from_raft().await
         }
     }
 

@@ -93,9 +93,10 @@ impl NodeHandle {
 
     async fn prove_leadership(&self, needs_state: bool) -> Result<(), NodeError> {
         let proof = async {
-            match needs_state {
-                true => self.read_index().await,
-                false => self.confirm_leader().await,
+            if needs_state {
+                self.read_index().await
+            } else {
+                self.confirm_leader().await
             }
         };
         self.in_time_for_failover(proof).await
@@ -210,9 +211,10 @@ impl NodeHandle {
                 (None, Some(_)) => tokio::task::yield_now().await,
             }
         };
-        let keys = match with_keys {
-            true => self.lease(lease).await?.map(|lease| lease.keys),
-            false => None,
+        let keys = if with_keys {
+            self.lease(lease).await?.map(|lease| lease.keys)
+        } else {
+            None
         };
         Ok(Some(LeaseLeft {
             seconds,

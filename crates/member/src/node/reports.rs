@@ -96,11 +96,12 @@ impl NodeHandle {
         let own = self.identity().member_id.0;
         let membership = self.view().membership.clone();
         let asking = membership.members().map(async |member| {
-            let report = match member.id == own {
-                true => Ok(self.report()),
-                false => tokio::time::timeout(timeout, self.ask_for_report(member))
+            let report = if member.id == own {
+                Ok(self.report())
+            } else {
+                tokio::time::timeout(timeout, self.ask_for_report(member))
                     .await
-                    .unwrap_or_else(|_| Err("no answer to the connection attempt".to_owned())),
+                    .unwrap_or_else(|_| Err("no answer to the connection attempt".to_owned()))
             };
             (member.clone(), report)
         });

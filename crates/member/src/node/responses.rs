@@ -43,9 +43,10 @@ impl ResponseSender {
         let was_empty = {
             let mut waiting = self.0.responses.lock();
             let was_empty = waiting.is_empty();
-            match was_empty {
-                true => *waiting = responses,
-                false => waiting.extend(responses),
+            if was_empty {
+                *waiting = responses
+            } else {
+                waiting.extend(responses)
             }
             was_empty
         };

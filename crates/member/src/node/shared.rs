@@ -132,9 +132,10 @@ impl Shared {
             }
             leader => !is_connected(leader),
         };
-        match is_cut_off {
-            true => NodeError::TimeoutConnectionLost,
-            false => NodeError::Timeout,
+        if is_cut_off {
+            NodeError::TimeoutConnectionLost
+        } else {
+            NodeError::Timeout
         }
     }
 

@@ -336,9 +336,10 @@ fn each_of_many_compactions_at_once_gets_the_hash_it_gets_alone() {
                     node.propose(Caller::Anonymous, Command::Compaction(request))
                         .await
                 });
-                match at_once {
-                    true => asked.push(compaction),
-                    false => drop(compaction.await.unwrap().unwrap()),
+                if at_once {
+                    asked.push(compaction)
+                } else {
+                    drop(compaction.await.unwrap().unwrap())
                 }
             }
             for compaction in asked {

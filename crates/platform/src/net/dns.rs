@@ -152,9 +152,10 @@ impl Resolver {
         let in_domains = domains.filter_map(|domain| whole.clone().append_domain(domain).ok());
         let mut names: Vec<_> = in_domains.collect();
         whole.set_fqdn(true);
-        match dots >= self.resolver.options().ndots {
-            true => names.insert(0, whole),
-            false => names.push(whole),
+        if dots >= self.resolver.options().ndots {
+            names.insert(0, whole)
+        } else {
+            names.push(whole)
         }
         Ok(names)
     }

@@ -235,12 +235,11 @@ impl Dialer {
     async fn open(&self, uri: Uri) -> io::Result<Stream> {
         let scheme = uri.scheme_str().unwrap_or_default();
         let authority = uri.authority().map_or("", |authority| authority.as_str());
-        let address = match scheme.starts_with("unix") {
-            true => {
-                let path = String::from_utf8(hex::decode(authority).map_err(io::Error::other)?);
-                Address::Unix(path.map_err(io::Error::other)?.into())
-            }
-            false => Address::from_authority(authority).map_err(io::Error::other)?,
+        let address = if scheme.starts_with("unix") {
+            let path = String::from_utf8(hex::decode(authority).map_err(io::Error::other)?);
+            Address::Unix(path.map_err(io::Error::other)?.into())
+        } else {
+            Address::from_authority(authority).map_err(io::Error::other)?
         };
         let is_encrypted = ["https", "unixs"].contains(&scheme);
         let stream = match self.proxies.of(&uri) {

@@ -60,9 +60,10 @@ fn parse(text: &str, host: &str) -> (ResolverConfig, ResolverOpts) {
         let own: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
         servers.extend(own.map(|address| SocketAddr::new(address, PORT)));
     }
-    let protocols: &[Protocol] = match over_tcp_only {
-        true => &[Protocol::Tcp],
-        false => &[Protocol::Udp, Protocol::Tcp],
+    let protocols: &[Protocol] = if over_tcp_only {
+        &[Protocol::Tcp]
+    } else {
+        &[Protocol::Udp, Protocol::Tcp]
     };
     let servers = servers.iter().flat_map(|address| {
         protocols.iter().map(|protocol| NameServerConfig {

@@ -81,11 +81,12 @@ impl Url {
     /// What to bind or dial: host and port, or the socket's path (host and path joined, as etcd does). See
     /// [`Address::parse`] for the error.
     pub fn address(&self) -> Result<Address, String> {
-        match self.is_unix() {
-            true => Ok(Address::Unix(
+        if self.is_unix() {
+            Ok(Address::Unix(
                 format!("{}{}", self.authority, self.path).into(),
-            )),
-            false => Address::from_authority(&self.authority),
+            ))
+        } else {
+            Address::from_authority(&self.authority)
         }
     }
 
@@ -197,12 +198,13 @@ pub fn check_passwords(text: &str) -> Result<(), String> {
         let url = format!("://{url}");
         !user.contains('@') && without_secrets(&url) != url
     };
-    match text.split("://").skip(1).any(is_cut) {
-        true => Err(
+    if text.split("://").skip(1).any(is_cut) {
+        Err(
             "a password in a URL needs its special characters as %40, %2F, %2C and so on"
                 .to_owned(),
-        ),
-        false => Ok(()),
+        )
+    } else {
+        Ok(())
     }
 }
 

@@ -70,9 +70,10 @@ impl Notifier {
     /// Reports that the service is ready, with the latest status.
     pub fn ready(&self) {
         let status = self.state.lock().status.clone();
-        match status.is_empty() {
-            true => self.notify(&[NotifyState::Ready]),
-            false => self.notify(&[NotifyState::Ready, NotifyState::Status(&status)]),
+        if status.is_empty() {
+            self.notify(&[NotifyState::Ready])
+        } else {
+            self.notify(&[NotifyState::Ready, NotifyState::Status(&status)])
         }
     }
 

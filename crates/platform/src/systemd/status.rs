@@ -51,9 +51,12 @@ impl StatusText {
     /// Shows the most urgent finding, the first one of several.
     pub fn show(&mut self, findings: impl IntoIterator<Item = Finding>) {
         let findings = findings.into_iter();
-        let worst = findings.reduce(|worst, other| match other.urgency > worst.urgency {
-            true => other,
-            false => worst,
+        let worst = findings.reduce(|worst, other| {
+            if other.urgency > worst.urgency {
+                other
+            } else {
+                worst
+            }
         });
         self.warning = worst.map(|finding| finding.text);
     }

@@ -345,9 +345,10 @@ impl<'a> Certificate<'a> {
                     .verify_signature(key, self.signed, self.signature)
                     .is_ok()
         });
-        match is_signed {
-            true => Ok(()),
-            false => Err("the signature was not made with its key".to_owned()),
+        if is_signed {
+            Ok(())
+        } else {
+            Err("the signature was not made with its key".to_owned())
         }
     }
 

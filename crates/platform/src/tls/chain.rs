@@ -76,11 +76,12 @@ impl Trust {
             checks: 0,
             reason: None,
         };
-        match search.is_trusted(&mut vec![end_entity]) {
-            true => Ok(()),
-            false => Err(search
+        if search.is_trusted(&mut vec![end_entity]) {
+            Ok(())
+        } else {
+            Err(search
                 .reason
-                .unwrap_or(VerificationError::UnknownAuthority(None))),
+                .unwrap_or(VerificationError::UnknownAuthority(None)))
         }
     }
 }

@@ -185,9 +185,10 @@ pub(super) fn file_name(path: &Path) -> String {
     const NAME_BYTES_MAX: usize = 255;
     let text = path.to_string_lossy();
     let is_name = |part: &str| part.len() <= NAME_BYTES_MAX;
-    match text.contains("-----BEGIN") || !text.split('/').all(is_name) {
-        true => "(file contents instead of a file name)".to_owned(),
-        false => text.into_owned(),
+    if text.contains("-----BEGIN") || !text.split('/').all(is_name) {
+        "(file contents instead of a file name)".to_owned()
+    } else {
+        text.into_owned()
     }
 }
 

@@ -73,9 +73,10 @@ pub fn verify_chain(roots: &[&[u8]], sent: &[&[u8]], is_server: bool) -> bool {
             }
             let _ = (end_entity.hosts(), end_entity.common_name());
         }
-        let purpose = match is_server {
-            true => Purpose::Server,
-            false => Purpose::Client,
+        let purpose = if is_server {
+            Purpose::Server
+        } else {
+            Purpose::Client
         };
         let verdict = trust.check(&chain, purpose, UnixTime::since_unix_epoch(NOW));
         verdict.map_err(|reason| reason.to_string()).is_ok()

@@ -113,9 +113,10 @@ pub(super) fn revocation_lists(file: &[u8]) -> Result<Vec<Vec<u8>>, PemDefect> {
         PemContent::RevocationList => Ok(der),
         other => Err(Cause::Holds(other)),
     });
-    match found.is_empty() || defects.iter().any(|defect| defect.is_corruption()) {
-        true => Err(decisive(&defects)),
-        false => Ok(found.into_iter().map(|found| found.item).collect()),
+    if found.is_empty() || defects.iter().any(|defect| defect.is_corruption()) {
+        Err(decisive(&defects))
+    } else {
+        Ok(found.into_iter().map(|found| found.item).collect())
     }
 }
 
@@ -171,9 +172,10 @@ fn blocks(file: &[u8]) -> Vec<Result<Found<Vec<u8>>, PemDefect>> {
         block
     };
     let found: Vec<_> = parts.map(read).collect();
-    match found.is_empty() {
-        true => vec![whole(file, &text)],
-        false => found,
+    if found.is_empty() {
+        vec![whole(file, &text)]
+    } else {
+        found
     }
 }
 
@@ -188,9 +190,10 @@ fn text(file: &[u8]) -> Cow<'_, str> {
         [0xfe, 0xff, ..] | [0, b'-', ..] => wide(u16::from_be_bytes),
         _ => String::from_utf8_lossy(file),
     };
-    match text.contains('\r') {
-        true => text.replace("\r\n", "\n").replace('\r', "\n").into(),
-        false => text,
+    if text.contains('\r') {
+        text.replace("\r\n", "\n").replace('\r', "\n").into()
+    } else {
+        text
     }
 }
 
@@ -213,9 +216,10 @@ fn block(part: &str, line: usize) -> Result<Found<Vec<u8>>, PemDefect> {
             continue;
         }
         // Line ends may have become two letters.
-        let row = match row.contains('\\') {
-            true => row.replace("\\n", "").replace("\\r", "").into(),
-            false => Cow::Borrowed(row),
+        let row = if row.contains('\\') {
+            row.replace("\\n", "").replace("\\r", "").into()
+        } else {
+            Cow::Borrowed(row)
         };
         let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
         for word in row.split_whitespace() {

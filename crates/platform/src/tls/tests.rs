@@ -76,9 +76,10 @@ impl Authority {
             key_identifier_method: KeyIdMethod::Sha256,
         };
         let crl = params.signed_by(&self.issuer).unwrap();
-        match as_pem {
-            true => fs::write(path, crl.pem().unwrap()).unwrap(),
-            false => fs::write(path, crl.der()).unwrap(),
+        if as_pem {
+            fs::write(path, crl.pem().unwrap()).unwrap()
+        } else {
+            fs::write(path, crl.der()).unwrap()
         }
     }
 }

@@ -89,9 +89,10 @@ impl ClientVerifier {
     ) -> Self {
         let subjects = || trust.subjects().map(<[u8]>::to_vec);
         let bytes: usize = subjects().map(|subject| subject.len() + 2).sum();
-        let hints = match bytes <= HINT_BYTES_MAX {
-            true => subjects().map(Into::into).collect(),
-            false => Vec::new(),
+        let hints = if bytes <= HINT_BYTES_MAX {
+            subjects().map(Into::into).collect()
+        } else {
+            Vec::new()
         };
         Self {
             hints,
@@ -230,9 +231,10 @@ fn verify_tls12_signature(
                 .verify_signature(key, message, signed.signature())
                 .is_ok()
     });
-    match is_signed {
-        true => Ok(HandshakeSignatureValid::assertion()),
-        false => Err(CertificateError::BadSignature.into()),
+    if is_signed {
+        Ok(HandshakeSignatureValid::assertion())
+    } else {
+        Err(CertificateError::BadSignature.into())
     }
 }
 

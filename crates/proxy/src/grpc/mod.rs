@@ -271,15 +271,16 @@ fn serve(
         let content_type = request.headers().get(CONTENT_TYPE);
         let is_grpc = request.version() == Version::HTTP_2
             && content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
-        let running = match is_grpc {
-            true => Either::Left(services.call(remote.address(), request)),
-            false => Either::Right(Box::pin(page(
+        let running = if is_grpc {
+            Either::Left(services.call(remote.address(), request))
+        } else {
+            Either::Right(Box::pin(page(
                 access.check(&request, remote),
                 json.clone(),
                 pages.clone(),
                 remote.clone(),
                 request,
-            ))),
+            )))
         };
         async move {
             match running {
@@ -306,9 +307,10 @@ async fn page(
     };
     let path = request.uri().path();
     let is_json = path.starts_with("/v3/") || path.starts_with("/v3beta/");
-    let mut response = match is_json {
-        true => json(remote, request).await,
-        false => pages.respond(&request).await,
+    let mut response = if is_json {
+        json(remote, request).await
+    } else {
+        pages.respond(&request).await
     };
     cors.apply(response.headers_mut());
     response

@@ -54,9 +54,10 @@ impl Namespace {
     }
 
     fn key(&self, key: &Bytes) -> Bytes {
-        match self.is_everything() {
-            true => key.clone(),
-            false => BytesMut::from_iter(self.0.iter().chain(key)).freeze(),
+        if self.is_everything() {
+            key.clone()
+        } else {
+            BytesMut::from_iter(self.0.iter().chain(key)).freeze()
         }
     }
 

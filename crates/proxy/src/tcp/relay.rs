@@ -89,9 +89,10 @@ impl Thread {
         // Those that had more to do when their turn was over.
         let mut unfinished = Vec::new();
         loop {
-            let timeout = match unfinished.is_empty() {
-                true => EpollTimeout::NONE,
-                false => EpollTimeout::ZERO,
+            let timeout = if unfinished.is_empty() {
+                EpollTimeout::NONE
+            } else {
+                EpollTimeout::ZERO
             };
             // The only error is a signal.
             let count = self.epoll.wait(&mut events, timeout).unwrap_or(0);

@@ -133,9 +133,10 @@ impl File {
 
     /// Verifies the checksum of the whole file, if it has one.
     pub fn verify_sha256(&self) -> Result<(), BboltError> {
-        match has_sha256(self.file_bytes) {
-            true => verify_sha256(self.file_bytes, |buffer, offset| self.read(buffer, offset)),
-            false => Ok(()),
+        if has_sha256(self.file_bytes) {
+            verify_sha256(self.file_bytes, |buffer, offset| self.read(buffer, offset))
+        } else {
+            Ok(())
         }
     }
 

@@ -26,9 +26,10 @@ impl ReadAhead {
             return Ok(buffer.len());
         }
         let goes_on = offset == self.offset + self.content.len() as u64;
-        self.bytes = match goes_on {
-            true => (2 * self.bytes).clamp(AHEAD_BYTES_MIN, AHEAD_BYTES_MAX),
-            false => 0,
+        self.bytes = if goes_on {
+            (2 * self.bytes).clamp(AHEAD_BYTES_MIN, AHEAD_BYTES_MAX)
+        } else {
+            0
         };
         self.offset = offset;
         self.content.resize(self.bytes.max(buffer.len()), 0);

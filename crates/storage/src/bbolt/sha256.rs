@@ -52,8 +52,9 @@ pub fn verify_sha256<E: From<Sha256Mismatch>>(
     let mut expected = [0; SHA256_BYTES];
     read(&mut expected, pages_bytes)?;
     let actual: [u8; SHA256_BYTES] = digest.finalize().into();
-    match actual == expected {
-        true => Ok(()),
-        false => Err(Sha256Mismatch { expected, actual }.into()),
+    if actual == expected {
+        Ok(())
+    } else {
+        Err(Sha256Mismatch { expected, actual }.into())
     }
 }

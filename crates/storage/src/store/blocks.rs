@@ -244,9 +244,10 @@ impl BlockFile {
 
     fn sync_file(&self) -> io::Result<()> {
         timed(&self.traffic.sync_nanoseconds, || {
-            match self.is_draft.load(Ordering::Relaxed) {
-                true => self.file.begin_sync(),
-                false => self.file.sync_data(),
+            if self.is_draft.load(Ordering::Relaxed) {
+                self.file.begin_sync()
+            } else {
+                self.file.sync_data()
             }
         })
     }

@@ -165,8 +165,9 @@ pub fn is_record_of(row: &RowRef<'_>, record: &Bytes) -> bool {
 /// Formats a key for messages.
 pub fn shown_key(key: &[u8]) -> String {
     let text = String::from_utf8_lossy(&key[..key.len().min(SHOWN_BYTES_MAX)]);
-    match key.len() > SHOWN_BYTES_MAX {
-        true => format!("{text}…"),
-        false => text.into_owned(),
+    if key.len() > SHOWN_BYTES_MAX {
+        format!("{text}…")
+    } else {
+        text.into_owned()
     }
 }

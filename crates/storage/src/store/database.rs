@@ -121,9 +121,10 @@ impl Database {
         builder.set_check_integrity_on_open(
             opening == Opening::Verifying || file.has_ambiguous_header(),
         );
-        let redb = match opening == Opening::WriteBehind {
-            true => builder.create_with_backend(WriteBehind::new(file).map_err(failed)?),
-            false => builder.create_with_backend(file),
+        let redb = if opening == Opening::WriteBehind {
+            builder.create_with_backend(WriteBehind::new(file).map_err(failed)?)
+        } else {
+            builder.create_with_backend(file)
         };
         let redb = redb.map_err(|error| StoreError::redb(&path, error.into()))?;
         Ok(Self {

@@ -73,17 +73,19 @@ pub(super) fn exists(disk: &dyn Disk, member_dir: &Path) -> bool {
 
 /// The file that is the database, or that a first one is built as.
 pub fn locate(disk: &dyn Disk, member_dir: &Path) -> PathBuf {
-    match !is_staged(disk, member_dir) && is_in_place(disk, member_dir) {
-        true => follow_links(&database_path(member_dir)),
-        false => follow_links(&staged_path(member_dir)),
+    if !is_staged(disk, member_dir) && is_in_place(disk, member_dir) {
+        follow_links(&database_path(member_dir))
+    } else {
+        follow_links(&staged_path(member_dir))
     }
 }
 
 /// Removes the link, which remains if somebody replaces `snap/db` by a database of etcd.
 pub fn remove_link(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
-    match has_link(member_dir) {
-        true => disk.remove_file(&staged_path(member_dir)),
-        false => Ok(()),
+    if has_link(member_dir) {
+        disk.remove_file(&staged_path(member_dir))
+    } else {
+        Ok(())
     }
 }
 

@@ -111,9 +111,10 @@ impl DatabasePaths {
 
     /// Refuses a directory that has a database.
     pub(super) fn require_vacant(&self) -> Result<(), StoreError> {
-        match self.exists()? {
-            true => Err(StoreError::Exists(self.path())),
-            false => Ok(()),
+        if self.exists()? {
+            Err(StoreError::Exists(self.path()))
+        } else {
+            Ok(())
         }
     }
 

@@ -119,9 +119,10 @@ impl Rescue {
         while let Some(from) = next.take() {
             let (mut batch, mut bytes) = (Vec::new(), 0);
             let scanned = scan_rows(&database, &rows, from, i64::MAX, &mut |row| {
-                match bytes < BATCH_BYTES {
-                    true => batch.push((row.to_row(), record_of_row(&row))),
-                    false => next = Some(row.revision),
+                if bytes < BATCH_BYTES {
+                    batch.push((row.to_row(), record_of_row(&row)))
+                } else {
+                    next = Some(row.revision)
                 }
                 bytes += row.record_bytes as usize;
                 next.is_none()

@@ -78,9 +78,10 @@ impl BlockScrub {
 
     fn read(&self, group: usize, bytes: usize, is_uncached: bool) -> Result<Vec<u8>, StoreError> {
         let mut content = vec![0; bytes];
-        let read = match is_uncached {
-            true => self.file.read_uncached(&mut content, group_offset(group)),
-            false => self.file.read_at(&mut content, group_offset(group)),
+        let read = if is_uncached {
+            self.file.read_uncached(&mut content, group_offset(group))
+        } else {
+            self.file.read_at(&mut content, group_offset(group))
         };
         content.truncate(read.map_err(|error| StoreError::io(&self.path, error))?);
         Ok(content)

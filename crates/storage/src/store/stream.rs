@@ -189,9 +189,10 @@ impl StreamReader {
         let index = self.read(number(&head[1 + OFFSET_BYTES..]))?;
         let parts = [&head, &data, &index].into_iter();
         let crc = parts.fold(0, |crc, part| crc32c::crc32c_append(crc, part));
-        match self.read(4)? == crc.to_le_bytes() {
-            true => Ok((head[0], data, index)),
-            false => Err(invalid("checksum mismatch")),
+        if self.read(4)? == crc.to_le_bytes() {
+            Ok((head[0], data, index))
+        } else {
+            Err(invalid("checksum mismatch"))
         }
     }
 

@@ -76,9 +76,10 @@ impl Unfinished {
             if file.size()? > NOTE.len() as u64 {
                 return Ok(Mark::Database);
             }
-            Ok(match file.try_lock()? {
-                true => Mark::Interrupted,
-                false => Mark::UnderWay,
+            Ok(if file.try_lock()? {
+                Mark::Interrupted
+            } else {
+                Mark::UnderWay
             })
         };
         find().map_err(|error| StoreError::io(&path, error))

@@ -220,9 +220,10 @@ impl Values {
     ) -> Result<usize, StoreError> {
         // By far the most frequent case.
         if let [one] = revisions {
-            let record = match lookup.only_memory {
-                true => self.remembered(*one),
-                false => self.record(*one)?,
+            let record = if lookup.only_memory {
+                self.remembered(*one)
+            } else {
+                self.record(*one)?
             };
             return Ok(record.iter().map(|record| show(record)).count());
         }

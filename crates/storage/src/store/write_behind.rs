@@ -182,9 +182,10 @@ impl StorageBackend for WriteBehind {
         let mut queue = self.queue.lock();
         queue.batch.places.push((offset, data.len()));
         queue.batch.bytes.extend_from_slice(data);
-        match queue.batch.bytes.len() >= BATCH_BYTES {
-            true => queue.submit(),
-            false => Ok(()),
+        if queue.batch.bytes.len() >= BATCH_BYTES {
+            queue.submit()
+        } else {
+            Ok(())
         }
     }
 }

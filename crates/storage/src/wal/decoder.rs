@@ -102,9 +102,10 @@ impl<'a> Decoder<'a> {
         if !self.last || is_planted(Fault::IgnoreSyncMarker) {
             return Ok(());
         }
-        let zeros_max = match self.torn {
-            true => u64::MAX,
-            false => ZEROS_SEARCHED_BYTES,
+        let zeros_max = if self.torn {
+            u64::MAX
+        } else {
+            ZEROS_SEARCHED_BYTES
         };
         let found = tail::has_sync_marker(&mut self.source, self.at, zeros_max);
         if !found.map_err(io_error("read", &self.path))? {
@@ -128,9 +129,10 @@ impl<'a> Decoder<'a> {
         at: u64,
         what: impl Into<String>,
     ) -> Result<Option<(Record, Length)>, WalError> {
-        match is_planted(Fault::KeepIdAfterLogCorruption) {
-            true => Ok(None),
-            false => Err(self.corrupt(at, what)),
+        if is_planted(Fault::KeepIdAfterLogCorruption) {
+            Ok(None)
+        } else {
+            Err(self.corrupt(at, what))
         }
     }
 
@@ -211,13 +213,14 @@ impl<'a> Decoder<'a> {
             (RecordKind::Crc, None) => record.crc,
             (_, previous) => crc32c::crc32c_append(previous.unwrap_or_default(), &record.data),
         };
-        Ok(match computed == record.crc {
-            true => Frame::Record(record, length),
+        Ok(if computed == record.crc {
+            Frame::Record(record, length)
+        } else {
             // etcd's text, which operators may search for.
-            false => Frame::Broken(format!(
+            Frame::Broken(format!(
                 "walpb: crc mismatch: expected: {:x} computed: {computed:x}",
                 record.crc
-            )),
+            ))
         })
     }
 }

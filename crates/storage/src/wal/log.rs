@@ -258,12 +258,13 @@ impl Wal {
     /// Writes what was appended, unless that is a single step with making it durable. [`Wal::sync`] does so, too; this is for
     /// callers that measure both. Returns whether anything was written.
     pub fn write(&mut self) -> Result<bool, WalError> {
-        self.unless_poisoned(
-            |wal| match wal.is_one_step() || wal.encoder.bytes().is_empty() {
-                true => Ok(false),
-                false => wal.write_appended().map(|()| true),
-            },
-        )
+        self.unless_poisoned(|wal| {
+            if wal.is_one_step() || wal.encoder.bytes().is_empty() {
+                Ok(false)
+            } else {
+                wal.write_appended().map(|()| true)
+            }
+        })
     }
 
     /// Makes everything appended so far durable. Starts a new segment if the last one is full, and returns it.
@@ -519,9 +520,10 @@ impl Wal {
 fn read_last_block(tail: &Segment, end: u64) -> io::Result<LastBlock> {
     let mut records = vec![0; (end % BLOCK_BYTES as u64) as usize];
     let start = end - records.len() as u64;
-    match tail.file.read_at(&mut records, start)? == records.len() {
-        true => Ok(LastBlock::new(&records)),
-        false => Err(io::ErrorKind::UnexpectedEof.into()),
+    if tail.file.read_at(&mut records, start)? == records.len() {
+        Ok(LastBlock::new(&records))
+    } else {
+        Err(io::ErrorKind::UnexpectedEof.into())
     }
 }
 
@@ -564,11 +566,12 @@ fn sync_dir(disk: &dyn Disk, dir: &Path) -> Result<(), WalError> {
 }
 
 fn require_vacant(disk: &dyn Disk, dir: &Path) -> Result<(), WalError> {
-    match segment::list(disk, dir)?.is_empty() {
-        true => Ok(()),
-        false => Err(WalError::Exists {
+    if segment::list(disk, dir)?.is_empty() {
+        Ok(())
+    } else {
+        Err(WalError::Exists {
             dir: dir.to_owned(),
-        }),
+        })
     }
 }
 

@@ -133,9 +133,10 @@ fn field(bytes: &[u8], at: &mut usize, tag: u8) -> Result<u64, u64> {
     let value = prost::encoding::decode_varint(&mut rest).map_err(|_| bytes.len() as u64)?;
     let used = before - rest.len();
     *at = start + used;
-    match used == encoded_len_varint(value) {
-        true => Ok(value),
-        false => Err(*at as u64 - 1),
+    if used == encoded_len_varint(value) {
+        Ok(value)
+    } else {
+        Err(*at as u64 - 1)
     }
 }
 

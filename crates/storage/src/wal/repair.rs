@@ -33,9 +33,10 @@ pub(super) fn prepare(
     segment_bytes: u64,
 ) -> Result<Option<Repair>, WalError> {
     let path = tail.name.path(dir);
-    let repair = match ending.torn {
-        true => Some(keep_copy(disk, dir, tail, ending.offset)?),
-        false => None,
+    let repair = if ending.torn {
+        Some(keep_copy(disk, dir, tail, ending.offset)?)
+    } else {
+        None
     };
     for mend in &ending.mends {
         tail.file

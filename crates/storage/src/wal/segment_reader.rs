@@ -83,9 +83,10 @@ impl<'a> SegmentReader<'a> {
         let Some(file) = self.file else { return Ok(()) };
         let end = end.max(at + WINDOW_BYTES).min(self.size);
         let mut window = BytesMut::zeroed((end - at) as usize);
-        let read = match self.is_uncached {
-            true => file.read_uncached(&mut window, at)?,
-            false => file.read_at(&mut window, at)?,
+        let read = if self.is_uncached {
+            file.read_uncached(&mut window, at)?
+        } else {
+            file.read_at(&mut window, at)?
         };
         window.truncate(read);
         self.window = window.freeze();

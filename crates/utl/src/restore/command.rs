@@ -74,9 +74,10 @@ pub(crate) static COMMAND: Command = Command {
 async fn run(invocation: &Invocation) -> Result<(), Failure> {
     let bump = Bump::of(invocation)?;
     let is_archived = invocation.flags.is_given("from");
-    match is_archived {
-        true => invocation.takes(0..=0, "--from cannot be combined with a snapshot file")?,
-        false => invocation.takes(1..=1, "snapshot restore requires exactly one argument")?,
+    if is_archived {
+        invocation.takes(0..=0, "--from cannot be combined with a snapshot file")?
+    } else {
+        invocation.takes(1..=1, "snapshot restore requires exactly one argument")?
     }
     let flags = &invocation.flags;
     let format = match flags.text("format").as_str() {

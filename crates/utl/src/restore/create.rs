@@ -133,19 +133,21 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
             disable_auth: options.disable_auth,
         };
         // What is open stays until it has been read.
-        let remove_scratch = || match scratch.exists() {
-            true => disk.remove_dir_all(&scratch),
-            false => Ok(()),
+        let remove_scratch = || {
+            if scratch.exists() {
+                disk.remove_dir_all(&scratch)
+            } else {
+                Ok(())
+            }
         };
         let written = match content {
             Content::Snapshot(file) => {
                 remove_scratch()?;
-                match is_upstream {
-                    true => {
-                        let restore_id = restore_id::of(&file, bumped.revision, false)?;
-                        member.write_for_upstream(&file, restore_id, &disk)
-                    }
-                    false => member.write(&file, || verify(&Shown::nothing()), &disk),
+                if is_upstream {
+                    let restore_id = restore_id::of(&file, bumped.revision, false)?;
+                    member.write_for_upstream(&file, restore_id, &disk)
+                } else {
+                    member.write(&file, || verify(&Shown::nothing()), &disk)
                 }
             }
             Content::Archive(replay) if is_upstream => {
@@ -244,9 +246,10 @@ struct Directories {
 impl Directories {
     /// Rejects directories that contain anything except the remains of an interrupted restore.
     fn choose(data_dir: String, wal_dir: String, name: &str) -> Result<Self, BoxError> {
-        let data_text = match data_dir.is_empty() {
-            true => format!("{name}.etcd"),
-            false => data_dir,
+        let data_text = if data_dir.is_empty() {
+            format!("{name}.etcd")
+        } else {
+            data_dir
         };
         let data = clean(Path::new(&data_text));
         let member = data.join("member");
@@ -263,9 +266,10 @@ impl Directories {
             true => member.join("wal"),
             false if Path::new(&wal_dir).exists() && !holds_no_file(Path::new(&wal_dir)) => {
                 let wal = quote(wal_dir);
-                let hint = match is_unfinished {
-                    true => ": if it was created by an interrupted restore, remove it",
-                    false => "",
+                let hint = if is_unfinished {
+                    ": if it was created by an interrupted restore, remove it"
+                } else {
+                    ""
                 };
                 return Err(format!("wal-dir {wal} exists{hint}").into());
             }
@@ -509,9 +513,10 @@ fn clean(path: &Path) -> PathBuf {
         .components()
         .filter(|part| *part != Component::CurDir)
         .collect();
-    match cleaned.as_os_str().is_empty() {
-        true => PathBuf::from("."),
-        false => cleaned,
+    if cleaned.as_os_str().is_empty() {
+        PathBuf::from(".")
+    } else {
+        cleaned
     }
 }
 

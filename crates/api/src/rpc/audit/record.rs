@@ -105,9 +105,10 @@ fn operations<M: SerializeMap>(
     };
     let listed = accesses.iter().filter(|access| access.has_run);
     map.serialize_entry("operations", &listed.take(listed_max).collect::<Vec<_>>())?;
-    match accesses.len() > listed_max {
-        true => map.serialize_entry("operations_truncated", &true),
-        false => Ok(()),
+    if accesses.len() > listed_max {
+        map.serialize_entry("operations_truncated", &true)
+    } else {
+        Ok(())
     }
 }
 
@@ -125,9 +126,10 @@ impl Serialize for Access {
 
 fn keys<M: SerializeMap>(map: &mut M, access: &Access) -> Result<(), M::Error> {
     text(map, "key", &access.key)?;
-    match access.range_end.is_empty() {
-        true => Ok(()),
-        false => text(map, "range_end", &access.range_end),
+    if access.range_end.is_empty() {
+        Ok(())
+    } else {
+        text(map, "range_end", &access.range_end)
     }
 }
 
@@ -143,9 +145,10 @@ fn text<M: SerializeMap>(map: &mut M, name: &str, bytes: &[u8]) -> Result<(), M:
     if matches!(text, Cow::Owned(_)) {
         map.serialize_entry(&format!("{name}_base64"), &STANDARD.encode(kept))?;
     }
-    match kept.len() < bytes.len() {
-        true => map.serialize_entry(&format!("{name}_truncated"), &true),
-        false => Ok(()),
+    if kept.len() < bytes.len() {
+        map.serialize_entry(&format!("{name}_truncated"), &true)
+    } else {
+        Ok(())
     }
 }
 

@@ -300,10 +300,11 @@ subjects! {
         MemberRemoveRequest | MemberPromoteRequest => |subject, it| subject.member(it.id);
         MoveLeaderRequest => |subject, it| subject.member(it.target_id);
         DowngradeRequest => |subject, it| subject.with("action", it.action().as_str_name()).with("version", &it.version);
-        AlarmRequest => |subject, it| match it.action == alarm_request::AlarmAction::Get as i32 {
-            true => Subject::new(Class::Routine),
-            false => subject.with("action", it.action().as_str_name()).with("alarm", it.alarm().as_str_name()).member(it.member_id),
-        };
+        AlarmRequest => |subject, it| if it.action == alarm_request::AlarmAction::Get as i32 {
+Subject::new(Class::Routine)
+} else {
+subject.with("action", it.action().as_str_name()).with("alarm", it.alarm().as_str_name()).member(it.member_id)
+};
         AuthUserAddRequest | AuthUserDeleteRequest | AuthUserChangePasswordRequest => |subject, it| subject.with("target_user", &it.name);
         AuthUserGrantRoleRequest => |subject, it| subject.with("target_user", &it.user).with("role", &it.role);
         AuthUserRevokeRoleRequest => |subject, it| subject.with("target_user", &it.name).with("role", &it.role);

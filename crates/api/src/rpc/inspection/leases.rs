@@ -32,13 +32,14 @@ impl Server {
     ) -> Result<LeasesResponse, Status> {
         let caller = self.caller(context).await?;
         let mut all = self.readable_leases(caller).await?;
-        match request.by_keys {
-            true => all.sort_by_key(|lease| (std::cmp::Reverse(lease.keys), lease.id)),
+        if request.by_keys {
+            all.sort_by_key(|lease| (std::cmp::Reverse(lease.keys), lease.id))
+        } else {
             // Only the leader knows about renewals. Elsewhere, those come first that need most of them.
-            false => all.sort_by_cached_key(|lease| {
+            all.sort_by_cached_key(|lease| {
                 let left = self.node.time_to_live(lease.id).filter(|_| self.leads());
                 (left.map_or(lease.ttl_seconds, |(left, _)| left), lease.id)
-            }),
+            })
         }
         let skip = usize::try_from(request.skip).unwrap_or(usize::MAX);
         let page = all.iter().skip(skip).take(LEASES);

@@ -592,9 +592,10 @@ mod tests {
                         false => {}
                     }
                 }
-                match found.undecided.is_empty() {
-                    true => exact += 1,
-                    false => undecided += 1,
+                if found.undecided.is_empty() {
+                    exact += 1
+                } else {
+                    undecided += 1
                 }
             }
         }

@@ -466,9 +466,10 @@ async fn watch(world: &TestMember, user: &User, label: &str) -> (String, String)
 
 /// Creates the leases and keys that the labels refer to.
 async fn hang_keys(world: &TestMember, root: &User, label: &str) {
-    let first = match label.ends_with("with k1y") {
-        true => "k1y",
-        false => "k1",
+    let first = if label.ends_with("with k1y") {
+        "k1y"
+    } else {
+        "k1"
     };
     // Detach k1 first.
     root.put(world, "k1", 0).await;
@@ -574,15 +575,15 @@ fn everybody_may_do_what_etcd_lets_him_and_no_more() {
                     if label.contains("lease") || label.contains("LeaseLeases") {
                         hang_keys(world, &users[2], label).await;
                     }
-                    let got = match label.starts_with("watch") {
-                        true => watch(world, &users[at], label).await,
-                        false => {
-                            let (path, request) = match locks {
-                                true => lock_call(world, &users[2], label).await,
-                                false => call(label, name),
-                            };
-                            users[at].exchange(world, path, request).await
-                        }
+                    let got = if label.starts_with("watch") {
+                        watch(world, &users[at], label).await
+                    } else {
+                        let (path, request) = if locks {
+                            lock_call(world, &users[2], label).await
+                        } else {
+                            call(label, name)
+                        };
+                        users[at].exchange(world, path, request).await
                     };
                     compared += 1;
                     if got != expected {

@@ -334,9 +334,12 @@ fn no_method_forgets_to_ask_who_calls() {
             };
             let call = async |user: &User| user.exchange(world, path, request.clone()).await;
             // The Lock and Election services use a single code.
-            let rejected = |code, text| match path.starts_with("/v3") {
-                true => rejected("2", text),
-                false => rejected(code, text),
+            let rejected = |code, text| {
+                if path.starts_with("/v3") {
+                    rejected("2", text)
+                } else {
+                    rejected(code, text)
+                }
             };
             let invalid =
                 call(&User::with_token("x")).await == rejected("16", "invalid auth token");

@@ -225,9 +225,10 @@ impl SimulatedFile {
             return Ok(());
         };
         let now = machine.tree.file(self.inode)?.content().len() as u64;
-        match size > now && machine.tree.used_bytes() + size - now > capacity_bytes {
-            true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
-            false => Ok(()),
+        if size > now && machine.tree.used_bytes() + size - now > capacity_bytes {
+            Err(io::Error::from_raw_os_error(libc::ENOSPC))
+        } else {
+            Ok(())
         }
     }
 
@@ -299,11 +300,14 @@ impl DiskFile for SimulatedFile {
         let mut is_rejected = false;
         let written = self.disk.call(
             Some(self.boot),
-            |tree| match tree.file(self.inode)?.write_durably(offset, blocks) {
-                true => Ok(true),
-                false => Err(io::Error::other(
-                    "a direct write of a file with unsynced changes",
-                )),
+            |tree| {
+                if tree.file(self.inode)?.write_durably(offset, blocks) {
+                    Ok(true)
+                } else {
+                    Err(io::Error::other(
+                        "a direct write of a file with unsynced changes",
+                    ))
+                }
             },
             |tree, fault| {
                 is_rejected = fault == Fault::Refused;
@@ -312,10 +316,7 @@ impl DiskFile for SimulatedFile {
                 }
             },
         );
-        match is_rejected {
-            true => Ok(false),
-            false => written,
-        }
+        if is_rejected { Ok(false) } else { written }
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -13,9 +13,10 @@ impl Core {
         if is_planted(Fault::LoseSnapshotReport) {
             return;
         }
-        let status = match is_delivered {
-            true => SnapshotStatus::Finish,
-            false => SnapshotStatus::Failure,
+        let status = if is_delivered {
+            SnapshotStatus::Finish
+        } else {
+            SnapshotStatus::Failure
         };
         self.node.report_snapshot(id, status);
     }

@@ -132,9 +132,10 @@ impl Core {
             return;
         }
         if !std::mem::replace(&mut suspicion.has_polled, true) {
-            let cause = match suspicion.is_dead {
-                true => "refuses connections",
-                false => "has been silent for an election timeout",
+            let cause = if suspicion.is_dead {
+                "refuses connections"
+            } else {
+                "has been silent for an election timeout"
             };
             let text = format!(
                 "{:x} is polling the other voters at term {} because leader {:x} {cause}",

@@ -72,9 +72,10 @@ impl<S> AnyAuthority<S> {
         }
         self.ready = ready.into();
         // A large block that arrives in many pieces is not copied each time.
-        self.incomplete = match rest.len() == kept.len() {
-            true => kept,
-            false => rest.to_vec(),
+        self.incomplete = if rest.len() == kept.len() {
+            kept
+        } else {
+            rest.to_vec()
         };
         in_place
     }
@@ -188,9 +189,10 @@ impl<'a> HeaderBlock<'a> {
         Ok(Self {
             first,
             priority,
-            fields: match continued.is_empty() {
-                true => payload.into(),
-                false => [payload, &continued.concat()].concat().into(),
+            fields: if continued.is_empty() {
+                payload.into()
+            } else {
+                [payload, &continued.concat()].concat().into()
             },
             bytes: bytes.len() - rest.len(),
         })

@@ -84,9 +84,10 @@ impl Encoder {
         let random = &mut self.random;
         let (mut rest, mut out) = (block, Vec::new());
         while !rest.is_empty() {
-            let length = match random.random_ratio(1, 3) {
-                true => random.random_range(0..=rest.len()),
-                false => rest.len(),
+            let length = if random.random_ratio(1, 3) {
+                random.random_range(0..=rest.len())
+            } else {
+                rest.len()
             };
             let mut payload = rest.split_off(..length.min(16_000)).unwrap().to_vec();
             let mut flags = if rest.is_empty() { END_HEADERS } else { 0 };
@@ -130,9 +131,10 @@ async fn every_request_arrives_with_a_valid_authority_and_is_otherwise_unchanged
         let choices = if seed % 5 == 0 { 2 } else { AUTHORITIES.len() };
         for stream in (1..80).step_by(2) {
             let (authority, seen) = *AUTHORITIES[..choices].choose(&mut encoder.random).unwrap();
-            let length = match encoder.random.random_ratio(1, 100) {
-                true => 20_000,
-                false => *[1, 126, 127, 128, 900].choose(&mut encoder.random).unwrap(),
+            let length = if encoder.random.random_ratio(1, 100) {
+                20_000
+            } else {
+                *[1, 126, 127, 128, 900].choose(&mut encoder.random).unwrap()
             };
             let token = "t".repeat(length);
             let mut block = b"\x83\x86\x84".to_vec();

@@ -147,9 +147,10 @@ impl BackupTable {
             is_snapshot_only: report.is_snapshot_only,
             version: self.next_version(unix_milliseconds),
             member_id: member.0,
-            recovery_point_age_milliseconds: match report.is_snapshot_only {
-                true => report.snapshot_age_milliseconds,
-                false => report.recovery_point_age_milliseconds,
+            recovery_point_age_milliseconds: if report.is_snapshot_only {
+                report.snapshot_age_milliseconds
+            } else {
+                report.recovery_point_age_milliseconds
             },
             snapshot_age_milliseconds: report.snapshot_age_milliseconds,
             error: without_secrets(&report.error).into_owned(),

@@ -49,9 +49,10 @@ impl Turns {
         let client = self.order.remove(self.order.iter().position(may_run)?)?;
         let steps = self.steps.get_mut(&client)?;
         let step = steps.pop_front()?;
-        match steps.is_empty() {
-            true => drop(self.steps.remove(&client)),
-            false => self.order.push_back(client.clone()),
+        if steps.is_empty() {
+            drop(self.steps.remove(&client))
+        } else {
+            self.order.push_back(client.clone())
         }
         Some((client, step))
     }
@@ -71,9 +72,10 @@ impl RunQueue {
         if state.ended {
             return;
         }
-        match is_first {
-            true => state.first.push(client, step),
-            false => state.later.push(client, step),
+        if is_first {
+            state.first.push(client, step)
+        } else {
+            state.later.push(client, step)
         }
         drop(state);
         self.ready.notify_one();

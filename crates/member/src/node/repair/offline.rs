@@ -160,9 +160,10 @@ impl Repairer {
             }
             Some(RepairRequest::Manual { replace }) => {
                 let reason = "etcd cluster repair was run";
-                let rebuilt = match replace {
-                    true => Err(RepairError::Log(reason.to_owned())),
-                    false => self.rebuild(reason).await,
+                let rebuilt = if replace {
+                    Err(RepairError::Log(reason.to_owned()))
+                } else {
+                    self.rebuild(reason).await
                 };
                 let outcome = match rebuilt {
                     Err(RepairError::Log(reason)) => self.replace(&reason).await,
@@ -602,9 +603,10 @@ pub fn diagnose(
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     require_log(&*disk, wal_dir)?;
     let path = store::locate(&*disk, member_dir);
-    let database = match Store::exists(&*disk, member_dir) {
-        true => Rescue::open(disk.clone(), &path),
-        false => Err(StoreError::Missing(store::database_path(member_dir))),
+    let database = if Store::exists(&*disk, member_dir) {
+        Rescue::open(disk.clone(), &path)
+    } else {
+        Err(StoreError::Missing(store::database_path(member_dir)))
     };
     let applied = database.as_ref().map_or(0, |it| it.loaded.applied_index);
     let read = || {

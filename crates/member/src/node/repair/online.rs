@@ -198,9 +198,12 @@ pub(crate) async fn retire(
     for _ in 0..RETIRE_ATTEMPTS {
         sleep(RETIRE_INTERVAL).await;
         let corrupt = corrupt.clone();
-        let retired = node.with_wal(move |wal| match wal.snapshot_index() >= index {
-            true => wal.retire(corrupt.as_ref().zip(Some(&*suffix()))).map(Some),
-            false => Ok(None),
+        let retired = node.with_wal(move |wal| {
+            if wal.snapshot_index() >= index {
+                wal.retire(corrupt.as_ref().zip(Some(&*suffix()))).map(Some)
+            } else {
+                Ok(None)
+            }
         });
         if let Some(is_retired) = retired.await? {
             return Ok(is_retired);
@@ -272,9 +275,10 @@ pub(crate) async fn scrub_periodically(node: NodeHandle, interval: Duration) {
     let age = state
         .scrubbed_at
         .map(|at| Duration::from_secs(now().abs_diff(at)));
-    let mut pause = match state.has_corrupt_values || state.database_corruption.is_some() {
-        true => START_PAUSE.min(interval),
-        false => age.map_or(first, |age| interval.saturating_sub(age).max(first)),
+    let mut pause = if state.has_corrupt_values || state.database_corruption.is_some() {
+        START_PAUSE.min(interval)
+    } else {
+        age.map_or(first, |age| interval.saturating_sub(age).max(first))
     };
     loop {
         sleep(pause).await;

@@ -46,14 +46,14 @@ impl Rebuild {
     pub fn begin(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Self, StartError> {
         let at = log_start(&**disk, &settings.wal_dir)?;
         let (wal, log) = Wal::open(disk.clone(), &settings.wal_dir, &at, settings.wal_options())?;
-        let applied = match Store::exists(&**disk, &settings.member_dir) {
-            false => 0,
-            true => match Rescue::open(disk.clone(), &store::locate(&**disk, &settings.member_dir))
-            {
+        let applied = if Store::exists(&**disk, &settings.member_dir) {
+            match Rescue::open(disk.clone(), &store::locate(&**disk, &settings.member_dir)) {
                 Ok(database) => database.loaded.applied_index,
                 Err(StoreError::Damaged { .. }) => 0,
                 Err(error) => return Err(error.into()),
-            },
+            }
+        } else {
+            0
         };
         // The database may be the only evidence that the log has lost its end.
         check_log(&log, &at, applied.max(at.index))?;

@@ -141,9 +141,10 @@ async fn ask(
         }
     }
     let Some(copy) = copies.first() else {
-        return match is_served && asked.is_empty() {
-            true => Ok(None),
-            false => Err(Unreachable),
+        return if is_served && asked.is_empty() {
+            Ok(None)
+        } else {
+            Err(Unreachable)
         };
     };
     if copies.iter().any(|other| other != copy) || !is_record_of(&row.into(), copy) {

@@ -368,9 +368,10 @@ mod tests {
             let voters = &opened.restored.conf_state;
             opened.wal.append_snapshot(3, 1, voters).unwrap();
             drop(opened);
-            match lost.ends_with("db") {
-                true => disk.remove_file(Path::new(lost)).unwrap(),
-                false => disk.remove_dir_all(Path::new(lost)).unwrap(),
+            if lost.ends_with("db") {
+                disk.remove_file(Path::new(lost)).unwrap()
+            } else {
+                disk.remove_dir_all(Path::new(lost)).unwrap()
             }
             let rejected = begin(&disk, None).map(drop).unwrap_err().to_string();
             assert!(rejected.contains("etcdctl member replace"), "{rejected}");

@@ -23,9 +23,10 @@ const LATER_FILES: &str = "snap.before-take-over.2";
 
 impl From<Rejection> for StartError {
     fn from(rejection: Rejection) -> Self {
-        match rejection.may_pass() {
-            true => failed(rejection),
-            false => Self::Rejected(rejection.to_string()),
+        if rejection.may_pass() {
+            failed(rejection)
+        } else {
+            Self::Rejected(rejection.to_string())
         }
     }
 }
@@ -148,9 +149,10 @@ fn set_aside(disk: &dyn Disk, member_dir: &Path) -> Result<PathBuf, StartError> 
         FORMER_FILES
     };
     let kept = member_dir.join(name);
-    let room = match has(name) {
-        true => disk.remove_dir_all(&kept),
-        false => Ok(()),
+    let room = if has(name) {
+        disk.remove_dir_all(&kept)
+    } else {
+        Ok(())
     };
     let moved = room
         .and_then(|()| disk.rename(&snap_dir, &kept))

@@ -131,9 +131,10 @@ pub(crate) fn finish_install(
         return Ok(());
     }
     let wal_dir = &settings.wal_dir;
-    let mark = match wal::exists(&**disk, wal_dir)? {
-        true => wal::last_snapshot(&**disk, wal_dir)?,
-        false => None,
+    let mark = if wal::exists(&**disk, wal_dir)? {
+        wal::last_snapshot(&**disk, wal_dir)?
+    } else {
+        None
     };
     let newest_index = mark.map_or(0, |mark| mark.index);
     if newest_index <= loaded.applied_index {

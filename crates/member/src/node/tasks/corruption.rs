@@ -230,17 +230,19 @@ fn judge(own: MemberId, ours: &KvHash, responses: &PeerHashes) -> Verdict {
         count += 1;
     }
     if members.len() == 1 {
-        return match count == responses.len() {
-            true => Verdict::Equal,
-            false => Verdict::Incomplete,
+        return if count == responses.len() {
+            Verdict::Equal
+        } else {
+            Verdict::Incomplete
         };
     }
     let quorum = responses.len().div_ceil(2) + 1;
     let groups = members.into_values();
     let (right, wrong): (Vec<_>, Vec<_>) = groups.partition(|group| group.len() >= quorum);
-    Verdict::Corrupt(match right.is_empty() {
-        true => vec![MemberId(0)],
-        false => wrong.concat(),
+    Verdict::Corrupt(if right.is_empty() {
+        vec![MemberId(0)]
+    } else {
+        wrong.concat()
     })
 }
 

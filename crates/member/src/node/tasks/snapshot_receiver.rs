@@ -63,9 +63,10 @@ pub(crate) async fn receive(
         let mut magic = [0; STREAM_MAGIC.len()];
         input.read_exact(&mut magic)?;
         let input = Read::chain(io::Cursor::new(magic), input);
-        match magic == STREAM_MAGIC {
-            true => node.take_snapshot(message, StreamReader::open(input)?)?,
-            false => node.take_snapshot(message, &save(&path, input)?)?,
+        if magic == STREAM_MAGIC {
+            node.take_snapshot(message, StreamReader::open(input)?)?
+        } else {
+            node.take_snapshot(message, &save(&path, input)?)?
         }
         let saved = &metrics::global().snap_db_save;
         saved.observe_duration(began.elapsed());

@@ -55,9 +55,10 @@ impl Backoff {
     /// The member needs another snapshot. If it could not take the last one, it waits twice as long as before.
     fn again(&mut self, now: Instant) {
         let due = self.last + self.pause;
-        self.pause = match now < due + self.pause.max(SOON) {
-            true => (2 * self.pause).min(PAUSE_MAX),
-            false => PAUSE_MIN,
+        self.pause = if now < due + self.pause.max(SOON) {
+            (2 * self.pause).min(PAUSE_MAX)
+        } else {
+            PAUSE_MIN
         };
         self.last = now.max(due);
     }
@@ -133,9 +134,10 @@ async fn send(node: &NodeHandle, to: u64) {
                 let _ = node.send(RaftInput::RequestLeadershipTransfer);
             }
         });
-        match is_native {
-            true => shared.peers.send_native_snapshot(message, pieces),
-            false => shared.peers.send_snapshot(message, pieces),
+        if is_native {
+            shared.peers.send_native_snapshot(message, pieces)
+        } else {
+            shared.peers.send_snapshot(message, pieces)
         }
     }
 }

@@ -308,12 +308,13 @@ impl Applier {
             }
             let waits = is_physical && is_compacted(&applied.result);
             let response = applied.result.map_err(NodeError::from);
-            match waits {
-                true => self.after_compactions(AfterCheckpoint::PlannedResponse(
+            if waits {
+                self.after_compactions(AfterCheckpoint::PlannedResponse(
                     responder,
                     Box::new(response),
-                )),
-                false => batch.responses.push((responder, response)),
+                ))
+            } else {
+                batch.responses.push((responder, response))
             }
         }
         Ok(())

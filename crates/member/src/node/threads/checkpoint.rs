@@ -73,9 +73,10 @@ impl CheckpointLoop {
         self.measure();
         loop {
             // Defragmentation proceeds in steps between checkpoints, so that it does not delay them.
-            let task = match self.defragmentation.is_none() {
-                true => self.tasks.recv().map_err(|_| TryRecvError::Disconnected),
-                false => self.tasks.try_recv(),
+            let task = if self.defragmentation.is_none() {
+                self.tasks.recv().map_err(|_| TryRecvError::Disconnected)
+            } else {
+                self.tasks.try_recv()
             };
             match task {
                 Ok(CheckpointInput::Write(task)) => self.write(task)?,

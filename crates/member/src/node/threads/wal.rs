@@ -119,10 +119,10 @@ impl WalLoop {
                     self.wal.append_snapshot(index, term, &conf_state)?;
                     metrics.snap_fsync.observe_duration(began.elapsed());
                     // On a nearly full disk, a lagging member gets a snapshot instead.
-                    let (kept_behind, segments_max) = match self.shared.disk_space.state().is_tight
-                    {
-                        true => (index, TIGHT_SEGMENTS_MAX),
-                        false => (kept_behind, self.shared.settings.wal_segments_max),
+                    let (kept_behind, segments_max) = if self.shared.disk_space.state().is_tight {
+                        (index, TIGHT_SEGMENTS_MAX)
+                    } else {
+                        (kept_behind, self.shared.settings.wal_segments_max)
                     };
                     self.wal.release_to(kept_behind);
                     self.purge(segments_max)?;

@@ -99,9 +99,10 @@ fn a_certificate_with_any_bit_changed_is_refused() {
         let with_bit = |bit: usize| {
             let mut bytes = changed.to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            match std::ptr::eq(changed, &leaf) {
-                true => [bytes.into(), middle.clone()],
-                false => [leaf.clone(), bytes.into()],
+            if std::ptr::eq(changed, &leaf) {
+                [bytes.into(), middle.clone()]
+            } else {
+                [leaf.clone(), bytes.into()]
             }
         };
         let bits = 0..changed.len() * 8;

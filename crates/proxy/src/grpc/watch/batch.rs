@@ -79,9 +79,12 @@ impl Batch {
             .iter()
             .filter(|change| change.revision >= filter.next);
         let wanted: Vec<&Bytes> = wanted
-            .map(|change| match filter.previous_pair {
-                true => &change.whole,
-                false => &change.plain,
+            .map(|change| {
+                if filter.previous_pair {
+                    &change.whole
+                } else {
+                    &change.plain
+                }
             })
             .collect();
         let mut rest = &wanted[..];
@@ -92,9 +95,10 @@ impl Batch {
                 bytes += event.len();
                 is_first || bytes < RESPONSE_BYTES_MAX
             };
-            let count = match filter.fragments {
-                true => rest.iter().take_while(fits).count(),
-                false => rest.len(),
+            let count = if filter.fragments {
+                rest.iter().take_while(fits).count()
+            } else {
+                rest.len()
             };
             let (piece, more) = rest.split_at(count);
             self.write_response(filter.watch_id, piece, !more.is_empty(), out);

@@ -213,16 +213,13 @@ fn a_damaged_value_costs_neither_its_neighbours_nor_the_store() {
         let check = |reader: &Reader| {
             for main in 2..=60 {
                 let record = reader.record(Revision::new(main, 0));
-                match corrupt.contains(&main) {
-                    true => {
-                        let text = record.unwrap_err().to_string();
-                        let named = format!("key \"key {main}\" at revision {main} is damaged");
-                        assert!(text.contains(&named), "{text}");
-                    }
-                    false => {
-                        let expected = pair(main, value_bytes(main)).encode_to_vec();
-                        assert_eq!(record.unwrap().unwrap(), expected);
-                    }
+                if corrupt.contains(&main) {
+                    let text = record.unwrap_err().to_string();
+                    let named = format!("key \"key {main}\" at revision {main} is damaged");
+                    assert!(text.contains(&named), "{text}");
+                } else {
+                    let expected = pair(main, value_bytes(main)).encode_to_vec();
+                    assert_eq!(record.unwrap().unwrap(), expected);
                 }
             }
         };
@@ -381,12 +378,15 @@ fn a_rescue_omits_the_values_of_a_lost_page_and_nothing_else() {
     let copy = rescue.copy_to(Arc::new(disk), Path::new("/")).unwrap();
     assert!(records(&copy.frozen().unwrap()).is_err());
     let found = records(&copy.frozen().unwrap().omitting(lost.clone())).unwrap();
-    let expected = (2..=60).map(|main| match lost.contains(&Revision::new(main, 0)) {
-        true => KeyValueFields {
-            key: pair(main, 0).key,
-            ..KeyValueFields::default()
-        },
-        false => pair(main, 300),
+    let expected = (2..=60).map(|main| {
+        if lost.contains(&Revision::new(main, 0)) {
+            KeyValueFields {
+                key: pair(main, 0).key,
+                ..KeyValueFields::default()
+            }
+        } else {
+            pair(main, 300)
+        }
     });
     assert_eq!(found, expected.collect::<Vec<_>>());
 }

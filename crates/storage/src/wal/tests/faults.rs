@@ -7,9 +7,10 @@ use etcd_base::disk::Fault;
 fn run(disk: &SimulatedDisk) -> (u64, Result<(), WalError>) {
     let mut synced = 0;
     let mut steps = || -> Result<(), WalError> {
-        let mut wal = match exists(disk, dir())? {
-            false => Wal::create(shared(disk), dir(), METADATA, SMALL)?,
-            true => open(disk)?.0,
+        let mut wal = if exists(disk, dir())? {
+            open(disk)?.0
+        } else {
+            Wal::create(shared(disk), dir(), METADATA, SMALL)?
         };
         let mut first = Ok(());
         for index in wal.last_index() + 1..=12 {

@@ -66,9 +66,10 @@ fn member_settings(directory: &Path, name: &str) -> Settings {
     let wal_dir = directory.join(format!("{name}.wal"));
     let own = settings(&directory.join(name));
     Settings {
-        wal_dir: match wal_dir.exists() {
-            true => wal_dir,
-            false => own.wal_dir.clone(),
+        wal_dir: if wal_dir.exists() {
+            wal_dir
+        } else {
+            own.wal_dir.clone()
         },
         bootstrap: None,
         drops_v2_keys: true,

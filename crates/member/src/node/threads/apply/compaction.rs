@@ -151,9 +151,10 @@ impl Compactions {
         };
         let running = self.running.as_ref()?;
         let ready = running.hash.is_some() && (running.is_retained || !held_up(running));
-        let pause = match self.is_urgent() {
-            true => Duration::ZERO,
-            false => self.shared.settings.compaction_pause,
+        let pause = if self.is_urgent() {
+            Duration::ZERO
+        } else {
+            self.shared.settings.compaction_pause
         };
         ready.then(|| running.last_step + pause)
     }

@@ -29,9 +29,10 @@ fn data_survives_a_downgrade_and_another_take_over() {
                 (hash, members, opened.identity.member_id)
             };
             let before = hash();
-            let target = match state.to_str().unwrap().contains("3.7.1") {
-                true => NEWEST,
-                false => OLDEST,
+            let target = if state.to_str().unwrap().contains("3.7.1") {
+                NEWEST
+            } else {
+                OLDEST
             };
             write(&settings.member_dir, &settings.wal_dir, &target).unwrap();
             assert!(!Store::exists(&RealDisk, &settings.member_dir));
