@@ -1,5 +1,7 @@
 //! etcd for systemd hosts. See ARCHITECTURE.md for the map.
 
+#![forbid(unsafe_code)]
+
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -169,7 +169,6 @@ fn every_failpoint_has_one_place() {
 fn every_file_has_a_module_comment() {
     for path in all_sources().into_iter().chain(sources("tests")) {
         let text = fs::read_to_string(&path).unwrap();
-        let text = text.trim_start_matches("#![forbid(unsafe_code)]\n");
         assert!(text.starts_with("//!"), "{path:?} has no module comment");
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! Every call has a [`Meter`], which travels with the work done for it and charges its client's account.
 
+#![forbid(unsafe_code)]
+
 mod accounts;
 mod backlog;
 mod connection;

@@ -2,6 +2,8 @@
 //!
 //! Handlers validate, authenticate and translate. State belongs to `etcd-member`, connections and framing to `etcd-http`.
 
+#![forbid(unsafe_code)]
+
 pub mod endpoints;
 pub mod rpc;
 #[cfg(any(test, feature = "test-support"))]

@@ -12,6 +12,8 @@
 //!
 //! Deliberately absent: an index of files, which could be out of date, and encryption, which the storage provides.
 
+#![forbid(unsafe_code)]
+
 mod agreement;
 mod archiver;
 mod catalog;

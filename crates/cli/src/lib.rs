@@ -5,6 +5,8 @@
 //! arguments and print help. [`clap`] converts the same tables to a `clap::Command` for man pages and completion
 //! scripts.
 
+#![forbid(unsafe_code)]
+
 pub mod clap;
 pub mod complete;
 pub mod exit;

@@ -13,6 +13,8 @@
 //!
 //! Deliberately absent: a cache, automatic membership discovery, output formatting.
 
+#![forbid(unsafe_code)]
+
 mod api;
 mod balancer;
 mod call;

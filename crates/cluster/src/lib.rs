@@ -6,6 +6,8 @@
 //!
 //! Exit status: 0 done, 1 failed, 2 invalid command line.
 
+#![forbid(unsafe_code)]
+
 mod agent;
 mod api;
 mod arguments;

@@ -3,6 +3,8 @@
 //! It has no clock, thread, channel or random number: time is an argument, and I/O is a result that the caller performs.
 //! `tests/sim` therefore runs the same code as a member.
 
+#![forbid(unsafe_code)]
+
 pub mod admission;
 pub mod alarm;
 pub mod auth;

@@ -4,6 +4,8 @@
 //! events. Commands check their arguments before they create a client, and print after the request; both orders are
 //! observable.
 
+#![forbid(unsafe_code)]
+
 mod alarm;
 mod archive;
 mod auth;

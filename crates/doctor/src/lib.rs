@@ -3,6 +3,8 @@
 //! [`rules`] turns [`facts`] into findings without I/O, so each rule can be tested without a cluster. [`reported`]
 //! applies the rules to what members report about themselves.
 
+#![forbid(unsafe_code)]
+
 mod backups;
 mod certificate;
 mod disks;

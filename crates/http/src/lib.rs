@@ -2,6 +2,8 @@
 //!
 //! Deliberately absent: what any route or RPC does.
 
+#![forbid(unsafe_code)]
+
 pub mod grpc;
 pub mod json_api;
 pub mod listener;

@@ -15,6 +15,8 @@
 //! Deliberately absent: the meaning of messages (module `raft`), creating and storing snapshots (`node`), and requests
 //! between members that have nothing to do with raft (`http`).
 
+#![forbid(unsafe_code)]
+
 mod append_reorderer;
 mod clock_offset;
 mod codec;

@@ -7,6 +7,8 @@
 //! Deliberately absent: raft and the key space, so that none of this depends on a quorum or appears in a backup; systemd
 //! and the member's configuration, which belong to the commands.
 
+#![forbid(unsafe_code)]
+
 mod agent;
 mod authority;
 mod browser;

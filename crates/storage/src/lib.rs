@@ -2,6 +2,8 @@
 //!
 //! This crate owns durability and corruption detection. It does not interpret what it stores.
 
+#![forbid(unsafe_code)]
+
 pub mod bbolt;
 pub mod store;
 pub mod wal;

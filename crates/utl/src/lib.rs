@@ -12,6 +12,8 @@
 //! Deliberately absent: `ETCDUTL_*` variables, and connections to members. An archive in an object store is read over the
 //! network.
 
+#![forbid(unsafe_code)]
+
 mod backup;
 mod bootstrap;
 mod bump;

@@ -46,7 +46,6 @@ const REVISION: &[u8] = b"authRevision";
 
 /// Why a request is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)]
 pub enum AuthError {
     #[error("auth: root user does not exist")]
     RootUserNotFound,

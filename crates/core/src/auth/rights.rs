@@ -11,7 +11,6 @@ use etcd_base::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, Txn
 
 /// A kind of access to keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum Access {
     Read,
     Write,

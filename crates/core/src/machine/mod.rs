@@ -116,7 +116,6 @@ macro_rules! responses {
     ($($name:ident($message:ident))+) => {
         /// A response; only `header.revision` is set in its header.
         #[derive(Clone, Debug, PartialEq)]
-        #[allow(missing_docs)]
         pub enum Response {
             $($name($message),)+
             /// A transaction or deletion whose large ranges are still to be read.

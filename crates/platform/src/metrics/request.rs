@@ -8,7 +8,6 @@ macro_rules! requests {
     ($($command:ident)+; $($other:ident)+) => {
         /// The request types distinguished by etcd's latency metrics.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[allow(missing_docs)]
         pub enum Request { $($command,)+ $($other),+ }
 
         impl Request {
