@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod failover;
+mod invariants;
 mod preference;
 mod single_member;
 mod successor;
@@ -580,6 +581,9 @@ impl Core {
         };
         raft.mut_store().trim(applied, log_bytes_max);
         output.lines = self.lines.take();
+        if cfg!(debug_assertions) {
+            self.assert_invariants(&output);
+        }
         output
     }
 
@@ -689,6 +693,9 @@ impl Core {
         if must_write {
             let mut hard_state = self.node.raft.hard_state();
             let has_changed = hard_state != self.written;
+            if cfg!(debug_assertions) {
+                invariants::assert_hard_state_advances(&self.written, &hard_state);
+            }
             self.written.clone_from(&hard_state);
             self.outstanding.push_back(Outstanding {
                 number,

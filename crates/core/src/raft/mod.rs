@@ -30,6 +30,8 @@
 //!
 //! # Invariants
 //!
+//! `core/invariants.rs` asserts those of the log, the hard state and the order of writes and messages.
+//!
 //! * Nothing a peer sends can cause a panic: [`validate`] checks messages before `raft`, whose own checks panic.
 //!   [`Rejected`] says why a message was rejected.
 //! * No vote, acknowledgement or message of a new leader is sent before the write it depends on is synced. Heartbeat

@@ -358,7 +358,7 @@ fn a_health_check_waits_for_a_hung_apply_thread_but_not_for_an_expensive_entry()
                 .await
                 .is_err()
         );
-        etcd_member::test_support::pretend_expensive_entry(&node);
+        etcd_member::test_support::pretend_expensive_entry(node);
         probe.await.unwrap();
     });
 }
@@ -371,7 +371,7 @@ fn the_leader_lets_forwarded_expensive_writes_take_turns() {
         }
         let node = &world.running.as_ref().unwrap().handle;
         let (divert, before) = (
-            etcd_member::test_support::divert_forwarded(&node),
+            etcd_member::test_support::divert_forwarded(node),
             node.status().commit_index,
         );
         let held = hold_apply_thread(world).await;

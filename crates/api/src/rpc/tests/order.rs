@@ -124,7 +124,7 @@ fn a_forwarded_put_does_not_overtake_a_write_that_the_leader_holds() {
     run(async |world| {
         fill(world).await;
         let node = &world.running.as_ref().unwrap().handle;
-        let divert = etcd_member::test_support::divert_forwarded(&node);
+        let divert = etcd_member::test_support::divert_forwarded(node);
         let is_diverted = |from, command| {
             let request = machine::Request {
                 header: RequestHeader::default(),

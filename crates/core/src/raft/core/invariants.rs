@@ -1,0 +1,113 @@
+//! The invariants of a [`Core`], asserted for every output in debug builds, and so in the simulation and the fuzzer.
+
+use raft_proto::eraftpb::{HardState, Message, MessageType};
+
+use super::Core;
+use crate::raft::output::{Output, Role};
+use etcd_base::fault::{Fault, is_planted};
+
+impl Core {
+    pub(super) fn assert_invariants(&self, output: &Output) {
+        self.assert_log_indexes();
+        self.assert_writes_are_ordered();
+        // The simulation's own checks must find this fault.
+        if !is_planted(Fault::SendBeforeSync) {
+            for message in output.messages.iter().filter(|it| is_promise(it)) {
+                assert!(
+                    message.term <= self.persisted_term,
+                    "sent before term {} is durable: {message:?}",
+                    message.term
+                );
+            }
+        }
+        for pair in output.committed.windows(2) {
+            assert_eq!(pair[0].index + 1, pair[1].index, "gap in committed entries");
+        }
+        if let Some(last) = output.committed.last() {
+            assert!(
+                last.index <= self.node.raft.raft_log.committed,
+                "uncommitted entry {} is delivered",
+                last.index
+            );
+        }
+    }
+
+    fn assert_log_indexes(&self) {
+        let (raft, log) = (&self.node.raft, &self.node.raft.raft_log);
+        assert!(
+            log.applied <= log.committed,
+            "applied {} > committed {}",
+            log.applied,
+            log.committed
+        );
+        assert!(
+            log.committed <= log.last_index(),
+            "committed {} > last {}",
+            log.committed,
+            log.last_index()
+        );
+        assert!(
+            log.persisted <= log.last_index(),
+            "persisted {} > last {}",
+            log.persisted,
+            log.last_index()
+        );
+        assert!(
+            self.persisted_term <= raft.term,
+            "term {} is behind the disk's",
+            raft.term
+        );
+        if raft.state == Role::Leader {
+            assert_eq!(
+                (raft.leader_id, raft.vote),
+                (raft.id, raft.id),
+                "a leader has voted for itself"
+            );
+            assert_eq!(
+                log.last_term(),
+                raft.term,
+                "a leader's log ends in its term"
+            );
+        }
+    }
+
+    fn assert_writes_are_ordered(&self) {
+        assert!(
+            self.outstanding
+                .iter()
+                .is_sorted_by(|a, b| a.number < b.number && a.term <= b.term),
+            "writes are out of order"
+        );
+        for held in &self.held {
+            assert!(
+                self.outstanding
+                    .iter()
+                    .any(|write| write.number == held.after),
+                "messages wait for write {}, which is done",
+                held.after
+            );
+        }
+    }
+}
+
+/// Term and commit index never decrease, and a member votes once per term.
+pub(super) fn assert_hard_state_advances(written: &HardState, next: &HardState) {
+    let keeps_vote = written.term < next.term || written.vote == 0 || written.vote == next.vote;
+    assert!(
+        written.term <= next.term && written.commit <= next.commit && keeps_vote,
+        "{next:?} follows {written:?}"
+    );
+}
+
+/// Whether the receiver relies on the sender never returning to an earlier term.
+fn is_promise(message: &Message) -> bool {
+    match message.get_msg_type() {
+        MessageType::MsgRequestVoteResponse | MessageType::MsgAppendResponse => !message.reject,
+        MessageType::MsgRequestVote
+        | MessageType::MsgAppend
+        | MessageType::MsgHeartbeat
+        | MessageType::MsgSnapshot
+        | MessageType::MsgTimeoutNow => true,
+        _ => false,
+    }
+}
