@@ -39,7 +39,7 @@ FUZZ_TARGETS ?= $(notdir $(wildcard fuzz/corpus/*))
 BINARIES = etcd etcdctl etcdutl
 RELEASE = $(or $(CARGO_TARGET_DIR),target)/release
 # Quotes for the shell, which asks for the options only if there is something to build.
-BUILD_RELEASE = RUSTFLAGS="$(RUSTFLAGS) $$(packaging/profile flags)" $(CARGO) build --release
+BUILD_RELEASE = RUSTFLAGS="$(RUSTFLAGS) $$(packaging/profile flags)" $(CARGO) build --release --config packaging/release.toml
 # Directory from which `install` takes the binaries; set it to use existing ones.
 ETCD_BINARIES ?= $(RELEASE)
 ASSETS = $(or $(CARGO_TARGET_DIR),target)/assets
