@@ -30,7 +30,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // An enum is as large as its largest variant, and no other is much larger than a put.
     prost.boxed(".etcdserverpb.InternalRaftRequest.command.range");
     tonic_prost_build::configure()
-        // Served in encoded form; see src/pb/encoded.rs.
+        // Served in encoded form; see `src/pb/encoded.rs`.
         .extern_path(".mvccpb.KeyValue", "crate::pb::KeyValue")
         .extern_path(".mvccpb.Event", "crate::pb::Event")
         .build_transport(true)
@@ -81,7 +81,7 @@ fn write_message(
 ) -> Result<(), Box<dyn std::error::Error>> {
     let name = constant(message.full_name());
     writeln!(source, "pub static {name}: Message = Message {{ fields: &[")?;
-    // In the order of their numbers, in which they are also encoded.
+    // Sorted by field number, which is also the encoding order.
     for field in message.fields() {
         let kind = match field.kind() {
             Kind::Message(of) => format!("Message(&{})", constant(of.full_name())),

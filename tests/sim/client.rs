@@ -1,4 +1,4 @@
-//! Who uses the cluster: clients that read and write, holders of leases, watchers.
+//! The users of the cluster: clients that read and write, lease holders and watchers.
 
 use std::rc::Rc;
 
@@ -37,9 +37,9 @@ pub(crate) struct Operation {
 /// Does one operation after the other, each at a member of its choice.
 #[derive(Default)]
 pub(crate) struct Client {
-    /// Waiting for this operation.
+    /// The operation in progress.
     pub(crate) waits_for: Option<Operation>,
-    /// Replaced when it gives up.
+    /// Replaced when the client times out.
     pub(crate) connection: Rc<()>,
     /// Reads and writes completed since the world healed.
     pub(crate) reads_since_heal: u64,
@@ -50,7 +50,7 @@ pub(crate) struct Client {
 #[derive(Default)]
 pub(crate) struct LeaseHolder {
     pub(crate) lease: Option<LeaseId>,
-    /// Whether it was told that the lease is granted.
+    /// Whether the grant was acknowledged.
     pub(crate) is_granted: bool,
     pub(crate) keeps_until: Micros,
     /// Whether it gives the lease up instead of failing over to another member.
@@ -61,7 +61,7 @@ pub(crate) struct LeaseHolder {
 
 /// Watches all keys from the beginning, at one member after the other.
 pub(crate) struct Watcher {
-    /// The next revision it must hear of.
+    /// The next revision it must receive.
     pub(crate) next: i64,
     /// Member, its incarnation, stream.
     pub(crate) at: Option<(u64, u64, StreamId)>,

@@ -50,7 +50,8 @@ use world::{Summary, World};
 const SMOKE_SEEDS: u64 = 60;
 /// Seeds of leaders that stop.
 const STOPS_SEEDS: [u64; 4] = [1, 2, 3, 4];
-/// Seeds with rare damage: a compaction after the loss of records in a page (the first two), and a header of an earlier file.
+/// Seeds with rare corruption: a compaction after the loss of records in a page (the first two),
+/// and a header of an earlier file.
 const CORRUPTION_SEEDS: [u64; 3] = [155, 183, 3355];
 /// Seeds of leaders that crash or go silent.
 const FAILOVER_SEEDS: u64 = 4;

@@ -33,17 +33,17 @@ use crate::swarm::Swarm;
 
 /// One raft tick, as members are configured.
 const HEARTBEAT: Duration = Duration::from_millis(100);
-/// Deliveries that wait for a watcher before the hub is told that there is no room.
+/// Deliveries that wait for a watcher before the hub finds no room.
 const DELIVERIES_MAX: usize = 3;
 /// Calls of a disk until the one that fails: some more than a start makes.
 const CALLS_MAX: u64 = 300;
 
-/// Who waits for a write.
+/// The waiter of a write.
 #[derive(Debug)]
 pub(crate) enum Writer {
     /// A client, its operation, and its connection while it waits.
     Client(u64, u64, Weak<()>),
-    /// Somebody who asked for a lease, and when.
+    /// A lease holder, and when it requested the lease.
     LeaseHolder(u64, Micros),
     /// A renewal until this moment, which waits for its checkpoint to be cleared.
     Renewal(LeaseId, Micros),
@@ -63,12 +63,12 @@ impl Proposer for Writer {
     }
 }
 
-/// Who wants to read.
+/// The waiter of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reader {
     /// A client, its operation, and a key.
     Client(u64, u64, Bytes),
-    /// Somebody who keeps a lease alive, when it asked, and the term of the leader it asked.
+    /// A lease holder, when it sent the keep-alive, and the term of the leader that received it.
     LeaseHolder(u64, Micros, u64),
 }
 
@@ -99,7 +99,7 @@ pub(crate) struct Member {
     pub(crate) has_failing_disk: bool,
     pub(crate) has_bad_disk: bool,
     pub(crate) is_full: bool,
-    /// It has met damage while it ran.
+    /// It has detected corruption while running.
     pub(crate) needs_rebuild: bool,
     /// An earlier content of its database, for stale sectors.
     pub(crate) earlier_database: Vec<u8>,
@@ -122,13 +122,13 @@ pub(crate) struct Up {
     pub(crate) to_write: VecDeque<Write>,
     /// Appended, not synced.
     pub(crate) writing: Vec<Write>,
-    /// Number of the last synced write. Raft hears of it with the next input.
+    /// Number of the last synced write. Raft is notified with the next input.
     pub(crate) persisted: u64,
     /// What writes that are not synced yet will commit, with their numbers.
     pub(crate) commits: VecDeque<(u64, Committed)>,
     pub(crate) to_apply: VecDeque<ToApply>,
     pub(crate) is_applying: bool,
-    /// On its way to the database, with the revision it reaches.
+    /// The checkpoint being written, with the revision it reaches.
     pub(crate) checkpoint: Option<(Checkpoint, i64)>,
     /// Snapshots that raft has yet to send, by recipient and index.
     pub(crate) snapshots_out: BTreeMap<(u64, u64), Bytes>,
@@ -136,7 +136,7 @@ pub(crate) struct Up {
     pub(crate) received: Option<Box<Received>>,
     pub(crate) has_installed_snapshot: bool,
     pub(crate) hub: Hub,
-    /// What the hub was not told yet.
+    /// Changes not yet published to the hub.
     pub(crate) changes: VecDeque<Arc<[Change]>>,
     pub(crate) deliveries: Deliveries,
 }
@@ -174,7 +174,8 @@ impl Up {
 }
 
 impl Member {
-    /// A member that has yet to start for the first time; the founding members are 1 to `initial_members`.
+    /// A member that has yet to start for the first time; the initial members are 1 to
+    /// `initial_members`.
     pub(crate) fn new(id: u64, initial_members: u64, swarm: &Swarm) -> Self {
         let found =
             Bootstrap::new_cluster(MemberId(id), (1..=initial_members).map(member).collect());
@@ -182,7 +183,7 @@ impl Member {
             is_new_cluster: id <= initial_members,
             ..found
         };
-        // Nobody dials here.
+        // The simulation does not dial.
         let http = HttpOptions {
             tls: None,
             dial_timeout: Duration::ZERO,
@@ -300,7 +301,7 @@ impl Member {
         Ok(opened.restored)
     }
 
-    /// Stops at once: everything in memory is gone, and of what was not synced whatever `seed` decides.
+    /// Crashes: memory is lost, and `seed` decides which unsynced data survives.
     pub(crate) fn crash(&mut self, seed: u64) {
         // First, since it has files open.
         self.up = None;
@@ -325,7 +326,7 @@ impl Member {
         }
     }
 
-    /// Builds a database from a received snapshot, before raft is told of it.
+    /// Builds a database from a received snapshot, before raft steps its message.
     pub(crate) fn receive(&self, snapshot: &Snapshot, body: &Bytes) -> Result<Received, String> {
         let up = self.up.as_ref().ok_or("it is down")?;
         let file;
@@ -366,7 +367,7 @@ impl Up {
         (now - self.started) / MILLISECOND
     }
 
-    /// The state of now as a database file, and the checkpoint that it equals.
+    /// The current state as a database file, and the checkpoint that it equals.
     pub(crate) fn snapshot(
         &mut self,
         is_native: bool,

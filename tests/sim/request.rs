@@ -1,4 +1,4 @@
-//! Requests as clients and operators send them, and what the answers tell them.
+//! Requests as clients and operators send them, and the results in their responses.
 
 use bytes::Bytes;
 use etcd_base::pb::KeyValue;
@@ -96,7 +96,7 @@ pub(crate) fn value(pair: &KeyValue) -> Bytes {
     pair.fields().value
 }
 
-/// A change of members, as an operator asks for it.
+/// A membership change requested by an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MemberChange {
     AddLearner(u64),
@@ -105,7 +105,7 @@ pub(crate) enum MemberChange {
 }
 
 impl MemberChange {
-    /// As etcd's `ConfChange` has it.
+    /// Encodes it as etcd's `ConfChange`.
     pub(crate) fn encode(self, id: u64) -> Bytes {
         let (change_type, node_id, context) = match self {
             Self::Promote(id) => (
@@ -135,7 +135,7 @@ impl MemberChange {
     }
 }
 
-/// A founding member.
+/// An initial member.
 pub(crate) fn member(id: u64) -> Member {
     Member {
         id,
@@ -155,7 +155,7 @@ pub(crate) fn members(state: &Published) -> (Vec<u64>, Vec<u64>) {
     (ids(voters), ids(learners))
 }
 
-/// Equal for equal contents.
+/// A hash of the contents.
 pub(crate) fn hash(state: &Published) -> Option<KvHash> {
     let mut hashing = state.mvcc.hash_kv(0).ok()?;
     loop {

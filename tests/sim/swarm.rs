@@ -1,21 +1,21 @@
-//! What goes wrong by chance, drawn for every run. (`etcd_base::fault` has what goes wrong on purpose.)
+//! Random faults, drawn for every run. Deliberate bugs are in `etcd_base::fault`.
 
 use etcd_core::raft::{Config, FETCH_BYTES_MAX};
 
 use crate::net::Quality;
 use crate::random::{MILLISECOND, Micros, Random, SECOND};
 
-/// Something that happens to the cluster.
+/// A fault injected into the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FaultKind {
     Crash,
-    /// In the middle of its next write.
+    /// A member crashes in the middle of its next write.
     CrashWriting,
     CrashAll,
     Split,
     /// The leader is partitioned from the others, sometimes together with one of them.
     IsolateLeader,
-    /// Some members are told that the leader, or another running member, is dead.
+    /// Some members get a death notice for the leader or another running member.
     FalseDeathNotice,
     Clog,
     Freeze,
@@ -23,9 +23,9 @@ pub(crate) enum FaultKind {
     FailDisk,
     Transfer,
     ChangeMembers,
-    /// Nobody can open connections to a member, whose own connections still carry raft's messages.
+    /// No peer can dial a member, whose own connections still carry raft's messages.
     BlockPeerPort,
-    /// These three only hit bad disks.
+    /// Only hits bad disks, like the other disk faults.
     CorruptDatabase,
     CorruptLog,
     FillDisk,
@@ -40,17 +40,17 @@ pub(crate) enum Implementation {
     Upstream,
 }
 
-/// The character of one run, drawn from its seed.
+/// The parameters of one run, drawn from its seed.
 #[derive(Clone, Debug)]
 pub(crate) struct Swarm {
     pub(crate) voters: u64,
-    /// What the members run whose bits are set in `others`.
+    /// The implementation of the members whose bits are set in `others`.
     pub(crate) other: Implementation,
     pub(crate) others: u64,
-    /// The first so many members have disks that lose data.
+    /// Number of members, counted from the first, whose disks lose data.
     pub(crate) bad_disks: u64,
     pub(crate) clients: u64,
-    /// How long clients wait for an answer, at least and at most.
+    /// Minimum and maximum client timeout.
     pub(crate) timeout: (Micros, Micros),
     pub(crate) lease_holders: u64,
     pub(crate) lease_seconds: i64,
@@ -77,7 +77,7 @@ pub(crate) struct Swarm {
 }
 
 impl Swarm {
-    /// Three members with the server's limits; nothing goes wrong.
+    /// Three members with the server's limits; no faults.
     pub(crate) fn calm() -> Self {
         let limits = Config::new(1, 1);
         Self {

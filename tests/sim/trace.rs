@@ -1,4 +1,4 @@
-//! What happened: a running hash to compare runs by, and lines when somebody reads along.
+//! The trace: a running hash for comparing runs, and optional log lines.
 
 use std::fmt::Arguments;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -19,7 +19,7 @@ impl Trace {
         }
     }
 
-    /// One step: `what` tells the kind, `facts` whatever must be equal when the run is repeated.
+    /// Records a step: `what` is its kind, and `facts` must be equal when the run is repeated.
     pub(crate) fn note(&mut self, now: Micros, what: &str, facts: &[u64], text: Arguments<'_>) {
         (now, what, facts).hash(&mut self.hasher);
         if self.is_verbose {

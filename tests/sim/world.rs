@@ -1,4 +1,4 @@
-//! The world: one queue of events in virtual time, the members, the network, those who use the cluster.
+//! The world: one queue of events in virtual time, the members, the network and the clients.
 
 mod clients;
 mod corruption;
@@ -28,7 +28,7 @@ use crate::request::{MemberChange, hash, members};
 use crate::swarm::{FaultKind, Implementation, Swarm};
 use crate::trace::Trace;
 
-/// How long things go wrong.
+/// Duration of the fault phase.
 const FAULT_TIME: Micros = 25 * SECOND;
 /// How long a healed cluster may take to agree and serve.
 const HEALING_TIME: Micros = 40 * SECOND;
@@ -52,9 +52,9 @@ enum Event {
     },
     Start(u64),
     Crash(u64, u64),
-    /// To a member with its incarnation, about another one.
+    /// A death notice about a peer, sent to one incarnation of a member.
     DeathNotice(u64, u64, u64),
-    /// Was removed by the entry of this index.
+    /// A member stops after its removal by the entry at this index.
     Leave(u64, u64),
     ClientCalls(u64),
     /// A client's operation reaches a member.
@@ -79,11 +79,11 @@ enum Event {
 #[derive(Clone)]
 struct SnapshotBody {
     bytes: Bytes,
-    /// The sender's incarnation: only that one is told whether it arrived.
+    /// The sender's incarnation: only that one learns whether it arrived.
     incarnation: u64,
 }
 
-/// An event in its place: by time, then by the order it was made in.
+/// A scheduled event, ordered by time and then by creation.
 struct Due(Micros, u64, Event);
 
 impl PartialEq for Due {
@@ -115,14 +115,14 @@ pub(crate) struct Summary {
     pub(crate) snapshots: u64,
     pub(crate) member_changes: u64,
     pub(crate) watched_events: u64,
-    /// Watchers that were told that what they need is compacted.
+    /// Watchers that were cancelled by a compaction.
     pub(crate) compacted_watchers: u64,
     pub(crate) expired_leases: u64,
     pub(crate) repaired_values: u64,
     pub(crate) retired_segments: u64,
     pub(crate) rebuilds: u64,
     pub(crate) replacements: u64,
-    /// Equal for equal runs.
+    /// The hash of the trace, equal for equal runs.
     pub(crate) trace: u64,
 }
 
@@ -159,7 +159,7 @@ pub(crate) struct World {
     clients: BTreeMap<u64, Client>,
     lease_holders: BTreeMap<u64, LeaseHolder>,
     watchers: BTreeMap<u64, Watcher>,
-    /// By the entry that asks for it.
+    /// Membership changes, by the payload of their entries.
     member_changes: BTreeMap<Bytes, MemberChange>,
     /// The new ID of each member that is being replaced.
     replacements: BTreeMap<u64, u64>,
@@ -169,7 +169,7 @@ pub(crate) struct World {
     given_up: u64,
     /// Errors that members have sent for writes.
     failed_writes: u64,
-    /// By member and term: when it last heard from that term's leader.
+    /// By member and term: when it last received a message from that term's leader.
     heard: BTreeMap<(u64, u64), Micros>,
     /// By request: the leader that has proposed a lease's revocation.
     revokers: BTreeMap<u64, u64>,
@@ -199,7 +199,7 @@ impl World {
             swarm.voters = 5;
         }
         if let Some(Fault::ProposeAgain | Fault::FailEarly | Fault::ShortLeaseExtension) = fault {
-            // These need a leader of etcd that is replaced while it runs.
+            // These need an upstream leader that is replaced while it runs.
             (swarm.other, swarm.others) = (Implementation::Upstream, 1 << random.between(1, 4));
             (swarm.voters, swarm.lease_holders, swarm.pre_vote) = (3, 3, true);
             swarm.faults = vec![FaultKind::IsolateLeader, FaultKind::Freeze];
@@ -280,7 +280,7 @@ impl World {
         }
     }
 
-    /// Starts the founding members and those who use the cluster.
+    /// Starts the initial members and the clients.
     fn begin(&mut self) {
         for id in self.members.keys().copied().collect::<Vec<_>>() {
             self.start(id);
@@ -313,7 +313,7 @@ impl World {
         Ok(self.summary)
     }
 
-    /// Handles events until a time or until something is reached; tells which.
+    /// Handles events until a deadline or until a condition holds; returns which.
     fn run_until(&mut self, end: Micros, is_reached: fn(&Self) -> bool) -> Result<bool, String> {
         while let Some(Reverse(due)) = self.queue.pop() {
             if due.0 > end {
@@ -417,7 +417,7 @@ impl World {
         self.trace.note(self.now, what, facts, text);
     }
 
-    /// Everything works from here on.
+    /// Ends all faults.
     fn heal(&mut self) {
         self.note("heal", &[], format_args!("{}", self.describe()));
         self.is_healed = true;
@@ -440,8 +440,9 @@ impl World {
         }
     }
 
-    /// There is one leader, every member has applied all it has and holds the same state, every client was served,
-    /// every watcher has heard everything, and leases that nobody keeps alive are gone.
+    /// There is one leader, every member has applied all it has and holds the same state, every
+    /// client was served, every watcher has received everything, and leases without keep-alives are
+    /// gone.
     fn has_recovered(&self) -> bool {
         let is_served = |client: &Client| {
             client.reads_since_heal >= OPERATIONS_AFTER_HEAL

@@ -18,7 +18,8 @@ pub enum Fault {
     TwoAreQuorum,
     /// A proposal that is not bound to a term is proposed again after a leader change.
     ProposeAgain,
-    /// Such a proposal fails at the leader change, although it may still be applied.
+    /// A proposal that is not bound to a term fails at a leader change, although it may still be
+    /// applied.
     FailEarly,
     /// A write is proposed again although its client has given up.
     RepeatAbandoned,
@@ -36,19 +37,19 @@ pub enum Fault {
     StaleCheckpoint,
     /// Checkpoints keep the configuration that the member started with.
     StaleMembers,
-    /// A leader is never told whether a snapshot arrived.
+    /// A leader never learns whether a snapshot arrived.
     LoseSnapshotReport,
     /// A new leader expires leases by the deadlines it noted as a follower.
     LocalLeaseClock,
     /// A watcher that has caught up misses the next revision.
     SkipRevision,
-    /// A watcher that needs compacted history is moved past it without being told.
+    /// A watcher that needs compacted history is moved past it without notification.
     DropCompacted,
-    /// A snapshot has zeros in place of a damaged value.
+    /// A snapshot has zeros in place of a corrupt value.
     ZerosForCorruption,
     /// A hole in the log counts as a torn write although a sync marker follows it.
     IgnoreSyncMarker,
-    /// A member truncates a damaged log and keeps its ID.
+    /// A member truncates a corrupt log and keeps its ID.
     KeepIdAfterLogCorruption,
     /// A database rebuild discards the log.
     RebuildDropsLog,
@@ -58,14 +59,15 @@ pub enum Fault {
     RetainAcrossTimelines,
     /// A restore takes a log file that cannot be fetched for the end of the log.
     UnavailableEndsLog,
-    /// The memory budget takes nothing back from a stalled client.
+    /// The memory budget reclaims nothing from a stalled client.
     KeepStalledMemory,
     /// A user's share of the memory budget applies to each purpose separately.
     SharePerPurpose,
 }
 
 impl Fault {
-    /// Those of a member; the others are for the simulation of the archive and the model of the memory budget.
+    /// The faults of a member; the others are for the archive simulation and the memory budget
+    /// model.
     pub const ALL: [Self; 23] = [
         Self::SkipFsync,
         Self::ForgetVote,

@@ -1,8 +1,8 @@
 //! Distributed locks and leader elections, built from keys and leases as in etcd's clients.
 //!
-//! A contender creates the key `<name>/<lease in hex>`, attached to its lease. The keys below the name form a queue:
-//! the oldest one holds the lock or leads the election. Every other contender watches the key created just before its
-//! own, so each hand-over wakes one process.
+//! A contender creates the key `<name>/<lease in hex>`, attached to its lease. The keys below the
+//! name form a queue: the oldest one holds the lock or leads the election. Every other contender
+//! watches the key created just before its own, so each release wakes one process.
 //!
 //! There are no requests besides reads, transactions and watches, so all clients that do the same exclude each other.
 //! [`Store`] makes these requests: over the network for `etcdctl`, within the member for its Lock and Election services.
@@ -24,7 +24,7 @@ use crate::pb::etcdserverpb::{
 use crate::pb::v3electionpb::LeaderResponse;
 use crate::pb::{Event, EventType, KeyValueFields};
 
-/// Where the keys are.
+/// The key-value store that holds the queues.
 pub trait Store: Sync {
     type Error: From<LockError> + Send;
     type Watch: Stream<Item = Result<WatchResponse, Self::Error>> + Send + Unpin;
@@ -64,12 +64,12 @@ impl From<LockError> for tonic::Status {
     }
 }
 
-/// A place in the queue of a lock or an election.
+/// A position in the queue of a lock or an election.
 #[derive(Clone, Debug)]
 pub struct QueuePosition {
     /// The common prefix of all keys in the queue.
     prefix: Bytes,
-    /// The key that stands for this place.
+    /// The key that holds this position.
     pub key: Bytes,
     pub lease: i64,
     /// The revision at which the key was created; 0: not yet.
@@ -81,7 +81,7 @@ pub struct Joined {
     pub header: ResponseHeader,
     /// Whether the key did not exist before.
     pub is_new: bool,
-    /// Whether nobody else was in the queue before.
+    /// Whether the queue was empty.
     is_first: bool,
 }
 
@@ -110,7 +110,8 @@ impl QueuePosition {
             ..RangeRequest::default()
         };
         let put = self.put(value.clone().unwrap_or_default());
-        // In the same request, so that whoever may not read the queue does not get a place either.
+        // In the same request, so that a caller without read permission cannot join the queue
+        // either.
         let first = op(Request::RequestRange(first(&self.prefix)));
         let request = TxnRequest {
             compare: vec![self.was_created_at(0)],
@@ -135,7 +136,7 @@ impl QueuePosition {
         Ok(joined)
     }
 
-    /// Waits until this is the first place. Fails as soon as the key is gone.
+    /// Waits until this is first in the queue. Fails as soon as the key is gone.
     pub async fn turn<S: Store>(
         &self,
         store: &S,
@@ -173,7 +174,7 @@ impl QueuePosition {
         }
     }
 
-    /// Replaces the value, if the place is still taken.
+    /// Replaces the value, if the position is still held.
     pub async fn proclaim<S: Store>(
         &self,
         store: &S,
@@ -188,13 +189,13 @@ impl QueuePosition {
         }
     }
 
-    /// Gives up the place, if it is still taken.
+    /// Leaves the queue, if the position is still held.
     pub async fn leave<S: Store>(&self, store: &S) -> Result<ResponseHeader, S::Error> {
         let response = store.txn(self.leaving()).await?;
         Ok(response.header.unwrap_or_default())
     }
 
-    /// The request that gives up the place.
+    /// The request that leaves the queue.
     pub fn leaving(&self) -> TxnRequest {
         self.if_taken(Request::RequestDeleteRange(DeleteRangeRequest {
             key: self.key.clone(),
@@ -324,7 +325,7 @@ fn prefix_end(prefix: &[u8]) -> Bytes {
     [name, b"0"].concat().into()
 }
 
-/// Reads the first place of a queue.
+/// Reads the first key of a queue.
 fn first(prefix: &Bytes) -> RangeRequest {
     RangeRequest {
         key: prefix.clone(),

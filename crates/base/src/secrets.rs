@@ -10,7 +10,7 @@ pub const CONCEALED: &str = "***";
 
 /// Begins keys and certificates in PEM.
 const PEM: &str = "-----BEGIN";
-/// The same in base64, as in a Kubernetes secret.
+/// The start of a base64-encoded PEM file, as in a Kubernetes secret.
 const PEM_IN_BASE64: &str = "LS0tLS1CRUdJTi";
 
 /// The text without private keys, and without the passwords in URLs.
@@ -72,7 +72,7 @@ fn password(text: &str) -> Option<(usize, usize)> {
     (&rest[..length] != CONCEALED).then_some((start, start + length))
 }
 
-/// The name of a file as it may be shown. Instead of the name of a key's file, some set the secret itself.
+/// A file name that is safe to show: users may pass a key itself instead of its file name.
 pub fn file_name(name: &str) -> &str {
     if name.is_empty() || name.starts_with('/') || name.contains('.') {
         name

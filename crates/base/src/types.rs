@@ -23,10 +23,11 @@ pub struct LeaseId(pub i64);
 pub struct RestoreId(pub u64);
 
 impl RestoreId {
-    /// Of a member that joined when only etcd responded, which knows no restore IDs. It goes with any other, as etcd's members do.
+    /// The ID of a member that joined when only upstream etcd, which has no restore IDs, responded.
+    /// It is compatible with any other.
     pub const ANY: Self = Self(u64::MAX);
 
-    /// Whether it stands for a certain snapshot.
+    /// Whether it identifies a specific snapshot.
     pub fn is_of_snapshot(self) -> bool {
         self != Self::default() && self != Self::ANY
     }
@@ -35,9 +36,9 @@ impl RestoreId {
 /// The point in an archive from which a member was restored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
-    /// Of the archived cluster.
+    /// The ID of the archived cluster.
     pub cluster_id: ClusterId,
-    /// Of the archived cluster.
+    /// The restore ID of the archived cluster.
     pub restore_id: RestoreId,
     pub timeline: u64,
     /// Index of the last restored entry.

@@ -1,4 +1,4 @@
-//! What was committed at an index stays committed there, the same everywhere.
+//! A committed entry never changes, and is the same on all members.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! A lease lives for as long as its holder was promised: its time to live, counted from when the holder sent the last
-//! grant or keep-alive that was answered.
+//! A lease lives for as long as its holder was promised: its time to live, counted from when the
+//! holder sent the last grant or keep-alive that got a response.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ pub(crate) struct Leases {
 #[derive(Default)]
 struct Lease {
     until: Micros,
-    /// The same by renewals that no quorum confirmed.
+    /// The end of the lifetime promised by renewals that no quorum confirmed.
     unconfirmed_until: Micros,
     /// When it was revoked, and whether that leader has to honour unconfirmed renewals.
     revoked: Option<(Micros, bool)>,

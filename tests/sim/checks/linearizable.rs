@@ -1,14 +1,14 @@
 //! Clients see one history, in real time order.
 //!
-//! No search is needed, because every answer carries its witness, the revision:
+//! No search is needed, because every response carries its linearization point, the revision:
 //!
-//! 1. The applied writes in log order are the history, the same on every member; each answer must be what the
-//!    history says at its revision, and no request is in the history twice.
+//! 1. The applied writes in log order are the history, the same on every member; each response must be what the history
+//!    says at its revision, and no request is in the history twice.
 //! 2. What returned before an operation was called has no larger revision than it; for a write that
 //!    changed something, a smaller one. What an operation saw was called before it returned.
-//! 3. A write whose client gave up may be in the history or not; its value is unique, so the reads tell.
+//! 3. A write whose client gave up may be in the history or not; its value is unique, so the reads show which.
 //!
-//! Watchers hear the same history: every revision once, complete and in order.
+//! Watchers receive the same history: every revision once, complete and in order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ impl Done {
 
 #[derive(Default)]
 pub(crate) struct Linearizable {
-    /// By index.
+    /// The effects of entries, by index.
     history: BTreeMap<u64, Done>,
     by_request: BTreeMap<u64, u64>,
     by_revision: BTreeMap<i64, u64>,
@@ -88,7 +88,8 @@ impl Linearizable {
         }
     }
 
-    /// Whether a watcher that has heard everything before revision `next` must hear these events now.
+    /// Whether a watcher that has received everything before revision `next` must receive these
+    /// events now.
     pub(crate) fn is_next(&self, next: &mut i64, heard: &[Event]) -> Verdict {
         let mut heard = heard.iter().map(pair);
         while heard.len() > 0 {
@@ -109,19 +110,19 @@ impl Linearizable {
         Ok(())
     }
 
-    /// An operation has ended, answered or given up.
+    /// An operation has ended, with a response or a timeout.
     pub(crate) fn ends(&mut self, operation: Operation) {
         self.operations.push(operation);
     }
 
-    /// Operations that were answered, and those that were not.
+    /// The numbers of operations with and without a response.
     pub(crate) fn count(&self) -> (usize, usize) {
         let has_response = |operation: &&Operation| operation.returned.is_some();
         let responded = self.operations.iter().filter(has_response).count();
         (responded, self.operations.len() - responded)
     }
 
-    /// After the run: judges every operation.
+    /// Checks every operation after the run.
     pub(crate) fn check(&self) -> Verdict {
         self.check_responses()?;
         self.check_real_time()

@@ -13,7 +13,7 @@ pub(crate) struct LogMatching {
 }
 
 impl LogMatching {
-    /// A leader tells others of its entries, durable with itself or not.
+    /// A leader sends entries, whether or not they are durable on its own disk.
     pub(crate) fn sends(&mut self, message: &Message) -> Verdict {
         if message.get_msg_type() != MessageType::MsgAppend {
             return Ok(());

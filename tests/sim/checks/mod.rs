@@ -1,5 +1,5 @@
-//! What must always hold, one file each. A check is told facts as they happen and answers with a
-//! violation in words; [`Checks`] keeps the first.
+//! The invariants, one file each. A check is notified of events as they happen and returns a
+//! description of any violation; [`Checks`] keeps the first.
 
 mod committed;
 mod durable;
@@ -46,7 +46,7 @@ impl Checks {
     }
 }
 
-/// Equal for equal contents.
+/// A hash of the contents.
 fn fingerprint(entry: &Entry) -> u64 {
     let mut hasher = DefaultHasher::new();
     (entry.entry_type, &entry.data).hash(&mut hasher);

@@ -1,4 +1,4 @@
-//! Clients that read and write, and who compacts.
+//! Clients that read, write and compact.
 
 use std::rc::Rc;
 
@@ -11,7 +11,7 @@ use crate::random::{MILLISECOND, SECOND};
 use crate::request::{compact, delete, put, read};
 use crate::swarm::Implementation;
 
-/// Few keys, so that operations meet.
+/// Few keys, so that operations conflict.
 const KEYS: u64 = 4;
 
 impl World {
@@ -96,7 +96,7 @@ impl World {
         );
     }
 
-    /// As `NodeHandle::read_index`: the only voter needs to ask nobody.
+    /// As `NodeHandle::read_index`: a sole voter needs no confirmation.
     pub(super) fn ask_to_read(&mut self, at: u64, reader: Reader) {
         match self.core(at) {
             Some(core) if core.is_sole_leader() => self.let_read(at, reader, true),
@@ -104,7 +104,7 @@ impl World {
         }
     }
 
-    /// A reader may read now, or never.
+    /// Releases or rejects a reader.
     pub(super) fn let_read(&mut self, id: u64, reader: Reader, may_read: bool) {
         let status = self.status(id);
         let Some(up) = self.up(id) else { return };
@@ -116,7 +116,7 @@ impl World {
                 }
             }
             Reader::Client(client, operation, _) => self.client_gives_up(client, operation),
-            // One that has lost the lead asks its successor, as `NodeHandle::keep_alive` does.
+            // A deposed leader asks its successor, as `NodeHandle::keep_alive` does.
             Reader::LeaseHolder(holder, called, term)
                 if may_read && status.role == Role::Leader && status.term == term =>
             {
@@ -126,7 +126,7 @@ impl World {
         }
     }
 
-    /// A write is not answered by its entry. If it never takes effect, its client sends it again.
+    /// A write is rejected without an entry. If it never takes effect, its client sends it again.
     pub(super) fn reject(&mut self, at: u64, writer: Writer, reason: RequestRejected) {
         let Writer::Client(client, id, connection) = writer else {
             return;
@@ -172,7 +172,7 @@ impl World {
         }
     }
 
-    /// An answer reaches its client, if that still waits.
+    /// A response reaches its client, if that is still waiting.
     pub(super) fn client_hears(&mut self, id: u64, operation_id: u64, response: ClientResponse) {
         self.note(
             "answer",
@@ -235,7 +235,7 @@ impl World {
         }
     }
 
-    /// Somebody compacts most of the history.
+    /// Compacts most of the history.
     pub(super) fn compact(&mut self) {
         if self.is_healed {
             return;

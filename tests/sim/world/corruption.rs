@@ -1,7 +1,7 @@
 //! Disks that lose data or fill up, and the repairs that follow.
 //!
-//! The log is only damaged before its last sync marker, and its last segment is never deleted alone: neither can be told from a
-//! crash (ADR 43).
+//! The log is only corrupted before its last sync marker, and its last segment is never deleted
+//! alone: neither can be distinguished from a crash (ADR 43).
 
 use std::collections::BTreeMap;
 use std::io::Cursor;

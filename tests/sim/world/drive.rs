@@ -1,4 +1,4 @@
-//! What happens around the parts of one member: what the server's threads do, event by event.
+//! The I/O around one member: the work of the server's threads, event by event.
 
 use std::error::Error;
 use std::fmt::Display;
@@ -93,7 +93,7 @@ impl World {
             .map_or(Role::Follower, |core| core.soft_state().role)
     }
 
-    /// Feeds one input to a member that is up, and does what comes of it.
+    /// Feeds one input to a member that is up, and performs the resulting actions.
     pub(super) fn with(&mut self, id: u64, input: impl FnOnce(&mut Up)) {
         if let Some(up) = self.up(id) {
             up.poll_progress();
@@ -204,7 +204,7 @@ impl World {
         self.pump(to);
     }
 
-    /// Hands a message to its recipient's raft; `None` if that is down.
+    /// Passes a message to its recipient's raft; `None` if that is down.
     fn step(
         &mut self,
         message: Message,
@@ -250,7 +250,7 @@ impl World {
         self.start_work(id);
     }
 
-    /// Tells the checks.
+    /// Notifies the checks.
     fn observe(&mut self, id: u64, actions: &Actions<Writer, Reader>) {
         let up = self.members.get(&id).and_then(|member| member.up.as_ref());
         let Some(core) = up.map(|up| &up.driver.core) else {
@@ -419,7 +419,7 @@ impl World {
         self.pump(id);
     }
 
-    // The log thread, and who reads old entries.
+    // The log thread, and reads of old entries.
 
     /// Starts a group of writes and a batch of entries, if there is something to do and none is under way.
     fn start_work(&mut self, id: u64) {

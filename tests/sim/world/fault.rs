@@ -1,4 +1,4 @@
-//! What goes wrong by chance, and changes of members.
+//! Random faults and membership changes.
 
 use etcd_base::types::MemberId;
 use etcd_core::raft::{Proposal, Role};
@@ -205,7 +205,7 @@ impl World {
                 MemberChange::AddLearner(self.next_member - 1)
             }
             _ => {
-                // etcd refuses to remove the last voter before it is proposed.
+                // etcd rejects the removal of the last voter before it is proposed.
                 let may_go = if voters.len() > 1 { voters } else { Vec::new() };
                 let everybody: Vec<u64> = may_go.into_iter().chain(learners).collect();
                 let Some(one) = self.random.pick(&everybody) else {

@@ -11,8 +11,8 @@ use super::World;
 use crate::random::{MILLISECOND, Micros};
 use crate::swarm::Implementation;
 
-/// How long a leader of etcd renews leases after it has lost its quorum: two election timeouts, less what the skew of
-/// the simulated clocks takes from the others' timeouts.
+/// How long an upstream leader renews leases after it has lost its quorum: two election timeouts,
+/// less what the skew of the simulated clocks takes from the others' timeouts.
 const UNCONFIRMED_TIME: Micros = 1_700 * MILLISECOND;
 
 impl World {
@@ -64,8 +64,8 @@ impl World {
         }
     }
 
-    /// Whether a leader of etcd would still renew leases. Pauses and late responses can make it go on for longer, which
-    /// no successor can allow for.
+    /// Whether an upstream leader would still renew leases. Pauses and late responses can make it
+    /// go on for longer, which no successor can allow for.
     pub(super) fn renews_unconfirmed(&self, id: u64) -> bool {
         let Some(core) = self.core(id) else {
             return false;
@@ -78,8 +78,9 @@ impl World {
         core.has_applied_own_term() && voters.iter().filter(is_recent).count() > voters.len() / 2
     }
 
-    /// Whether this leader must honour such renewals. etcd itself fails to after a restart or a transfer, and so does
-    /// any leader for which the earlier release has voted, unless it is of this release.
+    /// Whether this leader must honour unconfirmed renewals. etcd itself fails to after a restart
+    /// or a transfer, and so does any leader for which the earlier release has voted, unless it is
+    /// of this release.
     pub(super) fn honours_unconfirmed(&self, id: u64) -> bool {
         match self.swarm.implementation(id) {
             Implementation::Current => true,

@@ -17,7 +17,7 @@ const ELECTION_MILLISECONDS: u64 = 1_000;
 const REVOKE_RETRY: u64 = 7_000;
 
 impl World {
-    /// Somebody takes a lease, or keeps one alive.
+    /// A lease holder requests a lease or sends a keep-alive.
     pub(super) fn lease_holder_calls(&mut self, id: u64) {
         if self.is_healed {
             return;
@@ -55,7 +55,7 @@ impl World {
         }
     }
 
-    /// Somebody is told that the lease is granted, and attaches a key to it.
+    /// A lease holder receives its grant, and attaches a key to the lease.
     pub(super) fn has_lease(&mut self, id: u64, called: Micros) {
         let Some(holder) = self.lease_holders.get_mut(&id) else {
             return;

@@ -1,4 +1,4 @@
-//! Scenarios in which nothing goes wrong by chance, and what must come of them.
+//! Scenarios without random faults, and their expected results.
 
 use bytes::Bytes;
 use etcd_core::raft::{Config, FETCH_BYTES_MAX};
@@ -15,11 +15,11 @@ const WRITTEN_BYTES: usize = 64 << 20;
 const CATCHING_UP_TIME: u64 = 60 * SECOND;
 /// Leaders that stop in a run.
 const HAND_OVERS: u64 = 6;
-/// How long a member goes on after it has handed over.
+/// How long a member drains after its leadership transfer.
 const DRAIN: u64 = 200 * MILLISECOND;
 /// How long a member that crashed may take until it is up and knows the leader.
 const RESTART_MAX: u64 = 4 * SECOND;
-/// How long clients wait for an answer.
+/// The client timeout.
 const TIMEOUT: u64 = 7 * SECOND;
 /// How long a request may take while the leader stops.
 const WAIT_MAX: u64 = 100 * MILLISECOND;
@@ -40,8 +40,8 @@ impl World {
         Ok((world, leader))
     }
 
-    /// A follower is cut off while a lot is written. It is served from the log files, without a snapshot, and the
-    /// leader's log stays within its limit in memory.
+    /// A follower is partitioned while a lot is written. It is served from the log files, without a
+    /// snapshot, and the leader's log stays within its limit in memory.
     pub(crate) fn follower_was_away() -> Result<(), String> {
         let (mut world, leader) = Self::calm(Swarm::calm(), 1, false)?;
         let away = leader % 3 + 1;
@@ -85,8 +85,8 @@ impl World {
         Ok(())
     }
 
-    /// One leader after the other hands over under load and stops, as a server does that is told to. No request fails or
-    /// waits for long, wherever it was made.
+    /// One leader after the other transfers leadership under load and shuts down gracefully. No
+    /// request fails or waits for long, wherever it was made.
     pub(crate) fn leaders_stop(seed: u64, is_verbose: bool) -> Result<(), String> {
         let swarm = Swarm {
             clients: 30,
@@ -162,7 +162,7 @@ impl World {
         }
     }
 
-    /// With the same value damaged on every member, reads and snapshots fail.
+    /// With the same value corrupt on every member, reads and snapshots fail.
     pub(crate) fn every_copy_corrupt() -> Result<(), String> {
         let swarm = Swarm {
             bad_disks: 3,

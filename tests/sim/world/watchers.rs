@@ -1,4 +1,4 @@
-//! Watchers, and the thread that tells them.
+//! Watchers, and the thread that notifies them.
 
 use bytes::Bytes;
 use etcd_base::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
@@ -9,7 +9,7 @@ use super::{Event, World};
 use crate::random::{MILLISECOND, SECOND};
 
 impl World {
-    /// A watcher takes what was delivered. Now and then it pauses, or goes on at another member.
+    /// A watcher takes what was delivered. Now and then it pauses, or resumes at another member.
     pub(super) fn watcher_looks(&mut self, id: u64) {
         let pause_max = if self.random.one_in(20) && !self.is_healed {
             8 * SECOND
@@ -126,12 +126,12 @@ impl World {
         }
     }
 
-    /// The hub hears of changes, though not always of all, and brings watchers forward.
+    /// Publishes changes to the hub, though not always all, and lets watchers catch up.
     pub(super) fn tell_hub(&mut self, id: u64) {
         let loses_one = self.random.one_in(10);
         let Some(up) = self.up(id) else { return };
         let state = up.machine.publish().mvcc;
-        // What had no room in the hub's inbox: it reads that from the history.
+        // Changes that did not fit into the hub's inbox: it reads them from history.
         if loses_one {
             up.changes.pop_back();
         }

@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-/// As many links as the kernel follows.
+/// The kernel's limit on symbolic links in a path.
 const LINKS_MAX: usize = 40;
 
-/// The file that a path leads to, which need not exist. Renaming a new file to a link would replace the link, and leave
-/// the data where nobody put it.
+/// Resolves symbolic links; the target need not exist. Renaming a new file onto a link would
+/// replace the link instead of its target.
 pub fn follow_links(path: &Path) -> PathBuf {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {

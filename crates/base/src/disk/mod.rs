@@ -40,11 +40,11 @@ pub const SECTOR_BYTES: u64 = 512;
 /// Size of file system blocks and of pages in the page cache.
 pub const BLOCK_BYTES: usize = 4096;
 
-/// How many parts can be written in one call.
+/// Maximum number of buffers in a vectored write.
 pub const PARTS_MAX: usize = 1024;
 
-/// What to do about a member whose files are damaged or incomplete. A snapshot restored on one of several members would
-/// found a second cluster beside that of the others.
+/// Advice for a member whose files are corrupt or incomplete. A snapshot restored on one of several
+/// members would bootstrap a second cluster beside that of the others.
 pub const REBUILD: &str = "run etcd cluster repair on this host, replace this member with etcdctl member replace, or restore a \
                            snapshot if it is the only member";
 
@@ -139,7 +139,7 @@ pub trait DiskFile: Debug + Send + Sync {
     }
     /// Writes all of `bytes` at `offset`, growing the file if needed.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
-    /// The same for bytes from several places, at most [`PARTS_MAX`].
+    /// A vectored [`DiskFile::write_at`] of at most [`PARTS_MAX`] buffers.
     fn write_parts_at(&self, parts: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
         let parts: Vec<&[u8]> = parts.iter().map(|part| &**part).collect();
         self.write_at(&parts.concat(), offset)
@@ -153,8 +153,8 @@ pub trait DiskFile: Debug + Send + Sync {
     /// Writes zeros to reserved space, so that the next write there does not need to update file system metadata to be
     /// durable. Returns `false`, having done nothing, if that has no benefit.
     fn prepare(&self, offset: u64, bytes: usize) -> io::Result<bool>;
-    /// Has the disk begin to write what was written so far, and waits for what it was given by the call before. Makes nothing
-    /// durable, but leaves less for a later [`DiskFile::sync_data`].
+    /// Starts writeback, and waits for that of the previous call. Makes nothing durable, but leaves
+    /// less for a later [`DiskFile::sync_data`].
     fn begin_sync(&self) -> io::Result<()>;
     /// Writes whole blocks within the file and makes them durable, bypassing the page cache. They must be aligned in memory,
     /// too, and everything written before must be durable. Returns `false` if the file system cannot do this; the blocks then have their old content, the new one, or some

@@ -19,7 +19,7 @@ pub struct Overlay {
 
 #[derive(Debug)]
 struct Changes {
-    /// By offset.
+    /// Modified blocks by offset.
     blocks: BTreeMap<u64, Vec<u8>>,
     size: u64,
     /// How much of the base file has not been truncated.

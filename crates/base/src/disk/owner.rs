@@ -17,7 +17,7 @@ use nix::unistd::{fchownat, geteuid};
 
 /// Opens a file, or creates it for the owner of its directory.
 pub fn open_or_create(path: &Path, options: &OpenOptions) -> io::Result<File> {
-    // Fails for a link, too: what it leads to must not be given away.
+    // Also fails for a symbolic link, whose target must not change owner.
     match options.clone().create_new(true).open(path) {
         Ok(file) => {
             give_to_owner_of(parent_of(path), &file);
@@ -30,18 +30,18 @@ pub fn open_or_create(path: &Path, options: &OpenOptions) -> io::Result<File> {
     }
 }
 
-/// Gives a new directory to the owner of the one it is in.
+/// Sets the owner of a new directory to that of its parent.
 pub fn inherit_directory_owner(path: &Path) {
     if let Ok(directory) = open_itself(path, libc::O_DIRECTORY) {
         give_to_owner_of(parent_of(path), &directory);
     }
 }
 
-/// Gives a new symbolic link to the owner of its directory.
+/// Sets the owner of a new symbolic link to that of its directory.
 pub(super) fn inherit_link_owner(path: &Path) {
     let link = open_itself(path, libc::O_PATH);
     if let (true, Ok(link), Ok(like)) = (geteuid().is_root(), link, parent_of(path).metadata())
-        // Somebody else may have put a hard link to another file there.
+        // Another user may have put a hard link to a different file there.
         && link.metadata().is_ok_and(|found| found.is_symlink())
     {
         let (user, group) = (Some(like.uid().into()), Some(like.gid().into()));
@@ -49,7 +49,7 @@ pub(super) fn inherit_link_owner(path: &Path) {
     }
 }
 
-/// Gives a file that takes the place of another one its owner, group and mode.
+/// Copies owner, group and mode to a file from the one that it replaces.
 pub fn copy_owner_and_mode(new: &Path, replaced: &Path) {
     let Ok(found) = replaced.symlink_metadata() else {
         return;
@@ -111,7 +111,7 @@ mod tests {
         assert_eq!(owner_and_mode(&old).2, 0o640);
     }
 
-    /// Only root can give files away, so this shows nothing to others.
+    /// Only root can change owners, so this test is vacuous for other users.
     #[test]
     fn what_root_writes_belongs_to_the_owner_of_the_directory() {
         if !geteuid().is_root() {

@@ -24,8 +24,8 @@ const DIRECTORY_MODE: u32 = 0o700;
 /// Number of completed reads, writes and syncs.
 static OPERATIONS: AtomicU64 = AtomicU64::new(0);
 
-/// Number of completed reads, writes and syncs in this process. While it grows, the process is making progress: this
-/// tells a slow start from one that hangs.
+/// Number of completed reads, writes and syncs in this process. While it grows, the process is
+/// making progress: this distinguishes a slow start from one that hangs.
 pub fn operations() -> u64 {
     OPERATIONS.load(Ordering::Relaxed)
 }
@@ -105,11 +105,11 @@ impl Disk for RealDisk {
 #[derive(Debug)]
 pub(super) struct RealFile {
     file: File,
-    /// The same file, opened by the first [`DiskFile::write_durably`]; `None` if that is impossible.
+    /// A direct I/O handle, opened by the first [`DiskFile::write_durably`]; `None` if unsupported.
     direct: OnceLock<Option<File>>,
     /// Whether the first write to reserved space costs a journal commit.
     prepares: bool,
-    /// Whether [`DiskFile::sync_data`] does what it says.
+    /// Whether [`DiskFile::sync_data`] really syncs.
     syncs: bool,
 }
 
@@ -179,7 +179,7 @@ impl DiskFile for RealFile {
             Err(Errno::EINTR) => 0,
             written => written?,
         };
-        // Usually that was all.
+        // Usually a single call writes everything.
         let mut at = offset;
         for part in parts {
             let done = written.min(part.len());
@@ -239,7 +239,7 @@ impl DiskFile for RealFile {
         // SAFETY: the call takes numbers only, and the file is open.
         match unsafe { libc::sync_file_range(self.file.as_raw_fd(), 0, 0, flags) } {
             0 => Ok(()),
-            // Not every file system can do this, and this also reports what went wrong.
+            // Not every file system supports this, and the fallback also reports the error.
             _ => self.sync_data(),
         }
     }
@@ -253,7 +253,7 @@ impl DiskFile for RealFile {
         };
         use io::ErrorKind::{Interrupted, InvalidInput, Unsupported};
         match direct.write_at(blocks, offset) {
-            // What the file system or the disk below it asks for is not known before.
+            // The alignment that the file system or device requires is not known in advance.
             Err(error) if matches!(error.kind(), Interrupted | InvalidInput | Unsupported) => {
                 Ok(false)
             }

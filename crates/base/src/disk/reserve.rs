@@ -27,7 +27,7 @@ pub struct ReserveDisk(Arc<Reserves>);
 #[derive(Debug)]
 struct Reserves {
     disk: Arc<dyn Disk>,
-    /// Has the reserve for files whose own directory has none.
+    /// Holds the reserve for files whose own directory has none.
     member_dir: PathBuf,
     /// Locked while a reserve changes its size.
     resizing: Mutex<()>,
@@ -66,7 +66,7 @@ impl ReserveDisk {
         })
     }
 
-    /// Repeats an idempotent call for as long as it lacks space that the reserve has.
+    /// Retries an idempotent call while it fails for lack of space and the reserve has some left.
     fn retry<T>(&self, path: &Path, mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         loop {
             match call() {

@@ -53,7 +53,7 @@ pub fn hit(name: &'static str) {
             eprintln!("failpoint {name} ends the process");
             let _ = raise(Signal::SIGKILL);
         }
-        // In a task, this has another thread continue with the other tasks.
+        // Inside an async task, this moves the other tasks to another thread.
         Some(Action::Sleep(duration)) => {
             tokio::task::block_in_place(|| std::thread::sleep(duration));
         }
@@ -78,7 +78,8 @@ pub fn start() -> Result<(), String> {
     Ok(())
 }
 
-/// Prints the host a client asked for in the way of Go's HTTP library, by which etcd's tests check their `etcdctl`.
+/// Prints the authority of a request as Go's HTTP library does; etcd's tests check their `etcdctl`
+/// by it.
 #[cfg(feature = "failpoints")]
 pub fn show_authority(uri: &http::Uri) {
     let wanted = std::env::var("GODEBUG").is_ok_and(|value| value.contains("http2debug=2"));

@@ -7,7 +7,7 @@ use super::quote;
 const SYNTAX: &str = "invalid syntax";
 const RANGE: &str = "value out of range";
 
-/// Why a text was rejected, in the words of `strconv`.
+/// Why a text was rejected, with the messages of `strconv`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("strconv.{function}: parsing {}: {reason}", quote(.text))]
 pub struct NumberError {

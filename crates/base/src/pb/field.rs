@@ -14,7 +14,7 @@ pub struct EncodedField<'a> {
 }
 
 impl<'a> EncodedField<'a> {
-    /// Takes a field off if it is complete.
+    /// Consumes the next field if it is complete.
     pub fn take(encoded: &mut &'a [u8]) -> Option<Self> {
         let mut rest = *encoded;
         let (number, wire_type) = decode_key(&mut rest).ok()?;

@@ -28,7 +28,7 @@ pub struct Renewals {
 }
 
 impl Renewals {
-    /// Where the leader expects them.
+    /// The path at which the leader serves them.
     pub const PATH: &str = "/leases/many";
 }
 
@@ -63,12 +63,12 @@ package!(
 package!(v3lockpb);
 package!(v3electionpb);
 package!(
-    /// A service beside etcd's.
+    /// The inspection service, an extension of etcd's API.
     inspectpb
 );
 
 package!(
-    /// A service beside etcd's, and the files that are written with its help.
+    /// The archive service, an extension of etcd's API, and the archive's file formats.
     archivepb
 );
 

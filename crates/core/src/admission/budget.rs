@@ -1,4 +1,4 @@
-//! The memory budget, which slow and stalled clients cannot keep from others (ADR 42).
+//! The memory budget, which slow and stalled clients cannot monopolise (ADR 42).
 //!
 //! Waiting requests take turns by connection and purpose. While there are any, the memory of slow calls moves to a second
 //! pool, the overflow, and that of stalled ones is reclaimed.
@@ -53,7 +53,7 @@ struct Share<G, C, T> {
     bytes: u64,
     stage: Stage,
     owner: T,
-    /// Since it was requested, and then since it was granted.
+    /// Ticks since the request or, once granted, since the grant.
     ticks: u32,
     slow_ticks: u32,
     stall: Stall,
@@ -179,8 +179,9 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
 
     /// Grants what fits, in turns.
     ///
-    /// A flow that holds nothing and does not fit would starve if later ones took what is released. It therefore blocks the
-    /// narrowest set that holds memory: its connection, else its group, else everybody.
+    /// A flow that holds nothing and does not fit would starve if later ones took what is released.
+    /// It therefore blocks the narrowest set that holds memory: its connection, else its group,
+    /// else all flows.
     pub fn grant(&mut self, mut granted: impl FnMut(&mut T)) {
         let (mut blocked_holders, mut blocked_groups) = (HashSet::new(), HashSet::new());
         let mut next = 0;
@@ -214,7 +215,7 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
         Some((id, self.shares.get(&id)?))
     }
 
-    /// Grants the first request of a flow, whose next one goes to the end of the turns.
+    /// Grants the first request of a flow, whose next one goes to the end of the queue.
     fn take(&mut self, id: ShareId, stage: Stage) -> Option<&mut T> {
         let share = self.shares.get_mut(&id)?;
         let (flow, bytes) = (&share.flow, share.bytes);

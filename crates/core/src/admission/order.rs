@@ -92,7 +92,7 @@ pub struct Position(u64);
 /// The waiting writes of one client. `W` is returned when a write should check again whether it may proceed.
 #[derive(Debug)]
 pub struct Order<W> {
-    /// Each with the later writes that wait for it.
+    /// Each write, with the later ones that wait for it.
     writes: BTreeMap<Position, (KeySet, Vec<W>)>,
     positions: u64,
 }

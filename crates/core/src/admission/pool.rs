@@ -32,7 +32,7 @@ pub(super) type Flow<G, C> = (Holder<G, C>, Purpose);
 pub(super) struct Pool<G, C> {
     pub(super) total: u64,
     pub(super) used: u64,
-    /// The bytes held by each that holds any.
+    /// Bytes held per group; groups that hold none are absent.
     pub(super) groups: HashMap<G, u64>,
     pub(super) holders: HashMap<Holder<G, C>, u64>,
     pub(super) flows: HashMap<Flow<G, C>, u64>,

@@ -18,7 +18,7 @@ pub struct Scheduler<C, W> {
     budget: u64,
     waiting_per_client_max: usize,
     in_flight: u64,
-    /// Only those with requests.
+    /// The clients that have requests.
     clients: HashMap<C, Account<W>>,
     /// The clients with waiting requests, by virtual time and then by arrival.
     turns: BTreeMap<(u64, Ticket), C>,

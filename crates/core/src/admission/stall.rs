@@ -1,4 +1,4 @@
-//! Tells a call whose client has stalled from one whose client is slow.
+//! Distinguishes stalled clients from slow ones.
 
 /// For how many ticks a connection must be idle, or a call without progress, before it counts as stalled.
 pub(super) const STALL_TICKS_MIN: u32 = 20;
@@ -10,9 +10,9 @@ const IDLE_BYTES: u64 = 64 << 10;
 pub struct Progress {
     /// The call is waiting for its client.
     pub awaits_client: bool,
-    /// It has sent or received something.
+    /// The call has sent or received something.
     pub has_moved: bool,
-    /// The traffic of its whole connection.
+    /// Bytes received on the call's connection.
     pub received_bytes: u64,
     pub sent_bytes: u64,
 }
@@ -21,11 +21,11 @@ pub struct Progress {
 #[derive(Default)]
 pub(super) struct Stall {
     pub(super) ticks: u32,
-    /// The traffic of its connection.
+    /// Bytes transferred on the call's connection.
     transferred_bytes: u64,
-    /// Since that last grew by [`IDLE_BYTES`].
+    /// Ticks since the connection last transferred [`IDLE_BYTES`].
     idle_ticks: u32,
-    /// Since anything was received.
+    /// Ticks since anything was received.
     silent_ticks: u32,
 }
 

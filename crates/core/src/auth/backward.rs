@@ -6,7 +6,7 @@
 
 use super::ranges::{Interval, reaches};
 
-/// A place in [`IntervalTree::nodes`].
+/// An index into [`IntervalTree::nodes`].
 type NodeIndex = usize;
 
 struct IntervalNode {

@@ -19,7 +19,7 @@ pub enum Caller {
     },
 }
 
-/// What an rpc requires of its caller, apart from permissions for the keys in the request.
+/// What an RPC requires of its caller, apart from permissions for the keys in the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Right {
     /// Nothing. Tokens are ignored.
@@ -70,7 +70,7 @@ impl From<RequestHeader> for Caller {
 }
 
 impl Auth {
-    /// Checks the requirement of an rpc. Permissions for keys are checked by [`Auth::check`].
+    /// Checks the requirement of an RPC. Permissions for keys are checked by [`Auth::check`].
     pub fn check_right(&self, caller: &Caller, right: Right) -> Result<(), AuthError> {
         match (right, caller) {
             _ if !self.is_enabled => Ok(()),

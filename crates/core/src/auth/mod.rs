@@ -4,8 +4,8 @@
 //! stored rows are identical to etcd's. Readers get it in the same view as the keys, so permissions and data always
 //! come from the same state.
 //!
-//! Every request has a [`Caller`], and every rpc requires a [`Right`] besides permissions for keys. Both are only checked
-//! here.
+//! Every request has a [`Caller`], and every RPC requires a [`Right`] besides permissions for keys.
+//! Both are only checked here.
 //!
 //! Deliberately absent: hashing passwords and signing tokens, which need randomness or the time.
 
@@ -53,7 +53,7 @@ pub enum AuthError {
     RootRoleNotGranted,
     #[error("auth: user already exists")]
     UserExists,
-    /// Also: the caller did not identify itself.
+    /// The user name is empty, or the caller did not identify itself.
     #[error("auth: user name is empty")]
     UserEmpty,
     #[error("auth: user not found")]

@@ -1,4 +1,5 @@
-//! Users, roles and ranges without a server. `rpc/tests/permissions.rs` tests the permissions of all rpcs.
+//! Users, roles and ranges without a server. `crates/api/src/rpc/tests/permissions.rs` tests the
+//! permissions of all RPCs.
 
 use bytes::Bytes;
 use prost::Message;

@@ -18,7 +18,7 @@ const SWEPT_FROM: usize = 1_000;
 pub struct Tokens {
     ttl_milliseconds: u64,
     known: HashMap<Arc<str>, Token>,
-    /// In the order of their creation. Some may have expired.
+    /// Each user's tokens, oldest first. Some may have expired.
     of_user: HashMap<String, VecDeque<Arc<str>>>,
     /// Number of tokens at which expired ones are cleaned up.
     swept_at: usize,

@@ -13,7 +13,8 @@ use etcd_base::types::LeaseId;
 /// Milliseconds on a monotonic clock chosen by the caller.
 pub type Deadline = u64;
 
-/// Leases that expire in one tick: a crowd is gone within seconds and leaves room for other requests.
+/// Maximum number of leases that expire per tick: a mass expiry takes seconds and leaves room for
+/// other requests.
 const EXPIRED_PER_TICK_MAX: usize = 2000;
 /// After a change of leader, at most this many leases expire per second.
 const REARMED_PER_SECOND_MAX: u64 = 750;

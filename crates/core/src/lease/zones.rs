@@ -46,7 +46,7 @@ impl Zones {
         fits
     }
 
-    /// Follows a write transaction that `table` has followed.
+    /// Applies the changes of a write transaction, after `table` has.
     pub fn follow(&mut self, table: &Table, changes: &[Change]) {
         for change in changes {
             let (old, new) = (LeaseId(change.previous_lease), LeaseId(change.row.lease));
@@ -119,7 +119,7 @@ mod tests {
     use etcd_base::pb::etcdserverpb::*;
     use etcd_storage::store::Values;
 
-    /// Enabled, with a user `u` that has the role `u`.
+    /// Authentication enabled, with a user `u` that has the role `u`.
     fn users() -> Auth {
         let mut auth = Auth::default();
         for name in ["root", "u"].map(str::to_owned) {

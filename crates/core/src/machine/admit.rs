@@ -9,7 +9,7 @@ const PUT_OVERHEAD_BYTES: i64 = 256;
 /// Assumed size of a lease.
 const LEASE_BYTES: i64 = 64;
 
-/// What a command is taken to cost; 0 for one that space never refuses.
+/// The assumed size of a command; 0 if the storage quota never rejects it.
 pub fn cost_bytes(command: &Command) -> i64 {
     match command {
         Command::Put(put) => put_cost_bytes(put),
@@ -23,7 +23,7 @@ fn put_cost_bytes(put: &PutRequest) -> i64 {
     put.key.len() as i64 + put.value.len() as i64 + PUT_OVERHEAD_BYTES
 }
 
-/// The dearer branch counts.
+/// The more expensive branch counts.
 fn txn_cost_bytes(txn: &TxnRequest) -> i64 {
     branch_cost_bytes(&txn.success).max(branch_cost_bytes(&txn.failure))
 }

@@ -54,7 +54,7 @@ impl Machine {
             (EntryType::EntryNormal, None) if entry.data.is_empty() => Ok(Applied {
                 result: Ok(Response::Done),
                 changes: None,
-                // Later ones stand for changes of members that raft did not take.
+                // Later empty entries replace membership changes that raft dropped.
                 effect: is_first_of_term.then_some(Effect::TermStarted(entry.term)),
             }),
             (EntryType::EntryConfChange, _) => Ok(self.apply_configuration_change(&entry.data)),

@@ -6,7 +6,7 @@
 //! never converted into one. Storage errors are [`Fatal`]: the process stops, because its state can no longer follow
 //! from its log.
 //!
-//! A value damaged on disk does not have to stop a single-member cluster: a request whose effect depends on the value
+//! A value corrupt on disk does not have to stop a single-member cluster: a request whose effect depends on the value
 //! (because it compares or keeps it) is rejected, as it will be after every restart. If there are other members, this
 //! one must stop so that it does not diverge from them. If only the response depends on the value, the request is
 //! applied everywhere, and the response is the error.
@@ -55,7 +55,7 @@ const PAGE_FILL_PERCENT: i64 = 90;
 pub struct Config {
     /// Maximum number of learners in the cluster.
     pub learners_max: usize,
-    /// Database size at which writes are refused; `None`: no limit.
+    /// Database size at which writes are rejected; `None`: no limit.
     pub quota_bytes: Option<i64>,
 }
 
@@ -84,7 +84,7 @@ pub enum ApplyError {
     /// An alarm request with an unknown action.
     #[error("unknown alarm action {0}")]
     UnknownAlarmAction(i32),
-    /// A value needed by the request is damaged on disk. If only the response needed it, the request was applied.
+    /// A value needed by the request is corrupt on disk. If only the response needed it, the request was applied.
     #[error("{0}")]
     Damaged(String),
     /// This release does not support the request.
@@ -199,9 +199,7 @@ pub enum Effect {
     },
     /// A login created a simple token.
     LoggedIn {
-        /// The user.
         user: String,
-        /// The token.
         token: String,
     },
     /// The simple tokens of a user, or of all users, are no longer valid.
@@ -266,7 +264,7 @@ pub struct Published {
     pub mvcc: View,
     /// Index of the last applied entry.
     pub applied_index: u64,
-    /// Term of that entry.
+    /// Term of the last applied entry.
     pub applied_term: u64,
     pub alarms: Arc<Alarms>,
     pub membership: Arc<Membership>,
@@ -276,8 +274,8 @@ pub struct Published {
     pub quotas: Option<Quotas>,
     /// Size of the data at the last refresh, history that is not compacted yet included.
     pub size_bytes: i64,
-    /// When the last applied request was proposed, since 1970; 0 if a member of etcd did it, or if nothing was applied since
-    /// startup.
+    /// When the last applied request was proposed, since 1970; 0 if an upstream member proposed it,
+    /// or if nothing was applied since startup.
     pub time_milliseconds: u64,
 }
 

@@ -279,7 +279,7 @@ fn a_term_starts_once() {
     assert_eq!(effects, [Some(Effect::TermStarted(2)), None]);
 }
 
-/// Storage in which every value written before startup is damaged.
+/// Storage in which every value written before startup is corrupt.
 struct CorruptSource;
 
 impl RevisionSource for CorruptSource {
@@ -352,7 +352,7 @@ fn a_damaged_value_stops_neither_the_member_nor_what_does_not_depend_on_it() {
     let applied = fixture.apply(lost(true, false));
     assert!(is_corruption(&applied), "{:?}", applied.result);
     assert_eq!(applied.changes.unwrap().len(), 1);
-    // Now it is mended.
+    // The value is now repaired.
     let applied = fixture.apply(lost(true, false));
     assert!(applied.result.is_ok(), "{:?}", applied.result);
 

@@ -70,7 +70,7 @@ impl Machine {
             Command::AuthRoleDelete(request) => auth.delete_role(request)?,
             Command::AuthRoleGrantPermission(request) => auth.grant_permission(request)?,
             Command::AuthRoleRevokePermission(request) => auth.revoke_permission(request)?,
-            // Read requests, which etcd writes to the log. Here they are answered from the view.
+            // Read requests, which etcd writes to the log. Here they are served from the view.
             _ => Vec::new(),
         };
         self.write(rows);

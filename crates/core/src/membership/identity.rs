@@ -16,7 +16,7 @@ pub fn member_id(peer_urls: &[String], token: &str) -> MemberId {
     MemberId(first_eight_bytes(hash))
 }
 
-/// The ID of a cluster founded by these members.
+/// The ID of a cluster bootstrapped with these members.
 pub fn cluster_id(members: impl IntoIterator<Item = MemberId>) -> ClusterId {
     let mut ids: Vec<_> = members.into_iter().collect();
     ids.sort_unstable();

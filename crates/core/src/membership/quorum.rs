@@ -153,7 +153,7 @@ mod tests {
         })
     }
 
-    /// Each answer was seen from a cluster of etcd 3.7.1 in that state.
+    /// Each result was recorded from an etcd 3.7.1 cluster in that state.
     #[test]
     fn a_change_must_not_cost_the_quorum() {
         const NOT_STARTED: Result<(), ChangeRejected> = Err(ChangeRejected::NotEnoughStarted);
@@ -170,16 +170,16 @@ mod tests {
             (voters(2, 2), remove(2), &[6], Ok(())),
             (voters(2, 2), remove(2), &[0], Ok(())),
             (voters(3, 3), new(false), &[6, 6], Ok(())),
-            // All are there, but not for long enough.
+            // All are connected, but not for long enough.
             (voters(3, 3), new(false), &[4, 4], UNHEALTHY),
             (voters(3, 3), new(true), &[4, 4], UNHEALTHY),
             (voters(3, 3), remove(2), &[4, 4], UNHEALTHY),
-            // One is gone: it may be removed, the others may not, nobody may join.
+            // One is down: only it may be removed, and no member may join.
             (voters(3, 3), remove(3), &[6, 0], Ok(())),
             (voters(3, 3), remove(2), &[6, 0], UNHEALTHY),
             (voters(3, 3), new(false), &[6, 0], UNHEALTHY),
             (voters(3, 3), remove(1), &[6, 6], Ok(())),
-            // Unknown ones are refused by the log.
+            // Unknown members are rejected when the entry is applied.
             (voters(3, 3), remove(7), &[6, 6], Ok(())),
             (voters(3, 3), Promote(MemberId(7)), &[0, 0], Ok(())),
             (voters(3, 1), Promote(MemberId(7)), &[0, 0], NOT_STARTED),

@@ -39,7 +39,7 @@ impl View {
     /// there are many unrelated changes in between. There may be more unless `next` is above the view's revision.
     ///
     /// Fails with [`MvccError::Compacted`] if changes may be missing, and with the store's error if a record at `from`
-    /// is damaged. Changes before a damaged record are returned first.
+    /// is corrupt. Changes before a corrupt record are returned first.
     pub fn changes(
         &self,
         range: &KeyRange<'_>,
@@ -133,7 +133,7 @@ impl View {
     }
 
     /// Adds the records and, if the rows lack it, the metadata they contain. If a record at a main revision after
-    /// `from` is damaged, stops before that revision and returns it.
+    /// `from` is corrupt, stops before that revision and returns it.
     fn with_records(
         &self,
         mut rows: Vec<(RevisionRow, bool)>,

@@ -50,7 +50,7 @@ pub fn check_range(request: &RangeRequest) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// Validates a range request to be answered as a stream.
+/// Validates a range request whose response is streamed.
 pub fn check_range_stream(request: &RangeRequest) -> Result<(), RequestError> {
     check_range(request)?;
     match (request.sort_order(), request.sort_target()) {

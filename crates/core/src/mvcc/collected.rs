@@ -25,7 +25,7 @@ struct Block {
     starts: Vec<u32>,
 }
 
-/// Where a row is, and what decides about its order. The derived order is that of `rank`, and then that of history.
+/// The location and sort key of a row. The derived order is by `rank`, then by history.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RowPosition {
     /// While sorting, a part of the key: most comparisons then need not read it. Afterwards 1 for the first row of a key, 0 for
@@ -101,7 +101,7 @@ impl Collected {
         (head, start & 1 == 1)
     }
 
-    /// The places of all rows, by key and then by revision.
+    /// The positions of all rows, by key and then by revision.
     pub(super) fn sort(&self, fork: &impl Fork) -> Vec<RowPosition> {
         let count = self.blocks.iter().map(|block| block.starts.len()).sum();
         let mut rows = Vec::with_capacity(count);
@@ -213,7 +213,7 @@ fn sort_by_rank(fork: &impl Fork, rows: &mut [RowPosition]) {
         let (one, other) = rows.split_at_mut(rows.len() / 2);
         fork.both(|| sort_by_rank(fork, one), || sort_by_rank(fork, other));
     }
-    // It finds the parts that are sorted, and joins them.
+    // This sort detects and merges sorted runs.
     rows.sort_by_key(|row| row.rank);
 }
 

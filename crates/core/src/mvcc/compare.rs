@@ -77,7 +77,7 @@ fn batch_holds(
         Some(TargetUnion::Value(value)) => value.as_ref(),
         _ => &[],
     };
-    // After an error they are read one by one: a damaged record behind one that fails the condition must not matter.
+    // After an error they are read one by one: a corrupt record behind one that fails the condition must not matter.
     let records = (revisions.len() > 1).then(|| reader.values.records(revisions, false).ok());
     let mut records = records.flatten().into_iter().flatten();
     for &revision in revisions {

@@ -87,7 +87,7 @@ impl Deferred {
             .sum()
     }
 
-    /// Plans the whole response. Gives up once `wanted` returns that nobody is waiting for it.
+    /// Plans the whole response. Aborts once `wanted` returns false.
     pub fn respond(&self, wanted: &dyn Fn() -> bool) -> Result<PlannedResponse, MvccError> {
         let mut planner = Planner {
             reads: &self.reads,

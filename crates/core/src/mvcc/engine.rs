@@ -29,7 +29,7 @@ pub struct Mvcc {
     pub(super) stored_bytes: u64,
     /// Reusable buffer for the changes of the next write.
     pub(super) changes: Vec<Change>,
-    /// Why the response to the last write is incomplete: a record it needs is damaged.
+    /// Why the response to the last write is incomplete: a record it needs is corrupt.
     pub(super) unread: Option<StoreError>,
     pub(super) operations: Operations,
     /// The cost of the ranges that one write reads for its response; further ones are deferred.
@@ -91,7 +91,7 @@ impl Mvcc {
     }
 
     /// Returns why the response to the last write is incomplete although the write was applied: a record that only the
-    /// response needs is damaged. What a write changes must not depend on one member's disk.
+    /// response needs is corrupt. What a write changes must not depend on one member's disk.
     pub fn take_unread(&mut self) -> Option<StoreError> {
         self.unread.take()
     }

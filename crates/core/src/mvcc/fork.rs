@@ -1,6 +1,6 @@
 //! Computations that can run on several cores.
 
-/// Runs two parts of a calculation, at once or one after the other: the result is the same.
+/// Runs two parts of a computation, in parallel or sequentially, with the same result.
 pub trait Fork: Sync {
     fn both<A: Send, B: Send>(
         &self,
@@ -9,7 +9,7 @@ pub trait Fork: Sync {
     ) -> (A, B);
 }
 
-/// One after the other.
+/// Runs both parts on the calling thread.
 pub(super) struct Sequential;
 
 impl Fork for Sequential {

@@ -18,7 +18,7 @@ const VALUE: u32 = 5;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Growth {
     pub keys: i64,
-    /// Of the current records. Replacing a value by one of the same length is no growth.
+    /// Growth of the current records. Replacing a value by one of the same length is no growth.
     pub live_bytes: i64,
     /// The new records of puts, which stay until they are replaced and compacted.
     pub stored_bytes: i64,

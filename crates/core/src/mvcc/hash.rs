@@ -146,8 +146,8 @@ impl View {
     }
 }
 
-/// Hashes of the latest compactions. HashKV at their revisions is answered from here, and members compare them with
-/// each other.
+/// Hashes of the latest compactions. HashKV at their revisions is served from here, and members
+/// compare them with each other.
 #[derive(Clone, Debug, Default)]
 pub struct CompactionHashes(VecDeque<KvHash>);
 

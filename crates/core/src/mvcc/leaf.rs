@@ -26,7 +26,7 @@ const JOINED_ROWS_MAX: usize = 256;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) revision: Revision,
-    /// This and the next two fields are 0 in a tombstone.
+    /// 0 in a tombstone, like the version and the lease.
     pub(super) create_revision: i64,
     pub(super) version: i64,
     pub(super) lease: i64,
@@ -109,7 +109,7 @@ impl Entry {
 /// Totals of a subtree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Summary {
-    /// What its keys take.
+    /// The space usage of the subtree's keys.
     pub(super) usage: Usage,
     /// Number of keys that compaction may have to process: deleted ones, and those with older revisions.
     pub(super) prunable: u64,
@@ -282,7 +282,7 @@ impl Leaf {
         ControlFlow::Continue(())
     }
 
-    /// What a key takes, with its history.
+    /// The space usage of a key, including its history.
     pub(super) fn usage(&self, at: usize) -> Usage {
         let entry = &self.entries[at];
         let mut usage = entry.head().usage();

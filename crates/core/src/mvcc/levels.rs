@@ -18,15 +18,16 @@ use etcd_base::pb::inspectpb::{LevelRequest, LevelResponse, Usage, UsageEntry};
 /// Separates the parts of a key. At its start it separates nothing.
 const SEPARATOR: u8 = b'/';
 
-/// Length of the list if the request does not say.
+/// Default number of rows in a response.
 const ROWS: usize = 100;
-/// Maximum length of the list.
+/// Maximum number of rows in a response.
 const ROWS_MAX: usize = 1000;
-/// Number of rows looked at for the largest ones. If there are more, only those are that have at least this part of all.
+/// Maximum number of rows compared to find the largest. Beyond it, only rows with at least this
+/// fraction of the total are considered.
 const ROWS_COMPARED_MAX: u64 = if cfg!(test) { 8 } else { 1000 };
-/// The largest prefix has at least this part of all keys' size.
+/// The largest prefix has at least this fraction of the total size.
 const LARGEST_PART: u64 = 3;
-/// Maximum number of levels that are descended to find it.
+/// Maximum number of levels that are descended to find the largest prefix.
 const LARGEST_DEPTH_MAX: usize = 16;
 
 /// Ranges of keys that a caller may read, in order and without overlaps; each as in a `RangeRequest`.
@@ -51,7 +52,7 @@ struct Row {
 }
 
 impl View {
-    /// All of this view.
+    /// All keys of this view.
     pub fn everything(&self) -> Visible {
         self.visible(vec![(ALL_KEYS.into(), ALL_KEYS.into())])
     }
@@ -93,12 +94,12 @@ impl Visible {
         }
     }
 
-    /// What all keys take.
+    /// The space usage of all keys.
     pub fn total(&self) -> Usage {
         self.usage(ALL_KEYS, ALL_KEYS)
     }
 
-    /// The deepest prefix that has a good part of all; `None` if there are no keys.
+    /// The deepest prefix that has a large share of the total; `None` if there are no keys.
     pub fn largest(&self) -> Option<UsageEntry> {
         let total = self.total();
         let least = size(&total) / LARGEST_PART;

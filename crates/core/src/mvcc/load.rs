@@ -63,7 +63,8 @@ impl Loader {
         Ok(self.finish_on(&Sequential, marks, values)?.0)
     }
 
-    /// The same on several cores. Also returns the keys that are attached to leases.
+    /// Like [`Loader::finish`], but on several cores. Also returns the keys that are attached to
+    /// leases.
     pub fn finish_on(
         mut self,
         cores: &impl Fork,

@@ -97,7 +97,7 @@ pub enum MvccError {
     /// A compaction has removed records that this view needs. Repeat the read with a new view.
     #[error("the view is too old: take a new one")]
     Stale,
-    /// Nobody is waiting for the response any more.
+    /// The caller no longer waits for the response.
     #[error("the client has disconnected")]
     Unwanted,
     /// A transaction with writes was passed to a view.

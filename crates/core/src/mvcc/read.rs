@@ -31,7 +31,7 @@ pub(super) struct StateReader<'a> {
     /// The current revision; in a write that has made changes, the new one.
     pub(super) revision: i64,
     pub(super) compact_revision: i64,
-    /// Whether somebody is still waiting for the response.
+    /// Whether the caller still waits for the response.
     pub(super) wanted: &'a dyn Fn() -> bool,
 }
 
@@ -66,9 +66,9 @@ impl Picked {
 
 /// Pairs in the requested order.
 pub(super) enum Pairs {
-    /// To be copied from their stored records.
+    /// Pairs to be copied from their stored records.
     Stored(Vec<StoredPair>),
-    /// Without values.
+    /// Pairs without values.
     Made(Vec<KeyValue>),
 }
 
@@ -101,7 +101,7 @@ struct Item<'a> {
     stored: StoredPair,
     create_revision: i64,
     version: i64,
-    /// Whether the index lacks the two fields above.
+    /// Whether the index lacks the create revision and the version.
     numberless: bool,
     /// Position in key order.
     place: u64,

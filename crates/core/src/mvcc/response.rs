@@ -1,8 +1,9 @@
 //! The response to a read, encoded incrementally while it is sent.
 //!
-//! An [`PlannedResponse`] is planned from the index, which knows the length of every record, so the length of the response is
-//! known before any record is read. It is then written by copying records, as much at a time as there is room for. A
-//! response of one gigabyte therefore takes only 16 bytes of memory per pair, however slowly its client reads.
+//! A [`PlannedResponse`] is planned from the index, which knows the length of every record, so the
+//! length of the response is known before any record is read. It is then written by copying
+//! records, as much at a time as there is room for. A response of one gigabyte therefore takes only
+//! 16 bytes of memory per pair, however slowly its client reads.
 
 use prost::Message;
 use prost::encoding::{WireType, bool, encode_key, encode_varint, encoded_len_varint, key_len};

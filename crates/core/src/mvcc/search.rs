@@ -11,7 +11,7 @@ use etcd_base::pb::inspectpb::{SearchRequest, SearchResponse};
 
 /// Maximum number of names in a response.
 const NAMES_MAX: usize = 200;
-/// Number of names looked at in a step, which takes about a millisecond.
+/// Number of names examined per step, which takes about a millisecond.
 const STEP_NAMES: usize = if cfg!(test) { 3 } else { 10_000 };
 
 /// A search in progress.
@@ -19,12 +19,12 @@ pub struct Search {
     visible: Visible,
     text: Bytes,
     found: Vec<Bytes>,
-    /// The first key not looked at yet; empty: there is none.
+    /// The first key not examined yet; empty: there is none.
     next: Vec<u8>,
 }
 
 impl Visible {
-    /// Starts a search, or goes on where the response to a former request says.
+    /// Starts a search, or resumes one from a continuation token.
     pub fn search(self, request: SearchRequest) -> Search {
         let mut search = Search {
             visible: self,
@@ -42,7 +42,7 @@ impl Visible {
 }
 
 impl Search {
-    /// Looks at some more names. Returns whether there is more to do for this response.
+    /// Examines the next names. Returns whether there is more to do for this response.
     pub fn step(&mut self) -> bool {
         let (from, text) = (std::mem::take(&mut self.next), self.text.clone());
         let finder = Finder::new(&text);

@@ -5,7 +5,7 @@ use super::read::header;
 use super::view::View;
 use etcd_base::pb::etcdserverpb::{RangeRequest, RangeResponse};
 
-/// A range request answered in several messages, all at the same revision.
+/// A range request served in several messages, all at the same revision.
 pub struct RangeStream {
     view: View,
     /// The remaining request.
@@ -16,7 +16,7 @@ pub struct RangeStream {
 }
 
 impl View {
-    /// Starts answering a range request in chunks. It must have no sorting and no filters.
+    /// Starts serving a range request in chunks. It must have no sorting and no filters.
     pub fn range_stream(&self, request: &RangeRequest) -> Result<RangeStream, MvccError> {
         let at = self.reader().at(request.revision)?;
         Ok(RangeStream {

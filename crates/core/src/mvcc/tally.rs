@@ -14,7 +14,7 @@ use etcd_base::pb::inspectpb::Usage;
 
 #[derive(Clone, Debug)]
 pub struct Tallies {
-    /// In order, each with the position of the longest other one that it begins with.
+    /// The prefixes in order, each with the index of its longest proper prefix among them.
     prefixes: Arc<[(Bytes, Option<usize>)]>,
     usage: Vec<Usage>,
 }
@@ -35,7 +35,7 @@ impl Tallies {
         tallies
     }
 
-    /// In the order of the prefixes.
+    /// The totals, in the order of the prefixes.
     pub fn usage(&self) -> &[Usage] {
         &self.usage
     }

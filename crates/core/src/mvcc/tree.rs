@@ -153,14 +153,14 @@ impl Tree {
         count(&self.root.node, range, main)
     }
 
-    /// What the keys of a range take, with their history.
+    /// The space usage of the keys in a range, including their history.
     pub(super) fn usage(&self, range: &KeyRange<'_>) -> Usage {
         let mut sum = Usage::default();
         add_up(&self.root.node, range, Leaf::usage, &mut sum);
         sum
     }
 
-    /// The same for existing keys and their current records only, which never walks a history.
+    /// The space usage of the existing keys in a range, without history, which is never walked.
     pub(super) fn live_usage(&self, range: &KeyRange<'_>) -> Usage {
         let mut sum = Usage::default();
         add_up(
@@ -176,8 +176,8 @@ impl Tree {
         }
     }
 
-    /// The key of a range with which its keys, added up in order by some measure, reach `size`. Takes no longer if there are
-    /// many on the way.
+    /// The key at which the running sum of a measure over a range reaches `size`. The time does not
+    /// depend on the number of keys passed.
     pub(super) fn reach(
         &self,
         range: &KeyRange<'_>,

@@ -15,7 +15,7 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
     all_ranges(request, |_| true)
 }
 
-/// Whether it is read-only and all its ranges may be answered from local state.
+/// Whether it is read-only and all its ranges may be served from local state.
 pub fn is_serializable(request: &TxnRequest) -> bool {
     all_ranges(request, |range| range.serializable)
 }

@@ -20,12 +20,12 @@ const SEPARATOR: u8 = b'/';
 /// Number of keys visited in a step, which takes less than a millisecond: writers wait for processors meanwhile.
 const STEP_KEYS: usize = if cfg!(test) { 3 } else { 10_000 };
 
-/// Length of each list if the request does not say.
+/// Default length of each list.
 const ENTRIES: usize = 10;
 /// Maximum length of each list.
 const ENTRIES_MAX: usize = 1000;
 
-/// A survey in progress.
+/// A usage scan in progress.
 pub struct Survey {
     view: View,
     request: UsageRequest,
@@ -53,7 +53,7 @@ pub(super) struct Top {
     /// By size, and in reverse order of their names.
     entries: BTreeMap<(u64, Reverse<Vec<u8>>), Usage>,
     entries_max: usize,
-    /// Only what is larger gets in.
+    /// Only larger entries are admitted.
     least: u64,
     left_out: u64,
 }
@@ -95,7 +95,7 @@ impl Top {
 }
 
 impl View {
-    /// Starts to find out what keys take.
+    /// Starts a scan of space usage.
     pub fn survey(&self, request: UsageRequest) -> Survey {
         let entries_max = match request.limit {
             0 => ENTRIES,

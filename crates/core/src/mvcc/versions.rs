@@ -6,7 +6,7 @@ use super::MvccError;
 use super::view::View;
 use etcd_base::pb::inspectpb::{HistoryResponse, Version};
 
-/// Number of versions if the request does not say, and their maximum.
+/// Default and maximum number of versions in a response.
 const VERSIONS_MAX: usize = 30;
 /// Size of values above which no further version is read.
 const VALUES_BYTES_MAX: usize = 4 << 20;

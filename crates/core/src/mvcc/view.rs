@@ -43,7 +43,7 @@ impl View {
         self.reader().range(request)
     }
 
-    /// Plans the response to a range request. Gives up once `wanted` returns that nobody is waiting for it.
+    /// Plans the response to a range request. Aborts once `wanted` returns false.
     pub fn range_response(
         &self,
         request: &RangeRequest,

@@ -282,7 +282,7 @@ impl WriteTxn<'_> {
         });
     }
 
-    /// Handles a read that only the response needs. If a record is damaged, the result is empty and the error is
+    /// Handles a read that only the response needs. If a record is corrupt, the result is empty and the error is
     /// reported with the response.
     fn for_response<T: Default>(&mut self, read: Result<T, MvccError>) -> Result<T, MvccError> {
         match read {

@@ -10,7 +10,7 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b' ');
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Quota {
-    /// Never empty.
+    /// The key prefix; never empty.
     pub prefix: Bytes,
     /// A quota is changed by adding a role and then deleting the old one. Meanwhile the highest generation is in force.
     pub generation: u64,

@@ -53,7 +53,7 @@ impl fmt::Display for Exceeded {
     }
 }
 
-/// What a proposed write counts with; return it with [`Ledger::release`].
+/// The growth reserved for a proposed write; return it with [`Ledger::release`].
 #[derive(Debug, Default)]
 pub struct Charges {
     id: u64,
@@ -65,9 +65,9 @@ pub struct Charges {
 /// The writes that this member has in flight.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    /// The sum of their charges by prefix. It counts a key once for each write.
+    /// The sum of the charges in flight by prefix. It counts a key once for each write.
     pending: HashMap<Bytes, Growth>,
-    /// Their puts, by [`Charges::id`].
+    /// The puts in flight, by [`Charges::id`].
     puts: HashMap<u64, Vec<PutRequest>>,
     ids: u64,
 }

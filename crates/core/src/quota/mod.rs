@@ -19,7 +19,7 @@ use etcd_base::pb::inspectpb::Usage;
 /// The quotas in force and their usage, as of one applied entry.
 #[derive(Clone, Debug)]
 pub struct Quotas {
-    /// In the order of their prefixes, like the tallies.
+    /// The quotas, sorted by prefix like the tallies.
     quotas: Arc<[Quota]>,
     tallies: Arc<Tallies>,
 }

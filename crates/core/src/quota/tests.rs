@@ -135,7 +135,7 @@ proptest! {
                 }
                 Err(exceeded) => {
                     prop_assert!(matches!(command, Command::Put(_) | Command::Txn(_)), "deletions always work");
-                    // A transaction whose branches both exceed a limit is refused with the reason of the first.
+                    // A transaction whose branches both exceed a limit is rejected with the reason of the first.
                     prop_assert!(!unlimited.is_within_live_limits() || unlimited.stored_bytes() > 320 || has_undone_put(&command), "{exceeded}");
                 }
             }

@@ -31,8 +31,8 @@ pub struct Config {
     pub log_bytes_max: u64,
     /// Minimum number of entries kept on disk after a checkpoint, whatever their size.
     pub catch_up_entries: u64,
-    /// Size of entries kept on disk after a checkpoint for members that were away. If it is 0, members that are more than
-    /// `catch_up_entries` behind get a snapshot.
+    /// Size of entries kept on disk after a checkpoint for members that were down. If it is 0,
+    /// members that are more than `catch_up_entries` behind get a snapshot.
     pub catch_up_bytes: u64,
     /// Size of entries kept on disk after a checkpoint while an active member still needs them. It may be receiving a
     /// snapshot and should not need another one afterwards.
@@ -62,7 +62,7 @@ impl Config {
         }
     }
 
-    /// A member that is silent or behind for this long is in trouble: half an election timeout.
+    /// A member that is silent or behind for this long is unhealthy: half an election timeout.
     pub(super) fn lag_ticks(&self) -> usize {
         self.election_ticks
             .div_ceil(2)

@@ -267,9 +267,10 @@ impl Core {
             || is_planted(Fault::TwoAreQuorum)
     }
 
-    /// Whether an append only says that entries are committed which this member has already acknowledged. A quarter of
-    /// all messages would be answers to that. If the acknowledgement was lost, the leader asks again after a heartbeat,
-    /// with an append that commits nothing new here, however far the leader is.
+    /// Whether an append only commits entries that this member has already acknowledged. Responses
+    /// to those would be a quarter of all messages. If the acknowledgement was lost, the leader
+    /// retries after a heartbeat, with an append that commits nothing new here, however far ahead
+    /// the leader is.
     fn is_commit_notice(&self, message: &Message) -> bool {
         let (term, index) = self.acknowledged;
         message.get_msg_type() == MessageType::MsgAppend
@@ -310,8 +311,8 @@ impl Core {
         self.can_propose().is_ok() && !(is_pending && proposal.entries.iter().any(is_conf_change))
     }
 
-    /// Begins to hand over if another member's proposal removes this one, which leads. The next leader then takes the proposal.
-    /// Otherwise there would be no leader for an election timeout.
+    /// Starts a leadership transfer if another member's proposal removes this leader. The next
+    /// leader then takes the proposal. Otherwise there would be no leader for an election timeout.
     pub(super) fn transfer_before_removal(&mut self, proposal: &Message) {
         let own = self.node.raft.id;
         let removes_leader = proposal.entries.iter().any(|entry| {
@@ -367,7 +368,7 @@ impl Core {
         };
         message.set_msg_type(MessageType::MsgPropose);
         if self.node.raft.state == Role::Follower && self.binds_proposals() {
-            // `raft` refuses to send a proposal with a term.
+            // `raft` cannot send a proposal that has a term.
             let raft = &mut self.node.raft;
             (message.to, message.term) = (raft.leader_id, raft.term);
             raft.msgs.push(message);
@@ -463,7 +464,8 @@ impl Core {
         }
     }
 
-    /// Prepares for shutdown: if this member leads, it transfers leadership as soon as another member can take over.
+    /// Prepares for shutdown: if this member leads, it transfers leadership as soon as there is a
+    /// suitable successor.
     pub fn leave(&mut self) {
         self.is_leaving = true;
         self.transfer_to_any();

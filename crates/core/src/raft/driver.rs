@@ -7,8 +7,9 @@
 //! [`Driver::take_actions`], and time is [`Driver::tick`]. The `raft` thread runs it with channels and a real clock,
 //! the simulation with virtual ones.
 //!
-//! The types of waiters are up to the caller: `W` for writers, `R` for readers. Each waiter is returned exactly once:
-//! with its entry, as a reader that may proceed, or as [`Refused`].
+//! The types of waiters are up to the caller: `W` for writers, `R` for readers. Each waiter is
+//! returned exactly once: with its entry, as a reader that may proceed, or as
+//! [`RequestRejected`].
 
 use std::collections::VecDeque;
 
@@ -66,7 +67,7 @@ pub struct Actions<W, R> {
 }
 
 struct Reader<R> {
-    /// In ticks.
+    /// The deadline, in ticks.
     deadline: u64,
     /// Whether the read index must also be applied.
     needs_state: bool,
@@ -86,9 +87,9 @@ pub struct Driver<W, R> {
     accepted: u64,
     /// Proposals not in the log yet, oldest first.
     proposals: VecDeque<Accepted<W>>,
-    /// The same for configuration changes, which are proposed one at a time.
+    /// Configuration changes not in the log yet. They are proposed one at a time.
     changes: VecDeque<Accepted<W>>,
-    /// As of the last check of proposals that are limited to a term.
+    /// Term, role and leader at the last check of proposals that are limited to a term.
     state: SoftState,
     /// Whether a message to the leader was lost, and none has come from it since. It would lose proposals, too.
     is_leader_unreachable: bool,
@@ -228,7 +229,8 @@ impl<W: Proposer, R> Driver<W, R> {
         }
     }
 
-    /// The same for a configuration change, encoded as etcd's `ConfChange`. It waits until the previous one is applied.
+    /// Proposes a configuration change, encoded as etcd's `ConfChange`, once the previous one is
+    /// applied.
     pub fn propose_conf_change(&mut self, proposal: Proposal<W>) {
         if let Some(accepted) = self.accept(proposal, true) {
             self.changes.push_back(accepted);

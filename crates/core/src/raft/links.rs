@@ -1,5 +1,5 @@
-//! Who can open connections to whom. Raft works over connections in one direction, but followers forward lease
-//! keep-alives to the leader's peer URL.
+//! Which members can dial which. Raft works over connections in one direction, but followers
+//! forward lease keep-alives to the leader's peer URL.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ impl Links {
             .map(|(from, _)| *from)
     }
 
-    /// Whether nobody is known to be unable to dial `id`.
+    /// Whether no member is known to be unable to dial `id`.
     pub(super) fn is_dialable(&self, id: u64) -> bool {
         !self.own.undialable.contains(&id) && self.failing_to_dial(id).next().is_none()
     }

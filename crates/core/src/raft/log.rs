@@ -5,16 +5,18 @@
 //!     │  on the disk │   in memory     │   in memory │
 //! ```
 //!
-//! Entries are added here in the same call that returns them as a [`Write`](super::Write), so the core can read entries
-//! not yet on disk. Once applied, they may be evicted from memory, but their terms remain known. A follower that needs
-//! evicted entries is served from disk: `raft` is told "not yet", the owner reads a [`Fetch`] in the background, and
-//! the result is kept here while it is sent. Entries up to `start` only reach a member as part of a snapshot.
+//! Entries are added here in the same call that returns them as a [`Write`](super::Write), so the
+//! core can read entries not yet on disk. Once applied, they may be evicted from memory, but their
+//! terms remain known. A follower that needs evicted entries is served from disk: `raft` gets "not
+//! yet", the owner reads a [`Fetch`] in the background, and the result is kept here while it is
+//! sent. Entries up to `start` only reach a member as part of a snapshot.
 //!
 //! Invariant: every entry above the applied index is in memory, because `raft` reads these to apply them and before it
 //! campaigns, and does not accept "not yet" there.
 //!
-//! `raft` requests snapshots through a shared reference and expects an immediate answer. The answer is "not yet", and
-//! the request is recorded for the driver. A snapshot offered by the driver is returned once.
+//! `raft` requests snapshots through a shared reference and expects an immediate result. It gets
+//! "not yet", and the request is recorded for the driver. A snapshot offered by the driver is
+//! returned once.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

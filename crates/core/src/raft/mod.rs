@@ -22,7 +22,7 @@
 //!    or lost, [`Core::report_snapshot`].
 //! 6. Pass a snapshot to [`Core::step`] only when its body is on disk. If [`Core::takes_snapshot`], it has to stay
 //!    there: once the log begins after it, [`Actions::install`] requests that it replace the state machine (after
-//!    everything committed that was handed out before), then report `applied`. A restart does the same. A checkpoint's
+//!    everything committed that was returned before), then report `applied`. A restart does the same. A checkpoint's
 //!    configuration is the one of its applied index: what `apply_conf_change` returned last, or the installed
 //!    snapshot's. [`Core::conf_state`] may be ahead of it.
 //! 7. Read each of [`Actions::fetches`] from the log on the disk and pass the entries to [`Core::fetched`].

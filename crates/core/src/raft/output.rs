@@ -31,7 +31,7 @@ pub struct Output {
     pub state: Option<SoftState>,
     /// Read from disk in the background.
     pub fetches: Vec<Fetch>,
-    /// Members that need a snapshot; each is listed once until it is answered.
+    /// Members that need a snapshot; each is listed once until a snapshot is offered.
     pub snapshots_wanted: Vec<u64>,
     /// Log lines for the logger `raft`.
     pub lines: Vec<LogLine>,
@@ -87,7 +87,7 @@ pub struct MemberProgress {
     /// Next index to send.
     pub next: u64,
     pub state: ProgressState,
-    /// Whether it was heard from within the last election timeout.
+    /// Whether a message from it arrived within the last election timeout.
     pub recent_active: bool,
 }
 
@@ -115,6 +115,6 @@ pub struct CoreStatus {
     pub log_bytes: u64,
     /// All members including this one, sorted by ID. Empty unless leader.
     pub progress: Vec<MemberProgress>,
-    /// The members that say that they cannot open connections to this one.
+    /// The members that report that they cannot dial this one.
     pub failing_to_dial: Vec<u64>,
 }

@@ -26,11 +26,12 @@ struct Forwarded<W> {
 pub(super) struct Pending<W> {
     /// The only term in which `placed` and `bound` can be committed.
     term: u64,
-    /// With their indices, in log order.
+    /// The leader's own proposals with their indices, in log order.
     placed: VecDeque<(u64, Accepted<W>)>,
-    /// By request ID.
+    /// Forwarded proposals that are bound to the term, by request ID.
     bound: BTreeMap<u64, Forwarded<W>>,
-    /// Sent to a leader that may forward them, so they can be committed in any term. With terms and deadlines.
+    /// Proposals sent to a leader that may forward them, so they can be committed in any term. With
+    /// terms and deadlines.
     unbound: BTreeMap<u64, (u64, u64, W)>,
 }
 
@@ -163,7 +164,8 @@ fn take_late<T>(
     ids.into_iter().filter_map(|id| waiting.remove(&id))
 }
 
-/// The part of a request that names it; the rest is passed over. Requests of etcd 3.5 have no header.
+/// The part of a request that contains its ID; the rest is skipped. Requests of etcd 3.5 have no
+/// header.
 #[derive(Clone, PartialEq, Message)]
 struct Named {
     #[prost(uint64, tag = "1")]

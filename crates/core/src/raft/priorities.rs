@@ -1,4 +1,4 @@
-//! What a member knows about who should lead. `core/preference.rs` acts on it.
+//! The state from which `core/preference.rs` chooses the preferred leader.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,19 +10,21 @@ const STRIKES_MAX: u32 = 8;
 
 #[derive(Default)]
 pub(super) struct Preference {
-    /// The commit index at each of the last ticks, oldest first. Whoever has reached the oldest is caught up.
+    /// The commit index at each of the last ticks, oldest first. A member that has reached the
+    /// oldest is caught up.
     pub(super) commits: VecDeque<u64>,
     /// Empty unless this member leads.
     pub(super) followers: BTreeMap<u64, Follower>,
-    /// The term in which `followers` were heard.
+    /// The term in which `followers` responded.
     pub(super) term: u64,
-    /// Kept by all members, so that it survives changes of leader and restarts of the member concerned.
+    /// Failures as leader, per member. All members count them, so that they survive leader changes
+    /// and restarts.
     pub(super) strikes: BTreeMap<u64, u32>,
     /// The last known leader, and the ticks for which it has led.
     pub(super) tenure: (SoftState, usize),
     /// Whether this member's disk has hung while it led. To the others, that transfer looks like a planned one.
     pub(super) has_stalled: bool,
-    /// The remainder of the waiting time that it has imposed on itself for that.
+    /// The remaining ticks for which this member declares itself unfit to lead after a disk stall.
     pub(super) unfit_ticks: usize,
     /// The target of this member's last transfer. It has a strike until it is seen to lead.
     pub(super) attempt: Option<u64>,

@@ -11,7 +11,7 @@ pub struct Proposal<W> {
     pub id: u64,
     /// Payload of the entry.
     pub data: Bytes,
-    /// Whoever waits for the result.
+    /// The caller that waits for the result.
     pub waiter: W,
     /// Set for proposals that only the leader of this term may make, such as revocations of leases that have expired by
     /// its clock. Under the next leader they are no longer valid, and are not proposed.
@@ -46,7 +46,7 @@ impl<W> Proposal<W> {
 pub(super) struct Accepted<W> {
     /// The order of acceptance.
     pub(super) sequence: u64,
-    /// In ticks.
+    /// The deadline, in ticks.
     pub(super) deadline: u64,
     pub(super) is_conf_change: bool,
     pub(super) proposal: Proposal<W>,

@@ -8,17 +8,18 @@
 //! The leader's round is confirmed by whichever of these comes first:
 //!
 //! * **Heartbeats**: `raft`'s ReadIndex, in which a quorum echoes the context of the round.
-//! * **A commit**, without extra cost: an entry appended after the start of the round is
-//!   committed in the same term. A quorum accepted it in this term after the round had started, so nobody had won a
-//!   later term before that, and the commit index recorded at the start covers every acknowledged write.
+//! * **A commit**, without extra cost: an entry appended after the start of the round is committed in the same term. A
+//!   quorum accepted it in this term after the round had started, so no member had won a later term before that, and
+//!   the commit index recorded at the start covers every acknowledged write.
 //!
 //! A sole voter needs neither; it can use its commit index. Nor does a follower's request, if that follower and the leader
 //! are a quorum: it was sent in this term after its readers had asked, which is all that an echo would prove (ADR 38).
 //!
-//! Rounds that become invalid (because term or leader changed, or a follower got no response for a while) return their
-//! readers, which are then part of a new round. Each ticket is answered exactly once; timeouts are up to the caller.
-//! Every attempt has a unique context: member ID, seed of this process, counter, term. With repeated contexts a delayed echo
-//! could confirm a later round (etcd issue 20418).
+//! Rounds that become invalid (because term or leader changed, or a follower got no response for a
+//! while) return their readers, which are then part of a new round. Each ticket is returned exactly
+//! once; timeouts are up to the caller. Every attempt has a unique context: member ID, seed of this
+//! process, counter, term. With repeated contexts a delayed echo could confirm a later round (etcd
+//! issue 20418).
 
 use std::collections::VecDeque;
 
@@ -106,7 +107,7 @@ impl Context {
     }
 }
 
-/// Someone who waits for a read index.
+/// A caller or follower that waits for a read index.
 enum Requester {
     /// A caller of this member.
     Ticket(u64),
@@ -128,11 +129,11 @@ pub(super) struct Reads {
     seed: u64,
     counter: u64,
     waiting: Vec<Requester>,
-    /// When the last of them asked.
+    /// The moment at which the last waiting reader arrived.
     waiting_mark: Option<Mark>,
     rounds: VecDeque<Round>,
     ready: Vec<ReadReady>,
-    /// For followers; sender and term are still missing.
+    /// Responses to followers, still without sender and term.
     responses: Vec<Message>,
 }
 
@@ -184,8 +185,8 @@ impl Reads {
         !self.waiting.is_empty() && can_respond && room
     }
 
-    /// Answers the batch immediately if this member is the only voter. Otherwise starts a round and returns the context
-    /// to pass to `raft`.
+    /// Confirms the batch immediately if this member is the only voter. Otherwise starts a round
+    /// and returns the context to pass to `raft`.
     pub(super) fn open(&mut self, view: &View) -> Option<Bytes> {
         if !self.can_open(view) {
             return None;

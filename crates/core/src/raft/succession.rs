@@ -3,26 +3,27 @@
 
 use std::collections::BTreeSet;
 
-/// A bit of `Message::features`: the sender follows both ADRs.
+/// A bit of `Message::features`: the sender implements ADRs 40 and 41.
 pub(super) const CURRENT: u32 = 1;
-/// The sender leads, and the usual extension of leases is enough for its successor.
+/// A bit of `Message::features`: the sender leads, and the usual extension of leases is enough for
+/// its successor.
 pub(super) const SETTLED: u32 = 2;
 
 #[derive(Default)]
 pub(super) struct Succession {
     /// The term of the last known leader, which may be this member.
     pub(super) term: u64,
-    /// That leader's. Not every message has them.
+    /// The features of the last known leader. Not every message has them.
     pub(super) features: u32,
     /// Ticks for which votes are reserved for [`CURRENT`] candidates.
     pub(super) reserved_ticks: usize,
-    /// Set if this member is that leader, and was not settled when it was elected.
+    /// Set if this member is the leader, and was not settled when it was elected.
     pub(super) unsettled: Option<Unsettled>,
 }
 
 #[derive(Default)]
 pub(super) struct Unsettled {
-    /// Since the election.
+    /// Ticks since the election.
     pub(super) ticks: usize,
     pub(super) current_followers: BTreeSet<u64>,
     /// The target of a leadership transfer that has to wait.

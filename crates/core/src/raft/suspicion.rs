@@ -16,7 +16,7 @@ pub(super) struct Failover {
     pub(super) suspicion: Option<Suspicion>,
 }
 
-/// A leader that was reported dead or has missed heartbeats, and has not been heard from since.
+/// A leader that was reported dead or has missed heartbeats, and has sent nothing since.
 #[derive(Default)]
 pub(super) struct Suspicion {
     pub(super) term: u64,
@@ -26,11 +26,11 @@ pub(super) struct Suspicion {
     /// Whether the poll has been sent since the last tick.
     pub(super) is_poll_current: bool,
     pub(super) grants: BTreeMap<u64, Message>,
-    /// The best member whose poll this one has answered, and the ticks since then.
+    /// The best member whose poll this one has granted, and the ticks since then.
     pub(super) supported: Option<(Rank, usize)>,
 }
 
-/// The greatest should lead. Raft itself demands the first two.
+/// A candidate's rank: the greatest should lead. Raft itself requires the first two fields.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
     pub(super) log_term: u64,
@@ -40,7 +40,7 @@ pub(super) struct Rank {
 }
 
 impl Rank {
-    /// That of the sender of a request for a vote.
+    /// The rank of the sender of a vote request.
     pub(super) fn of(request: &Message, priority: i64) -> Self {
         Self {
             log_term: request.log_term,

@@ -16,7 +16,7 @@ use super::restore::check_members;
 
 /// Highest index and term accepted from a peer: `raft` does not check for overflow.
 const NUMBER_MAX: u64 = 1 << 62;
-/// Longest read-index context; Go sends 8 bytes, this implementation 24.
+/// Longest read-index context; upstream etcd sends 8 bytes, this implementation 24.
 const READ_CONTEXT_BYTES_MAX: usize = 256;
 
 /// Why a peer's message was rejected.
@@ -173,8 +173,9 @@ fn is_local(kind: MessageType) -> bool {
     )
 }
 
-/// Resets fields that etcd does not have, or uses differently (13 is `vote` in Go): a priority makes a new member panic
-/// (raft issue 511), and a requested snapshot unwraps a compacted term.
+/// Resets fields that etcd does not have, or uses differently (13 is `vote` in upstream etcd): a
+/// priority makes a new member panic (raft issue 511), and a requested snapshot unwraps a compacted
+/// term.
 fn clean(message: &mut Message) {
     message.priority = 0;
     message.deprecated_priority = 0;

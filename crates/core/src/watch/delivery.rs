@@ -43,7 +43,7 @@ pub enum Delivery {
         watch_id: i64,
         compact_revision: i64,
     },
-    /// A watcher ended because the value of a change it had not received yet is damaged on this member's disk.
+    /// A watcher ended because the value of a change it had not received yet is corrupt on this member's disk.
     Damaged {
         watch_id: i64,
         /// The revision of the change.
@@ -120,7 +120,7 @@ impl Delivery {
             + events.fields.iter().map(Bytes::len).sum::<usize>()
     }
 
-    /// Whether [`super::Hub::retract`] can take it back.
+    /// Whether [`super::Hub::retract`] can retract it.
     pub fn is_retractable(&self) -> bool {
         matches!(self, Self::Events(_) | Self::Progress { .. })
     }

@@ -190,7 +190,7 @@ impl Hub {
         Ok(watch_id)
     }
 
-    /// Cancels a watcher and confirms it. An unknown ID has no effect and gets no reply.
+    /// Cancels a watcher and confirms it. An unknown ID has no effect and gets no response.
     pub fn cancel(&mut self, id: StreamId, watch_id: i64, outbox: &mut impl Outbox) {
         if self.end(id, watch_id) {
             outbox.send(
@@ -273,7 +273,7 @@ impl Hub {
         }
     }
 
-    /// Handles that a stream has room again.
+    /// Signals that a stream has room again.
     pub fn drained(&mut self, id: StreamId, outbox: &mut impl Outbox) {
         let Some(stream) = self.streams.get_mut(id.0 as usize) else {
             return;
@@ -288,8 +288,8 @@ impl Hub {
         self.mark_ready(id.0);
     }
 
-    /// Takes back the last deliveries of a stream, all of which must be retractable. Their watchers catch up from history after
-    /// [`Hub::drained`].
+    /// Retracts the last deliveries of a stream, all of which must be retractable. Their watchers
+    /// catch up from history after [`Hub::drained`].
     pub fn retract(&mut self, id: StreamId, deliveries: &[Delivery]) {
         let Some(stream) = self.streams.get_mut(id.0 as usize) else {
             return;
@@ -547,7 +547,7 @@ impl Scratch {
 }
 
 /// A key's pair before the main revision of a change; `None` if the change created the key, or if the pair is compacted
-/// or damaged.
+/// or corrupt.
 fn previous(row: &RevisionRow, view: &View) -> Result<Option<Bytes>, MvccError> {
     let main = row.revision.main;
     if !row.tombstone && row.create_revision == main {

@@ -4,12 +4,14 @@
 //! ([`Hub::notify`]) and sends each stream one [`Delivery`] per revision, however many watchers the stream has; each
 //! event is only encoded once.
 //!
-//! A watcher is either *synced* (everything before the hub's next revision has been delivered, and it receives live
-//! changes) or *unsynced* (its changes from [`Watcher::next`] on are read from history by [`Hub::catch_up`]). There is
-//! no third state. If a stream has no room ([`Outbox::try_send`]), the affected watchers become unsynced at the
-//! revision that did not fit; nothing is buffered for them, because history has it. The hub therefore never waits, its
-//! memory does not grow with slow readers, and each watcher receives each of its changes exactly once, which is ensured
-//! by `next` alone. For the same reason, deliveries that have not been sent can be taken back ([`Hub::retract`]).
+//! A watcher is either *synced* (everything before the hub's next revision has been delivered, and
+//! it receives live changes) or *unsynced* (its changes from [`Watcher::next`] on are read from
+//! history by [`Hub::catch_up`]). There is no third state. If a stream has no room
+//! ([`Outbox::try_send`]), the affected watchers become unsynced at the revision that did not fit;
+//! nothing is buffered for them, because history has it. The hub therefore never waits, its memory
+//! does not grow with slow readers, and each watcher receives each of its changes exactly once,
+//! which is ensured by `next` alone. For the same reason, deliveries that have not been sent can be
+//! retracted ([`Hub::retract`]).
 //!
 //! Invariants:
 //! - All changes of one main revision reach a watcher in one part of one delivery, in order.
@@ -42,6 +44,6 @@ pub trait Outbox {
     /// until [`Hub::drained`].
     fn try_send(&mut self, stream: StreamId, delivery: Delivery) -> bool;
 
-    /// Queues the reply to a request even if there is no room. The stream must limit its number of open requests.
+    /// Queues the response to a request even if there is no room. The stream must limit its number of open requests.
     fn send(&mut self, stream: StreamId, response: Delivery);
 }

@@ -128,7 +128,7 @@ struct World {
     hub: Hub,
     queues: Queues,
     streams: Vec<StreamId>,
-    /// By stream and watch ID, from the `Created` reply on.
+    /// By stream and watch ID, from the `Created` response on.
     watchers: BTreeMap<(StreamId, i64), Expected>,
     asked: BTreeMap<StreamId, VecDeque<WatchCreateRequest>>,
 }
@@ -513,7 +513,7 @@ fn steps_go_round_the_watchers_of_a_stream() {
     );
 }
 
-/// Storage in which the values of one revision are damaged.
+/// Storage in which the values of one revision are corrupt.
 struct CorruptSource(Vec<Arc<[Change]>>, i64);
 
 impl RevisionSource for CorruptSource {

@@ -25,7 +25,7 @@ const NEWEST_MINOR: u64 = 7;
 /// etcd 3.4 allows a single learner, and its database does not say who votes.
 const LEARNERS_MAX: usize = 1;
 
-/// This server's database needs up to this part more than etcd's database, and this much at least.
+/// The new database needs up to this fraction more space than upstream's, with a fixed minimum.
 const OVERHEAD_DIVISOR: u64 = 2;
 const SPACE_BYTES_MIN: u64 = 1 << 20;
 
@@ -56,7 +56,7 @@ pub struct UpstreamMember {
     log_start: Option<WalSnapshot>,
     /// Voters and learners as of the last applied entry.
     pub conf_state: ConfState,
-    /// The same with names and addresses.
+    /// The voters and learners with their names and addresses.
     pub members: Vec<Member>,
     removed: BTreeSet<u64>,
     /// The first keys of the v2 API, if there are any.
@@ -65,7 +65,8 @@ pub struct UpstreamMember {
     pub notes: Vec<String>,
 }
 
-/// Excludes other etcds from a directory until the result is dropped. `None`: there is no log.
+/// Locks a directory against other etcd processes until the result is dropped. `None`: there is no
+/// log.
 pub fn lock(
     disk: &dyn Disk,
     member_dir: &Path,
@@ -132,8 +133,8 @@ fn member(log: &Log<'_>, database: Database, snap_dir: &Path) -> Result<Upstream
     let is_alone = |conf_state: &ConfState| {
         conf_state.voters == [log.metadata.node_id.0] && conf_state.learners.is_empty()
     };
-    // The end of the log can get lost in a power failure. A member that is alone lacks nothing if its database has all of it:
-    // nobody else counts on the numbers of the entries.
+    // The end of the log can get lost in a power failure. A single member loses nothing if its
+    // database has all of it: no peer depends on the log indices.
     let is_log_behind = applied > last_index
         && applied >= recovered.hard_state.commit
         && database.conf_state.as_ref().is_some_and(is_alone);
@@ -264,7 +265,8 @@ impl UpstreamMember {
         importer.import(&self.file, &edit)
     }
 
-    /// Has the log go on behind the database, if it ends before it. Nobody else may have the log open.
+    /// Makes the log continue after the database, if it ends earlier. No other process may have the
+    /// log open.
     pub fn extend_log(&self, disk: &Arc<dyn Disk>, wal_dir: &Path) -> Result<(), WalError> {
         let Some(start) = &self.log_start else {
             return Ok(());
@@ -280,7 +282,7 @@ impl UpstreamMember {
         wal.sync().map(drop)
     }
 
-    /// Refuses data with keys of the v2 API, unless they may be dropped.
+    /// Rejects data with keys of the v2 API, unless they may be dropped.
     pub fn check_v2_keys(&self, may_drop: bool) -> Result<(), Rejection> {
         match &self.v2_keys {
             Some(keys) if !may_drop => Err(Rejection::V2Keys(keys.clone())),
@@ -288,7 +290,7 @@ impl UpstreamMember {
         }
     }
 
-    /// Refuses a file system without space for the new database.
+    /// Rejects a file system without space for the new database.
     pub fn check_space(&self, disk: &dyn Disk, directory: &Path) -> Result<(), Rejection> {
         let Some(free_bytes) = disk.free_bytes(directory) else {
             return Ok(());
@@ -301,7 +303,7 @@ impl UpstreamMember {
         if needed_bytes(self.file.high_water_pages()) <= free_bytes {
             return Ok(());
         }
-        // Unused pages are not taken over, but finding them means reading everything.
+        // Unused pages are not migrated, but finding them means reading everything.
         let pages = self.file.pages_in_use().map_err(Rejection::Database)?;
         match needed_bytes(pages) {
             needed_bytes if needed_bytes > free_bytes => Err(Rejection::Space {
@@ -320,7 +322,7 @@ struct Log<'a> {
     wal_dir: &'a Path,
     member_dir: &'a Path,
     metadata: Metadata,
-    /// Those from which a member can start.
+    /// The snapshot records from which a member can start.
     marks: Vec<WalSnapshot>,
 }
 
@@ -358,8 +360,8 @@ impl<'a> Log<'a> {
         read.map_err(|error| log_error(error, self.member_dir))
     }
 
-    /// The newest `.snap` file up to the entry `applied`, or nothing if the log is complete, and the entries behind it.
-    /// `recovered` are the contents of the log after `start`.
+    /// The newest `.snap` file up to the entry `applied`, or nothing if the log is complete, and
+    /// the entries after it. `recovered` are the contents of the log after `start`.
     fn history(
         &self,
         recovered: Recovered,
@@ -408,10 +410,10 @@ struct Database {
     file: File,
     /// The last applied entry; 0 if the file does not name one.
     applied: u64,
-    /// Its term; 0 in files of etcd 3.4.
+    /// The term of the last applied entry; 0 in files of etcd 3.4.
     term: u64,
     conf_state: Option<ConfState>,
-    /// From 3.6 on.
+    /// The storage version, recorded since etcd 3.6.
     storage_version: Option<String>,
 }
 
@@ -457,7 +459,7 @@ impl Database {
         Ok(this)
     }
 
-    /// The database of a snapshot from the leader, which takes this one's place.
+    /// The database of a snapshot from the leader, which replaces this one.
     fn received(
         self,
         disk: &dyn Disk,

@@ -92,7 +92,7 @@ pub enum Rejection {
 }
 
 impl Rejection {
-    /// Whether a later attempt may succeed although nobody changes the data.
+    /// Whether the rejection may be transient: a retry may succeed on unchanged data.
     pub fn may_pass(&self) -> bool {
         matches!(
             self,

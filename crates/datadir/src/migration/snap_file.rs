@@ -76,7 +76,7 @@ fn name(index: u64, term: u64) -> String {
     format!("{term:016x}-{index:016x}{SUFFIX}")
 }
 
-/// Reads the file for a snapshot. `None`: it is missing or damaged, and etcd would not use it either.
+/// Reads the file for a snapshot. `None`: it is missing or corrupt, and etcd would not use it either.
 pub(super) fn read(disk: &dyn Disk, snap_dir: &Path, index: u64, term: u64) -> Option<SnapFile> {
     let file = disk
         .open(&snap_dir.join(name(index, term)), Access::Read)

@@ -1,4 +1,5 @@
-//! Reads who a member is from its WAL and `.snap` files, in both formats. The member may be running: nothing is locked.
+//! Reads a member's identity from its WAL and `.snap` files, in both formats. The member may be
+//! running: nothing is locked.
 
 use std::path::Path;
 
@@ -14,11 +15,11 @@ use etcd_storage::wal::{self, WalSnapshot};
 #[derive(Debug)]
 pub struct StoredMember {
     pub member_id: MemberId,
-    /// As of the last entry in the WAL.
+    /// The membership as of the last entry in the WAL.
     pub membership: Membership,
     /// Whether it has always been alone and no client has written to it, like the member that the package starts.
     pub is_unused: bool,
-    /// Index and term.
+    /// Index and term of the last entry in the WAL.
     pub last_entry: (u64, u64),
 }
 

@@ -23,11 +23,12 @@ use etcd_storage::bbolt::{RowSource, RowVisitor, SizeVisitor, WriteError, write_
 use etcd_storage::store::{self, Bucket, Frozen, Loaded, PAGE_CACHE_BYTES, Store, StoreError};
 use etcd_storage::wal::{self, Wal, WalError};
 
-/// etcd's database until it takes its place. etcd removes files with this prefix.
+/// The temporary name of the database written for upstream etcd, which removes files with this
+/// prefix.
 const NEW_FILE: &str = "db.tmp.migrate";
 /// The name under which this server's database is kept.
 const FORMER_FILE: &str = "state.redb.before-migrate";
-/// The oldest etcd that can go on from here.
+/// The oldest upstream version that can continue from this data.
 pub const OLDEST: Version = Version::new(3, 5, 0);
 /// The first version that stores its version in the database.
 pub const FIRST_NOTED: Version = Version::new(3, 6, 0);

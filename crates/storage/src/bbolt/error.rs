@@ -35,7 +35,7 @@ pub enum WriteError<E: std::error::Error + 'static> {
     /// The file could not be written.
     #[error("write snapshot: {0}")]
     Write(#[from] io::Error),
-    /// The same for one whose name is known.
+    /// A file with a known path could not be written.
     #[error("write {}: {error}", .path.display())]
     File { path: PathBuf, error: io::Error },
     #[error(transparent)]

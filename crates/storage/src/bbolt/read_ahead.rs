@@ -1,15 +1,15 @@
 //! Read-ahead for consecutive pages: a tree traversal usually continues with the next page of the file.
 
-/// The least and the most that is read at once after a page that was followed by the next one.
+/// Minimum and maximum read-ahead after sequential page reads.
 const AHEAD_BYTES_MIN: usize = 16 << 10;
 const AHEAD_BYTES_MAX: usize = 256 << 10;
 
-/// What was read, and is to be asked for next.
+/// Pages that were read ahead.
 #[derive(Debug, Default)]
 pub(super) struct ReadAhead {
     offset: u64,
     content: Vec<u8>,
-    /// How much is read once there is no more. 0: pages are read one by one.
+    /// The size of the next read-ahead. 0: pages are read one by one.
     bytes: usize,
 }
 

@@ -351,7 +351,7 @@ fn no_mutation_of_a_real_file_is_a_panic_or_an_endless_loop() {
     let original = unpack(SNAPSHOT);
     let mut rng = SmallRng::seed_from_u64(7);
     let fix_sums = |content: &mut Vec<u8>| {
-        // Valid meta page checksums let the rest of the damage through.
+        // Valid meta page checksums let the other corruption through.
         for id in 0..2 {
             if let Some(meta) = Meta::decode(&original[id * PAGE_BYTES..]) {
                 let page = meta.encode(id as u64);

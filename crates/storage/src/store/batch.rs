@@ -19,7 +19,7 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// Reads the next; `None` at the end.
+    /// Reads the next batch; `None` at the end.
     pub(super) fn read(rows: &mut bbolt::Rows<'_>) -> Result<Option<Self>, StoreError> {
         let mut batch = Self::default();
         // With room for the last record, unless it is a large one.
@@ -50,7 +50,7 @@ impl Batch {
         self.revisions().map(|(key, row, _)| (key, row))
     }
 
-    /// The record of each.
+    /// The record of each revision.
     pub(super) fn records(&self) -> impl Iterator<Item = (RevisionKey, &[u8])> {
         self.revisions().map(|(key, _, record)| (key, record))
     }

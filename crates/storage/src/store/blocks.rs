@@ -1,9 +1,10 @@
 //! A file of checksummed blocks underneath the database engine.
 //!
-//! redb trusts the pages it reads: it only verifies its own checksums during repair. A flipped bit would cause a wrong
-//! result or a panic, or a damaged free list might later cause used pages to be overwritten. Here each block has a
-//! CRC32C of its content and number, which is verified on every read from the file. redb therefore either reads what it
-//! has written, or gets an error that names the offset.
+//! redb trusts the pages it reads: it only verifies its own checksums during repair. A flipped bit
+//! would cause a wrong result or a panic, or a corrupt free list might later cause used pages to be
+//! overwritten. Here each block has a CRC32C of its content and number, which is verified on every
+//! read from the file. redb therefore either reads what it has written, or gets an error that names
+//! the offset.
 //!
 //! ```text
 //! head (4 KiB: two copies of redb's header)  | group 0 | group 1 | …
@@ -16,9 +17,10 @@
 //! - Checksums are rewritten in place, in sectors of 512 bytes with a checksum each. A disk writes a sector either
 //!   completely or not at all, and in both cases the checksums of unchanged blocks are intact.
 //! - The header is also written in place, as redb does. It has two copies with sequence numbers, one of which survives
-//!   an interrupted write or damage.
+//!   an interrupted write or corruption.
 //!
-//! Damaged pages in the table of records are repaired as far as possible (`salvage`); damage anywhere else is an error.
+//! Corrupt pages in the table of records are repaired as far as possible (`salvage`); corruption
+//! anywhere else is an error.
 //!
 //! While building a database that need not survive a crash, syncs only start writeback, so that the next rows are
 //! prepared while the disk writes.
@@ -27,7 +29,7 @@
 //! the minimum length of the file: it is updated before the file shrinks and after it has grown, with a sync in
 //! between.
 //!
-//! Deliberately absent: locks. Whoever opens the file has already locked it.
+//! Deliberately absent: locks. The caller has already locked it.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -50,7 +52,7 @@ pub(super) const GROUP_BLOCKS: usize = SECTOR_SUMS * (BLOCK_BYTES / SECTOR_BYTES
 
 /// Magic number of each copy of the head.
 const HEAD_MAGIC: [u8; 8] = *b"etcdst\x00\x01";
-/// Offsets of the copies, far enough apart that local damage does not affect both.
+/// Offsets of the copies, far enough apart that local corruption does not affect both.
 const HEAD_COPIES: [usize; 2] = [0, BLOCK_BYTES / 2];
 /// Offsets of the sequence number and of redb's bytes in a copy.
 const HEAD_SEQUENCE_AT: usize = 8;
@@ -66,11 +68,11 @@ pub(super) fn has_head(block: &[u8; BLOCK_BYTES]) -> bool {
         .any(|at| block[*at..].starts_with(&HEAD_MAGIC))
 }
 
-/// The error for a damaged block, wrapped in an [`io::Error`].
+/// The error for a corrupt block, wrapped in an [`io::Error`].
 #[derive(Debug, thiserror::Error)]
 #[error("damaged at offset {offset}: {reason}")]
 pub(super) struct CorruptBlock {
-    /// Offset of the damage in the file.
+    /// Offset of the corruption in the file.
     pub(super) offset: u64,
     pub(super) reason: &'static str,
 }
@@ -79,7 +81,7 @@ fn corrupt(offset: u64, reason: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, CorruptBlock { offset, reason })
 }
 
-/// What the disk does for a database.
+/// Disk I/O statistics of a database.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DiskUse {
     pub bytes_written: u64,
@@ -99,7 +101,7 @@ impl DiskUse {
     }
 }
 
-/// What the disk has done for the file so far.
+/// Disk I/O counters of the file.
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
     bytes_written: AtomicU64,
@@ -221,7 +223,7 @@ impl BlockFile {
         self.is_draft.clone()
     }
 
-    /// Whether reads fail.
+    /// Whether the file is a draft, which need not survive a crash.
     pub(super) fn is_detached(&self) -> Arc<AtomicBool> {
         self.is_detached.clone()
     }
@@ -529,7 +531,7 @@ fn encode_sums(sums: &[u32; GROUP_BLOCKS]) -> [u8; BLOCK_BYTES] {
     block
 }
 
-/// Decodes a block of checksums, or returns which sector is damaged. A sector of zeros was never written.
+/// Decodes a block of checksums, or returns which sector is corrupt. A sector of zeros was never written.
 fn decode_sums(block: &[u8; BLOCK_BYTES]) -> Result<Box<[u32; GROUP_BLOCKS]>, usize> {
     let mut sums = Box::new([0; GROUP_BLOCKS]);
     let places = sums.chunks_exact_mut(SECTOR_SUMS);

@@ -156,9 +156,9 @@ impl BucketWrite {
 pub struct Checkpoint {
     /// Index of the last applied entry.
     pub applied_index: u64,
-    /// Term of that entry.
+    /// Term of the last applied entry.
     pub applied_term: u64,
-    /// Voters and learners as of that entry.
+    /// Voters and learners as of the last applied entry.
     pub conf_state: ConfState,
     /// Changes in order; each element is one main revision.
     pub changes: Vec<Arc<[Change]>>,

@@ -256,7 +256,7 @@ impl Appender<'_> {
         self.appended_bytes
     }
 
-    /// Appends a revision in stored form. `None` as record means that it is known to be damaged.
+    /// Appends a revision in stored form. `None` as record means that it is known to be corrupt.
     pub(super) fn push(
         &mut self,
         key: RevisionKey,

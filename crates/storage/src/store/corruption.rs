@@ -1,4 +1,4 @@
-//! Keeps track of damaged records, and of intact copies until a checkpoint has written them (ADR 43).
+//! Keeps track of corrupt records, and of intact copies until a checkpoint has written them (ADR 43).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
@@ -12,12 +12,12 @@ use super::{RevisionRow, RowRef};
 use etcd_base::pb::KeyValueFields;
 use etcd_base::types::Revision;
 
-/// Maximum number of damaged records remembered and logged. With more, the disk needs replacing.
+/// Maximum number of corrupt records remembered and logged. With more, the disk needs replacing.
 const KNOWN_MAX: usize = 1000;
 /// Maximum number of bytes of a key in messages.
 const SHOWN_BYTES_MAX: usize = 200;
 
-/// Is told of damage by the thread that meets it.
+/// Notified of corruption by the thread that detects it.
 pub trait CorruptionHandler: Send + Sync {
     /// Fetches the record of a row from other members. May block.
     fn fetch(&self, row: &RevisionRow) -> Option<Bytes>;
@@ -25,7 +25,7 @@ pub trait CorruptionHandler: Send + Sync {
     fn notify(&self) {}
 }
 
-/// The damaged records of a database, until they are repaired or compacted.
+/// The corrupt records of a database, until they are repaired or compacted.
 #[derive(Default)]
 pub struct Corruption {
     records: Mutex<BTreeMap<Revision, CorruptRecords>>,
@@ -58,7 +58,7 @@ impl Corruption {
         self.handler.get().inspect(|handler| handler.notify());
     }
 
-    /// Registers a damaged record, and returns an intact copy if there is one to be had.
+    /// Registers a corrupt record, and returns an intact copy if one is available.
     pub(super) fn recover(&self, row: &RowRef<'_>) -> Option<Bytes> {
         if let Some(copy) = self.found(row) {
             return Some(copy);
@@ -90,7 +90,7 @@ impl Corruption {
         None
     }
 
-    /// Provides an intact copy of a damaged record.
+    /// Provides an intact copy of a corrupt record.
     pub fn offer(&self, revision: Revision, copy: Bytes) {
         if let Some(corrupt) = self.records.lock().get_mut(&revision) {
             corrupt.copy.get_or_insert(copy);
@@ -133,17 +133,17 @@ impl Corruption {
         }
     }
 
-    /// Forgets all damaged values, because their database was replaced.
+    /// Forgets all corrupt values, because their database was replaced.
     pub(super) fn clear(&self) {
         self.records.lock().clear();
     }
 
-    /// Number of known damaged records.
+    /// Number of known corrupt records.
     pub fn count(&self) -> usize {
         self.records.lock().len()
     }
 
-    /// The known damaged records with their keys, sorted by revision.
+    /// The known corrupt records with their keys, sorted by revision.
     pub fn records(&self) -> Vec<(Revision, Bytes)> {
         let records = self.records.lock();
         let keys = records.iter();

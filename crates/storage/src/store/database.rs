@@ -49,8 +49,9 @@ impl Database {
         Self::open_as(file, paths, cache_bytes, Opening::Trusting)
     }
 
-    /// The same after verifying the checksums in redb's trees. Those of the blocks are not enough for a file that was copied
-    /// while it changed: each block may be intact, but from another commit.
+    /// Opens a database and verifies the checksums in redb's trees. Block checksums are not enough
+    /// for a file that was copied while it changed: each block may be intact, but from another
+    /// commit.
     pub(super) fn open_verified(
         file: Box<dyn DiskFile>,
         paths: &DatabasePaths,
@@ -75,7 +76,8 @@ impl Database {
         Ok(database)
     }
 
-    /// Durably creates a database without rows in an empty file. `behind`: another thread writes to it.
+    /// Durably creates a database without rows in an empty file. `behind`: use a write-behind
+    /// thread.
     pub(super) fn create(
         file: Box<dyn DiskFile>,
         paths: &DatabasePaths,
@@ -186,7 +188,7 @@ impl Database {
         &self.path
     }
 
-    /// The damaged records found in it.
+    /// The corrupt records found in it.
     pub(super) fn corruption(&self) -> &Corruption {
         &self.corruption
     }
@@ -201,7 +203,7 @@ impl Database {
         self.is_detached.store(true, Ordering::Relaxed);
     }
 
-    /// What the disk has done for the file since it was opened.
+    /// Disk I/O statistics since the file was opened.
     pub(super) fn disk_use(&self) -> DiskUse {
         self.traffic.so_far()
     }
@@ -218,7 +220,7 @@ impl Database {
         })
     }
 
-    /// Starts a transaction on a file that is worthless after a crash.
+    /// Starts a transaction on a file that need not survive a crash.
     pub(super) fn begin_draft(&self) -> Result<WriteTransaction, StoreError> {
         self.is_draft.store(true, Ordering::Relaxed);
         self.check(|| Ok(self.redb.begin_write()?))
@@ -281,7 +283,7 @@ impl CurrentDatabase {
         })
     }
 
-    /// Runs `with` unless there was an earlier failure, and remembers its failure. Damaged records are not remembered,
+    /// Runs `with` unless there was an earlier failure, and remembers its failure. Corrupt records are not remembered,
     /// because others are still readable.
     pub(super) fn attempt<R>(
         &self,

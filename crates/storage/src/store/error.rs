@@ -31,14 +31,14 @@ pub enum StoreError {
         path: PathBuf,
         error: Arc<io::Error>,
     },
-    /// The contents of the file are corrupted.
+    /// The file is corrupt.
     #[error(
         "{} is damaged{}: {reason}; {}",
         .path.display(), offset.map(|at| format!(" at offset {at}")).unwrap_or_default(), REBUILD
     )]
     Damaged {
         path: PathBuf,
-        /// Offset of the damaged block, if known.
+        /// Offset of the corrupt block, if known.
         offset: Option<u64>,
         reason: String,
     },
@@ -126,7 +126,7 @@ impl StoreError {
             other @ (redb::Error::ValueTooLarge(_) | redb::Error::TransactionPoisoned) => {
                 Self::Refused(other.to_string())
             }
-            // Another thread has the cause, which need not be damage.
+            // Another thread has the cause, which need not be corruption.
             other @ redb::Error::PreviousIo => Self::io(path, io::Error::other(other.to_string())),
             other => Self::corrupt(path, None, other.to_string()),
         }

@@ -1,6 +1,6 @@
 //! The complete state as of one checkpoint, for hashes and snapshots.
 //!
-//! Both are exact, or fail at a damaged record that cannot be fetched from another member.
+//! Both are exact, or fail at a corrupt record that cannot be fetched from another member.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -109,7 +109,7 @@ impl Frozen {
         self.applied_index
     }
 
-    /// Term of that entry.
+    /// Term of the last applied entry.
     pub fn applied_term(&self) -> u64 {
         self.applied_term
     }

@@ -91,7 +91,7 @@ impl Importer {
         })
     }
 
-    /// For a directory whose database is damaged or missing. It must be set aside before the new one is installed.
+    /// For a directory whose database is corrupt or missing. It must be set aside before the new one is installed.
     pub fn replacing(disk: Arc<dyn Disk>, directory: &Path, cache_bytes: usize) -> Self {
         Self {
             paths: DatabasePaths::new(disk, directory),
@@ -127,7 +127,7 @@ impl Importer {
         finished.keep()?;
         let disk_use = finished.database().disk_use();
         if self.is_parallel {
-            // Its readers would wait for the thread that writes behind.
+            // Its readers would wait for the write-behind thread.
             drop(finished);
             finished = Finished::open(&self.paths, self.cache_bytes)?;
         }
@@ -142,12 +142,13 @@ impl Importer {
         self.paths.has_new()
     }
 
-    /// Opens it. Only a database that [`Importer::import`] has returned is known to be complete.
+    /// Opens the database that a previous process left. Only a database that [`Importer::import`]
+    /// has returned is known to be complete.
     pub fn reopen(&self) -> Result<Imported, StoreError> {
         self.imported(Finished::open(&self.paths, self.cache_bytes)?)
     }
 
-    /// Removes it.
+    /// Removes the database that a previous process left.
     pub fn discard(&self) {
         self.paths.discard_new();
     }
@@ -200,7 +201,7 @@ impl Importer {
         }
         thread::scope(|scope| {
             let (batches, received) = sync_channel(BATCHES_WAITING_MAX);
-            // Ends early if nobody takes any more.
+            // Ends early if the receiver is gone.
             let read = move || {
                 while let Some(batch) = next().transpose() {
                     let has_failed = batch.is_err();
@@ -244,17 +245,17 @@ impl Imported {
         Reader::new(CurrentDatabase::new(self.finished.database().clone()))
     }
 
-    /// Makes it belong to the log of this restore.
+    /// Associates the database with the log of this restore.
     pub fn set_restore_id(&self, restore_id: RestoreId) -> Result<(), StoreError> {
         self.finished.database().set_restore_id(restore_id)
     }
 
-    /// What the disk has done for it.
+    /// Disk I/O statistics of the import.
     pub fn disk_use(&self) -> DiskUse {
         self.disk_use
     }
 
-    /// Removes it.
+    /// Removes the imported database.
     pub fn discard(self) {
         self.finished.discard();
     }

@@ -17,9 +17,9 @@ use etcd_base::types::{RestoreId, Revision};
 pub struct Loaded {
     /// Index of the last applied entry; 0: none.
     pub applied_index: u64,
-    /// Term of that entry.
+    /// Term of the last applied entry.
     pub applied_term: u64,
-    /// Voters and learners as of that entry.
+    /// Voters and learners as of the last applied entry.
     pub conf_state: ConfState,
     /// All rows of all buckets except `key`, sorted by bucket name and key.
     pub buckets: Vec<BucketRow>,
@@ -63,7 +63,7 @@ pub(super) fn load(database: &Database) -> Result<Loaded, StoreError> {
     load_by(database, ROWS)
 }
 
-/// The same with the highest revision of either table.
+/// Reads all buckets except `key`, and the highest revision of the given table.
 pub(super) fn load_by(
     database: &Database,
     table: TableDefinition<'static, StoredKey, &'static [u8]>,

@@ -14,7 +14,7 @@ use etcd_base::disk::{Access, BLOCK_BYTES, Disk, create_dir_all, follow_links};
 
 const STAGED: &str = "state.redb";
 const PLACE: &str = "snap/db";
-/// For a second database of this server, as `cp -rL` leaves it.
+/// The name for a second database of this server, as `cp -rL` leaves it.
 const SUPERSEDED: &str = "snap/db.superseded";
 
 /// The path of a member's database, of this server or of etcd.
@@ -52,8 +52,9 @@ fn is_staged(disk: &dyn Disk, member_dir: &Path) -> bool {
     names.iter().any(|name| name == STAGED) && !has_link(member_dir)
 }
 
-/// Whether `snap/db` is this server's. With the link, so is a file that is damaged beyond recognition, or unreadable.
-/// Without it, a read error must not pass for "no": the file would be moved aside as a database of etcd.
+/// Whether `snap/db` is this server's. With the link, so is a file that is corrupt beyond
+/// recognition, or unreadable. Without it, a read error must not pass for "no": the file would be
+/// moved aside as an upstream database.
 pub(super) fn try_is_in_place(disk: &dyn Disk, member_dir: &Path) -> io::Result<bool> {
     match first_block(disk, &database_path(member_dir)) {
         Ok(block) => Ok(has_head(&block) || has_link(member_dir) && !bbolt::has_magic(&block)),
@@ -80,7 +81,7 @@ pub fn locate(disk: &dyn Disk, member_dir: &Path) -> PathBuf {
     }
 }
 
-/// Removes the link, which remains if somebody replaces `snap/db` by a database of etcd.
+/// Removes the link, which remains if `snap/db` is replaced by an upstream database.
 pub fn remove_link(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
     if has_link(member_dir) {
         disk.remove_file(&staged_path(member_dir))
@@ -114,7 +115,7 @@ pub fn move_into_place(disk: &dyn Disk, member_dir: &Path) -> io::Result<Option<
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        // A file that somebody has put on another file system stays there.
+        // A file that was put on another file system stays there.
         let stays = [ErrorKind::CrossesDevices, ErrorKind::ResourceBusy];
         let moved = (file == staged).then(|| disk.rename(&staged, &position));
         match moved.filter(|moved| !moved.as_ref().is_err_and(|it| stays.contains(&it.kind()))) {

@@ -15,13 +15,13 @@
 //! - [`Frozen`]: the complete state as of one checkpoint, for hashes and snapshots.
 //! - `location`: where in a member's directory the file is.
 //! - `successor`: a database that replaces the current one after defragmentation or `import`.
-//! - `corruption`, `scrub`, `rescue`: damaged records are repaired from other members, searched for, or omitted (ADR 43).
+//! - `corruption`, `scrub`, `rescue`: corrupt records are repaired from other members, searched for, or omitted (ADR 43).
 //!
 //! # Invariants
 //! - Applied index and effects are one transaction.
-//! - After an error every later call fails with the same error; the process stops. The exception are damaged records:
+//! - After an error every later call fails with the same error; the process stops. The exception are corrupt records:
 //!   only reads of such a record fail.
-//! - A row without a record means that the record is damaged: `rows` and `records` get and lose theirs together.
+//! - A row without a record means that the record is corrupt: `rows` and `records` get and lose theirs together.
 //! - The database file is complete at any time: a database is built under another name, then renamed.
 //!
 //! Deliberately absent: retries, redb's `compact` and savepoints.

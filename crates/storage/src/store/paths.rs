@@ -47,7 +47,7 @@ impl DatabasePaths {
         }
     }
 
-    /// For a file that belongs to no member.
+    /// The paths of a file that belongs to no member.
     pub(super) fn of_file(path: &Path) -> Self {
         Self {
             disk: Arc::new(RealDisk),
@@ -74,7 +74,7 @@ impl DatabasePaths {
         self.disk.free_bytes(self.directory())
     }
 
-    /// The same place, whose databases belong to a restore.
+    /// These paths, with databases that belong to a restore.
     pub(super) fn of_restore(self, restore_id: Option<RestoreId>) -> Self {
         Self { restore_id, ..self }
     }
@@ -83,7 +83,8 @@ impl DatabasePaths {
         self.restore_id
     }
 
-    /// The same place, with another file name for the successor: defragmentation may be building one as well.
+    /// These paths, with another file name for the successor: defragmentation may be building one
+    /// as well.
     pub(super) fn of_received(&self) -> Self {
         Self {
             new_path: received_path(&self.path),
@@ -91,7 +92,7 @@ impl DatabasePaths {
         }
     }
 
-    /// The damaged records found here.
+    /// The corrupt records found here.
     pub(super) fn corruption(&self) -> &Arc<Corruption> {
         &self.corruption
     }
@@ -109,7 +110,7 @@ impl DatabasePaths {
         self.has(&self.path)
     }
 
-    /// Refuses a directory that has a database.
+    /// Rejects a directory that has a database.
     pub(super) fn require_vacant(&self) -> Result<(), StoreError> {
         if self.exists()? {
             Err(StoreError::Exists(self.path()))

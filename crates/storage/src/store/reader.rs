@@ -92,9 +92,9 @@ impl Reader {
     }
 }
 
-/// Nearby records are read sequentially. They count as nearby if they are at most this many main revisions apart,
+/// Records are read sequentially if they are at most this many main revisions apart.
 const NEARBY_MAINS: i64 = 4;
-/// and if there are at least this many; otherwise each is looked up.
+/// Minimum number of nearby records for a sequential read; fewer are looked up individually.
 const NEARBY_RECORDS_MIN: usize = 8;
 /// Maximum number of records skipped per wanted record before switching to lookups, since a main revision may have many
 /// records.

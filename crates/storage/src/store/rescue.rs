@@ -1,7 +1,7 @@
-//! Reads what is left of a damaged database that is not in use, without changing it.
+//! Reads what is left of a corrupt database that is not in use, without changing it.
 //!
-//! Unlike the store, this survives the loss of whole pages of records: the engine that has met one is replaced. Lost rows are derived
-//! from their records. The other buckets must be intact.
+//! Unlike the store, this survives the loss of whole pages of records: the engine that has read one
+//! is replaced. Lost rows are derived from their records. The other buckets must be intact.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -64,12 +64,12 @@ impl Rescue {
         self.database.content_bytes()
     }
 
-    /// The rows whose records are damaged.
+    /// The rows whose records are corrupt.
     pub fn corrupt(&self) -> Result<Vec<RevisionRow>, StoreError> {
         Ok(self.scan(|_| Ok(()))?.0)
     }
 
-    /// Copies it to a directory without a database. Damaged records stay damaged.
+    /// Copies it to a directory without a database. Corrupt records stay corrupt.
     pub fn copy_to(&self, disk: Arc<dyn Disk>, directory: &Path) -> Result<Store, StoreError> {
         let paths = DatabasePaths::new(disk, directory);
         paths.require_vacant()?;
@@ -143,7 +143,7 @@ impl Rescue {
         Ok((corrupt, None))
     }
 
-    /// The same from a revision on, without reading rows.
+    /// Passes the records from a revision on to `take`, without reading rows.
     fn scan_records(
         &self,
         from: Revision,

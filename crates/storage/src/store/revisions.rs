@@ -27,9 +27,9 @@ pub(super) struct Revisions {
 #[derive(Clone, Copy)]
 pub(super) struct StoredRevision<'a> {
     pub(super) key: RevisionKey,
-    /// Encoded.
+    /// The encoded row.
     pub(super) row: &'a [u8],
-    /// Encoded; `None` if damaged.
+    /// The encoded record; `None` if corrupt.
     pub(super) stored_record: Option<&'a [u8]>,
 }
 
@@ -69,7 +69,7 @@ impl Revisions {
         for row in rows {
             let (key, row) = database.check(|| Ok(row?))?;
             let key = *key.value();
-            // Removed records recovered from a damaged page have no row.
+            // Removed records recovered from a corrupt page have no row.
             while next.as_ref().is_some_and(|(of, _)| *of.value() < key) {
                 next = database.check(|| Ok(records.next().transpose()?))?;
             }

@@ -1,12 +1,13 @@
-//! Limits damage in the table of records to the affected records.
+//! Limits corruption in the table of records to the affected records.
 //!
-//! redb cannot skip a damaged page: after a failed read it no longer responds, and the process must stop. For a leaf of
-//! `records` this can be avoided, since each record has its own checksum. A damaged page that is certainly such a leaf
-//! is therefore passed to redb with everything that is still intact. Missing records are noticed when they are read,
-//! because `rows` lists all records that must exist.
+//! redb cannot skip a corrupt page: after a failed read it no longer responds, and the process must
+//! stop. For a leaf of `records` this can be avoided, since each record has its own checksum. A
+//! corrupt page that is certainly such a leaf is therefore passed to redb with everything that is
+//! still intact. Missing records are noticed when they are read, because `rows` lists all records
+//! that must exist.
 //!
-//! Damage to any other page stops the process: a wrong row, or a branch that leads to the wrong page, would give wrong
-//! results.
+//! Corruption of any other page stops the process: a wrong row, or a branch that leads to the wrong
+//! page, would give wrong results.
 
 use prost::encoding::{decode_key, decode_varint};
 
@@ -20,7 +21,7 @@ const LEAF: u8 = 1;
 const ENDS_AT: usize = 4;
 const END_BYTES: usize = 4;
 
-/// Reduces a damaged page to the records that are intact, or at least in the right place. Returns false and leaves the
+/// Reduces a corrupt page to the records that are intact, or at least in the right place. Returns false and leaves the
 /// page unchanged if there are none, or if it might not be a leaf of the table of records.
 pub(super) fn keep_records(page: &mut [u8]) -> bool {
     let whole = |key: &RevisionKey, stored: &[u8]| decode_record(key, stored).is_some();

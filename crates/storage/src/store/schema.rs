@@ -35,14 +35,15 @@ pub(super) const ABOUT_RESTORE: &str = "restore";
 /// Main and sub revision, both big-endian.
 pub(super) type RevisionKey = [u8; REVISION_KEY_BYTES];
 pub(super) const REVISION_KEY_BYTES: usize = 16;
-/// How redb takes it. By value it would be the same on disk, but copied for each row and compared byte by byte.
+/// A [`RevisionKey`] as passed to redb. By value it would be the same on disk, but copied for each
+/// row and compared byte by byte.
 pub(super) type StoredKey = &'static RevisionKey;
 
 /// Key in [`Bucket::Meta`]: index of the last applied entry, eight bytes big-endian.
 pub(super) const META_INDEX: &[u8] = b"consistent_index";
-/// Key in [`Bucket::Meta`]: term of that entry, eight bytes big-endian.
+/// Key in [`Bucket::Meta`]: term of the last applied entry, eight bytes big-endian.
 pub(super) const META_TERM: &[u8] = b"term";
-/// Key in [`Bucket::Meta`]: configuration as of that entry, in JSON.
+/// Key in [`Bucket::Meta`]: configuration as of the last applied entry, in JSON.
 pub(super) const META_CONF_STATE: &[u8] = b"confState";
 /// Key in [`Bucket::Meta`]: version of etcd's schema.
 pub(super) const META_STORAGE_VERSION: &[u8] = b"storageVersion";

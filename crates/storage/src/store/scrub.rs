@@ -1,7 +1,8 @@
 //! Verifies a database that is in use, in steps (ADR 43).
 //!
-//! [`BlockScrub`] compares the disk with the page cache, which hides damage for as long as it has a block. It cannot tell which
-//! blocks are in use, so it only rewrites what it can. [`TreeScrub`] then reads everything that is in use, and finds what is lost.
+//! [`BlockScrub`] compares the disk with the page cache, which hides corruption for as long as it
+//! has a block. It does not know which blocks are in use, so it only rewrites what it can.
+//! [`TreeScrub`] then reads everything that is in use, and finds what is lost.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -88,7 +89,8 @@ impl BlockScrub {
     }
 }
 
-/// A checkpoint, read through a database engine of its own: redb is unusable after it has met a damaged page.
+/// A checkpoint, read through a database engine of its own: redb is unusable after it has read a
+/// corrupt page.
 ///
 /// Like [`Frozen`], it should not be kept for long.
 pub struct ScrubView {
@@ -116,7 +118,8 @@ impl Drop for ScrubView {
     }
 }
 
-/// See the module documentation. Damaged records are reported to [`Corruption`](super::Damage), as by any read.
+/// See the module documentation. Corrupt records are reported to [`Corruption`](super::Corruption),
+/// as by any read.
 #[derive(Clone, Copy, Default)]
 pub struct TreeScrub {
     next: RevisionKey,

@@ -26,7 +26,7 @@ pub struct Written {
     pub bytes: u64,
     /// Time to prepare the transaction.
     pub prepare: Duration,
-    /// Time that the disk needed to make it durable.
+    /// Time that the disk needed to make the transaction durable.
     pub commit: Duration,
 }
 
@@ -35,7 +35,7 @@ pub struct Written {
 pub struct Size {
     /// Disk space used by the file.
     pub allocated_bytes: u64,
-    /// The part of it that is not available for new content; an estimate.
+    /// Estimated disk space that is not available for new content.
     pub in_use_bytes: u64,
 }
 
@@ -248,7 +248,8 @@ impl Store {
         })
     }
 
-    /// Gives the database to a new cluster: the checkpoint is the first of its log, which belongs to this restore.
+    /// Assigns the database to a new cluster: the checkpoint is the first of its log, which belongs
+    /// to this restore.
     pub fn begin_log(
         &mut self,
         checkpoint: &Checkpoint,
@@ -344,7 +345,7 @@ impl Store {
             .retain(|database| Arc::strong_count(database) > 1);
     }
 
-    /// The damaged records found so far, including those in replaced databases.
+    /// The corrupt records found so far, including those in replaced databases.
     pub fn corruption(&self) -> Arc<Corruption> {
         self.paths.corruption().clone()
     }

@@ -34,10 +34,10 @@ pub(super) struct Finished {
     content_bytes: u64,
 }
 
-/// The file.
+/// The file of a successor.
 struct NewFile {
     paths: DatabasePaths,
-    /// Otherwise dropping this removes the file.
+    /// Whether the file is kept on drop.
     stays: bool,
 }
 
@@ -50,7 +50,7 @@ impl Drop for NewFile {
 }
 
 impl Finished {
-    /// Opens one that a previous process finished.
+    /// Opens a successor that a previous process finished.
     pub(super) fn open(paths: &DatabasePaths, cache_bytes: usize) -> Result<Self, StoreError> {
         let database = Database::open(paths.open_new()?, paths, cache_bytes)?;
         Ok(Self {
@@ -75,7 +75,7 @@ impl Finished {
         Ok(())
     }
 
-    /// Removes it.
+    /// Removes the file.
     pub(super) fn discard(mut self) {
         self.file.stays = false;
     }
@@ -90,7 +90,7 @@ impl Finished {
 }
 
 impl Successor {
-    /// Creates a successor without rows. `behind`: another thread writes to its file.
+    /// Creates a successor without rows. `behind`: use a write-behind thread.
     pub(super) fn begin(
         paths: &DatabasePaths,
         cache_bytes: usize,
@@ -202,7 +202,7 @@ fn copy_revisions(
             next = Some(stored.key);
             return Ok(false);
         }
-        // Copying only its row keeps a record marked as damaged.
+        // Copying only its row keeps a record marked as corrupt.
         appender.push(stored.key, stored.row, stored.stored_record)?;
         Ok(true)
     })?;

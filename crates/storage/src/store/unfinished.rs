@@ -1,10 +1,10 @@
 //! Marks a member directory that is being created by a restore.
 //!
-//! A restore takes a while, and what an interrupted one leaves behind does not look like a complete member: a server
-//! started on it would bootstrap a new, empty cluster. Before anything else, a marker is therefore written to
-//! `snap/db`, where etcd has its database. This server recognises the marker. etcd finds no valid database in it and
-//! refuses to start, whereas without the file it would start a new cluster. The database replaces the marker at the
-//! very end.
+//! A restore takes a while, and what an interrupted one leaves behind does not look like a complete
+//! member: a server started on it would bootstrap a new, empty cluster. Before anything else, a
+//! marker is therefore written to `snap/db`, where etcd has its database. This server recognises
+//! the marker. etcd finds no valid database in it and fails to start, whereas without the file it
+//! would start a new cluster. The database replaces the marker at the very end.
 
 use std::io;
 use std::path::Path;
@@ -20,7 +20,7 @@ const NOTE: &[u8] =
 
 const NOT_THERE: [io::ErrorKind; 2] = [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory];
 
-/// What is in the place of the mark.
+/// What is found at the marker's path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mark {
     None,
@@ -28,13 +28,13 @@ pub enum Mark {
     UnderWay,
     /// A restore was interrupted or has failed.
     Interrupted,
-    /// A database of etcd.
+    /// A database of upstream etcd.
     Database,
     /// A database of this server.
     Native,
 }
 
-/// The mark of a restore in progress, indicated by the lock on the file.
+/// The marker of a restore in progress, indicated by the lock on the file.
 #[derive(Debug)]
 pub struct Unfinished {
     _lock: Box<dyn DiskFile>,

@@ -278,7 +278,8 @@ impl Values {
         self.pruned_revision.fetch_max(revision, Ordering::AcqRel);
     }
 
-    /// Rows above this main revision are complete. Checked after a scan, it tells whether the result is reliable.
+    /// Rows above this main revision are complete. Checked after a scan, it shows whether the
+    /// result is reliable.
     pub fn pruned_revision(&self) -> i64 {
         self.pruned_revision.load(Ordering::Acquire)
     }

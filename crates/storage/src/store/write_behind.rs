@@ -14,7 +14,7 @@ use redb::StorageBackend;
 
 use super::blocks::BlockFile;
 
-/// Size of what is handed over together, apart from the last write.
+/// Size of a batch for the writer thread, not counting its last write.
 const BATCH_BYTES: usize = 1 << 20;
 /// Number of batches that wait.
 const BATCHES_MAX: usize = 8;
@@ -32,23 +32,23 @@ pub(super) struct WriteBehind {
 struct Queue {
     /// `None` after an error.
     tasks: Option<SyncSender<Task>>,
-    /// Not handed over yet.
+    /// Writes not yet sent to the writer thread.
     batch: Batch,
-    /// Whether everything that was handed over is done.
+    /// Whether the writer thread has completed everything sent to it.
     is_settled: bool,
 }
 
 /// Several writes.
 #[derive(Debug, Default)]
 struct Batch {
-    /// Their offsets and sizes.
+    /// The offset and size of each write.
     places: Vec<(u64, usize)>,
     bytes: Vec<u8>,
 }
 
 enum Task {
     Write(Batch),
-    /// Of a file that is worthless after a crash.
+    /// Syncs a file that need not survive a crash.
     Sync,
     /// Asks whether everything before it has succeeded.
     Report(SyncSender<io::Result<()>>),
@@ -81,7 +81,7 @@ impl WriteBehind {
 }
 
 impl Drop for WriteBehind {
-    /// Whoever cares about errors has synced.
+    /// A caller that needs errors has already synced.
     fn drop(&mut self) {
         self.queue.get_mut().tasks = None;
         if let Some(writer) = self.writer.take() {
@@ -131,7 +131,7 @@ fn write(file: &BlockFile, tasks: &Receiver<Task>) {
     for task in tasks {
         match task {
             Task::Report(to) => {
-                // Whoever asks waits for the answer, and sends no more if it is an error.
+                // The caller waits for the result, and sends nothing more after an error.
                 let _ = to.send(std::mem::replace(&mut done, Ok(())));
             }
             _ if done.is_err() => {}

@@ -38,7 +38,7 @@ pub enum WalError {
         /// Describes the missing segments.
         missing: String,
     },
-    /// Data that is damaged in a way that a crash cannot cause.
+    /// Corruption that a crash cannot cause.
     #[error(
         "{what}: in file {path} at position: {offset}. The log is damaged and cannot be used from there on: \
          check the disk, then {}",
@@ -58,7 +58,7 @@ pub enum WalError {
         dir: PathBuf,
         /// The requested snapshot.
         index: u64,
-        /// Its term.
+        /// The term of the requested snapshot.
         term: u64,
     },
     /// The log has a snapshot with this index but a different term.
@@ -69,7 +69,7 @@ pub enum WalError {
         dir: PathBuf,
         /// The requested snapshot.
         index: u64,
-        /// Its term.
+        /// The term of the requested snapshot.
         term: u64,
         /// The term in the log.
         found: u64,

@@ -2,7 +2,7 @@
 
 use etcd_base::disk::BLOCK_BYTES;
 
-/// More is written by way of the page cache, which then costs less.
+/// Larger writes go through the page cache, which is cheaper for them.
 const WRITE_BYTES_MAX: usize = 5 * BLOCK_BYTES;
 
 /// See the module documentation.
@@ -14,7 +14,7 @@ pub(super) struct LastBlock {
     used_bytes: usize,
 }
 
-/// Where the kernel can pass blocks on to the disk.
+/// A buffer aligned for direct I/O.
 #[derive(Debug)]
 #[repr(align(4096))]
 struct Space([u8; WRITE_BYTES_MAX]);
@@ -35,7 +35,7 @@ impl LastBlock {
         &self.space.0[..self.used_bytes]
     }
 
-    /// The blocks with these records behind those they have, and then zeros; `None` if that is too much.
+    /// The blocks with these records appended and zero padding; `None` if they do not fit.
     pub(super) fn followed_by(&mut self, records: &[u8]) -> Option<&[u8]> {
         let end = self.used_bytes + records.len();
         let blocks = self.space.0.get_mut(..end.next_multiple_of(BLOCK_BYTES))?;
@@ -49,7 +49,7 @@ impl LastBlock {
         self.used_bytes + bytes <= WRITE_BYTES_MAX
     }
 
-    /// Goes on to the block in which the log ends once these records are written.
+    /// Advances to the block in which the log ends once these records are written.
     pub(super) fn advance(&mut self, records: &[u8]) {
         let end = self.used_bytes + records.len();
         let mut new = records;

@@ -45,7 +45,7 @@ pub struct Wal {
     segments: Vec<Segment>,
     /// Offset of the next record in the last segment. Records that are not written yet are in `encoder`.
     offset: u64,
-    /// The same at the time of the last sync.
+    /// Offset of the next record at the time of the last sync.
     synced_offset: u64,
     /// The end of the part of the last segment that has been written before, with records or zeros.
     prepared_offset: u64,
@@ -217,8 +217,8 @@ impl Wal {
         }
     }
 
-    /// Removes the segments up to a damaged one, which gets this suffix instead. Without one, removes all that the last
-    /// snapshot record makes unnecessary. Returns false, having done nothing, while the damaged one is needed.
+    /// Removes the segments up to a corrupt one, which gets this suffix instead. Without one, removes all that the last
+    /// snapshot record makes unnecessary. Returns false, having done nothing, while the corrupt one is needed.
     pub fn retire(&mut self, corrupt: Option<(&CorruptSegment, &str)>) -> Result<bool, WalError> {
         let mut names = self.segments.iter().map(|segment| segment.name);
         let Some(kept) = names.rfind(|name| name.first_index <= self.snapshot_index) else {
@@ -240,7 +240,7 @@ impl Wal {
                 None => self.disk.remove_file(&path),
             };
             match retired {
-                // It may have been surplus.
+                // It may have been obsolete.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 retired => retired.map_err(io_error("remove", &path))?,
             }
@@ -285,8 +285,8 @@ impl Wal {
         })
     }
 
-    /// Releases segments that are not needed to continue from the snapshot at `index`, so that they become surplus
-    /// ([`Wal::obsolete`]). Their contents must be durable elsewhere.
+    /// Releases segments that are not needed to continue from the snapshot at `index`, so that they
+    /// become obsolete ([`Wal::obsolete`]). Their contents must be durable elsewhere.
     pub fn release_to(&mut self, index: u64) {
         let at = self
             .segments
@@ -377,7 +377,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Writes what was appended, behind what is in the last block: the page cache would have to read that.
+    /// Writes what was appended, together with the rest of the last block, which the page cache
+    /// would otherwise have to read.
     fn write_appended(&mut self) -> Result<(), WalError> {
         let records = self.encoder.bytes();
         if records.is_empty() {

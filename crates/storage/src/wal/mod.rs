@@ -7,7 +7,7 @@
 //! ```text
 //!   Wal::create ─┐                         ┌─ append … sync ── one write, one fdatasync
 //!                ├─ Wal (holds the locks) ─┤
-//!   Wal::open ───┘   └─ Recovered          └─ append_snapshot, release_to, surplus
+//!   Wal::open ───┘   └─ Recovered          └─ append_snapshot, release_to, obsolete
 //! ```
 //!
 //! Invariants:
@@ -61,7 +61,8 @@ pub const SEGMENT_BYTES: u64 = if cfg!(test) { 256 * 1024 } else { 64_000_000 };
 pub struct Metadata {
     pub node_id: MemberId,
     pub cluster_id: ClusterId,
-    /// The snapshot from which the log goes on. `None`: the log is etcd's, or of a release that did not record it.
+    /// The snapshot from which the log continues. `None`: the log is etcd's, or of a release that
+    /// did not record it.
     pub restore_id: Option<RestoreId>,
     /// `None`: this member was not restored from an archive, or by a release that did not record it.
     pub origin: Option<Origin>,
@@ -73,9 +74,10 @@ pub struct Metadata {
 pub struct WalSnapshot {
     /// Index of the last entry in the snapshot.
     pub index: u64,
-    /// Term of that entry.
+    /// Term of the last entry in the snapshot.
     pub term: u64,
-    /// The configuration as of that entry; missing at index 0 and in logs written before etcd 3.5.
+    /// The configuration as of the snapshot's last entry; missing at index 0 and in logs written
+    /// before etcd 3.5.
     pub conf_state: Option<ConfState>,
 }
 

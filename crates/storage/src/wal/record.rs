@@ -5,7 +5,7 @@
 //! payloads of all records so far, across segments.
 //!
 //! The checksum covers neither the type nor the length, so these are checked in other ways: a record must be encoded
-//! exactly as by etcd, and its payload must be plausible for its type. A damaged byte is therefore always detected.
+//! exactly as by etcd, and its payload must be plausible for its type. A corrupt byte is therefore always detected.
 //!
 //! Scalars are written even if they are zero, as in etcd up to 3.6 (3.7 omits an entry's type), because 3.7's
 //! `etcd-dump-logs` crashes on entries without a type.
@@ -309,10 +309,11 @@ struct StoredMetadata {
     node_id: Option<u64>,
     #[prost(uint64, optional, tag = "2")]
     cluster_id: Option<u64>,
-    /// Not in etcd, which ignores it and repeats it in new segments. The number is far from those it may use one day.
+    /// An extension that upstream etcd ignores and repeats in new segments. The number is far from
+    /// those it may use one day.
     #[prost(fixed64, optional, tag = "1000")]
     restore_id: Option<u64>,
-    /// Not in etcd either.
+    /// An extension that upstream etcd ignores.
     #[prost(message, optional, tag = "1001")]
     origin: Option<StoredOrigin>,
 }

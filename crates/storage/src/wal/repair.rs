@@ -2,7 +2,7 @@
 //! and makes all of that durable before anything is appended.
 //!
 //! The last point matters: if a new record were written over the remains of an old one and then also interrupted, the
-//! combination would look like damage.
+//! combination would look like corruption.
 
 use std::path::{Path, PathBuf};
 

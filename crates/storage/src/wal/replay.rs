@@ -43,7 +43,7 @@ pub fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, WalError> {
     Ok(!segment::list(disk, dir)?.is_empty())
 }
 
-/// Whose log this is.
+/// Reads the metadata that identifies the log's owner.
 pub fn metadata(disk: &dyn Disk, dir: &Path) -> Result<Metadata, WalError> {
     let mut found = Err(WalError::NotFound {
         dir: dir.to_owned(),
@@ -74,7 +74,7 @@ pub fn read(disk: &dyn Disk, dir: &Path, at: &WalSnapshot) -> Result<Recovered, 
     read_with_end(disk, dir, at).map(|(recovered, _)| recovered)
 }
 
-/// The same, and whether the log ends with an incomplete write.
+/// Like [`read`], and also returns whether the log ends with an incomplete write.
 pub fn read_with_end(
     disk: &dyn Disk,
     dir: &Path,
@@ -125,7 +125,7 @@ pub fn newest_snapshot(
     Ok(None)
 }
 
-/// The latest of [`valid_snapshots`]. Damage to older segments does not affect it.
+/// The latest of [`valid_snapshots`]. Corruption of older segments does not affect it.
 pub fn last_snapshot(disk: &dyn Disk, dir: &Path) -> Result<Option<WalSnapshot>, WalError> {
     let commit = match segment::list(disk, dir)?.last() {
         Some(name) => marks_of(disk, dir, *name, true)?.hard_state.commit,
@@ -141,7 +141,8 @@ fn marks_of(disk: &dyn Disk, dir: &Path, name: Name, is_last: bool) -> Result<Re
     Ok(replay)
 }
 
-/// The entries after `applied` that precede the first damage. For rescuing data, never for starting a member.
+/// The entries after `applied` that precede the first corrupt record. For rescuing data, never for
+/// starting a member.
 pub fn read_until_corruption(
     disk: &dyn Disk,
     dir: &Path,
@@ -243,7 +244,7 @@ impl Replay {
             self.record(record)
                 .map_err(|what| decoder.corrupt(at, what))?;
         }
-        // Whoever needs the entries checks this.
+        // Callers that need the entries check this.
         if self.keep != Keep::Nothing {
             decoder.check_end()?;
         }

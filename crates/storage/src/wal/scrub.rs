@@ -18,7 +18,7 @@ const STEP_BYTES: u64 = if cfg!(test) { 2_000 } else { 1 << 20 };
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CorruptSegment {
     pub(super) name: Name,
-    /// The file and the damage.
+    /// The file and a description of the corruption.
     pub reason: String,
 }
 
@@ -29,7 +29,7 @@ pub struct LogScrub {
     dir: PathBuf,
     /// The segments not verified yet.
     names: VecDeque<Name>,
-    /// Those that must exist.
+    /// The segments that must exist.
     held: Vec<Name>,
     /// The end of the durable records in the last segment.
     synced_offset: u64,
@@ -62,12 +62,13 @@ impl LogScrub {
         })
     }
 
-    /// Whether everything has been verified, or damage was found.
+    /// Whether everything has been verified, or corruption was found.
     pub fn is_finished(&self) -> bool {
         self.names.is_empty()
     }
 
-    /// Verifies the next part. A segment that was deleted after the scrub began counts as damaged if the log needed it then.
+    /// Verifies the next part. A segment that was deleted after the scrub began counts as corrupt
+    /// if the log needed it then.
     pub fn step(&mut self) -> Result<Option<CorruptSegment>, WalError> {
         let Some(name) = self.names.front().copied() else {
             return Ok(None);

@@ -52,7 +52,7 @@ impl<'a> SegmentReader<'a> {
         }
     }
 
-    /// Has the next read go to the file.
+    /// Drops the window, so that the next read goes to the file.
     pub(super) fn forget(&mut self) {
         if self.file.is_some() {
             self.window = Bytes::new();

@@ -1,17 +1,18 @@
-//! Finds the end of the last segment, and distinguishes writes interrupted by a power failure from damage.
+//! Finds the end of the last segment, and distinguishes writes interrupted by a power failure from corruption.
 //!
 //! The last segment contains zeros after its last record. An interrupted write leaves either the old or the new content
 //! in each sector that it touched, and the old content after the last synced record is zeros. This determines how to
 //! treat a record that cannot be read:
 //!
-//! - Anything that an interrupted write cannot cause is damage and is rejected: a corrupted record without a missing
+//! - Anything that an interrupted write cannot cause is corruption and is rejected: a corrupted record without a missing
 //!   sector, a length that contradicts its record, or a missing length in front of an existing record.
 //! - Some states can be caused by either an interrupted write or a single flipped bit: a zero length at the very end of
 //!   a sector that is followed by its record, and a missing sector in which only one bit was set. If the checksum
 //!   proves what the record was, it is kept, and the bytes are repaired.
 //! - Any other record that lacks a whole sector or extends beyond the file was never synced: the log ends before it.
 //! - The log also ends before a stray bit among the zeros.
-//! - Neither applies if a sync marker follows: then the record was durable, and its loss is damage ([`has_sync_marker`]).
+//! - Neither applies if a sync marker follows: then the record was durable, and its loss is corruption
+//!   ([`has_sync_marker`]).
 //!
 //! This is stricter than etcd, which treats every unreadable record with a run of zeros as an interrupted write and
 //! every zero length as the end, and may therefore drop acknowledged entries because of a single flipped bit.

@@ -78,7 +78,7 @@ impl Content {
         });
     }
 
-    /// Writes past the page cache, if there is nothing that would have to be written before. Returns whether it did.
+    /// Bypasses the page cache, unless earlier writes are unsynced. Returns whether it did.
     pub(super) fn write_durably(&mut self, offset: u64, bytes: &[u8]) -> bool {
         let is_within = offset + bytes.len() as u64 <= self.written.len() as u64;
         if !self.changes.is_empty() || !is_within {

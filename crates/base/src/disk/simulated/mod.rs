@@ -32,7 +32,7 @@ pub enum Fault {
     InputOutput,
     /// `ENOSPC`; half of a write is done.
     NoSpace,
-    /// `EINVAL`, as from a file system that cannot write past the page cache; half of a write is done.
+    /// `EINVAL`, as from a file system that cannot bypass the page cache; half of a write is done.
     Refused,
     /// All calls fail until [`SimulatedDisk::crash`].
     PowerCut,

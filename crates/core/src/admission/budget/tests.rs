@@ -8,7 +8,7 @@ use crate::admission::stall::STALL_TICKS_MIN;
 use etcd_base::fault::plant;
 
 const TOTAL: u64 = 800;
-/// Those below [`NEIGHBOURS`] are in one group, and each of the others in its own.
+/// Connections below [`NEIGHBOURS`] share a group; each of the others has its own.
 const CONNECTIONS: usize = 10;
 const NEIGHBOURS: usize = 8;
 /// Paused watchers may each take a turn before they are retracted.
@@ -30,7 +30,7 @@ enum Event {
     /// The client neither sends nor reads, and may never resume. With `true`, its socket is full, which pins the memory of
     /// cancelled calls.
     Stop(usize, bool),
-    /// It makes progress, but never finishes.
+    /// The client makes progress, but never finishes.
     SlowDown(usize),
     Resume(usize),
     GiveUp(prop::sample::Index),

@@ -1,9 +1,10 @@
 //! Replaces a failed leader without waiting for a randomised election timeout (ADR 37).
 //!
-//! A follower has *lost* its leader after a death notice, or after an election timeout of silence. It then *polls* the other
-//! voters with pre-vote requests, but remains a follower, so a false notice changes nothing that clients can see. Only
-//! voters that have lost the leader too answer, and only to a member that outranks them, so the vote rarely splits. With a
-//! quorum it campaigns. Raft's own timeout keeps running, and ends all of this.
+//! A follower has *lost* its leader after a death notice, or after an election timeout of silence.
+//! It then *polls* the other voters with pre-vote requests, but remains a follower, so a false
+//! notice changes nothing that clients can see. Only voters that have also lost the leader respond,
+//! and only to a member that outranks them, so the vote rarely splits. With a quorum it campaigns.
+//! Raft's own timeout keeps running, and ends all of this.
 
 use std::cmp::Reverse;
 
@@ -157,8 +158,8 @@ impl Core {
         }));
     }
 
-    /// Takes `raft` through the pre-vote round that the poll has already won. It refuses while a membership change is
-    /// committed but not applied.
+    /// Takes `raft` through the pre-vote round that the poll has already won. It does not campaign
+    /// while a membership change is committed but not applied.
     fn campaign(&mut self, grants: impl Iterator<Item = Message>) {
         let queued = self.node.raft.msgs.len();
         let _ = self.node.campaign();

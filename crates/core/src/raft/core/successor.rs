@@ -1,4 +1,5 @@
-//! Keeps leader changes safe in clusters with members of etcd and of earlier releases (ADR 40, 41).
+//! Keeps leader changes safe in clusters with members that run upstream etcd or earlier releases
+//! (ADR 40, 41).
 
 use raft_proto::eraftpb::{Message, MessageType};
 

@@ -28,7 +28,7 @@ impl Trio {
         Self::with_priorities([0; 3])
     }
 
-    /// Starts with a member of etcd that leads term 2.
+    /// Starts with an upstream member that leads term 2.
     pub(super) fn led_by_upstream(id: u64) -> Self {
         let mut trio = Self::new();
         trio.pass(12);

@@ -1,4 +1,5 @@
-//! Flipped bits never cause a wrong result or a panic. A damaged record only affects those who read it.
+//! Flipped bits never cause a wrong result or a panic. A corrupt record only affects reads of that
+//! record.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -81,7 +82,7 @@ impl Outcomes {
     }
 }
 
-/// Every record is correct or known to be damaged, and the store works until compaction has removed all of them.
+/// Every record is correct or known to be corrupt, and the store works until compaction has removed all of them.
 fn check_others(mut store: Store, model: &Model, what: &str) {
     let reader = store.reader();
     let mut corrupt = Vec::new();
@@ -97,7 +98,7 @@ fn check_others(mut store: Store, model: &Model, what: &str) {
     }
     assert_eq!(store.corruption().records(), corrupt, "{what}");
     store.defragment().unwrap();
-    // One at a time, so that leaves are merged with their neighbours, including the damaged one.
+    // One at a time, so that leaves are merged with their neighbours, including the corrupt one.
     for &revision in model.state.revisions.keys() {
         let checkpoint = Checkpoint {
             applied_index: u64::MAX,

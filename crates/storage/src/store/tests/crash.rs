@@ -220,7 +220,7 @@ fn a_failing_call_stops_the_store_and_loses_nothing() {
             if life.disk.calls() <= calls {
                 break;
             }
-            // Errors on closing a replaced database may be ignored, as nobody needs it any more.
+            // Errors on closing a replaced database may be ignored, as it is no longer needed.
             let text = failed.err().map(|error| error.to_string());
             let expected = match fault {
                 Fault::NoSpace => "no space left on device: free space in /member",

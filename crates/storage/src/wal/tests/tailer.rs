@@ -1,4 +1,4 @@
-//! A follower of the log gets every committed entry once and in order, whenever it reads.
+//! A tailer gets every committed entry once and in order, whenever it reads.
 
 use proptest::prelude::*;
 
@@ -11,7 +11,7 @@ enum Step {
     Elect(usize),
     /// Sizes of new entries.
     Append(Vec<usize>),
-    /// This many more entries are committed; whether the log is told.
+    /// This many more entries are committed; whether the log records it.
     Commit(usize, bool),
     /// Reads up to this size.
     Read(usize),
