@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_cut_out_whole() {
+    fn private_keys_are_redacted_completely() {
         let key = "-----BEGIN EC PRIVATE KEY-----\nMIGH+/=\nAgEA\n-----END EC PRIVATE KEY-----";
         let encoded = "LS0tLS1CRUdJTiBQUklWQVRFIEtFWS0tLS0tCk1JR0g=";
         let cut_off = "-----BEGIN PRIVATE KEY-----\\nMIGH\\nAgEA";
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_not_the_name_of_a_file() {
+    fn a_secret_given_as_a_file_name_is_redacted() {
         for name in ["", "/k", "jwt.key", "../k"] {
             assert_eq!(file_name(name), name);
         }

@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn revision_keys_are_etcds() {
+    fn revision_keys_match_upstream() {
         let revision = Revision::new(258, 1);
         let key = revision.to_key();
         assert_eq!(

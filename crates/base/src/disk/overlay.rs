@@ -138,7 +138,7 @@ mod tests {
     use crate::disk::{Access, Disk, SimulatedDisk};
 
     #[test]
-    fn it_behaves_like_a_file_and_leaves_its_base_alone() {
+    fn an_overlay_behaves_like_a_file_and_never_modifies_its_base() {
         let (disk, path) = (SimulatedDisk::new(), Path::new("/file"));
         let original: Vec<u8> = (0..10_000_u32).map(|at| (at % 251) as u8).collect();
         disk.put(path, &original).unwrap();

@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_survive_both_ways() {
+    fn durations_round_trip() {
         for (text, nanos) in [
             ("0s", 0),
             ("15ns", 15),
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_durations_say_what_is_wrong() {
+    fn invalid_durations_have_descriptive_errors() {
         let error = |text| parse_duration(text).unwrap_err();
         assert_eq!(error("5"), "time: missing unit in duration \"5\"");
         assert_eq!(error("5y"), "time: unknown unit \"y\" in duration \"5y\"");

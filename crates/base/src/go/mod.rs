@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn system_errors_are_gos() {
+    fn system_errors_match_go() {
         let error = io::Error::from_raw_os_error(libc::ENOENT);
         assert_eq!(os_error_text(&error), "no such file or directory");
         assert_eq!(os_error_text(&io::Error::other("No room")), "No room");

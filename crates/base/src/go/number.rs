@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn floats_are_gos() {
+    fn float_formatting_matches_strconv() {
         for (value, text) in [
             (0.0, "0"),
             (-1.0, "-1"),
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_gos() {
+    fn errors_match_strconv() {
         let error = |result: Result<i64, NumberError>| result.unwrap_err().to_string();
         let text = "strconv.ParseInt: parsing \"x\": invalid syntax";
         assert_eq!(error(parse_int("x", 10)), text);

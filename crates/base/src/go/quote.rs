@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quoting_is_gos() {
+    fn quoting_matches_strconv() {
         for (bytes, text) in [
             (&b"plain 'text'"[..], r#""plain 'text'""#),
             (b"a\x01\nb\"\\", r#""a\x01\nb\"\\""#),
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_strings_are_refused() {
+    fn malformed_strings_are_rejected() {
         for text in [
             &br#""open"#[..],
             br#""\z""#,

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pair_survives_the_wire_in_both_forms() {
+    fn a_pair_round_trips_in_both_forms() {
         let stored = KeyValue::from(pair());
         let received = KeyValue::decode(stored.encoded()).unwrap();
         assert_eq!(received.fields(), pair());

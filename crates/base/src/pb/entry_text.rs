@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_read_like_etcds() {
+    fn entry_text_matches_upstream() {
         let put = PutRequest {
             key: "q".into(),
             value: "secret".into(),

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_are_what_a_decoder_finds() {
+    fn visited_pairs_match_the_decoded_ones() {
         let encoded = response().encode_to_vec();
         let found = pairs(&encoded).unwrap();
         let expected: Vec<_> = response()
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_later_versions_are_passed_over() {
+    fn unknown_fields_are_skipped() {
         let mut encoded = vec![0x7a, 1, b'x']; // field 15, bytes
         encoded.extend(response().encode_to_vec());
         encoded.extend([0x12, 8, 0x0a, 1, b'k', 0x7d, 0, 0, 0, 0]); // a pair with field 15, fixed32
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_anywhere_is_an_error_or_a_shorter_answer() {
+    fn truncation_yields_an_error_or_a_shorter_response() {
         let encoded = response().encode_to_vec();
         for end in 0..encoded.len() {
             let cut = &encoded[..end];

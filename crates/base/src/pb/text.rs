@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_read_like_etcds() {
+    fn request_text_matches_upstream() {
         let range = RangeRequest {
             key: "foo".into(),
             range_end: "f\0\"".into(),

@@ -220,7 +220,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bounds_hold_and_nobody_starves(events in prop::collection::vec(prop_oneof![
+        fn bounds_hold_and_no_client_starves(events in prop::collection::vec(prop_oneof![
             9 => (0..CLIENTS, 1..=COST_MAX).prop_map(|(client, cost)| Event::Submit(client, cost)),
             5 => any::<prop::sample::Index>().prop_map(Event::End),
             1 => (0..CLIENTS).prop_map(Event::Disconnect),

@@ -97,7 +97,7 @@ fn permissions_of_several_roles_add_up() {
 
 /// etcd's verdict on empty ranges depends on its tree; these were recorded.
 #[test]
-fn a_range_that_ends_before_it_begins_is_judged_as_etcd_judges_it() {
+fn inverted_ranges_are_checked_as_in_upstream() {
     let gap = store(&[&["readwrite k..k5"], &["readwrite k6..m"]]);
     for (range, may) in [
         ("k3..k3", true),
@@ -114,7 +114,7 @@ fn a_range_that_ends_before_it_begins_is_judged_as_etcd_judges_it() {
 }
 
 #[test]
-fn a_permission_is_replaced_only_by_one_of_the_same_range_in_the_first_place() {
+fn a_grant_replaces_only_the_first_permission_with_its_key() {
     let mut auth = store(&[&[]]);
     let list = |auth: &Auth| {
         let permissions = auth.role("role 0").unwrap();
@@ -150,7 +150,7 @@ fn value(rows: &[BucketWrite], bucket: Bucket) -> &[u8] {
 }
 
 #[test]
-fn rows_are_etcds_to_the_byte() {
+fn rows_match_upstream_byte_for_byte() {
     let mut auth = Auth::default();
     let with_password = AuthUserAddRequest {
         name: "u".to_owned(),
@@ -176,7 +176,7 @@ fn rows_are_etcds_to_the_byte() {
 }
 
 #[test]
-fn what_is_stored_is_what_is_restored() {
+fn auth_state_round_trips_through_its_rows() {
     let before = store(&[&["read b..d"], &["write b"]]);
     let mut restored = Auth::default();
     for (name, user) in &before.users {
@@ -204,7 +204,7 @@ fn what_is_stored_is_what_is_restored() {
 }
 
 #[test]
-fn a_caller_who_was_known_before_a_change_is_too_old() {
+fn a_caller_with_an_old_auth_revision_is_rejected() {
     let auth = store(&[&["read b..d"]]);
     let check = |revision| {
         let caller = Caller::User {
@@ -228,7 +228,7 @@ fn a_caller_who_was_known_before_a_change_is_too_old() {
 }
 
 #[test]
-fn a_refusal_names_the_first_key_that_nobody_allows() {
+fn a_denial_names_the_first_key_that_no_role_permits() {
     let roles = [
         (
             "a".to_owned(),
@@ -270,7 +270,7 @@ fn a_refusal_names_the_first_key_that_nobody_allows() {
 /// 10,000 verdicts recorded from etcd: a line with the permissions of each of a user's roles, then a line with ranges that
 /// the user may (`+`) or may not (`-`) read or write. Many of the ranges are empty.
 #[test]
-fn random_permissions_permit_the_same_as_in_etcd() {
+fn random_permissions_match_upstream() {
     let recording = include_str!("../../../../tests/golden/random_permissions.txt");
     let lines: Vec<&str> = recording.lines().collect();
     let (mut wrong, mut compared) = (Vec::new(), 0);

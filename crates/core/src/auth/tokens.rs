@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn one_users_tokens_end_without_the_others() {
+    fn revoking_tokens_affects_only_that_user() {
         let mut tokens = Tokens::new(100);
         for (token, user) in [("a.1", "ann"), ("a.2", "ann"), ("b.3", "bob")] {
             tokens.add(token, user, 0);
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_names_the_place_of_its_login() {
+    fn a_token_contains_the_log_index_of_its_login() {
         assert_eq!(Tokens::made_after("abc.24"), Some(24));
         for other in [
             "",

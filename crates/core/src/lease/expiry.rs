@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crowd_is_spread_after_a_change_of_leader() {
+    fn mass_expiry_is_spread_out_after_a_leader_change() {
         let mut expiry = Expiry::default();
         for id in 0..3000 {
             expiry.granted(LeaseId(id), 10, 0, 0);
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn leases_are_listed_as_they_run_out_those_of_one_moment_as_granted() {
+    fn leases_are_sorted_by_deadline_then_by_grant_order() {
         let mut expiry = leading();
         for id in [7, 3, 5] {
             expiry.granted(LeaseId(id), 60, 0, 0);

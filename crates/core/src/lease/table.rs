@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_is_raised_to_the_floor_and_its_row_brings_it_back() {
+    fn a_grant_gets_the_minimum_ttl_and_is_restored_from_its_row() {
         let mut table = Table::new(2);
         let (ttl, row) = table.grant(LeaseId(-7), 0).unwrap();
         assert_eq!(ttl, 2);

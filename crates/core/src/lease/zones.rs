@@ -142,7 +142,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn zones_decide_like_the_keys(steps in prop::collection::vec(
+        fn zone_checks_match_per_key_checks(steps in prop::collection::vec(
             (0..10_u8, prop::collection::vec(0..3_u8, 1..3), prop::collection::vec(0..3_u8, 0..3), 0..3_i64), 1..60)
         ) {
             let (mut mvcc, mut table, mut auth) = (Mvcc::new(Values::new(None, 1, 0)), Table::new(1), Arc::new(users()));

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_etcds_to_the_byte() {
+    fn entries_match_upstream_byte_for_byte() {
         let put = Request {
             header: header(7),
             command: Command::Put(PutRequest {
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_newer_etcd_asks_for_is_no_request() {
+    fn unknown_requests_of_newer_versions_decode_to_none() {
         // Field 2000 next to a header.
         assert_eq!(read(&b"\xa2\x06\x02\x08\x07\x82\x7d\x00"[..]), None);
         assert_eq!(read(&b"\xff\xff\xff"[..]), None);

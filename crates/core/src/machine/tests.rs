@@ -101,7 +101,7 @@ fn put(key: &'static str, value: &[u8], lease: i64) -> PutRequest {
 }
 
 #[test]
-fn alarms_stop_what_they_must_and_nothing_else() {
+fn alarms_block_only_the_affected_requests() {
     let mut fixture = Fixture::new(None);
     fixture.put("a", b"1", 0);
     fixture.alarm(AlarmAction::Activate, AlarmType::Nospace);
@@ -137,7 +137,7 @@ fn alarms_stop_what_they_must_and_nothing_else() {
 }
 
 #[test]
-fn the_write_that_passes_the_quota_is_done_refused_and_reported() {
+fn the_write_that_exceeds_the_quota_is_applied_but_fails_and_is_reported() {
     let mut fixture = Fixture::new(Some(100_000));
     assert!(fixture.put("a", &[0; 1000], 0).result.is_ok());
     let applied = fixture.put("b", &[0; 99_000], 0);
@@ -237,7 +237,7 @@ fn a_checkpoint_holds_what_changed_since_the_last() {
 }
 
 #[test]
-fn a_refused_configuration_change_is_the_empty_one_for_raft() {
+fn a_rejected_configuration_change_is_empty_for_raft() {
     let mut fixture = Fixture::new(None);
     let member = Member {
         id: 9,
@@ -263,7 +263,7 @@ fn a_refused_configuration_change_is_the_empty_one_for_raft() {
 }
 
 #[test]
-fn bytes_that_are_no_request_are_refused_alike() {
+fn undecodable_entries_are_rejected_deterministically() {
     let mut fixture = Fixture::new(None);
     let applied = fixture.entry(EntryType::EntryNormal, Bytes::from_static(b"\xff\xff\xff"));
     assert_eq!(applied.result, Err(ApplyError::NotServed));
@@ -296,7 +296,7 @@ impl RevisionSource for CorruptSource {
 }
 
 #[test]
-fn a_damaged_value_stops_neither_the_member_nor_what_does_not_depend_on_it() {
+fn a_corrupt_value_fails_only_requests_that_depend_on_it() {
     let mut fixture = Fixture::new(None);
     let values = Values::new(Some(std::sync::Arc::new(CorruptSource)), 2, 0);
     let mut loader = Loader::default();

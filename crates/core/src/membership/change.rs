@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_judged_by_state_alone() {
+    fn validation_depends_only_on_replicated_state() {
         let mut membership = Membership::default();
         let mut apply = |change| membership.apply(&change, 1).map(|_| ());
         use ConfigurationChange::{Add, Promote, Remove, Update};
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn etcds_contexts_are_read() {
+    fn upstream_contexts_are_decoded() {
         let change = ConfChange {
             id: 9,
             change_type: 3,
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_bring_the_membership_back() {
+    fn membership_is_restored_from_its_rows() {
         let mut membership = Membership::default();
         let mut rows = Vec::new();
         for id in 1..=3 {

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_those_etcd_gives() {
+    fn ids_match_upstream() {
         for (url, token, member, cluster) in [
             (
                 "http://localhost:2380",

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_may_always_go() {
+    fn a_learner_can_always_be_removed() {
         let mut members = voters(2, 1);
         let learner = Member {
             id: 3,

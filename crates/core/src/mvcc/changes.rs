@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_never_parts_a_main_revision() {
+    fn truncation_never_splits_a_main_revision() {
         let cases: [(&[i64], usize, &[i64], Option<i64>); 5] = [
             (&[2, 3, 4], 5, &[2, 3, 4], None),
             (&[2, 3, 4], 2, &[2, 3], Some(4)),

@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_come_out_as_they_went_in() {
+    fn rows_round_trip() {
         let mut rows = Collected::default();
         let heads = [
             (Revision::new(7, 3), 5, 2, -4, 9),

@@ -283,7 +283,7 @@ mod tests {
         }
 
         #[test]
-        fn separators_lie_between(a in key(), b in key()) {
+        fn separators_sort_between_their_keys(a in key(), b in key()) {
             prop_assume!(a < b);
             let between = separator(a.as_slice().into(), b.as_slice().into());
             prop_assert!(a < between && between <= b);

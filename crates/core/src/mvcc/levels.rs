@@ -308,7 +308,7 @@ mod tests {
     ];
 
     #[test]
-    fn a_level_ends_at_the_next_slash_and_goes_on_where_it_stopped() {
+    fn a_level_ends_at_the_next_slash_and_can_be_paginated() {
         let visible = store(&KEYS).view().everything();
         let first = level(&visible, "", Order::Name);
         assert_eq!(rows(&first), named(&[("/a/", 5), ("/b", 1), ("/c/", 1)]));

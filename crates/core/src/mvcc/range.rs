@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ends_mean_what_etcd_means() {
+    fn range_ends_match_upstream() {
         assert!(KeyRange::new(b"a", b"").contains(b"a"));
         assert!(!KeyRange::new(b"a", b"").contains(b"a\0"));
         assert!(KeyRange::new(b"a", b"\0").contains(b"\xff\xff"));

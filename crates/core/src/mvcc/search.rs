@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_begin_with_the_text_come_first_and_none_comes_twice() {
+    fn prefix_matches_come_first_without_duplicates() {
         let names = [
             "/a/web/1", "/a/x", "/b", "/c/web", "/d", "/e", "web", "web/2",
         ];

@@ -302,7 +302,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn keys_are_put_together_by_the_parts_of_their_paths() {
+    fn keys_are_grouped_by_path_segments() {
         let keys = [
             "/a/x/1", "/a/x/2", "/a/x/3", "/a/y", "/a/z/1", "/a/z/2", "/b", "/c/1", "flat",
         ];
@@ -325,7 +325,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn history_counts_where_it_was_made() {
+    fn history_counts_toward_the_prefix_of_its_key() {
         let mut mvcc = store(&[("a/hot", 10), ("a/idle", 100), ("b/gone", 1000)]);
         for _ in 0..20 {
             put(&mut mvcc, "a/hot", 10);
@@ -354,7 +354,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_is_remembered_does_not_grow_with_the_keys() {
+    fn memory_use_is_independent_of_the_number_of_keys() {
         let keys: Vec<String> = (0..100).map(|number| format!("{number:03}/k")).collect();
         let keys: Vec<_> = keys.iter().map(String::as_str).zip(1..).collect();
         let request = UsageRequest {

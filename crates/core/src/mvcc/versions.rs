@@ -68,7 +68,7 @@ mod tests {
     use etcd_base::pb::etcdserverpb::DeleteRangeRequest;
 
     #[test]
-    fn a_key_tells_its_past_back_to_the_compaction() {
+    fn versions_are_listed_back_to_the_compaction() {
         let mut mvcc = store(&[("k", 1), ("other", 1), ("k", 2)]);
         let delete = DeleteRangeRequest {
             key: "k".into(),

@@ -161,7 +161,7 @@ mod tests {
     use etcd_storage::store::Values;
 
     #[test]
-    fn work_is_what_has_to_be_looked_at_not_what_comes_of_it() {
+    fn work_counts_keys_visited_not_keys_returned() {
         let mut mvcc = Mvcc::new(Values::new(None, 1, 0));
         for number in 0..1000 {
             let put = PutRequest {

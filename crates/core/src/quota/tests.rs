@@ -114,7 +114,7 @@ fn command() -> impl Strategy<Value = Command> {
 
 proptest! {
     #[test]
-    fn a_write_is_refused_exactly_if_it_would_exceed_a_limit(commands in prop::collection::vec(command(), 1..50)) {
+    fn a_write_is_rejected_exactly_if_it_would_exceed_a_limit(commands in prop::collection::vec(command(), 1..50)) {
         let (mut store, mut ledger, mut accepted) = (Store::new(), Ledger::default(), Vec::new());
         for command in commands {
             let mut unlimited = Store::new();
@@ -167,7 +167,7 @@ proptest! {
     }
 
     #[test]
-    fn a_branch_that_does_not_run_pays_for_no_other_write(txns in prop::collection::vec((txn(), put()), 1..30)) {
+    fn an_untaken_branch_frees_no_quota_for_other_writes(txns in prop::collection::vec((txn(), put()), 1..30)) {
         let (mut store, mut ledger) = (Store::new(), Ledger::default());
         for (txn, put) in txns {
             // It stays in flight.
@@ -205,7 +205,7 @@ proptest! {
     }
 
     #[test]
-    fn any_prefix_survives_in_the_name_of_a_role(prefix in prop::collection::vec(any::<u8>(), 1..8), generation: u64, bytes: u64, keys: Option<u64>) {
+    fn any_prefix_round_trips_through_a_role_name(prefix in prop::collection::vec(any::<u8>(), 1..8), generation: u64, bytes: u64, keys: Option<u64>) {
         let quota = Quota { prefix: prefix.into(), generation, bytes: Some(bytes), history_bytes: bytes / 2, keys };
         prop_assert!(quota.role().bytes().all(|byte| byte.is_ascii_graphic()));
         prop_assert_eq!(Quota::of_role(&quota.role()), Some(quota));

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_are_etcds() {
+    fn change_types_match_upstream() {
         let change = |change_type| ConfChange {
             change_type,
             node_id: 7,

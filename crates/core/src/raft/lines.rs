@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_candidates_own_vote_is_told() {
+    fn a_candidate_logs_its_own_vote() {
         assert_eq!(
             texts(|log| slog::info!(log, "became pre-candidate at term {}", 1)),
             [

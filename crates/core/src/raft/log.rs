@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_left_memory_is_fetched_one_term_at_a_time() {
+    fn evicted_entries_are_fetched_one_term_at_a_time() {
         let mut log = log();
         log.append(&[entry(7, 2, 10), entry(8, 3, 10)]);
         log.trim(7, 0);
@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_wished_for_once_and_handed_out_once() {
+    fn a_snapshot_is_requested_once_and_returned_once() {
         let mut log = log();
         assert!(log.snapshot(0, 3).is_err());
         assert!(log.snapshot(0, 3).is_err());

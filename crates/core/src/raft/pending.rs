@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leaders_proposal_is_found_by_its_place_or_ends_with_its_term() {
+    fn a_leader_proposal_is_found_by_index_or_ends_with_its_term() {
         let (mut pending, mut rejected) = (Pending::new(), Vec::new());
         pending.place((5, 2), accepted(1, 50));
         pending.place((6, 2), accepted(2, 60));
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_too_long_times_out() {
+    fn pending_proposals_time_out() {
         let (mut pending, mut rejected) = (Pending::new(), Vec::new());
         pending.place((1, 1), accepted(1, 1));
         pending.forward(1, true, accepted(2, 2));

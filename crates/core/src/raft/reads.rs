@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_answer_is_asked_for_again() {
+    fn a_request_is_retried_after_a_lost_response() {
         let mut reads = Reads::new(1, 5);
         let follower = View {
             is_leader: false,
@@ -492,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_voter_answers_at_once_but_not_before_its_first_commit() {
+    fn a_single_voter_responds_at_once_but_not_before_its_first_commit() {
         let mut reads = Reads::new(1, 5);
         let fresh = View {
             is_single_voter: true,
@@ -567,7 +567,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_of_this_term_from_the_other_half_of_a_quorum_is_answered_at_once() {
+    fn a_current_term_request_that_completes_a_quorum_is_confirmed_at_once() {
         let has_response = |(member, term), is_quorum, view: View| {
             let data = Context {
                 member,

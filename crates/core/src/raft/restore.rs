@@ -167,13 +167,13 @@ mod tests {
     }
 
     #[test]
-    fn a_sound_state_is_kept() {
+    fn a_consistent_state_is_unchanged() {
         assert_eq!(check(&restored()), Ok(restored().hard_state));
         assert_eq!(check(&Restored::default()), Ok(HardState::default()));
     }
 
     #[test]
-    fn lags_are_lifted() {
+    fn a_lagging_commit_index_and_term_are_raised() {
         let lagging = Restored {
             hard_state: HardState::default(),
             ..restored()
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_are_named() {
+    fn contradictions_are_reported() {
         let wrong = |change: fn(&mut Restored)| {
             let mut state = restored();
             change(&mut state);

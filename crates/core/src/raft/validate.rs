@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_data_is_told_from_malformed() {
+    fn lost_data_is_distinguished_from_malformed_messages() {
         let beat = Message {
             commit: 11,
             ..message(MessageType::MsgHeartbeat)
@@ -545,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_need_sensible_members() {
+    fn snapshots_need_a_valid_configuration() {
         let snapshot = |index, term, voters: &[u64], learners: &[u64]| {
             let mut snapshot = Snapshot::default();
             let metadata = snapshot.mut_metadata();

@@ -373,7 +373,7 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 120, failure_persistence: None, ..Default::default() })]
     #[test]
-    fn every_watcher_hears_its_exact_slice_of_history(
+    fn every_watcher_receives_its_exact_slice_of_history(
         limit in 1usize..5,
         steps in prop::collection::vec(step(), 1..150),
     ) {
@@ -487,7 +487,7 @@ fn a_stream_gets_one_delivery_a_revision_and_events_are_encoded_once() {
 }
 
 #[test]
-fn steps_go_round_the_watchers_of_a_stream() {
+fn catch_up_serves_the_watchers_of_a_stream_round_robin() {
     let mut past = Past::new();
     for _ in 0..100 {
         past.write(&[("old", Some("v"))]);
@@ -538,7 +538,7 @@ impl RevisionSource for CorruptSource {
 }
 
 #[test]
-fn a_watcher_that_comes_to_a_damaged_value_hears_all_before_it_and_why_it_ends() {
+fn a_watcher_receives_all_events_before_a_corrupt_value_and_then_the_error() {
     const DAMAGED: i64 = 5;
     let mut past = Past::new();
     for main in 2..=9 {
@@ -619,7 +619,7 @@ fn a_watcher_that_comes_to_a_damaged_value_hears_all_before_it_and_why_it_ends()
 }
 
 #[test]
-fn all_watchers_of_a_stream_hear_of_a_quiet_interval_even_if_there_was_no_room_at_first() {
+fn progress_notifications_reach_all_watchers_after_a_full_stream_drains() {
     let (mut hub, mut queues) = (Hub::new(7), Queues::new(1));
     let stream = hub.open();
     let request = WatchCreateRequest {

@@ -202,7 +202,7 @@ mod tests {
     use etcd_core::membership::Membership;
 
     #[test]
-    fn what_is_written_can_be_read_until_it_is_purged() {
+    fn snap_files_are_readable_until_purged() {
         let (disk, snap_dir) = (SimulatedDisk::new(), Path::new("/snap"));
         disk.create_dir_all(snap_dir).unwrap();
         let member = Member {

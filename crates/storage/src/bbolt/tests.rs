@@ -138,7 +138,7 @@ fn check_tree(content: &[u8], id: u64, from: &[u8], to: Option<&[u8]>, reached: 
 }
 
 #[test]
-fn a_snapshot_of_etcd_is_read_completely_and_written_again() {
+fn an_upstream_snapshot_round_trips() {
     let original = file(&unpack(SNAPSHOT)).unwrap();
     assert!(has_sha256(original.file_bytes()));
     original.verify_sha256().unwrap();
@@ -168,7 +168,7 @@ fn a_snapshot_of_etcd_is_read_completely_and_written_again() {
 }
 
 #[test]
-fn a_stopped_etcds_database_has_what_its_snapshot_has() {
+fn a_stopped_upstream_database_matches_its_snapshot() {
     let stopped = file(&unpack(STOPPED)).unwrap();
     assert!(!has_sha256(stopped.file_bytes()));
     stopped.verify_sha256().unwrap();
@@ -267,7 +267,7 @@ fn pages_are_filled_as_etcd_fills_them() {
 }
 
 #[test]
-fn rows_that_do_not_fit_the_format_are_refused() {
+fn rows_that_do_not_fit_the_format_are_rejected() {
     for key in [Vec::new(), vec![1; 32_769]] {
         let rows = Rows::from([(key, Vec::new())]);
         let contents = Contents::from([("a".to_owned(), rows)]);
@@ -307,7 +307,7 @@ fn the_newer_of_two_meta_pages_counts_and_one_is_enough() {
 }
 
 #[test]
-fn a_file_that_was_cut_off_is_refused() {
+fn a_truncated_file_is_rejected() {
     let content = unpack(SNAPSHOT);
     let error = file(&content[..content.len() / 2]).unwrap_err().to_string();
     assert!(error.contains("it is truncated"), "{error}");
@@ -316,7 +316,7 @@ fn a_file_that_was_cut_off_is_refused() {
 }
 
 #[test]
-fn a_tree_that_leads_back_to_itself_ends_in_an_error() {
+fn a_cyclic_tree_is_an_error() {
     let mut rows = Rows::new();
     for number in 0..1000_u32 {
         rows.insert(number.to_be_bytes().to_vec(), vec![0; 100]);

@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_those_between_and_whole_revisions() {
+    fn rows_cover_the_range_in_whole_revisions() {
         let revisions = fixture();
         let all = revisions.rows(0, i64::MAX, usize::MAX).unwrap();
         for (from, to) in [(0, 50), (41, 42), (90, 99), (98, 200), (99, 200)] {

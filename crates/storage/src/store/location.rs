@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_error_does_not_make_the_database_one_of_etcd() {
+    fn a_read_error_does_not_classify_the_database_as_upstream() {
         let (disk, member_dir) = (SimulatedDisk::new(), Path::new("/member"));
         create_dir_all(&disk, member_dir).unwrap();
         let store = Store::create(Arc::new(disk.clone()), member_dir, PAGE_CACHE_BYTES);

@@ -158,7 +158,7 @@ fn a_change_that_its_own_checkpoint_removes_is_never_written() {
 }
 
 #[test]
-fn a_checkpoint_that_goes_back_is_refused_and_stops_the_store() {
+fn a_checkpoint_that_goes_back_is_rejected_and_stops_the_store() {
     let directory = tempfile::tempdir().unwrap();
     let mut store = create(&directory);
     let checkpoint = |applied_index| Checkpoint {
@@ -173,7 +173,7 @@ fn a_checkpoint_that_goes_back_is_refused_and_stops_the_store() {
 }
 
 #[test]
-fn a_second_process_is_told_that_the_file_is_in_use() {
+fn a_second_process_gets_an_in_use_error() {
     let directory = tempfile::tempdir().unwrap();
     let store = create(&directory);
     let second = Store::open(Arc::new(RealDisk), directory.path(), PAGE_CACHE_BYTES);

@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn many_records_come_from_everywhere_in_order() {
+    fn batch_reads_merge_memory_cache_and_disk_in_order() {
         let values = Values::new(Some(Arc::new(Disk)), 2, 1 << 20);
         for main in 3..=6 {
             values.push(change(main));
@@ -649,7 +649,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forgotten_is_gone_and_its_slot_is_evicted_in_its_turn() {
+    fn a_removed_record_is_gone_and_its_slot_is_evicted_in_order() {
         let mut shard = Shard {
             first_place: u32::MAX - 1,
             ..Shard::default()

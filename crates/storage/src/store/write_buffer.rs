@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours_leave_together_and_the_last_content_wins() {
+    fn adjacent_blocks_are_coalesced_and_the_last_write_wins() {
         let block = |byte: u8| vec![byte; BLOCK_BYTES];
         let at = |block: u64| block * BLOCK_BYTES as u64;
         let mut buffered = WriteBuffer::default();
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_run_is_cut() {
+    fn a_long_run_is_split() {
         let mut buffered = WriteBuffer::default();
         buffered.put(0, &vec![1; 3 * CALL_BLOCKS_MAX / 2 * BLOCK_BYTES]);
         let mut calls = Vec::new();

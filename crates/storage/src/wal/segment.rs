@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_read_as_they_are_written() {
+    fn segment_names_round_trip() {
         let name = Name {
             sequence: 0x1f,
             first_index: 1 << 60,
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_gets_what_it_needs_or_learns_what_is_missing() {
+    fn needed_segments_are_selected_or_reported_missing() {
         let dir = Path::new("/w");
         let all = names(&[(3, 10), (4, 20), (5, 30), (7, 40)]);
         let needs = |index| needed(dir, &all[..3], index).map_err(|error| error.to_string());

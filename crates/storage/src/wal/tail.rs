@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_sector_is_a_tear() {
+    fn a_missing_sector_is_a_torn_write() {
         let mut torn = segment(400, &[7; 1500], 4096);
         torn[1024..1536].fill(0);
         assert_eq!(verdict(&torn, 400), Tail::Torn);
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_that_are_not_a_whole_sector_are_damage() {
+    fn zeros_that_are_not_a_whole_sector_are_corruption() {
         let mut corrupt = segment(400, &[7; 1500], 4096);
         corrupt[1030..1500].fill(0);
         assert_eq!(verdict(&corrupt, 400), Tail::Damaged);
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_of_the_payload_do_not_hide_damage() {
+    fn zeros_in_the_payload_do_not_hide_corruption() {
         let whole = segment(400, &[0; 1500], 4096);
         for (byte, bit) in [
             (400, 4),
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_is_gone_is_damage_or_mended() {
+    fn a_lost_length_is_corruption_or_repaired() {
         let mut corrupt = segment(400, &[7; 300], 4096);
         corrupt[400..408].fill(0);
         assert_eq!(verdict(&corrupt, 400), Tail::Damaged);
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sector_that_had_one_bit_is_mended() {
+    fn a_sector_that_had_one_bit_is_repaired() {
         // The record ends 32 bytes into a sector.
         let overhead = segment(400, &[7; 800], 0).len() - 400 - 800;
         let mut data = vec![7; 512 * 3 + 32 - 400 - overhead];
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn the_checksum_tells_which_bit_was_turned() {
+    fn the_checksum_locates_a_flipped_bit() {
         let bytes = (0..200).map(|i| (i * 37) as u8).collect::<Vec<_>>();
         let right = crc32c::crc32c_append(9, &bytes);
         for bit in (0..bytes.len() * 8).step_by(7) {

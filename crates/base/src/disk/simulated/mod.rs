@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_come_at_their_call_and_a_power_cut_stays() {
+    fn faults_fire_at_the_chosen_call_and_a_power_cut_persists() {
         let disk = disk();
         let file = disk.open(Path::new("/d/f"), Access::Create).unwrap();
         disk.fail_after(1, Fault::NoSpace);
@@ -461,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn locks_end_with_their_file_and_with_the_power() {
+    fn locks_are_released_on_close_and_on_crash() {
         let disk = disk();
         let open = || disk.open(Path::new("/d/f"), Access::Create).unwrap();
         let (first, second) = (open(), open());

@@ -13,7 +13,7 @@ fn kill_leader(trio: &mut Trio, told: &[u64]) {
 }
 
 #[test]
-fn a_dead_leader_is_replaced_without_a_tick_whoever_notices_first() {
+fn a_dead_leader_is_replaced_without_a_tick_in_any_order_of_notices() {
     for told in [[2, 3], [3, 2]] {
         for (priorities, next) in [([0, 0, 0], 2), ([0, -1, 0], 3)] {
             let mut trio = Trio::with_priorities(priorities);
@@ -79,7 +79,7 @@ fn followers_that_could_not_reach_each_other_either_wait_for_the_timeout() {
 }
 
 #[test]
-fn every_request_is_answered_with_the_first_commit_of_the_next_leader() {
+fn every_request_completes_with_the_first_commit_of_the_next_leader() {
     let mut trio = Trio::new();
     // Replicated, but the leader dies before it commits.
     trio.propose(2, 10, None);
@@ -166,7 +166,7 @@ fn a_leader_is_relieved_only_by_a_member_that_can_be_dialled() {
 }
 
 #[test]
-fn a_write_to_a_leader_of_etcd_is_not_repeated_and_fails_only_at_the_timeout() {
+fn a_write_to_an_upstream_leader_is_not_repeated_and_fails_only_at_the_timeout() {
     let mut trio = Trio::led_by_upstream(3);
     trio.partitioned = vec![3];
     trio.propose(1, 10, None);
@@ -186,7 +186,7 @@ fn a_write_to_a_leader_of_etcd_is_not_repeated_and_fails_only_at_the_timeout() {
 }
 
 #[test]
-fn the_successors_of_a_leader_of_etcd_allow_for_its_renewals() {
+fn the_successors_of_an_upstream_leader_allow_for_its_renewals() {
     let mut trio = Trio::led_by_upstream(3);
     trio.partitioned = vec![3];
     for id in [1, 2] {
@@ -231,7 +231,7 @@ fn another_implementation_succeeds_an_unsettled_leader_no_sooner_than_in_etcd() 
 }
 
 #[test]
-fn leadership_never_moves_to_a_member_that_somebody_cannot_dial() {
+fn leadership_never_moves_to_a_member_that_a_peer_cannot_dial() {
     let undialable = Connectivity {
         undialable: vec![3],
         is_blocked: false,
@@ -387,7 +387,7 @@ fn a_member_whose_disk_keeps_hanging_waits_twice_as_long_each_time() {
 }
 
 #[test]
-fn a_leader_that_stops_hands_over_by_priority() {
+fn a_stopping_leader_transfers_leadership_by_priority() {
     let mut trio = Trio::with_priorities([0, 0, -1]);
     trio.at(1).core.leave();
     trio.settle();

@@ -61,7 +61,7 @@ fn propose(driver: &mut Alone, id: u64) {
 }
 
 #[test]
-fn a_log_that_is_slow_refuses_nobody_and_gets_what_waited_at_once() {
+fn a_slow_log_rejects_nothing_and_batches_waiting_proposals() {
     let mut driver = alone();
     let (mut writes, mut committed) = (Vec::new(), Vec::new());
     for id in 0..3_000 {
@@ -119,7 +119,7 @@ fn a_sole_member_commits_with_its_write_except_around_configuration_changes() {
 }
 
 #[test]
-fn what_is_behind_by_too_much_is_refused() {
+fn proposals_are_rejected_when_the_backlog_is_too_large() {
     let mut driver = alone();
     (0..=APPLY_GAP_MAX).for_each(|id| propose(&mut driver, id));
     while run(&mut driver).0 > 0 {}
@@ -132,7 +132,7 @@ fn what_is_behind_by_too_much_is_refused() {
 }
 
 #[test]
-fn readers_wait_until_what_they_must_see_is_applied() {
+fn readers_wait_until_the_read_index_is_applied() {
     let mut driver = alone();
     propose(&mut driver, 1);
     assert_eq!(run(&mut driver).1, [1]);
@@ -165,7 +165,7 @@ fn a_confirmation_of_the_leader_does_not_wait_for_the_state_machine() {
 }
 
 #[test]
-fn without_a_leader_everybody_hears_of_it_in_the_end() {
+fn without_a_leader_every_request_eventually_fails() {
     let conf_state = ConfState {
         voters: vec![1, 2, 3],
         ..ConfState::default()
@@ -221,7 +221,7 @@ fn a_transfer_loses_no_request_wherever_it_was_made() {
 
 /// The other one may have acknowledged writes behind its own removal.
 #[test]
-fn a_leader_that_is_left_alone_has_applied_what_was_shared_before_it_reads_alone() {
+fn a_sole_remaining_leader_applies_shared_commits_before_local_reads() {
     let mut trio = Trio::new();
     trio.propose_change(1, 10, 1, 3);
     trio.settle();
@@ -248,7 +248,7 @@ fn a_leader_that_is_left_alone_has_applied_what_was_shared_before_it_reads_alone
 
 /// etcd sends it to the leader as it is.
 #[test]
-fn a_leader_that_another_member_wants_to_remove_hands_over_first() {
+fn a_leader_transfers_leadership_before_its_forwarded_removal() {
     let mut trio = Trio::new();
     trio.propose_change(2, 20, 1, 1);
     trio.settle();
@@ -293,7 +293,7 @@ fn a_lost_request_is_repeated_after_a_transfer() {
 }
 
 #[test]
-fn what_one_leader_decided_is_not_asked_of_the_next() {
+fn a_proposal_limited_to_a_term_is_not_sent_to_the_next_leader() {
     let mut trio = Trio::new();
     let term = trio.at(1).core.soft_state().term;
     trio.propose(1, 10, Some(term));
@@ -336,7 +336,7 @@ fn a_snapshot_that_waits_for_a_write_is_not_part_of_it() {
 }
 
 #[test]
-fn a_leader_that_needs_an_answer_gets_one() {
+fn a_leader_that_needs_a_response_gets_one() {
     let mut trio = Trio::new();
     trio.propose(1, 10, None);
     let appends = trio.act(1);
@@ -370,7 +370,7 @@ fn a_leader_that_needs_an_answer_gets_one() {
 }
 
 #[test]
-fn changes_of_members_asked_for_at_the_same_time_are_all_made() {
+fn concurrent_membership_changes_are_all_applied() {
     let mut trio = Trio::new();
     for (member, id) in [(1, 10), (2, 20), (3, 30), (1, 40)] {
         trio.propose_change(member, id, 3, id);

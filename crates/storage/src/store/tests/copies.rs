@@ -11,7 +11,7 @@ use crate::store::{Store, StoreError};
 use etcd_base::disk::{BLOCK_BYTES, RealDisk};
 
 #[test]
-fn a_copy_is_the_state_of_one_checkpoint_or_is_refused() {
+fn a_copy_is_the_state_of_one_checkpoint_or_is_rejected() {
     let (mut whole, mut torn) = (0, 0);
     let directory = tempfile::tempdir().unwrap();
     let (mut store, mut model) = (create(&directory), Model::new(1));

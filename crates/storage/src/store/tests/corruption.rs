@@ -112,7 +112,7 @@ fn check_others(mut store: Store, model: &Model, what: &str) {
 }
 
 #[test]
-fn every_flipped_bit_is_harmless_or_refused_with_file_and_offset() {
+fn every_flipped_bit_is_harmless_or_rejected_with_file_and_offset() {
     let (mut content, model) = sample();
     let mut outcomes = Outcomes::default();
     // `FLIP_EVERY=1` tests all of them.
@@ -134,7 +134,7 @@ fn every_flipped_bit_is_harmless_or_refused_with_file_and_offset() {
 }
 
 #[test]
-fn lost_blocks_and_cut_off_files_are_refused() {
+fn lost_blocks_and_truncated_files_are_rejected() {
     let (content, model) = sample();
     let mut rng = SmallRng::seed_from_u64(1);
     let mut outcomes = Outcomes::default();
@@ -200,7 +200,7 @@ fn with_corrupt_values(value_bytes: fn(i64) -> usize, corrupt: &[i64]) -> (Simul
 }
 
 #[test]
-fn a_damaged_value_costs_neither_its_neighbours_nor_the_store() {
+fn a_corrupt_value_affects_neither_its_neighbours_nor_the_store() {
     // Many values per page, a few, and values larger than a page.
     let sizes: [fn(i64) -> usize; 3] = [
         |_| 50,
@@ -272,7 +272,7 @@ fn records(state: &Frozen) -> Result<Vec<KeyValueFields>, StoreError> {
 }
 
 #[test]
-fn a_snapshot_fails_at_a_damaged_value_and_names_its_key() {
+fn a_snapshot_fails_at_a_corrupt_value_and_names_its_key() {
     let (_, store) = with_corrupt_values(|_| 300, &[20]);
     let frozen = store.frozen().unwrap();
     let (mut bbolt, mut native) = (Snapshot::default(), StreamWriter::default());
@@ -424,7 +424,7 @@ fn a_stream_is_imported_exactly_or_not_at_all() {
 }
 
 #[test]
-fn a_file_of_a_newer_format_is_refused() {
+fn a_file_of_a_newer_format_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     super::sample::create(&directory).close().unwrap();
     let path = directory.path().join("state.redb");

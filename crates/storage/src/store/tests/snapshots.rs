@@ -76,7 +76,7 @@ fn import(directory: &tempfile::TempDir, edit: &Edit) -> (Store, Loaded) {
 }
 
 #[test]
-fn etcds_snapshot_is_imported_hashed_as_etcd_does_and_written_again() {
+fn an_upstream_snapshot_is_imported_with_the_same_hash_and_exported_again() {
     let directory = tempfile::tempdir().unwrap();
     let (store, loaded) = import(&directory, &Edit::default());
     assert_eq!(loaded.current_revision(), 98);
@@ -93,7 +93,7 @@ fn etcds_snapshot_is_imported_hashed_as_etcd_does_and_written_again() {
 }
 
 #[test]
-fn an_import_can_leave_members_behind_and_start_the_log_over() {
+fn an_import_can_drop_the_members_and_reset_the_applied_index() {
     let directory = tempfile::tempdir().unwrap();
     let member = BucketWrite {
         bucket: Bucket::Members,
@@ -206,7 +206,7 @@ fn a_frozen_view_does_not_see_what_comes_later() {
 }
 
 #[test]
-fn a_snapshot_to_nowhere_is_an_error_of_the_receiver() {
+fn a_failing_snapshot_sink_is_an_error_of_the_receiver() {
     struct Gone;
     impl std::io::Write for Gone {
         fn write(&mut self, _: &[u8]) -> std::io::Result<usize> {
@@ -226,7 +226,7 @@ fn a_snapshot_to_nowhere_is_an_error_of_the_receiver() {
 }
 
 #[test]
-fn defragmentation_goes_on_between_checkpoints_and_under_readers() {
+fn defragmentation_interleaves_with_checkpoints_and_readers() {
     let directory = tempfile::tempdir().unwrap();
     let mut store = create(&directory);
     let mut model = Model::new(8);

@@ -131,7 +131,7 @@ fn check_flip(disk: &SimulatedDisk, path: &Path, corrupt: &[u8], expected: &Reco
 }
 
 #[test]
-fn every_flipped_bit_is_harmless_or_refused() {
+fn every_flipped_bit_is_harmless_or_rejected() {
     let disk = disk();
     drop(rich(&disk));
     let expected = open(&disk).unwrap().1;
@@ -174,7 +174,7 @@ fn every_flipped_bit_is_harmless_or_refused() {
 }
 
 #[test]
-fn damage_in_front_of_a_sound_record_is_not_taken_for_the_end() {
+fn corruption_before_an_intact_record_is_not_mistaken_for_the_end() {
     // Vary the offset of the frame within its sector, so that all rules about sectors apply.
     for lead in (0..512).step_by(8) {
         let disk = disk();
@@ -206,7 +206,7 @@ fn damage_in_front_of_a_sound_record_is_not_taken_for_the_end() {
 }
 
 #[test]
-fn refusals_say_where_and_what_to_do() {
+fn errors_include_location_and_advice() {
     let disk = disk();
     drop(rich(&disk));
     let path = segments(&disk)[1].clone();
@@ -226,7 +226,7 @@ fn refusals_say_where_and_what_to_do() {
 }
 
 #[test]
-fn lengths_from_disk_are_not_believed() {
+fn lengths_from_disk_are_not_trusted() {
     let (disk, _) = ending_in(vec![6; 100]);
     let path = last_segment(&disk);
     let whole = disk.content(&path).unwrap();
@@ -248,7 +248,7 @@ fn lengths_from_disk_are_not_believed() {
 proptest::proptest! {
     /// A short version of the fuzzer: no input makes the decoder panic.
     #[test]
-    fn any_bytes_are_read_or_refused(
+    fn any_bytes_are_read_or_rejected(
         noise in proptest::collection::vec(proptest::num::u8::ANY, 0..300),
         at in 0_usize..4096,
         size in 0_usize..6000,
@@ -280,7 +280,7 @@ fn synced_one_by_one(disk: &SimulatedDisk, segment_bytes: u64) -> Wal {
 }
 
 #[test]
-fn a_hole_before_a_later_write_is_damage_and_changes_nothing() {
+fn a_hole_before_a_later_write_is_corruption_and_changes_nothing() {
     let disk = disk();
     drop(synced_one_by_one(&disk, 1 << 20));
     let path = last_segment(&disk);
@@ -312,7 +312,7 @@ fn a_hole_before_a_later_write_is_damage_and_changes_nothing() {
 }
 
 #[test]
-fn a_torn_value_that_contains_a_log_is_no_damage() {
+fn a_torn_value_that_contains_a_log_is_not_corruption() {
     let other = disk();
     drop(synced_one_by_one(&other, 1 << 20));
     let log = other.content(&last_segment(&other)).unwrap();

@@ -133,7 +133,7 @@ fn a_failing_call_while_opening_changes_nothing_that_matters() {
 }
 
 #[test]
-fn a_file_system_that_refuses_direct_writes_loses_nothing() {
+fn a_file_system_that_rejects_direct_writes_loses_nothing() {
     let disk = disk();
     let options = Options {
         segment_bytes: 1 << 20,

@@ -21,7 +21,7 @@ fn records() -> Vec<Record> {
 }
 
 #[test]
-fn etcds_log_is_read() {
+fn an_upstream_log_is_read() {
     let disk = disk();
     let mut segment = RECORDED.to_vec();
     segment.resize(64_000, 0);
@@ -83,7 +83,7 @@ fn etcds_log_is_read() {
 }
 
 #[test]
-fn frames_are_etcds_byte_for_byte() {
+fn frames_match_upstream_byte_for_byte() {
     let mut encoder = Encoder::new(0);
     encoder.crc();
     for record in records() {
@@ -93,7 +93,7 @@ fn frames_are_etcds_byte_for_byte() {
 }
 
 #[test]
-fn payloads_are_etcds_byte_for_byte_but_for_the_type_of_a_normal_entry() {
+fn payloads_match_upstream_except_for_the_type_of_a_normal_entry() {
     let mut differing = 0;
     let mut before_the_first = 0;
     for Record { kind, data, .. } in records() {

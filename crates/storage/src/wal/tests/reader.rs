@@ -21,7 +21,7 @@ fn written(disk: &SimulatedDisk) -> (Wal, Vec<Entry>) {
 }
 
 #[test]
-fn old_entries_are_read_in_stretches_by_several_at_once() {
+fn old_entries_are_read_in_batches_for_several_followers() {
     let disk = disk();
     let (_wal, kept) = written(&disk);
     let mut reader = LogReader::new(shared(&disk), dir());
@@ -41,7 +41,7 @@ fn old_entries_are_read_in_stretches_by_several_at_once() {
 }
 
 #[test]
-fn who_reads_on_does_not_read_the_segment_again() {
+fn a_sequential_read_does_not_rescan_the_segment() {
     let disk = disk();
     let mut wal = create(&disk);
     let entries: Vec<_> = (1..=20).map(|index| entry(1, index, [7; 60])).collect();

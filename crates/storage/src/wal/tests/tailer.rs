@@ -33,7 +33,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn what_is_committed_arrives_once_and_in_order(steps in prop::collection::vec(step(), 1..150)) {
+    fn committed_entries_arrive_once_and_in_order(steps in prop::collection::vec(step(), 1..150)) {
         let disk = disk();
         let mut wal = create(&disk);
         let mut tailer = LogTailer::new(shared(&disk), dir(), 1);
@@ -90,7 +90,7 @@ proptest! {
 }
 
 #[test]
-fn who_is_too_late_learns_it() {
+fn a_tailer_reports_that_its_next_entry_is_gone() {
     let disk = disk();
     let mut wal = create(&disk);
     let entries: Vec<_> = (1..=40).map(|index| entry(1, index, [7; 500])).collect();

@@ -35,7 +35,7 @@ fn what_was_written_is_read_again() {
 }
 
 #[test]
-fn a_log_read_from_a_snapshot_begins_behind_it() {
+fn a_log_read_from_a_snapshot_begins_after_it() {
     let disk = disk();
     drop(rich(&disk));
     let marks = valid_snapshots(&disk, dir()).unwrap();
@@ -60,7 +60,7 @@ fn a_log_read_from_a_snapshot_begins_behind_it() {
 }
 
 #[test]
-fn marks_beyond_the_last_commit_are_not_valid() {
+fn snapshot_records_beyond_the_last_commit_are_not_valid() {
     let disk = disk();
     let mut wal = create(&disk);
     wal.append(
@@ -81,7 +81,7 @@ fn marks_beyond_the_last_commit_are_not_valid() {
 }
 
 #[test]
-fn the_newest_mark_is_found_from_the_end() {
+fn the_newest_snapshot_record_is_found_from_the_end() {
     let disk = disk();
     let mut wal = create(&disk);
     for index in 1..60 {
@@ -102,7 +102,7 @@ fn the_newest_mark_is_found_from_the_end() {
 }
 
 #[test]
-fn appending_goes_on_where_it_ended() {
+fn appending_resumes_at_the_end_of_the_log() {
     let disk = disk();
     drop(rich(&disk));
     for index in 11..40 {
@@ -154,7 +154,7 @@ fn an_empty_append_writes_nothing() {
 }
 
 #[test]
-fn what_could_not_be_read_back_is_refused_and_nothing_happened() {
+fn an_invalid_append_is_rejected_without_effect() {
     let disk = disk();
     let mut wal = create(&disk);
     wal.append(None, &[entry(1, 1, "a"), entry(1, 2, "b")])
@@ -230,7 +230,7 @@ fn entries_beyond_a_received_snapshot_do_not_follow_it() {
 }
 
 #[test]
-fn entries_replaced_before_a_snapshot_do_not_come_back_behind_it() {
+fn entries_replaced_before_a_snapshot_do_not_reappear_after_it() {
     let disk = disk();
     let mut wal = create(&disk);
     let old = [1, 2, 3, 4].map(|index| entry(1, index, "old"));
@@ -385,7 +385,7 @@ fn small_syncs_find_their_space_prepared_and_take_one_call() {
 }
 
 #[test]
-fn it_works_on_the_file_system() {
+fn the_log_works_on_a_real_disk() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("wal");
     let disk = || Arc::new(RealDisk);
