@@ -7,7 +7,7 @@ use super::quote;
 const SYNTAX: &str = "invalid syntax";
 const RANGE: &str = "value out of range";
 
-/// Why a text was rejected, in the words of `strconv`.
+/// Why a text was rejected, with the messages of `strconv`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("strconv.{function}: parsing {}: {reason}", quote(.text))]
 pub struct NumberError {
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn floats_are_gos() {
+    fn float_formatting_matches_strconv() {
         for (value, text) in [
             (0.0, "0"),
             (-1.0, "-1"),
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_gos() {
+    fn errors_match_strconv() {
         let error = |result: Result<i64, NumberError>| result.unwrap_err().to_string();
         let text = "strconv.ParseInt: parsing \"x\": invalid syntax";
         assert_eq!(error(parse_int("x", 10)), text);

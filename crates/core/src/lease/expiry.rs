@@ -13,7 +13,8 @@ use etcd_base::types::LeaseId;
 /// Milliseconds on a monotonic clock chosen by the caller.
 pub type Deadline = u64;
 
-/// Leases that expire in one tick: a crowd is gone within seconds and leaves room for other requests.
+/// Maximum number of leases that expire per tick: a mass expiry takes seconds and leaves room for
+/// other requests.
 const EXPIRED_PER_TICK_MAX: usize = 2000;
 /// After a change of leader, at most this many leases expire per second.
 const REARMED_PER_SECOND_MAX: u64 = 750;
@@ -335,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crowd_is_spread_after_a_change_of_leader() {
+    fn mass_expiry_is_spread_out_after_a_leader_change() {
         let mut expiry = Expiry::default();
         for id in 0..3000 {
             expiry.granted(LeaseId(id), 10, 0, 0);
@@ -347,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn leases_are_listed_as_they_run_out_those_of_one_moment_as_granted() {
+    fn leases_are_sorted_by_deadline_then_by_grant_order() {
         let mut expiry = leading();
         for id in [7, 3, 5] {
             expiry.granted(LeaseId(id), 60, 0, 0);

@@ -46,7 +46,7 @@ impl Zones {
         fits
     }
 
-    /// Follows a write transaction that `table` has followed.
+    /// Applies the changes of a write transaction, after `table` has.
     pub fn follow(&mut self, table: &Table, changes: &[Change]) {
         for change in changes {
             let (old, new) = (LeaseId(change.previous_lease), LeaseId(change.row.lease));
@@ -119,7 +119,7 @@ mod tests {
     use etcd_base::pb::etcdserverpb::*;
     use etcd_storage::store::Values;
 
-    /// Enabled, with a user `u` that has the role `u`.
+    /// Authentication enabled, with a user `u` that has the role `u`.
     fn users() -> Auth {
         let mut auth = Auth::default();
         for name in ["root", "u"].map(str::to_owned) {
@@ -142,7 +142,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn zones_decide_like_the_keys(steps in prop::collection::vec(
+        fn zone_checks_match_per_key_checks(steps in prop::collection::vec(
             (0..10_u8, prop::collection::vec(0..3_u8, 1..3), prop::collection::vec(0..3_u8, 0..3), 0..3_i64), 1..60)
         ) {
             let (mut mvcc, mut table, mut auth) = (Mvcc::new(Values::new(None, 1, 0)), Table::new(1), Arc::new(users()));

@@ -6,7 +6,7 @@ use super::MvccError;
 use super::view::View;
 use etcd_base::pb::inspectpb::{HistoryResponse, Version};
 
-/// Number of versions if the request does not say, and their maximum.
+/// Default and maximum number of versions in a response.
 const VERSIONS_MAX: usize = 30;
 /// Size of values above which no further version is read.
 const VALUES_BYTES_MAX: usize = 4 << 20;
@@ -68,7 +68,7 @@ mod tests {
     use etcd_base::pb::etcdserverpb::DeleteRangeRequest;
 
     #[test]
-    fn a_key_tells_its_past_back_to_the_compaction() {
+    fn versions_are_listed_back_to_the_compaction() {
         let mut mvcc = store(&[("k", 1), ("other", 1), ("k", 2)]);
         let delete = DeleteRangeRequest {
             key: "k".into(),

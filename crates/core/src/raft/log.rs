@@ -5,16 +5,18 @@
 //!     │  on the disk │   in memory     │   in memory │
 //! ```
 //!
-//! Entries are added here in the same call that returns them as a [`Write`](super::Write), so the core can read entries
-//! not yet on disk. Once applied, they may be evicted from memory, but their terms remain known. A follower that needs
-//! evicted entries is served from disk: `raft` is told "not yet", the owner reads a [`Fetch`] in the background, and
-//! the result is kept here while it is sent. Entries up to `start` only reach a member as part of a snapshot.
+//! Entries are added here in the same call that returns them as a [`Write`](super::Write), so the
+//! core can read entries not yet on disk. Once applied, they may be evicted from memory, but their
+//! terms remain known. A follower that needs evicted entries is served from disk: `raft` gets "not
+//! yet", the owner reads a [`Fetch`] in the background, and the result is kept here while it is
+//! sent. Entries up to `start` only reach a member as part of a snapshot.
 //!
 //! Invariant: every entry above the applied index is in memory, because `raft` reads these to apply them and before it
 //! campaigns, and does not accept "not yet" there.
 //!
-//! `raft` requests snapshots through a shared reference and expects an immediate answer. The answer is "not yet", and
-//! the request is recorded for the driver. A snapshot offered by the driver is returned once.
+//! `raft` requests snapshots through a shared reference and expects an immediate result. It gets
+//! "not yet", and the request is recorded for the driver. A snapshot offered by the driver is
+//! returned once.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -430,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_left_memory_is_fetched_one_term_at_a_time() {
+    fn evicted_entries_are_fetched_one_term_at_a_time() {
         let mut log = log();
         log.append(&[entry(7, 2, 10), entry(8, 3, 10)]);
         log.trim(7, 0);
@@ -461,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_wished_for_once_and_handed_out_once() {
+    fn a_snapshot_is_requested_once_and_returned_once() {
         let mut log = log();
         assert!(log.snapshot(0, 3).is_err());
         assert!(log.snapshot(0, 3).is_err());

@@ -26,11 +26,12 @@ struct Forwarded<W> {
 pub(super) struct Pending<W> {
     /// The only term in which `placed` and `bound` can be committed.
     term: u64,
-    /// With their indices, in log order.
+    /// The leader's own proposals with their indices, in log order.
     placed: VecDeque<(u64, Accepted<W>)>,
-    /// By request ID.
+    /// Forwarded proposals that are bound to the term, by request ID.
     bound: BTreeMap<u64, Forwarded<W>>,
-    /// Sent to a leader that may forward them, so they can be committed in any term. With terms and deadlines.
+    /// Proposals sent to a leader that may forward them, so they can be committed in any term. With
+    /// terms and deadlines.
     unbound: BTreeMap<u64, (u64, u64, W)>,
 }
 
@@ -163,7 +164,8 @@ fn take_late<T>(
     ids.into_iter().filter_map(|id| waiting.remove(&id))
 }
 
-/// The part of a request that names it; the rest is passed over. Requests of etcd 3.5 have no header.
+/// The part of a request that contains its ID; the rest is skipped. Requests of etcd 3.5 have no
+/// header.
 #[derive(Clone, PartialEq, Message)]
 struct Named {
     #[prost(uint64, tag = "1")]
@@ -235,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leaders_proposal_is_found_by_its_place_or_ends_with_its_term() {
+    fn a_leader_proposal_is_found_by_index_or_ends_with_its_term() {
         let (mut pending, mut rejected) = (Pending::new(), Vec::new());
         pending.place((5, 2), accepted(1, 50));
         pending.place((6, 2), accepted(2, 60));
@@ -290,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_too_long_times_out() {
+    fn pending_proposals_time_out() {
         let (mut pending, mut rejected) = (Pending::new(), Vec::new());
         pending.place((1, 1), accepted(1, 1));
         pending.forward(1, true, accepted(2, 2));

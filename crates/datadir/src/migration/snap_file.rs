@@ -76,7 +76,7 @@ fn name(index: u64, term: u64) -> String {
     format!("{term:016x}-{index:016x}{SUFFIX}")
 }
 
-/// Reads the file for a snapshot. `None`: it is missing or damaged, and etcd would not use it either.
+/// Reads the file for a snapshot. `None`: it is missing or corrupt, and etcd would not use it either.
 pub(super) fn read(disk: &dyn Disk, snap_dir: &Path, index: u64, term: u64) -> Option<SnapFile> {
     let file = disk
         .open(&snap_dir.join(name(index, term)), Access::Read)
@@ -202,7 +202,7 @@ mod tests {
     use etcd_core::membership::Membership;
 
     #[test]
-    fn what_is_written_can_be_read_until_it_is_purged() {
+    fn snap_files_are_readable_until_purged() {
         let (disk, snap_dir) = (SimulatedDisk::new(), Path::new("/snap"));
         disk.create_dir_all(snap_dir).unwrap();
         let member = Member {

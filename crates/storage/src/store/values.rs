@@ -278,7 +278,8 @@ impl Values {
         self.pruned_revision.fetch_max(revision, Ordering::AcqRel);
     }
 
-    /// Rows above this main revision are complete. Checked after a scan, it tells whether the result is reliable.
+    /// Rows above this main revision are complete. Checked after a scan, it shows whether the
+    /// result is reliable.
     pub fn pruned_revision(&self) -> i64 {
         self.pruned_revision.load(Ordering::Acquire)
     }
@@ -506,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn many_records_come_from_everywhere_in_order() {
+    fn batch_reads_merge_memory_cache_and_disk_in_order() {
         let values = Values::new(Some(Arc::new(Disk)), 2, 1 << 20);
         for main in 3..=6 {
             values.push(change(main));
@@ -648,7 +649,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forgotten_is_gone_and_its_slot_is_evicted_in_its_turn() {
+    fn a_removed_record_is_gone_and_its_slot_is_evicted_in_order() {
         let mut shard = Shard {
             first_place: u32::MAX - 1,
             ..Shard::default()

@@ -32,7 +32,7 @@ pub enum Fault {
     InputOutput,
     /// `ENOSPC`; half of a write is done.
     NoSpace,
-    /// `EINVAL`, as from a file system that cannot write past the page cache; half of a write is done.
+    /// `EINVAL`, as from a file system that cannot bypass the page cache; half of a write is done.
     Refused,
     /// All calls fail until [`SimulatedDisk::crash`].
     PowerCut,
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_come_at_their_call_and_a_power_cut_stays() {
+    fn faults_fire_at_the_chosen_call_and_a_power_cut_persists() {
         let disk = disk();
         let file = disk.open(Path::new("/d/f"), Access::Create).unwrap();
         disk.fail_after(1, Fault::NoSpace);
@@ -461,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn locks_end_with_their_file_and_with_the_power() {
+    fn locks_are_released_on_close_and_on_crash() {
         let disk = disk();
         let open = || disk.open(Path::new("/d/f"), Access::Create).unwrap();
         let (first, second) = (open(), open());
