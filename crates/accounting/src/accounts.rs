@@ -20,7 +20,7 @@ pub(super) const INTERVALS: usize = 3;
 /// A connection by its remote address, or all Unix sockets.
 pub type ClientAddress = Option<SocketAddr>;
 
-/// Whose requests share a turn.
+/// The unit of fair queuing: requests of one tenant share a turn.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Tenant {
     /// A user, or the name in a certificate.
@@ -70,7 +70,7 @@ pub(super) enum Count {
     Rejected,
 }
 
-/// By [`Count`].
+/// Counters indexed by [`Count`].
 pub(super) type Totals = [u64; 6];
 
 #[derive(Default)]
@@ -130,7 +130,7 @@ impl Accounts {
                 (table.len() < entries_max).then(|| table.entry(name).or_default().clone())
             })
         };
-        // Linux hands out the even ports first.
+        // Linux assigns the even ports first.
         let shard = address.map_or(0, |address| usize::from(address.port() / 2) % SHARDS);
         let source = Source::Connection(address);
         get(&self.connections[shard], source, CONNECTIONS_PER_SHARD_MAX)

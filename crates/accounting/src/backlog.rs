@@ -9,7 +9,7 @@ use super::connection::Connection;
 
 /// A connection may hold this multiple of the free backlog.
 const CONNECTION_FACTOR: u64 = 7;
-/// What a connection may hold whatever the others do.
+/// The backlog that each connection may hold regardless of the others.
 const CONNECTION_BYTES_MIN: u64 = 1 << 20;
 /// See [`Backlog::takes_whole`].
 const FIRST_BYTES_MAX: u64 = 2 << 20;
@@ -41,7 +41,7 @@ impl Backlog {
         self.bytes.load(Relaxed)
     }
 
-    /// Ignores the limit.
+    /// Adds to the backlog, ignoring the limit.
     pub(super) fn add(
         self: &Arc<Self>,
         connection: &Connection,

@@ -23,7 +23,7 @@ type State = Budget<UserOrHost, Connection, Owner>;
 /// Cancels a call, or retracts a watch buffer. It is called without a lock.
 pub type Reclaimer = Arc<dyn Fn() + Send + Sync>;
 
-/// What the budget knows of a call.
+/// The memory budget's view of a call.
 pub(super) trait Claimant: Send + Sync {
     fn connection(&self) -> &Connection;
     fn user(&self) -> Option<&Arc<str>>;
@@ -215,7 +215,7 @@ impl Drop for Reservation {
 }
 
 impl Reservation {
-    /// Returns what an estimate had too much.
+    /// Releases the excess of an estimate.
     pub fn shrink_to(&mut self, bytes: u64) {
         if let Some((memory, id)) = &self.0 {
             memory.change(|budget| budget.shrink(*id, bytes));

@@ -61,7 +61,7 @@ pub(super) struct Call {
     certificate_name: Option<Arc<str>>,
     user: OnceLock<Arc<str>>,
     account: OnceLock<Arc<Account>>,
-    /// Not charged yet, because the user is only known once the first request has been handled.
+    /// Usage that is not charged yet, because the user is only known once the first request has been handled.
     pending: Counters,
     used_nanoseconds: AtomicU64,
     keys: OnceLock<Box<(Bytes, Bytes)>>,
@@ -134,7 +134,8 @@ impl Drop for Call {
 }
 
 impl Meter {
-    /// For a call of the RPC with the path `method`. One that `is_endless` is never listed as an expensive request.
+    /// Creates the meter for a call of the RPC with the path `method`. One that `is_endless` is never listed as an expensive
+    /// request.
     pub fn new(
         clients: &Arc<Clients>,
         method: &'static str,
@@ -382,7 +383,7 @@ impl Meter {
         })
     }
 
-    /// For a large request that turns out not to write.
+    /// Leaves the write order, for a large request that turns out not to write.
     pub fn leave_order(&self) {
         if let Some(call) = &self.0 {
             call.early_write.lock().take();

@@ -30,7 +30,7 @@ pub struct Clients {
     pub(super) rejections: RateLimit<String>,
     /// When each interval of the window began, oldest first.
     starts: Mutex<[Instant; INTERVALS]>,
-    /// Most time first.
+    /// The most expensive requests, longest first.
     expensive: Mutex<Vec<(Instant, ExpensiveRequest)>>,
     leases: Mutex<HashMap<LeaseId, LeaseOwner>>,
 }
@@ -69,7 +69,7 @@ impl Clients {
     /// Reclaims memory, and moves the window. Never ends.
     pub async fn run(self: Arc<Self>) {
         loop {
-            // By sleeping, because the time in which this process is paused is no stall of its clients.
+            // Measured by sleeping, so that a pause of this process does not count as a stall of its clients.
             for _ in 0..INTERVAL.as_millis() / TICK.as_millis() {
                 tokio::time::sleep(TICK).await;
                 self.memory.tick();
@@ -129,7 +129,8 @@ impl Clients {
         }
     }
 
-    /// `exists` is asked with the lock held, so that a lease cannot be claimed after [`Clients::lease_revoked`].
+    /// Assigns leases to a client. `exists` is called with the lock held, so that a lease cannot be claimed after
+    /// [`Clients::lease_revoked`].
     pub(super) fn claim_leases(
         &self,
         account: &Arc<Account>,
@@ -152,7 +153,7 @@ impl Clients {
         self.leases.lock().remove(&lease);
     }
 
-    /// After a snapshot, which does not tell which leases have ended.
+    /// Forgets the owners of leases after a snapshot, which does not report which leases have ended.
     pub fn forget_leases(&self) {
         self.leases.lock().clear();
     }

@@ -159,7 +159,7 @@ impl Meter {
             .inspect(|_| self.note_response_memory())
     }
 
-    /// For a long read, whose number per connection is limited.
+    /// Reserves memory for the response of a long read, whose number per connection is limited.
     pub async fn reserve_response(&self, bytes: u64) -> Result<Reservation, Overloaded> {
         let (reservation, granted) =
             self.reserve(Purpose::Response, bytes, cancel_of_current_task());
@@ -191,7 +191,8 @@ impl Meter {
         self.try_reserve(Purpose::Events, bytes, retract.clone())
     }
 
-    /// The events stay in the history meanwhile. After the timeout they are sent without a share, since a watch must not fail.
+    /// Reserves memory for watch events, which stay in the history meanwhile. After the timeout they are sent without a share,
+    /// since a watch must not fail.
     pub async fn reserve_events(self, bytes: usize, retract: Reclaimer) -> Reservation {
         let (reservation, granted) = self.reserve(Purpose::Events, bytes as u64, retract);
         if let Some(granted) = granted

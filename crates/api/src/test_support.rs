@@ -15,7 +15,7 @@ use etcd_member::test_support::{put, settings};
 pub struct TestMember {
     pub(crate) running: Option<Running>,
     pub(crate) services: Services,
-    /// That of calls which name none.
+    /// The connection of calls that specify none.
     #[cfg(test)]
     pub(crate) connection: etcd_member::node::Connection,
     _directory: tempfile::TempDir,

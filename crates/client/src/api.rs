@@ -91,7 +91,7 @@ calls! {
         AuthRoleRevokePermissionRequest => AuthRoleRevokePermissionResponse;
 }
 
-// What etcd itself cannot tell.
+// Extensions that upstream etcd lacks.
 calls! {
     "inspectpb";
     usage Safe "Inspection/Usage" UsageRequest => UsageResponse;
@@ -154,7 +154,7 @@ impl Client {
         result.map_err(|status| Error::from_status(&status, has_passed(deadline)))
     }
 
-    /// `Archive/Follow`: streams committed entries. etcd itself cannot do that.
+    /// `Archive/Follow`: streams committed entries. Upstream etcd lacks this RPC.
     pub async fn follow(
         &self,
         first_index: u64,

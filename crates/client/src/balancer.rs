@@ -71,7 +71,7 @@ impl Balancer {
         slots.iter().map(|slot| slot.endpoint.clone()).collect()
     }
 
-    /// Goes on with these endpoints. Connections to others are closed.
+    /// Replaces the endpoints, and closes the connections to those that were removed.
     pub(super) fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
         let mut slots = self.shared.slots.lock();
         slots.retain(|slot| {

@@ -135,7 +135,7 @@ impl Client {
         require_leader: bool,
     ) -> Result<Streaming<Resp>, Status> {
         self.token_for_stream(None).await?;
-        // A watch may be started before its servers, so it waits, but not in silence.
+        // A watch may be started before its servers, so it waits, and logs that.
         if let Err(unreachable) = self.connected().await {
             let line = Line::warn("no connection yet; still trying");
             self.logger().log(line.display("error", unreachable));
@@ -300,7 +300,7 @@ impl Client {
     }
 
     fn log_failure(&self, method: Method, attempt: u32, failed: &Failed) {
-        // Without a call that etcd lacks, too, callers know another way, or say that there is none.
+        // Callers of an extension that upstream etcd lacks have a fallback, or report that there is none.
         if failed.status.code() == Code::Unimplemented && !method.is_of_etcd() {
             return;
         }
@@ -389,7 +389,7 @@ pub(super) fn reworded(status: Status) -> Status {
     status
 }
 
-/// Whether reopening a broken stream is pointless because the server refused it.
+/// Whether reopening a broken stream is pointless because the server rejected it.
 pub(super) fn is_final(status: &Status) -> bool {
     !matches!(status.code(), Code::Unavailable | Code::Internal)
         || status.message() == text::NO_LEADER

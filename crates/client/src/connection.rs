@@ -31,11 +31,11 @@ pub(super) struct ConnectionOptions {
     pub proxies: Option<Arc<ForwardProxies>>,
     /// With calls open, a ping is sent after this much inactivity.
     pub keepalive_time: Duration,
-    /// The connection is closed if a ping is not answered within this time.
+    /// The connection is closed if a ping is not acknowledged within this time.
     pub keepalive_timeout: Duration,
 }
 
-/// Time limit for a connection attempt.
+/// Timeout for a connection attempt.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Servers close connections that ping more often than every five seconds; gRPC clients use at least ten.
@@ -283,8 +283,8 @@ impl AsyncRead for FirstFrame {
 }
 
 impl FirstFrame {
-    /// A server that refuses the handshake sends the reason and closes. To read that reason even when writing already
-    /// fails, write errors are ignored until the first frame.
+    /// A server that rejects the handshake sends the reason and closes. To read that reason even when writing already fails,
+    /// write errors are ignored until the first frame.
     fn unless_new<T>(
         &self,
         polled: Poll<std::io::Result<T>>,

@@ -13,7 +13,7 @@ pub async fn discover_endpoints(
     Ok(found.into_iter().map(|(endpoint, _)| endpoint).collect())
 }
 
-/// The same with the records that list them.
+/// Looks up the endpoints of a domain together with their SRV records.
 pub async fn discover_records(
     resolver: &Resolver,
     domain: &str,

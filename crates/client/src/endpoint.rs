@@ -24,11 +24,11 @@ pub struct Endpoint {
 /// What an endpoint's scheme implies about TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Security {
-    /// `https`, `unixs`: required.
+    /// `https`, `unixs`: TLS is required.
     Tls,
-    /// `http`: never used, even if certificates are given.
+    /// `http`: TLS is never used, even if certificates are given.
     Plain,
-    /// No scheme, or `unix`: used if certificates are given or TLS is requested.
+    /// No scheme, or `unix`: TLS is used if certificates are given or TLS is requested.
     Optional,
 }
 

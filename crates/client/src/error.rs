@@ -12,7 +12,7 @@ pub enum Error {
     /// One of etcd's own errors.
     #[error("{text}")]
     Etcd { code: Code, text: String },
-    /// Any other status: from gRPC itself, a proxy, or with a text this client does not know.
+    /// A status that is not one of etcd's errors: from gRPC itself, a proxy, or with a text this client does not know.
     #[error("rpc error: code = {} desc = {text}", grpc_code_name(*code))]
     Rpc { code: Code, text: String },
     /// The caller's deadline expired.

@@ -13,7 +13,7 @@ use tower::Service as _;
 pub type ForwardedBody = ResponseBody;
 
 impl Client {
-    /// A client with the same connections for somebody else's calls.
+    /// A client that shares these connections but sends another caller's token.
     pub fn with_token(&self, token: Option<String>) -> Self {
         let inner = super::Inner {
             config: self.inner.config.clone(),
@@ -25,7 +25,7 @@ impl Client {
         }
     }
 
-    /// The same client with connections of its own to the current endpoints.
+    /// A clone of this client with its own connections to the current endpoints.
     pub fn with_own_connections(&self) -> Self {
         let inner = super::Inner {
             config: self.inner.config.clone(),

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
-/// Delay before a broken stream is reopened, and between unanswered requests.
+/// Delay before a broken stream is reopened, and between requests without a response.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Longest timer that is set; TTLs may be centuries.

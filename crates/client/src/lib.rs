@@ -50,8 +50,8 @@ use balancer::Balancer;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Shortest time limit for the first connection: it covers a server that is being restarted and a name server that does
-/// not answer, which scripts expect calls without a deadline to survive.
+/// Shortest timeout for the first connection: it covers a server that is being restarted and a name server that does not
+/// respond, which scripts expect calls without a deadline to survive.
 const FIRST_CONNECTION_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
 /// When a call times out; `None`: never.
@@ -61,11 +61,11 @@ pub type Deadline = Option<tokio::time::Instant>;
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
     pub endpoints: Vec<String>,
-    /// Time limit for the initial login and, with a minimum, for the first connection; zero: none.
+    /// Timeout for the initial login and, with a minimum, for the first connection; zero: none.
     pub dial_timeout: Duration,
     /// Inactivity after which connections with open calls are pinged.
     pub keepalive_time: Duration,
-    /// How long a ping may stay unanswered before the connection is closed.
+    /// How long to wait for a ping's acknowledgement before closing the connection.
     pub keepalive_timeout: Duration,
     /// Largest request.
     pub request_bytes_max: usize,
@@ -89,12 +89,12 @@ impl ClientConfig {
 /// How the client identifies itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Credentials {
-    /// Not at all, or by its client certificate.
+    /// No credentials, or only the client certificate.
     #[default]
     None,
-    /// By user name and password; tokens are fetched and renewed as needed.
+    /// User name and password; tokens are fetched and renewed as needed.
     Password { user: String, password: String },
-    /// By a token, used as given.
+    /// A token, used as given.
     Token(String),
 }
 
@@ -153,7 +153,7 @@ impl Client {
         &self.inner.config.endpoints
     }
 
-    /// Goes on with other endpoints. Calls on connections to those that are left out are interrupted.
+    /// Replaces the endpoints. Calls on connections to removed ones are interrupted.
     pub fn set_endpoints(&self, endpoints: &[String]) {
         let endpoints = endpoints.iter().map(|text| Endpoint::parse(text));
         self.inner.balancer.set_endpoints(endpoints.collect());
@@ -169,8 +169,8 @@ impl Client {
         Some(format!("connection error: desc = {reason:?}"))
     }
 
-    /// Waits for the first connection, but not for ever: nobody would learn that an address is wrong. Later on, calls
-    /// without a deadline wait for the servers to return.
+    /// Waits for the first connection, with a timeout, so that a wrong address is reported. Later on, calls without a deadline
+    /// wait for the servers to return.
     pub async fn connected(&self) -> Result<(), Error> {
         let timeout = match self.inner.config.dial_timeout {
             Duration::ZERO => Duration::MAX,
@@ -189,7 +189,7 @@ impl Client {
         })
     }
 
-    /// The same client, restricted to one endpoint.
+    /// A clone of this client, restricted to one endpoint.
     pub fn at(&self, endpoint: &str) -> Result<Self, Error> {
         let config = &self.inner.config;
         if matches!(config.endpoints.as_slice(), [only] if only == endpoint) {

@@ -35,7 +35,7 @@ impl<'a> Candidate<'a> {
     ) -> Result<i64, Error> {
         let client = self.session.client();
         let proposal = proposal.map(Bytes::copy_from_slice);
-        // Once it is sent, the request takes a place, which can only be given back after the response.
+        // Once it is sent, the request creates a queue key, which can only be deleted after the response.
         let too_late = async {
             gave_up.cancelled().await;
             tokio::time::sleep(JOIN_EXTRA_TIME).await;

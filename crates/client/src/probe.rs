@@ -24,7 +24,7 @@ pub struct Probe {
     pub distrust: Option<VerificationError>,
 }
 
-/// Time limit for each step.
+/// Timeout for each step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Probes an endpoint. `tls`: how the client would verify its certificate.
@@ -85,7 +85,7 @@ async fn certificates_of(endpoint: &Endpoint) -> Vec<CertificateDer<'static>> {
         .unwrap_or_default()
 }
 
-/// How a server answers a plain HTTP request; `None`: not at all. It may also close the connection at once.
+/// How a server responds to a plain HTTP request; `None`: not at all. It may also close the connection at once.
 async fn probe_http(endpoint: &Endpoint) -> Option<[u8; 5]> {
     let exchange = async {
         let mut head = [0; 5];

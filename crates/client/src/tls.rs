@@ -8,7 +8,7 @@ use etcd_platform::tls::{Client, ClientOptions, TlsError};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// What a user says about TLS.
+/// The TLS options of a client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsOptions {
     pub cert: String,

@@ -57,7 +57,7 @@ pub fn unexpected_response() -> Status {
     Status::internal("etcdserver: unexpected response to a request")
 }
 
-/// A value that is damaged on this member's disk; all others are still served.
+/// A value that is corrupt on this member's disk; all others are still served.
 pub fn corrupt(error: &StoreError) -> Status {
     Status::data_loss(format!("etcdserver: {error}"))
 }
@@ -113,7 +113,7 @@ impl From<NodeError> for Status {
             | NodeError::TimeoutConnectionLost
             | NodeError::LeaderChanged => Code::Unavailable,
             NodeError::DeadlineExceeded => Code::DeadlineExceeded,
-            // The codes of these two are etcd's, although probably unintended.
+            // The codes of the next two are etcd's, although probably unintended.
             NodeError::TooManyRequests | NodeError::TransferTimeout => Code::Unknown,
             NodeError::PrefixQuota(_) => Code::ResourceExhausted,
             NodeError::RequestTooLarge => Code::InvalidArgument,

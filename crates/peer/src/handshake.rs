@@ -25,7 +25,7 @@ pub(super) const INCOMPATIBLE_VERSION: &str = "incompatible version";
 pub(super) const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
 /// The data of two members has diverged.
 pub(super) const OTHER_DATA: &str = "restore ID mismatch";
-/// The same, from a member that has a leader: the other one is wrong.
+/// The data of two members has diverged, and the responder has a leader, so the sender is the one that is wrong.
 pub(super) const OTHER_DATA_THAN_CLUSTER: &str = "restore ID mismatch with the running cluster";
 pub(super) const REMOVED_SENDER: &str = "cannot process message from removed member";
 

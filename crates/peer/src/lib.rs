@@ -8,12 +8,12 @@
 //! Members whose data has diverged reject each other (`restore_id`), and a member that has lost its data is rejected by
 //! those that have seen it run.
 //!
-//! Invariants: sending never blocks, and lost messages are reported; a misbehaving peer loses its connection and
-//! affects nobody else; no input from a peer can cause a panic; only members known to be removed are told so, because
-//! etcd exits when it is told.
+//! Invariants: sending never blocks, and lost messages are reported; a misbehaving peer loses its connection and affects no
+//! other; no input from a peer can cause a panic; only members known to be removed are told so, because etcd exits when it is
+//! told.
 //!
-//! Deliberately absent: the meaning of messages (module `raft`), creating and storing snapshots (`node`), and requests
-//! between members that have nothing to do with raft (`http`).
+//! Deliberately absent: the meaning of messages (`etcd_core::raft`), creating and storing snapshots (`etcd-member`), and
+//! requests between members that have nothing to do with raft (`etcd-api`).
 
 #![forbid(unsafe_code)]
 

@@ -23,7 +23,7 @@ use etcd_core::raft::Connectivity;
 use etcd_core::raft::eraftpb::Message;
 use etcd_platform::logging::RateLimit;
 
-/// Maximum number of senders that are answered although they are not members (yet).
+/// Maximum number of senders that get responses although they are not members (yet).
 const STRANGERS_MAX: usize = 16;
 
 /// Connections to all other members. Clones share them.
@@ -33,7 +33,7 @@ pub struct Peers(pub(super) Arc<PeersState>);
 pub(super) struct PeersState {
     local: Arc<Local>,
     remotes: RwLock<Remotes>,
-    /// For lines about refused requests, by their message.
+    /// Rate limits of log lines about rejected requests, by message.
     pub(super) rejections: RateLimit<&'static str>,
 }
 
@@ -251,8 +251,8 @@ impl Peers {
         Ok(())
     }
 
-    /// Prepares to answer an unknown sender at the URLs it has sent. If this member lags behind, the sender may be the
-    /// new leader.
+    /// Prepares to respond to an unknown sender at the URLs it has sent. If this member lags behind, the sender may be the new
+    /// leader.
     pub(super) fn add_remote(&self, id: MemberId, urls: &str) {
         if id == self.local().settings.member_id || self.remote(id).is_some() {
             return;
@@ -285,7 +285,7 @@ fn connect(local: Arc<Local>, id: MemberId, urls: Urls) -> Arc<Remote> {
     remote
 }
 
-/// Prepares to answer a sender by POST.
+/// Prepares to respond to a sender by POST.
 fn respond(local: Arc<Local>, id: MemberId, urls: Urls) -> Arc<Remote> {
     let (posts, waiting) = queue::queue(post::WAITING_MAX);
     let remote = Arc::new(Remote::new(local, id, urls, posts));

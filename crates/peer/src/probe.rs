@@ -77,7 +77,7 @@ pub(super) async fn run(remote: Arc<Remote>) {
         tokio::select! {
             _ = times.tick() => {}
             () = remote.status.activation() => {
-                // Only for the clock offset: a member that is still starting may be slow, or not answer yet.
+                // Only for the clock offset: a member that is still starting may be slow, or not respond yet.
                 let _ = ask(&remote).await;
                 continue;
             }

@@ -29,10 +29,10 @@ pub(super) struct Remote {
     pub(super) local: Arc<Local>,
     pub(super) id: MemberId,
     pub(super) status: PeerStatus,
-    /// As of the last probe that it answered.
+    /// The clock offset as of the last successful probe.
     pub(super) clock_offset: Mutex<ClockOffset>,
     urls: Mutex<Urls>,
-    /// Whether it goes on from the same data as this member, as far as it has said so.
+    /// Whether it has the same history as this member, as far as it has reported.
     data: Mutex<Data>,
     appends: Outlet,
     messages: Outlet,
@@ -107,7 +107,7 @@ impl Remote {
         tracing::info!("remote-peer-id" = %self.id, "stopped remote peer");
     }
 
-    /// Removes its metrics, on which somebody may wait for it to come back.
+    /// Removes its metrics, so that no alert waits for it to return.
     pub(super) fn forget(&self) {
         let (local, remote) = (
             self.local.settings.member_id.to_string(),
@@ -196,7 +196,7 @@ impl Remote {
         *self.data.lock() = Data::Same;
     }
 
-    /// The connection is gone. Another process may answer next, with other data.
+    /// The connection is gone. Another process may respond next, with other data.
     pub(super) fn disconnected(&self) {
         *self.data.lock() = Data::Unknown;
     }
@@ -234,7 +234,7 @@ impl Remote {
                     self.local.receiver.has_other_data(self.id);
                 }
             }
-            // While its own streams are open, only the way to it is broken: a proxy or a firewall refuses.
+            // While its own streams are open, only the outbound direction is broken: a proxy or a firewall refuses.
             PeerError::Io(error)
                 if error.kind() == ErrorKind::ConnectionRefused
                     && self.messages.open().is_none()

@@ -42,7 +42,7 @@ pub fn known_restore_id(headers: &HeaderMap) -> Option<RestoreId> {
 pub(super) enum Data {
     Same,
     Other,
-    /// That is for the other member to say.
+    /// Only the other member can decide.
     Unknown,
 }
 
@@ -68,7 +68,7 @@ pub fn has_same_data(own: Option<RestoreId>, sender: &HeaderMap, is_published: b
     compare(own, sender, is_published) == Data::Same
 }
 
-/// Whether a member that has responded goes on from other data than this one, which has never run.
+/// Whether a member that has responded has a different history from this one, which has never run.
 pub fn has_other_data(own: Option<RestoreId>, headers: &HeaderMap) -> bool {
     compare(own, headers, false) == Data::Other
 }

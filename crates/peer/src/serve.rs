@@ -92,7 +92,7 @@ impl Peers {
         Ok(())
     }
 
-    /// Checks that the sender goes on from the same data, and still has it.
+    /// Checks that the sender has the same history, and has not lost its data.
     fn check_data(&self, from: MemberId, headers: &HeaderMap) -> Result<(), Rejection> {
         let local = self.local();
         let is_new = headers.contains_key(IS_NEW);
@@ -108,7 +108,7 @@ impl Peers {
         }
         let own = local.settings.restore_id;
         let mut data = restore_id::compare(own, headers, local.receiver.is_published(from));
-        // If this member has lost its data, a sender that has taken part may know, and refuse it. etcd does not.
+        // If this member has lost its data, a sender that has taken part may know, and reject it. etcd does not.
         let is_judge = !is_new && headers.contains_key(&RESTORE_ID) && local.receiver.is_new();
         if data == Data::Unknown || (data == Data::Same && is_judge) {
             // A sender that is new to this member has joined the cluster after it.

@@ -22,7 +22,7 @@ pub(super) enum Direction {
 
 /// The open streams.
 struct Streams {
-    /// By [`Direction`].
+    /// The number of open streams, by [`Direction`].
     counts: [usize; 2],
     /// When one last opened or closed.
     changed: Instant,

@@ -40,7 +40,7 @@ enum Heard {
     SnapshotSent(MemberId, bool),
     Removed,
     OtherData(MemberId),
-    /// With the size of its database.
+    /// A snapshot, with the size of its database.
     Snapshot(Message, usize),
 }
 
@@ -363,7 +363,7 @@ async fn a_probe_replaces_the_clock_offset_and_an_unreachable_member_keeps_it() 
     two.peers.stop();
     until(|| one.peers.connected_since(id).is_none()).await;
     set_ahead();
-    // Has it probed at once, in vain.
+    // Triggers a probe, which fails.
     one.peers.member(id).unwrap().status.activate();
     until(|| one.peers.connected_since(id).is_none()).await;
     assert_eq!(one.peers.clock_offset().ahead, hour);
@@ -543,7 +543,7 @@ async fn a_silent_stream_shows_that_it_is_there() {
     assert!(remote.status.active_since().is_some());
 }
 
-/// No message passes in either direction, and only the one without a leader is told that it has to go.
+/// No message passes in either direction, and only the one without a leader is told that it must stop.
 #[tokio::test]
 async fn members_with_different_data_do_not_talk() {
     for (own, other) in [(Some(7), Some(8)), (None, Some(8)), (Some(7), None)] {
@@ -565,7 +565,7 @@ async fn members_with_different_data_do_not_talk() {
     }
 }
 
-/// Such as one whose log was begun by etcd, or by an older release.
+/// For example, a member whose log was begun by etcd, or by an older release.
 #[tokio::test]
 async fn a_member_that_does_not_know_its_restore_belongs_to_those_it_was_published_with() {
     let one = Node::restored(PUBLISHED, None, false).await;
@@ -577,7 +577,7 @@ async fn a_member_that_does_not_know_its_restore_belongs_to_those_it_was_publish
     two.streams_to(&one).await;
 }
 
-/// It may have been started first, without a disk that was to be mounted, so that nobody could tell it at its start.
+/// It may have been started first, without a disk that was to be mounted, so that no peer could reject it at its start.
 #[tokio::test]
 async fn a_member_that_lost_its_data_neither_votes_nor_gets_entries() {
     async fn loses_its_message(node: &mut Node) {

@@ -27,16 +27,16 @@ use etcd_platform::tls;
 /// State of the HTTP endpoints.
 pub struct Endpoints<M> {
     pub member: M,
-    /// `None`: there is nothing below `/v3/`.
+    /// `None`: the JSON API below `/v3/` is disabled.
     pub json: Option<JsonApi>,
     pub access: Access,
     /// The version this server is compatible with, such as `3.7.1`.
     pub server_version: &'static str,
-    /// The words of the command line that everyone may see.
+    /// The command-line arguments that are safe to publish.
     pub command_line: Vec<String>,
     /// Whether to serve `/debug/pprof/`.
     pub profiles: bool,
-    /// Whether to serve `/console/`, to which browsers are led.
+    /// Whether to serve `/console/`, to which browsers are redirected.
     pub console: bool,
     pub http2: Http2Settings,
 }
@@ -45,7 +45,7 @@ pub struct Endpoints<M> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Traffic {
     pub grpc: bool,
-    /// The endpoints of this module.
+    /// Whether the endpoints of this module are served.
     pub http: bool,
 }
 

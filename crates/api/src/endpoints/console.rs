@@ -23,16 +23,16 @@ struct Asset {
 
 include!(concat!(env!("OUT_DIR"), "/console.rs"));
 
-/// Where the console is.
+/// The URL path of the console.
 pub(super) const ROOT: &str = "/console/";
 
-/// Names of keys and values are shown as text only. Should one ever become markup, this keeps it from doing anything.
+/// The content security policy. Keys and values are only shown as text; this is a second defence against script injection.
 const POLICY: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; \
      form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
 );
 
-/// Whether a request for `/` comes from a browser, which is led to the console. All other clients get etcd's response.
+/// Whether a request for `/` comes from a browser, which is redirected to the console. All other clients get etcd's response.
 pub(super) fn is_visit<B>(request: &Request<B>) -> bool {
     request.method() == Method::GET
         && request.uri().path() == "/"
@@ -66,7 +66,7 @@ pub(super) fn file<B>(request: &Request<B>) -> HttpResponse {
     let headers = response.headers_mut();
     headers.extend(HeaderValue::try_from(tag).map(|tag| (ETAG, tag)));
     for (name, value) in [
-        // Asked for again at every visit: after an upgrade, files of different versions must not meet.
+        // Revalidated on every visit, so that files of different versions are not mixed after an upgrade.
         (CACHE_CONTROL, HeaderValue::from_static("no-cache")),
         (VARY, HeaderValue::from_static("accept-encoding")),
         (CONTENT_SECURITY_POLICY, POLICY),
@@ -85,7 +85,7 @@ fn lists(headers: &HeaderMap, name: &HeaderName, word: &str) -> bool {
 }
 
 impl Asset {
-    /// Changes with the content: gzip ends with its checksum and length.
+    /// The ETag, from the checksum and length at the end of the gzip data.
     fn tag(&self) -> String {
         let end = &self.gzip[self.gzip.len().saturating_sub(8)..];
         format!("\"{}\"", hex::encode(end))

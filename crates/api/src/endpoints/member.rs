@@ -30,15 +30,15 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
     fn members(&self) -> Vec<etcd_core::membership::Member>;
     /// Makes a learner a voting member.
     fn promote(&self, learner: MemberId) -> impl Future<Output = Result<(), NodeError>> + Send;
-    /// Has clients go on at other members, because this one is about to be removed.
+    /// Drains this member's clients before its removal.
     fn send_clients_away(&self) -> impl Future<Output = ()> + Send;
-    /// Holds back the writes of other members until the calls at this one, which is about to be removed, have ended.
+    /// Pauses the writes of other members until the in-flight calls of a member that is being removed have finished.
     fn let_calls_finish(&self, leaving: MemberId) -> impl Future<Output = ()> + Send;
     /// Whether a downgrade is in progress.
     fn is_downgrading(&self) -> bool;
-    /// What other members need to know to judge the cluster.
+    /// This member's status report for cluster diagnostics.
     fn report(&self) -> MemberReport;
-    /// Serves a request of a damaged member.
+    /// Serves a repair request of a corrupt member.
     fn serve_repair(&self, _: Request<Bytes>) -> impl Future<Output = HttpResponse> + Send {
         async { not_found() }
     }

@@ -1,4 +1,4 @@
-//! Endpoints for other members and their tools. Module `peer` handles raft traffic, which uses `/raft` and paths below it.
+//! Endpoints for other members and their tools. `etcd_peer` handles raft traffic, which uses `/raft` and paths below it.
 
 use std::sync::Arc;
 
@@ -53,7 +53,7 @@ pub fn serve_peers<M: ServedMember>(
     serve_http(bound, serving, Audience::Peers, tls, response);
 }
 
-/// Routes a request. What refuses it is a reply, too.
+/// Routes a request. The error is the response that rejects it.
 pub(super) async fn route<M, B>(endpoints: &PeerEndpoints<M>, request: Request<B>) -> HttpResponse
 where
     M: ServedMember,
@@ -66,7 +66,7 @@ where
             "/members" => {
                 check_method(&request, "GET")?;
                 let mut response = members(member);
-                // Only members of this etcd ask for it.
+                // Upstream etcd never sends this request.
                 if request.headers().contains_key(RESTORE_ID) {
                     let restore_id = endpoints.peers.restore_id_header();
                     response.headers_mut().insert(RESTORE_ID, restore_id);
@@ -161,7 +161,7 @@ where
         "compact_revision": hash.compact_revision,
         "hash_revision": hash.revision,
     });
-    // Go omits zero values.
+    // Upstream etcd omits zero values.
     if let Some(fields) = text.as_object_mut() {
         fields.retain(|_, value| *value != 0);
     }
@@ -273,7 +273,7 @@ where
     })
 }
 
-/// Only members of this etcd ask for it.
+/// Serves a drain request, which upstream etcd never sends.
 async fn drain<B>(
     member: &impl ServedMember,
     request: &Request<B>,

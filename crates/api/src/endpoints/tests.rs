@@ -306,7 +306,7 @@ async fn a_plain_port_tells_protocols_apart() {
     );
 }
 
-/// The time jumps to the next deadline whenever everyone waits.
+/// Virtual time jumps to the next deadline whenever all tasks are idle.
 #[tokio::test(start_paused = true)]
 async fn clients_that_stop_before_their_request_is_complete_are_disconnected() {
     let certificate = Certificate::new();

@@ -113,7 +113,7 @@ impl Server {
 /// Who opened a stream. Unlike a token, it does not expire.
 struct Login {
     caller: Caller,
-    /// For a caller with a token. It tells the user from one of the same name that was created between two checks.
+    /// The password hash of a caller with a token. It detects a user that was deleted and recreated between two checks.
     password_hash: Option<Bytes>,
 }
 
@@ -141,7 +141,7 @@ impl Login {
     }
 }
 
-/// What a client has of the log, and the way to the rest.
+/// A client's position in the log, and the reader for the rest.
 struct Following {
     node: NodeHandle,
     login: Login,
@@ -160,7 +160,7 @@ impl Following {
                 tokio::time::sleep(PAUSE).await;
             }
             let (applied, revision) = {
-                // The view that bounds the read decides, so no entry is sent that follows the loss of the right.
+                // The view that bounds the read decides, so no entry is sent that follows the loss of the permission.
                 let view = self.node.view();
                 self.login.check(&view.auth).map_err(status::of)?;
                 (

@@ -50,7 +50,7 @@ impl Server {
         Box::pin(self.identify(&Credentials::of(context), context.right)).await
     }
 
-    /// Does the same for a message of a stream, during which users and tokens can change.
+    /// Identifies and authorizes the caller for one message of a stream, during which users and tokens can change.
     pub(super) async fn identify(
         &self,
         credentials: &Credentials,
@@ -91,7 +91,8 @@ impl Server {
         user.iter().for_each(|user| context.meter.identify(user));
     }
 
-    /// Takes and returns the request, because borrowing it would keep a second copy in the future of every call.
+    /// Begins the audit record. Takes and returns the request, because borrowing it would keep a second copy in the future of
+    /// every call.
     pub(super) fn begin_audit<'a, Q: Audited>(
         &'a self,
         context: &'a Context,

@@ -9,7 +9,7 @@ use etcd_core::mvcc::nested_outcomes;
 use etcd_http::grpc::{GrpcResponse, Outgoing};
 
 pub(super) enum KvResponse<R> {
-    /// Of a read-only transaction, or of a write with large ranges.
+    /// The response of a read-only transaction, or of a write with large ranges.
     Read(ReadResponse),
     Written(R),
 }

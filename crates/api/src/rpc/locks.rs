@@ -31,9 +31,9 @@ use etcd_core::watch::Delivery;
 use etcd_http::grpc::Context;
 use etcd_member::node::{Meter, NodeError, WatchStream};
 
-/// TTL of leases granted to callers without one. Nobody renews them.
+/// TTL of leases granted to callers without one. They are not renewed.
 const LEASE_SECONDS: i64 = 60;
-/// Interval between attempts to delete such a key, for example while there is no leader.
+/// Interval between attempts to delete the key of a departed caller, for example while there is no leader.
 const LEAVE_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Server {
@@ -188,12 +188,12 @@ struct Keys {
     meter: Meter,
 }
 
-/// The first place in a queue.
+/// A lock or leadership that has been acquired.
 struct Acquired {
     position: QueuePosition,
-    /// The header of the response with which the place was taken.
+    /// The header of the response that created the queue key.
     joined: ResponseHeader,
-    /// The header of the response that showed it to be the first one.
+    /// The header of the response that showed the key to be first in the queue.
     header: ResponseHeader,
 }
 
@@ -233,7 +233,7 @@ impl Keys {
         Ok(granted.id)
     }
 
-    /// The place described by a caller's earlier response.
+    /// The queue position described by a caller's earlier response.
     async fn place_of(&self, leader: Option<LeaderKey>) -> Result<QueuePosition, Status> {
         let leader = leader.ok_or_else(status::missing_leader)?;
         let lease = self.lease(leader.lease).await?;
@@ -243,8 +243,8 @@ impl Keys {
         Ok(position)
     }
 
-    /// Joins a queue and waits for the first place, or until `leader_lost`: a member without a leader would not see that it
-    /// has won, while everybody else waits for the caller.
+    /// Joins a queue and waits to become its head, or until `leader_lost`: a member without a leader would not see that the
+    /// lock was acquired, and would block all other waiters.
     async fn win(
         self,
         mut position: QueuePosition,
@@ -278,7 +278,7 @@ impl Keys {
 }
 
 impl Server {
-    /// Gives up a place for a caller that may not be able to.
+    /// Deletes the queue key on behalf of a caller that may no longer be able to.
     async fn leave(&self, position: &QueuePosition) {
         let _place = self.lock_limits.leaving.acquire().await;
         loop {

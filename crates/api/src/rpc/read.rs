@@ -105,7 +105,7 @@ impl Read for TxnRequest {
     }
 }
 
-/// Those of both branches.
+/// The ranges of both branches.
 fn ranges(txn: &TxnRequest) -> impl Iterator<Item = &RangeRequest> {
     txn.success
         .iter()
@@ -125,7 +125,7 @@ fn is_compressed(context: &Context) -> bool {
 
 /// The response to a range, a read-only transaction, or a write with large ranges.
 pub(super) struct ReadResponse {
-    /// All these response types have it as their first field.
+    /// The response header, the first field of all these response types.
     header: Option<ResponseHeader>,
     /// Summary of the remaining fields.
     pub(super) about: ResponseSummary,
@@ -191,7 +191,7 @@ struct StartedResponse {
 }
 
 impl Server {
-    /// Answers a read from the latest state.
+    /// Serves a read from the latest state.
     pub(super) async fn respond(
         self: &Arc<Self>,
         context: &Context,
@@ -303,7 +303,7 @@ impl Server {
             .await
     }
 
-    /// Answers a write whose large ranges were not read while it was applied.
+    /// Responds to a write whose large ranges were not read while it was applied.
     pub(super) async fn respond_deferred(
         self: &Arc<Self>,
         context: &Context,
@@ -330,7 +330,7 @@ impl Server {
         response.await.map_err(status::applied_without_response)
     }
 
-    /// The same as a message, for a transaction of the member's own that has few pairs.
+    /// Builds the whole response of an internal transaction that returns few key-value pairs.
     pub(super) async fn whole_txn(
         self: &Arc<Self>,
         meter: &Meter,
@@ -377,7 +377,7 @@ impl Server {
         Ok((read, begun, memory))
     }
 
-    /// `explain` is applied to an error in the middle of the response.
+    /// Builds a streamed response. `explain` is applied to an error in the middle of the response.
     async fn long_response(
         self: &Arc<Self>,
         context: &Context,

@@ -56,7 +56,7 @@ impl Unwritten {
 #[derive(Default)]
 pub(super) struct Times {
     marks: VecDeque<RevisionTime>,
-    /// The file slot of the last one.
+    /// The file slot of the last timestamp.
     place: usize,
 }
 

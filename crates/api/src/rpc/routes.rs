@@ -35,7 +35,7 @@ struct Routes {
     services: HashSet<&'static str>,
 }
 
-/// Serves a unary call that only voting members take. `$sizes` measures it for the log of slow calls.
+/// Serves a unary call that only voters serve. `$sizes` measures it for the log of slow calls.
 macro_rules! unary {
     ($server:ident $slow:ident $call:ident, $handler:ident) => {
         unary!($server $slow $call, $handler, slow::other)
@@ -45,7 +45,7 @@ macro_rules! unary {
     };
 }
 
-/// [`unary!`] for handlers that admit calls themselves, because learners take some or all of them.
+/// [`unary!`] for handlers that admit calls themselves, because learners serve some or all of them.
 macro_rules! admitting {
     ($server:ident $slow:ident $call:ident, $handler:ident, $sizes:path $(, $check_call:ident)?) => {
         serve!($server $call, $handler, [$($check_call)?], move |context, took, request, response| {
@@ -277,19 +277,19 @@ impl Services {
         }
     }
 
-    /// Answers requests for an overview with this.
+    /// Sets the callback that runs the cluster diagnostics.
     pub fn judge_with(&self, diagnose: Diagnose) {
-        // Nobody sets it twice.
+        // Set only once.
         let _ = self.server.diagnose.set(diagnose);
     }
 
     /// Records calls from now on.
     pub fn audit_with(&self, audit: Arc<Audit>) {
-        // Nobody sets it twice.
+        // Set only once.
         let _ = self.server.audit.set(audit);
     }
 
-    /// Notes every few seconds what the console shows of the past, until streams end.
+    /// Samples metrics and revision timestamps for the console every few seconds, until streams end.
     pub async fn take_notes(self, member_dir: PathBuf) {
         let Server {
             sampler,

@@ -18,7 +18,7 @@ use etcd_member::node::NodeHandle;
 use etcd_platform::metrics;
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Ten minutes.
+/// Enough samples for ten minutes.
 const SAMPLES_MAX: usize = 120;
 /// The file of revision timestamps, in the member's directory.
 const FILE: &str = "times";
@@ -46,7 +46,7 @@ impl Sampler {
             tracing::warn!(%path, %error, "cannot persist revision timestamps; they will be lost at the next restart");
         };
         let mut before = counted();
-        // What was changed since the last note may be much older than what this member has done since it started.
+        // Changes since the last sample may be much older than this process.
         before.1.time = 0;
         let mut file = match open(&path, before.1) {
             Ok((file, times)) => {
@@ -71,11 +71,11 @@ impl Sampler {
             if end.is_cancelled() {
                 return;
             }
-            // What has changed by the end is noted, too.
+            // Take a final sample at shutdown.
             let _ = tokio::time::timeout(INTERVAL, end.cancelled()).await;
             let mut now = counted();
             if now.1.time == 0 && now.1.revision > before.1.revision {
-                // A member of etcd has proposed it, which does not say when.
+                // Proposed by a member of upstream etcd, which records no time.
                 now.1.time = now_milliseconds();
             }
             let per_second = |count: u64| (count / INTERVAL.as_secs()) as u32;
@@ -154,7 +154,7 @@ impl Samples {
         let first = samples.clone().next().map_or(i64::MAX, |it| it.revision);
         let times = self.times.iter().filter(|mark| mark.revision < first);
         let mut all = times.chain(samples).chain([now]);
-        // What was there at the first note may be much older.
+        // What was there at the first sample may be much older.
         let is_known = all.next().is_some_and(|it| revision > it.revision);
         let noted = all.find(|mark| is_known && mark.revision >= revision);
         noted.map_or(0, |mark| mark.time)

@@ -34,7 +34,7 @@ pub struct Limits {
     pub request_bytes_max: usize,
     /// Maximum number of operations in a transaction.
     pub txn_ops_max: usize,
-    /// Database size at which writes are refused; `None`: no limit.
+    /// Database size at which writes are rejected; `None`: no limit.
     pub quota_bytes: Option<i64>,
     /// Interval of progress notifications, before jitter.
     pub watch_progress_interval: Duration,
@@ -289,10 +289,10 @@ async fn leader_lost(leader: Option<watch::Receiver<u64>>, timeout: Duration) ->
     }
 }
 
-/// Resolves once this member is probably cut off from the others: it no longer leads, and nobody else does either, or it
-/// has found no leader for an election timeout.
+/// Resolves once this member is probably partitioned from the others: it no longer leads, and no other member does, or it has
+/// found no leader for an election timeout.
 ///
-/// etcd's clients go on to the next endpoint after any error, but on "no leader" they also give up the leases of callers
+/// etcd's clients fail over to the next endpoint after any error, but on "no leader" they also give up the leases of callers
 /// that require one.
 async fn cut_off(mut leader: watch::Receiver<u64>, own: u64, election_timeout: Duration) -> Status {
     let mut before = 0;
@@ -357,7 +357,7 @@ mod tests {
     const OTHER: u64 = 2;
     const ELECTION: Duration = Duration::from_secs(1);
 
-    /// After which time a member is taken to be cut off that sees these leaders, each after a pause.
+    /// The time after which a member that sees these leaders, each after a pause, counts as partitioned.
     async fn cut_off_after(leaders: &[(u64, Duration)]) -> Option<Duration> {
         let (seen, leader) = watch::channel(leaders[0].0);
         let began = Instant::now();

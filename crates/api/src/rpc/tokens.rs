@@ -116,7 +116,7 @@ impl Signer {
         }
         let found =
             tls::private_key(file).map_err(|defect| format!("priv-key {}", defect.at(path)))?;
-        // The library's errors have no room for a key either.
+        // The library's errors cannot contain a key either.
         let rejected = |error: KeyRejected| format!("invalid priv-key: {error}");
         match (scheme, &found.item) {
             (Scheme::Rsa(encoding, _), PrivateKeyDer::Pkcs8(der)) => {

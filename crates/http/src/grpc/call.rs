@@ -109,7 +109,7 @@ impl<B: Body<Data = Bytes> + Unpin> Call<B> {
         })
     }
 
-    /// Has the call counted and limited.
+    /// Attaches a meter, which counts and limits the call.
     pub fn metered(mut self, meter: Meter) -> Self {
         self.messages.meter = meter.clone();
         self.context.meter = meter;

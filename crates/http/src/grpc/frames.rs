@@ -16,7 +16,7 @@ pub struct Frames {
 }
 
 impl Frames {
-    /// Messages may have this size.
+    /// Accepts messages up to this size.
     pub fn new(bytes_max: usize) -> Self {
         Self {
             piece: Bytes::new(),

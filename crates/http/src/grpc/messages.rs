@@ -182,7 +182,7 @@ where
     }
 }
 
-/// Why a message cannot be decoded, in the words of etcd's protobuf library.
+/// Why a message cannot be decoded, with the error text of etcd's protobuf library.
 pub(super) fn decode_reason(error: &DecodeError) -> &'static str {
     // The crate only distinguishes the two by text.
     if error.to_string().contains("UTF-8") {

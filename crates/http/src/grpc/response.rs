@@ -62,7 +62,7 @@ pub struct Outgoing {
     bytes: BytesMut,
     /// The last part of the message in `bytes`.
     rest: Bytes,
-    /// The same, but not generated yet.
+    /// The last part of the message, if it is generated piece by piece.
     pieces: Option<Pieces>,
     /// The length of a message that exceeded the limit, which ends the call.
     too_large: Option<usize>,

@@ -44,7 +44,7 @@ pub(super) fn decode(
     decoded.map_err(Status::invalid_argument)
 }
 
-/// The text of an error: Go's, where there is one that people may search for.
+/// The text of an error: upstream etcd's, where there is one that people may search for.
 fn explain(text: &str, error: &serde_json::Error) -> String {
     let shown = error.to_string();
     let what = shown

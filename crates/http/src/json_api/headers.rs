@@ -62,7 +62,7 @@ pub(super) fn websocket_protocol(headers: &HeaderMap) -> Option<HeaderValue> {
     is_token.then(|| HeaderValue::from_static(BEARER))
 }
 
-/// How long the client waits: an integer and a unit. `None`: for ever.
+/// How long the client waits: an integer and a unit. `None`: forever.
 pub(super) fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(value) = headers.get("grpc-timeout") else {
         return Ok(None);

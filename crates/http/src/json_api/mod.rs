@@ -55,10 +55,10 @@ use routes::{Routes, routes};
 
 /// The type of the response that was translated; etcd's gateway reports it.
 const METADATA_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
-/// Whose page makes a request. Scripts cannot set it.
+/// The header that names the origin of a request's page. Scripts cannot set it.
 const MADE_BY: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// Answers requests below `/v3/`.
+/// Serves requests below `/v3/`.
 pub type JsonApi = Box<
     dyn Fn(Arc<RemoteEnd>, Request<Incoming>) -> Pin<Box<dyn Future<Output = HttpResponse> + Send>>
         + Send
@@ -99,7 +99,7 @@ struct Gateway {
 }
 
 impl Gateway {
-    /// Answers a request whose path begins with `/v3/` or, as in old versions, `/v3beta/`.
+    /// Serves a request whose path begins with `/v3/` or, as in old versions, `/v3beta/`.
     async fn respond(
         self: Arc<Self>,
         remote: Arc<RemoteEnd>,

@@ -40,7 +40,7 @@ impl Responses {
         response: Response<GrpcBody>,
         permit: CallPermit,
     ) -> Self {
-        // Calls that are refused at once have their status in front.
+        // Calls that are rejected at once have their status in front.
         let failure = failure(response.headers());
         Self {
             method,

@@ -98,7 +98,7 @@ fn rpc(path: &str) -> Option<&str> {
 mod tests {
     use super::*;
 
-    /// One that etcd's gateway does not have, either, and one whose responses are no JSON.
+    /// The RPCs without a route: one that etcd's gateway also lacks, and one whose responses are not JSON.
     const WITHOUT: &[&str] = &["/etcdserverpb.KV/RangeStream", "/archivepb.Archive/Follow"];
 
     #[test]

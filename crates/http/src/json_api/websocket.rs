@@ -1,7 +1,7 @@
 //! The API over WebSocket, for browsers: messages contain request text, and each response is a message.
 //!
-//! A session runs in the task of its connection, which it takes over from HTTP. It therefore counts as a connection and
-//! ends with the server.
+//! A session runs in the task of its connection, after the upgrade from HTTP. It therefore counts as a connection and ends with
+//! the server.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -154,7 +154,7 @@ where
         let text: Bytes = match message {
             Ok(Message::Text(text)) => text.into(),
             Ok(Message::Binary(text)) => text,
-            // The library answers pings and the end of the session.
+            // The library responds to pings and close frames.
             Ok(_) => continue,
             Err(error @ Error::Capacity(_)) => {
                 return Some(CloseFrame {

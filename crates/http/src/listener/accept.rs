@@ -43,7 +43,7 @@ pub struct ConnectionLimits {
 #[derive(Clone)]
 pub struct Serving {
     pub shutdown: Shutdown,
-    /// Free places by [`Audience`].
+    /// Free connection slots, by [`Audience`].
     slots: [Arc<Semaphore>; 3],
     /// Limits log lines about failed handshakes.
     rejections: Arc<RateLimit<String>>,
@@ -71,7 +71,7 @@ impl Serving {
         }
     }
 
-    /// Shares the connection limits, but is shut down separately.
+    /// Creates a state that shares the connection limits, but is shut down separately.
     pub fn apart(&self) -> Self {
         Self {
             shutdown: Shutdown::default(),
@@ -109,7 +109,7 @@ pub struct Opened {
     pub io: Io,
 }
 
-/// How long a peer or scraper may take to send its first byte. It occupies a place in the meantime.
+/// How long a peer or scraper may take to send its first byte. It occupies a connection slot in the meantime.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay after an error that persists for a while, such as too many open files.
@@ -166,7 +166,7 @@ pub fn serve<R, F>(
             serving.shutdown.tasks.spawn(cancellable(async move {
                 let _place = slot;
                 let opened = tokio::select! {
-                    // A client that sent its first request at once is turned away like any other.
+                    // A client that sent its first request at once is rejected like any other.
                     biased;
                     // Before the first request there is nothing to finish.
                     () = shutdown.stopping() => None,
@@ -222,7 +222,7 @@ struct ConnectionLimit {
 }
 
 impl ConnectionLimit {
-    /// Waits for a free place.
+    /// Waits for a free connection slot.
     async fn slot(&mut self, stream: &Stream) -> Option<OwnedSemaphorePermit> {
         if let Ok(slot) = self.slots.clone().try_acquire_owned() {
             return Some(slot);
@@ -245,7 +245,7 @@ impl ConnectionLimit {
     }
 }
 
-/// Counts failed handshakes and logs some of them: a member that is refused tries again ten times per second.
+/// Counts failed handshakes and logs some of them: a member that is rejected tries again ten times per second.
 struct Rejections {
     audience: Audience,
     limit: Arc<RateLimit<String>>,

@@ -37,7 +37,7 @@ impl Access {
         }
     }
 
-    /// Checks the host, applies CORS, and answers OPTIONS requests, in this order. Returns the headers to add to the
+    /// Checks the host, applies CORS, and responds to OPTIONS requests, in this order. Returns the headers to add to the
     /// response, or the response if the request does not reach an endpoint.
     pub fn check<B>(
         &self,

@@ -15,7 +15,7 @@ use etcd_base::go::os_error_text;
 use etcd_platform::net::{Address, Stream, keep_alive};
 use etcd_platform::systemd::InheritedListener;
 
-/// Listening failed; the text is Go's.
+/// Listening failed; the text is upstream etcd's.
 #[derive(Debug, thiserror::Error)]
 #[error("listen {network} {address}: {step}: {}", os_error_text(.error))]
 pub struct BindError {
@@ -125,7 +125,7 @@ impl Bound {
         })
     }
 
-    /// Takes over a socket from the service manager.
+    /// Adopts a socket from the service manager.
     pub fn inherited(listener: InheritedListener) -> io::Result<Self> {
         match listener {
             InheritedListener::Tcp(socket) => {

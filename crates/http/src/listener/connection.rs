@@ -61,7 +61,7 @@ pub struct Http2Settings {
     pub concurrent_streams_max: u32,
     /// Inactivity after which a client is pinged.
     pub keepalive_interval: Option<Duration>,
-    /// Time the client has to answer a ping.
+    /// Timeout for the acknowledgement of a ping.
     pub keepalive_timeout: Duration,
 }
 
@@ -75,12 +75,12 @@ impl Default for Http2Settings {
     }
 }
 
-// Overrides of library defaults; docs/adr/0016-library-limits.md lists all of them with the reasons.
+// Overrides of library defaults; docs/reference/limits.md lists all of them.
 
 /// Request bytes a stream may send ahead of its handler.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
-/// The same for a whole connection: large enough that streams with slow handlers do not stall the others. h2 also
-/// allows half of it for the overhead of small frames and closes the connection beyond that.
+/// Request bytes a connection may send ahead of its handlers: large enough that streams with slow handlers do not stall the
+/// others. h2 also allows half of it for the overhead of small frames and closes the connection beyond that.
 const CONNECTION_WINDOW_BYTES: u32 = 256 << 20;
 /// Maximum number of calls cancelled before they were accepted; h2 closes the connection beyond that. A single turn of
 /// reading cannot bring that many, and after each turn all calls are accepted.
@@ -205,10 +205,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for YieldingIo<S> {
     writes_to!(io);
 }
 
-/// The calls of a connection. Each one without a reply has a copy.
+/// The calls of a connection. Each one without a response has a copy.
 #[derive(Clone, Default)]
 struct Calls {
-    /// Whether there was a reply since the connection last ran.
+    /// Whether there was a response since the connection last ran.
     had_response: Arc<AtomicBool>,
 }
 
@@ -226,9 +226,9 @@ impl Calls {
 
 /// Runs a connection, but each time it is woken while there are several calls, lets all other ready tasks run first.
 ///
-/// Many requests on a connection are answered at once when a batch of writes is applied. The first response wakes the
-/// connection, and tokio would run it next: each response would leave in a separate write, which costs more than all
-/// other work on the request. A lone call has nothing to wait for, and the turn would wake another thread.
+/// Many requests on a connection get their responses at once when a batch of writes is applied. The first response wakes the
+/// connection, and tokio would run it next: each response would leave in a separate write, which costs more than all other work
+/// on the request. A lone call has nothing to wait for, and the turn would wake another thread.
 async fn after_others<F: Future>(mut connection: Pin<&mut F>, calls: &Calls) -> F::Output {
     let mut waited = false;
     poll_fn(|context| {

@@ -16,7 +16,7 @@ pub(super) const PRIORITY: u8 = 0x20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FrameHeader {
-    /// Of the payload.
+    /// The length of the payload.
     pub length: usize,
     pub kind: u8,
     pub flags: u8,

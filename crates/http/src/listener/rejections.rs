@@ -19,7 +19,7 @@ use etcd_platform::logging::RateLimit;
 use etcd_platform::metrics;
 use etcd_platform::net::address_text;
 
-/// By host and explanation.
+/// Rate limits of log lines, by host and explanation.
 static LINES: LazyLock<RateLimit<(Option<IpAddr>, &str)>> = LazyLock::new(RateLimit::default);
 
 /// Whether to log a line now, and how many were suppressed before it.

@@ -8,7 +8,7 @@ use tokio::net::UnixStream;
 
 use super::socket::Socket;
 
-/// A connection carries one request, and occupies a place of the peer listeners.
+/// A connection carries one request, and occupies a connection slot of the peer listeners.
 const DURATION_MAX: Duration = Duration::from_secs(60);
 
 pub(super) async fn relay(mut socket: Socket, agent: &Path) {

@@ -12,7 +12,7 @@ use tokio_util::task::TaskTracker;
 pub struct Shutdown {
     /// Stop accepting connections, and requests on open ones.
     stop: CancellationToken,
-    /// Turn away everybody, until it is replaced.
+    /// Drains connections and closes new ones, until the token is replaced.
     leave: Arc<Mutex<CancellationToken>>,
     /// Close all connections immediately.
     pub(super) close: CancellationToken,
@@ -50,7 +50,7 @@ impl Shutdown {
         }
     }
 
-    /// Asks open connections to finish their current work, and closes new ones, so that clients go on elsewhere.
+    /// Asks open connections to finish their current work, and closes new ones, so that clients fail over to other members.
     pub fn start_drain(&self) {
         self.leave.lock().cancel();
     }

@@ -23,9 +23,9 @@ const ENTRY_COST: u64 = 15;
 /// The cost in flight of cheap writes that did not queue, and of those that did: 1,024 and 512 small puts.
 const UNQUEUED_BUDGET: u64 = 1024 * (ENTRY_COST + 1);
 const CHEAP_BUDGET: u64 = 512 * (ENTRY_COST + 1);
-/// The same for expensive writes: 8,192 keys or 4 MiB, which take tens of milliseconds.
+/// The cost in flight of expensive writes: 8,192 keys or 4 MiB, which take tens of milliseconds.
 const EXPENSIVE_BUDGET: u64 = 8192;
-/// The memory budget usually limits them first.
+/// Maximum number of waiting writes per client. The memory budget usually limits them first.
 const WAITING_PER_CLIENT_MAX: usize = 65_536;
 
 /// The position of the queue for expensive writes.
@@ -67,7 +67,8 @@ pub struct Permit {
     pub(crate) meter: Meter,
     /// Its growth of prefixes that have a quota.
     pub(crate) charges: Option<Box<Charges>>,
-    /// Of a forwarded write, whose successors wait until it is applied: they could overtake it on its way to the log.
+    /// The position of a forwarded write, whose successors wait until it is applied: they could overtake it on its way to the
+    /// log.
     pub(crate) ordered: Option<Box<OrderedWrite>>,
 }
 

@@ -1,4 +1,4 @@
-//! The way of a client's write into the log: admission, prefix quotas, proposal.
+//! The path of a client's write into the log: admission, prefix quotas, proposal.
 
 use futures_util::TryFutureExt;
 use futures_util::future::Either;
@@ -134,7 +134,7 @@ impl NodeHandle {
         }))
     }
 
-    /// Keeps a write that depends on a damaged value out of a single member's log. It would be rejected when it is applied, but
+    /// Keeps a write that depends on a corrupt value out of a single member's log. It would be rejected when it is applied, but
     /// succeed wherever the log is replayed with the value intact (ADR 17).
     fn check_values(&self, caller: &Caller, command: &Command) -> Result<(), NodeError> {
         let mut needed = Vec::new();

@@ -19,7 +19,7 @@ const LOW_BYTES_MAX: u64 = 5_000_000_000;
 pub struct SpaceState {
     /// The operator is warned.
     pub is_low: bool,
-    /// The log keeps as little as it can.
+    /// The WAL retains as few segments as possible.
     pub is_tight: bool,
     /// Growth would draw on the reserve.
     pub is_full: bool,
@@ -95,7 +95,7 @@ impl DiskSpace {
 /// A file system with files of the member.
 #[derive(Clone)]
 pub(crate) struct Volume {
-    /// Has the reserve.
+    /// The directory that holds the reserve file.
     pub(crate) directory: PathBuf,
     /// The database, if it is on this file system.
     database: Option<PathBuf>,

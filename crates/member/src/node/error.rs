@@ -97,7 +97,7 @@ pub enum StartError {
     Rejected(String),
     #[error(transparent)]
     Excluded(#[from] Exclusion),
-    /// The database or the log has lost some of what was written to it.
+    /// The database or the WAL is corrupt.
     #[error("start: {0}")]
     Corrupt(String),
     /// Any other failure.

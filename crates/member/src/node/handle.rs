@@ -94,7 +94,7 @@ impl NodeHandle {
         self.shared.settings.auto_compaction.is_some()
     }
 
-    /// Number of values known to be damaged on disk.
+    /// Number of values known to be corrupt on disk.
     pub fn corrupt_values(&self) -> usize {
         self.shared.corruption.count()
     }
@@ -199,7 +199,7 @@ impl NodeHandle {
         }
     }
 
-    /// The same, and shows in any case that the raft thread works.
+    /// Like [`NodeHandle::read_index`], but always goes through the raft thread, which proves that it is alive.
     pub async fn read_index_from_raft(&self) -> Result<(), NodeError> {
         let _span = Waiting::begin("read index");
         let (responder, response) = oneshot::channel();
@@ -389,7 +389,7 @@ impl NodeHandle {
         }
     }
 
-    /// What the keys of a range take, as this member sees them. The response has no header.
+    /// The space used by the keys of a range, as this member sees them. The response has no header.
     pub async fn usage(
         &self,
         client: &Meter,
@@ -405,7 +405,7 @@ impl NodeHandle {
         }
     }
 
-    /// The deepest prefix that has a good part of the database.
+    /// The deepest prefix that has a large share of the database.
     pub async fn largest_prefix(&self) -> Result<Option<UsageEntry>, NodeError> {
         let everything = self.view().mvcc.everything();
         let read = self.begin_read(&Meter::default()).await?;
@@ -533,7 +533,7 @@ impl NodeHandle {
             received: Box::new(received),
             rejected,
         };
-        // If the raft thread has ended, there is no answer.
+        // If the raft thread has ended, there is no response.
         let _ = shared.raft.send(input);
         let rejected = response.blocking_recv();
         if let Some(received) = rejected.map_err(|_| failed(NodeError::Stopped))? {

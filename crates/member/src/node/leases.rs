@@ -109,8 +109,9 @@ impl NodeHandle {
         self.in_time_for_failover(applied).await.map(drop)
     }
 
-    /// Fails soon enough for clients to renew their leases elsewhere, also if the raft thread hangs, which enforces the time
-    /// limits of all other requests. Otherwise this member has stepped down by then, and the renewal waits for the next leader.
+    /// Fails soon enough for clients to renew their leases elsewhere, also if the raft thread hangs, which enforces the
+    /// timeouts of all other requests. Otherwise this member has stepped down by then, and the renewal waits for the next
+    /// leader.
     async fn in_time_for_failover<T>(
         &self,
         work: impl Future<Output = Result<T, NodeError>>,
@@ -175,7 +176,7 @@ impl NodeHandle {
                 return Ok(response.ttls);
             }
         }
-        // A leader of another implementation renews one at a time.
+        // An upstream etcd leader renews one at a time.
         let mut ttls = Vec::with_capacity(leases.len());
         for lease in leases {
             let request = LeaseKeepAliveRequest { id: lease.0 };

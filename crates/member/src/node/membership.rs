@@ -135,7 +135,7 @@ impl NodeHandle {
         Ok(judged?)
     }
 
-    /// The last entries that a learner and the leader, which is this member, have.
+    /// The last log indices of a learner and of this member, the leader.
     async fn matched(&self, learner: MemberId) -> Result<(u64, u64), NodeError> {
         let status = self.replication().await?;
         let matched = |id: u64| {
@@ -226,7 +226,7 @@ fn reason(change: &ConfigurationChange, rejected: ChangeRejected) -> &'static st
 mod tests {
     use super::*;
 
-    /// A leader that runs etcd refuses promotions without it when authentication is enabled.
+    /// A leader that runs etcd rejects promotions without it when authentication is enabled.
     #[test]
     fn a_promotion_takes_the_clients_token_to_the_leader() {
         let token = HeaderValue::from_static("abc.17");

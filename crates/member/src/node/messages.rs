@@ -26,9 +26,9 @@ pub(crate) struct Waiter {
     pub(crate) responder: Responder,
     /// Only if the call is traced.
     pub(crate) stages: Option<Stages>,
-    /// Only for clients' writes; released once the entry is applied or refused.
+    /// Only for clients' writes; released once the entry is applied or rejected.
     pub(crate) permit: Option<Box<Permit>>,
-    /// Whether the caller waits at another member, and nobody here.
+    /// Whether the caller waits at another member.
     pub(crate) is_forwarded: bool,
 }
 
@@ -114,12 +114,12 @@ pub(crate) enum RaftInput {
     Leave,
     /// Move leadership to another member, before the leader is removed.
     RequestLeadershipTransfer,
-    /// Hold back the writes of all members but this one, which leaves, until a moment or [`RaftInput::ReleaseWrites`].
+    /// Pause the writes of all members but the one that leaves, until a deadline or [`RaftInput::ReleaseWrites`].
     HoldWrites {
         leaving: MemberId,
         until: Instant,
     },
-    /// Go on with the writes that were held back.
+    /// Resume the paused writes.
     ReleaseWrites,
     /// Start the first election early, because the other members are connected.
     FastForwardElection,
@@ -159,7 +159,7 @@ pub(crate) enum ApplyInput {
     Entries(Committed),
     /// Make everything applied so far durable, then do this.
     Checkpoint(AfterCheckpoint),
-    /// Answer a question about the applied state.
+    /// Run a query on the applied state.
     Ask(Box<dyn FnOnce(&Machine) + Send>),
     /// The history below a compact revision has been hashed and can be removed.
     Prune {

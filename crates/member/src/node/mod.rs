@@ -1,19 +1,10 @@
 //! The running member: threads around the pure engines, and the handle through which all other code uses them.
 //!
-//! | thread | owns | waits for |
-//! |---|---|---|
-//! | `raft` | `raft::Driver` | its inbox, or the next tick |
-//! | `wal` | the log files | writes from `raft`; one fsync covers all that have queued up |
-//! | `apply` | `machine::Machine` | committed entries from `raft`, or its timer |
-//! | `watch` | `watch::Hub` | changes from `apply`, requests from streams |
-//! | `checkpoint` | `store::Store` | checkpoints from `apply` |
-//! | `fetch` | `wal::LogReader` | reads of old entries for lagging members |
-//! | `read`, one per core | nothing | steps of long reads |
-//! | `scan`, two per core | nothing | sorts and plans of large ranges |
+//! ARCHITECTURE.md lists the threads, with what each owns and waits for.
 //!
-//! Work flows down through bounded channels; results come back as oneshot replies or atomic marks, so threads cannot
-//! wait for each other in a cycle. `raft` never waits for another thread: it keeps what the next thread has no room
-//! for, and rejects new proposals in the meantime.
+//! Work flows down through bounded channels; results come back as oneshot responses or atomic marks, so threads cannot wait for
+//! each other in a cycle. `raft` never waits for another thread: it keeps what the next thread has no room for, and rejects new
+//! proposals in the meantime.
 //!
 //! `messages` (between threads) and `settings` are the lowest layer. Above them are `threads`, `reads` (long reads and
 //! their views), `tasks` (background tasks), `repair` and `startup`.

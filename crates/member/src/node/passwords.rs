@@ -69,7 +69,7 @@ pub struct Passwords {
     /// Allow one verification per address and user to wait for the address's turn.
     user_turns: Turns<(Option<IpAddr>, String)>,
     key: [u8; 32],
-    /// By user.
+    /// Verified passwords, by user.
     remembered: Mutex<HashMap<String, [u8; 32]>>,
 }
 
@@ -320,7 +320,7 @@ mod tests {
             let mut guess = Box::pin(check(1, "ann", "wrong"));
             match futures_util::poll!(&mut guess) {
                 Poll::Pending => guesses.push(guess),
-                // Nobody was before it, and it took less time than this thread.
+                // It did not wait, and took less time than this thread.
                 Poll::Ready(Ok(_)) => {}
                 Poll::Ready(Err(rejected)) => break rejected,
             }

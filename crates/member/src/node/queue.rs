@@ -1,8 +1,7 @@
 //! Bounded queues between threads.
 //!
-//! An ordinary channel keeps its messages when the receiver is gone, and whoever waits for a reply to one of them waits
-//! forever. Here, dropping the receiver drops all remaining and later messages, so nobody waits for a thread that has
-//! ended.
+//! An ordinary channel keeps its messages when the receiver is gone, and a caller that waits for a response to one of them
+//! hangs. Here, dropping the receiver drops all remaining and later messages, so no caller waits for a thread that has ended.
 
 use std::ops::Deref;
 use std::sync::Arc;

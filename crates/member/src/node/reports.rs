@@ -77,7 +77,7 @@ impl NodeHandle {
         }
     }
 
-    /// What other members are told.
+    /// The status report for other members.
     pub fn report(&self) -> MemberReport {
         let mut families = metrics::global().gather();
         families.retain(|family| METRICS.contains(&family.name()));
@@ -90,8 +90,8 @@ impl NodeHandle {
         }
     }
 
-    /// The reports of all members, or why there is none. Takes no longer than `timeout`. Members of another implementation
-    /// answer with an empty report.
+    /// The reports of all members, or why there is none. Takes no longer than `timeout`. Members of upstream etcd respond with
+    /// an empty report.
     pub async fn reports(&self, timeout: Duration) -> Vec<(Member, Result<MemberReport, String>)> {
         let own = self.identity().member_id.0;
         let membership = self.view().membership.clone();

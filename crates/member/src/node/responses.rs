@@ -71,8 +71,9 @@ impl Waiting {
 }
 
 impl ResponseReceiver {
-    /// Answers all callers until the sender is gone. A single task that wakes all others from within the runtime is cheaper
-    /// than waking each from the apply thread, and all callers become ready before the connections they belong to.
+    /// Delivers responses to their callers until the sender is gone. A single task that wakes all others from within the
+    /// runtime is cheaper than waking each from the apply thread, and all callers become ready before the connections they
+    /// belong to.
     pub(crate) async fn deliver(self) {
         // SAFETY: the descriptor is that of `event`, which is never replaced and lives as long as `Waiting`.
         let waiting = unsafe { AsyncFd::register_with_interest(self.0, Interest::READABLE) };
@@ -81,7 +82,7 @@ impl ResponseReceiver {
             responses, ended, ..
         } = &**waiting.get_ref();
         while let Ok(mut ready) = waiting.readable().await {
-            // The next answers wake the task again. Nobody has to read the counter: tokio is told of each change.
+            // The next responses wake the task again. The counter need not be read: tokio is notified of each change.
             ready.clear_ready();
             let is_last = ended.load(Ordering::Acquire);
             let batch = std::mem::take(&mut *responses.lock());

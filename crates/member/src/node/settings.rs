@@ -28,20 +28,20 @@ pub struct Identity {
 /// Automatic compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// Keep this much history by time.
+    /// Retain the history of this period.
     Periodic(Duration),
     /// Keep this many revisions.
     Revisions(i64),
 }
 
-/// Which damage a member repairs by itself. Each level includes the one before.
+/// Which corruption a member repairs by itself. Each level includes the one before.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AutoRepair {
     Off,
-    /// Whatever lets it keep its ID.
+    /// Repairs that keep the member's ID.
     #[default]
     Data,
-    /// With a damaged log, it rejoins under a new ID.
+    /// Also a corrupt WAL: the member rejoins under a new ID.
     Member,
 }
 
@@ -62,7 +62,7 @@ pub struct Settings {
     pub server_version: &'static str,
     /// Whether the first election starts early once the other members are connected.
     pub hurries_first_election: bool,
-    /// The cluster to found or join. Only used if there is no data.
+    /// The cluster to bootstrap or join. Only used if there is no data.
     pub bootstrap: Option<Bootstrap>,
     /// Remove all other members from the cluster.
     pub force_new_cluster: bool,
@@ -90,7 +90,7 @@ pub struct Settings {
     pub request_bytes_max: usize,
     /// Requests that take longer to apply are logged.
     pub warning_apply_duration: Duration,
-    /// Database size at which writes are refused; `None`: no limit.
+    /// Database size at which writes are rejected; `None`: no limit.
     pub quota_bytes: Option<i64>,
     /// Memory for clients' requests, responses and watch buffers.
     pub memory_budget_bytes: u64,
@@ -113,7 +113,7 @@ pub struct Settings {
     pub page_cache_bytes_max: usize,
     /// Defragment the database at startup if that frees at least this much; 0: never.
     pub bootstrap_defrag_threshold_bytes: u64,
-    /// Whether data of upstream etcd is taken over although it has keys of the v2 API.
+    /// Whether data of upstream etcd is migrated although it has keys of the v2 API.
     pub drops_v2_keys: bool,
     /// Do not fsync the log.
     pub unsafe_no_fsync: bool,

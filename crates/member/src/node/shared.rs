@@ -49,7 +49,7 @@ pub struct Status {
     pub checkpoint_index: u64,
 }
 
-/// What all parts of the member use. Its state has owners of its own, each with a view for everybody.
+/// State used by all parts of the member. Each piece has one writer.
 pub(crate) struct Shared {
     pub(crate) identity: Identity,
     pub(crate) settings: Settings,
@@ -58,21 +58,21 @@ pub(crate) struct Shared {
     pub(crate) values: Arc<Values>,
     /// Makes databases of received snapshots.
     pub(crate) importer: Importer,
-    /// Records damaged on disk.
+    /// Records corrupt on disk.
     pub(crate) corruption: Arc<Corruption>,
     /// Reads the last checkpoint.
     pub(crate) reader: Reader,
     pub(crate) repairs: Arc<Repairs>,
     pub(crate) disk_space: DiskSpace,
     pub(crate) raft: Sender<RaftInput>,
-    /// The way to the other members.
+    /// The transport to the other members.
     pub(crate) peers: Peers,
     pub(crate) http: HttpClient,
     pub(crate) watches: Watches,
     pub(crate) read_pool: Arc<ReadPool>,
     pub(crate) frozen_views: FrozenViews,
     pub(crate) passwords: Passwords,
-    /// Which leases there are is up to the `apply` thread; clients renew them, and the lease clock ends them.
+    /// The `apply` thread adds and removes leases; clients renew them, and the lease clock expires them.
     pub(crate) leases: Timed<Expiry>,
     /// Maintained by the `apply` thread while authentication is enabled.
     pub(crate) lease_zones: RwLock<Option<Zones>>,
@@ -81,7 +81,7 @@ pub(crate) struct Shared {
     /// Added and ended by the `apply` thread; every use extends their lifetime.
     pub(crate) tokens: Timed<Tokens>,
     pub(crate) backups: Backups,
-    /// Requests to send clients to other members. Each is answered when their calls have ended.
+    /// Drain requests. Each gets its response when the in-flight calls have finished.
     pub(crate) drains: mpsc::Sender<oneshot::Sender<()>>,
     pub(crate) raft_status: Arc<RaftStatus>,
     pub(crate) wal_status: WalStatus,
@@ -97,7 +97,7 @@ impl Shared {
             role: self.raft_status.role(),
             leader: self.raft_status.leader(),
             term: self.published.term(),
-            // A member without others may apply entries before raft hears that they are committed.
+            // A member without others may apply entries before raft learns that they are committed.
             commit_index: self.raft_status.commit_index().max(applied_index),
             applied_index,
             checkpoint_index: self.checkpoint_status.index(),

@@ -529,7 +529,7 @@ fn automatic_compaction_does_not_wait_until_the_database_is_full() {
     });
 }
 
-/// Nobody defragments or disarms anything.
+/// No client defragments or disarms the alarm.
 #[test]
 fn a_full_database_takes_writes_again_after_a_compaction_and_its_file_shrinks() {
     let directory = tempfile::tempdir().unwrap();

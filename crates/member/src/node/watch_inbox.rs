@@ -185,7 +185,7 @@ struct Queued {
 struct QueueState {
     deliveries: VecDeque<Queued>,
     bytes: usize,
-    /// For the deliveries taken last, which are being sent.
+    /// Memory for the deliveries taken last, which are being sent.
     taken_memory: Vec<Reservation>,
     /// The size of a delivery that was rejected for lack of memory.
     needed_bytes: Option<usize>,

@@ -45,17 +45,17 @@ pub struct WatchStream {
 }
 
 impl WatchStream {
-    /// Requests a watcher. The reply is queued even if the queue is full, so limit the number of open requests.
+    /// Requests a watcher. The response is queued even if the queue is full, so limit the number of open requests.
     pub fn create(&self, request: WatchCreateRequest) {
         self.inbox.request(&self.queue, Request::Create(request));
     }
 
-    /// Cancels a watcher. There is no reply for an unknown ID.
+    /// Cancels a watcher. There is no response for an unknown ID.
     pub fn cancel(&self, watch_id: i64) {
         self.inbox.request(&self.queue, Request::Cancel(watch_id));
     }
 
-    /// Requests the progress of all watchers. There is no reply while one of them is behind.
+    /// Requests the progress of all watchers. There is no response while one of them is behind.
     pub fn progress(&self) {
         self.inbox.request(&self.queue, Request::Progress);
     }

@@ -217,8 +217,7 @@ mod tests {
         assert!(!fields.contains("secret"), "{fields}");
     }
 
-    /// Before the log thread exists, the logging thread itself sends lines: startup must not hang because of a stalled
-    /// journal.
+    /// Before the log thread exists, the calling thread sends lines: startup must not hang because of a stalled journal.
     #[test]
     fn a_full_socket_costs_the_line() {
         let (_dir, receiver, journal) = receiver();

@@ -35,7 +35,7 @@ fn receive(journal: &UnixDatagram) -> Received {
     let message = recvmsg::<()>(journal.as_raw_fd(), &mut parts, Some(&mut space), flags).unwrap();
     let length = message.bytes;
     let file = message.cmsgs().unwrap().find_map(|part| match part {
-        // SAFETY: the descriptor was just received and belongs to nobody else.
+        // SAFETY: the descriptor was just received and has no other owner.
         ControlMessageOwned::ScmRights(files) => Some(unsafe { File::from_raw_fd(files[0]) }),
         _ => None,
     });
@@ -111,7 +111,7 @@ fn compare() {
     std::fs::create_dir_all("/run/systemd/journal").unwrap();
     let journal = UnixDatagram::bind("/run/systemd/journal/socket").unwrap();
     let reference = tracing_journald::layer().unwrap();
-    receive(&journal); // It looks whether somebody listens.
+    receive(&journal); // It checks for a listener.
     let reference = reference
         .with_field_prefix(Some("ETCD".to_owned()))
         .with_syslog_identifier("etcd".to_owned())

@@ -3,11 +3,11 @@
 pub const LEADER_CHANGED: &str = "13158360fa854eaea9147bd8766519e1";
 /// Syncing the log takes too long.
 pub const SLOW_FSYNC: &str = "1de6562e6a604a049697418e4f699f1a";
-/// The storage quota is exceeded; writes are refused.
+/// The storage quota is exceeded; writes are rejected.
 pub const QUOTA_EXCEEDED: &str = "4ad0aa0604714ee9a3a60c99bc5ebb61";
-/// The database or the log is damaged.
+/// The database or the log is corrupt.
 pub const DISK_CORRUPT: &str = "b7e1c04a52d94f6b8a3d9c17e5f2608d";
-/// Disk damage was repaired.
+/// Disk corruption was repaired.
 pub const DISK_REPAIRED: &str = "3f9a6d28c1b04e75a6f8d03b94c7e152";
 /// The disk is full, or nearly so.
 pub const DISK_FULL: &str = "e84c2b97f0a3461d9b5e7a61c3d80f24";

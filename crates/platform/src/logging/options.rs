@@ -177,7 +177,7 @@ fn require_one_file(outputs: &[String]) -> Result<(), OptionsError> {
 }
 
 fn parse_rotation(json: &str) -> Result<Rotation, String> {
-    // Go matches names in any case, lets the last one win, and ignores null.
+    // Go's JSON decoder matches names in any case, lets the last one win, and ignores null.
     let fields = serde_json::from_str::<Option<Map<String, Value>>>(json);
     let rotation = fields.and_then(|fields| {
         let fields = fields

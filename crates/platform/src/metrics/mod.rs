@@ -12,7 +12,7 @@
 //! other modules keep anyway (revision, key count, index) are only read when metrics are gathered, by the function
 //! registered with [`Metrics::on_gather`].
 //!
-//! Deliberately absent: HTTP (module `http` serves the text), timers, and decisions about data.
+//! Deliberately absent: HTTP (`etcd_http` serves the text), timers, and decisions about data.
 
 mod family;
 mod grpc;

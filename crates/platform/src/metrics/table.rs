@@ -232,7 +232,7 @@ impl Metrics {
         self.refreshes.lock().push(Box::new(refresh));
     }
 
-    /// Drops these functions, and with them the member that they ask.
+    /// Drops the functions registered with [`Metrics::on_gather`], and with them their references to the member.
     pub fn end_gathering(&self) {
         self.refreshes.lock().clear();
     }

@@ -112,7 +112,6 @@ impl Histogram {
         self.observe(duration.as_secs_f64());
     }
 
-    /// The number of observations.
     #[cfg(any(test, feature = "test-support"))]
     pub fn count(&self) -> u64 {
         self.counts.iter().map(|count| count.load(Relaxed)).sum()

@@ -21,15 +21,15 @@ pub struct Resolver {
     hosts: Arc<Hosts>,
 }
 
-/// A place where a service is, from an SRV record.
+/// The target of an SRV record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServiceRecord {
     /// Has a dot at its end, as in the record.
     pub host: String,
     pub port: u16,
-    /// Places with higher numbers are only for when all others fail.
+    /// Targets with higher numbers are only used when all others fail.
     pub priority: u16,
-    /// Its share among places of the same priority.
+    /// The share among targets of the same priority.
     pub weight: u16,
 }
 
@@ -68,7 +68,7 @@ impl Resolver {
         Ok(records.map(|record| (record.host, record.port)).collect())
     }
 
-    /// The same with what the records say about the preference.
+    /// The SRV records of a service, with their priorities and weights.
     pub async fn service_records(&self, name: &str) -> Result<Vec<ServiceRecord>, String> {
         let found = self.search(name, |name| self.resolver.srv_lookup(name));
         let found = found.await?;
@@ -175,7 +175,7 @@ impl Resolver {
     }
 }
 
-/// Whether a server says that there is no such name or record, and not merely that it cannot answer.
+/// Whether a server says that there is no such name or record, and not merely that it has failed.
 fn is_missing(error: &ResolveError) -> bool {
     use ResponseCode::{NXDomain, NoError};
     let kind = error.proto().map(ProtoError::kind);
@@ -190,9 +190,9 @@ fn is_missing(error: &ResolveError) -> bool {
 
 #[cfg(any(test, feature = "test-support"))]
 impl Resolver {
-    /// Queries a name server that serves these records, one per line: `name SRV priority weight port host`, `name A
-    /// address`, `name AAAA address` or `name PTR host`. For `name FAIL` it cannot answer. The search list is
-    /// `search.test`. Also returns the server's address.
+    /// Queries a name server that serves these records, one per line: `name SRV priority weight port host`, `name A address`,
+    /// `name AAAA address` or `name PTR host`. For `name FAIL` it fails. The search list is `search.test`. Also returns the
+    /// server's address.
     pub async fn of_zone(zone: &str) -> (Self, std::net::SocketAddr) {
         use hickory_resolver::config::NameServerConfig;
         use hickory_resolver::proto::op::{Message, MessageType};
@@ -306,7 +306,7 @@ mod tests {
         assert_eq!(of("new.ex.test.").await, ["2001:db8::2"]);
         assert_eq!(of("::1").await, ["::1"]);
         assert_eq!(of("localhost").await, ["127.0.0.1", "::1"]);
-        // The file of hosts comes first.
+        // `/etc/hosts` comes first.
         assert_eq!(of("known").await, ["10.0.9.1", "2001:db8::9"]);
     }
 

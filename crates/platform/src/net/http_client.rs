@@ -1,4 +1,4 @@
-//! HTTP/1.1 client. Bodies can be streamed in both directions without a time limit.
+//! HTTP/1.1 client. Bodies can be streamed in both directions without a timeout.
 //!
 //! hyper-util manages idle connections, and hyper-timeout limits pauses. This module opens the connections: over TCP,
 //! Unix sockets or a proxy, optionally with TLS, whose files are read again when they change.
@@ -32,7 +32,7 @@ use etcd_base::types::BoxError;
 /// The body of a response while it is received.
 pub type ResponseBody = MapErr<Incoming, fn(hyper::Error) -> io::Error>;
 
-/// Time limit for TLS handshakes.
+/// Timeout for TLS handshakes.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time a connection stays idle. etcd closes its connections after 5 s, and a request sent at that moment is
 /// lost.
@@ -43,7 +43,7 @@ const IDLE_MAX: Duration = Duration::from_secs(4);
 pub struct HttpOptions {
     /// For `https` and `unixs`. `None`: servers need a certificate from a CA trusted by the system.
     pub tls: Option<Arc<tls::Client>>,
-    /// Time limit for resolving the host name and connecting.
+    /// Timeout for resolving the host name and connecting.
     pub dial_timeout: Duration,
     /// Longest pause in reading or writing. Writing postpones the end of a pause in reading.
     pub pause_max: Duration,

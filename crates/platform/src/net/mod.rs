@@ -4,8 +4,8 @@
 //! and [`HttpClient`] sends requests. [`Resolver`] finds services and hosts in DNS. Errors are [`std::io::Error`]s with
 //! the text of Go's library, which users of etcd search for; timeouts are of kind `TimedOut`.
 //!
-//! Callers set a time limit for every operation. Deliberately absent: listeners (module `http`), gRPC (`client`), and
-//! the content of requests.
+//! Callers set a timeout for every operation. Deliberately absent: listeners (`etcd_http`), gRPC (`etcd_client`), and the
+//! content of requests.
 
 mod address;
 mod coalescing_writer;

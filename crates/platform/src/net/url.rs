@@ -162,7 +162,7 @@ pub fn join(urls: &[Url]) -> String {
         .join(",")
 }
 
-/// Scheme, authority without a user, and path, or what is wrong, in Go's words.
+/// Scheme, authority without a user, and path, or what is wrong, with the error text of Go's library.
 pub fn split(text: &str) -> Result<(&str, &str, &str), String> {
     if text.bytes().any(|b| b < 0x20 || b == 0x7f) {
         return Err("net/url: invalid control character in URL".to_owned());
@@ -190,7 +190,7 @@ pub fn split(text: &str) -> Result<(&str, &str, &str), String> {
     Ok((scheme, authority, path))
 }
 
-/// Refuses a text with a login whose password ends early, at a character that separates the parts of URLs and lists. Errors
+/// Rejects a text with a login whose password ends early, at a character that separates the parts of URLs and lists. Errors
 /// about such a part would quote it.
 pub fn check_passwords(text: &str) -> Result<(), String> {
     let is_cut = |url: &str| {

@@ -1,9 +1,8 @@
 //! Communication with the service manager.
 //!
-//! [`Notifier`] sends state notifications and does nothing without a manager. `Watchdog` decides from progress
-//! counters whether the process may report that it is alive; it is a pure function, and [`feed_watchdog`] is the loop
-//! around it. [`StatusText`] formats the status line of `systemctl status`, with the most important [`Finding`].
-//! [`inherited_sockets`] takes over the
+//! [`Notifier`] sends state notifications and does nothing without a manager. `Watchdog` decides from progress counters whether
+//! the process may report that it is alive; it is a pure function, and [`feed_watchdog`] is the loop around it. [`StatusText`]
+//! formats the status line of `systemctl status`, with the most important [`Finding`]. [`inherited_sockets`] adopts the
 //! listening sockets of a socket unit.
 //!
 //! The watchdog is not fed by a thread of its own, because that would succeed whatever happens to the others. It is

@@ -16,11 +16,11 @@ pub struct Finding {
 pub enum Urgency {
     /// A setting does not do what it says.
     Ineffective,
-    /// Writes will be refused.
+    /// Writes will be rejected.
     Filling,
     /// Writes go to the wrong cluster, or a cluster loses members.
     Astray,
-    /// Strangers can read and change everything, or listen.
+    /// Unauthenticated clients can read and change everything, or eavesdrop.
     Unprotected,
 }
 

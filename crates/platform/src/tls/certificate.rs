@@ -21,9 +21,9 @@ use super::{Malformed, VerificationError};
 /// The purpose for which a certificate is presented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// By a client to a server.
+    /// Presented by a client to a server.
     Client,
-    /// By a server to a client.
+    /// Presented by a server to a client.
     Server,
 }
 
@@ -32,9 +32,9 @@ pub(super) enum Purpose {
 pub struct Certificate<'a> {
     /// The whole certificate, encoded.
     pub(super) der: &'a [u8],
-    /// Encoded; names are equal if their bytes are.
+    /// The encoded subject; names are equal if their bytes are.
     pub(super) subject: &'a [u8],
-    /// Encoded.
+    /// The encoded issuer.
     pub(super) issuer: &'a [u8],
     /// The serial number; see [`without_zeros`].
     pub(super) serial: &'a [u8],

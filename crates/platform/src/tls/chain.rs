@@ -43,7 +43,6 @@ impl Trust {
         Ok(())
     }
 
-    /// The trusted certificates.
     pub(super) fn certificates(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
         self.roots.iter().map(|root| &root.der)
     }

@@ -75,7 +75,7 @@ impl Protocol {
 /// has no limit.
 const RECORDS_PER_KEY_MAX: u64 = 1 << 40;
 
-/// The library's suites with this limit.
+/// The library's suites, with [`RECORDS_PER_KEY_MAX`] as their limit.
 static SUITES: LazyLock<Vec<SupportedCipherSuite>> = LazyLock::new(|| {
     let enduring = |suite: &SupportedCipherSuite| match suite {
         SupportedCipherSuite::Tls12(suite) => {

@@ -25,7 +25,7 @@ pub(super) enum Cause {
     NoEnd,
     NotBase64,
     CutOff,
-    /// Something else than what is wanted.
+    /// The block holds something other than what is expected.
     Holds(PemContent),
     Certificate(Malformed),
     UnsupportedKey,
@@ -156,7 +156,7 @@ impl FileError {
 impl std::error::Error for FileError {}
 
 impl fmt::Display for FileError {
-    /// Starts with what Go's library says.
+    /// Starts with the error text of Go's library.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const NO_CERTIFICATE: &str = "tls: failed to find any PEM data in certificate input";
         const IS_KEY: &str = "tls: failed to find certificate PEM data in certificate input, but did find \
@@ -178,8 +178,7 @@ impl fmt::Display for FileError {
     }
 }
 
-/// A path as it may be printed. Whoever sets an option to the text of a key, instead of to the name of its file, must not
-/// find it in the log.
+/// A path as it may be printed. An option that holds the text of a key instead of a file name must not leak it to the log.
 pub(super) fn file_name(path: &Path) -> String {
     /// What Linux accepts as a name.
     const NAME_BYTES_MAX: usize = 255;

@@ -1,4 +1,4 @@
-//! TLS errors, in the words that etcd's users search for.
+//! TLS errors, with the texts that etcd's users search for.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ pub enum TlsError {
         file_name(cert)
     )]
     HalfPair { cert: PathBuf, key: PathBuf },
-    /// Clients cannot be restricted by both.
+    /// Clients cannot be restricted by both common name and host name.
     #[error(
         "AllowedCNs and AllowedHostnames are mutually exclusive (cns={cns:?}, hostnames={hostnames:?})"
     )]
@@ -70,7 +70,7 @@ impl From<Malformed> for rustls::Error {
     }
 }
 
-/// Why a certificate is not trusted, in the words of Go's library.
+/// Why a certificate is not trusted, with the error text of Go's library.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VerificationError {
     /// Not valid yet. Unix times.
@@ -87,7 +87,7 @@ pub enum VerificationError {
     /// A server certificate for another host.
     #[error("{0}")]
     NotForHost(String),
-    /// It, or one above it, violates another rule.
+    /// The certificate, or one above it in the chain, violates a rule that has no variant of its own.
     #[error("{0}")]
     Unfit(String),
 }
@@ -170,7 +170,7 @@ fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Why a handshake failed, in the words of Go's library.
+/// Why a handshake failed, with the error text of Go's library.
 pub fn handshake_error_text(error: &io::Error) -> String {
     let Some(cause) = tls_error(error) else {
         return match error.kind() {

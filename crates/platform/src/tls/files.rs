@@ -42,9 +42,9 @@ impl Watched {
         Self { paths, seen }
     }
 
-    /// Has them read if one changed since the last attempt.
+    /// Reloads the files if one has changed since the last attempt.
     pub(super) fn check(&self, read: impl FnOnce()) {
-        // Whoever holds the lock is reading them already.
+        // The holder of the lock is already reloading them.
         let Some(mut seen) = self.seen.try_lock() else {
             return;
         };
@@ -55,7 +55,7 @@ impl Watched {
         }
     }
 
-    /// Has them read whether they changed or not.
+    /// Reloads the files even if they have not changed.
     pub(super) fn read_again<T>(&self, read: impl FnOnce() -> T) -> T {
         let mut seen = self.seen.lock();
         *seen = stamps(&self.paths);

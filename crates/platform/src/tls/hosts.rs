@@ -48,7 +48,7 @@ impl Certificate<'_> {
         names.filter_map(Name::host).collect()
     }
 
-    /// Checks that it is valid for a host. Errors have the words of Go's library.
+    /// Checks that it is valid for a host. Errors have the text of Go's library.
     pub fn check_host(&self, host: &ServerName<'_>) -> Result<(), VerificationError> {
         if self.is_for_host(host) {
             return Ok(());

@@ -12,8 +12,8 @@
 //! Errors start with the texts of Go's library, which people search for, followed by file names. Invariant: nothing
 //! read from a file or a peer causes a panic.
 //!
-//! Deliberately absent: sockets (module `http`), OCSP, and using the system's CAs for client certificates:
-//! `--client-cert-auth` requires an explicit CA.
+//! Deliberately absent: sockets (`etcd_http`), OCSP, and using the system's CAs for client certificates: `--client-cert-auth`
+//! requires an explicit CA.
 
 mod audit;
 mod certificate;

@@ -106,8 +106,7 @@ pub fn public_key(file: &[u8]) -> Result<Vec<u8>, PemDefect> {
     first.ok_or_else(|| decisive(&defects))
 }
 
-/// The certificate revocation lists of a file. Whoever is on a list that cannot be read would be let in, so all must be
-/// readable.
+/// The certificate revocation lists of a file. A certificate on an unreadable list would be accepted, so all must be readable.
 pub(super) fn revocation_lists(file: &[u8]) -> Result<Vec<Vec<u8>>, PemDefect> {
     let (found, defects) = pick(file, |content, der| match content {
         PemContent::RevocationList => Ok(der),
@@ -140,7 +139,7 @@ fn pick<T>(
     (found, defects)
 }
 
-/// The flaw that keeps a file from being used: rather a broken block or an encrypted key than something that belongs to
+/// The defect that keeps a file from being used: rather a broken block or an encrypted key than something that belongs to
 /// another use.
 fn decisive(defects: &[PemDefect]) -> PemDefect {
     let is_key = |defect: &PemDefect| {

@@ -15,7 +15,7 @@ use super::certificate::{Certificate, Purpose};
 use super::chain::Trust;
 use super::{TlsError, VerificationError};
 
-/// Whom a connection may be with, beyond having a certificate of the CA.
+/// Which peers are accepted, beyond having a certificate from the CA.
 #[derive(Clone, Debug)]
 pub(super) enum Allowed {
     Any,
@@ -26,7 +26,7 @@ pub(super) enum Allowed {
 }
 
 impl Allowed {
-    /// Those of a list, if there is one.
+    /// Creates the restriction from an allow list, if there is one.
     pub(super) fn new(common_names: &[String], host_names: &[String]) -> Result<Self, TlsError> {
         Ok(match (common_names.is_empty(), host_names.is_empty()) {
             (true, true) => Self::Any,
@@ -41,7 +41,7 @@ impl Allowed {
         })
     }
 
-    /// Refuses a certificate that is not on the list.
+    /// Rejects a certificate that is not on the list.
     fn check(&self, certificate: &Certificate<'_>) -> Result<(), Error> {
         if self.allows(certificate) {
             return Ok(());

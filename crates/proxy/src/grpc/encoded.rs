@@ -101,7 +101,7 @@ pub(super) struct Responses<B> {
 }
 
 impl<B: Body<Data = Bytes, Error = Status> + Unpin> Responses<B> {
-    /// The error is that of a call that was refused at once.
+    /// The error is that of a call that was rejected at once.
     pub(super) fn new(response: Response<B>, bytes_max: usize) -> Result<Self, Status> {
         let (head, body) = response.into_parts();
         if let Some(status) = failure(&head.headers) {

@@ -24,14 +24,14 @@ use etcd_client::{Error, prefix_end};
 const PUT: &str = "/etcdserverpb.KV/Put";
 const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
 
-/// What writers put into a note.
+/// What writers put into an ownership record.
 const REVOKE: &[u8] = b"REVOKE";
 
 pub(super) struct Leasing {
     pub(super) upstream: Arc<Upstream>,
-    /// The prefix of notes, as the cluster knows it.
+    /// The prefix of ownership records, including the namespace.
     pub(super) notes: Bytes,
-    /// Notes have it in front as well.
+    /// The namespace, which also prefixes ownership records.
     pub(super) namespace: Bytes,
 }
 
@@ -65,13 +65,13 @@ impl Leasing {
         }
     }
 
-    /// The note on a key.
+    /// The key of a key's ownership record.
     fn note(&self, key: &[u8]) -> Bytes {
         let key = key.get(self.namespace.len()..).unwrap_or_default();
         BytesMut::from_iter(self.notes.iter().chain(key)).freeze()
     }
 
-    /// Writes once nobody owns what is written.
+    /// Writes once none of the written keys has an owner.
     async fn write(
         &self,
         headers: &HeaderMap,
@@ -132,7 +132,7 @@ impl Leasing {
         }
     }
 
-    /// Has the owner of a note remove it, and waits for that.
+    /// Asks an owner to delete its ownership record, and waits for that.
     async fn revoke(&self, headers: &HeaderMap, note: Bytes, revision: i64) -> Result<(), Status> {
         let put = PutRequest {
             key: note.clone(),
@@ -161,7 +161,7 @@ impl Leasing {
         let mut watcher = self.upstream.client.with_token(token).watch(watch).await;
         while let Some(response) = watcher.next().await {
             let mut events = response.events.iter();
-            // After a compaction, the caller finds out whether the note is still there.
+            // After a compaction, the caller finds out whether the ownership record is still there.
             if response.compact_revision != 0
                 || events.any(|event| event.fields().r#type() == EventType::Delete)
             {

@@ -18,9 +18,9 @@ use etcd_client::{Client, Error, Session, prefix_end};
 
 /// Pause before a lost registration is renewed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Time limit for looking up the others.
+/// Timeout for looking up the other proxies.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time limit for asking the cluster for a current header. Upstream's proxy responds at once, even if its cluster hangs.
+/// Timeout for asking the cluster for a current header. Upstream's proxy responds at once, even if its cluster hangs.
 const HEADER_TIMEOUT: Duration = Duration::from_millis(300);
 
 pub(super) struct Members {
@@ -30,7 +30,7 @@ pub(super) struct Members {
     pub(super) registry: Option<Bytes>,
     pub(super) host_name: String,
     pub(super) client: Client,
-    /// Of the cluster's latest member list. Some clients check the cluster ID of every response.
+    /// The header of the cluster's latest member list. Some clients check the cluster ID of every response.
     header: Mutex<Option<ResponseHeader>>,
 }
 

@@ -59,7 +59,7 @@ use services::Services;
 use settings::Listen;
 use upstream::Upstream;
 
-/// Time limit for logging in, which the proxy does not do, and for connecting to members' pages.
+/// Timeout for logging in, which the proxy does not do, and for connecting to members' pages.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// One in this many file descriptors is kept for the connections of the [`Pool`].
 const UPSTREAM_SHARE: usize = 8;
@@ -182,7 +182,7 @@ async fn connect(flags: &Flags, endpoints: Vec<String>) -> Result<Client, String
     client.await.map_err(|error| error.to_string())
 }
 
-/// Goes on with the endpoints that the members of the cluster advertise.
+/// Switches to the endpoints that the members of the cluster advertise.
 async fn follow_members(upstream: Arc<Upstream>, interval: Duration) {
     let mut known = Vec::new();
     loop {

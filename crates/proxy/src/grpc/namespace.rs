@@ -74,7 +74,7 @@ macro_rules! ranges {
     ($($request:ident)+) => {
         $(impl HasKeys for $request {
             fn translate(&mut self, namespace: &Namespace) {
-                // The server refuses requests without a key.
+                // The server rejects requests without a key.
                 if !self.key.is_empty() {
                     (self.key, self.range_end) = namespace.range(&self.key, &self.range_end);
                 }

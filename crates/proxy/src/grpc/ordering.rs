@@ -75,7 +75,7 @@ impl HighWaterMark {
     }
 }
 
-/// The first key of a request that a member answers without consensus; empty if it has none.
+/// The first key of a request that a member serves without consensus; empty if it has none.
 fn serializable_key(path: &str, request: &Bytes) -> Option<Bytes> {
     let key = |range: RangeRequest| range.serializable.then_some(range.key);
     match path {

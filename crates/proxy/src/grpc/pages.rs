@@ -16,7 +16,7 @@ use etcd_platform::metrics;
 use etcd_platform::net::response::{self, HttpResponse, error, method_not_allowed, not_found};
 use etcd_platform::net::{HttpClient, Url};
 
-/// Time limit for the read of a health check, and for its watch.
+/// Timeout for the read of a health check, and for its watch.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval for asking whether the watch has begun.
@@ -27,7 +27,7 @@ const PAGE_BYTES_MAX: usize = 64 << 20;
 const HEALTH_KEY: &[u8] = b"a";
 
 pub(super) struct Pages {
-    /// For the cluster.
+    /// The client for the cluster.
     pub(super) client: Client,
     pub(super) http: HttpClient,
     /// The members, one of which is asked for its pages.
@@ -83,7 +83,7 @@ async fn read_and_watch(client: &Client) -> Result<(), String> {
         };
         let mut watcher = stream.watch(create).await;
         loop {
-            // Only answered once the watch has begun.
+            // The response only comes once the watch has begun.
             stream.request_progress().await;
             let next = tokio::time::timeout(PROGRESS_PAUSE, watcher.next()).await;
             if next.is_ok() {
@@ -95,7 +95,7 @@ async fn read_and_watch(client: &Client) -> Result<(), String> {
     watched.map_err(|_| "WATCH TIMEOUT".to_owned())
 }
 
-/// A linearizable read. Without a user it may be refused, which also shows that the cluster works.
+/// A linearizable read. Without a user it may be rejected, which also shows that the cluster works.
 async fn read(client: &Client) -> Result<(), String> {
     let deadline = Some(Instant::now() + READ_TIMEOUT);
     match client.get(HEALTH_KEY, deadline).await {

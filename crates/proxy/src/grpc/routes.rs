@@ -4,7 +4,7 @@
 pub(super) enum Route {
     /// Forwarded unchanged, also behind a namespace.
     Forwarded,
-    /// Forwarded unchanged, but refused behind a namespace: it shows other keys.
+    /// Forwarded unchanged, but rejected behind a namespace: it shows other keys.
     Unscoped,
     Watch,
     MemberList,

@@ -53,7 +53,7 @@ const OWN_HEADERS: [HeaderName; 6] = [
 ];
 
 pub(super) struct Upstream {
-    /// For unary calls.
+    /// The client for unary calls.
     pub(super) client: Client,
     pub(super) streams: Pool,
     /// Maximum size of a request.
@@ -98,7 +98,7 @@ impl Upstream {
         }
     }
 
-    /// The same for decoded messages.
+    /// Makes a unary call with a decoded request and response.
     pub(super) async fn ask<R: Message + Default>(
         &self,
         path: &'static str,
@@ -183,7 +183,7 @@ fn request(headers: &HeaderMap, messages: Body) -> Request<Body> {
     request
 }
 
-/// With the client, which counts the stream.
+/// An opened stream, with the client that counts it.
 type Opened = (Responses<ForwardedBody>, Arc<Client>);
 type Opening = Pin<Box<dyn Future<Output = Result<Opened, Status>> + Send>>;
 

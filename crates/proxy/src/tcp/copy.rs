@@ -28,7 +28,7 @@ pub(super) enum Turn {
     /// There is nothing to do until something changes.
     Waits,
     IsUnfinished,
-    /// Both sides have said that they are done, and have been told.
+    /// Both sides have shut down, and each EOF has been forwarded.
     IsOver,
 }
 
@@ -102,11 +102,11 @@ impl Pair {
 
 #[derive(Default)]
 struct Direction {
-    /// What the receiver had no room for.
+    /// Bytes that the receiver had no room for.
     rest: Vec<u8>,
-    /// Has what the kernel moves while there is much.
+    /// The pipe for splicing, held during a bulk transfer.
     pipe: Option<Pipe>,
-    /// Whether the sender has ended, whether all that it sent has been read, and whether the receiver has been told.
+    /// Whether the sender has ended, whether all that it sent has been read, and whether the receiver has been sent the EOF.
     has_ended: bool,
     is_read: bool,
     is_over: bool,
@@ -131,7 +131,7 @@ impl Direction {
         Ok(())
     }
 
-    /// Reads, writes, or tells the end. Returns whether another step makes sense now.
+    /// Reads, writes, or forwards the EOF. Returns whether another step makes sense now.
     fn step(
         &mut self,
         from: &TcpStream,

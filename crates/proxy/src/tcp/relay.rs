@@ -21,13 +21,13 @@ use super::copy::{BUFFER_BYTES, Pair, Side, Turn};
 /// Events taken at once.
 const EVENTS_MAX: usize = 256;
 
-/// What is told about a connection: once for each change, so that nobody has to say what to wait for.
+/// The epoll events of a connection. Edge-triggered, so the registration never has to change.
 const CHANGES: EpollFlags = EpollFlags::EPOLLIN
     .union(EpollFlags::EPOLLOUT)
     .union(EpollFlags::EPOLLRDHUP)
     .union(EpollFlags::EPOLLET);
 
-/// All threads. There are half as many as processors, as the clients need some, too.
+/// The relay threads. There are half as many as processors, as the clients need some, too.
 pub(super) struct Relay {
     threads: Vec<Arc<Thread>>,
     next: AtomicUsize,
@@ -86,7 +86,7 @@ impl Thread {
     fn run(&self) {
         let mut events = [EpollEvent::empty(); EVENTS_MAX];
         let mut buffer = vec![0; BUFFER_BYTES];
-        // Those that had more to do when their turn was over.
+        // Connections that had more to do when their turn ended.
         let mut unfinished = Vec::new();
         loop {
             let timeout = if unfinished.is_empty() {
@@ -150,7 +150,7 @@ mod tests {
         (near.unwrap(), far.unwrap().0)
     }
 
-    /// A client and an endpoint with a gateway between them, which has this one place.
+    /// A client and an endpoint with a gateway between them, which has one connection slot.
     async fn joined() -> (TcpStream, TcpStream, Arc<Semaphore>) {
         let ((client, near), (far, endpoint)) = (connection().await, connection().await);
         let places = Arc::new(Semaphore::new(1));

@@ -1,4 +1,4 @@
-//! Clients of a member that is about to be removed go on elsewhere.
+//! Draining a member before its removal.
 
 use super::*;
 

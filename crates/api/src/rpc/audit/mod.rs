@@ -27,7 +27,7 @@ pub struct AuditFilter {
     pub logins: bool,
     pub writes: bool,
     pub reads: bool,
-    /// If there are any, reads and writes are only recorded if they may touch one.
+    /// Unless empty, reads and writes are only recorded if they may touch one of these prefixes.
     pub prefixes: Vec<Bytes>,
 }
 
@@ -142,7 +142,8 @@ impl Drop for Auditing<'_> {
     }
 }
 
-/// By text, because the lock services and several of etcd's errors have no specific code.
+/// Whether a status is an authentication or authorization failure. Matches by text, because the lock services and several of
+/// etcd's errors have no specific code.
 fn is_denial(status: &Status) -> bool {
     use AuthError::{Failed, InvalidToken, NoPasswordUser, PermissionDenied, UserEmpty};
     matches!(

@@ -235,11 +235,11 @@ fn branch_name(outer: &str, succeeded: bool) -> Cow<'static, str> {
     }
 }
 
-/// A request. Every RPC needs an entry below to compile.
+/// An auditable request. Every RPC needs an entry below to compile.
 pub(in crate::rpc) trait Audited {
     fn subject(&self) -> Subject;
 
-    /// Tells a meter the first range, or else the first key.
+    /// Passes the first range, or else the first key, to a meter.
     fn describe(&self, meter: &Meter) {
         let accesses = self.subject().accesses;
         let range = accesses.iter().find(|access| !access.range_end.is_empty());
@@ -335,9 +335,9 @@ impl Audited for TxnRequest {
     }
 }
 
-/// A response.
+/// An auditable response.
 pub(in crate::rpc) trait Outcome {
-    /// 0 if it has none.
+    /// The revision of the response; 0 if it has none.
     fn revision(&self) -> i64 {
         0
     }
@@ -347,7 +347,7 @@ pub(in crate::rpc) trait Outcome {
         Vec::new()
     }
 
-    /// The one that was granted.
+    /// The ID of the granted lease.
     fn lease(&self) -> Option<i64> {
         None
     }

@@ -53,7 +53,7 @@ impl Server {
         })
     }
 
-    /// The caller of a request that learners also answer.
+    /// Identifies the caller of a request that learners also serve.
     async fn visitor(&self, context: &Context) -> Result<Caller, Status> {
         self.admit_learner(context)?;
         self.caller(context).await

@@ -62,7 +62,7 @@ impl Server {
         Ok(RevisionAtResponse { header, ..response })
     }
 
-    /// Passes on the entries that the search asks for, as far as the log still has them.
+    /// Feeds the entries that the search asks for, as far as the log still has them.
     async fn search_log(
         &self,
         read: &LongRead,

@@ -25,13 +25,13 @@ use etcd_core::mvcc::{KeyRange, MvccError, PastChange, RangeEnd, View};
 
 /// How far the times of entries may be out of order at the edges of the window.
 const MARGIN_MILLISECONDS: i64 = 1000;
-/// Number of revisions, and of logged operations, kept in memory. Beyond that, the moments are the only bounds.
+/// Number of revisions, and of logged operations, kept in memory. Beyond that, the revision timestamps are the only bounds.
 const ITEMS_MAX: usize = if cfg!(test) { 48 } else { 500_000 };
 /// Number of changes read from history in one step.
 const STEP_CHANGES: usize = if cfg!(test) { 4 } else { 1000 };
 /// Number of undecided changes in a response.
 const UNDECIDED_MAX: usize = 20;
-/// The upper bound of a time that nobody knows.
+/// The upper bound of an unknown time.
 const UNBOUNDED: i64 = i64::MAX;
 
 /// One change that stands for its revision. Keys and values of puts are hashed: a collision only widens bounds.
@@ -42,7 +42,7 @@ enum SampledChange {
 
 /// What an entry does if it succeeds.
 enum Intent {
-    /// Without a value, it keeps the key's.
+    /// A put. Without a value, it keeps the key's current one.
     Put {
         key: u64,
         value: Option<u64>,
@@ -56,7 +56,7 @@ enum Intent {
 
 /// An entry that may have changed the keys.
 struct Proposed {
-    /// 0: by a member of upstream etcd.
+    /// The proposal time; 0 if a member of upstream etcd proposed the entry.
     time: i64,
     intents: Vec<Intent>,
 }
@@ -83,14 +83,14 @@ pub(super) struct RevisionSearch {
     time: i64,
     /// Changes up to the first are earlier than the time, those after the last are later.
     window: Vec<RevisionTime>,
-    /// The moment after which the log is read.
+    /// The revision timestamp after which the log is read.
     logged_from: RevisionTime,
     /// The span whose history is being read, and the next revision there.
     cursor: (usize, i64),
     /// The revision up to which `samples` is complete.
     last_revision: i64,
     samples: BTreeMap<i64, SampledChange>,
-    /// The keys of witnessed puts and the leases of witnessed deletions.
+    /// The keys of sampled puts and the leases of sampled deletions.
     put_keys: HashSet<u64>,
     leases: HashSet<i64>,
     hasher: RandomState,
@@ -219,7 +219,7 @@ impl RevisionSearch {
             Command::LeaseRevoke(revoke) => intents.push(Intent::Revoke(revoke.id)),
             _ => {}
         }
-        // Compacted changes have no witnesses.
+        // Compacted changes have no samples.
         let may_be_compacted = !intents.is_empty() && self.is_partly_compacted();
         intents.retain(|intent| match intent {
             Intent::Put { key, .. } => self.put_keys.contains(key),
@@ -319,7 +319,7 @@ impl RevisionSearch {
         })
     }
 
-    /// The latest time of compacted changes, and the bounds of all witnessed ones.
+    /// The latest time of compacted changes, and the bounds of all sampled ones.
     fn bounds(&self) -> (i64, Vec<UndecidedChange>) {
         let revisions = self.samples.keys();
         let mut changes: Vec<_> = revisions.map(|it| self.noted_bounds(*it)).collect();
@@ -353,8 +353,8 @@ impl RevisionSearch {
         (compacted_latest, changes)
     }
 
-    /// For each witness in the part of the window that was read from the log, the first and the last entry that can be its
-    /// cause. `None`: the log was not read to the end, or does not fit.
+    /// For each sampled change in the part of the window that was read from the log, the first and the last entry that can be
+    /// its cause. `None`: the log was not read to the end, or does not fit.
     fn matches(&self) -> Option<Vec<(usize, usize)>> {
         if self.next_index <= self.last_index {
             return None;
@@ -374,7 +374,7 @@ impl RevisionSearch {
         Some(matches)
     }
 
-    /// The bounds of a revision's time by the moments around it.
+    /// The bounds of a revision's time by the revision timestamps around it.
     fn noted_bounds(&self, revision: i64) -> UndecidedChange {
         let at = self.window.partition_point(|it| it.revision < revision);
         let (before, after) = self.window.split_at(at);
@@ -387,12 +387,12 @@ impl RevisionSearch {
     }
 }
 
-/// The time by which a moment's revision existed.
+/// The time by which the revision of a timestamp existed.
 fn upper_bound(mark: &RevisionTime) -> Option<i64> {
     [mark.time, mark.observed].into_iter().find(|it| *it != 0)
 }
 
-/// The moments around a time; never empty. If the clock was set back, it spans every pass over that time.
+/// The revision timestamps around a time; never empty. If the clock was set back, it spans every pass over that time.
 fn window(marks: &[RevisionTime], time: i64) -> Vec<RevisionTime> {
     let empty_store = RevisionTime {
         revision: 1,
@@ -432,7 +432,7 @@ mod tests {
 
     const START: i64 = 1_000_000;
 
-    /// A member's history, log and moments, and the true time of each change under `/a/`.
+    /// A member's history, log and revision timestamps, and the true time of each change under `/a/`.
     struct Past {
         mvcc: Mvcc,
         log: Vec<Request>,
@@ -442,7 +442,7 @@ mod tests {
     }
 
     impl Past {
-        /// In a plain one, every request succeeds, has its time and puts a value of its own.
+        /// Generates a random history. In a plain one, every request succeeds, has its time and puts a value of its own.
         fn random(random: &mut StdRng, is_plain: bool) -> Self {
             let mut past = Self {
                 mvcc: Mvcc::new(Values::new(None, 1, 0)),

@@ -1,4 +1,4 @@
-//! What the Inspection service tells to whom.
+//! Permission checks of the Inspection service.
 
 use prost::Message;
 

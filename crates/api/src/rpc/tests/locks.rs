@@ -159,7 +159,7 @@ fn who_may_not_read_the_queue_does_not_enter_it() {
     });
 }
 
-/// The member removes the key of a caller who may no longer do so himself.
+/// The member deletes the key of a caller that has lost the permission to.
 #[test]
 fn rights_end_while_their_owners_wait() {
     run(async |world| {
@@ -182,7 +182,7 @@ fn rights_end_while_their_owners_wait() {
         unlock(world, &root, "l/1").await;
         let rejected = Err("etcdserver: user name is empty".to_owned());
         assert_eq!(end(anonymous).await, rejected);
-        // His token has ended, but his call began with it.
+        // The token has expired, but was valid when the call began.
         assert_eq!(end(known).await.unwrap().key, "l/3");
     });
 }

@@ -3,7 +3,7 @@
 use super::run;
 use etcd_base::pb::etcdserverpb::*;
 
-/// Each answer is that of etcd 3.7.1.
+/// Each response matches that of etcd 3.7.1.
 #[test]
 fn the_members_of_a_cluster_of_one_change_as_in_etcd() {
     run(async |world| {
@@ -42,7 +42,7 @@ fn the_members_of_a_cluster_of_one_change_as_in_etcd() {
             rejected("9", "etcdserver: Peer URLs already exists")
         );
 
-        // Nobody serves there.
+        // Nothing listens there.
         let added: MemberAddResponse = world.call(&call("Add"), &add("http://127.0.0.1:1")).await;
         let learner = added.member.unwrap();
         assert!(learner.is_learner && learner.name.is_empty());

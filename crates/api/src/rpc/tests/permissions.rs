@@ -370,7 +370,7 @@ fn call(label: &str, user: &str) -> (&'static str, Bytes) {
     }
 }
 
-/// The same for the Lock and Election services, with nobody but perhaps a leader in the queues.
+/// The method and request of a row for the Lock and Election services, whose queues hold at most a leader.
 async fn lock_call(world: &TestMember, root: &User, label: &str) -> (&'static str, Bytes) {
     for (key, range_end) in [("k1/", "k10"), ("z/", "z0")] {
         let delete = DeleteRangeRequest {
@@ -550,7 +550,7 @@ fn everybody_may_do_what_etcd_lets_him_and_no_more() {
         for section in sections.filter(|s| !PASSED_OVER.iter().any(|name| s.starts_with(name))) {
             let locks = section.starts_with("Lock");
             for line in section.lines().skip(2).filter(|line| !line.is_empty()) {
-                // A test of its own: unlike etcd, this server says why an observer is refused.
+                // A test of its own: unlike etcd, this server says why an observer is rejected.
                 if line.starts_with("Observe") {
                     continue;
                 }

@@ -15,7 +15,7 @@ use etcd_base::pb::etcdserverpb::*;
 use etcd_base::pb::inspectpb::{KeySpan, RevisionAtRequest};
 use etcd_core::auth::Right;
 
-/// Everybody's password.
+/// The password of all users.
 const PASSWORD: &str = "p";
 
 /// A caller with its token.

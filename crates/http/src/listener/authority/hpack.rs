@@ -10,7 +10,7 @@ use httlib_huffman::DecoderSpeed;
 use http::uri::Authority;
 
 const NAME: &[u8] = b":authority";
-/// The same in Huffman code, which has only one form.
+/// The name `:authority` in Huffman code, which has only one form.
 const NAME_CODED: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
 /// Index of the name, with an empty value, in the static table.
 const STATIC_INDEX: usize = 1;

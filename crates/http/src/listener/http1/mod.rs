@@ -1,4 +1,5 @@
-//! Runs HTTP/1 on an accepted connection, with the behaviour of Go's `net/http` where hyper's defaults differ (ADR 16).
+//! Runs HTTP/1 on an accepted connection, with the behaviour of Go's `net/http` where hyper's defaults differ
+//! (docs/reference/limits.md).
 
 mod head_timer;
 mod shared_io;
@@ -44,7 +45,7 @@ const LINGER: Duration = Duration::from_millis(500);
 /// What happens to a connection between requests.
 #[derive(Clone, Copy)]
 pub enum Idle {
-    /// As on etcd's client ports.
+    /// It stays open, as on etcd's client ports.
     StaysOpen,
     /// It is closed after [`HEAD_TIMEOUT`]; for listeners that accept few connections.
     TimesOut,
@@ -80,7 +81,7 @@ fn is_cancelled_by_eof(path: &str) -> bool {
     }
 }
 
-/// Runs HTTP/1 until the client closes or the server stops, or another protocol takes over.
+/// Runs HTTP/1 until the client closes or the server stops, or the protocol is upgraded.
 pub async fn run_http1<S, H, F, B>(
     io: S,
     idle: Idle,

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use etcd_platform::net::response::{HttpResponse, PLAIN_TEXT, error, ok, query_values};
 
-/// As in Go.
+/// The sampling rate of Go's profiler.
 const SAMPLES_PER_SECOND: i32 = 100;
 const SECONDS_DEFAULT: u64 = 30;
 const SECONDS_MAX: u64 = 600;

@@ -11,7 +11,7 @@ use super::table::BackupTable;
 use etcd_base::disk::{Access, Disk, replace_file};
 use etcd_base::pb::inspectpb::BackupsResponse;
 
-/// In the member's directory.
+/// The file's name in the member's directory.
 pub(super) const NAME: &str = "backup-reports";
 /// Three times the size of a full table.
 const BYTES_MAX: usize = 128 << 10;

@@ -30,7 +30,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct Backups {
     member_dir: PathBuf,
     current: Timed<TimedTable>,
-    /// What the file has.
+    /// The table as last saved.
     saved: Timed<TimedTable>,
     changed: Notify,
 }

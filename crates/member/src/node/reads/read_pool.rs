@@ -28,7 +28,7 @@ use etcd_core::mvcc::Deferred;
 const READS_PER_CLIENT_MAX: usize = 128;
 /// Maximum number of waiting long reads per client; the backlog usually limits them first.
 const READS_WAITING_MAX: usize = 65_536;
-/// How long one waits while its connection is not served.
+/// How long a long read waits while its connection is not served.
 const WAITING_TIMEOUT: Duration = Duration::from_secs(60);
 /// The first steps of a read take precedence over reads that have had more.
 const FIRST_STEPS: usize = 2;
@@ -48,7 +48,7 @@ pub(crate) enum Lane {
 
 /// The pool of threads for long reads.
 pub(crate) struct ReadPool {
-    /// By [`Lane`].
+    /// The run queues, by [`Lane`].
     lanes: [RunQueue; 2],
     clients: Mutex<HashMap<Option<Connection>, Reads>>,
     /// Main revisions needed by current reads, and since when.
@@ -60,12 +60,12 @@ pub(crate) struct ReadPool {
 /// The long reads of a client.
 struct Reads {
     under_way: Arc<Semaphore>,
-    /// Including waiting ones.
+    /// The number of reads, including waiting ones.
     all: usize,
 }
 
 impl ReadPool {
-    /// For `cores` threads of [`Lane::Steps`] and twice as many of [`Lane::Scans`].
+    /// Creates a pool with `cores` threads of [`Lane::Steps`] and twice as many of [`Lane::Scans`].
     pub(crate) fn new(cores: usize) -> Self {
         Self {
             lanes: [usize::MAX, cores].map(RunQueue::new),
@@ -188,8 +188,8 @@ impl LongRead {
         self.counted.needed = Some(needed.insert((revision, Instant::now())));
     }
 
-    /// Queues a step immediately and returns its result. The step can ask whether somebody is still waiting for it; if
-    /// nobody is when its turn comes, it does not run.
+    /// Queues a step immediately and returns its result. The step can ask whether it has been cancelled; if it is before its
+    /// turn, it does not run.
     pub fn step<R, S>(
         &self,
         step: S,
@@ -201,7 +201,7 @@ impl LongRead {
         self.step_of(0, step)
     }
 
-    /// The same for a step that may take long; `work` is its estimate, in keys visited.
+    /// Like [`LongRead::step`], for a step that may take long; `work` is its estimate, in keys visited.
     pub fn step_of<R, S>(
         &self,
         work: u64,

@@ -48,7 +48,7 @@ enum RepairError {
     Alone,
     /// The other members run etcd or an earlier release.
     Unsupported,
-    /// The last error of each.
+    /// All peers failed; holds the last error of each.
     Peers(String),
     Other(StartError),
 }
@@ -59,11 +59,11 @@ impl From<StartError> for RepairError {
     }
 }
 
-/// Why one member has not helped.
+/// Why a repair from one peer failed.
 enum PeerFailure {
     Unsupported,
     Failed(String),
-    /// No other member would fare better.
+    /// A local failure, which another peer would not avoid.
     Local(StartError),
 }
 
@@ -150,7 +150,7 @@ impl Repairer {
                 return resumed.map_err(|it| self.explain(cause, it));
             }
             Some(RepairRequest::Database { reason }) => {
-                // If there is no rebuild, the member runs for as long as it does not meet the damage.
+                // If there is no rebuild, the member runs for as long as it does not read the corrupt data.
                 let is_wanted = self.settings.auto_repair >= AutoRepair::Data;
                 if is_wanted && let Err(failure) = self.rebuild_automatically(&reason).await {
                     let error = self.explain(&reason, failure);
@@ -182,7 +182,7 @@ impl Repairer {
         outcome
     }
 
-    /// Repairs what a start has failed with, as far as the settings permit. Returns like [`Repairer::resume`].
+    /// Repairs the cause of a failed start, as far as the settings permit. Returns like [`Repairer::resume`].
     pub async fn repair(&self, corruption: String) -> Result<Option<Bootstrap>, StartError> {
         if self.settings.auto_repair == AutoRepair::Off {
             return Err(StartError::Corrupt(corruption));
@@ -217,7 +217,7 @@ impl Repairer {
         })
     }
 
-    /// The error for damage that remains, with the remedy that fits.
+    /// The error for corruption that remains, with the remedy that fits.
     fn explain(&self, corruption: &str, failure: RepairError) -> StartError {
         let data_dir = parent_of(&self.settings.member_dir).display();
         let (name, urls) = (&self.settings.name, self.settings.peer_urls.join(","));
@@ -487,7 +487,7 @@ impl Repairer {
         repairs.save();
     }
 
-    /// Tries the URLs in turn, again and again, until one helps.
+    /// Tries the URLs in turn, repeatedly, until one succeeds.
     async fn try_each<T, F: Future<Output = Result<T, PeerFailure>>>(
         &self,
         urls: &[String],
@@ -595,7 +595,8 @@ async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(failed)?
 }
 
-/// Finds the damage of a member, which may be running, without changing anything. Returns the repair that it needs, and why.
+/// Finds the corruption of a member, which may be running, without changing anything. Returns the repair that it needs, and
+/// why.
 pub fn diagnose(
     member_dir: &Path,
     wal_dir: &Path,

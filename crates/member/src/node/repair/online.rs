@@ -25,7 +25,7 @@ use etcd_platform::logging::{GoDuration, message_id};
 use etcd_storage::store::{StoreError, shown_key};
 use etcd_storage::wal::{CorruptSegment, Wal};
 
-/// Pauses between attempts to repair what is still damaged.
+/// Pauses between attempts to repair what is still corrupt.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 /// Pause after a failed scrub, and between two stops for a rebuild.
@@ -73,7 +73,7 @@ pub(crate) async fn run(node: NodeHandle, failures: mpsc::UnboundedSender<Failur
     }
 }
 
-/// Has scrubs run at their higher pace until `work` ends.
+/// Runs scrubs at their higher rate until `work` ends.
 async fn awaited<R>(node: &NodeHandle, work: impl Future<Output = R>) -> R {
     let waiting = &node.shared.repairs.waiting;
     waiting.fetch_add(1, Ordering::Relaxed);
@@ -86,8 +86,8 @@ fn is_enabled(shared: &Shared) -> bool {
     shared.settings.auto_repair >= AutoRepair::Data
 }
 
-/// If the database is unusable because of damage, or a thread has failed with `error` because of that, requests a rebuild and
-/// returns the message. Blocks.
+/// If the database is unusable because of corruption, or a thread has failed with `error` because of that, requests a rebuild
+/// and returns the message. Blocks.
 pub(crate) fn fatal_corruption(shared: &Shared, error: Option<&BoxError>) -> Option<String> {
     let reason = match (
         shared.reader.failure(),
@@ -111,7 +111,7 @@ pub(crate) fn fatal_corruption(shared: &Shared, error: Option<&BoxError>) -> Opt
     Some(reason)
 }
 
-/// Writes the copies of damaged values. `retry`: first looks for those that are missing.
+/// Writes the copies of corrupt values. `retry`: first looks for those that are missing.
 async fn repair_values(node: &NodeHandle, retry: bool) -> Result<(), NodeError> {
     let shared = &node.shared;
     if retry && is_enabled(shared) && shared.corruption.count() > 0 {
@@ -152,7 +152,7 @@ async fn repair_values(node: &NodeHandle, retry: bool) -> Result<(), NodeError> 
     Ok(())
 }
 
-/// Verifies the log, and retires damaged segments: a running member has in memory what it needs of them. Returns the number of
+/// Verifies the log, and retires corrupt segments: a running member has in memory what it needs of them. Returns the number of
 /// bytes verified.
 async fn repair_log(node: &NodeHandle) -> Result<u64, BoxError> {
     let repairs = &node.shared.repairs;
@@ -212,7 +212,7 @@ pub(crate) async fn retire(
     Ok(false)
 }
 
-/// Stops a member whose database is damaged but still usable, if the cluster can spare it and can help.
+/// Stops a member whose database is corrupt but still usable, if the cluster can spare it and can help.
 async fn stop_for_rebuild(node: &NodeHandle) -> Option<Failure> {
     let (shared, state) = (node.shared.clone(), node.shared.repairs.state());
     let reason = state
@@ -346,7 +346,7 @@ impl NodeHandle {
         tokio::spawn(async move { awaited(&node, Box::pin(scrub(&node))).await }).await?
     }
 
-    /// Known damage and past repairs.
+    /// Known corruption and past repairs.
     pub fn repair_state(&self) -> RepairState {
         self.shared.repairs.state()
     }
@@ -356,7 +356,7 @@ impl NodeHandle {
         index <= self.shared.repairs.unreadable_index.load(Ordering::Relaxed)
     }
 
-    /// Has the log checked, because reading an entry has failed.
+    /// Schedules a check of the WAL, because reading an entry has failed.
     pub fn suspect_log(&self, index: u64) {
         self.shared.repairs.suspect_log(index);
     }

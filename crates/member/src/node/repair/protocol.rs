@@ -1,4 +1,4 @@
-//! The requests of a damaged member to the others, on their peer ports. etcd and earlier releases respond with 404.
+//! The requests of a corrupt member to the others, on their peer ports. etcd and earlier releases respond with 404.
 
 use std::io;
 use std::time::Duration;
@@ -111,7 +111,7 @@ impl RepairClient {
         outcome
     }
 
-    /// The same with the whole response.
+    /// Like `send`, but reads the whole response.
     pub(crate) async fn ask(
         &self,
         urls: &[String],

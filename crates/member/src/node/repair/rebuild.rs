@@ -20,7 +20,7 @@ use etcd_storage::wal::{self, Metadata, Recovered, Wal, WalSnapshot};
 pub struct Rebuild {
     disk: Arc<dyn Disk>,
     settings: Settings,
-    /// Has the lock.
+    /// Holds the lock on the data directory.
     wal: Wal,
     /// The latest snapshot record, and the log after it.
     at: WalSnapshot,

@@ -14,7 +14,7 @@ use etcd_storage::wal::CorruptSegment;
 /// How long a view of the database is kept: the file grows meanwhile.
 const VIEW_MAX: Duration = Duration::from_secs(2);
 
-/// The pause after a step, as a multiple of its duration: in the background, and while somebody waits.
+/// The pause after a step, as a multiple of its duration: in the background, and while a client waits.
 const BACKGROUND_PAUSES: u32 = 19;
 const AWAITED_PAUSES: u32 = 1;
 
@@ -42,7 +42,7 @@ impl Throttle<'_> {
     }
 }
 
-/// Returns the number of bytes verified, and damage to anything but values.
+/// Returns the number of bytes verified, and any corruption outside of values.
 pub(super) async fn database(node: &NodeHandle) -> Result<(u64, Option<String>), BoxError> {
     let member_dir = node.shared.settings.member_dir.clone();
     // Without its directory, a file system may have been unmounted.
@@ -104,7 +104,7 @@ async fn blocks(node: &NodeHandle) -> Result<(), BoxError> {
     }
 }
 
-/// Returns the number of bytes verified, and the first damaged segment.
+/// Returns the number of bytes verified, and the first corrupt segment.
 pub(super) async fn log(node: &NodeHandle) -> Result<(u64, Option<CorruptSegment>), BoxError> {
     let mut suspected = None;
     loop {
@@ -112,7 +112,7 @@ pub(super) async fn log(node: &NodeHandle) -> Result<(u64, Option<CorruptSegment
         while !scrub.is_finished() && corrupt.is_ok() {
             (scrub, corrupt) = Throttle(node).step(scrub, |scrub| scrub.step()).await?;
         }
-        // A segment may have been purged in the meantime, so only damage that is found twice counts.
+        // A segment may have been purged in the meantime, so only corruption that is found twice counts.
         let corrupt = corrupt?;
         if corrupt.is_none() || corrupt == suspected {
             return Ok((scrub.bytes, corrupt));

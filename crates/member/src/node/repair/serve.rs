@@ -1,4 +1,4 @@
-//! Serves the requests of a damaged member; see `protocol`.
+//! Serves the requests of a corrupt member; see `protocol`.
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;

@@ -1,4 +1,4 @@
-//! What a member remembers about damage and repairs, and the request for a repair at its next start.
+//! What a member remembers about corruption and repairs, and the request for a repair at its next start.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,7 +15,7 @@ use etcd_base::disk::{Disk, read_file, replace_file};
 use etcd_platform::logging::message_id;
 use etcd_platform::metrics;
 
-/// Both in the member's directory.
+/// The state file and the request file, both in the member's directory.
 const STATE_FILE: &str = "repairs.json";
 const REQUEST_FILE: &str = "repair-request.json";
 /// A disk that needs a second rebuild within this time is failing. Repairs are reported for as long.
@@ -62,12 +62,12 @@ pub struct RepairState {
     pub repaired_at: BTreeMap<RepairKind, i64>,
     /// When the member last stopped in order to rebuild its database.
     pub stopped_at: Option<i64>,
-    /// Unrepaired damage to the database, other than to values.
+    /// Unrepaired corruption of the database, other than of values.
     pub database_corruption: Option<String>,
     pub has_corrupt_values: bool,
     /// A NOSPACE alarm is active because of this member's disk.
     pub has_disk_alarm: bool,
-    /// Unrepaired damage to the log. Each start checks the log anew.
+    /// Unrepaired corruption of the log. Each start checks the log anew.
     #[serde(skip)]
     pub log_corruption: Option<String>,
 }
@@ -108,7 +108,7 @@ pub(crate) struct Repairs {
     pub(crate) changed: Notify,
     /// One scrub runs at a time.
     pub(crate) scrubbing: tokio::sync::Mutex<()>,
-    /// Number of those who wait for a scrub.
+    /// Number of callers that wait for a scrub.
     pub(crate) waiting: AtomicU64,
     /// See [`Repairs::is_current`].
     is_current: AtomicBool,
@@ -149,7 +149,7 @@ impl Repairs {
         publish(&state);
     }
 
-    /// False while the state has damage from an earlier run that no scrub has confirmed.
+    /// False while the state has corruption from an earlier run that no scrub has confirmed.
     pub(crate) fn is_current(&self) -> bool {
         self.is_current.load(Ordering::Relaxed)
     }
@@ -198,14 +198,14 @@ impl Repairs {
         self.update(|state| state.repaired_at.extend([(kind, now())]));
     }
 
-    /// A reader of the log has met damage at or before this entry.
+    /// A reader of the log has found corruption at or before this entry.
     pub(crate) fn suspect_log(&self, index: u64) {
         self.unreadable_index.fetch_max(index, Ordering::Relaxed);
         self.is_log_suspect.store(true, Ordering::Relaxed);
         self.changed.notify_one();
     }
 
-    /// Has the next start rebuild the database. Blocks.
+    /// Requests a rebuild of the database at the next start. Blocks.
     pub(crate) fn request_rebuild(&self, reason: &str) -> io::Result<()> {
         let reason = reason.to_owned();
         RepairRequest::Database { reason }.save(&*self.disk, &self.member_dir)
@@ -235,7 +235,7 @@ fn publish(state: &RepairState) {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RepairRequest {
-    /// The member has met damage that it may not meet while it starts.
+    /// The running member has found corruption that a start may not detect.
     Database { reason: String },
     /// From `etcd cluster repair`.
     Manual { replace: bool },

@@ -1,4 +1,4 @@
-//! Fetches a damaged value from the other members, while the thread that has met it waits.
+//! Fetches a corrupt value from the other members, while the thread that has read it waits.
 //!
 //! That thread may be the runtime's only one, so each fetch has a thread and a runtime of its own.
 

@@ -1,8 +1,8 @@
 //! Checks, before the first start of a restored member, that its cluster is not still running with diverged data.
 //!
-//! Members that know their restore IDs reject each other anyway (module `peer`), but upstream etcd does not: it would
-//! replicate entries from a different history. A cluster that is still running lists this member as started, whereas
-//! one that was restored together with it does not.
+//! Members that know their restore IDs reject each other anyway (`etcd_peer`), but upstream etcd does not: it would replicate
+//! entries from a different history. A cluster that is still running lists this member as started, whereas one that was
+//! restored together with it does not.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum size of a response.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-/// Refuses a restored member if another one goes on from other data, or has seen this one run. Blocks.
+/// Rejects a restored member if another one has diverged data, or has seen this one run. Blocks.
 pub(crate) fn check(
     opened: &Opened,
     settings: &Settings,

@@ -10,19 +10,19 @@ use etcd_storage::store::{Mark, Store};
 /// Subdirectories of the data directory in which distributions' etcd packages keep a member.
 const OTHER_PACKAGES_DIRECTORIES: [&str; 2] = ["default", "default.etcd"];
 
-/// Refuses to start a new member on top of or next to data that is not from a member of this etcd: migrating it
-/// requires a tool, not a guess.
+/// Refuses to start a new member on top of or next to data that is not from this server: migrating it requires a tool, not a
+/// guess.
 pub fn reject_foreign_data(disk: &dyn Disk, member_dir: &Path) -> Result<(), StartError> {
     let data_dir = member_dir.parent().unwrap_or(member_dir);
     let beside = OTHER_PACKAGES_DIRECTORIES.map(|name| data_dir.join(name).join("member"));
     for other in std::iter::once(member_dir).chain(beside.iter().map(|path| &**path)) {
         if Store::exists(disk, other) {
-            // There is no foreign data next to a member of this etcd, nor below one.
+            // There is no foreign data next to a member of this server, nor below one.
             return Ok(());
         }
         let reason = match find(disk, other)? {
             Mark::None | Mark::Native => continue,
-            // It is taken over when the member starts.
+            // It is migrated when the member starts.
             Mark::Database if other == member_dir => return Ok(()),
             Mark::UnderWay => {
                 let reason = format!("a snapshot is being restored into {}", data_dir.display());

@@ -1,8 +1,7 @@
 //! Migrates the data of upstream etcd at startup: this server's database is built from etcd's, and the log is reused.
 //!
-//! The new database appears under its name when it is complete, so an interruption leaves the data as it was, and the
-//! next start begins again. etcd's own files are then moved aside, which frees the path `snap/db`. A refusal changes
-//! nothing.
+//! The new database appears under its name when it is complete, so an interruption leaves the data as it was, and the next
+//! start begins again. etcd's own files are then moved aside, which frees the path `snap/db`. A rejection changes nothing.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,8 +16,8 @@ use etcd_storage::store::{self, Importer, Mark, Store, StoreError, Unfinished, V
 
 /// The directory for etcd's database and snapshot files, beside the new database.
 const FORMER_FILES: &str = "snap.before-take-over";
-/// The same for the latest take-over, if there were several. Those between would only fill the disk: each restart during
-/// a downgrade is one.
+/// The directory for etcd's files from the latest migration, if there were several. Those of intermediate ones would only fill
+/// the disk: each restart during a downgrade is a migration.
 const LATER_FILES: &str = "snap.before-take-over.2";
 
 impl From<Rejection> for StartError {
@@ -31,7 +30,7 @@ impl From<Rejection> for StartError {
     }
 }
 
-/// What is where etcd has its database. Without permission, the data belongs to another user.
+/// Identifies the file at the path of etcd's database. Without permission, the data belongs to another user.
 pub(crate) fn find(disk: &dyn Disk, member_dir: &Path) -> Result<Mark, StartError> {
     Unfinished::find(disk, member_dir).map_err(|error| match error {
         StoreError::Io { path, error } if error.kind() == io::ErrorKind::PermissionDenied => {
@@ -42,7 +41,7 @@ pub(crate) fn find(disk: &dyn Disk, member_dir: &Path) -> Result<Mark, StartErro
     })
 }
 
-/// Takes over the data of upstream etcd, if there is any and it has not been taken over yet.
+/// Migrates the data of upstream etcd, unless there is none or it has been migrated.
 pub(crate) fn migrate(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<(), StartError> {
     let member_dir = &settings.member_dir;
     if Store::exists(&**disk, member_dir) {
@@ -70,7 +69,7 @@ pub(crate) fn migrate(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<(), S
     move_aside(&**disk, member_dir)
 }
 
-/// Refuses a database without its log, which would otherwise count as that of a new member.
+/// Rejects a database without its log, which would otherwise count as that of a new member.
 pub(crate) fn reject_without_log(
     disk: &dyn Disk,
     member_dir: &Path,
@@ -126,7 +125,7 @@ fn convert(
     installed.map_err(failed)
 }
 
-/// Ends a take-over.
+/// Completes a migration.
 fn move_aside(disk: &dyn Disk, member_dir: &Path) -> Result<(), StartError> {
     let kept = set_aside(disk, member_dir)?;
     let data_dir = member_dir.parent().unwrap_or(member_dir).display();

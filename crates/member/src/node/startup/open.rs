@@ -68,7 +68,7 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
     let database = found.as_ref().map(|(_, loaded)| loaded);
     let (mut wal, mut recovered, at) = open_log(disk, settings, database)?;
     let metadata = recovered.metadata;
-    // A member stopped before its founding entries were committed starts over.
+    // A member stopped before its bootstrap entries were committed starts over.
     let newcomer = settings.bootstrap.as_ref().filter(|_| {
         let is_unused = at.index == 0 && recovered.hard_state.commit == 0;
         found.is_none() && is_unused
@@ -103,7 +103,7 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
     let mut conf_state = loaded.conf_state.clone();
     let mut known_members = Membership::default();
     if loaded.applied_index == 0 {
-        // Founding members are voters before their entries are applied; otherwise nobody could commit these entries.
+        // Initial members are voters before their entries are applied; otherwise these entries could never commit.
         known_members = initial_members(&recovered.entries);
         conf_state.voters = known_members.members().map(|member| member.id).collect();
     }
@@ -302,7 +302,7 @@ fn open_log(
         .restore_id
         .is_some_and(RestoreId::is_of_snapshot);
     // Once the member has run, a release that knew no restore IDs may have replaced the database by the leader's. One that has
-    // joined and heard of nobody yet has no term at all.
+    // joined and received no message yet has no term at all.
     let is_unused = recovered.hard_state.term == BOOTSTRAP_TERM;
     if database.is_some() && restore_id.is_none() && is_of_restore && is_unused {
         return Err(do_not_match(settings));

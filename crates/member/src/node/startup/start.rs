@@ -66,8 +66,7 @@ pub struct Running {
     pub failures: mpsc::UnboundedReceiver<Failure>,
     /// Whether this member has been removed from the cluster.
     pub removed: watch::Receiver<bool>,
-    /// Requests to send clients to other members, because this one is about to be removed. Each is to be answered when
-    /// their calls have ended.
+    /// Drain requests, made before this member is removed. Each gets its response when the in-flight calls have finished.
     pub drains: mpsc::Receiver<oneshot::Sender<()>>,
     threads: Vec<JoinHandle<()>>,
     /// Background tasks that have not been started.

@@ -18,9 +18,9 @@ use etcd_core::machine::{Command, Effect};
 
 /// Delay before one of the member's own proposals is retried.
 const RETRY: Duration = Duration::from_millis(500);
-/// Time after startup in which the first election may start early…
+/// Time after startup in which the first election may start early.
 const FAST_FORWARD_WINDOW: Duration = Duration::from_secs(5);
-/// …and the interval at which the connections are checked.
+/// Interval at which peer connections are checked for an early first election.
 const FAST_FORWARD_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of other members that must be connected, as in etcd.
 const FAST_FORWARD_PEERS_MIN: usize = 2;

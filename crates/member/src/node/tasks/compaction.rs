@@ -71,7 +71,7 @@ pub(crate) async fn compact(node: &impl Propose, revision: i64, physical: bool) 
     tracing::info!(revision, "starting auto compaction");
     let compaction = Command::Compaction(CompactionRequest { revision, physical });
     match node.propose(None, compaction).await {
-        // In the latter case somebody else has already compacted further.
+        // In the latter case another client has already compacted further.
         Ok(_) | Err(NodeError::Apply(ApplyError::Mvcc(KeySpaceError::Compacted))) => true,
         Err(error) => {
             tracing::warn!(revision, %error, "failed auto compaction");

@@ -272,7 +272,7 @@ struct HashHeader {
     revision: i64,
 }
 
-/// Go omits fields that are zero.
+/// Upstream etcd omits fields that are zero.
 #[derive(Default, serde::Deserialize)]
 #[serde(default)]
 struct HashResponse {

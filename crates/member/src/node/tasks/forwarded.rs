@@ -1,8 +1,8 @@
 //! Admission at the leader for very expensive writes that other members have forwarded.
 //!
-//! Each member lets one such write into the log at a time. Without this, everybody would wait for one per member. A write
-//! that is bound to a term stays bound to it (ADR 40). Later writes of the same member and keys are held until it is
-//! applied (ADR 42).
+//! Each member lets one such write into the log at a time. Without this, every request would wait for one per member. A write
+//! that is bound to a term stays bound to it (ADR 40). Later writes of the same member and keys are held until it is applied
+//! (ADR 42).
 
 use std::sync::Arc;
 

@@ -107,7 +107,7 @@ impl Receiver for Inbox {
     }
 
     fn has_other_data(&self, than: MemberId) {
-        // With a leader of its own, it is not this member that has to go.
+        // With a leader of its own, this member is not the one that must stop.
         if !self.has_leader() {
             let _ = self.failures.send(Failure::from(Exclusion::Diverged {
                 cause: format!("the data of this member has diverged from that of member {than} and its cluster: "),

@@ -41,7 +41,7 @@ impl Shared {
     }
 
     /// Sends a request to the leader, and repeats it until a response is final, because the leader may change. One that has
-    /// been cut off does not respond, so there is no waiting for it once another is sought.
+    /// been partitioned does not respond, so there is no waiting for it once another is sought.
     pub(crate) async fn ask_leader(
         &self,
         request: &Request<Bytes>,

@@ -52,7 +52,8 @@ fn is_running(node: &impl Observe, learner: &Member) -> bool {
     is_connected && !learner.client_urls.is_empty() && node.status().leader != 0
 }
 
-/// A leader that runs upstream etcd promotes nobody by itself. With authentication, it only does so for a client with the role root.
+/// A leader that runs upstream etcd promotes no learner by itself. With authentication, it only does so for a client with the
+/// role root.
 async fn ask_leader(node: &impl Promote, learner: &Member, is_first: bool) -> bool {
     let id = MemberId(learner.id);
     let asked = node.request_promotion(id).await;

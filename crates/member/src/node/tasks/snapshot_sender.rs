@@ -32,9 +32,9 @@ use etcd_storage::store::{self, Bucket, Frozen, StreamWriter};
 const MEMBERS: ClientAddress = Some(SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0));
 /// Minimum time between two snapshots for the same member.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// The longest time that a member waits which cannot take any, for instance because its disk is full.
+/// Maximum backoff for a member that cannot install snapshots, for instance because its disk is full.
 const PAUSE_MAX: Duration = Duration::from_secs(300);
-/// A member that needs another snapshot after less than this could not take the last one.
+/// A member that needs another snapshot within this time has failed to install the last one.
 const SOON: Duration = Duration::from_secs(60);
 
 /// When a member got its last snapshot, and how long it waits for another one.
@@ -52,7 +52,7 @@ impl Backoff {
         }
     }
 
-    /// The member needs another snapshot. If it could not take the last one, it waits twice as long as before.
+    /// Doubles the backoff if the member failed to install the last snapshot.
     fn again(&mut self, now: Instant) {
         let due = self.last + self.pause;
         self.pause = if now < due + self.pause.max(SOON) {
@@ -115,7 +115,7 @@ async fn send(node: &NodeHandle, to: u64) {
         snapshot: prepared.as_ref().map(|prepared| prepared.snapshot.clone()),
         message,
     };
-    // Waits for room in the inbox: raft does not ask again before it has an answer.
+    // Waits for room in the inbox: raft does not ask again before it has a response.
     let raft = shared.raft.clone();
     let offered = tokio::task::spawn_blocking(move || raft.send(offer)).await;
     // There is no message if the member does not need the snapshot any more.

@@ -13,9 +13,9 @@ use etcd_base::types::MemberId;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Share of the quota below which writes are accepted again. With less room, the next ones would raise the alarm again.
 const ROOM_PERCENT: i64 = 90;
-/// Share of the quota from which a database counts as about to be full if it grows so fast that…
+/// Share of the quota from which a database counts as nearly full if it would fill within [`EARLY_INTERVALS`].
 const EARLY_PERCENT: i64 = 75;
-/// …it is full within this many intervals. From [`ROOM_PERCENT`] on, any growth counts.
+/// Number of intervals over which growth is extrapolated. From [`ROOM_PERCENT`] on, any growth counts.
 const EARLY_INTERVALS: i64 = 10;
 /// Share of the quota that history must take to be worth losing.
 const HISTORY_PERCENT_MIN: i64 = 1;
@@ -62,7 +62,7 @@ pub(crate) async fn run(node: impl Propose + SetAlarms + DiskState) {
 struct Fill {
     quota_bytes: i64,
     size_bytes: i64,
-    /// In the last interval.
+    /// Growth in the last interval.
     growth_bytes: i64,
     /// What a compaction of everything would free.
     history_bytes: i64,
@@ -74,7 +74,7 @@ impl Fill {
         self.quota_bytes / 100 * percent
     }
 
-    /// Whether writes are about to be refused, or are, and a compaction helps.
+    /// Whether writes are about to be rejected, or are, and a compaction helps.
     fn needs_compaction(self) -> bool {
         let room_bytes = self.percent(ROOM_PERCENT);
         let helps = if self.has_alarm {
@@ -89,7 +89,7 @@ impl Fill {
     }
 }
 
-/// Removes the older half of the history's bytes. Only where history is compacted automatically: elsewhere somebody may need it.
+/// Removes the older half of the history's bytes. Only where history is compacted automatically: elsewhere clients may need it.
 /// Returns whether it is gone.
 async fn compact_early(node: &impl Propose, fill: Fill) -> bool {
     let settings = node.settings();
@@ -129,8 +129,8 @@ async fn end_alarms(node: &(impl SetAlarms + DiskState), quota_bytes: i64) {
     }
 }
 
-/// Each member knows about itself: its quota may be another one, and if it is etcd, its file does not shrink. The leader
-/// speaks for members that are away. They raise the alarm again if they must.
+/// Whether this member decides about an alarm. Each decides about its own: quotas may differ, and upstream etcd's file does not
+/// shrink. The leader decides for unreachable members, which raise the alarm again if necessary.
 fn is_judged_here(node: &impl Observe, member: MemberId) -> bool {
     member == node.identity().member_id || node.is_leader() && !node.is_connected(member)
 }

@@ -1,8 +1,8 @@
 //! The cluster version: the leader keeps it at the lowest version of all members, or at the target of a downgrade in
 //! progress.
 //!
-//! A member can be told to report an older version than its own, to allow a rollback to that version of upstream etcd.
-//! Only then can this program lead at the end of a downgrade.
+//! A member can be told to report an older version than its own, to allow a rollback to that version of upstream etcd. Only
+//! then can this server lead at the end of a downgrade.
 
 use std::io;
 use std::time::Duration;
@@ -61,7 +61,7 @@ fn decide(membership: &Membership, lowest: Option<&Version>) -> Option<Version> 
     }
     let target = parse(&downgrade.target_version)?;
     let next = Version::new(target.major, target.minor + 1, 0);
-    // etcd refuses to lower it if some member reports an even older version already, which only this program can.
+    // etcd refuses to lower it if some member reports an even older version already, which only this server can.
     (minor(&now) == next && lowest <= next).then_some(target)
 }
 

@@ -52,7 +52,7 @@ const BACKPRESSURE_BYTES: usize = CHECKPOINT_BYTES_MAX;
 const NOT_DURABLE_BYTES_MAX: usize = 32 << 20;
 /// Maximum time until applied entries are checkpointed.
 const CHECKPOINT_AGE_MAX: Duration = Duration::from_secs(5);
-/// Delay before retrying to hand over a due checkpoint.
+/// Delay before retrying to submit a due checkpoint.
 const CHECKPOINT_RETRY: Duration = Duration::from_millis(1);
 /// Number of keys examined between two batches during a compaction.
 const PRUNE_KEYS_MAX: usize = 500;
@@ -96,7 +96,7 @@ struct CheckpointDue {
     /// Index of the last snapshot of raft.
     snapshot_index: u64,
     then: Vec<AfterCheckpoint>,
-    /// Released when the checkpoint is handed over.
+    /// Released when the checkpoint is submitted.
     permits: Vec<Permit>,
 }
 
@@ -138,7 +138,7 @@ impl ApplyLoop {
         (Self { applier, input }, sender)
     }
 
-    /// Runs until told to stop, then hands over the last checkpoint.
+    /// Runs until told to stop, then submits the last checkpoint.
     pub(crate) fn run(self) -> Result<(), BoxError> {
         let Self {
             mut applier,
@@ -196,7 +196,7 @@ impl Applier {
                 ApplyInput::Checkpoint(then @ AfterCheckpoint::Defragment(_)) => {
                     self.after_compactions(then)
                 }
-                // It covers everything applied by the time it is handed over.
+                // It covers everything applied by the time it is submitted.
                 ApplyInput::Checkpoint(then) => self.checkpoint.then.push(then),
                 ApplyInput::Ask(question) => question(&self.machine),
                 ApplyInput::Prune { revision, hash } => self.compactions.hashed(revision, hash),

@@ -14,7 +14,7 @@ pub(crate) struct Defragmentation {
 }
 
 impl Defragmentation {
-    /// Starts it; `store` is in the state before.
+    /// Starts a defragmentation; `store` is in the state before it.
     pub(crate) fn begin(store: &Store, callers: Vec<DefragmentResponder>) -> Self {
         metrics::global().defrag_inflight.set(1);
         let before = store.size().unwrap_or_default();
@@ -39,7 +39,7 @@ impl Defragmentation {
         !self.callers.is_empty()
     }
 
-    /// Ends it; `store` is in the state after. Returns how long it took.
+    /// Ends the defragmentation; `store` is in the state after it. Returns how long it took.
     pub(crate) fn end(self, store: &Store, outcome: Result<(), StoreError>) -> Duration {
         let took = self.began.elapsed();
         metrics::global().defrag_inflight.set(0);

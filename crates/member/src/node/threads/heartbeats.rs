@@ -19,7 +19,7 @@ pub(crate) struct Heartbeats {
 }
 
 impl Heartbeats {
-    /// Forgets them: another leader sends the next ones.
+    /// Forgets the recorded heartbeats, because another leader sends the next ones.
     pub(crate) fn reset(&mut self) {
         self.sent.clear();
     }

@@ -57,7 +57,7 @@ pub(crate) struct RaftLoop {
     offered: Vec<(u64, oneshot::Sender<Message>)>,
     heartbeats: Heartbeats,
     slow_reads: SlowReads,
-    /// While a member leaves whose calls are to finish first.
+    /// Writes that are paused while a member is drained.
     held_writes: Option<HeldWrites>,
 }
 
@@ -159,7 +159,7 @@ impl RaftLoop {
                 .rounds
                 .fetch_add(1, Ordering::Relaxed);
         }
-        // Dropped first, since the apply thread may be waiting for a reply from here while its queue is full.
+        // Dropped first, since the apply thread may be waiting for a response from here while its queue is full.
         drop(self.inbox);
         let _ = self.wal.send(WalTask::Stop);
         let _ = self.apply.send(ApplyInput::Stop);
@@ -377,7 +377,7 @@ impl RaftLoop {
         }
     }
 
-    /// Hands snapshot messages to the tasks that have the databases.
+    /// Passes snapshot messages to the tasks that have the databases.
     fn send_snapshots(&mut self, messages: &mut Vec<Message>) {
         let is_snapshot =
             |message: &mut Message| message.msg_type == MessageType::MsgSnapshot as i32;

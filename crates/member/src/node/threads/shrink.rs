@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use etcd_storage::store::{Size, StoreError};
 
-/// Free space in the file that is worth a copy without anybody asking for it.
+/// Minimum unused space in the file that triggers an automatic defragmentation.
 const GAIN_BYTES_MIN: u64 = 64 << 20;
 /// The pause after a copy, as a multiple of its duration.
 const PAUSES: u32 = 9;
@@ -55,7 +55,7 @@ impl ShrinkPolicy {
         now >= self.not_before && size.allocated_bytes > worthwhile
     }
 
-    /// Refuses to begin a copy without room for it and the reserve. `free_bytes`: `None` if unknown.
+    /// Rejects a copy without room for it and the reserve. `free_bytes`: `None` if unknown.
     pub(super) fn require_space(
         &self,
         size: Size,
@@ -64,7 +64,7 @@ impl ShrinkPolicy {
         self.require((self.copy_bytes(size) * MARGIN) as u64, free_bytes)
     }
 
-    /// Refuses to continue a copy that has reached the reserve. The next one is expected to be larger.
+    /// Aborts a copy that has reached the reserve. The next one is expected to be larger.
     pub(super) fn admit_step(&mut self, free_bytes: Option<u64>) -> Result<(), StoreError> {
         let admitted = self.require(0, free_bytes);
         if admitted.is_err() {

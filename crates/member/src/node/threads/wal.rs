@@ -169,7 +169,7 @@ impl WalLoop {
                 failpoint::hit("raftBeforeFollowerSend");
                 self.shared.peers.send(messages);
             }
-            // If nobody else has written, raft has nothing to do now, and looks at the mark with its next input.
+            // If there was no other write, raft has nothing to do now, and looks at the mark with its next input.
             if !is_all {
                 self.shared.wake_raft();
             }

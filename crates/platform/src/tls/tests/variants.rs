@@ -1,5 +1,5 @@
-//! Certificates and keys as people save them: what is read, what is refused with which words, and that no error ever
-//! contains a key.
+//! Certificates and keys in the forms that users save them: what is read, what is rejected with which error, and that no error
+//! ever contains a key.
 
 use proptest::prelude::*;
 
@@ -236,7 +236,7 @@ fn a_broken_certificate_does_not_take_the_others_along() {
         let server = server(&bundle);
         assert_eq!(server.certificates().len(), 3, "{bundle}");
     }
-    // A file that is damaged while a server runs may be half written.
+    // A file that becomes corrupt while a server runs may be half written.
     let server = server(&bundle(&clean.cert));
     assert_eq!(server.certificates().len(), 4);
     fs::write(files.path("ca.crt"), bundle(&broken)).unwrap();

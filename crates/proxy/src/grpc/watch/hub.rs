@@ -91,7 +91,7 @@ impl Hub {
                 }
                 Code::Unavailable | Code::Internal | Code::Cancelled
                     if status.message() != text::NO_LEADER => {}
-                // One client's large events, or the kind of endpoint, would end everybody's watches again and again.
+                // One client's large events, or the kind of endpoint, would end all clients' watches again and again.
                 Code::ResourceExhausted | Code::Unimplemented => {
                     tracing::warn!(
                         error = status.message(),
@@ -146,7 +146,7 @@ impl Hub {
         }
     }
 
-    /// The header of a linearizable read, once there is a quorum; `None` if it is refused, as the watchers then are.
+    /// The header of a linearizable read, once there is a quorum; `None` if it is rejected, as the watchers then are.
     async fn latest(&self, headers: &HeaderMap) -> Option<ResponseHeader> {
         loop {
             match self.upstream.latest(headers, vec![0].into()).await {

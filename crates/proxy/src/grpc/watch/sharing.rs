@@ -39,12 +39,12 @@ pub(super) struct Sharing {
     streams: HashMap<u64, ClientStream>,
     last_stream: u64,
     topics: HashMap<Topic, TopicFeeds>,
-    /// By upstream watch ID.
+    /// The feeds, by upstream watch ID.
     feeds: HashMap<i64, Feed>,
     last_upstream_id: i64,
     /// `None`: not connected.
     upstream: Option<mpsc::UnboundedSender<WatchRequest>>,
-    /// Create requests in their order, since a refusal has no ID; for probes, with their watcher.
+    /// Create requests in their order, since a rejection has no ID; for probes, with their watcher.
     pending: VecDeque<(i64, Option<WatcherId>)>,
     progress: ProgressRequests,
     /// The latest state of the cluster that is known.

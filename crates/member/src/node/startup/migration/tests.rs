@@ -1,7 +1,7 @@
-//! Directories of real etcds, in the states that they were left in, together with their last answers.
+//! Data directories of upstream etcd, in the states that they were left in, together with their last responses.
 //!
-//! `tests/upgrade_handler` has a few of each kind. `ETCD_DIRECTORIES=path cargo test -p etcd-member take_over` also runs all below
-//! `path`: directories with an `expected.json` and the data of members `m1`, `m2`, ….
+//! `tests/upgrade_handler` has a few of each kind. `ETCD_DIRECTORIES=path cargo test -p etcd-member migration` also runs all
+//! below `path`: directories with an `expected.json` and the data of members `m1`, `m2`, ….
 
 mod downgrade;
 mod earlier_releases;
@@ -142,7 +142,7 @@ fn base64(bytes: &[u8]) -> String {
     base64::engine::general_purpose::STANDARD.encode(bytes)
 }
 
-/// What the member says about everything but itself, in the form of the recorded answers.
+/// The member's responses about everything but itself, in the form of the recording.
 fn responses(opened: &Opened, at_revision: i64) -> Value {
     let machine = &opened.state.machine;
     let state = machine.publish();
@@ -180,7 +180,7 @@ fn responses(opened: &Opened, at_revision: i64) -> Value {
     })
 }
 
-/// The recorded answers in the same form.
+/// The recorded responses, in the form that `responses` returns.
 fn recorded(said: &Value) -> Value {
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let has_keys = said["keys"]["header"].is_object();
@@ -245,7 +245,7 @@ fn recorded_members(said: &Value, note: &str) -> Value {
     members.iter().map(member).collect()
 }
 
-/// Takes over all members in a directory; returns what is wrong, and how many there were.
+/// Migrates all members in a directory; returns what is wrong, and how many there were.
 fn differences(directory: &Path) -> (Vec<String>, usize) {
     let expected = fs::read(directory.join("expected.json")).unwrap();
     let expected: Value = serde_json::from_slice(&expected).unwrap();
@@ -283,7 +283,7 @@ fn differences(directory: &Path) -> (Vec<String>, usize) {
         let (found, mut recorded) = (responses(&opened, revision), recorded(said));
         for (field, found) in found.as_object().unwrap() {
             let recorded = recorded[field].take();
-            // Without a quorum, some questions were not answered.
+            // Without a quorum, some requests got no response.
             let has_response = !recorded.is_null() && recorded.get("0").is_none();
             if has_response && *found != recorded {
                 say(format!("{field}: {found} instead of {recorded}"));
@@ -426,7 +426,7 @@ fn listing(directory: &Path) -> String {
     lines.join("\n")
 }
 
-/// Damages one file in a way that disks, people and half-finished copies do; returns what was done.
+/// Corrupts one file in a way that disks, people and half-finished copies do; returns what was done.
 fn corruption(directory: &Path, random: &mut SmallRng) -> String {
     let files = Command::new("find")
         .arg(directory.join("m1"))

@@ -40,8 +40,8 @@ impl ApplyStatus {
         self.applied_index.load(Ordering::Acquire)
     }
 
-    /// Whether nothing was applied after this index. Of a thread that asks for a notice before and one that publishes
-    /// before it looks for such, at least one sees the other's mark.
+    /// Whether nothing was applied after this index. If one thread requests a wake-up and then calls this, while the other
+    /// publishes and then checks for requests, at least one sees the other's write.
     pub(crate) fn is_still_at(&self, index: u64) -> bool {
         self.applied_index.load(Ordering::SeqCst) == index
     }

@@ -42,8 +42,7 @@ impl CheckpointStatus {
         self.over.fetch_add(took + 1, Ordering::AcqRel);
     }
 
-    /// The progress of database operations, of unknown duration each: a number that only stands still while none is
-    /// under way.
+    /// A progress counter for database operations, whose duration is unknown: it advances whenever one is running.
     pub(crate) fn moved(&self, now_milliseconds: u64) -> u64 {
         let under_way = match self.began.load(Ordering::Acquire) {
             0 => 0,

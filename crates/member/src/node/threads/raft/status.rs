@@ -95,7 +95,7 @@ impl RaftStatus {
 
 #[cfg(test)]
 impl RaftStatus {
-    /// Has the member believe that another one leads.
+    /// Makes the member report another one as its leader.
     pub(crate) fn pretend_leader(&self, leader: u64) {
         self.leader.store(leader, Ordering::Release);
     }

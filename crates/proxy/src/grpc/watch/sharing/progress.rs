@@ -1,7 +1,7 @@
 //! Progress notifications, periodic and requested.
 //!
 //! A member ignores a progress request while any watch of the stream is behind. On the shared stream that may be another
-//! client's, so requests are repeated until they are answered.
+//! client's, so requests are repeated until they get a response.
 
 use super::{NO_WATCH_ID, SharedWatcher, Sharing, Source};
 use etcd_base::pb::etcdserverpb::watch_request::RequestUnion;
@@ -15,7 +15,7 @@ impl Sharing {
         }
     }
 
-    /// Repeats a progress request that has been unanswered since the previous call.
+    /// Repeats a progress request that has had no response since the previous call.
     pub(in super::super) fn tick(&mut self) {
         if std::mem::replace(&mut self.progress.is_overdue, true) {
             self.ask_progress();

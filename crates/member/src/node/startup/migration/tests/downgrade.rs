@@ -1,4 +1,4 @@
-//! Data that was taken over is written for Go etcd and taken over again.
+//! Migrated data is converted back for upstream etcd, and migrated again.
 
 use super::{member_settings, own_directories, start};
 use etcd_base::disk::RealDisk;
