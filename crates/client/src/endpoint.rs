@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn undialable_endpoints_say_why() {
+    fn undialable_endpoints_report_the_cause() {
         let bad = |text: &str| Endpoint::parse(text).address.unwrap_err();
         assert_eq!(
             bad("http://h"),

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_is_the_callers_only_when_it_passed() {
+    fn deadline_exceeded_is_reported_only_after_the_callers_deadline() {
         let status = Status::deadline_exceeded("context deadline exceeded");
         assert_eq!(Error::from_status(&status, true), Error::DeadlineExceeded);
         assert_eq!(

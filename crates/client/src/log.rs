@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_has_etcds_keys_in_etcds_order() {
+    fn log_keys_and_their_order_match_upstream() {
         let logger = Logger {
             name: Some("etcd-client"),
             lowest: Level::Info,

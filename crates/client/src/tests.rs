@@ -242,7 +242,7 @@ async fn dead() -> String {
 }
 
 #[tokio::test]
-async fn reads_are_repeated_writes_are_not() {
+async fn reads_are_retried_and_writes_are_not() {
     let (script, client) = one().await;
     script.fails([unavailable(), unavailable()]);
     client.range(Default::default(), None).await.unwrap();
@@ -254,7 +254,7 @@ async fn reads_are_repeated_writes_are_not() {
 }
 
 #[tokio::test]
-async fn what_the_server_refuses_is_not_repeated() {
+async fn rejected_requests_are_not_retried() {
     let (script, client) = one().await;
     script.fails([Status::out_of_range(text::COMPACTED)]);
     let error = client.range(Default::default(), None).await.unwrap_err();
@@ -263,7 +263,7 @@ async fn what_the_server_refuses_is_not_repeated() {
 }
 
 #[tokio::test]
-async fn a_learners_refusal_sends_even_a_write_to_the_next_endpoint() {
+async fn a_write_rejected_by_a_learner_is_retried_on_the_next_endpoint() {
     let (first, second) = (Arc::<Script>::default(), Arc::<Script>::default());
     let (a, b) = (first.serve().await, second.serve().await);
     let client = Client::connect(config(&[&a, &b])).await.unwrap();
@@ -276,7 +276,7 @@ async fn a_learners_refusal_sends_even_a_write_to_the_next_endpoint() {
 }
 
 #[tokio::test]
-async fn a_dead_endpoint_is_passed_over() {
+async fn a_dead_endpoint_is_skipped() {
     let script = Arc::<Script>::default();
     let (dead, alive) = (dead().await, script.serve().await);
     let client = Client::connect(config(&[&dead, &alive])).await.unwrap();
@@ -287,7 +287,7 @@ async fn a_dead_endpoint_is_passed_over() {
 }
 
 #[tokio::test]
-async fn endpoints_take_turns() {
+async fn endpoints_are_used_round_robin() {
     let (first, second) = (Arc::<Script>::default(), Arc::<Script>::default());
     let (a, b) = (first.serve().await, second.serve().await);
     let client = Client::connect(config(&[&a, &b])).await.unwrap();
@@ -303,7 +303,7 @@ async fn endpoints_take_turns() {
 }
 
 #[tokio::test]
-async fn without_a_server_the_deadline_decides() {
+async fn a_call_without_a_server_ends_at_its_deadline() {
     let dead = dead().await;
     let client = Client::connect(config(&[&dead])).await.unwrap();
     let deadline = Some(tokio::time::Instant::now() + Duration::from_millis(50));
@@ -359,7 +359,7 @@ async fn a_server_whose_clock_is_a_moment_ahead_ends_no_call_before_its_deadline
 }
 
 #[tokio::test]
-async fn a_peer_that_speaks_no_http2_is_no_connection() {
+async fn a_server_without_http2_is_a_failed_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
@@ -375,7 +375,7 @@ async fn a_peer_that_speaks_no_http2_is_no_connection() {
 }
 
 #[tokio::test]
-async fn a_broken_connection_is_made_again() {
+async fn a_broken_connection_is_reopened() {
     let (script, client) = one().await;
     client.put(Default::default(), None).await.unwrap();
     script.connections.lock().abort_all();
@@ -384,7 +384,7 @@ async fn a_broken_connection_is_made_again() {
 }
 
 #[tokio::test]
-async fn an_expired_token_is_renewed_once_per_refusal() {
+async fn an_expired_token_is_renewed_once_per_rejection() {
     let script = Arc::<Script>::default();
     let address = script.serve().await;
     let credentials = Credentials::Password {
@@ -422,7 +422,7 @@ async fn a_given_token_is_never_renewed() {
 }
 
 #[tokio::test]
-async fn limits_read_as_grpcs() {
+async fn size_limit_errors_match_grpc_go() {
     let (_script, client) = one().await;
     let small = ClientConfig {
         request_bytes_max: 10,
@@ -539,7 +539,7 @@ async fn a_watch_from_now_on_misses_nothing_before_its_first_event() {
 }
 
 #[tokio::test]
-async fn pieces_of_a_response_are_one_response_or_none() {
+async fn fragments_are_delivered_as_one_response_or_not_at_all() {
     let (script, client) = one().await;
     script.streams.lock().extend([
         vec![created(5), events(&[6], true), Err(unavailable())],
@@ -570,7 +570,7 @@ async fn a_watch_of_compacted_history_ends_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_refused_watch_says_why_and_leaves_the_others_alone() {
+async fn a_rejected_watch_reports_the_reason_and_affects_no_other() {
     let (script, client) = one().await;
     let reason = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
     let rejected = pb::WatchResponse {
@@ -607,7 +607,7 @@ async fn a_refused_watch_says_why_and_leaves_the_others_alone() {
 }
 
 #[tokio::test]
-async fn a_watch_that_may_not_run_without_a_leader_ends_without_one() {
+async fn a_watch_that_requires_a_leader_ends_without_one() {
     let (script, client) = one().await;
     let gone = Status::unavailable(text::NO_LEADER);
     script.streams.lock().push_back(vec![created(5), Err(gone)]);
@@ -621,7 +621,7 @@ async fn a_watch_that_may_not_run_without_a_leader_ends_without_one() {
 }
 
 #[tokio::test]
-async fn progress_answers_go_to_every_watcher() {
+async fn progress_responses_go_to_every_watcher() {
     let (script, client) = one().await;
     let id = |watch_id| pb::WatchResponse {
         created: true,
@@ -702,7 +702,7 @@ async fn a_lease_is_kept_alive_until_it_is_gone() {
 
 /// Locks taken by this client and by the service that members offer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_who_want_a_lock_exclude_each_other() {
+async fn lock_holders_exclude_each_other() {
     let etcd = TestMember::new().await;
     let client = Client::connect(config(&[&etcd.listen().await]))
         .await

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_that_stays_is_rafts_affair() {
+    fn a_persistent_gap_is_left_to_raft() {
         let mut reorderer = AppendReorderer::default();
         arrange(&mut reorderer, &[(1, 1)]);
         assert_eq!(arrange(&mut reorderer, &[(1, 5), (1, 4)]), []);

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_the_round_trip_does_not_explain_is_an_offset() {
+    fn the_clock_offset_excludes_the_round_trip_time() {
         let at = |milliseconds| Timestamp::from_millisecond(milliseconds).unwrap();
         let probe =
             |remote| ClockOffset::of_probe(Duration::from_millis(100), at(5_000), at(remote));

@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn an_append_stream_says_only_what_is_news() {
+    fn an_append_stream_omits_what_the_receiver_can_infer() {
         let messages = [
             link_heartbeat(),
             append(1, 1, 4, &["five", "six"]),
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_stream_has_lengths() {
+    fn a_message_stream_is_length_prefixed() {
         let messages = [link_heartbeat(), append(2, 1, 4, &["five"])];
         let mut out = BytesMut::new();
         messages
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_told_as_soon_as_it_shows() {
+    fn malformed_input_is_rejected_as_early_as_possible() {
         let message = |bytes: &[u8]| decode_all(bytes, |read| decode(read, 2)).unwrap_err();
         assert_eq!(message(b"\0\0\0\0\0\0\0\x03"), Malformed::TooLong(3));
         assert!(matches!(

@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_of_etcd_are_read() {
+    fn upstream_probe_responses_are_parsed() {
         let now = "1970-01-01T01:00:01.5+01:00";
         let handler = |ok| format!("{{\"OK\":{ok},\"Now\":\"{now}\"}}\n");
         let second_and_a_half = Timestamp::from_millisecond(1_500).unwrap();
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn clocks_are_compared_without_the_way_between_them() {
+    fn clock_drift_excludes_network_latency() {
         let here = Timestamp::UNIX_EPOCH + SignedDuration::from_secs(100);
         let there = here - SignedDuration::from_millis(2_050);
         let first = Measured::default().then(Duration::from_millis(100), here, there);

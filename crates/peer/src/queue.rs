@@ -115,7 +115,7 @@ mod tests {
     use etcd_core::raft::eraftpb::Entry;
 
     #[test]
-    fn a_queue_has_room_for_so_many_messages_and_bytes() {
+    fn a_queue_is_bounded_in_messages_and_bytes() {
         let (sender, mut receiver) = queue(3);
         let mut context = Context::from_waker(Waker::noop());
         let large = Message {

@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_take_turns_when_they_fail() {
+    fn a_failed_url_rotates_to_the_next() {
         let texts = ["http://a:1", "nonsense", "http://b:1", "http://c:1"];
         let mut urls = Urls::parse(texts).unwrap();
         let first = urls.current.clone();

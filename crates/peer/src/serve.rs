@@ -247,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_decide_who_can_talk() {
+    fn incompatible_versions_are_rejected() {
         let is_compatible = |server: &'static str, oldest_cluster: &'static str| {
             let value = HeaderValue::from_static;
             let headers = [

@@ -311,7 +311,7 @@ fn snapshot_at(index: u64) -> Message {
 }
 
 #[tokio::test]
-async fn members_talk_over_streams_and_appends_come_in_order() {
+async fn members_exchange_messages_over_streams_with_appends_in_order() {
     let (one, mut two) = pair().await;
     one.streams_to(&two).await;
     two.streams_to(&one).await;
@@ -329,7 +329,7 @@ async fn members_talk_over_streams_and_appends_come_in_order() {
 }
 
 #[tokio::test]
-async fn a_member_that_is_away_is_found_again() {
+async fn an_unreachable_member_is_reconnected() {
     let (mut one, two) = pair().await;
     one.streams_to(&two).await;
     let (id, port) = (MemberId(2), two.port);
@@ -395,7 +395,7 @@ async fn a_snapshot_is_delivered_when_raft_has_it() {
 }
 
 #[tokio::test]
-async fn a_removed_member_hears_of_it() {
+async fn a_removed_member_is_notified() {
     let (one, mut two) = pair().await;
     let members = [one.member(), two.member()];
     one.peers.set_members(&membership(&members, &[2]));
@@ -404,7 +404,7 @@ async fn a_removed_member_hears_of_it() {
 }
 
 #[tokio::test]
-async fn a_sender_that_is_not_known_yet_gets_answers() {
+async fn an_unknown_sender_gets_responses() {
     let (mut one, mut two) = (Node::start(1).await, Node::start(2).await);
     two.peers.set_members(&membership(&[one.member()], &[]));
     let question = message(MessageType::MsgHeartbeat, 2, 1);
@@ -416,7 +416,7 @@ async fn a_sender_that_is_not_known_yet_gets_answers() {
 }
 
 #[tokio::test]
-async fn nonsense_costs_its_sender_the_connection() {
+async fn malformed_input_closes_the_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let one = Node::start(1).await;
@@ -524,7 +524,7 @@ async fn requests_are_checked_as_in_etcd() {
 }
 
 #[tokio::test]
-async fn a_silent_stream_shows_that_it_is_there() {
+async fn an_idle_stream_sends_heartbeats() {
     let pause_max = Duration::from_millis(300);
     let one = Node::on(0, 1, pause_max).await;
     one.peers.add_remote(MemberId(2), "http://127.0.0.1:1");
@@ -545,7 +545,7 @@ async fn a_silent_stream_shows_that_it_is_there() {
 
 /// No message passes in either direction, and only the one without a leader is told that it must stop.
 #[tokio::test]
-async fn members_with_different_data_do_not_talk() {
+async fn members_with_different_data_reject_each_other() {
     for (own, other) in [(Some(7), Some(8)), (None, Some(8)), (Some(7), None)] {
         let mut one = Node::restored(1, own, false).await;
         let mut two = Node::restored(2, other, true).await;
@@ -567,7 +567,7 @@ async fn members_with_different_data_do_not_talk() {
 
 /// For example, a member whose log was begun by etcd, or by an older release.
 #[tokio::test]
-async fn a_member_that_does_not_know_its_restore_belongs_to_those_it_was_published_with() {
+async fn a_member_without_a_restore_id_is_accepted_where_it_is_published() {
     let one = Node::restored(PUBLISHED, None, false).await;
     let two = Node::restored(2, Some(8), true).await;
     let both = membership(&[one.member(), two.member()], &[]);

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_sent_compressed_once_and_then_only_confirmed() {
+    fn files_are_served_compressed_and_revalidated() {
         let plain = get("/console/", &[]);
         assert_eq!(header(&plain, CONTENT_SECURITY_POLICY), POLICY);
         let gzip = get("/console/index.html", &[(ACCEPT_ENCODING, "gzip, br")]);
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_nothing_besides_the_files() {
+    fn unknown_paths_are_not_found() {
         for path in ["/console/none", "/console/lib", "/console/lib/"] {
             assert_eq!(get(path, &[]).status(), StatusCode::NOT_FOUND, "{path}");
         }

@@ -276,7 +276,7 @@ async fn ask(client: &mut Http2, path: &str, content_type: &str) -> (u16, String
 }
 
 #[tokio::test]
-async fn a_plain_port_tells_protocols_apart() {
+async fn a_plaintext_port_detects_the_protocol() {
     let serving = serving(100);
     let address = clients(&serving, BOTH, true, None, endpoints(Fake::default()));
     assert!(is_ok(&plain_exchange(address, GET_VERSION).await));
@@ -356,7 +356,7 @@ async fn split_ports_carry_one_protocol() {
 }
 
 #[tokio::test]
-async fn the_json_api_is_wherever_http_is() {
+async fn the_json_api_is_served_on_every_http_listener() {
     const CALL: &[u8] =
         b"POST /v3/kv/put HTTP/1.1\r\nHost: h\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
     const ANSWER: &str = "json /v3/kv/put";
@@ -530,7 +530,7 @@ async fn shutdown_finishes_requests_and_closes_those_that_do_not_end() {
 }
 
 #[tokio::test]
-async fn clients_beyond_the_limit_wait_for_a_place_and_nobody_else_does() {
+async fn the_connection_limit_delays_only_clients() {
     let serving = serving(1);
     let address = clients(&serving, BOTH, true, None, endpoints(Fake::default()));
     let waited = || {
@@ -568,7 +568,7 @@ async fn get(member: Fake, path: &str) -> (u16, String) {
 }
 
 #[tokio::test]
-async fn health_tells_what_is_wrong() {
+async fn health_reports_the_cause_of_a_failure() {
     let with = |condition| Fake {
         condition,
         ..Fake::default()
@@ -615,7 +615,7 @@ async fn health_tells_what_is_wrong() {
 }
 
 #[tokio::test]
-async fn peers_keep_leases_alive_and_learn_what_is_left() {
+async fn peers_renew_leases_and_query_their_ttl() {
     use prost::Message;
 
     use etcd_base::pb::Renewals;
@@ -657,7 +657,7 @@ async fn peers_keep_leases_alive_and_learn_what_is_left() {
 }
 
 #[tokio::test]
-async fn a_promotion_is_answered_as_other_members_expect() {
+async fn promotion_responses_match_upstream() {
     let endpoints = peer_endpoints(Fake::default());
     for (id, status, text) in [
         (2, 200, "[{\"id\":10276657743932975437,"),

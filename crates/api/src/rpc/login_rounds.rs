@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_lone_login_never_waits_and_a_crowd_shares_rounds() {
+    async fn a_single_login_never_waits_and_concurrent_ones_are_batched() {
         let rounds = LoginRounds::default();
         let began = Instant::now();
         for _ in 0..3 {

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_goes_on_with_what_was_noted() {
+    fn timestamps_survive_a_restart() {
         let disk = SimulatedDisk::new();
         let file = disk.open(Path::new("/times"), Access::Create).unwrap();
         let mut times = Times::read(&*file, at(1, 0)).unwrap();
@@ -216,7 +216,7 @@ mod tests {
 
     /// Another release may have served in the meantime.
     #[test]
-    fn changes_that_nobody_has_noted_have_no_time_and_hide_no_other() {
+    fn unsampled_changes_have_no_time_and_hide_no_other() {
         let disk = SimulatedDisk::new();
         let file = disk.open(Path::new("/times"), Access::Create).unwrap();
         let mut times = Times::read(&*file, at(1, 0)).unwrap();
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_belong_to_the_state_is_left_out() {
+    fn timestamps_of_another_state_are_ignored() {
         let disk = SimulatedDisk::new();
         let file = disk.open(Path::new("/times"), Access::Create).unwrap();
         for (place, mark) in [at(0, 5), at(7, 70), at(9, 90), at(-3, 1), at(5, 50)]

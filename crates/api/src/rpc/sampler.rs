@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_day_of_revisions_and_ten_minutes_of_numbers_fit_into_75_kb() {
+    fn a_day_of_timestamps_and_ten_minutes_of_metrics_fit_into_75_kb() {
         let mut noted = Samples::default();
         let at = |time: i64| RevisionTime {
             revision: time / 1_000,

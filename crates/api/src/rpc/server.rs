@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn keep_alives_leave_a_member_that_is_cut_off_and_no_other() {
+    async fn keep_alive_streams_end_only_on_a_partitioned_member() {
         let (heartbeat, later) = (ELECTION / 10, Duration::from_secs(5));
         let deposed = [(OWN, later), (0, later)];
         assert_eq!(cut_off_after(&deposed).await, Some(later + heartbeat));

@@ -236,7 +236,7 @@ fn create(key: &str, start_revision: i64) -> WatchCreateRequest {
 }
 
 #[test]
-fn a_call_on_its_way_takes_little_memory() {
+fn an_in_flight_call_takes_little_memory() {
     run(async |world| {
         for method in ["KV/Range", "KV/Put", "KV/Txn", "Lease/LeaseGrant"] {
             let (_, receiver) = mpsc::unbounded_channel();
@@ -250,7 +250,7 @@ fn a_call_on_its_way_takes_little_memory() {
 }
 
 #[test]
-fn unary_calls_are_answered_refused_and_counted() {
+fn unary_calls_are_served_rejected_and_counted() {
     run(async |world| {
         let counters = etcd_platform::metrics::global()
             .grpc
@@ -304,7 +304,7 @@ fn unary_calls_are_answered_refused_and_counted() {
 }
 
 #[test]
-fn paths_that_name_no_method_are_told_so() {
+fn unknown_methods_are_rejected() {
     run(async |world| {
         for (path, text) in [
             (
@@ -323,7 +323,7 @@ fn paths_that_name_no_method_are_told_so() {
 }
 
 #[test]
-fn a_reply_is_compressed_as_its_request_says() {
+fn a_response_is_compressed_if_its_request_is() {
     run(async |world| {
         let (sender, receiver) = mpsc::unbounded_channel();
         sender.send(framed(&StatusRequest {})).unwrap();
@@ -400,7 +400,7 @@ fn writes_over_the_quota_raise_the_alarm() {
 }
 
 #[test]
-fn a_watch_tells_past_and_present_and_ends_when_asked() {
+fn a_watch_delivers_past_and_new_events_until_cancelled() {
     run(async |world| {
         world.put("k", "1").await;
         let mut stream = world.open("/etcdserverpb.Watch/Watch").await;
@@ -461,7 +461,7 @@ fn a_stream_that_is_not_read_misses_nothing() {
 }
 
 #[test]
-fn many_watchers_are_created_without_reading_a_reply() {
+fn many_watchers_are_created_without_reading_a_response() {
     run(async |world| {
         let mut stream = world.open("/etcdserverpb.Watch/Watch").await;
         for at in 0..500 {
@@ -476,7 +476,7 @@ fn many_watchers_are_created_without_reading_a_reply() {
 }
 
 #[test]
-fn big_responses_come_in_fragments_to_those_who_want_them() {
+fn large_watch_responses_are_fragmented_on_request() {
     run(async |world| {
         for at in 0..64 {
             world.put(&format!("k{at:02}"), vec![7; 9_000]).await;
@@ -515,7 +515,7 @@ fn big_responses_come_in_fragments_to_those_who_want_them() {
 }
 
 #[test]
-fn watchers_are_told_their_progress_once_a_quiet_interval() {
+fn idle_watchers_get_one_progress_notification_per_interval() {
     run(async |world| {
         let mut stream = world.open("/etcdserverpb.Watch/Watch").await;
         let request = WatchCreateRequest {
@@ -532,7 +532,7 @@ fn watchers_are_told_their_progress_once_a_quiet_interval() {
 }
 
 #[test]
-fn keep_alive_answers_in_turn_and_ends_with_the_client() {
+fn keep_alive_responds_in_order_and_ends_with_the_client() {
     run(async |world| {
         let grant = LeaseGrantRequest { id: 7, ttl: 60 };
         world
@@ -664,7 +664,7 @@ impl TestMember {
 }
 
 #[test]
-fn reads_that_take_long_are_not_done_where_everyone_is_served() {
+fn long_reads_do_not_run_on_connection_threads() {
     run(async |world| {
         world.fill().await;
         let newest = RangeRequest {
@@ -717,7 +717,7 @@ fn reads_that_take_long_are_not_done_where_everyone_is_served() {
 }
 
 #[test]
-fn a_long_answer_is_made_as_it_is_taken_and_compaction_leaves_it_whole() {
+fn a_long_response_is_built_incrementally_and_survives_compaction() {
     run(async |world| {
         world.fill().await;
         let request = asked("/etcdserverpb.KV/Range", &prefix("l", "m"));
@@ -758,7 +758,7 @@ fn a_long_answer_is_made_as_it_is_taken_and_compaction_leaves_it_whole() {
 }
 
 #[test]
-fn a_long_answer_is_compressed_for_who_compresses() {
+fn a_long_response_is_compressed_if_its_request_is() {
     run(async |world| {
         world.fill().await;
         let mut request = asked("/etcdserverpb.KV/Range", &prefix("l", "m"));
@@ -777,7 +777,7 @@ fn a_long_answer_is_compressed_for_who_compresses() {
 }
 
 #[test]
-fn snapshots_that_nobody_takes_hold_up_no_other_long_read() {
+fn unread_snapshots_block_no_other_long_read() {
     run(async |world| {
         world.fill().await;
         let snapshots = (0..600).map(|port| {

@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_count_as_etcd_counts_them() {
+    fn claims_are_validated_as_upstream() {
         let directory = tempfile::tempdir().unwrap();
         let key = directory.path().join("key");
         std::fs::write(&key, "secret").unwrap();
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn options_are_refused_in_etcds_words() {
+    fn invalid_options_are_rejected_with_upstream_errors() {
         let directory = tempfile::tempdir().unwrap();
         let (private, public) = keys(directory.path(), "ES256", "own");
         let (_, other) = keys(directory.path(), "ES384", "own");

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn content_types_are_accepted_and_echoed_like_etcds() {
+    fn content_types_are_accepted_and_echoed_as_upstream() {
         for (asked, response) in [
             ("application/grpc", Some("application/grpc")),
             ("application/grpc+proto", Some("application/grpc+proto")),
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn timeouts_are_read_like_etcds() {
+    fn timeouts_are_parsed_as_upstream() {
         let timeout = |value| read(&[("content-type", GRPC), ("grpc-timeout", value)]);
         assert_eq!(
             timeout("100m").unwrap().timeout,
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn compression_other_than_gzip_is_refused() {
+    fn compression_other_than_gzip_is_rejected() {
         assert!(
             read(&[("content-type", GRPC), ("grpc-encoding", "gzip")])
                 .unwrap()

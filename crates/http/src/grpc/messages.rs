@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_come_out_however_the_body_is_cut() {
+    fn messages_are_decoded_however_the_body_is_split() {
         let sent: Vec<_> = [0, 1, 300, 900].map(put).into();
         let bytes: Vec<u8> = sent
             .iter()
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_messages_are_refused_in_etcds_words() {
+    fn malformed_messages_are_rejected_with_upstream_errors() {
         let too_large = framed(0, &[0; 1001]);
         let (code, text) = error(&too_large, false);
         assert_eq!(code, tonic::Code::ResourceExhausted);

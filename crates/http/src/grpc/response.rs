@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_is_sent_up_to_2_gib_in_frames_that_http2_takes() {
+    fn a_response_of_up_to_2_gib_is_split_into_valid_frames() {
         let mut body =
             GrpcBody::unary(Zeroes(MESSAGE_BYTES_MAX), out(), &Meter::default()).unwrap();
         let mut bytes = 0;

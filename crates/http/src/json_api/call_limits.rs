@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_share_places_with_their_own_address_only() {
+    fn call_permits_are_shared_per_client_address() {
         let limits = CallLimits::new(2);
         let take = |last| limits.take(Some([10, 0, 0, last].into())).now_or_never();
         let (first, second) = (take(1).unwrap(), take(1).unwrap());

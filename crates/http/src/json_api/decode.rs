@@ -359,7 +359,7 @@ mod tests {
     use etcd_base::pb::etcdserverpb::request_op::Request;
 
     #[test]
-    fn numbers_are_integers_if_their_value_is() {
+    fn integers_are_accepted_in_any_number_notation() {
         for (text, value) in [
             ("-0", Some(0)),
             ("1.0", Some(1)),
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_what_is_wrong_and_where() {
+    fn errors_report_cause_and_position() {
         let error =
             |text: &str| request::<pb::TxnRequest>("/etcdserverpb.KV/Txn", text).unwrap_err();
         for (text, expected) in [

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn responses_look_like_etcds() {
+    fn json_responses_match_upstream() {
         let pair = |key: &'static [u8], value: &'static [u8]| {
             KeyValueFields {
                 key: key.into(),

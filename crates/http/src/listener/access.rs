@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn origins_are_told_as_listed() {
+    fn cors_headers_follow_the_allowed_origins() {
         let access = Access::new(&[], &owned(&["http://a.example:80", "http://b.example:80"]));
         let with = |origin| outcome(&access, &request("GET", "h", origin), false);
         assert_eq!(

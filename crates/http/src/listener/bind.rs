@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_port_in_use_is_told_in_gos_words_unless_shared() {
+    async fn a_port_in_use_fails_with_the_upstream_error_unless_shared() {
         let first = bind(&tcp("localhost", 0), false).unwrap();
         let first_port = port(&first);
         let error = bind(&tcp("127.0.0.1", first_port), false).unwrap_err();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_addresses_are_those_of_both_families() {
+    async fn the_wildcard_address_covers_ipv4_and_ipv6() {
         let all = bind(&tcp("0.0.0.0", 0), false).unwrap();
         let port = port(&all);
         let near = tokio::net::TcpStream::connect(("127.0.0.1", port))
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_old_socket_file_gives_way_and_another_file_does_not() {
+    async fn a_stale_socket_file_is_replaced_and_other_files_are_not() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("etcd.sock");
         let address = Address::Unix(path.clone());
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_socket_of_the_manager_serves() {
+    async fn an_inherited_socket_accepts_connections() {
         let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
         let bound = Bound::inherited(InheritedListener::Tcp(socket)).unwrap();

@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lone_call_waits_for_nobody() {
+    fn a_single_call_does_not_yield() {
         let polls = Cell::new(0);
         let mut connection = pin!(poll_fn(|_| {
             polls.set(polls.get() + 1);
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn calls_that_were_reset_are_not_counted_for_ever() {
+    async fn reset_calls_do_not_count_against_a_lifetime_limit() {
         let reset = (0..2_000).map(|at| {
             frame(
                 HEADERS,

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn addresses_in_a_certificate_decide() {
+    async fn the_client_address_must_match_the_certificate() {
         let verify = async |hosts: &[&str]| {
             let hosts: Vec<_> = hosts.iter().map(|host| (*host).to_owned()).collect();
             let made = rcgen::generate_simple_self_signed(hosts).unwrap();

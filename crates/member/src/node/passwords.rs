@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn hashes_are_etcds_and_match_their_password_alone() {
+    async fn hashes_are_compatible_with_upstream_and_match_only_their_password() {
         let passwords = Passwords::new(4);
         let hash = stored(&passwords, "secret").await;
         assert!(hash.starts_with(b"$2a$04$") && hash.len() == 60, "{hash:?}");
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_threads_are_only_a_little_nicer_than_others() {
+    async fn password_threads_have_slightly_lower_priority() {
         let niceness = || -> i32 {
             use procfs::FromRead;
             let stat = procfs::process::Stat::from_file("/proc/thread-self/stat");
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_guesses_waits_for_his_own_guesses() {
+    async fn password_guessing_delays_only_the_guesser() {
         let passwords = Passwords::new(4);
         let hash = stored(&passwords, "secret").await;
         let check = |address, user, password: &str| {

@@ -70,7 +70,7 @@ mod tests {
     use etcd_core::machine::ApplyError;
 
     #[test]
-    fn outcomes_are_told_apart() {
+    fn outcomes_are_counted_separately() {
         let meter = || ProposalMeter::begin(Request::DowngradeVersionTest, Instant::now());
         let outcome = |result: Result<(), NodeError>| {
             let mut meter = meter();

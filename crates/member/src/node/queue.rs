@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_at_the_end_is_dropped() {
+    fn queued_messages_are_dropped_with_the_receiver() {
         let (sender, receiver) = queue(2);
         let (responder, response) = flume::bounded::<()>(1);
         sender.send(Some(responder)).unwrap();
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_without_room_comes_back() {
+    fn a_full_queue_returns_the_message() {
         let (sender, receiver) = queue(1);
         sender.try_send(1).unwrap();
         assert!(sender.is_full());
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_who_sends_while_the_receiver_ends_waits_for_ever() {
+    fn sending_while_the_receiver_is_dropped_never_hangs() {
         for _ in 0..200 {
             let (sender, receiver) = queue(2);
             let senders: Vec<_> = (0..4)

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_count_up_behind_member_and_time() {
+    fn ids_consist_of_member_time_and_counter() {
         let ids = RequestIds::new(MemberId(0xabcd_1234), 0x01_0203_0405);
         assert_eq!(ids.next(), 0x1234_0102_0304_0501);
         assert_eq!(ids.next(), 0x1234_0102_0304_0502);

@@ -113,7 +113,7 @@ mod tests {
     use crate::node::error::NodeError;
 
     #[tokio::test]
-    async fn every_answer_arrives_and_the_end_is_noticed() {
+    async fn every_response_arrives_and_the_end_is_detected() {
         const THREAD_RESPONSES: usize = 20_000;
         let (sender, receiver) = responses().unwrap();
         let delivery = tokio::spawn(receiver.deliver());

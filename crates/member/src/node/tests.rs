@@ -29,7 +29,7 @@ async fn value(running: &Running, key: &str) -> Option<String> {
 }
 
 #[test]
-fn what_is_acknowledged_is_there_after_a_restart() {
+fn acknowledged_writes_survive_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let mut revision = 0;
     for round in 0..3 {
@@ -65,7 +65,7 @@ fn what_is_acknowledged_is_there_after_a_restart() {
 }
 
 #[test]
-fn the_lease_clock_goes_on_only_when_what_it_revoked_is_gone() {
+fn the_lease_clock_waits_for_its_revocations() {
     let directory = tempfile::tempdir().unwrap();
     runtime().block_on(async {
         let mut running = start(settings(directory.path())).unwrap();
@@ -92,7 +92,7 @@ fn the_lease_clock_goes_on_only_when_what_it_revoked_is_gone() {
 
 /// Versions follow the start and the cancellation of a downgrade.
 #[test]
-fn a_downgrade_lowers_the_cluster_version_until_it_is_given_up() {
+fn a_downgrade_lowers_the_cluster_version_until_it_is_cancelled() {
     let directory = tempfile::tempdir().unwrap();
     runtime().block_on(async {
         let mut running = start(settings(directory.path())).unwrap();
@@ -156,7 +156,7 @@ fn a_lone_put_wakes_few_threads() {
 
 /// Stops during startup, during the first entries, and under load.
 #[test]
-fn a_member_stops_at_any_moment_and_lets_everybody_go() {
+fn a_stop_at_any_moment_releases_all_callers() {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -219,7 +219,7 @@ fn a_member_stops_at_any_moment_and_lets_everybody_go() {
 }
 
 #[test]
-fn leases_run_out_and_refusals_reach_the_caller() {
+fn leases_expire_and_rejections_reach_the_caller() {
     let directory = tempfile::tempdir().unwrap();
     runtime().block_on(async {
         let mut running = start(settings(directory.path())).unwrap();
@@ -268,7 +268,7 @@ fn leases_run_out_and_refusals_reach_the_caller() {
 }
 
 #[test]
-fn a_physical_compaction_answers_when_history_is_gone() {
+fn a_physical_compaction_responds_after_history_is_removed() {
     let directory = tempfile::tempdir().unwrap();
     runtime().block_on(async {
         let pause = Duration::from_millis(300);
@@ -309,7 +309,7 @@ fn a_physical_compaction_answers_when_history_is_gone() {
 
 /// Requests from a fast client, or entries found in the log after a restart.
 #[test]
-fn each_of_many_compactions_at_once_gets_the_hash_it_gets_alone() {
+fn concurrent_compactions_get_the_same_hashes_as_sequential_ones() {
     let hashes = |at_once: bool| {
         let directory = tempfile::tempdir().unwrap();
         runtime().block_on(async {
@@ -359,7 +359,7 @@ fn each_of_many_compactions_at_once_gets_the_hash_it_gets_alone() {
 
 /// The amount of log read by a restart is limited in bytes, however few entries there are.
 #[test]
-fn the_log_is_marked_after_so_many_bytes() {
+fn a_snapshot_record_is_written_after_a_byte_limit() {
     let directory = tempfile::tempdir().unwrap();
     let settings = Settings {
         snapshot_entries: u64::MAX / 2,
@@ -448,7 +448,7 @@ fn snapshots_have_files_at_the_same_entries_as_in_etcd() {
 }
 
 #[test]
-fn a_start_gives_space_back_if_it_is_enough() {
+fn startup_defragments_above_the_threshold() {
     let directory = tempfile::tempdir().unwrap();
     let file_bytes = |threshold_bytes: u64, keys: i64| {
         runtime().block_on(async {

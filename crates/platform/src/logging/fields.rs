@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_lists_pass_the_mark() {
+    fn only_valid_lists_are_logged_as_json() {
         let text = List(&["a\"b", "c"]).to_string();
         assert_eq!(
             marked_list(&text),

@@ -219,7 +219,7 @@ mod tests {
 
     /// Before the log thread exists, the calling thread sends lines: startup must not hang because of a stalled journal.
     #[test]
-    fn a_full_socket_costs_the_line() {
+    fn a_full_socket_drops_the_line() {
         let (_dir, receiver, journal) = receiver();
         let line = Line::info("line");
         let rejected = (0..10_000).find_map(|_| journal.send(&line).err());
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_are_told_by_device_and_inode() {
+    fn streams_are_identified_by_device_and_inode() {
         let (file, other) = (tempfile::tempfile().unwrap(), tempfile::tempfile().unwrap());
         let stat = fstat(&file).unwrap();
         let stream = format!("{}:{}", stat.st_dev, stat.st_ino);

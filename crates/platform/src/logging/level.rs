@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_as_zap_reads_them() {
+    fn levels_are_parsed_as_in_zap() {
         assert_eq!("WARN".parse(), Ok(Level::Warn));
         assert_eq!("warning".parse(), Ok(Level::Warn));
         assert_eq!("".parse(), Ok(Level::Info));

@@ -23,7 +23,7 @@ pub const CONFIGURATION_WRONG: &str = "5ec87da170d14361a048cfa64bc924cd";
 #[cfg(test)]
 mod tests {
     #[test]
-    fn every_identity_is_in_the_catalog() {
+    fn every_message_id_is_in_the_catalog() {
         let catalog = include_str!("../../../../systemd/etcd.catalog");
         for id in [
             super::LEADER_CHANGED,

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_logged_once_in_a_while() {
+    fn a_subject_is_logged_once_per_interval() {
         let limit = RateLimit::default();
         let start = Instant::now();
         let allowed = ["a", "a", "a", "b"].map(|subject| limit.allow(subject, start));
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn inventing_subjects_does_not_help() {
+    fn the_number_of_subjects_is_bounded() {
         let limit = RateLimit::default();
         let start = Instant::now();
         let allowed = (0..1_000).filter(|subject| limit.allow(*subject, start).is_some());

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn full_files_are_moved_compressed_and_forgotten() {
+    fn full_files_are_rotated_compressed_and_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("made/etcd.log");
         let rotation = Rotation {

@@ -91,7 +91,7 @@ fn events_keep_order_names_and_types() {
 }
 
 #[test]
-fn libraries_are_heard_when_they_warn() {
+fn libraries_log_only_warnings_and_errors() {
     let lines = logged(Level::Debug, || {
         tracing::debug!(target: "h2::codec", "frame");
         tracing::warn!(target: "h2::codec", "broken");
@@ -105,7 +105,7 @@ fn libraries_are_heard_when_they_warn() {
 }
 
 #[test]
-fn whether_a_level_is_written_can_be_asked() {
+fn enabled_checks_follow_the_level() {
     let ask = || {
         if tracing::enabled!(tracing::Level::DEBUG) {
             tracing::debug!("costly");

@@ -219,7 +219,7 @@ mod tests {
     /// A stalled journal: its socket fills up, then the queue, and callers continue. If they waited for the journal,
     /// each of these lines would take a second.
     #[test]
-    fn a_blocked_journal_blocks_nobody() {
+    fn a_blocked_journal_blocks_no_caller() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("socket");
         let stopped = UnixDatagram::bind(&path).unwrap();
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn dropped_lines_are_told() {
+    fn dropped_lines_are_reported() {
         let memory = Memory::default();
         let held = memory.0.lock().unwrap();
         let writer = Writer::with_queue(Level::Info, vec![memory.sink()], 2).unwrap();

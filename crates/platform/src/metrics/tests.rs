@@ -182,7 +182,7 @@ fn use_all(metrics: &Metrics) {
 }
 
 #[test]
-fn families_are_etcds() {
+fn families_match_upstream() {
     let metrics = fresh();
     use_all(&metrics);
     let ours: Vec<String> = metrics.gather().iter().map(describe).collect();
@@ -210,7 +210,7 @@ fn families_are_etcds() {
 }
 
 #[test]
-fn a_fresh_member_shows_what_etcds_shows() {
+fn a_fresh_member_exports_the_same_families_as_upstream() {
     let shown: BTreeSet<String> = fresh()
         .gather()
         .iter()
@@ -289,7 +289,7 @@ fn grpc_methods_show_all_codes_and_late_services_after_use() {
 }
 
 #[test]
-fn values_held_elsewhere_are_asked_for_at_each_gather() {
+fn external_values_are_read_at_each_gather() {
     let metrics = fresh();
     let revision = std::sync::Arc::new(std::sync::atomic::AtomicI64::new(5));
     let held = revision.clone();

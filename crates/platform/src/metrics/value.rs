@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_longer_so_stays_as_a_zero() {
+    fn cleared_label_values_remain_as_zero() {
         let family = Labelled::new(&["To"], Gauge::new);
         family.set_ones([vec!["1".to_owned()], vec!["2".to_owned()]]);
         family.set_ones([vec!["2".to_owned()], vec!["3".to_owned()]]);

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_address_is_told_in_gos_words() {
+    fn invalid_addresses_fail_with_upstream_errors() {
         let address = Address::parse("[::1]:2379").unwrap();
         assert_eq!(address, Address::Tcp("::1".to_owned(), 2379));
         assert_eq!(address.to_string(), "[::1]:2379");
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_are_for_hosts_also_on_paths() {
+    fn unix_socket_paths_have_a_server_name() {
         let name_on = |path: &str| Address::Unix(path.into()).server_name().to_owned();
         assert_eq!(name_on("localhost:20000"), "localhost");
         assert_eq!(name_on("/run/etcd.sock"), "etcd.sock");

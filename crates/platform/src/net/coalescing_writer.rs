@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_at_the_same_time_leaves_together() {
+    fn concurrent_writes_are_coalesced() {
         let mut buffered = CoalescingWriter::new(Writes::default());
         assert!(turn(&mut buffered, &[b"one", b"two", b"three"]));
         assert!(buffered.io.lengths.is_empty());

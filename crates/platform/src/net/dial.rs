@@ -111,7 +111,7 @@ mod tests {
     const MOMENT: Duration = Duration::from_millis(100);
 
     #[tokio::test]
-    async fn errors_are_gos() {
+    async fn errors_match_upstream() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         drop(listener);
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_does_not_answer_is_given_up() {
+    async fn an_unresponsive_address_times_out() {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         // This listener accepts nothing: once one connection is waiting, the kernel ignores further ones.

@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_fails_has_not_said_that_there_is_no_such_host() {
+    async fn a_name_server_failure_is_not_reported_as_no_such_host() {
         let (resolver, server) = Resolver::of_zone("_x._tcp.ex.test. FAIL\nm1. FAIL").await;
         for (name, found) in [
             (

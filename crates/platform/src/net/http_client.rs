@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_goes_on_until_it_pauses_for_too_long() {
+    async fn a_response_streams_until_the_read_timeout() {
         let (sender, receiver) = mpsc::unbounded_channel();
         let receiver = Arc::new(tokio::sync::Mutex::new(receiver));
         let url = serve(move |_, _| {
@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_goes_wrong_is_told_in_gos_words() {
+    async fn errors_match_upstream() {
         let client = HttpClient::new(options());
         let url = serve(|_, _| async { response(vec![b'x'; 1001]) }).await;
         let error = text(&client, &url, "/").await.unwrap_err().to_string();
@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn paths_are_spoken_to_with_tls_or_without() {
+    async fn unix_sockets_work_with_and_without_tls() {
         let directory = tempfile::tempdir().unwrap();
         let (server, tls) = tls_for("localhost", directory.path());
         let path = directory.path().join("localhost:1");
@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn proxies_pass_on_what_is_not_for_this_host() {
+    async fn requests_to_remote_hosts_use_the_proxy() {
         let proxy = serve(|_, request| async move {
             let login = request.headers().get(PROXY_AUTHORIZATION).cloned();
             response(format!(

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_file_the_host_asks_itself() {
+    fn without_a_file_localhost_is_queried() {
         for text in ["", "# nothing\n", "nameserver\nnameserver localhost\n"] {
             let read = read(text);
             assert_eq!(read.servers, ["127.0.0.1:53", "[::1]:53"], "{text}");
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unknown_does_not_hide_the_rest() {
+    fn unknown_lines_are_ignored() {
         let read = read(
             "; made by hand\n\
              domain old.test\n\

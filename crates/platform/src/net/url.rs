@@ -292,7 +292,7 @@ mod tests {
 
     /// The texts are etcd 3.7.1's output for the same input.
     #[test]
-    fn errors_are_gos() {
+    fn errors_match_upstream() {
         for (text, error) in [
             ("foo", "URL scheme must be http, https, unix, or unixs: foo"),
             (

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn datagrams_in_the_order_of_a_life() {
+    fn notifications_follow_the_service_life_cycle() {
         let notifier = Notifier {
             send: send_to_test,
             state: Mutex::default(),

@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_tells_what_is_known() {
+    fn the_status_line_omits_unknown_parts() {
         let full = StatusText {
             role: "leader".into(),
             term: 7,

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_moves_is_alive() {
+    fn advancing_counters_are_alive() {
         let mut watchdog = Watchdog::new(LIMIT);
         for round in 1..50 {
             assert_eq!(watchdog.look(all(round), STEP), Verdict::Alive);
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn each_part_that_stands_is_found_and_recovers() {
+    fn each_stalled_component_is_detected_and_recovers() {
         type Stop = fn(&mut Progress);
         let stand: [(&str, Stop); 3] = [
             ("raft", |progress| progress.raft = 1),
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn work_that_moves_may_hold_apply_up_but_not_raft_and_not_for_ever() {
+    fn long_work_may_block_apply_for_a_limited_time_but_not_raft() {
         let mut watchdog = Watchdog::new(LIMIT);
         watchdog.look(all(1), STEP);
         let mut look = |raft, long_work| {

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_and_unusable_lists_are_refused() {
+    fn unknown_and_unusable_lists_are_rejected() {
         let error = check_cipher_suite("tls_aes_128_gcm_sha256").unwrap_err();
         assert_eq!(
             error.to_string(),
@@ -202,7 +202,7 @@ mod tests {
 
     /// A TLS 1.2 connection lasts as long as its client wants.
     #[test]
-    fn no_connection_ends_for_want_of_a_key() {
+    fn the_record_limit_per_key_is_out_of_reach() {
         let cipher_suites = vec!["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256".to_owned()];
         let chosen = Protocol {
             cipher_suites,

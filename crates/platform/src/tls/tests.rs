@@ -209,7 +209,7 @@ async fn client_certificates_are_asked_for_and_verified() {
 }
 
 #[tokio::test]
-async fn a_trusted_certificate_is_good_by_itself_even_if_it_is_a_cas() {
+async fn a_trusted_certificate_is_accepted_even_if_it_is_a_ca() {
     let files = Files::new();
     let selfmade = |use_of_key, start_year| {
         let mut params = CertificateParams::default();
@@ -243,7 +243,7 @@ async fn a_trusted_certificate_is_good_by_itself_even_if_it_is_a_cas() {
 }
 
 #[tokio::test]
-async fn a_client_that_refuses_us_is_quoted_in_gos_words() {
+async fn a_rejection_by_the_client_has_the_upstream_error_text() {
     let files = Files::new();
     let server = Server::load(files.options()).unwrap();
     Authority::new("two").write_ca(&files.path("ca.crt"));
@@ -257,7 +257,7 @@ async fn a_client_that_refuses_us_is_quoted_in_gos_words() {
 }
 
 #[tokio::test]
-async fn allow_lists_refuse_with_bad_certificate_and_name_the_client() {
+async fn allow_lists_reject_with_bad_certificate_and_name_the_client() {
     let files = Files::new();
     for (cns, hostnames, welcome) in [
         (vec!["bob", "alice"], vec![], true),
@@ -305,7 +305,7 @@ async fn allow_lists_refuse_with_bad_certificate_and_name_the_client() {
 }
 
 #[tokio::test]
-async fn a_client_shows_and_trusts_what_its_files_say_now() {
+async fn a_client_reloads_its_certificate_and_cas() {
     let files = Files::new();
     let client = Client::load(ClientOptions {
         trusted_ca_file: Some(files.path("ca.crt")),
@@ -327,7 +327,7 @@ async fn a_client_shows_and_trusts_what_its_files_say_now() {
 }
 
 #[tokio::test]
-async fn a_client_with_an_allow_list_refuses_other_servers() {
+async fn a_client_with_an_allow_list_rejects_other_servers() {
     let files = Files::new();
     let server = Server::load(files.options()).unwrap();
     let attempt = async |common_name: &str| {
@@ -381,7 +381,7 @@ async fn certificate_and_authority_are_swapped_under_open_connections() {
 }
 
 #[tokio::test]
-async fn files_that_do_not_fit_leave_the_former_ones_in_use() {
+async fn mismatched_files_leave_the_previous_ones_in_use() {
     let files = Files::new();
     let server = Server::load(ServerOptions {
         usage: "unfit",
@@ -429,7 +429,7 @@ async fn files_that_do_not_fit_leave_the_former_ones_in_use() {
 }
 
 #[tokio::test]
-async fn revoked_clients_are_refused_from_the_moment_the_list_says_so() {
+async fn revoked_clients_are_rejected_as_soon_as_the_crl_changes() {
     let files = Files::new();
     for as_pem in [false, true] {
         files.authority.write_crl(&files.path("crl"), &[99], as_pem);
@@ -467,7 +467,7 @@ async fn revoked_clients_are_refused_from_the_moment_the_list_says_so() {
 }
 
 #[tokio::test]
-async fn versions_and_suites_are_kept_to() {
+async fn configured_versions_and_suites_are_enforced() {
     let files = Files::new();
     let protocol = Protocol {
         version_max: Some(Version::Tls12),
@@ -525,7 +525,7 @@ async fn versions_and_suites_are_kept_to() {
 }
 
 #[test]
-fn half_a_pair_and_authentication_without_authority_are_refused() {
+fn an_incomplete_key_pair_or_client_auth_without_a_ca_is_rejected() {
     let files = Files::new();
     let half = ServerOptions {
         key_file: PathBuf::new(),

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn priority_comes_first_and_weights_share() {
+    fn endpoints_are_chosen_by_priority_then_weight() {
         assert_eq!(shares(&[(0, 0), (0, 0), (1, 9)], &[]), [5000, 5000, 0]);
         assert_eq!(shares(&[(0, 0), (0, 0), (1, 9)], &[0, 1]), [0, 0, 10_000]);
         assert_eq!(shares(&[(0, 1), (1, 1)], &[0, 1]), [10_000, 0]);

@@ -189,7 +189,7 @@ mod tests {
 
     /// The end may come together with the last bytes, or on its own.
     #[tokio::test(flavor = "multi_thread")]
-    async fn no_end_is_missed() {
+    async fn eof_is_always_forwarded() {
         for _ in 0..1_000 {
             let (mut client, mut endpoint, places) = joined().await;
             client.write_all(b"request").await.unwrap();
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_does_not_read_holds_up_nobody() {
+    async fn a_stalled_reader_blocks_no_other_connection() {
         let mut stalled = Vec::new();
         for _ in 0..=RELAY.threads.len() {
             let (mut client, endpoint, _) = joined().await;
@@ -222,7 +222,7 @@ mod tests {
 
     /// Far more than buffers and pipes hold, both ways at once, to receivers that wait at first.
     #[tokio::test(flavor = "multi_thread")]
-    async fn much_arrives_whole_and_in_order() {
+    async fn bulk_data_arrives_complete_and_in_order() {
         let (client, endpoint, places) = joined().await;
         let bytes: Vec<u8> = (0..20_000_000_u32)
             .map(|at| (at.wrapping_mul(at) >> 8) as u8)
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_side_that_is_gone_takes_the_other_along() {
+    async fn a_failure_of_one_side_closes_the_other() {
         let (client, mut endpoint, places) = joined().await;
         client.set_zero_linger().unwrap();
         drop(client);
@@ -261,7 +261,7 @@ mod tests {
     }
     /// A watcher may be done with sending, and the endpoint may have nothing to say for days.
     #[tokio::test]
-    async fn a_side_that_is_gone_after_its_end_is_noticed() {
+    async fn a_failure_after_a_half_close_is_detected() {
         let (mut client, mut endpoint, places) = joined().await;
         client.shutdown().await.unwrap();
         assert!(read_all(&mut endpoint).await.is_empty());

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn clients_that_are_sent_away_may_come_back_later() {
+async fn drained_clients_can_reconnect_later() {
     let serving = serving(9);
     let address = clients(&serving, BOTH, true, None, endpoints(Fake::default()));
     let mut open = TcpStream::connect(address).await.unwrap();
@@ -21,7 +21,7 @@ async fn clients_that_are_sent_away_may_come_back_later() {
 }
 
 #[tokio::test]
-async fn only_its_own_cluster_can_have_a_member_send_its_clients_away() {
+async fn only_its_own_cluster_can_drain_a_member() {
     let member = Fake::default();
     let endpoints = peer_endpoints(member.clone());
     const OWN: &str = "cdf818194e3a8c32";

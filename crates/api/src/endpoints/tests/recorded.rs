@@ -169,7 +169,7 @@ fn matches(recorded: &str, text: &str) -> bool {
 }
 
 #[tokio::test]
-async fn endpoints_answer_as_recorded_from_etcd() {
+async fn responses_match_the_upstream_recording() {
     let member = Fake::default();
     let serving = serving(100);
     let client_port = clients(&serving, BOTH, true, None, endpoints(member.clone()));

@@ -31,7 +31,7 @@ fn puts(response: &FollowResponse) -> Vec<(String, bool)> {
 }
 
 #[test]
-fn the_log_is_sent_from_any_entry_on_and_goes_on() {
+fn the_log_is_streamed_from_any_index_and_followed() {
     run(async |world| {
         world.put("a", "1").await;
         world.put("b", "2").await;
@@ -100,7 +100,7 @@ async fn error_of(mut stream: Stream) -> String {
 }
 
 #[test]
-fn the_stream_ends_when_its_caller_loses_the_right() {
+fn the_stream_ends_when_its_caller_loses_the_permission() {
     run(async |world| {
         let anonymous = User::anonymous();
         for name in ["root", "revoked", "deleted", "replaced"] {

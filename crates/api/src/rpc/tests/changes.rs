@@ -76,7 +76,7 @@ fn revision(world: &TestMember) -> u64 {
 }
 
 #[test]
-fn changes_add_to_the_revision_what_they_add_in_etcd() {
+fn revision_increments_match_upstream() {
     run(async |world| {
         let (root, _) = root_and(world, "s", &[]).await;
         for line in section("Auth revision") {
@@ -146,7 +146,7 @@ fn permissions_of_a_role_are_listed_as_in_etcd() {
 }
 
 #[test]
-fn tokens_and_watches_end_when_they_end_in_etcd() {
+fn token_and_watch_invalidation_matches_upstream() {
     run(async |world| {
         let (root, _) = root_and(world, "r", &[(Read, "k", "m")]).await;
         let nobody = User::anonymous();

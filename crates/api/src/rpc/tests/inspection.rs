@@ -24,7 +24,7 @@ async fn ask<R: Message + Default>(
 }
 
 #[test]
-fn everybody_learns_what_they_may_read_and_no_more() {
+fn inspection_reveals_only_readable_keys() {
     run(async |world| {
         let anonymous = User::anonymous();
         for key in ["/a/1", "/a/2", "/b/1", "/c"] {
@@ -146,7 +146,7 @@ fn leases_are_listed_with_the_keys_that_one_may_read() {
 }
 
 #[test]
-fn the_error_of_a_backup_is_for_those_who_may_read_all_keys() {
+fn backup_errors_require_read_permission_for_all_keys() {
     run(async |world| {
         let report = etcd_base::pb::archivepb::ReportRequest {
             archiver: "host".to_owned(),

@@ -86,7 +86,7 @@ async fn until_keys(world: &TestMember, count: u64) {
 }
 
 #[test]
-fn a_lock_passes_on_in_order_without_those_who_left() {
+fn a_lock_is_granted_in_order_and_skips_cancelled_waiters() {
     run(async |world| {
         let nobody = User::anonymous();
         grant(world, &nobody, 1..=4).await;
@@ -114,7 +114,7 @@ fn a_lock_passes_on_in_order_without_those_who_left() {
 }
 
 #[test]
-fn two_thousand_may_wait_and_leave_together() {
+fn two_thousand_waiters_can_cancel_at_once() {
     run(async |world| {
         let nobody = User::anonymous();
         grant(world, &nobody, 1..=2).await;
@@ -132,7 +132,7 @@ fn two_thousand_may_wait_and_leave_together() {
 }
 
 #[test]
-fn a_waiter_without_its_lease_is_told_at_once() {
+fn a_waiter_fails_as_soon_as_its_lease_ends() {
     run(async |world| {
         let nobody = User::anonymous();
         grant(world, &nobody, 1..=2).await;
@@ -147,7 +147,7 @@ fn a_waiter_without_its_lease_is_told_at_once() {
 }
 
 #[test]
-fn who_may_not_read_the_queue_does_not_enter_it() {
+fn joining_a_queue_requires_read_permission() {
     run(async |world| {
         grant(world, &User::anonymous(), 2..=2).await;
         let (_, user) = root_and(world, "s", &[(Readwrite, "l/2", "")]).await;
@@ -161,7 +161,7 @@ fn who_may_not_read_the_queue_does_not_enter_it() {
 
 /// The member deletes the key of a caller that has lost the permission to.
 #[test]
-fn rights_end_while_their_owners_wait() {
+fn permissions_can_be_revoked_from_a_waiter() {
     run(async |world| {
         let nobody = User::anonymous();
         grant(world, &nobody, 1..=3).await;
@@ -188,7 +188,7 @@ fn rights_end_while_their_owners_wait() {
 }
 
 #[test]
-fn observers_see_every_leader_and_why_they_may_not() {
+fn observers_see_every_leader_or_a_permission_error() {
     run(async |world| {
         let nobody = User::anonymous();
         grant(world, &nobody, 1..=2).await;

@@ -539,7 +539,7 @@ async fn log_in(world: &TestMember) -> Vec<User> {
 }
 
 #[test]
-fn everybody_may_do_what_etcd_lets_him_and_no_more() {
+fn permissions_match_upstream() {
     run(async |world| {
         let mut users = found(world).await;
         for key in ["a", "k", "k1", "k5", "l1", "m", "z"] {

@@ -169,7 +169,7 @@ pub(super) async fn root_and(
 }
 
 #[test]
-fn a_refused_watch_leaves_the_others_of_its_stream_alone() {
+fn a_rejected_watch_does_not_affect_its_stream() {
     run(async |world| {
         let (root, user) = root_and(world, "s", &[(Read, "k", "l")]).await;
         let mut watch = world
@@ -199,7 +199,7 @@ fn a_refused_watch_leaves_the_others_of_its_stream_alone() {
 }
 
 #[test]
-fn a_made_up_token_is_refused_without_a_wait() {
+fn a_forged_token_is_rejected_without_a_wait() {
     run(async |world| {
         root_and(world, "s", &[]).await;
         for token in [
@@ -221,7 +221,7 @@ fn a_made_up_token_is_refused_without_a_wait() {
 }
 
 #[test]
-fn a_token_may_be_a_bearers() {
+fn a_token_may_have_the_bearer_prefix() {
     run(async |world| {
         let (root, _) = root_and(world, "s", &[]).await;
         let token = root.0.unwrap();
@@ -243,7 +243,7 @@ fn a_token_may_be_a_bearers() {
 }
 
 #[test]
-fn leases_run_out_for_all_and_belong_to_who_may_write_their_keys() {
+fn leases_expire_regardless_of_permissions_and_require_write_access() {
     run(async |world| {
         let (root, user) = root_and(world, "s", &[(Readwrite, "k", "l")]).await;
         for (id, ttl) in [(5, 1000), (6, 2)] {
@@ -274,7 +274,7 @@ fn leases_run_out_for_all_and_belong_to_who_may_write_their_keys() {
 }
 
 #[test]
-fn a_writer_learns_nothing_by_writing() {
+fn write_permission_reveals_no_values() {
     run(async |world| {
         let (root, user) = root_and(world, "s", &[(Write, "k", "l")]).await;
         root.put(world, "k", 0).await;
@@ -299,7 +299,7 @@ fn a_writer_learns_nothing_by_writing() {
 
 /// Every method must check its caller.
 #[test]
-fn no_method_forgets_to_ask_who_calls() {
+fn every_method_checks_its_caller() {
     run(async |world| {
         let (_, user) = root_and(world, "s", &[]).await;
         for (_, path, _, right) in RPCS {

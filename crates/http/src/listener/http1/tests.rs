@@ -134,7 +134,7 @@ async fn only_an_incomplete_head_times_out_on_a_client_port() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn heads_may_be_as_large_as_with_etcd() {
+async fn the_header_size_limit_matches_upstream() {
     let many = "X: y\r\n".repeat(HEADERS_MAX);
     let large = format!("X: {}\r\n", "y".repeat(1_000_000));
     let too_many = format!("{many}X: y\r\n");

@@ -160,7 +160,7 @@ fn reports_are_limited_and_a_full_table_fits_into_the_file() {
 }
 
 #[test]
-fn only_progress_may_wait_to_be_saved() {
+fn only_routine_updates_are_saved_lazily() {
     let mut saved = after(&BackupTable::default(), &report("a", Some(1_000)));
     saved.age(30_000);
     assert!(saved.has_same_reports(&saved));
@@ -188,7 +188,7 @@ fn only_progress_may_wait_to_be_saved() {
 }
 
 #[test]
-fn ages_grow_in_the_file_and_damage_is_noticed() {
+fn saved_ages_advance_and_corruption_is_detected() {
     let directory = tempfile::tempdir().unwrap();
     let (dir, then) = (directory.path(), Timestamp::from_second(1_000_000).unwrap());
     let load = |hours| file::load(&RealDisk, dir, then + SignedDuration::from_hours(hours));

@@ -93,7 +93,7 @@ mod tests {
     use etcd_storage::store::{PAGE_CACHE_BYTES, Store};
 
     #[test]
-    fn a_view_is_taken_back_when_too_much_is_written_under_it() {
+    fn a_view_is_revoked_when_too_much_is_written_under_it() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::create(Arc::new(RealDisk), directory.path(), PAGE_CACHE_BYTES);
         let store = store.unwrap();

@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn reads_that_nobody_takes_hold_no_thread() {
+    async fn unconsumed_reads_hold_no_thread() {
         let pool = pool(1);
         let mut unread = Vec::new();
         for port in 0..500 {
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_with_too_many_reads_waits_alone() {
+    async fn the_read_limit_delays_only_its_own_client() {
         let greedy = client(1);
         let pool = pool(1);
         let mut reads = Vec::new();
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cancelled_step_is_told_so_and_one_in_line_never_begins() {
+    async fn a_running_step_sees_its_cancellation_and_a_queued_one_never_starts() {
         let pool = pool(1);
         let read = pool.begin(client(0)).await.unwrap();
         let (began, begun) = mpsc::channel();
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_waits_when_the_threads_end_is_let_go() {
+    async fn stopping_the_pool_releases_waiting_reads() {
         let pool = pool(0);
         let read = pool.begin(client(0)).await.unwrap();
         let waiting = read.step(|_| ());
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_read_that_has_just_begun_goes_before_those_that_go_on_and_on() {
+    async fn new_reads_take_precedence_over_long_running_ones() {
         let pool = pool(0);
         let (done, order) = mpsc::channel();
         let step = |read: &LongRead, name| {

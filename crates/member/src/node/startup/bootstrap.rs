@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn founders_begin_with_the_same_committed_entries() {
+    fn initial_members_bootstrap_with_the_same_committed_entries() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
         assert!(!is_begun(&disk));
         let mut all = members(3);
@@ -260,7 +260,7 @@ mod tests {
 
     /// Only this member of three is left. Its log contains entries not known to be committed.
     #[test]
-    fn a_member_forced_to_go_on_alone_keeps_all_it_has() {
+    fn force_new_cluster_keeps_the_whole_log() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
         let mut opened =
             begin(&disk, Some(Bootstrap::new_cluster(MemberId(2), members(3)))).unwrap();

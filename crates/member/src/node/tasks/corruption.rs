@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_is_suspected_of_what_cannot_be_right() {
+    fn a_follower_that_contradicts_the_leader_is_suspected() {
         let ours = (hash(7, 10), hash(8, 20));
         let suspected = |ours, all: &[_]| {
             suspect(MemberId(1), ours, 60, &responses(all)).map(|(member, _)| member.0)
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_is_right() {
+    fn the_majority_hash_decides() {
         let judged = |all: &[_]| judge(MemberId(1), &hash(7, 10), &responses(all));
         let (same, other) = (Some((7, 10, 50)), Some((8, 10, 50)));
         let corrupt = |ids: &[u64]| Verdict::Corrupt(ids.iter().copied().map(MemberId).collect());

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn nobody_waits_for_a_leader_that_is_replaced() {
+    async fn a_request_to_a_replaced_leader_is_abandoned() {
         let (leader, changes) = watch::channel(1);
         let responded = while_leading(1, changes.clone(), ready("yes")).await;
         assert_eq!(responded, Some("yes"));

@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_that_can_take_no_snapshot_gets_fewer_and_fewer() {
+    fn failed_snapshots_back_off_exponentially() {
         let start = Instant::now();
         let mut backoff = Backoff::new(start);
         let mut waits = Vec::new();

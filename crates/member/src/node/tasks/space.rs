@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn history_is_only_lost_early_where_that_keeps_writes_going() {
+    fn early_compaction_runs_only_if_it_keeps_writes_possible() {
         for (size_bytes, growth_bytes, history_bytes, has_alarm, expected) in [
             (800, 0, 400, false, false),
             (800, 5, 400, false, false),

@@ -480,7 +480,7 @@ mod tests {
     use crate::node::queue::queue;
 
     #[test]
-    fn what_a_queue_has_no_room_for_stays_in_order() {
+    fn overflow_of_a_full_queue_keeps_its_order() {
         let (sender, receiver) = queue(2);
         let mut backlog = VecDeque::from([1, 2, 3, 4]);
         flush_to(&sender, &mut backlog);

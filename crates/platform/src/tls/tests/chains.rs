@@ -85,13 +85,13 @@ impl goldenscript::Runner for Judge {
 }
 
 #[test]
-fn certificates_are_judged_as_go_judges_them() {
+fn chain_verification_matches_upstream() {
     goldenscript::run(&mut Judge, "src/tls/testdata/chains.txt").unwrap();
 }
 
 /// A certificate with any bit flipped is rejected without a panic.
 #[test]
-fn a_certificate_with_any_bit_changed_is_refused() {
+fn a_certificate_with_any_bit_flipped_is_rejected() {
     let trust = trust("ca");
     let (leaf, middle) = (der("by_middle"), der("middle"));
     judge_client(&trust, &[leaf.clone(), middle.clone()]).unwrap();
@@ -115,7 +115,7 @@ fn a_certificate_with_any_bit_changed_is_refused() {
 
 /// A malicious set of certificates from a client or server is rejected after a limited number of signature checks.
 #[test]
-fn a_knot_of_certificates_is_given_up() {
+fn chain_building_stops_at_the_signature_check_limit() {
     let key = KeyPair::generate().unwrap();
     let authority = |serial: u8| {
         let mut params = CertificateParams::default();
@@ -145,7 +145,7 @@ fn a_knot_of_certificates_is_given_up() {
 
 /// Certificates rejected by webpki and keys rejected by aws-lc-rs work on both sides of a handshake.
 #[tokio::test]
-async fn old_certificates_shake_hands() {
+async fn legacy_certificates_complete_a_handshake() {
     let files = Files::new();
     fs::write(files.path("ca.crt"), pem("ca")).unwrap();
     for name in ["version1", "rsa1024"] {

@@ -220,7 +220,7 @@ fn what_cannot_be_read_is_named_with_a_remedy() {
 }
 
 #[test]
-fn a_broken_certificate_does_not_take_the_others_along() {
+fn a_malformed_certificate_does_not_affect_the_others() {
     let clean = Clean::new();
     let files = Files::new();
     let bundle = |first: &str| format!("{first}{}", files.authority.pem);
@@ -303,7 +303,7 @@ fn assert_without(text: &str, key: &str) {
 }
 
 #[test]
-fn the_text_of_a_key_in_place_of_its_name_is_not_repeated() {
+fn a_key_given_as_a_file_name_is_not_echoed() {
     let clean = Clean::new();
     let files = Files::new();
     for key in [clean.key.clone(), clean.key.replace('\n', "")] {

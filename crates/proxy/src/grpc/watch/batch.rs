@@ -258,7 +258,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn large_responses_are_split_for_those_who_can_join_them() {
+    fn large_responses_are_fragmented_on_request() {
         let batch = Batch::new(puts(&[2, 3, 4], 900 << 10), 0).unwrap();
         let parts = |fragments| {
             let filter = EventFilter {

@@ -339,7 +339,7 @@ fn own_directories(to: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn a_member_goes_on_as_the_one_it_was() {
+fn a_migrated_member_keeps_its_identity_and_data() {
     let directory = tempfile::tempdir().unwrap();
     let (mut wrong, mut count) = (Vec::new(), 0);
     let mut run = |directory: &Path| {
@@ -375,7 +375,7 @@ fn a_member_goes_on_as_the_one_it_was() {
 
 /// After a power failure, the end of the log can be missing. etcd 3.5 then loses the next writes.
 #[test]
-fn a_member_that_is_alone_goes_on_without_the_end_of_its_log() {
+fn a_single_member_migrates_with_a_truncated_wal() {
     for (state, is_alone) in [("etcd-3.5.36-plain", true), ("etcd-3.6.17-upgraded", false)] {
         let directory = tempfile::tempdir().unwrap();
         let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/upstream-data");
@@ -469,7 +469,7 @@ fn corruption(directory: &Path, random: &mut SmallRng) -> String {
 }
 
 #[test]
-fn damaged_data_is_taken_over_right_or_refused_unchanged() {
+fn corrupt_data_is_migrated_correctly_or_rejected_unchanged() {
     let seeds: u64 = std::env::var("DAMAGES").map_or(20, |count| count.parse().unwrap());
     let directory = tempfile::tempdir().unwrap();
     let own = own_directories(directory.path());
@@ -534,7 +534,7 @@ fn simulated(directory: &Path) -> SimulatedDisk {
 
 /// An etcd that is still stopping, or a full disk, are no reason for a service manager to give up.
 #[test]
-fn only_what_lasts_ends_with_status_78() {
+fn only_permanent_errors_exit_with_status_78() {
     let rejected =
         |rejection: Rejection| matches!(StartError::from(rejection), StartError::Rejected(_));
     let directory = PathBuf::from("/data/member");
@@ -548,7 +548,7 @@ fn only_what_lasts_ends_with_status_78() {
 }
 
 #[test]
-fn no_interruption_of_a_take_over_is_more_than_a_delay() {
+fn an_interrupted_migration_completes_at_the_next_start() {
     let directory = tempfile::tempdir().unwrap();
     unpack(
         &Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -598,7 +598,7 @@ fn no_interruption_of_a_take_over_is_more_than_a_delay() {
 }
 
 #[test]
-fn repeated_take_overs_keep_the_first_files_and_the_last() {
+fn repeated_migrations_keep_the_first_files_and_the_last() {
     let disk = SimulatedDisk::new();
     let member_dir = Path::new("/data/member");
     let take_aside = |content: &[u8]| {

@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn background_threads_are_nicer_than_others() {
+    fn background_threads_have_lower_priority() {
         let niceness = || -> i32 {
             use procfs::FromRead;
             let stat = procfs::process::Stat::from_file("/proc/thread-self/stat");
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_physical_compaction_is_refused_once_the_first_has_ended() {
+    fn a_repeated_physical_compaction_is_rejected_once_the_first_has_ended() {
         let directory = tempfile::tempdir().unwrap();
         runtime().block_on(async {
             let running = compacting(directory.path(), Duration::from_millis(300)).await;

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_goes_on_during_an_operation_and_stands_between() {
+    fn progress_advances_only_during_an_operation() {
         let status = CheckpointStatus::default();
         assert_eq!(status.moved(5), 0);
         status.begin(10);

@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn only_writes_of_members_that_stay_wait() {
+    fn only_writes_of_remaining_members_are_paused() {
         let now = Instant::now();
         let mut held = HeldWrites::new(MemberId(7), now + Duration::from_secs(1));
         assert!(!held.is_over(now) && held.is_over(now + Duration::from_secs(1)));

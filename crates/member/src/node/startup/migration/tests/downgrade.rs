@@ -7,7 +7,7 @@ use etcd_storage::store::Store;
 
 /// `DOWNGRADE_TO=path` keeps the directories, so that etcd can be started on them.
 #[test]
-fn data_survives_a_downgrade_and_another_take_over() {
+fn data_survives_a_downgrade_and_another_migration() {
     let temporary = tempfile::tempdir().unwrap();
     let kept = std::env::var_os("DOWNGRADE_TO").map(std::path::PathBuf::from);
     let directory = kept.as_deref().unwrap_or(temporary.path());

@@ -27,7 +27,7 @@ fn check(opened: &Opened, hash: u32) {
 }
 
 #[test]
-fn they_open_whole_and_keep_their_name() {
+fn earlier_databases_open_intact_and_keep_their_name() {
     let directory = tempfile::tempdir().unwrap();
     for (settings, hash) in members(directory.path()) {
         for _ in 0..2 {
@@ -43,7 +43,7 @@ fn they_open_whole_and_keep_their_name() {
 }
 
 #[test]
-fn their_migration_survives_a_power_failure_at_any_call() {
+fn conversion_of_earlier_databases_survives_a_power_failure_at_any_call() {
     let directory = tempfile::tempdir().unwrap();
     let [_, (real, hash)] = members(directory.path());
     let settings = Settings {
