@@ -24,11 +24,11 @@ pub struct Endpoint {
 /// What an endpoint's scheme implies about TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Security {
-    /// `https`, `unixs`: required.
+    /// `https`, `unixs`: TLS is required.
     Tls,
-    /// `http`: never used, even if certificates are given.
+    /// `http`: TLS is never used, even if certificates are given.
     Plain,
-    /// No scheme, or `unix`: used if certificates are given or TLS is requested.
+    /// No scheme, or `unix`: TLS is used if certificates are given or TLS is requested.
     Optional,
 }
 
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn undialable_endpoints_say_why() {
+    fn undialable_endpoints_report_the_cause() {
         let bad = |text: &str| Endpoint::parse(text).address.unwrap_err();
         assert_eq!(
             bad("http://h"),

@@ -12,7 +12,7 @@ pub enum Error {
     /// One of etcd's own errors.
     #[error("{text}")]
     Etcd { code: Code, text: String },
-    /// Any other status: from gRPC itself, a proxy, or with a text this client does not know.
+    /// A status that is not one of etcd's errors: from gRPC itself, a proxy, or with a text this client does not know.
     #[error("rpc error: code = {} desc = {text}", grpc_code_name(*code))]
     Rpc { code: Code, text: String },
     /// The caller's deadline expired.
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_is_the_callers_only_when_it_passed() {
+    fn deadline_exceeded_is_reported_only_after_the_callers_deadline() {
         let status = Status::deadline_exceeded("context deadline exceeded");
         assert_eq!(Error::from_status(&status, true), Error::DeadlineExceeded);
         assert_eq!(

@@ -1,8 +1,7 @@
 //! Bounded queues between threads.
 //!
-//! An ordinary channel keeps its messages when the receiver is gone, and whoever waits for a reply to one of them waits
-//! forever. Here, dropping the receiver drops all remaining and later messages, so nobody waits for a thread that has
-//! ended.
+//! An ordinary channel keeps its messages when the receiver is gone, and a caller that waits for a response to one of them
+//! hangs. Here, dropping the receiver drops all remaining and later messages, so no caller waits for a thread that has ended.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -128,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_at_the_end_is_dropped() {
+    fn queued_messages_are_dropped_with_the_receiver() {
         let (sender, receiver) = queue(2);
         let (responder, response) = flume::bounded::<()>(1);
         sender.send(Some(responder)).unwrap();
@@ -139,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_without_room_comes_back() {
+    fn a_full_queue_returns_the_message() {
         let (sender, receiver) = queue(1);
         sender.try_send(1).unwrap();
         assert!(sender.is_full());
@@ -159,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_who_sends_while_the_receiver_ends_waits_for_ever() {
+    fn sending_while_the_receiver_is_dropped_never_hangs() {
         for _ in 0..200 {
             let (sender, receiver) = queue(2);
             let senders: Vec<_> = (0..4)

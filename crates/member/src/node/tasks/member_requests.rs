@@ -41,7 +41,7 @@ impl Shared {
     }
 
     /// Sends a request to the leader, and repeats it until a response is final, because the leader may change. One that has
-    /// been cut off does not respond, so there is no waiting for it once another is sought.
+    /// been partitioned does not respond, so there is no waiting for it once another is sought.
     pub(crate) async fn ask_leader(
         &self,
         request: &Request<Bytes>,
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn nobody_waits_for_a_leader_that_is_replaced() {
+    async fn a_request_to_a_replaced_leader_is_abandoned() {
         let (leader, changes) = watch::channel(1);
         let responded = while_leading(1, changes.clone(), ready("yes")).await;
         assert_eq!(responded, Some("yes"));

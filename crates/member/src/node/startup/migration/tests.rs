@@ -1,7 +1,7 @@
-//! Directories of real etcds, in the states that they were left in, together with their last answers.
+//! Data directories of upstream etcd, in the states that they were left in, together with their last responses.
 //!
-//! `tests/upgrade_handler` has a few of each kind. `ETCD_DIRECTORIES=path cargo test -p etcd-member take_over` also runs all below
-//! `path`: directories with an `expected.json` and the data of members `m1`, `m2`, ….
+//! `tests/upgrade_handler` has a few of each kind. `ETCD_DIRECTORIES=path cargo test -p etcd-member migration` also runs all
+//! below `path`: directories with an `expected.json` and the data of members `m1`, `m2`, ….
 
 mod downgrade;
 mod earlier_releases;
@@ -142,7 +142,7 @@ fn base64(bytes: &[u8]) -> String {
     base64::engine::general_purpose::STANDARD.encode(bytes)
 }
 
-/// What the member says about everything but itself, in the form of the recorded answers.
+/// The member's responses about everything but itself, in the form of the recording.
 fn responses(opened: &Opened, at_revision: i64) -> Value {
     let machine = &opened.state.machine;
     let state = machine.publish();
@@ -180,7 +180,7 @@ fn responses(opened: &Opened, at_revision: i64) -> Value {
     })
 }
 
-/// The recorded answers in the same form.
+/// The recorded responses, in the form that `responses` returns.
 fn recorded(said: &Value) -> Value {
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let has_keys = said["keys"]["header"].is_object();
@@ -245,7 +245,7 @@ fn recorded_members(said: &Value, note: &str) -> Value {
     members.iter().map(member).collect()
 }
 
-/// Takes over all members in a directory; returns what is wrong, and how many there were.
+/// Migrates all members in a directory; returns what is wrong, and how many there were.
 fn differences(directory: &Path) -> (Vec<String>, usize) {
     let expected = fs::read(directory.join("expected.json")).unwrap();
     let expected: Value = serde_json::from_slice(&expected).unwrap();
@@ -283,7 +283,7 @@ fn differences(directory: &Path) -> (Vec<String>, usize) {
         let (found, mut recorded) = (responses(&opened, revision), recorded(said));
         for (field, found) in found.as_object().unwrap() {
             let recorded = recorded[field].take();
-            // Without a quorum, some questions were not answered.
+            // Without a quorum, some requests got no response.
             let has_response = !recorded.is_null() && recorded.get("0").is_none();
             if has_response && *found != recorded {
                 say(format!("{field}: {found} instead of {recorded}"));
@@ -339,7 +339,7 @@ fn own_directories(to: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn a_member_goes_on_as_the_one_it_was() {
+fn a_migrated_member_keeps_its_identity_and_data() {
     let directory = tempfile::tempdir().unwrap();
     let (mut wrong, mut count) = (Vec::new(), 0);
     let mut run = |directory: &Path| {
@@ -375,7 +375,7 @@ fn a_member_goes_on_as_the_one_it_was() {
 
 /// After a power failure, the end of the log can be missing. etcd 3.5 then loses the next writes.
 #[test]
-fn a_member_that_is_alone_goes_on_without_the_end_of_its_log() {
+fn a_single_member_migrates_with_a_truncated_wal() {
     for (state, is_alone) in [("etcd-3.5.36-plain", true), ("etcd-3.6.17-upgraded", false)] {
         let directory = tempfile::tempdir().unwrap();
         let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/upstream-data");
@@ -426,7 +426,7 @@ fn listing(directory: &Path) -> String {
     lines.join("\n")
 }
 
-/// Damages one file in a way that disks, people and half-finished copies do; returns what was done.
+/// Corrupts one file in a way that disks, people and half-finished copies do; returns what was done.
 fn corruption(directory: &Path, random: &mut SmallRng) -> String {
     let files = Command::new("find")
         .arg(directory.join("m1"))
@@ -469,7 +469,7 @@ fn corruption(directory: &Path, random: &mut SmallRng) -> String {
 }
 
 #[test]
-fn damaged_data_is_taken_over_right_or_refused_unchanged() {
+fn corrupt_data_is_migrated_correctly_or_rejected_unchanged() {
     let seeds: u64 = std::env::var("DAMAGES").map_or(20, |count| count.parse().unwrap());
     let directory = tempfile::tempdir().unwrap();
     let own = own_directories(directory.path());
@@ -534,7 +534,7 @@ fn simulated(directory: &Path) -> SimulatedDisk {
 
 /// An etcd that is still stopping, or a full disk, are no reason for a service manager to give up.
 #[test]
-fn only_what_lasts_ends_with_status_78() {
+fn only_permanent_errors_exit_with_status_78() {
     let rejected =
         |rejection: Rejection| matches!(StartError::from(rejection), StartError::Rejected(_));
     let directory = PathBuf::from("/data/member");
@@ -548,7 +548,7 @@ fn only_what_lasts_ends_with_status_78() {
 }
 
 #[test]
-fn no_interruption_of_a_take_over_is_more_than_a_delay() {
+fn an_interrupted_migration_completes_at_the_next_start() {
     let directory = tempfile::tempdir().unwrap();
     unpack(
         &Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -598,7 +598,7 @@ fn no_interruption_of_a_take_over_is_more_than_a_delay() {
 }
 
 #[test]
-fn repeated_take_overs_keep_the_first_files_and_the_last() {
+fn repeated_migrations_keep_the_first_files_and_the_last() {
     let disk = SimulatedDisk::new();
     let member_dir = Path::new("/data/member");
     let take_aside = |content: &[u8]| {
