@@ -51,30 +51,30 @@ use listeners::Listeners;
 /// Number of threads for blocking calls: starting and stopping the member, and name resolution. Long reads have their
 /// own threads. A failpoint can delay any number of tasks.
 const BLOCKING_THREADS_MAX: usize = if cfg!(feature = "failpoints") { 512 } else { 4 };
-/// Time for clients to finish their calls and leave when the process stops. Most take milliseconds.
+/// Timeout for draining clients when the process stops. Most take milliseconds.
 const LEAVE_MAX: Duration = Duration::from_secs(5);
-/// Clients that have not left are no longer waited for after this time without calls and writes. Long enough for a busy
-/// client that has yet to read that it should leave and sends its next call here.
+/// The drain ends after this time without calls and writes. Long enough for a busy client that has not yet read the
+/// request to leave and sends its next call here.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// Interval for checking whether there were any.
+/// Interval for checking for calls and writes during a drain.
 const SILENCE_POLL: Duration = Duration::from_millis(10);
-/// A member that is about to be removed waits this long for calls to end…
+/// Timeout for draining the calls of a member that is about to be removed.
 const CALLS_MAX: Duration = Duration::from_secs(2);
-/// …and takes them as ended after this time without any.
+/// Before a removal, calls count as drained after this time without any.
 const CALLS_PAUSE: Duration = Duration::from_millis(50);
-/// If it has not been removed after this time, it serves clients again.
+/// A drained member that has not been removed after this time serves clients again.
 const REMOVAL_MAX: Duration = Duration::from_secs(5);
-/// Time for tasks to end when the runtime stops.
+/// Timeout for tasks to end when the runtime stops.
 const TASKS_MAX: Duration = Duration::from_millis(500);
 /// After a leadership transfer this member keeps running for this time, because others send requests here until they know
 /// the new leader.
 const DRAIN: Duration = Duration::from_millis(200);
-/// During startup, the service manager is asked for this much more time…
+/// The timeout extension requested from the service manager during startup.
 const START_EXTENSION: Duration = Duration::from_secs(30);
-/// …at this interval.
+/// Interval between timeout extensions during startup.
 const START_EXTENSION_INTERVAL: Duration = Duration::from_secs(10);
-/// After this time a startup that only waits for other members no longer asks for more, so that whoever waits for the
-/// unit is informed.
+/// After this time a startup that only waits for other members no longer extends the timeout, so that the unit's start
+/// job ends.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The server program: reads the configuration, sets up logging, runs a member. `other_commands` are for its man page and
@@ -148,7 +148,7 @@ fn serve(config: Config) -> ExitCode {
     code
 }
 
-/// Runs a member. Returns the older version of etcd that its data has to be left for.
+/// Runs a member. Returns the older version of etcd that its data has to be converted for.
 async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Option<Version>, Stop> {
     // Installed before any slow operation, so that a stop during startup is orderly as well.
     let mut signals = Signals::install().map_err(|error| Stop::Failure(error.to_string()))?;
@@ -278,8 +278,8 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     cause.map_or(Ok(older_version), Err)
 }
 
-/// Waits for a part of the startup and asks the service manager for more time as long as `progress` increases, or for
-/// up to `timeout` if it does not. A startup that hangs exceeds the manager's timeout.
+/// Waits for a part of the startup and extends the service manager's timeout as long as `progress` increases, or for up
+/// to `timeout` if it does not. A startup that hangs exceeds the manager's timeout.
 async fn waiting<T>(
     notifier: &Notifier,
     timeout: Duration,
@@ -334,8 +334,8 @@ async fn stop(
     Ok(older_version)
 }
 
-/// Has clients go on at other members, because this one is about to be removed, and reports when their calls have ended.
-/// They may return if it is not.
+/// Drains clients to other members before this one is removed, and reports when their calls have ended. They may return
+/// if it is not removed.
 async fn drain(clients: Shutdown, done: oneshot::Sender<()>) {
     clients.start_drain();
     let _ = tokio::time::timeout(CALLS_MAX, silence(CALLS_PAUSE)).await;
@@ -406,7 +406,8 @@ async fn transfer_leadership(node: &NodeHandle) -> bool {
     outcome.is_ok()
 }
 
-/// Tells the unit's `ExecReload=` the result of a reload, which a signal cannot return: a file with one line per error.
+/// Reports the result of a reload to the unit's `ExecReload=`, which a signal cannot return: a file with one line per
+/// error.
 fn report_reload(errors: &str) {
     let Some(directories) = std::env::var_os("RUNTIME_DIRECTORY") else {
         return;

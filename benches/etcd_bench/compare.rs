@@ -195,7 +195,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let steps = options.rounds * (rows.len() + scenarios.len()) * contestants.len();
     let progress = indicatif::ProgressBar::new(steps as u64);
     for _ in 0..options.rounds {
-        // Whoever comes first also competes with what the other still does after its start.
+        // The first server also competes with the other's startup work.
         contestants.reverse();
         if !rows.is_empty() {
             measure_rows(

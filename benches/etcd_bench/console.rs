@@ -1,4 +1,4 @@
-//! What visitors of the console wait for when there are very many keys, and whether writers notice them.
+//! Console latency with very many keys, and its effect on writers.
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -37,9 +37,9 @@ type Visitor = InspectionClient<Channel>;
 
 /// The prefix of all keys.
 const LEVEL: &[u8] = b"bench/";
-/// Time that somebody looks at a response.
+/// Think time between a response and the next request.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Interval at which the page asks again by itself.
+/// The page's polling interval.
 const REFRESH: Duration = Duration::from_secs(2);
 
 pub(crate) fn run(options: &Options) -> Result<()> {

@@ -126,7 +126,6 @@ pub(crate) enum Workload {
     },
 }
 
-/// The key with this number.
 pub(crate) fn key(number: u64) -> Bytes {
     Bytes::from(format!("bench/{number:016}"))
 }

@@ -1,4 +1,4 @@
-//! Compares what stands between clients and a server: `gateway` and `grpc-proxy` of two binaries before the same server.
+//! Compares proxies: `gateway` and `grpc-proxy` of two binaries in front of the same server.
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -36,7 +36,7 @@ const LARGE_PASSES: usize = 2;
 /// The store with many keys.
 const MANY_KEYS: u64 = 10_000_000;
 const MANY_VALUE_BYTES: usize = 100;
-/// Number of puts per transaction, and of clients, that fill either.
+/// Number of puts per transaction, and of clients, that fill either store.
 const FILL_BATCH: usize = 50;
 const FILL_CLIENTS: usize = 20;
 
@@ -299,12 +299,12 @@ fn many_keys(site: &Site<'_>) -> Result<Vec<Figure>> {
     let runtime = runtime()?;
     runtime.block_on(fill(&server, MANY_KEYS, MANY_VALUE_BYTES))?;
     let settled = |server: &Server| {
-        // Until what it did last is written, and memory given back.
+        // Lets pending writes finish and memory be released.
         std::thread::sleep(SETTLE);
         Ok::<_, anyhow::Error>(mebibytes(server.usage()?.rss_bytes))
     };
     let mut figures = vec![figure("memory after loading: MiB", settled(&server)?)];
-    // Nobody else needs a processor while a server starts.
+    // No other process needs a CPU while a server starts.
     let site = Site {
         core: None,
         ..*site

@@ -11,7 +11,7 @@ use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, SysconfVar, sysconf};
 
-/// Time limit for a start with existing data.
+/// Timeout for a start with existing data.
 const START_MAX: Duration = Duration::from_secs(120);
 
 pub(crate) struct Server {
@@ -50,7 +50,7 @@ impl Server {
         Self::start_cluster(binary, parent, name, core, 1)
     }
 
-    /// The same with this number of members.
+    /// Starts a cluster with this number of members, and waits until it is ready.
     pub(crate) fn start_cluster(
         binary: &Path,
         parent: &Path,
@@ -107,7 +107,7 @@ impl Server {
         Ok(server)
     }
 
-    /// Starts `gateway` or `grpc-proxy` before another server, and waits until clients reach that.
+    /// Starts `gateway` or `grpc-proxy` in front of another server, and waits until clients reach that server.
     pub(crate) fn start_proxy(
         binary: &Path,
         parent: &Path,

@@ -1,7 +1,7 @@
 //! Members listed in DNS: the SRV records `_etcd-server-ssl._tcp` and `_etcd-server._tcp` of a domain.
 //!
 //! A record is about this member if its host has the address of a URL that the member advertises. All others get
-//! numbers for names, until they tell their own.
+//! numbers for names, until they publish their own.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -10,12 +10,11 @@ use etcd_config::{Config, InitialCluster};
 use etcd_platform::logging::{Line, emit};
 use etcd_platform::net::{Address, Resolver, Url};
 
-/// What to ask for, and who asks.
+/// The SRV query, and the member that makes it.
 #[derive(Clone, Copy, Debug)]
 pub struct Query<'a> {
-    /// The domain.
     pub domain: &'a str,
-    /// More of the services' names; usually empty.
+    /// The suffix of the service names; usually empty.
     pub service_suffix: &'a str,
     /// The member's name.
     pub name: &'a str,
@@ -24,7 +23,7 @@ pub struct Query<'a> {
 }
 
 impl<'a> Query<'a> {
-    /// What a member with this configuration asks for.
+    /// The query of a member with this configuration.
     pub fn of(config: &'a Config) -> Self {
         Self {
             domain: &config.cluster.discovery_domain,
@@ -35,9 +34,9 @@ impl<'a> Query<'a> {
     }
 }
 
-/// What the records of one service say.
+/// The SRV records of one service.
 struct Listed {
-    /// Such as `etcd-server-ssl`.
+    /// The service name, such as `etcd-server-ssl`.
     service: String,
     scheme: &'static str,
     records: Result<Vec<Record>, String>,
@@ -48,12 +47,12 @@ struct Record {
     whose: RecordOwner,
 }
 
-/// Whose record it is.
+/// The member that an SRV record belongs to.
 enum RecordOwner {
-    /// This member's, by this URL.
+    /// This member, matched by this URL.
     Own(SocketAddr, Url),
     Other(Vec<SocketAddr>),
-    /// Its host has no address.
+    /// No member: the record's host has no address.
     Nobodys(String),
 }
 
@@ -139,7 +138,7 @@ async fn look_up(resolver: &Resolver, query: Query<'_>) -> [Listed; 2] {
     ]
 }
 
-/// Where the advertised URLs lead.
+/// The addresses that the advertised URLs resolve to.
 async fn own_addresses(
     resolver: &Resolver,
     advertised: &[Url],
@@ -154,7 +153,7 @@ async fn own_addresses(
     Ok(own)
 }
 
-/// Where a host and port lead: a host can have addresses of both families.
+/// Resolves a host and port: a host can have addresses of both families.
 async fn places(resolver: &Resolver, host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
     let addresses = resolver.addresses(host).await?.into_iter();
     Ok(addresses
@@ -200,7 +199,7 @@ impl Listed {
         }
     }
 
-    /// `name=url` of each member. Records that are no good are an error only if there are no others.
+    /// `name=url` of each member. Invalid records are an error only if there are no others.
     fn members(&self, name: &str) -> Result<Vec<String>, String> {
         let mut members = Vec::new();
         let mut last_error = None;

@@ -19,7 +19,7 @@ use etcd_config::{Config, Done, EXIT_FAILURE, EXIT_USAGE};
 use etcd_member::node::has_begun;
 use etcd_platform::net::Resolver;
 
-/// `etcd discovery check`: what discovery says to a member with this configuration.
+/// `etcd discovery check`: what discovery returns for a member with this configuration.
 pub fn check(config: &Config) -> Done {
     let query = Query::of(config);
     let url = config.cluster.discovery_url.as_ref();

@@ -1,8 +1,8 @@
-//! Members that meet at a discovery service: each writes its URLs there, and waits until there are enough.
+//! Bootstrap through a discovery service: each member writes its URLs there, and waits until there are enough.
 //!
 //! The keys are etcd's, below `/_etcd/registry/<token>`: `_config/size` says how many members the cluster will have,
-//! and `members/<id>` holds `name=url,…` of each. Whoever registered first belongs to it. A service that does not
-//! answer is asked again for ever.
+//! and `members/<id>` holds `name=url,…` of each. The first members to register form the cluster. An unresponsive
+//! service is retried indefinitely.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use etcd_client::{Client, ClientConfig, Credentials, Deadline, Error, log::Logge
 use etcd_config::{DiscoveryService, InitialCluster};
 use etcd_platform::logging::{GoDuration, Line, emit};
 
-/// Why a service brings no cluster about.
+/// Why discovery failed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DiscoveryError {
-    /// The service, or what others wrote there.
+    /// A failure of the service, or invalid data in it.
     #[error("failed to join discovery cluster ({0})")]
     NotJoined(String),
     /// Two members have a URL in common.
@@ -121,7 +121,7 @@ struct Registry<'a> {
     line: &'a (dyn Fn(Line) -> Line + Sync),
 }
 
-/// Who has registered.
+/// The registered members.
 struct Registered {
     /// How many members the cluster will have.
     size: usize,
@@ -149,7 +149,7 @@ impl Registry<'_> {
         }
     }
 
-    /// Who is there, unless enough others are.
+    /// The registered members, unless the cluster is already full.
     async fn registered(&self) -> Result<Registered, Error> {
         let mut attempt = 0;
         let registered = loop {
@@ -168,7 +168,7 @@ impl Registry<'_> {
         }
     }
 
-    /// Reads the size, then the members; none if the service does not answer.
+    /// Reads the size, then the members; none if the service does not respond.
     async fn read(&self) -> Result<Option<Registered>, Error> {
         let key = format!("{}/_config/size", self.prefix);
         let response = match self.client.get(key.clone(), self.deadline()).await {

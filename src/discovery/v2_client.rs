@@ -23,7 +23,7 @@ const KEY_EXISTS: u32 = 105;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RequestError {
-    /// Worth a retry.
+    /// A transient failure that is worth a retry.
     Unavailable(String),
     /// The server does not speak the protocol, or rejects the request.
     Rejected(String),

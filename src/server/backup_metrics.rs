@@ -10,7 +10,7 @@ pub(super) fn gather(table: &BackupTable, metrics: &Metrics) {
                 .active()
                 .filter(|it| it.is_snapshot_only == is_snapshot_only)
         };
-        // 0 tells backups that were forgotten from those of which a restore has left no trace.
+        // 0 distinguishes backups that were forgotten from those of which a restore has left no trace.
         if table
             .all()
             .iter()

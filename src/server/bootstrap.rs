@@ -15,7 +15,7 @@ use etcd_platform::logging;
 use etcd_platform::net::{ForwardProxies, HttpClient, Resolver, Url};
 use etcd_platform::tls;
 
-/// How long a founding member waits for a response that shows that the cluster already exists.
+/// How long a bootstrapping member waits for a response that shows that the cluster already exists.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a joining member waits for the others.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -111,7 +111,7 @@ pub(super) async fn check_cluster(
     Ok(())
 }
 
-/// Determines the cluster that the member founds or joins.
+/// Determines the cluster that the member bootstraps or joins.
 pub(super) async fn bootstrap(
     config: &Config,
     cluster: InitialCluster,
@@ -195,7 +195,7 @@ async fn bootstrap_new_cluster(
     }
 }
 
-/// Founds a cluster with those whom the discovery service names.
+/// Bootstraps a cluster with the members that the discovery service lists.
 async fn discover(config: &Config, own: MemberId) -> Result<Bootstrap, StartRejection> {
     let registered = InitialCluster::of(&config.member.name, &config.cluster.advertise_peer_urls);
     if let Some(url) = &config.cluster.discovery_url {

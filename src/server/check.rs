@@ -1,8 +1,8 @@
 //! `etcd config check`: whether a member would start on this host.
 //!
-//! It takes the steps of a start up to the first write, by the functions that a start calls, so both say the same. Unlike a
-//! start it does not end with the first mistake, and it leaves nothing behind. Ports and files of a member that is running
-//! with the same data are its own: it would be stopped before the next start.
+//! It takes the steps of a start up to the first write, by the functions that a start calls, so both agree. Unlike a start
+//! it does not stop at the first error, and it leaves nothing behind. Ports and files of a member that is running with the
+//! same data are its own: it would be stopped before the next start.
 
 use std::ffi::CString;
 use std::fs;
@@ -137,7 +137,7 @@ fn problem(stop: Stop) -> Problem {
     }
 }
 
-/// Everything that would end a start.
+/// Every error that would fail a start.
 async fn obstacles(check: &Check, mut config: Config) -> Vec<Stop> {
     let trace = Trace::of(&config);
     let mut found = Vec::new();
@@ -194,7 +194,7 @@ async fn obstacles(check: &Check, mut config: Config) -> Vec<Stop> {
     found
 }
 
-/// Looks for the cluster that the member would found or join.
+/// Looks for the cluster that the member would bootstrap or join.
 async fn cluster(config: &Config) -> Result<(), Stop> {
     let http = HttpClient::new(etcd_config::peer_http_options(config)?);
     let cluster = bootstrap::initial_cluster(config).await?;
@@ -207,7 +207,7 @@ async fn cluster(config: &Config) -> Result<(), Stop> {
     Ok(())
 }
 
-/// Takes on the user and group of a unit, whose rights decide what a member can read.
+/// Switches to the user and group of a unit, whose permissions decide what a member can read.
 fn become_user(unit: &Unit) -> Result<(), Problem> {
     let (user, group) = (unit.user.as_str(), unit.group.as_str());
     let known = match user {

@@ -1,4 +1,4 @@
-//! What the status line says about the disk.
+//! The disk findings in the status line.
 
 use etcd_member::node::{NodeHandle, RepairKind};
 use etcd_platform::systemd::{Finding, Urgency};

@@ -15,12 +15,12 @@ use etcd_datadir::migration;
 use etcd_platform::metrics;
 use etcd_platform::systemd::Notifier;
 
-/// The service manager is asked for this much more time…
+/// The timeout extension requested from the service manager during the conversion.
 const EXTENSION: Duration = Duration::from_secs(30);
-/// …at this interval.
+/// Interval between timeout extensions during the conversion.
 const EXTENSION_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The version for which a member that stops now has to leave its data.
+/// The version for which a member that stops now has to convert its data.
 pub(super) fn target(members: &Membership) -> Option<Version> {
     let downgrade = members.downgrade();
     // Until the cluster has the older version, etcd of that version does not start.
@@ -30,7 +30,7 @@ pub(super) fn target(members: &Membership) -> Option<Version> {
         .filter(|target| is_ready && (migration::OLDEST..=migration::NEWEST).contains(target))
 }
 
-/// Converts the data of the member, which has stopped. If that fails, this etcd can go on with it.
+/// Converts the data of the member, which has stopped. If that fails, this server can still use the data.
 pub(super) fn write(config: &Config, target: &Version) {
     // As long as anything holds the member, its database is locked.
     metrics::global().end_gathering();
@@ -66,7 +66,7 @@ pub(super) fn write(config: &Config, target: &Version) {
     }
 }
 
-/// Asks the service manager for more time as long as the disk is in use.
+/// Extends the service manager's timeout as long as the disk is in use.
 fn extend_timeout(notifier: &Notifier, ended: Receiver<()>) {
     let mut seen = disk::operations();
     while ended.recv_timeout(EXTENSION_INTERVAL) == Err(RecvTimeoutError::Timeout) {

@@ -30,9 +30,9 @@ pub(super) enum Stop {
     Configuration(String),
     /// A restart may help, for example once a disk has space or a name resolves: exits with status 1.
     Failure(String),
-    /// The member was running; otherwise like [`Stop::Failure`].
+    /// A running member failed: exits with status 1, like [`Stop::Failure`].
     Ended(String),
-    /// The member and its cluster do not fit.
+    /// The member does not match its cluster.
     Rejected(StartRejection),
     /// Its data cannot take part in the cluster any more; like [`Stop::Configuration`].
     Excluded(Exclusion),
@@ -73,7 +73,7 @@ impl From<TlsError> for Stop {
     }
 }
 
-/// What is said about an end.
+/// What is reported when a member exits.
 #[derive(Debug, PartialEq, Eq)]
 struct ExitReport {
     /// etcd's last line.
@@ -232,7 +232,7 @@ mod tests {
                 78,
                 "another etcd",
             ),
-            // The cluster refuses the member: for good, or until its other members run.
+            // The cluster rejects the member: permanently, or until its other members run.
             (
                 rejection(EXIT_CONFIG).into(),
                 78,

@@ -21,7 +21,7 @@ use etcd_platform::net::{Address, Url};
 use etcd_platform::systemd;
 use etcd_platform::tls;
 
-/// Streams without an end go on for this time after clients have been asked to leave, so that writes move to other
+/// Long-lived streams continue for this time after clients have been asked to leave, so that writes move to other
 /// members first, and thousands of watches do not delay them there.
 const STREAMS_NOTICE: Duration = Duration::from_millis(200);
 /// Name of client sockets inherited from the service manager.
@@ -49,7 +49,7 @@ pub(super) struct Serving {
     serving: listener::Serving,
     /// Listeners for other members, which stay open until the node has stopped.
     peers: listener::Serving,
-    /// Ends watches and other streams without an end.
+    /// Ends watches and other long-lived streams.
     streams_end: CancellationToken,
     client: Mutex<Vec<Port>>,
     peer_addresses: Vec<String>,
@@ -236,18 +236,18 @@ impl Serving {
             .collect()
     }
 
-    /// Accepts no more clients and asks the others to leave. Calls that they send before they know are still served.
+    /// Stops accepting clients and drains the connected ones. Calls that they send before they notice are still served.
     pub(super) fn reject_clients(&self) {
         self.client.lock().clear();
         self.serving.shutdown.begin();
     }
 
-    /// The way to send clients to other members for a while.
+    /// A handle for temporarily draining clients to other members.
     pub(super) fn clients(&self) -> listener::Shutdown {
         self.serving.shutdown.clone()
     }
 
-    /// Waits up to `grace` until all clients have left, then closes their connections.
+    /// Waits up to `grace` until all clients have drained, then closes their connections.
     pub(super) async fn finish_clients(&self, grace: Duration) {
         let end_streams = async {
             tokio::time::sleep(STREAMS_NOTICE).await;
@@ -423,11 +423,11 @@ fn no_certificate(usage: &str, url: &Url, metrics: &[Url]) -> String {
     }
 }
 
-/// File descriptors reserved for everything except connections.
+/// File descriptors reserved foreverything except connections.
 const FILES_MAX: u64 = 50;
-/// Metrics listeners get one in this many descriptors, and so do peer listeners…
+/// Metrics listeners and peer listeners each get one in this many descriptors.
 const SHARE: u64 = 16;
-/// …but at least this many.
+/// Minimum number of descriptors for metrics listeners, and for peer listeners.
 const SHARE_MIN: u64 = 50;
 /// If there are fewer connections for clients, the log says how to get more.
 const CLIENTS_FEW: usize = 1000;

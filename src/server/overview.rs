@@ -14,14 +14,14 @@ use etcd_core::membership::Member;
 use etcd_doctor as doctor;
 use etcd_member::node::{BackupTable, NodeHandle};
 
-/// All visitors of this time get the same response.
+/// How long a response is cached for all visitors.
 const FRESH: Duration = Duration::from_millis(1500);
 /// How long a member may take to report.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The resolution of the times at which members and the leader were last seen.
 const OBSERVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Judges the cluster when somebody asks.
+/// Diagnoses the cluster on request.
 pub(super) fn judge(node: NodeHandle) -> Diagnose {
     let state = Arc::new(Mutex::new(Overview {
         node,
@@ -49,7 +49,7 @@ async fn keep_observing(state: Weak<Mutex<Overview>>) {
 
 struct Overview {
     node: NodeHandle,
-    /// With names of keys, and without.
+    /// The cached responses, with and without key names.
     latest: Option<(Instant, [OverviewResponse; 2])>,
     /// When each member was last connected, if it has been since this one started.
     last_seen: HashMap<u64, Instant>,
@@ -174,7 +174,7 @@ impl Overview {
         members
     }
 
-    /// The prefix that takes most, if a database is filling up.
+    /// The prefix that uses the most space, if a database is filling up.
     async fn largest(&self, members: &[MemberState]) -> Option<UsageEntry> {
         let is_filling = |member: &MemberState| doctor::is_nearly_full(member.size, member.quota);
         if !members
@@ -192,7 +192,7 @@ fn unix_milliseconds(moment: Option<Instant>, now: i64) -> i64 {
     moment.map_or(0, |moment| now - moment.elapsed().as_millis() as i64)
 }
 
-/// Of each kind, the backup with the newest recovery point.
+/// For each kind, the backup with the newest recovery point.
 fn best_backups(reports: &Reports) -> Vec<Backup> {
     let mut table = BackupTable::default();
     let reports = reports.iter().flat_map(|(_, report)| report);
@@ -213,7 +213,7 @@ fn without_errors(reports: &Reports) -> Reports {
     reports
 }
 
-/// How long a member needs to catch up if it goes on like this; 0: for ever, or it is not behind.
+/// How long a member needs to catch up at its current rate; 0: it never will, or it is not behind.
 fn seconds_left((then, before): (Instant, u64), (now, behind): (Instant, u64)) -> u64 {
     let caught_up = before.saturating_sub(behind) as f64;
     let seconds = (now - then).as_secs_f64();

@@ -7,11 +7,11 @@ use etcd_base::pb::inspectpb::UsageEntry;
 use etcd_member::node::NodeHandle;
 use etcd_platform::systemd::{Finding, Urgency};
 
-/// Share of the quota from which an administrator is told.
+/// Percentage of the quota at which the first warning is logged.
 const TOLD_PERCENT: i64 = 80;
-/// It is told again, and looked at again, after so much more.
+/// Further growth, in percent, after which the warning is repeated.
 const STEP_PERCENT: i64 = 5;
-/// A size that is larger than the smallest one by less has not grown.
+/// Growth below this percentage counts as noise.
 const NOISE_PERCENT: i64 = 2;
 
 pub(super) struct QuotaWarning {

@@ -19,7 +19,7 @@ pub(super) fn repairer(config: &Config, settings: &Settings, notifier: &Arc<Noti
     Repairer::new(settings, urls.collect(), move |text| notifier.status(text))
 }
 
-/// See [`Repairer::resume`]. A member that is to found a new cluster has no others to ask.
+/// See [`Repairer::resume`]. A member that is to bootstrap a new cluster has no others to ask.
 pub(super) async fn resume(
     repairer: &Repairer,
     settings: &Settings,

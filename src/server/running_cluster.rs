@@ -39,7 +39,7 @@ pub(super) struct RunningCluster {
     published: BTreeSet<MemberId>,
 }
 
-/// The format of Go, known from etcd's error texts.
+/// The JSON format of upstream etcd, known from its error texts.
 impl std::fmt::Display for RunningCluster {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let members = self.members.iter().map(|member| {
@@ -61,10 +61,10 @@ impl std::fmt::Display for RunningCluster {
     }
 }
 
-/// Queries the members behind these URLs. Only a joining member needs a response, and is told who did not respond.
+/// Queries the members behind these URLs. Only a joining member needs a response, and learns which members did not respond.
 ///
-/// A member that lags behind may not know yet who has run, and etcd does not know the restore ID. Those that respond soon after
-/// the first one are therefore heard as well.
+/// A member that lags behind may not know yet which members have run, and etcd does not know the restore ID. Those that respond
+/// soon after the first one are therefore considered as well.
 pub(super) async fn ask_members(
     http: &HttpClient,
     urls: &[Url],

@@ -27,7 +27,7 @@ pub(super) fn has_begun(config: &Config) -> Result<bool, Stop> {
     node::has_begun(&RealDisk, &member_dir, &wal_dir).map_err(Stop::from)
 }
 
-/// The settings of the node, except for the cluster it founds or joins.
+/// The settings of the node, except for the cluster it bootstraps or joins.
 pub(super) fn node(config: &Config) -> Result<node::Settings, Stop> {
     bootstrap::check_cipher_suites(config).map_err(Stop::Configuration)?;
     let auto_compaction = config.auto_compaction.clone();
@@ -134,7 +134,7 @@ fn texts(urls: &[etcd_platform::net::Url]) -> Vec<String> {
     urls.iter().map(ToString::to_string).collect()
 }
 
-/// Creates the data directory if necessary. Rejects one that is not writable or has data that is not from this etcd.
+/// Creates the data directory if necessary. Rejects one that is not writable or has data that is not from this server.
 pub(super) fn check_data_dir(config: &Config) -> Result<(), Stop> {
     let directory = &config.member.data_dir;
     touch(directory).map_err(|error| unusable(directory, &error))?;
@@ -239,7 +239,7 @@ mod tests {
         }
         assert_eq!(directory.read_dir().unwrap().count(), 0);
 
-        // Only root can give files away.
+        // Only root can change a file's owner.
         if nix::unistd::geteuid().is_root() {
             std::os::unix::fs::chown(parent.path(), Some(4711), Some(4712)).unwrap();
             let directory = parent.path().join("c/d");

@@ -111,7 +111,7 @@ impl Line {
     fn findings(&self, membership: &Membership) -> impl Iterator<Item = Finding> {
         let identity = self.node.identity();
         let contradictions = self.expected.contradictions(identity, membership);
-        // Whoever reloads the service only learns here that it did not help.
+        // Only the status line shows that a reload did not help.
         let rejected = self.tls.iter().filter_map(|tls| tls.rejected());
         let rejected = rejected.map(|reason| Finding {
             urgency: Urgency::Ineffective,

@@ -53,7 +53,7 @@ pub fn observe(task: &Task) -> Observations {
 pub struct Response {
     pub status: String,
     content_type: Option<String>,
-    /// Of a JSON stream, the first message.
+    /// The body; for a JSON stream, its first message.
     pub body: String,
 }
 

@@ -11,7 +11,7 @@ use crate::process::{Process, TIMEOUT};
 
 /// Some series appear only after a timer, such as that of the probes between members.
 const RECORDING_TIME: Duration = Duration::from_secs(8);
-/// Others appear only after a request.
+/// Requests that are made because some series appear only after one.
 const WORKLOAD: [&str; 6] = [
     "put a 1",
     "get a",

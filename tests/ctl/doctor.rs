@@ -349,7 +349,7 @@ impl Trial<'_> {
         };
         self.look(&at(&["--user=root:secret"]), None, &[ALONE])
             .await?;
-        // A user without permission for everything is not a fault.
+        // A user without permission foreverything is not a fault.
         self.look(&at(&["--user=guest:secret"]), None, &[ALONE])
             .await?;
         let rejected = expect(
@@ -688,7 +688,7 @@ impl Cluster {
             .for_each(|stub| change(&mut stub.responses().members));
     }
 
-    /// Removes a member that is not passed as an endpoint; nobody listens on its port.
+    /// Removes a member that is not passed as an endpoint; nothing listens on its port.
     fn lose(&mut self, index: usize) {
         self.given.remove(index);
         let nobody = format!("http://127.0.0.1:{}", free_port());

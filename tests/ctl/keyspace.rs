@@ -1,5 +1,5 @@
-//! Tests the commands that show which prefixes there are. Our servers know that; with etcd, `get` and `top` find out by
-//! other calls, without a word about the refusal, and `usage` says once that it cannot.
+//! Tests the commands that show which prefixes there are. This server reports them; with upstream etcd, `get` and `top`
+//! find out by other calls, without reporting the rejection, and `usage` says once that it cannot.
 
 use std::process::{Command, Output, Stdio};
 
@@ -56,7 +56,7 @@ fn prefixes(screen: &Value) -> Vec<(&str, i64)> {
     shown
 }
 
-/// What a command prints, which must succeed without saying anything on standard error.
+/// What a command prints, which must succeed without printing anything on standard error.
 fn run(options: &Options, endpoint: &str, arguments: &[&str]) -> Result<String, String> {
     let output = output(options, endpoint, arguments)?;
     let said = String::from_utf8_lossy(&output.stderr);

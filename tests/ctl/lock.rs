@@ -35,10 +35,10 @@ const HOLDER_KILL_RATE: u32 = 20;
 const ANY_KILL_RATE: u32 = 40;
 /// Milliseconds after the start of a process at which it may be killed, whether or not it holds the lock.
 const ANY_KILL_MS: std::ops::Range<u64> = 1..200;
-/// Maximum time without a hand-over.
+/// Maximum time without a change of lock holder.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
-/// Runs until there have been enough hand-overs.
+/// Runs until there have been enough changes of lock holder.
 pub fn check(options: &Options) -> Result<String, String> {
     let began = Instant::now();
     let member = Member::start_binary(&options.server, &[]);

@@ -25,7 +25,7 @@ use tonic::transport::Endpoint;
 
 use crate::member::Member;
 
-/// Whoever waits for something that is under way gives up after this.
+/// Timeout for anything that is in progress.
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// Keys that are written to again and again.
 const KEYS: usize = 20;
@@ -41,7 +41,7 @@ struct Change {
     key: String,
     /// `None`: deleted.
     value: Option<String>,
-    /// When it was asked for, and when it was acknowledged, in milliseconds since 1970.
+    /// When it was requested, and when it was acknowledged, in milliseconds since 1970.
     begun: i64,
     done: i64,
 }
@@ -59,7 +59,7 @@ async fn write(
     let mut first_attempt = None;
     for attempt in 0_usize.. {
         let number = changes.len();
-        // What was asked for without an answer may have been done or not, so it is asked for again.
+        // A write without a response may or may not have been applied, so it is retried.
         if stop.load(Ordering::Relaxed) && first_attempt.is_none() {
             break;
         }
@@ -292,7 +292,7 @@ fn every_moment_is_restored_as_it_was_acknowledged() {
         });
     };
     more();
-    // An archiver goes on where it was.
+    // An archiver resumes where it stopped.
     first.kill().expect("kill");
     let _ = first.wait();
     more();
@@ -302,7 +302,7 @@ fn every_moment_is_restored_as_it_was_acknowledged() {
     more();
     members[0].restart();
     more();
-    // The store is away: its name leads nowhere.
+    // The store is unavailable: its path does not exist.
     let away = directory.path().join("away");
     fs::rename(&to, &away).expect("rename");
     std::os::unix::fs::symlink(&to, &to).expect("link");
@@ -310,7 +310,7 @@ fn every_moment_is_restored_as_it_was_acknowledged() {
     until("changes that wait", || {
         !files(&scratch.join("queue"), ".log.gz").is_empty()
     });
-    // They outlast the archiver, which goes on behind them.
+    // They outlast the archiver, which resumes after them.
     first.kill().expect("kill");
     let _ = first.wait();
     let first = archiver(&[], &endpoints[..1], place_text, &scratch);
@@ -345,7 +345,7 @@ fn every_moment_is_restored_as_it_was_acknowledged() {
         "{verified}"
     );
 
-    // Between two changes of which nobody can say which came first, there is no moment to compare.
+    // Between two concurrent changes, there is no moment to compare.
     let is_clear =
         |pair: &[Change]| pair[1].revision == pair[0].revision + 1 && pair[1].begun > pair[0].done;
     let clear = (1..changes.len()).filter(|at| is_clear(&changes[at - 1..=*at]));
@@ -381,7 +381,7 @@ fn every_moment_is_restored_as_it_was_acknowledged() {
         "{never}"
     );
 
-    // Who changed a key is in there, too.
+    // The archive also records who changed a key.
     let log = etcdutl(&[], &["log", &archive, "--key=k0"]).expect("log");
     let revisions: Vec<_> = changes.iter().filter(|it| it.key == "k0").collect();
     let in_log = |change: &&&Change| log.contains(&format!("{}, 20", change.revision));
@@ -396,7 +396,7 @@ fn every_moment_is_restored_as_it_was_acknowledged() {
     let own = etcdutl(&[], &["log", &data_dir, "--key=k0"]).expect("log");
     assert_eq!(own, log);
 
-    // A truncated file is passed over only if the other archiver has the same entries.
+    // A truncated file is skipped only if the other archiver has the same entries.
     let logs = files(&to, ".log.gz");
     let cut = logs.last().expect("log files");
     let content = fs::read(cut).expect("file");

@@ -1,4 +1,4 @@
-//! A browser without a window, driven through its DevTools protocol.
+//! A headless browser, driven through its DevTools protocol.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -62,7 +62,7 @@ impl Browser {
         command.args(["-c", START, "sh"]);
         command.arg(format!("--user-data-dir={}", profile.path().display()));
         if nix::unistd::geteuid().is_root() {
-            // It refuses to run as root with one.
+            // It does not run as root with one.
             command.arg("--no-sandbox");
         }
         let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -92,7 +92,7 @@ impl Browser {
 
     fn call(&mut self, method: &str, parameters: Value) -> Value {
         let mut response = self.ask(method, &parameters).expect("chromium answers");
-        // A page that is just being left has no answer.
+        // A page that is being unloaded does not respond.
         let is_left = response["error"]["message"] == "Inspected target navigated or closed";
         assert!(
             response["error"].is_null() || is_left,
@@ -201,7 +201,7 @@ impl Browser {
         self.call("Input.insertText", json!({ "text": text }));
     }
 
-    /// Saves a picture of the page if the variable `PICTURES` names a directory.
+    /// Saves a screenshot of the page if the variable `PICTURES` names a directory.
     pub fn picture(&mut self, name: &str) {
         let Some(directory) = std::env::var_os("PICTURES") else {
             return;
@@ -214,7 +214,7 @@ impl Browser {
         std::fs::write(file, picture.expect("base64")).expect("picture");
     }
 
-    /// Pictures in all the ways a page can look.
+    /// Screenshots of every appearance of a page.
     pub fn pictures(&mut self, name: &str) {
         for scheme in ["light", "dark"] {
             for (width, height, size) in [(1280, 900, "wide"), (390, 844, "narrow")] {

@@ -64,7 +64,7 @@ fn client_named(directory: &Path, name: &str) -> std::sync::Arc<Client> {
     client.expect("client")
 }
 
-/// Whether the server answers a client.
+/// Whether the server responds to a client.
 async fn is_served(client: &Client, port: u16, protocol: &str, request: &[u8]) -> bool {
     let stream = TcpStream::connect(("127.0.0.1", port))
         .await
@@ -72,7 +72,7 @@ async fn is_served(client: &Client, port: u16, protocol: &str, request: &[u8]) -
     let Ok(mut stream) = client.connect("localhost", stream, protocol).await else {
         return false;
     };
-    // A server refuses after the client's part of the handshake.
+    // A server rejects after the client's part of the handshake.
     let _ = stream.write_all(request).await;
     stream.read_u8().await.is_ok()
 }

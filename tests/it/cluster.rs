@@ -22,7 +22,7 @@ use crate::member::{Member, free_port};
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The server's request timeout with the default election timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
-/// Writers under a hand-over, on each member.
+/// Writers per member during a leadership transfer.
 const WRITERS: usize = 8;
 
 struct Cluster {
@@ -70,7 +70,7 @@ impl Cluster {
         response.expect("status").into_inner()
     }
 
-    /// The place of the leader, as a running member sees it.
+    /// The index of the leader, as a running member sees it.
     async fn leader(&self, running: &[usize]) -> usize {
         let deadline = Instant::now() + TIMEOUT;
         loop {

@@ -1,4 +1,4 @@
-//! `etcd config check` says what a start says.
+//! `etcd config check` reports the same errors as a start.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -229,7 +229,7 @@ fn etcd() -> Command {
     etcd
 }
 
-/// Starts a member. Returns what it tells the service manager before it ends; `None` if it starts.
+/// Starts a member. Returns what it reports to the service manager before it ends; `None` if it starts.
 fn rejection(flags: &[String], directory: &Path) -> Option<String> {
     let manager = UnixDatagram::bind(directory.join("notify")).expect("socket");
     manager.set_nonblocking(true).expect("socket");

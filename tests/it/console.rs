@@ -87,7 +87,7 @@ fn a_visitor_finds_reads_and_changes_keys() {
     let Some(mut browser) = Browser::start() else {
         return;
     };
-    // Whoever types the address is led to the console.
+    // A browser that opens the address is redirected to the console.
     browser.open(&format!("http://{}/", member.endpoint));
     browser.shows("The cluster has a single member and no fault tolerance.");
     let listed = etcdctl(&member, &["member", "list", "-w", "json"]);
@@ -135,7 +135,7 @@ fn a_visitor_finds_reads_and_changes_keys() {
     browser.shows("\"cart_items\": 40");
     browser.pictures("keys");
 
-    // Somebody else is faster, on another line.
+    // Another client writes first, on another line.
     browser.click("Edit");
     browser.fill(
         "textarea",

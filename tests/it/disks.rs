@@ -1,4 +1,4 @@
-//! Damaged and full disks, with real processes and files.
+//! Corrupt and full disks, with real processes and files.
 
 use std::fs;
 use std::io::Write;

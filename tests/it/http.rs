@@ -11,7 +11,7 @@ pub fn exchange(address: &str, request: &str) -> (Vec<String>, String) {
     exchange_until(address, request, |_| false)
 }
 
-/// The same, but reads no more once there is enough content.
+/// Sends bytes and reads the response until there is enough content.
 pub fn exchange_until(
     address: &str,
     request: &str,

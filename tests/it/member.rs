@@ -32,7 +32,7 @@ impl Member {
         Self::start_binary(Path::new(env!("CARGO_BIN_EXE_etcd")), flags)
     }
 
-    /// The same with another `etcd` binary.
+    /// Starts a member with the given `etcd` binary, and waits until it is ready.
     pub fn start_binary(binary: &Path, flags: &[&str]) -> Self {
         let peer = free_port();
         let cluster = format!("default=http://127.0.0.1:{peer}");
@@ -41,7 +41,7 @@ impl Member {
         member
     }
 
-    /// The same with the `etcd` that the variable `ETCD` names, if any: recordings have its responses.
+    /// Starts a member with the `etcd` that the variable `ETCD` names, if any: recordings have its responses.
     pub fn start_as_recorded(flags: &[&str]) -> Self {
         match std::env::var_os("ETCD") {
             Some(etcd) => Self::start_binary(Path::new(&etcd), flags),
@@ -49,7 +49,7 @@ impl Member {
         }
     }
 
-    /// Members that found a cluster together, one of each binary. All of them serve.
+    /// Bootstraps a cluster with one member per binary. All of them serve.
     pub fn start_cluster(binaries: &[&Path], flags: &[&str]) -> Vec<Self> {
         let names = (0..binaries.len()).map(|number| format!("m{number}"));
         let places: Vec<_> = names.map(|name| (name, free_port())).collect();
@@ -111,7 +111,7 @@ impl Member {
         text
     }
 
-    /// For the next start.
+    /// Adds a flag for the next start.
     pub fn add_flag(&mut self, flag: &str) {
         self.arguments.push(flag.to_owned());
     }
@@ -155,7 +155,7 @@ impl Member {
         self.wait_ready();
     }
 
-    /// The same without waiting until it is ready.
+    /// Restarts it with the same data, without waiting until it is ready.
     pub fn start_again(&mut self) {
         self.child = spawn(
             &self.binary,

@@ -1,4 +1,4 @@
-//! Starts on directories of upstream etcd, and writes them back. `tests/upgrade_handler` has the directories.
+//! Migrates directories of upstream etcd, and rolls them back. `tests/upstream-data` has the directories.
 
 use std::fs::File;
 use std::os::unix::process::ExitStatusExt;
@@ -118,7 +118,7 @@ fn text(output: &Output) -> String {
     String::from_utf8_lossy(&both).into_owned()
 }
 
-/// There and back: keys, users and alarms stay, and so does the member. `ETCD=path` starts etcd 3.5 in between.
+/// Migration and rollback: keys, users and alarms stay, and so does the member. `ETCD=path` starts etcd 3.5 in between.
 #[test]
 fn a_server_started_on_the_data_of_etcd_serves_it_and_gives_it_back() {
     let directory = unpack("3.5.36-plain");
@@ -159,7 +159,7 @@ fn a_server_started_on_the_data_of_etcd_serves_it_and_gives_it_back() {
     server.stop();
 }
 
-/// Whoever downgrades etcd starts the older program on the same data, without any other step.
+/// An operator who downgrades etcd starts the older program on the same data, without any other step.
 #[test]
 fn during_a_downgrade_a_member_that_stops_leaves_data_for_the_older_version() {
     let directory = unpack("3.7.1-downgrade");

@@ -46,7 +46,7 @@ fn call(
     (response, stream)
 }
 
-/// Sends all requests of a stream and reads until each has been answered.
+/// Sends all requests of a stream and reads until each has a response.
 async fn have_responses(client: &mut SendRequest<Bytes>, name: &str, requests: Vec<Value>) {
     let (response, _stream) = call(client, name, &requests);
     let mut responded = 0;

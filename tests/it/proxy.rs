@@ -186,7 +186,7 @@ fn watchers_behind_a_proxy_share_a_watch_and_miss_nothing() {
         past += &early.next().expect("an event");
     }
     assert!(past.contains("\"value\":\"MA==\""), "{past}");
-    // The watch goes on at the next revision, and nobody sees an event again.
+    // The watch resumes at the next revision, and no event is repeated.
     member.kill();
     member.restart();
     put("Mg==");

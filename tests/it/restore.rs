@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::member::Member;
 
-/// The exit status for a mistake that a restart does not mend.
+/// The exit status for a configuration error, which a restart does not fix.
 const EXIT_CONFIG: i32 = 78;
 /// Maximum time until a member that waits for the others is accepted.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -65,7 +65,7 @@ fn only_members_with_the_restored_data_belong_to_a_restored_cluster() {
     etcdctl(&members[0], &["snapshot", "save", snapshot]);
     etcdctl(&members[0], &["put", "k", "later"]);
 
-    // The others go on while one is restored.
+    // The others keep running while one is restored.
     members[2].terminate();
     let old_data = directory.path().join("old");
     fs::rename(members[2].data_dir(), &old_data).expect("rename");
@@ -117,7 +117,7 @@ fn wait_for_line(member: &Member, line: &str) {
 }
 
 /// After a power failure, a member may start first, and without the disk that was to be mounted. It has acknowledged a write that
-/// the next one to start does not have, so these two must not go on without the third.
+/// the next one to start does not have, so these two must not continue without the third.
 #[test]
 fn a_member_that_lost_its_data_has_no_say_even_if_it_starts_first() {
     let mut members = Member::start_cluster(&[env!("CARGO_BIN_EXE_etcd").as_ref(); 3], &[]);

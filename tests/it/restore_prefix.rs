@@ -119,7 +119,7 @@ fn a_change_whose_time_is_in_doubt_is_named() {
     ok(&member, "put /a 1");
     ok(&member, "put /a 2");
     let time = now();
-    // Refused, but the log does not tell which of the two was.
+    // Rejected, but the log does not tell which of the two was.
     fails(&member, "put /a 2 --lease 1234", "lease not found");
     let restore = format!("restore --prefix /a --at {time}");
     let candidates = "--revision 2: the state before all of them\n  --revision 3: changed between";

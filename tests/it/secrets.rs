@@ -119,7 +119,7 @@ fn assert_absent(secrets: &[&str], text: &[u8], place: &Path) {
     }
 }
 
-/// What everyone can read who reaches the port.
+/// What any client that reaches the port can read.
 fn get(endpoint: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(endpoint).expect("connection");
     write!(

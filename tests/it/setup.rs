@@ -1,4 +1,4 @@
-//! `etcd cluster` and `etcd cert` on simulated hosts. Commands are killed after each of their steps; `packaging/lab` runs them
+//! `etcd cluster` and `etcd cert` on simulated hosts. Commands are killed after each of their steps; `tests/lab` runs them
 //! under systemd.
 
 mod day_two;
@@ -400,7 +400,7 @@ fn tls_that_is_enabled_by_hand_without_member_update_is_reported() {
         "{checked}"
     );
 
-    // Only the other member is told, so it cannot connect.
+    // Only the other member is updated, so it cannot connect.
     assert!(
         a.etcdctl(&format!(
             "{endpoints} member update b --peer-urls={}",

@@ -1,4 +1,4 @@
-//! One word, one meaning: whoever searches for a type finds few others of the same name.
+//! One word, one meaning: a search for a type finds few others of the same name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,7 +1,7 @@
 //! Checks whether independently written files share the same history.
 //!
-//! One archiver's files form a chain of digests. Where a chain ends, another archiver's file may span that entry. If it has the
-//! same digest there, all earlier entries match too, so one download per chain end is enough, however long the overlap is.
+//! One archiver's files form a hash chain. Where a chain ends, another archiver's file may span that entry. If it has the same
+//! digest there, all earlier entries match too, so one download per chain end is enough, however long the overlap is.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -92,7 +92,7 @@ async fn find_conflict(
     storage: &dyn Storage,
     timeline: &Timeline,
 ) -> Result<Option<u64>, FileError> {
-    // The latest file for each position, and the positions from which a chain goes on.
+    // The latest file for each position, and the positions from which a hash chain continues.
     let (mut ends, mut continued) = (BTreeMap::new(), BTreeMap::new());
     for log in &timeline.logs {
         let Some(proof) = log.proof else { continue };
@@ -116,7 +116,7 @@ async fn find_conflict(
             continue;
         }
         let mut end = end;
-        // Back along this chain, to where the others agree with it.
+        // Back along this hash chain, to where the others agree with it.
         while compared.insert(end.to_string())
             && compare(storage, end, timeline).await? == Agreement::Different
         {

@@ -19,7 +19,7 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// Of paths below the archive's directory with their sizes.
+    /// Builds a catalog from paths below the archive's directory and their sizes.
     pub fn new(files: impl IntoIterator<Item = (String, u64)>) -> Self {
         let mut catalog = Self::default();
         for (path, bytes) in files {

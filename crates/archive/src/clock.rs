@@ -1,4 +1,4 @@
-//! When a change was made, as an interval: clocks disagree or jump, and entries of Go members carry no time.
+//! When a change was made, as an interval: clocks disagree or jump, and entries of upstream members carry no time.
 //!
 //! No single clock is trusted. Bounds span what the archiver's and all members' clocks read, so they hold as long as one of these is
 //! right. Two observations narrow them: barriers, which prove that an entry was committed after one and before the next, and the
@@ -31,7 +31,8 @@ pub(super) struct Observed {
 }
 
 impl Observed {
-    /// Of a barrier, with what the archiver's clock read before and after it. That clock may have been stepped in between.
+    /// The time of a barrier, given what the archiver's clock read before and after it. That clock may have been stepped
+    /// in between.
     pub(super) fn of_barrier(
         readings: [i64; 2],
         round_trip: i64,
@@ -42,7 +43,7 @@ impl Observed {
             earliest: before.min(after.saturating_sub(round_trip)),
             latest: after.max(before.saturating_add(round_trip)),
         };
-        // Members of earlier releases do not tell their time.
+        // Members of earlier releases do not report their time.
         if response.time_milliseconds == 0 {
             return Self {
                 bounds: own,
@@ -165,7 +166,7 @@ mod tests {
         assert_eq!(narrowed(15_000, 0, 400), (14_600, 15_400));
         // Proposed shortly before the barrier that it missed.
         assert_eq!(narrowed(9_900, 0, 0), (10_000, 10_000));
-        // Of a Go member.
+        // From an upstream member.
         assert_eq!(narrowed(0, 12_000, 0), (12_000, 20_000));
         for (stamp, floor) in [(9_000, 0), (21_000, 0), (15_000, 18_000)] {
             assert_eq!(narrowed(stamp, floor, 0), (10_000, 20_000));

@@ -79,7 +79,7 @@ pub enum FileError {
     /// It could not be fetched, and may be intact.
     #[error("{0}")]
     Unavailable(String),
-    /// It is damaged, or was deleted.
+    /// It is corrupt, or was deleted.
     #[error("{0}")]
     Lost(String),
 }

@@ -79,7 +79,8 @@ impl TimelineId {
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['-', '.']))
     }
 
-    /// Whether a member with these IDs may have this history. One that joined through a Go member does not know the restore.
+    /// Whether a member with these IDs may have this history. One that joined through an upstream member does not know the
+    /// restore.
     pub(super) fn may_be_of(self, cluster_id: ClusterId, restore_id: RestoreId) -> bool {
         let is_any = [self.restore_id, restore_id].contains(&RestoreId::ANY);
         self.cluster_id == cluster_id && (is_any || self.restore_id == restore_id)
@@ -112,7 +113,7 @@ pub struct SnapshotName {
     pub index: u64,
     /// The digest of that entry and the size of the file. `None`: format 1.
     pub proof: Option<(Digest, u64)>,
-    /// Whether retention leaves it alone.
+    /// Whether it is exempt from retention.
     pub is_kept: bool,
 }
 
@@ -134,9 +135,9 @@ pub struct LogProof {
     /// The revision after its last entry is at most this.
     pub revision: i64,
     pub anchor: u64,
-    /// Of the entry before its first.
+    /// The digest of the entry before the file's first.
     pub previous: Digest,
-    /// Of its last entry.
+    /// The digest of the file's last entry.
     pub digest: Digest,
     pub bytes: u64,
     /// By how many milliseconds the clocks disagreed at its end.
@@ -157,7 +158,7 @@ impl LogName {
         self
     }
 
-    /// Where it ends; `None`: only its content tells.
+    /// Where it ends; `None`: only its content shows that.
     pub(super) fn end(&self) -> Option<LogPosition> {
         self.proof.map(|proof| LogPosition {
             index: self.last_index,
@@ -213,7 +214,7 @@ impl Name {
         }
     }
 
-    /// The size that the file was written with, if its name tells.
+    /// The size that the file was written with, if its name includes it.
     pub fn bytes(&self) -> Option<u64> {
         match self {
             Self::Snapshot(snapshot) => snapshot.proof.map(|(_, bytes)| bytes),

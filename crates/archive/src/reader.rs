@@ -13,9 +13,9 @@ use super::position::Digest;
 use super::storage::{Storage, StorageError};
 use super::timeline::Timeline;
 
-/// Files requested at once: a store may take long to answer, but answers many requests together.
+/// Maximum concurrent requests: a store has high latency, but serves many requests in parallel.
 const REQUESTS_MAX: usize = 8;
-/// Files that wait, decoded, until they are used.
+/// Maximum number of prefetched, decoded files.
 const DECODED_MAX: usize = 2;
 
 /// The next piece of a log.
@@ -70,7 +70,7 @@ struct Reading {
 }
 
 impl Reading {
-    /// Runs until the end, or until nobody listens any more.
+    /// Runs until the end, or until the receiver is dropped.
     async fn run(mut self, pieces: &SyncSender<Piece>) {
         loop {
             self.request();

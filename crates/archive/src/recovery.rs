@@ -19,7 +19,7 @@ use etcd_base::types::BoxError;
 
 /// A state that entries are applied to.
 pub trait Replayed: Sized {
-    /// Loads a snapshot, with a directory for its own files. The outer error says that the snapshot is damaged, the inner one that
+    /// Loads a snapshot, with a directory for its own files. The outer error says that the snapshot is corrupt, the inner one that
     /// this machine failed.
     fn load(snapshot: &Path, directory: &Path) -> Result<Result<Self, BoxError>, BoxError>;
     /// The last entry applied, and the revision.
@@ -45,7 +45,7 @@ pub struct Recovered<S> {
 pub struct Archive {
     pub storage: Arc<dyn Storage>,
     pub catalog: Catalog,
-    /// Told about each file that is passed over.
+    /// Called for each file that is skipped.
     pub warn: fn(&str),
 }
 
@@ -148,7 +148,7 @@ impl Archive {
         let path = path.map_err(|error| FileError::of(name, error))?;
         let corrupt =
             |why: &dyn std::fmt::Display| FileError::Lost(format!("{name} is damaged: {why}"));
-        // Lacking the right to read it is no damage.
+        // A permission error is not corruption.
         if let Err(error) = std::fs::File::open(&path) {
             return Err(match error.kind() {
                 std::io::ErrorKind::NotFound => FileError::Lost(format!("{name}: {error}")),

@@ -7,7 +7,7 @@ use jiff::fmt::temporal::DateTimeParser;
 use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{SignedDuration, Span, Timestamp, Zoned};
 
-/// Examples for errors.
+/// Example times for error messages.
 const FORMS: &str = "use a format such as \"2026-12-23 10:15:30\", 2026-12-23T10:15:30Z, @1798020930 or \"10 minutes ago\"";
 const ADD_OFFSET: &str = "add the offset from UTC, such as +01:00";
 
@@ -19,7 +19,7 @@ const ABBREVIATED_ZONES: [&str; 7] = ["CET", "EET", "EST", "HST", "MET", "MST", 
 /// The longest gap between two leap years.
 const LEAP_YEARS_APART_MAX: i16 = 8;
 
-/// Reads a time, as of `now`, in whose time zone it is unless it names one. Times to come are refused.
+/// Reads a time, as of `now`, in whose time zone it is unless it names one. Future times are rejected.
 pub fn parse(text: &str, now: &Zoned) -> Result<Timestamp, String> {
     let text = text.trim();
     let time = match epoch(text).or_else(|| relative(text, now)) {

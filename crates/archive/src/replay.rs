@@ -19,16 +19,16 @@ use etcd_storage::store::{Edit, Importer, Loaded, PAGE_CACHE_BYTES, Store, Store
 use super::log_file::ArchivedEntry;
 use super::recovery::Replayed;
 
-/// Size of changes after which they are written to disk.
+/// Size of changes after which a checkpoint is written.
 const CHECKPOINT_BYTES: usize = 32 << 20;
-/// Number of changes after which they are.
+/// Number of changes after which a checkpoint is written.
 const CHECKPOINT_CHANGES: usize = 100_000;
 /// Size of the cache for records that requests read.
 const RECORD_CACHE_BYTES: usize = 64 << 20;
 /// The shortest time that a member grants leases for with the default election timeout.
 const LEASE_TTL_SECONDS_MIN: i64 = 2;
 
-/// See the module documentation.
+/// A state machine that replays log entries on a snapshot, offline.
 pub struct Replay {
     machine: Machine,
     values: Arc<Values>,
@@ -43,7 +43,7 @@ pub struct Replay {
 enum ReplayDatabase {
     Idle(Store),
     Writing(JoinHandle<Result<Store, StoreError>>),
-    /// After an error.
+    /// The database is unusable after an error.
     Lost,
 }
 
@@ -73,7 +73,7 @@ impl Replay {
         Self::of(store, &loaded, Some(snapshot))
     }
 
-    /// The same with the state of a new cluster.
+    /// Begins a replay from the empty state of a new cluster.
     pub fn begin_empty(directory: &Path) -> Result<Self, BoxError> {
         let disk: Arc<dyn Disk> = Arc::new(ScratchDisk);
         create_dir_all(&*disk, directory)?;
@@ -81,7 +81,7 @@ impl Replay {
         Self::of(store, &Loaded::default(), None)
     }
 
-    /// The same on a database, which receives the changes.
+    /// Begins a replay on an existing database, which receives the changes.
     pub fn resume(store: Store, loaded: &Loaded) -> Result<Self, BoxError> {
         Self::of(store, loaded, None)
     }
@@ -112,7 +112,6 @@ impl Replay {
         Ok(replay)
     }
 
-    /// The current revision.
     pub fn revision(&self) -> i64 {
         self.machine.revision()
     }
@@ -127,7 +126,7 @@ impl Replay {
         self.apply_entry(&archived.entry, archived.request)
     }
 
-    /// The same for an entry of a member's log.
+    /// Applies the next entry of a member's log.
     pub fn apply_entry(
         &mut self,
         entry: &Entry,
@@ -189,7 +188,7 @@ impl Replay {
 }
 
 impl Replayed for Replay {
-    /// Verifies the checksum meanwhile.
+    /// Loads a snapshot, and verifies its checksum concurrently.
     fn load(snapshot: &Path, directory: &Path) -> Result<Result<Self, BoxError>, BoxError> {
         let open = || bbolt::File::open(&RealDisk, snapshot);
         let (file, verified) = (open()?, open()?);

@@ -36,7 +36,7 @@ impl Retention {
         })
     }
 
-    /// Of snapshots at these ascending times, the indexes of those that are retained.
+    /// The indexes of the retained snapshots, given their times in ascending order.
     pub fn retained(&self, times: &[Timestamp]) -> BTreeSet<usize> {
         let mut retained = BTreeSet::new();
         for (period, numbers) in self.periods(times) {
@@ -130,7 +130,7 @@ fn lineage(catalog: &Catalog, own: TimelineId) -> Vec<&Timeline> {
             let Some(earlier) = catalog.timeline(link.to) else {
                 continue;
             };
-            // One that went on is another cluster's, such as the original of a restored copy.
+            // A timeline that continued is another cluster's, such as the original of a restored copy.
             let has_ended = earlier.followed_until() <= Some(link.time);
             let is_new = lineage.iter().all(|it| it.id != earlier.id);
             if earlier.id.cluster_id == own.cluster_id && has_ended && is_new {
@@ -195,7 +195,7 @@ mod tests {
         TimelineId::parse("a-0").unwrap()
     }
 
-    /// A snapshot for every half hour, each followed by ten entries.
+    /// A snapshot forevery half hour, each followed by ten entries.
     fn archive(hours: impl Iterator<Item = u64>) -> Vec<(String, u64)> {
         let begin: Timestamp = "2026-12-01T00:00:00Z".parse().unwrap();
         let mut files = Vec::new();

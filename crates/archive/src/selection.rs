@@ -31,7 +31,7 @@ impl From<FileError> for RecoveryError {
     }
 }
 
-/// What the operator asks for.
+/// The operator's options for a recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveryOptions {
     pub target: Target,

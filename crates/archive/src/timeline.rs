@@ -18,9 +18,9 @@ pub(super) fn is_from_future(snapshot: &SnapshotName, now: Timestamp) -> bool {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Timeline {
     pub id: TimelineId,
-    /// By index.
+    /// The snapshots, sorted by index.
     pub snapshots: Vec<SnapshotName>,
-    /// By first index. Those of several archivers may overlap.
+    /// The log files, sorted by first index. Those of several archivers may overlap.
     pub logs: Vec<LogName>,
     pub links: Vec<LinkName>,
     /// Snapshots and log files that cannot be used, but show how far the history went.
@@ -39,7 +39,7 @@ pub struct RecoveryWindow {
     pub last_index: u64,
     /// The last time that can be restored.
     pub last_time: Timestamp,
-    /// From there until this time, only revisions can.
+    /// Between `last_time` and this time, only revisions can be restored.
     pub logged_until: Timestamp,
     /// Between these times, ends excluded, only revisions can be restored. In order.
     pub uncertain: Vec<(Timestamp, Timestamp)>,
@@ -158,7 +158,7 @@ impl Timeline {
         })
     }
 
-    /// One of them around a time.
+    /// The period of uncertainty that contains a time.
     pub(super) fn uncertainty_at(&self, time: Timestamp) -> Option<(Timestamp, Timestamp)> {
         let mut periods = self.uncertainties().map(|(from, to, _)| (from, to));
         periods.find(|(from, to)| *from < time && time < *to)

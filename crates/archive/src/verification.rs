@@ -20,7 +20,7 @@ const REQUESTS_MAX: usize = 8;
 /// By how much the name of the file with a snapshot's hash may be earlier than the snapshot's own.
 const HASH_SECONDS_MAX: i64 = 3600;
 
-/// The latest state, which has passed.
+/// The latest state, which has passed verification.
 pub struct Verified {
     pub revision: i64,
     /// Until when the cluster had it.

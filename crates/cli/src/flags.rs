@@ -18,7 +18,7 @@ pub struct Flag {
     pub values: &'static [&'static str],
     /// Not shown in help.
     pub hidden: bool,
-    /// Not in etcd: shown only in help for people.
+    /// Not in etcd: shown only in interactive help.
     pub beyond: bool,
 }
 

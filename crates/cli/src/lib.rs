@@ -57,7 +57,7 @@ pub struct Command {
     /// Not listed anywhere.
     pub hidden: bool,
     /// A command that etcd does not have. It must be called by its full name, so that abbreviations that work with
-    /// etcd's program stay unambiguous, and is listed only in help for people.
+    /// etcd's program stay unambiguous, and is listed only in interactive help.
     pub beyond: bool,
 }
 
@@ -127,7 +127,7 @@ impl Path {
     }
 }
 
-/// A program and the details in which the two differ.
+/// A program and the details in which `etcdctl` and `etcdutl` differ.
 pub struct Program {
     /// The root of its command tree.
     pub root: &'static Command,

@@ -12,9 +12,9 @@ use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Credentials, Deadline, Error, TlsOptions, text};
 use etcd_pki::{ClusterMember, PkiState, PkiStore, names};
 
-/// Time limit for connecting to one member.
+/// Timeout for connecting to one member.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time limit for one attempt. A removal first drains the member's clients.
+/// Timeout for one attempt. A removal first drains the member's clients.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// Shorter waits are not shown.
@@ -74,7 +74,7 @@ pub(super) fn label(member: &ClusterMember) -> String {
     }
 }
 
-/// `None` for one expected error.
+/// Maps one expected error to `None`.
 pub(super) fn unless<T>(expected: &str, result: Result<T, Error>) -> Result<Option<T>, Error> {
     match result {
         Err(error) if error.is(expected) => Ok(None),
@@ -92,7 +92,7 @@ pub(super) struct Api<'a> {
 }
 
 impl<'a> Api<'a> {
-    /// With this host's member first, then the others.
+    /// A client that tries this host's member first, then the others.
     pub(super) fn new(host: &'a Host, state: &PkiState) -> Self {
         let mut api = Self::of_others(host, state);
         api.endpoints
@@ -100,7 +100,7 @@ impl<'a> Api<'a> {
         api
     }
 
-    /// Without this host's member.
+    /// A client for all members except this host's.
     pub(super) fn of_others(host: &'a Host, state: &PkiState) -> Self {
         let hosts = state.registry.current_hosts();
         let others = hosts.filter(|(id, it)| *id != state.host_key.id() && it.prepared);
@@ -121,7 +121,7 @@ impl<'a> Api<'a> {
         Self { timeout, ..self }
     }
 
-    /// Tries the members in turn until `request` succeeds or the time is up. It must be safe to repeat.
+    /// Tries the members in turn until `request` succeeds or the timeout expires. It must be safe to repeat.
     pub(super) async fn call<T>(
         &self,
         what: &str,
@@ -129,7 +129,7 @@ impl<'a> Api<'a> {
     ) -> Outcome<T> {
         let began = Instant::now();
         loop {
-            // A member's answer says more than a failed connection to another one.
+            // A member's error response is more informative than a connection failure.
             let (mut response, mut unreachable) = (None, Error::NoEndpoints);
             for endpoint in &self.endpoints {
                 match Box::pin(connect(&self.host.store, endpoint)).await {
@@ -165,7 +165,7 @@ impl<'a> Api<'a> {
             .await
     }
 
-    /// A refusal names those of the `known` members that it waits for.
+    /// A rejection names those of the `known` members that it waits for.
     pub(super) async fn remove_member(&self, id: u64, known: &[ClusterMember]) -> Outcome {
         let remove = async |client: &Client| {
             if members(client).await?.iter().any(|it| it.id == id) {

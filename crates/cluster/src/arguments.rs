@@ -331,7 +331,7 @@ pub(super) struct Rotate {
     pub(super) authorities: Authorities,
 }
 
-/// Go's syntax, or whole days.
+/// Parses a duration in Go's syntax, or in whole days.
 fn duration(text: &str) -> Result<Duration, String> {
     let parsed = match text.strip_suffix('d').map(str::parse::<u16>) {
         Some(Ok(days)) => Some(Duration::from_secs(u64::from(days) * 86_400)),
@@ -344,7 +344,7 @@ fn duration(text: &str) -> Result<Duration, String> {
     valid.ok_or_else(|| "expected at least one second, such as 90s, 30m, 24h or 7d".to_owned())
 }
 
-/// Safe in certificates, file names, member lists and printed commands.
+/// Parses a name that is safe in certificates, file names, member lists and printed commands.
 pub(super) fn name(text: &str) -> Result<String, String> {
     let is_valid = text.starts_with(|c: char| c.is_ascii_alphanumeric())
         && text.len() <= 64

@@ -11,7 +11,7 @@ use etcd_config::Config;
 use etcd_datadir::migration::{StoredMember, summarize};
 use etcd_pki::files::{self, FileAccess};
 
-/// Who the member is according to its data; `None`: it has none.
+/// The member's identity according to its data; `None`: it has none.
 pub(super) fn stored(config: &Config) -> Outcome<Option<StoredMember>> {
     let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
     let read = || summarize(&RealDisk, &member_dir, &wal_dir, config.learners_max());

@@ -16,7 +16,7 @@ use etcd_pki::{
 };
 use etcd_platform::net::Url;
 
-/// More input is not a token.
+/// Maximum size of the input that holds a token.
 const TOKEN_BYTES_MAX: u64 = 64 << 10;
 /// Leases and point-in-time recovery depend on the clocks; `doctor` warns about the same difference.
 const CLOCK_SKEW_MILLISECONDS_MAX: i64 = 2000;
@@ -295,7 +295,7 @@ impl Host {
         }
     }
 
-    /// The same for a change that may arrive later: the agents keep trying.
+    /// Replicates a change that may arrive later: the agents keep retrying.
     pub(super) async fn announce(&self) -> Outcome {
         if !self.is_dry_run() {
             let state = self.store.state()?;

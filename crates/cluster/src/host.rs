@@ -15,7 +15,7 @@ use etcd_config::{SETTINGS_FILE, host_root};
 use etcd_pki::files::{self, FileAccess};
 use etcd_pki::{Error, PkiState, PkiStore, now};
 
-/// What cannot be told from the state of the host, such as a restart that is still due. Only root can change it.
+/// Records what the state of the host does not show, such as a pending restart. Only root can change it.
 const JOURNAL: &str = "/var/lib/etcd-cluster";
 
 pub(super) type Outcome<T = ()> = Result<T, BoxError>;
@@ -51,12 +51,12 @@ impl Host {
         self.report.is_dry_run
     }
 
-    /// The time limit for requests to the cluster.
+    /// The timeout for requests to the cluster.
     pub(super) fn timeout(&self) -> Duration {
         self.timeout.unwrap_or(Duration::from_secs(60))
     }
 
-    /// The time limit for waits that depend on the size of the data.
+    /// The timeout for waits that depend on the size of the data.
     pub(super) fn long_timeout(&self) -> Duration {
         self.timeout.unwrap_or(Duration::from_secs(600))
     }

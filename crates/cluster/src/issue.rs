@@ -26,7 +26,7 @@ const PKCS12_FILES: [(&str, Pkcs12Cipher); 2] = [
     (LEGACY_PKCS12, Pkcs12Cipher::TripleDes),
 ];
 const BROWSER_CA: &str = "browser-ca.crt";
-/// Of the user, or of the PKCS#12 file.
+/// The file with the password of the user or of the PKCS#12 file.
 const PASSWORD: &str = "password";
 const ENVIRONMENT: &str = "etcd.env";
 /// A new certificate and its key, until they are in the registry. A repeated command continues with them.
@@ -350,7 +350,7 @@ Err("the user was created for certificates only, and cannot have a password: cho
     }
 }
 
-/// Registers a new certificate, and only then hands it out. `None` in a dry run.
+/// Registers a new certificate, and only then delivers it. `None` in a dry run.
 async fn issue(
     host: &Host,
     state: &PkiState,
@@ -441,7 +441,7 @@ fn companions(
             let hosts: Vec<_> = endpoints.iter().map(|url| authority_of(url)).collect();
             let section = json!({"etcd3": {
                 "hosts": hosts, "protocol": "https", "cacert": ca, "cert": cert, "key": key, "username": options.name, "password": password,
-                // Older releases of Patroni list the members before they log in, which etcd 3.7 refuses.
+                // Older releases of Patroni list the members before they log in, which etcd 3.7 rejects.
                 "use_proxies": true,
             }});
             companions.push(("patroni.yml", serde_norway::to_string(&section)?));

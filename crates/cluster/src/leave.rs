@@ -131,7 +131,7 @@ async fn resign(host: &Host, state: &PkiState) -> Outcome {
             .await
             .map_err(|error| format!("{error}. If the cluster is gone, pass --force"))?;
         let is_own = |url: &String| authority_of(url) == own.details.peer_address;
-        // Another host may have taken over the address.
+        // Another host may have reused the address.
         let id = data::stored(&host.service_config()?.config)
             .ok()
             .flatten()

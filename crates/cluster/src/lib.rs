@@ -49,7 +49,7 @@ pub fn is_command(word: &str) -> bool {
     matches!(word, "cluster" | "cert")
 }
 
-/// For completions and the man page.
+/// The command definitions, for completions and the man page.
 pub fn commands() -> Vec<clap::Command> {
     Command::command().get_subcommands().cloned().collect()
 }

@@ -74,7 +74,7 @@ pub(super) async fn run(host: &Host, omit_damaged: bool) -> Outcome {
             stage(host, &config, &stored, earlier, omit_damaged).await?
         }
     };
-    // First, so that a start without data fails instead of founding an empty cluster.
+    // First, so that a start without data fails instead of bootstrapping an empty cluster.
     let cluster = initial_cluster([(&*config.member.name, &progress.peer_urls[..])]);
     host.record_membership(&progress.peer_urls, cluster).await?;
     if progress.phase == Phase::Staged {

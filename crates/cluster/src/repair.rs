@@ -1,4 +1,4 @@
-//! `etcd cluster repair`: repairs the host's configuration (`repair_host`), then has the member's next start repair damaged data.
+//! `etcd cluster repair`: repairs the host's configuration (`repair_host`), then has the member's next start repair corrupt data.
 //!
 //! The member does the latter with its own peer credentials, so it works on any cluster, with or without the PKI.
 
@@ -123,7 +123,7 @@ async fn require_help(config: &Config, is_log_corrupt: bool) -> Outcome {
         return Err(text.into());
     }
     let metadata = wal::metadata(&RealDisk, &config.member.wal_dir())?;
-    // With a damaged log, the members are unknown. The replacement makes its own checks.
+    // With a corrupt log, the members are unknown. The replacement makes its own checks.
     let Ok(Some(stored)) = data::stored(config) else {
         return Ok(());
     };

@@ -285,7 +285,7 @@ fn moved(config: &Config, details: &HostDetails) -> Outcome<Config> {
     Ok(moved)
 }
 
-/// Brings the PKI up to date, with the saved identity or a token if the others refuse the one in `/etc`. Returns the state, unless
+/// Brings the PKI up to date, with the saved identity or a token if the others reject the one in `/etc`. Returns the state, unless
 /// a dry run has not installed it.
 async fn restore_pki(
     host: &Host,

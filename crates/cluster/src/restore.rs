@@ -41,7 +41,7 @@ enum Phase {
 struct Progress {
     /// The arguments as they were given, by which a repeated command is recognised.
     source: Vec<String>,
-    /// Of the snapshot file, if that is restored.
+    /// The SHA-256 of the snapshot file, if one is restored.
     sha256: Option<String>,
     alone: bool,
     /// Unique to this restore. It determines the cluster ID, so members that missed the restore are rejected.

@@ -35,7 +35,7 @@ pub(super) async fn run(host: &Host, options: Rotate) -> Outcome {
                 .map_err(|error| format!("{} is not reachable: {error}", member.name))?;
         }
     } else {
-        // Only the hosts that answer for the members get the new keys, however the others have left.
+        // Only the hosts that belong to the members get the new keys, however the others have left.
         let mut hosts = replicate().await?;
         hosts.push(state.host_key.id().to_owned());
         let prune = |state: &mut PkiState| {

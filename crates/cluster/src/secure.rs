@@ -351,7 +351,7 @@ async fn restart_in_turn(
         host.start_member(is_changed).await?;
         host.wait_for(MEMBER).await
     };
-    // A member that is down has to return first, and the first host has no competitor: nobody has a token yet.
+    // A member that is down has to return first, and the first host has no competitor: no host has a token yet.
     let lock = state
         .as_ref()
         .map(|state| Api::of_others(host, state).with_long_timeout());

@@ -43,7 +43,7 @@ async fn property(unit: &str, name: &str) -> Outcome<String> {
     systemctl(&["show", "--value", "--property", name, unit]).await
 }
 
-/// Whether a unit is active or on its way there.
+/// Whether a unit is active or activating.
 pub(super) async fn is_started(unit: &str) -> Outcome<bool> {
     let state = property(unit, "ActiveState").await?;
     Ok(matches!(&*state, "active" | "activating" | "reloading"))
@@ -124,7 +124,7 @@ impl Host {
         Ok(())
     }
 
-    /// One round of a wait for a starting unit: fails if it has, or if the time is up.
+    /// One round of a wait for a starting unit: fails if it has, or if the timeout has expired.
     pub(super) async fn check_start(
         &self,
         unit: &str,

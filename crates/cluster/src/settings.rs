@@ -245,8 +245,8 @@ pub(super) fn initial_cluster<'a>(
     url_list(members.flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}"))))
 }
 
-/// The bootstrap settings of a member of a running cluster. With `existing`, a member that has lost its data refuses to
-/// start, instead of founding an empty cluster that clients would trust.
+/// The bootstrap settings of a member of a running cluster. With `existing`, a member that has lost its data fails to
+/// start, instead of bootstrapping an empty cluster that clients would trust.
 pub(super) fn membership_settings(
     own_urls: &[String],
     initial_cluster: String,

@@ -102,7 +102,7 @@ pub(super) enum SampleFormat {
     Yaml,
 }
 
-/// For completions and the man page.
+/// The command definitions, for completions and the man page.
 pub(super) fn commands() -> [clap::Command; 2] {
     [ConfigCommand::command(), DiscoveryCommand::command()]
 }

@@ -91,7 +91,7 @@ impl Misconfiguration {
         Problem::error(&self.to_string(), set_by, &fix)
     }
 
-    /// The flag, variable or file to blame, if known, and what to do.
+    /// The flag, variable or file at fault, if known, and what to do.
     fn advice(&self, settings: &Settings, sources: &Sources<'_>) -> (Option<String>, String) {
         match self {
             Self::Positional(word) => {

@@ -49,7 +49,7 @@ pub(super) enum FileError {
 pub(super) struct LocatedFileError {
     pub(super) error: FileError,
     pub(super) path: PathBuf,
-    /// The dotted key, if one is to blame.
+    /// The dotted key, if one is at fault.
     pub(super) key: Option<String>,
     /// The line of the key, if known.
     pub(super) line: Option<usize>,
@@ -405,7 +405,7 @@ mod tests {
         rejection.error.to_string()
     }
 
-    /// The texts are etcd 3.7.1's output for the same files.
+    /// The expected texts are etcd 3.7.1's output for the same files.
     #[test]
     fn errors_are_gos() {
         let json = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal ";

@@ -37,7 +37,7 @@ pub(super) fn discovery<'a>(sources: &Sources<'a>) -> Result<Sources<'a>, Done> 
     Ok(given.sources)
 }
 
-/// What clap says instead of reading a command line: a mistake, or help.
+/// clap's output if it does not return arguments: an error, or help.
 fn not_run(error: &clap::Error) -> Done {
     if error.use_stderr() {
         Done {
@@ -95,7 +95,7 @@ pub(super) fn run(sources: &Sources<'_>) -> Inspected {
     })
 }
 
-/// A configuration that can be read, to be checked on this host: see `server::check`.
+/// A configuration that can be read, to be checked on this host: see `src/server/check.rs`.
 #[derive(Debug)]
 pub struct Check {
     /// The configuration; `None` if a member would not get further than reading it.

@@ -97,7 +97,7 @@ pub enum Start {
     Run(Box<Run>),
     /// Report whether a member could start with a configuration, and exit.
     Check(Box<Check>),
-    /// Show what discovery says about the members, and exit.
+    /// Show the members that discovery returns, and exit.
     CheckDiscovery(Box<Config>),
     /// Describe all commands of the program, and exit.
     Describe(Description),

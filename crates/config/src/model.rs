@@ -1,6 +1,6 @@
 //! The configuration as its consumers need it: one validated, typed struct for each.
 //!
-//! `server` hands each part to the module it is for; no module gets the whole [`Config`].
+//! The server passes each part to the module it is for; no module gets the whole [`Config`].
 //!
 //! A field that is never read is an option without effect. The compiler reports it, and the option table has to say so.
 //! That is why these structs derive only traits that do not count as reads.
@@ -40,7 +40,7 @@ pub struct Config {
     pub auto_compaction: Result<Option<AutoCompaction>, String>,
     /// Interval at which the leader compares all members' data; zero: never.
     pub corrupt_check_interval: Duration,
-    /// Interval at which it compares their compaction hashes.
+    /// Interval at which the leader compares the members' compaction hashes.
     pub compact_hash_check_interval: Duration,
     /// Type of authentication tokens: `simple`, or `jwt` with options.
     pub auth_token: String,
@@ -49,7 +49,7 @@ pub struct Config {
     /// bcrypt cost of new password hashes, as given.
     pub bcrypt_cost: u64,
     pub log: logging::Options,
-    /// `None`: off.
+    /// The audit log; `None`: off.
     pub audit: Option<Audit>,
     /// `None`: no spans are exported.
     pub tracing: Option<TraceOptions>,
@@ -122,7 +122,7 @@ pub struct Raft {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Storage {
-    /// Database size above which writes are refused; `None`: no limit. The default of 2 GiB is already applied.
+    /// Database size above which writes are rejected; `None`: no limit. The default of 2 GiB is already applied.
     pub quota_bytes: Option<u64>,
     pub quota_is_default: bool,
     /// Lock the process in RAM.
@@ -135,7 +135,7 @@ pub struct Storage {
     pub compaction_pause: Duration,
     /// Whether automatic compaction may remove history early to avert the NOSPACE alarm.
     pub compacts_early: bool,
-    /// Whether data of upstream etcd is taken over although it has keys of the v2 API.
+    /// Whether data of upstream etcd is migrated although it has keys of the v2 API.
     pub drops_v2_keys: bool,
     pub auto_repair: AutoRepair,
     /// Zero: no background scrubs.
@@ -144,13 +144,13 @@ pub struct Storage {
 
 #[derive(Clone, Debug)]
 pub struct Listen {
-    /// For peers.
+    /// Listen URLs for peers.
     pub peer_urls: Vec<Url>,
-    /// For clients: gRPC, and HTTP if `client_http_urls` is empty.
+    /// Listen URLs for clients: gRPC, and HTTP if `client_http_urls` is empty.
     pub client_urls: Vec<Url>,
-    /// For HTTP clients only.
+    /// Listen URLs for HTTP clients only.
     pub client_http_urls: Vec<Url>,
-    /// For metrics and health checks.
+    /// Listen URLs for metrics and health checks.
     pub metrics_urls: Vec<Url>,
     /// `SO_REUSEPORT`
     pub reuse_port: bool,
@@ -162,7 +162,7 @@ pub struct Cluster {
     pub advertise_client_urls: Vec<Url>,
     /// `name=url,…` of a new cluster; empty with discovery.
     pub initial_cluster: String,
-    /// Join an existing cluster instead of founding one.
+    /// Join an existing cluster instead of bootstrapping one.
     pub join_existing: bool,
     /// Distinguishes clusters that have the same URLs.
     pub token: String,
@@ -178,7 +178,7 @@ pub struct Cluster {
     /// Suffix of the SRV service names.
     pub discovery_domain_suffix: String,
     pub discovery_service: DiscoveryService,
-    /// Set if it is what says who the members of a new cluster are.
+    /// The discovery URL, if it determines the members of a new cluster.
     pub discovery_url: Option<DiscoveryUrl>,
 }
 
@@ -201,7 +201,7 @@ pub struct DiscoveryUrl {
     pub server: Url,
     /// Without a trailing slash.
     pub path: String,
-    /// Empty for none.
+    /// The HTTP proxy; empty for none.
     pub proxy: String,
 }
 
@@ -233,7 +233,7 @@ impl DiscoveryUrl {
 pub struct DiscoveryService {
     /// Identifies the new cluster.
     pub token: String,
-    /// None: not used.
+    /// The service's endpoints; empty if it is not used.
     pub endpoints: Vec<String>,
     pub dial_timeout: Duration,
     pub request_timeout: Duration,
@@ -287,7 +287,7 @@ pub struct Rpc {
     pub concurrent_streams_max: u32,
     /// Inactivity after which a client is pinged; zero: never.
     pub keepalive_interval: Duration,
-    /// Time a client has to answer a ping; zero: no limit.
+    /// Timeout for a client's response to a ping; zero: no limit.
     pub keepalive_timeout: Duration,
     /// Slower calls are logged.
     pub warning_unary_duration: Duration,

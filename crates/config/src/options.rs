@@ -113,7 +113,7 @@ pub(super) const fn opt(
 }
 
 impl Opt {
-    /// With another key in a file.
+    /// Sets a different key in configuration files.
     pub const fn key(mut self, path: &'static str) -> Self {
         self.file_key = FileKey::Path(path);
         self
@@ -124,43 +124,43 @@ impl Opt {
         self
     }
 
-    /// Without flag and variable.
+    /// Makes the option a file key only, without flag or variable.
     pub const fn only_in_file(mut self) -> Self {
         self.on_command_line = false;
         self
     }
 
-    /// Of this server alone.
+    /// Marks an option that upstream etcd does not have.
     pub const fn beyond(mut self) -> Self {
         self.beyond = true;
         self
     }
 
-    /// Removed in etcd 3.7, but supported here.
+    /// Marks an option that etcd 3.7 removed, but this server supports.
     pub const fn retained(mut self) -> Self {
         self.support = Support::Retained;
         self.beyond()
     }
 
-    /// As a YAML list in a file.
+    /// Makes the option a YAML list in configuration files.
     pub const fn list(mut self) -> Self {
         self.list_in_file = true;
         self
     }
 
-    /// With an effective default other than the flag's.
+    /// Sets an effective default that differs from the flag's.
     pub const fn effectively(mut self, text: &'static str) -> Self {
         self.effective = Some(text);
         self
     }
 
-    /// Accepted and ignored, for the given reason.
+    /// Marks an option that is accepted and ignored, for the given reason.
     pub const fn no_effect(mut self, reason: &'static str) -> Self {
         self.support = Support::NoEffect(reason);
         self
     }
 
-    /// With etcd's deprecation warning.
+    /// Sets etcd's deprecation warning.
     pub const fn deprecated(mut self, warning: &'static str) -> Self {
         self.deprecation = Some(warning);
         self

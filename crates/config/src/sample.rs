@@ -111,7 +111,7 @@ fn yaml_default(option: &Opt) -> String {
     }
 }
 
-/// The clap version of the command, which parses no command line; see [`super::command_line()`].
+/// The clap version of the command, which parses no command line; the `command_line` module does that.
 fn command(others: Vec<clap::Command>) -> clap::Command {
     let mut command = clap::Command::new("etcd")
         .about("Distributed reliable key-value store")
@@ -145,7 +145,7 @@ fn command(others: Vec<clap::Command>) -> clap::Command {
     commands.subcommands(others)
 }
 
-/// What is made from the descriptions of all commands of the program, including those outside of this module.
+/// An output generated from the definitions of all commands of the program, including those of other crates.
 #[derive(Debug)]
 pub enum Description {
     /// The man page in roff.
@@ -154,7 +154,7 @@ pub enum Description {
 }
 
 impl Description {
-    /// Writes it. `others` are the commands that this module does not know.
+    /// Writes the output. `others` are the commands that this crate does not know.
     pub fn write(&self, others: Vec<clap::Command>) -> Done {
         let (mut command, mut text) = (command(others), Vec::new());
         match self {

@@ -7,15 +7,15 @@ pub enum Support {
     Served,
     /// Irrelevant here: logs the reason and starts.
     NoEffect(&'static str),
-    /// Of etcd 3.4 to 3.6: supported here, although etcd 3.7 removed it.
+    /// An option of etcd 3.4 to 3.6 that is supported here, although etcd 3.7 removed it.
     Retained,
-    /// Of etcd 3.4 to 3.6: has this name now.
+    /// An option of etcd 3.4 to 3.6 that now has this name.
     Renamed(&'static str),
-    /// Of etcd 3.4 to 3.6: is this feature gate now.
+    /// An option of etcd 3.4 to 3.6 that is now this feature gate.
     Gate(&'static str),
-    /// Of etcd 3.4 to 3.6: if true, sets this option to this value.
+    /// An option of etcd 3.4 to 3.6 that, if true, sets this option to this value.
     Implies(&'static str, &'static str),
-    /// Of etcd 3.4 to 3.6: has no effect, for this reason.
+    /// An option of etcd 3.4 to 3.6 that has no effect, for this reason.
     Removed(&'static str),
 }
 

@@ -28,9 +28,9 @@ const fn legacy(name: &'static str, kind: Kind, support: Support) -> Opt {
 }
 
 const NO_V2: &str = "the v2 API is not served";
-/// For options of etcd's storage engine.
+/// Why options of etcd's storage engine have no effect.
 const NO_BBOLT: &str = "the storage engine is not bbolt and schedules its own commits";
-/// For options of etcd's connections to itself.
+/// Why options of etcd's connections to itself have no effect.
 const NO_CLIENT: &str = "the member does not connect to itself";
 /// The only stage left in etcd 3.7, whatever is set.
 const V2_STAGES: &[&str] = &[
@@ -267,7 +267,7 @@ pub const OPTIONS: &[Opt] = &[
     ignored("vv"),
     ignored("test.coverprofile"),
     ignored("test.outputdir"),
-    // Of etcd 3.4 to 3.6.
+    // Options of etcd 3.4 to 3.6.
     legacy("experimental-backend-bbolt-freelist-type", Text, Renamed("backend-bbolt-freelist-type")),
     legacy("experimental-bootstrap-defrag-threshold-megabytes", Uint, Renamed("bootstrap-defrag-threshold-megabytes")),
     legacy("experimental-compact-hash-check-time", Duration, Renamed("compact-hash-check-time")),

@@ -37,7 +37,7 @@ pub struct Unit {
     pub working_directory: Option<PathBuf>,
     /// Directories below `/var/lib` that systemd creates for the user.
     pub state_directories: Vec<PathBuf>,
-    /// The same below `/var/log`.
+    /// Directories below `/var/log` that systemd creates for the user.
     pub logs_directories: Vec<PathBuf>,
     /// Variables set by the unit itself.
     variables: Vec<(String, String)>,
@@ -49,7 +49,7 @@ pub struct Unit {
     hides_homes: bool,
     /// `ProtectSystem=strict`
     is_read_only: bool,
-    /// What is writable nevertheless.
+    /// Paths that are writable despite `ProtectSystem=strict`.
     writable: Vec<PathBuf>,
     /// A file that systemd can read and this user cannot.
     secret_file: Option<PathBuf>,

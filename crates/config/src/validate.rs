@@ -20,7 +20,7 @@ const ELECTION_MS_MAX: u64 = 50_000;
 #[derive(Debug, PartialEq, thiserror::Error)]
 #[error("{text}")]
 pub struct ConfigError {
-    /// etcd's words.
+    /// etcd's error message.
     pub text: String,
     /// The option to check first.
     pub option: &'static str,

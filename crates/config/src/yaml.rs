@@ -66,9 +66,9 @@ impl YamlNode {
 pub(super) struct KeyIndex(Vec<KeyPosition>);
 
 pub(super) struct KeyPosition {
-    /// Dotted.
+    /// The dotted path of the key.
     path: String,
-    /// Counted from 1.
+    /// The line number, counted from 1.
     pub line: usize,
     /// Whether the value is a scalar without quotes or tag.
     is_plain: bool,

@@ -12,7 +12,7 @@ pub(super) enum YamlEvent {
     Scalar {
         value: String,
         anchor: Option<String>,
-        /// Without quotes or tag.
+        /// Whether it has neither quotes nor a tag.
         is_plain: bool,
     },
     Alias(Option<String>),
@@ -20,7 +20,7 @@ pub(super) enum YamlEvent {
         is_block: bool,
     },
     SequenceStart,
-    /// Of a mapping or a sequence.
+    /// The end of a mapping or a sequence.
     End,
 }
 

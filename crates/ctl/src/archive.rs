@@ -20,7 +20,7 @@ use etcd_archive::{Archiver, Retention, Spool, storage};
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
 
-/// Longest wait for the location at the start. A network file system that is unreachable may never answer.
+/// Timeout for the location at the start. A network file system that is unreachable may never respond.
 const PREPARE_MAX: Duration = Duration::from_secs(10);
 /// Errors at the start that waiting does not fix.
 const MISTAKES: [ErrorKind; 3] = [

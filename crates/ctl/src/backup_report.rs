@@ -1,4 +1,4 @@
-//! `snapshot report`: tells the cluster about a snapshot that was saved, or that backups were decommissioned.
+//! `snapshot report`: reports to the cluster that a snapshot was saved, or that backups were decommissioned.
 
 use tonic::Code;
 

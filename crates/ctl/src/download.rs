@@ -1,7 +1,7 @@
 //! Receives a snapshot of one member into a file.
 //!
-//! The file appears under its final name only once it is complete, verified and synced to disk. Connecting has a time
-//! limit; the transfer has none, but must make progress.
+//! The file appears under its final name only once it is complete, verified and synced to disk. Connecting has a
+//! timeout; the transfer has none, but must make progress.
 
 use super::destination::Destination;
 use super::progress;
@@ -45,7 +45,7 @@ pub(super) async fn download(
     download_with(&client, deadline, path).await
 }
 
-/// The same with a client that has one endpoint.
+/// Saves a snapshot through a client that has one endpoint.
 pub(super) async fn download_with(
     client: &Client,
     deadline: Deadline,
@@ -173,7 +173,8 @@ fn log_broken(client: &Client, status: &Status) {
 /// Writes the snapshot and computes the digest of everything except its last bytes, which are the digest sent by the
 /// server.
 struct Writer {
-    /// Written to by another thread: a slow reader of a pipe must not keep this one from answering the server's pings.
+    /// Written to by another thread: a slow reader of a pipe must not keep this one from responding to the server's
+    /// pings.
     file: tokio::fs::File,
     digest: Sha256,
     tail: Vec<u8>,

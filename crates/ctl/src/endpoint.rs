@@ -175,7 +175,7 @@ pub(super) async fn endpoints(invocation: &Invocation) -> Result<Vec<String>, Fa
     spec.client.request_bytes_max = ClientConfig::REQUEST_BYTES_MAX;
     spec.client.response_bytes_max = ClientConfig::RESPONSE_BYTES_MAX;
     let connected = spec.connect().await;
-    // As in etcd, the exit code does not tell why.
+    // As in etcd, the exit code does not indicate the cause.
     let client = connected.map_err(|failure| Failure {
         code: code::ERROR,
         ..failure

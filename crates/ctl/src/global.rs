@@ -134,7 +134,7 @@ impl Spec {
         connected.map_err(|error| Failure::new(code::BAD_CONNECTION, error))
     }
 
-    /// The same settings for a single endpoint.
+    /// These settings, restricted to a single endpoint.
     pub fn at(&self, endpoint: &str) -> Self {
         let mut spec = self.clone();
         spec.client.endpoints = vec![endpoint.to_owned()];
@@ -157,7 +157,7 @@ pub trait GlobalFlags {
     /// Reads the environment and returns the client's settings and the output format.
     async fn spec(&mut self) -> Result<(Spec, Display), Failure>;
 
-    /// Settings with the timeouts and limits that the flags say.
+    /// Settings with the timeouts and limits from the flags.
     fn spec_for(&self, endpoints: Vec<String>, tls: TlsOptions, credentials: Credentials) -> Spec;
 
     /// The deadline of this command, counted from now.

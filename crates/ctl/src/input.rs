@@ -10,7 +10,7 @@ use std::os::fd::AsFd;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 const UTF_16_MARKS: [&[u8]; 2] = [b"\xff\xfe", b"\xfe\xff"];
 
-/// Refuses text that begins as UTF-16.
+/// Rejects text that begins as UTF-16.
 pub(super) fn require_utf8(text: &[u8]) -> std::io::Result<()> {
     if UTF_16_MARKS.iter().any(|mark| text.starts_with(mark)) {
         let text = "standard input is UTF-16 text: save it as UTF-8";
@@ -24,7 +24,7 @@ pub(super) fn require_utf8(text: &[u8]) -> std::io::Result<()> {
 /// standard input therefore continues after this buffer, which is usually the end of input.
 pub(super) struct Lines<R = File> {
     input: BufReader<R>,
-    /// Whether someone types the lines; ending the input then means giving up.
+    /// Whether the input is interactive; ending the input then aborts.
     pub(super) is_terminal: bool,
     /// Number of lines read.
     pub(super) count: usize,
@@ -59,7 +59,7 @@ impl<R: Read> Lines<R> {
             line.pop();
         }
         if self.count == 1 {
-            // All lines in one would be a transaction that nobody meant.
+            // All lines in one would be an unintended transaction.
             if !is_terminated && line.trim_ascii_end().contains(&b'\r') {
                 let text = "standard input has CR line endings (classic Mac OS): convert them to LF or CRLF";
                 return Err(Error::new(ErrorKind::InvalidData, text));

@@ -10,7 +10,7 @@ use etcd_platform::net::{HttpClient, HttpOptions, Url, dial};
 
 /// Timeout of each step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Bytes of an answer.
+/// Maximum size of a response.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Describes what is wrong with the URLs. It is normal that nothing listens there yet.
@@ -65,7 +65,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers each request with this head and an empty list.
+    /// Responds to each request with this head and an empty list.
     async fn server(head: &'static str) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());

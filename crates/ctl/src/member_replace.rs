@@ -20,7 +20,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between attempts to promote the new member.
 const PROMOTE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The command.
 pub(super) static COMMAND: Command = Command {
     name: "replace",
     usage: "<memberID|memberName> <newMemberName> [options]",
@@ -86,7 +85,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         }
         return replacement.by_learner(added.id).await;
     }
-    // The old member may still use URLs that the new one takes over.
+    // The old member may still use URLs that the new one reuses.
     let mut new_urls = urls.clone();
     new_urls.retain(|url| !old.peer_ur_ls.contains(url));
     let problems = member_address::problems(&new_urls).await;

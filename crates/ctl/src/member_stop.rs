@@ -35,7 +35,7 @@ Nothing is reserved: stop one member at a time. Supported output formats are sim
 struct Verdict {
     ok: bool,
     members: Vec<String>,
-    /// Empty if `ok`.
+    /// Why the member cannot be stopped; empty if `ok`.
     reason: String,
 }
 

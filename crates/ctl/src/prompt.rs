@@ -1,4 +1,4 @@
-//! Password prompts: the question on standard output, the answer from standard input without echo.
+//! Password prompts: the prompt on standard output, the password from standard input without echo.
 //!
 //! If standard input is not a terminal, etcd reads a line from it and reports (through `stty`) that it could not
 //! disable the echo.

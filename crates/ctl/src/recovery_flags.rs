@@ -101,7 +101,7 @@ pub fn target(
     }
 }
 
-/// What the flags ask for.
+/// The recovery options that the flags select.
 pub fn wanted(invocation: &Invocation) -> Result<RecoveryOptions, Failure> {
     let flags = &invocation.flags;
     let number = |name| flags.is_given(name).then(|| flags.uint(name));
@@ -114,7 +114,7 @@ pub fn wanted(invocation: &Invocation) -> Result<RecoveryOptions, Failure> {
     })
 }
 
-/// Finds a state, and says which one it is. Needs the directory for itself.
+/// Finds a state, and reports which one it is. Needs the directory for itself.
 pub async fn find(
     archive: &Archive,
     wanted: &RecoveryOptions,

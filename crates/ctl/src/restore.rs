@@ -137,7 +137,7 @@ async fn confirm() -> Result<(), Failure> {
     }
 }
 
-/// Success means that every key is as the source has it, except where the user has said otherwise.
+/// Success means that every key is as the source has it, except where the user has chosen otherwise.
 fn verdict(
     plan: &RestorePlan,
     options: &RestoreOptions,

@@ -1,4 +1,4 @@
-//! The rules about disk damage and disk space.
+//! The rules about disk corruption and disk space.
 
 use super::facts::{EndpointFacts, Facts, seconds_now};
 use super::finding::{Finding, Severity};

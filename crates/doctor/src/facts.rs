@@ -23,7 +23,7 @@ pub struct Facts {
     pub alarms: Vec<pb::AlarmMember>,
     /// The client certificate in use, and its file.
     pub client_certificate: Option<(String, Certificate)>,
-    /// What takes most of a database that is nearly full.
+    /// The largest prefix of a database that is nearly full.
     pub largest_prefix: Option<String>,
 }
 
@@ -66,7 +66,7 @@ impl Facts {
             .any(|it| it.is_upstream && it.advertised_by == Some(id))
     }
 
-    /// Whether the members that respond are connected to another one; `None`: they do not say.
+    /// Whether the members that respond are connected to another one; `None`: they do not report it.
     pub(super) fn is_connected(&self, id: u64) -> Option<bool> {
         let pages = self.endpoints.iter().filter_map(|it| it.metrics.as_ref());
         let id = format!("{id:x}");
@@ -96,7 +96,7 @@ impl Facts {
 /// Everything known about one endpoint.
 #[derive(Clone, Default)]
 pub struct EndpointFacts {
-    /// As given by the user, or as advertised by its member.
+    /// The endpoint as given by the user, or as advertised by its member.
     pub endpoint: String,
     /// Whether the user gave it.
     pub given: bool,
@@ -133,7 +133,7 @@ impl EndpointFacts {
         Some(self.status.as_ref()?.header?.member_id)
     }
 
-    /// Whether writes will soon be refused.
+    /// Whether writes will soon be rejected.
     pub fn is_nearly_full(&self) -> bool {
         let status = self.status.as_ref();
         let unsigned = |bytes| u64::try_from(bytes).unwrap_or(0);

@@ -9,7 +9,7 @@ pub enum Severity {
     Critical,
     /// Something is about to break, or works badly.
     Warning,
-    /// Good to know.
+    /// Informational.
     Notice,
 }
 

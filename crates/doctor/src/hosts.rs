@@ -1,4 +1,4 @@
-//! What each member says about its host, for `etcd cluster status`, and the rules about links and registries.
+//! What each member reports about its host, for `etcd cluster status`, and the rules about links and registries.
 
 use super::facts::{EndpointFacts, Facts};
 use super::finding::{Finding, Severity};
@@ -29,12 +29,13 @@ impl Facts {
             .reduce(f64::max)
     }
 
-    /// How many changes a member's PKI registry lacks; `None`: it has none, or does not tell.
+    /// How many changes a member's PKI registry lacks; `None`: it has none, or does not report it.
     pub fn registry_lag(&self, id: u64) -> Option<u64> {
         Some((self.newest_registry()? - self.metrics_of(id)?.value(REGISTRY_VERSION)?) as u64)
     }
 
-    /// The other members that a member cannot open connections to, and those that open none to it. `None`: it does not tell.
+    /// The other members that a member cannot open connections to, and those that open none to it. `None`: it does not
+    /// report them.
     pub fn broken_links(&self, id: u64) -> Option<[Vec<&pb::Member>; 2]> {
         // Earlier releases and isolated members have no series.
         let metrics = self.metrics_of(id)?;

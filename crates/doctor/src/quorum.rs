@@ -129,7 +129,7 @@ impl Facts {
     }
 }
 
-/// Whether a member's metrics say that it is not connected to another.
+/// Whether a member's metrics show that it is not connected to another.
 pub fn is_cut(metrics: &Metrics, other: u64) -> bool {
     metrics.value_of("etcd_network_active_peers", "Remote", &format!("{other:x}")) == Some(0.0)
 }

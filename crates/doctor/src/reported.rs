@@ -16,8 +16,8 @@ const FSYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
 /// Findings that the largest prefix explains.
 const ABOUT_SPACE: [&str; 2] = ["quota-high", "alarm-nospace"];
 
-/// Findings about members and their reports, or why there is none. `largest` is the prefix that takes most, if that may be
-/// named.
+/// Findings about members and their reports, or why there is none. `largest` is the prefix that uses the most space, if
+/// that may be named.
 pub fn judge(
     reports: &[(Member, Result<MemberReport, String>)],
     alarms: Vec<pb::AlarmMember>,

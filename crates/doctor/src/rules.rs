@@ -333,7 +333,7 @@ fn respond(all: &Facts, facts: &EndpointFacts, collector: &mut FindingCollector)
     }
 }
 
-/// The server's error if it knows the user but refuses access. Lacking permission for some key is not a problem.
+/// The server's error if it knows the user but denies access. Lacking permission for some key is not a problem.
 fn rejection(facts: &EndpointFacts) -> Option<&str> {
     let about_login = |e: &&str| e.starts_with("etcdserver: ") && e.contains("auth");
     let error = facts.error.as_deref();
@@ -582,7 +582,7 @@ fn quorum(facts: &Facts, collector: &mut FindingCollector) {
     }
     collector.subject = "the cluster".to_owned();
     if up < majority {
-        // Whatever goes on without the others makes a second cluster if they still run.
+        // A member that continues without the others forms a second cluster if they still run.
         collector.critical(
             "quorum-lost",
             format!("only {up} of {all} voting members respond; {majority} are required"),
@@ -717,7 +717,7 @@ fn differences(facts: &Facts, collector: &mut FindingCollector) {
     }
 }
 
-/// An older cluster version is what lets members go back to that etcd.
+/// An older cluster version is what lets members roll back to that version of etcd.
 fn downgrade(statuses: &[(&String, &pb::StatusResponse)], collector: &mut FindingCollector) {
     let minor = |text: &str| text.split('.').nth(1)?.parse::<u64>().ok();
     let minors = |of: fn(&pb::StatusResponse) -> &str| {
@@ -725,7 +725,7 @@ fn downgrade(statuses: &[(&String, &pb::StatusResponse)], collector: &mut Findin
             .iter()
             .filter_map(move |(_, status)| minor(of(status)))
     };
-    // etcd 3.5 does not say which version it stores.
+    // etcd 3.5 does not report which version it stores.
     let (Some(cluster), Some(oldest)) = (
         minors(|status| &status.storage_version).min(),
         minors(|status| &status.version).min(),

@@ -129,7 +129,7 @@ fn a_cluster_seen_through_one_endpoint() {
     };
     // There is a leader, so a majority is up.
     seeded(&["advertised-unreachable"; 2], through_one);
-    // The member says who is connected.
+    // The member reports which peers are connected.
     let peers = |second, third| {
         let name = "etcd_network_active_peers";
         let peer = |id, value| format!("{name}{{Local=\"1\",Remote=\"{id}\"}} {value}\n");

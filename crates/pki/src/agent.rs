@@ -1,4 +1,4 @@
-//! The agent: renews this host's certificates, replicates the registry, and answers other hosts.
+//! The agent: renews this host's certificates, replicates the registry, and responds to other hosts.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -132,7 +132,7 @@ impl<M: LocalMember> Agent<M> {
         join_all(attempts).await.into_iter().flatten().collect()
     }
 
-    /// Answers the connections that the member relays, forever.
+    /// Serves the connections that the member relays, forever.
     pub async fn serve(self: Arc<Self>, listener: UnixListener) {
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         while let Ok(slot) = slots.clone().acquire_owned().await {

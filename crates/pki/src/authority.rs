@@ -51,7 +51,7 @@ pub struct Pair {
 /// The properties of a certificate that decide about its renewal.
 #[derive(Debug)]
 pub struct Leaf {
-    /// In hexadecimal.
+    /// The serial number in hexadecimal.
     pub serial: String,
     pub not_before: i64,
     pub not_after: i64,
@@ -178,7 +178,7 @@ impl Authority {
         let Some(top) = other.path().pop().filter(|top| !is_issued_by(top, top)) else {
             return false;
         };
-        // Whoever has issued that one is also above this CA.
+        // The issuer of that certificate is also above this CA.
         let issuer = |der| parse(der).map(|it| it.issuer().as_raw().to_vec()).ok();
         let is_sibling = self
             .path()

@@ -28,16 +28,16 @@ use crate::{DAY, Error, sha256_hex};
 use etcd_platform::net::{Address, PKI_PREAMBLE, Stream, dial};
 use etcd_platform::tls;
 
-/// Time limit for connecting, and again for the handshake.
+/// Timeout for connecting, and again for the handshake.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time limit for sending or receiving a message.
+/// Timeout for sending or receiving a message.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(25);
 /// The largest message of a trusted host: a registry with about 300,000 application certificates.
 pub(crate) const MESSAGE_BYTES_MAX: u32 = 64 << 20;
 
 pub struct Channel {
     stream: TlsStream<Stream>,
-    /// For messages.
+    /// The remote address, for messages.
     remote: String,
     /// The other side's certificates.
     chain: Vec<CertificateDer<'static>>,

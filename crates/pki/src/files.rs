@@ -17,7 +17,7 @@ pub struct FileAccess {
 }
 
 impl FileAccess {
-    /// That of an existing file.
+    /// The owner and mode of an existing file.
     pub fn of(path: &Path) -> Result<Self, Error> {
         let found = fs::metadata(path).map_err(Error::file("stat", path))?;
         Ok(Self {
@@ -50,7 +50,7 @@ pub fn read(path: &Path) -> Result<Option<Vec<u8>>, Error> {
     }
 }
 
-/// The same as text.
+/// The contents of a file as text, or `None` if it does not exist.
 pub fn read_text(path: &Path) -> Result<Option<String>, Error> {
     Ok(read(path)?.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
 }

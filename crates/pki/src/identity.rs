@@ -1,5 +1,5 @@
 //! A host's identity: its host key, and the hosts that it trusts. A copy outside `/etc` lets the host get its PKI back after `/etc`
-//! was restored from an older backup. An agent's instance ID tells a host from its clones.
+//! was restored from an older backup. An agent's instance ID distinguishes a host from its clones.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -24,7 +24,7 @@ pub(crate) const INSTANCE_FILE: &str = "run/etcd-pki/instance";
 /// Deliberately not `Debug`.
 #[derive(Serialize, Deserialize)]
 pub struct HostIdentity {
-    /// In PEM.
+    /// The host key in PEM.
     key: String,
     /// The peer addresses of the other hosts, by their IDs.
     others: BTreeMap<String, String>,
@@ -132,7 +132,8 @@ pub async fn is_clone(root: &Path, state: &PkiState) -> Result<bool, Error> {
     Ok(instances.iter().any(|it| it.is_some() && *it != own))
 }
 
-/// The instance that the agent of a certain host names. `None`: it does not respond, or its release does not tell.
+/// The instance that the agent of a certain host names. `None`: it does not respond, or its release does not report
+/// one.
 pub(crate) async fn instance(
     address: &str,
     key: &HostKey,

@@ -20,11 +20,11 @@ pub(crate) enum Request {
         ticket: Ticket,
         details: HostDetails,
     },
-    /// Answered with `Ready`, after which the caller sends its bundle and receives the merged one.
+    /// The response is `Ready`, after which the caller sends its bundle and receives the merged one.
     Synchronize,
-    /// Answered with `Instance`.
+    /// The response is `Instance`.
     Identify,
-    /// Answered with the `Instance` at the caller's registered address.
+    /// The response is the `Instance` at the caller's registered address.
     Locate,
 }
 
@@ -39,7 +39,7 @@ pub(crate) enum Response {
     Instance(String),
 }
 
-/// What a member tells an invited host.
+/// A member's response to an invited host's check.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Checked {
     /// The agent's Unix time when the request arrived; [`check`] converts it to how far that clock is ahead.
@@ -67,7 +67,7 @@ pub struct ClusterMember {
     pub is_learner: bool,
 }
 
-/// Sends a message, and turns a refusal into an error.
+/// Sends a message, and turns a rejection into an error.
 pub(crate) async fn call(
     channel: &mut Channel,
     message: &impl Serialize,

@@ -16,11 +16,11 @@ const FORMAT: u32 = 1;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registry {
     format: u32,
-    /// By the fingerprint of their host key.
+    /// The hosts, by the fingerprint of their host key.
     pub hosts: BTreeMap<String, Host>,
-    /// By an ID that sorts in the order of creation.
+    /// The CA generations, by an ID that sorts in the order of creation.
     pub generations: BTreeMap<String, Generation>,
-    /// By serial number, in hexadecimal.
+    /// Application certificates, by serial number, in hexadecimal.
     pub certificates: BTreeMap<String, Issued>,
     pub invitations: BTreeMap<String, Invitation>,
 }

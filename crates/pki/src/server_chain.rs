@@ -12,9 +12,9 @@ use etcd_platform::tls;
 
 /// A chain, and the generations whose applications would reject it.
 pub(crate) struct ServerChain {
-    /// In PEM.
+    /// The certificates after the leaf, in PEM.
     pub(crate) above: String,
-    /// Each with the reason.
+    /// The generations whose applications would reject the chain, each with the reason.
     pub(crate) rejected_by: Vec<(String, String)>,
 }
 

@@ -20,7 +20,7 @@ pub(crate) struct AuthorityKeys {
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Bundle {
     pub(crate) registry: Registry,
-    /// By generation.
+    /// The CA keys, by generation.
     pub(crate) keys: BTreeMap<String, AuthorityKeys>,
 }
 

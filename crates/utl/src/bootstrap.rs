@@ -7,10 +7,10 @@ use etcd_platform::net::url;
 
 use etcd_ctl::log::log;
 
-/// The term of the entries that found a cluster.
+/// The term of the entries that bootstrap a cluster.
 pub(super) const TERM: u64 = 1;
 
-/// A cluster to be founded.
+/// A cluster to be bootstrapped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NewCluster {
     pub(super) cluster_id: ClusterId,

@@ -32,11 +32,11 @@ pub enum Bump {
 /// The revisions in the backups that a restore comes from.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KnownRevisions {
-    /// Of the cluster being restored.
+    /// The highest revision of the cluster being restored.
     highest: i64,
-    /// Of anything at that location.
+    /// The highest revision of any cluster at the backup location.
     highest_of_any: i64,
-    /// Restores that the cluster has been through; `None`: the backups do not tell.
+    /// Restores that the cluster has been through; `None`: unknown.
     restores: Option<Vec<RestoreId>>,
 }
 
@@ -66,7 +66,7 @@ impl KnownRevisions {
         }
     }
 
-    /// Of a member's own data.
+    /// The revisions known from a member's own data.
     pub(super) fn up_to(highest: i64) -> Self {
         Self {
             highest,
@@ -75,7 +75,7 @@ impl KnownRevisions {
         }
     }
 
-    /// Of the hourly snapshots beside one, which have their revisions in their names.
+    /// The revisions in the names of the hourly snapshots next to a snapshot file.
     pub(super) fn beside(snapshot: &Path) -> Self {
         let revision = |path: &Path| {
             let name = path.file_name()?.to_str()?.strip_prefix("etcd-")?;
@@ -183,7 +183,7 @@ impl Bump {
 }
 
 impl BumpedRevision {
-    /// Refuses a revision that is too low, unless this may be a further member of a cluster that was restored in the same way.
+    /// Rejects a revision that is too low, unless this may be a further member of a cluster that was restored in the same way.
     pub(super) fn check(&self, restore_id: RestoreId) -> Result<(), BoxError> {
         let (Some(revision), Some((highest, restores))) = (self.revision, &self.too_low) else {
             return Ok(());

@@ -27,7 +27,7 @@ const PANIC_CODE: u8 = 2;
 
 /// An open database.
 pub(super) enum Database {
-    /// A database of etcd, locked while this exists.
+    /// A database of upstream etcd, locked while this exists.
     Go(UpstreamFile),
     /// A database of this server.
     Native(Box<(Store, Loaded)>),
@@ -39,7 +39,7 @@ pub(super) struct UpstreamFile {
     _lock: OsFile,
 }
 
-/// The path of a member's database, of either etcd.
+/// The path of a member's database, in either format.
 pub(super) fn path_of(data_dir: &str) -> PathBuf {
     let member_dir = Path::new(data_dir).join("member");
     if Store::exists(&RealDisk, &member_dir) {

@@ -9,7 +9,7 @@ use etcd_base::disk::{Access, Disk, RealDisk};
 use etcd_base::go::path_error;
 use etcd_storage::bbolt::{BboltError, File, has_sha256};
 
-/// How files of other programs begin, what they are, and the command that unpacks them to standard output.
+/// The magic numbers of other file formats, their names, and the command that unpacks them to standard output.
 const PACKED: [(&[u8], &str, &str); 6] = [
     (b"\x1f\x8b", "gzip", "gzip -dc"),
     (b"\x28\xb5\x2f\xfd", "zstd", "zstd -dc"),
@@ -18,13 +18,13 @@ const PACKED: [(&[u8], &str, &str); 6] = [
     (b"\x04\x22\x4d\x18", "lz4", "lz4 -dc"),
     (b"PK\x03\x04", "zip", "unzip -p"),
 ];
-/// How a database of this server begins.
+/// The magic number of this server's database.
 const NATIVE: &[u8] = b"etcdst";
 /// The magic number in the first page of a bbolt file.
 const BBOLT: (usize, &[u8]) = (16, &[0xed, 0xda, 0x0c, 0xed]);
-/// The mark of a tar archive.
+/// The magic number of a tar archive.
 const TAR: (usize, &[u8]) = (257, b"ustar");
-/// Bytes looked at.
+/// Number of leading bytes examined.
 const HEAD_BYTES: usize = 4096;
 
 /// Fails if the file cannot be used as a snapshot, or as a database, which need not end in a checksum.

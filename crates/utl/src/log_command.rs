@@ -55,22 +55,22 @@ pub(super) static COMMAND: Command = Command {
 
 /// A change of a key.
 struct Changed {
-    /// `None`: it was asked for, and perhaps refused.
+    /// `None`: the change was requested, and perhaps rejected.
     revision: Option<i64>,
     key: Bytes,
     /// `None`: from a member's own log.
     timeline: Option<TimelineId>,
-    /// `None`: upstream etcd does not say.
+    /// `None`: upstream etcd does not record it.
     time: Option<Timestamp>,
     /// Empty without authentication.
     user: String,
     operation: String,
 }
 
-/// Changes of the keys that are meant.
+/// The changes of the selected keys.
 struct History {
     key: Vec<u8>,
-    /// The key after them, as in requests.
+    /// The range end, as in requests.
     end: Vec<u8>,
     /// The timeline being read.
     timeline: Option<TimelineId>,
@@ -296,7 +296,7 @@ impl History {
         Ok(())
     }
 
-    /// Finds out what an entry has asked for, without the state that it was applied to.
+    /// Extracts an entry's request, without the state that it was applied to.
     fn read_request(&mut self, archived: &ArchivedEntry) -> Result<(), BoxError> {
         self.see_time(archived);
         let Some(request) = &archived.request else {
@@ -469,7 +469,7 @@ mod tests {
         }
     }
 
-    /// What requests ask for, as far as it concerns keys that begin with `a/`.
+    /// The requested operations on keys that begin with `a/`.
     fn asked(commands: Vec<SignalRequest>) -> Vec<String> {
         let mut history = History {
             key: b"a/".to_vec(),

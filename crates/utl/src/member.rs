@@ -22,7 +22,7 @@ const SEGMENT_BYTES: u64 = if cfg!(test) {
 };
 
 impl NewCluster {
-    /// Index of the last founding entry. A restored member has applied all of them.
+    /// Index of the last bootstrap entry. A restored member has applied all of them.
     pub(super) fn index(&self) -> u64 {
         self.members.len() as u64
     }

@@ -15,14 +15,14 @@ use etcd_storage::store::{Bucket, Frozen};
 
 use super::edited::KEY_BUCKET;
 
-/// Buckets that a restore replaces, or that say how far a member is.
+/// Buckets that a restore replaces, or that record a member's progress.
 const NOT_DATA: [Bucket; 3] = [Bucket::Members, Bucket::MembersRemoved, Bucket::Meta];
 
 /// Size of the parts in which data is hashed while the next is read, and how many may wait.
 const PART_BYTES: usize = 256 << 10;
 const PARTS_MAX: usize = 4;
 
-/// The identity of a restore of `file` with these options.
+/// The restore ID for a restore of `file` with these options.
 pub(super) fn of(
     file: &File,
     bumped: Option<Revision>,
@@ -40,8 +40,8 @@ pub(super) fn of(
     })
 }
 
-/// The identity of a restore of a state that has grown out of a snapshot. Sizes stand for values, which take seconds to hash: a
-/// history never has two for one revision.
+/// The restore ID of a state replayed from a snapshot. Sizes stand for values, which take seconds to hash: a history never has
+/// two for one revision.
 pub(super) fn of_state(
     state: &Frozen,
     bumped: Option<Revision>,
@@ -133,7 +133,7 @@ impl Data {
     }
 
     fn pass_on(&mut self) {
-        // Whoever hashes only ends early if it panics, which is noticed at the end.
+        // The hashing thread only ends early if it panics, which is noticed at the end.
         let next = Vec::with_capacity(self.part.capacity());
         let _ = self.parts.send(std::mem::replace(&mut self.part, next));
     }
@@ -161,7 +161,7 @@ mod tests {
         File::from_bytes("snapshot.db", content.into()).unwrap()
     }
 
-    /// The same content in another file, with one row changed.
+    /// A copy of a file with one row changed.
     fn edited(write: BucketWrite) -> File {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("db");

@@ -43,7 +43,7 @@ pub(super) struct Files {
 pub(super) struct ReplayedState {
     pub(super) frozen: Frozen,
     pub(super) revision: i64,
-    /// Has the copy of a damaged database.
+    /// Has the copy of a corrupt database.
     _scratch: Option<TempDir>,
 }
 
@@ -68,7 +68,7 @@ impl Files {
         })
     }
 
-    /// A damaged database is first copied to a temporary directory in `scratch`.
+    /// A corrupt database is first copied to a temporary directory in `scratch`.
     pub(super) fn read(&self, scratch: &Path) -> Result<ReplayedState, BoxError> {
         let mut opened = self.open(&self.database, scratch)?;
         let received = store::received_path(&follow_links(&self.database));
@@ -119,7 +119,7 @@ impl Files {
         scratch: &Path,
     ) -> Result<(Store, Loaded, Vec<RevisionRow>, Option<TempDir>), BoxError> {
         let failure: BoxError = match Store::open_copy(&RealDisk, path) {
-            // A defragmentation leaves no trace of a damaged value but its row.
+            // A defragmentation leaves no trace of a corrupt value but its row.
             Ok((store, loaded)) => match store.frozen()?.hash() {
                 Ok(_) => return Ok((store, loaded, Vec::new(), None)),
                 Err(error) => error.into(),
@@ -241,7 +241,7 @@ fn replay(store: Store, loaded: &Loaded, entries: &[Entry]) -> Result<(Store, i6
     let mut replay = Replay::resume(store, loaded)?;
     let mut replayed = 0;
     for entry in entries {
-        // Only a rescue has damaged values. A guess at this write's outcome could make all later ones wrong.
+        // Only a rescue has corrupt values. A guess at this write's outcome could make all later ones wrong.
         let depends_on_corruption = match replay.apply_entry(entry, Request::of_entry(entry)) {
             Ok(applied) => {
                 applied.changes.is_none() && matches!(applied.result, Err(ApplyError::Damaged(_)))

@@ -30,7 +30,7 @@ const SNAPSHOT: &[u8] = include_bytes!("../../storage/src/bbolt/testdata/snapsho
 const STOPPED: &[u8] = include_bytes!("../../storage/src/bbolt/testdata/stopped.db.gz");
 /// HashKV of the snapshot at its last revision, 98.
 const HASH: u32 = 1_363_779_293;
-/// The same after a restore that raised the revision by 100.
+/// HashKV of the snapshot after a restore that raised the revision by 100.
 const RAISED_HASH: u32 = 47_319_270;
 
 fn unpack(packed: &[u8]) -> Vec<u8> {
@@ -240,7 +240,7 @@ fn a_snapshot_with_a_changed_byte_has_no_status() {
     content.truncate(status.bytes as usize);
     fs::write(&path, &content).unwrap();
     assert_eq!(status_of_path(&path).unwrap(), status);
-    // One of the two meta pages is sufficient, so only the checksum shows that the other is damaged.
+    // One of the two meta pages is sufficient, so only the checksum shows that the other is corrupt.
     let line = format!("snapshot status {}", path.display());
     content = unpack(SNAPSHOT);
     content[20] ^= 1;
@@ -403,7 +403,7 @@ fn no_interruption_of_a_restore_ends_in_an_empty_cluster() {
                     Err(StartError::Rejected(text)) if text.contains("was interrupted") => {}
                     other => panic!("{fault:?} at call {calls}: {other:?}, {restored:?}"),
                 }
-                // The command refuses the directory of a complete member.
+                // The command rejects the directory of a complete member.
                 if Unfinished::find(&disk, Path::new("/data/member")).unwrap() == Mark::Native {
                     assert_eq!(start(&disk).unwrap(), 98, "call {calls}");
                     continue;
@@ -492,7 +492,7 @@ fn a_restore_that_fails_leaves_a_mark_and_can_be_repeated() {
         let (code, message) = error(&directory, &line);
         assert!(code == 1 && message.starts_with("expected sha256 ["));
         in_data(format);
-        // The checksum matches the damaged file, so the damage must be detected in the pages.
+        // The checksum matches the corrupt file, so the corruption must be detected in the pages.
         let root = u64::from_le_bytes(content[32..40].try_into().unwrap()) as usize;
         let mut worse = content.clone();
         worse[root * 4096 + 8] = 0xff;

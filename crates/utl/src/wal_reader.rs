@@ -9,7 +9,7 @@ use etcd_storage::wal::{self, Recovered, WalError, WalSnapshot};
 
 /// What a member's log still has.
 pub(super) struct MemberLog {
-    /// Without gaps.
+    /// Consecutive entries, without gaps.
     pub(super) entries: Vec<Entry>,
     /// Whether the cluster began with them, with nothing before.
     pub(super) is_whole: bool,
@@ -53,7 +53,7 @@ fn last_certain(log: &Recovered) -> u64 {
         None => log.entries.iter().take_while(is_initial_member).count(),
     };
     match (voters, log.entries.last()) {
-        // Nobody else has a say.
+        // There is no other voter.
         (1, Some(last)) => last.index,
         _ => log.hard_state.commit,
     }

@@ -140,7 +140,7 @@ impl Registry {
         self.members.len() == self.size
     }
 
-    /// Whether a starting member may go on. Checked before it registers, so that a mistake does not spoil the token.
+    /// Whether a starting member may proceed. Checked before it registers, so that a mistake does not spoil the token.
     ///
     /// It may resume its own registration only while the cluster is incomplete. After that it may have voted, and lost
     /// its data.
@@ -248,7 +248,7 @@ where
     }
 }
 
-/// Lists who has registered, without registering. The text is an error if this member could not join.
+/// Lists the registered members, without registering. The text is an error if this member could not join.
 pub(super) async fn explain(url: &DiscoveryUrl, config: &Config) -> Result<String, String> {
     let peer_urls = &config.cluster.advertise_peer_urls;
     let texts: Vec<_> = peer_urls.iter().map(ToString::to_string).collect();

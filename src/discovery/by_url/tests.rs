@@ -1,4 +1,5 @@
-//! Members that meet at a mock of discovery.etcd.io, whose responses are those of etcd 3.5's v2 API.
+//! Members that discover each other through a mock of discovery.etcd.io, whose responses are those of etcd 3.5's v2
+//! API.
 
 use std::convert::Infallible;
 use std::sync::Arc;

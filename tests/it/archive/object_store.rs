@@ -1,4 +1,4 @@
-//! The same in a real object store: the program that the variable `MINIO` names, which `packaging/deps minio` installs.
+//! Archives in a real object store: the program that the variable `MINIO` names, which `packaging/deps minio` installs.
 
 use std::net::TcpStream;
 
@@ -101,7 +101,7 @@ fn a_bucket_is_as_good_as_a_directory() {
     stop(running);
     for (count, value) in [(1, "before"), (2, "after")] {
         put("k", value);
-        // Each goes on where the one before stopped, and saves what has arrived before it ends.
+        // Each resumes where the one before stopped, and saves what has arrived before it ends.
         until("the change", || {
             let running = archiver(&variables, &endpoints, place, &scratch);
             std::thread::sleep(Duration::from_millis(500));
@@ -130,7 +130,7 @@ fn a_bucket_is_as_good_as_a_directory() {
     assert!(rejected.contains("SignatureDoesNotMatch"), "{rejected}");
     let rejected = list(&variables, "--from=s3://other/place");
     assert!(rejected.contains("there is no such bucket"), "{rejected}");
-    // Nobody is asked for credentials unbidden.
+    // The metadata service is not queried by default.
     let rejected = list(&variables[..1], &from);
     assert!(
         rejected.contains("there are no credentials: set AWS_"),

@@ -170,7 +170,7 @@ fn the_commands_printed_for_other_members_restore_the_same_state() {
 
     let data = directory.path().join("data");
     fs::create_dir(&data).expect("directory");
-    // Only root can give it away, and only root could leave files there that the service cannot open.
+    // Only root can change its owner, and only root could leave files there that the service cannot open.
     let _ = chown(&data, Some(2379), Some(2379));
     let cluster = "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2";
     let (from, data_dir) = (

@@ -364,7 +364,7 @@ impl Watcher {
                 ended
             };
             if let Err(error) = ended.await {
-                // A resumed watch may be refused once there are users.
+                // A resumed watch may be rejected once there are users.
                 if !error.message().contains("cannot resume") || !run.now().is_disturbed {
                     run.check_error(&error, true);
                 }

@@ -1,4 +1,4 @@
-//! A gRPC client without retries, so that every answer of the proxy is seen.
+//! A gRPC client without retries, so that every response of the proxy is seen.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
-/// Time limit for anything that has to happen, on a busy machine.
+/// Timeout for anything that has to happen, on a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]

@@ -165,7 +165,7 @@ impl Cluster {
         });
     }
 
-    /// Makes a call of the Auth service. If an attempt times out but is applied, the next one is refused.
+    /// Makes a call of the Auth service. If an attempt times out but is applied, the next one is rejected.
     fn configure<Q: prost::Message + Clone + 'static>(&self, method: &str, request: &Q) {
         let deadline = Instant::now() + TIMEOUT;
         let _context = self.runtime.enter();

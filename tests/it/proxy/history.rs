@@ -69,14 +69,14 @@ pub struct Read {
 
 #[derive(Debug, Default)]
 pub struct Watch {
-    /// That in which its stream was opened.
+    /// The phase in which its stream was opened.
     pub phase: Phase,
     pub prefix: String,
     pub start: i64,
     pub no_puts: bool,
     pub no_deletes: bool,
     pub wants_previous: bool,
-    /// With the previous values, as far as they arrived in `phase`.
+    /// The events with their previous values, as far as they arrived in `phase`.
     pub events: Vec<(Change, Option<String>)>,
     /// Revisions of progress notifications, and the number of events before each.
     pub progress: Vec<(i64, usize)>,

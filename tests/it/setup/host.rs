@@ -204,7 +204,7 @@ impl Host {
         panic!("etcd {arguments} makes no progress");
     }
 
-    /// The same for a command that changes nothing when it is repeated.
+    /// Like [`Self::interrupted`], and checks that repeating the command changes nothing.
     pub fn converges(&self, arguments: &str) -> Value {
         self.interrupted(arguments);
         let repeated = self.etcd(arguments);

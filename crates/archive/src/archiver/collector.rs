@@ -38,7 +38,7 @@ impl Barrier {
     }
 }
 
-/// Rounded up.
+/// A duration in milliseconds, rounded up.
 pub(super) fn milliseconds(duration: Duration) -> i64 {
     i64::try_from(duration.as_micros().div_ceil(1000)).unwrap_or(i64::MAX)
 }
@@ -78,16 +78,16 @@ pub(super) struct Closed {
 }
 
 pub(super) struct Collector {
-    /// After the last entry that has arrived.
+    /// The end of the log after the last entry received.
     tip: Tip,
-    /// After the last file.
+    /// The end of the log after the last closed file.
     closed: Tip,
     /// What the last barrier that was reached proves. Unlike `tip.covered`, it trusts no timestamp.
     reached: i64,
     current_at: Option<Instant>,
     last_barrier: Barrier,
     pending: VecDeque<Barrier>,
-    /// The earliest time of the last entry, and the same before the open file.
+    /// The earliest time of the last entry, and that of the entry before the open file.
     floor: i64,
     file_floor: i64,
     batches: Vec<Batch>,
@@ -98,7 +98,7 @@ pub(super) struct Collector {
 }
 
 impl Collector {
-    /// Goes on after a tip, which a barrier has shown to be part of the member's log.
+    /// Resumes after a tip, which a barrier has shown to be part of the member's log.
     pub(super) fn new(tip: Tip, barrier: Barrier) -> Self {
         let mut this = Self {
             tip,
@@ -136,7 +136,7 @@ impl Collector {
         self.bytes >= BYTES_MAX
     }
 
-    /// Whether a file would have something new.
+    /// Whether a new file would add anything to the archive.
     pub(super) fn has_news(&self) -> bool {
         !self.batches.is_empty() || !self.hashes.is_empty() || self.current_at.is_some()
     }
@@ -160,7 +160,7 @@ impl Collector {
         self.reach_barriers();
     }
 
-    /// If all clocks have been stepped, nothing tells whether they were right before or are now.
+    /// If all clocks have been stepped, it is unknown whether they were right before or are now.
     fn notice_step(&mut self, barrier: &Barrier) {
         let now = barrier.observed.bounds;
         let expected = self.last_barrier.latest_at(barrier.responded);

@@ -24,14 +24,14 @@ pub(super) struct ArchiverContext {
     /// Where snapshots are downloaded to.
     pub(super) scratch: PathBuf,
     pub(super) stop: CancellationToken,
-    /// The timeline being written. The follower sets it; maintenance takes it away if another cluster writes there, too.
+    /// The timeline being written. The tailer sets it; maintenance clears it if another cluster writes there, too.
     pub(super) timeline: watch::Sender<Option<TimelineId>>,
-    /// Set by the follower, and cleared by maintenance. After a reconnect, another archiver may still be sending entries that were
+    /// Set by the tailer, and cleared by maintenance. After a reconnect, another archiver may still be sending entries that were
     /// rolled back; after clocks were corrected, files may be dated wrongly.
     pub(super) wants_audit: Cell<bool>,
 }
 
-/// Asks the follower for a snapshot that provably belongs to its timeline.
+/// Asks the tailer for a snapshot that provably belongs to its timeline.
 pub(super) type SnapshotOrder = oneshot::Sender<Result<LocalSnapshot, String>>;
 
 /// A snapshot that is yet to be uploaded.
@@ -46,7 +46,7 @@ impl ArchiverContext {
         self.environment.notify(ArchiverEvent::Notice(text));
     }
 
-    /// What the store has. A directory that does not exist is empty.
+    /// Lists the store's files. A missing directory counts as empty.
     pub(super) async fn files(&self) -> Result<Vec<(String, u64)>, String> {
         match self.store.list().await {
             Err(StorageError::Missing(_)) => {
@@ -59,7 +59,7 @@ impl ArchiverContext {
         }
     }
 
-    /// The same, once the timelines that `is_checked` are known to have no conflict, or where.
+    /// The store's catalog, after checking the timelines selected by `is_checked` for conflicts.
     pub(super) async fn catalog(
         &self,
         is_checked: impl Fn(TimelineId) -> bool,

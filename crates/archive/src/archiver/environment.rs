@@ -22,11 +22,11 @@ pub trait Environment {
     fn notify(&self, event: ArchiverEvent<'_>);
 }
 
-/// One connection to a member. Calls fail once it is lost: after a reconnect, another history may answer.
+/// One connection to a member. Calls fail once it is lost: after a reconnect, another history may respond.
 #[async_trait(?Send)]
 pub trait Source {
     async fn barrier(&self) -> Result<BarrierResponse, String>;
-    /// Committed entries from one on. The first response has none.
+    /// Streams committed entries from an index on. The first response has none.
     async fn follow(&self, first_index: u64) -> Result<Entries, FollowError>;
     async fn snapshot(&self, to: &Path) -> Result<Downloaded, String>;
     async fn hash(&self) -> Result<KnownHash, String>;
@@ -60,7 +60,7 @@ pub struct Downloaded {
     pub began: Instant,
 }
 
-/// What an operator learns from an archiver.
+/// An event that the archiver reports to the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ArchiverEvent<'a> {
     /// Changes are archived, or queued for a store that has the snapshot before them.
@@ -68,7 +68,7 @@ pub enum ArchiverEvent<'a> {
     Saved(&'a SnapshotName),
     /// Every change until then is in the store.
     Archived(Timestamp),
-    /// Something fails and will be tried again.
+    /// Something fails and will be retried.
     Failing(&'a str),
     /// What still fails; `None`: nothing.
     Status(Option<&'a str>),

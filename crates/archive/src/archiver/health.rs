@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::environment::{ArchiverEvent, Environment};
 use etcd_base::pb::archivepb::ReportRequest;
 
-/// What can fail on its own, the most important first.
+/// A part of the archiver that can fail independently, the most important first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Activity {
     Queueing,
@@ -96,7 +96,7 @@ impl Health {
         self.failing.borrow().contains_key(&activity)
     }
 
-    /// `None`: there is nothing to say yet.
+    /// `None`: there is nothing to report yet.
     pub(super) fn report(&self) -> Option<ReportRequest> {
         let error = self.failing.borrow().values().next().cloned();
         let is_restorable = self.is_restorable.get();

@@ -16,10 +16,10 @@ use crate::storage::StorageError;
 use crate::timeline::{Timeline, is_from_future};
 
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(3600);
-/// Time between two looks at the latest snapshot and log file, and between two listings.
+/// Interval between checks of the latest snapshot and log file, and between listings.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const AUDIT_INTERVAL: Duration = Duration::from_secs(300);
-/// Pauses before another attempt at a snapshot, which may be gigabytes.
+/// Backoff before retrying a snapshot, which may be gigabytes.
 const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_secs(10);
 const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// How long a snapshot waits for the log files before it.
@@ -31,7 +31,7 @@ pub(super) struct Maintenance<'a> {
     context: &'a ArchiverContext,
     orders: mpsc::Sender<SnapshotOrder>,
     retention: Option<Retention>,
-    /// Whether a snapshot that stays was asked for.
+    /// Whether a snapshot that is exempt from retention was requested.
     keeps_next: bool,
     /// Why the last clean-up failed, which is logged once.
     cleanup_error: Option<String>,
@@ -66,7 +66,7 @@ impl<'a> Maintenance<'a> {
         }
     }
 
-    /// Runs until the archiver stops. `keep` asks for a snapshot that stays.
+    /// Runs until the archiver stops. `keep` requests a snapshot that is exempt from retention.
     pub(super) async fn run(mut self, keep: &Notify) {
         let context = self.context;
         let mut timeline = context.timeline.subscribe();
@@ -110,7 +110,7 @@ impl<'a> Maintenance<'a> {
         }
     }
 
-    /// Returns whether the store answers, without which a snapshot would be downloaded in vain.
+    /// Returns whether the store responds, without which a snapshot would be downloaded in vain.
     async fn check(&mut self, tended: &mut TimelineState) -> bool {
         let context = self.context;
         let is_slow = async {
@@ -297,7 +297,7 @@ impl<'a> Maintenance<'a> {
         }
     }
 
-    /// `None`: the follower has moved to another member or timeline.
+    /// `None`: the tailer has moved to another member or timeline.
     async fn take_snapshot(&self, id: TimelineId) -> Result<Option<SnapshotName>, String> {
         let context = self.context;
         let (order, fetched) = oneshot::channel();

@@ -50,7 +50,7 @@ impl Upstream {
         })
     }
 
-    /// The response that says whose log it is, and the entries from one on.
+    /// The response that identifies the log, and the stream of entries from an index on.
     pub(super) async fn follow(
         &self,
         first_index: u64,
@@ -114,7 +114,7 @@ impl Upstream {
     }
 }
 
-/// A response that is due.
+/// Receives a response that is due.
 async fn next(entries: &mut Entries) -> Result<FollowResponse, FollowError> {
     let failed = |text: &str| Err(FollowError::Failed(text.to_owned()));
     match timeout(SILENCE_MAX, entries.next()).await {

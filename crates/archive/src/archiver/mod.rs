@@ -43,10 +43,10 @@ use super::retention::Retention;
 use super::storage::Storage;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// Time for sending the last files when the archiver stops.
+/// Timeout for sending the last files when the archiver stops.
 const FLUSH_MAX: Duration = Duration::from_secs(10);
 
-/// See the module documentation.
+/// Continuously copies a cluster's snapshots and log to an archive.
 pub struct Archiver {
     pub environment: Rc<dyn Environment>,
     pub store: Arc<dyn Storage>,
@@ -60,7 +60,8 @@ pub struct Archiver {
 }
 
 impl Archiver {
-    /// Archives until `stop`. `keep` asks for a snapshot that retention leaves alone. Only fails if the spool cannot be read.
+    /// Archives until `stop`. `keep` requests a snapshot that is exempt from retention. Only fails if the spool cannot be
+    /// read.
     pub async fn run(mut self, stop: CancellationToken, keep: &Notify) -> Result<(), String> {
         let environment = self.environment;
         let health = Rc::new(Health::new(environment.clone()));

@@ -22,18 +22,19 @@ use crate::name::{LogName, Name, TimelineId};
 use crate::storage::{Storage, StorageError};
 use etcd_base::go::HumanBytes;
 
-/// How much may wait on disk.
+/// Maximum size of the spool.
 const QUEUED_BYTES_MAX: u64 = 8 << 30;
-/// Has the name of the last log file that the store took.
+/// The file that records the name of the last uploaded log file.
 const LAST_SENT: &str = "last-sent";
 /// Time after which a request that is still under way is reported.
 const RESPONSE_MAX: Duration = Duration::from_secs(30);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// Where files wait.
+/// The local directory for files that await upload.
 pub struct Spool {
     pub storage: Arc<dyn Storage>,
-    /// Free space there. The queue never takes more than it leaves free, since the disk may be a member's.
+    /// Free space on the spool's disk. The queue never takes more than it leaves free, since the disk may be a
+    /// member's.
     pub free_bytes: Box<dyn Fn() -> Result<u64, String>>,
     /// Whether it outlasts this process.
     pub is_durable: bool,
@@ -60,7 +61,7 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    /// Finds what an earlier archiver has left.
+    /// Loads the files that an earlier archiver has spooled.
     pub(super) async fn open(
         store: Arc<dyn Storage>,
         spool: Spool,
@@ -188,7 +189,7 @@ impl Outbox {
         }
     }
 
-    /// Sends whatever waits, for ever.
+    /// Uploads queued files forever.
     pub(super) async fn keep_sending(&self) {
         let mut backoff = Backoff::up_to(PAUSE_MAX);
         loop {
@@ -266,7 +267,7 @@ impl Outbox {
             .await;
     }
 
-    /// Keeps what has not been sent for the next archiver, or says that it is lost.
+    /// Keeps what has not been sent for the next archiver, or reports that it is lost.
     pub(super) async fn close(&self) {
         let spooled = self.spool_all().await;
         let waiting = self.waiting.borrow();

@@ -75,7 +75,7 @@ impl<'a> Resumption<'a> {
         })
     }
 
-    /// What the store has.
+    /// Lists the store's files.
     pub(super) async fn catalog(&self) -> Result<Catalog, String> {
         self.context.catalog(|id| self.may_continue(id)).await
     }
@@ -105,7 +105,7 @@ impl<'a> Resumption<'a> {
     /// `None`: nothing can be proved about where it ends.
     async fn tip_of(&self, timeline: &Timeline) -> Result<Option<Tip>, String> {
         let is_linear = timeline.conflict.is_none() && !timeline.is_mixed();
-        // Files after the tip, damaged or snapshots, may be of a history that was rolled back.
+        // Corrupt files or snapshots after the tip may be of a history that was rolled back.
         let is_last = |tip: &LogName| is_linear && tip.last_index == timeline.last_index();
         let Some(name) = timeline.tip().filter(is_last) else {
             return Ok(None);

@@ -27,7 +27,7 @@ const FILE_INTERVAL: Duration = Duration::from_secs(8);
 const BARRIER_INTERVAL: Duration = Duration::from_millis(500);
 /// For how long barriers may fail, as they do during an election.
 const LEADERLESS_MAX: Duration = Duration::from_secs(5);
-/// Time for the last entries when the archiver stops.
+/// Timeout for draining the last entries when the archiver stops.
 const DRAIN_MAX: Duration = Duration::from_secs(2);
 /// Larger files are compressed on another thread.
 const INLINE_ENTRIES_BYTES_MAX: usize = 64 << 10;
@@ -74,7 +74,8 @@ impl<'a> LogSession<'a> {
         }
     }
 
-    /// Runs until the archiver stops, the member fails or the timeline is taken away. Returns where the log ends.
+    /// Runs until the archiver stops, the member fails or the timeline is cleared by maintenance. Returns where the log
+    /// ends.
     pub(super) async fn run(
         mut self,
         orders: &mut mpsc::Receiver<SnapshotOrder>,
@@ -136,7 +137,7 @@ impl<'a> LogSession<'a> {
                 fetched = async { download.as_mut()?.await.into() }, if download.is_some() => {
                     download = None;
                     let failure = self.fetched(fetched);
-                    // Another member may have what is damaged on this one.
+                    // Another member may have what is corrupt on this one.
                     if let Some(cause) = failure.filter(|_| context.environment.endpoints() > 1) {
                         return Err(cause.into());
                     }
@@ -286,7 +287,7 @@ impl<'a> LogSession<'a> {
         failure
     }
 
-    /// Hands the snapshot over once the log has reached it.
+    /// Passes the snapshot to maintenance once the log has reached it.
     fn bind_snapshot(&mut self) {
         let tip = self.collector.tip();
         let is_reached = |binding: &mut Binding| {

@@ -23,9 +23,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// How long a new timeline waits for the files of the old one. A full store may take none before retention has run.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
-/// Time after which a store that has not answered is reported.
+/// Time after which a store that has not responded is reported.
 const LISTING_MAX: Duration = Duration::from_secs(60);
-/// How long an archiver that knows where to resume waits for the store's opinion.
+/// How long an archiver that knows where to resume waits for the store's listing.
 const OPTIONAL_LISTING_MAX: Duration = Duration::from_secs(20);
 
 pub(super) struct Tailer<'a> {

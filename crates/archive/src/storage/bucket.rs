@@ -1,8 +1,8 @@
 //! An archive in an object store: Amazon S3, Google Cloud Storage, Azure Blob Storage or a compatible service.
 //!
-//! Each page, part and batch is a request with retries of its own, and a download resumes where it broke off, so nothing limits the
-//! duration of a whole operation. Operations run on a runtime of the bucket: pooled connections and the lock on cached credentials
-//! would otherwise depend on a caller's runtime, which may be blocked or gone.
+//! Each page, part and batch is a request with retries of its own, and a download resumes where it was interrupted, so nothing
+//! limits the duration of a whole operation. Operations run on a runtime of the bucket: pooled connections and the lock on cached
+//! credentials would otherwise depend on a caller's runtime, which may be blocked or gone.
 
 use std::fs::File;
 use std::io;
@@ -36,7 +36,7 @@ use crate::name::is_timeline;
 
 /// Parts of one upload that stores accept.
 const PARTS_MAX: u64 = 10_000;
-/// Parts on their way at once.
+/// Maximum number of parts in flight.
 const CONCURRENT_PARTS_MAX: usize = 4;
 
 /// Limits that tests make smaller.
@@ -65,7 +65,7 @@ impl Default for TransferLimits {
     }
 }
 
-/// See the module documentation.
+/// An archive in an object store.
 pub(super) struct CloudBucket {
     requests: Arc<Requests>,
     handle: Handle,
@@ -193,7 +193,7 @@ impl Storage for CloudBucket {
 /// The operations, as sequences of requests.
 struct Requests {
     clients: StoreClients,
-    /// Whether the store has refused a write for lack of a checksum.
+    /// Whether the store has rejected a write for lack of a checksum.
     needs_checksums: AtomicBool,
     /// The directory in the bucket.
     prefix: Path,
@@ -203,7 +203,7 @@ struct Requests {
     notice: RetryNotice,
 }
 
-/// Why an upload in parts ended early.
+/// Why a multipart upload ended early.
 enum UploadError {
     Request(Error),
     Source(io::Error),
@@ -478,7 +478,7 @@ impl Requests {
         }
     }
 
-    /// Starts an upload in parts and returns its ID.
+    /// Starts a multipart upload and returns its ID.
     async fn begin(
         &self,
         client: &Arc<dyn StoreApi>,
@@ -492,7 +492,7 @@ impl Requests {
         let mut created = pin!(self.retried(action, || client.create_multipart(path)));
         match stop.run_until_cancelled(&mut created).await {
             Some(created) => created.map_err(UploadError::Request),
-            // The request may be on its way, and only its response allows to abort the upload.
+            // The request may be in flight, and only its response allows aborting the upload.
             None => match timeout(self.limits.abort_timeout / 3, created).await {
                 Ok(Ok(id)) => Ok(id),
                 _ => Err(UploadError::Stopped),

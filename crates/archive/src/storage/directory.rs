@@ -17,18 +17,18 @@ use super::interface::{Storage, StorageError, escaped};
 use crate::name::is_timeline;
 use etcd_base::disk::sync_parent;
 
-/// A directory on file systems that nobody put there.
+/// A directory that the file system creates itself.
 const LOST_AND_FOUND: &str = "lost+found";
-/// Begins the names of files and directories that are not complete.
+/// The name prefix of incomplete files and directories.
 const UNFINISHED: &str = ".etcd-archive-";
-/// Time without a change after which they belong to nobody any more.
+/// Time without a change after which an incomplete file counts as abandoned.
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// An upload checks after this many bytes whether it has been stopped.
 const COPY_BYTES: u64 = 4 << 20;
 /// How long a stopped upload waits for its temporary file to be removed; the file system may hang.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// See the module documentation.
+/// An archive in a local directory.
 #[derive(Clone, Debug)]
 pub(super) struct Directory {
     path: PathBuf,
@@ -151,14 +151,14 @@ impl Storage for Directory {
     }
 
     async fn download(&self, name: &str, _: &Path) -> Result<PathBuf, StorageError> {
-        // Otherwise the caller would take a file that it may not read for a damaged one.
+        // Otherwise the caller would take a file that it may not read for a corrupt one.
         let path = self.path.join(name);
         let opened = tokio::fs::File::open(&path).await;
         opened.map_err(|error| unreadable(named(&path, &error)))?;
         Ok(path)
     }
 
-    /// Also removes what archivers left behind that were killed.
+    /// Also removes the leftovers of killed archivers.
     async fn delete(&self, names: &[String]) -> Result<(), StorageError> {
         let (this, names) = (self.clone(), names.to_vec());
         let deleted = on_a_thread(move || {
@@ -175,7 +175,7 @@ impl Storage for Directory {
     }
 }
 
-/// Snapshots are large and disks slow, and a network file system may not answer at all.
+/// Snapshots are large and disks slow, and a network file system may not respond at all.
 async fn on_a_thread<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -255,7 +255,7 @@ fn metadata(path: &Path) -> io::Result<Option<fs::Metadata>> {
     found.map_err(|error| named(path, &error))
 }
 
-/// Creates a directory for a while, which the next archiver removes if this one is killed.
+/// Creates a temporary directory, which the next archiver removes if this one is killed.
 pub fn scratch_in(directory: &Path) -> io::Result<tempfile::TempDir> {
     remove_abandoned(directory);
     Builder::new().prefix(UNFINISHED).tempdir_in(directory)

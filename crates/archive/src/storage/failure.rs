@@ -19,7 +19,7 @@ const SECRET_BYTES_MIN: usize = 5;
 /// Why a request failed or was not sent.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RequestFailure {
-    /// There are no credentials but those that nobody allowed to ask for.
+    /// No credentials are set, and querying the metadata service is not permitted.
     #[error("there are no credentials")]
     NoCredentials,
     /// The host would receive everything unencrypted.
@@ -28,7 +28,7 @@ pub(super) enum RequestFailure {
     /// No response arrived.
     #[error("{0}")]
     Send(io::Error),
-    /// The response broke off.
+    /// The response was truncated.
     #[error("{0}")]
     Receive(io::Error),
     /// The response is not that of an object store.
@@ -38,7 +38,7 @@ pub(super) enum RequestFailure {
     Response(ErrorResponse),
 }
 
-/// A store's own account of an error.
+/// An error response from a store.
 #[derive(Debug, PartialEq)]
 pub(super) struct ErrorResponse {
     pub(super) status: StatusCode,
@@ -80,7 +80,7 @@ impl ErrorResponse {
         ["NoSuchKey", "BlobNotFound"].contains(&self.code.as_str())
     }
 
-    /// Object Lock does.
+    /// Whether the store requires a checksum, as Object Lock does.
     pub(super) fn demands_checksum(&self) -> bool {
         let text = format!("{} {}", self.code, self.message).to_ascii_lowercase();
         self.status == StatusCode::BAD_REQUEST
@@ -135,7 +135,7 @@ pub(super) fn is_missing(error: &Error) -> bool {
 pub(super) fn is_transient(error: &Error) -> bool {
     match cause(error) {
         Some(RequestFailure::Send(error)) => match error.kind() {
-            // TLS. A damaged record (alert 20) or an alert of an overloaded server is no mistake in the settings.
+            // TLS. A corrupt record (alert 20) or an alert of an overloaded server is no mistake in the settings.
             io::ErrorKind::InvalidData => {
                 let text = error.to_string();
                 ["cannot decrypt", "alert(20)", "tls: internal error"]
@@ -155,7 +155,7 @@ pub(super) struct Remedies {
     pub(super) credentials: &'static str,
     pub(super) allows_http: &'static str,
     pub(super) ca_variable: &'static str,
-    /// Has to name the address at which machines of a cloud get the credentials of their role.
+    /// The variable that must name the instance metadata service, which provides role credentials.
     pub(super) metadata_variable: &'static str,
     pub(super) metadata_address: &'static str,
 }

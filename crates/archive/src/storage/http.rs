@@ -1,4 +1,4 @@
-//! Sends the requests of object stores with this program's own client: its TLS, its proxies, its time limits.
+//! Sends the requests of object stores with this program's own client: its TLS, its proxies, its timeouts.
 //!
 //! The only limits are on connecting and on stalls. Those in the crate's `ClientOptions`, such as 30 s for a whole request, belong to
 //! its own client and do not apply.
@@ -26,7 +26,6 @@ use etcd_platform::environment::Environment;
 use etcd_platform::net::{self, HttpOptions, Url};
 use etcd_platform::tls;
 
-/// Time limit for connecting.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than the interval between log files, and shorter than the 20 s after which Amazon closes idle connections.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -41,8 +40,8 @@ const RESULT_BYTES_MAX: usize = 32 << 20;
 pub(super) struct Connector {
     client: net::HttpClient,
     allows_http: bool,
-    /// The address at which this machine may get the credentials of its role. Without credentials, the crate would ask there
-    /// unbidden, and outside a cloud anybody may answer.
+    /// The permitted address of the instance metadata service. Without credentials, the crate would query it by default, and
+    /// outside a cloud any host may respond.
     metadata_address: String,
 }
 
@@ -86,7 +85,7 @@ impl Connector {
         if let Some(rejected) = self.rejection(host, is_tls) {
             return Err(rejected);
         }
-        // Opening a bucket polls once to learn of a refusal, and must not connect.
+        // Opening a bucket polls once to learn of a rejection, and must not connect.
         tokio::task::yield_now().await;
         let (scheme, port) = if is_tls { ("https", 443) } else { ("http", 80) };
         let port = uri.port_u16().unwrap_or(port);
@@ -189,7 +188,7 @@ fn check_result(head: &Parts, body: &str, is_listing: bool) -> Result<(), Reques
     Ok(())
 }
 
-/// Whether machines of a cloud ask there for credentials.
+/// Whether this is the address of an instance metadata service.
 fn is_metadata(host: &str) -> bool {
     match host.trim_matches(['[', ']']).parse() {
         Ok(IpAddr::V4(ip)) => ip.is_link_local(),

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 /// Why an operation failed. The text is one line without secrets.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StorageError {
-    /// The store answered that this file does not exist.
+    /// The store responded that this file does not exist.
     #[error("{0}")]
     Missing(String),
     /// Anything else: says nothing about the file.

@@ -44,7 +44,7 @@ pub(super) struct StoreClients {
     pub(super) with_checksums: Option<Arc<dyn StoreApi>>,
 }
 
-/// Whoever stores the archive.
+/// An object storage provider.
 pub(super) struct Provider {
     pub(super) connect: fn(&str, &Variables, Duration) -> Result<StoreClients, SetupError>,
     /// Files that one request deletes.
@@ -313,8 +313,8 @@ fn metadata_addresses(provider: &Provider, variables: &Variables) -> String {
     Vec::from_iter(addresses.into_iter().flatten()).join(" ")
 }
 
-/// Fails if there are no credentials. Those that were set, and the refusal to ask for others, are there at once; what takes longer
-/// is fetched with the first request.
+/// Fails if there are no credentials. Those that were set, and the rejection of a metadata query, are there at once; what takes
+/// longer is fetched with the first request.
 fn check_credentials<T>(from: &Arc<dyn CredentialProvider<Credential = T>>) -> Result<(), Error> {
     let known = from.get_credential().now_or_never();
     known.transpose().map(drop)

@@ -20,7 +20,7 @@ pub(super) type Variables = BTreeMap<OsString, OsString>;
 pub(super) enum Syntax {
     /// A URL to which paths are appended.
     Endpoint,
-    /// The same, but it may have a query.
+    /// A URL to which paths are appended, and which may have a query.
     EndpointWithQuery,
     /// The URL of a service for credentials.
     Url,
@@ -32,7 +32,7 @@ pub(super) enum Syntax {
     Boolean,
     /// Any one line.
     Line,
-    /// Anything; whoever reads it checks it.
+    /// Any text; its consumer validates it.
     Document,
 }
 

@@ -41,7 +41,7 @@ impl TrueClock {
 pub(super) struct Model {
     pub(super) index: u64,
     pub(super) revision: i64,
-    /// Of all changes that led to it.
+    /// A digest of all changes that led to this state.
     pub(super) content: u64,
 }
 
@@ -176,7 +176,7 @@ impl Life {
         });
     }
 
-    /// `member`: who proposes it; `None`: a Go member. `id` is unique.
+    /// `member`: the proposer; `None`: an upstream member. `id` is unique.
     fn propose(&mut self, command: Command, member: Option<usize>, id: u64, now: i64) {
         let stamp = member.map_or(0, |member| now + self.members[member].clock_offset);
         let header = RequestHeader {

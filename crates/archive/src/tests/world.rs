@@ -135,7 +135,7 @@ enum Event {
     HoursPass,
 }
 
-/// With their weights. Each seed leaves some out, so that others can build up.
+/// The events, with their weights. Each seed omits some, so that others can accumulate.
 const EVENTS: [(Event, u32); 18] = [
     (Event::Write, 30),
     (Event::WriteThroughUpstream, 6),
@@ -233,7 +233,8 @@ pub(super) fn run_with_clock_steps(seed: u64, offset: i64) -> Counts {
     })
 }
 
-/// The clock of an archiver is more than a year ahead for a while. Returns how often a time shortly after that was refused.
+/// The clock of an archiver is more than a year ahead for a while. Returns how often a time shortly after that was
+/// rejected.
 pub(super) fn run_with_archiver_ahead(seed: u64) -> Counts {
     in_virtual_time(async {
         let mut world = World::new(seed, false);
@@ -768,7 +769,7 @@ impl World {
                 "the state of site {site} is not in the archive"
             );
         }
-        // Without `--chain`, the latest state is that of the only cluster, or there is a question.
+        // Without `--timeline`, the latest state is that of the only cluster, or the target is ambiguous.
         let latest = archive
             .recover::<Model>(&wanted(Target::Latest, None), self.scratch.path())
             .await;
@@ -842,7 +843,7 @@ impl World {
     }
 }
 
-/// The same machines with new logs.
+/// A copy of these machines with new logs.
 fn fresh(members: &[ModelMember]) -> Vec<ModelMember> {
     let fresh = |member: &ModelMember| ModelMember {
         clock_offset: member.clock_offset,

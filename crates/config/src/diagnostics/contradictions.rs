@@ -98,7 +98,7 @@ impl Expected {
         })
     }
 
-    /// Others were to be in the cluster that have never been there.
+    /// Detects configured members that have never been in the cluster.
     fn cluster(&self, identity: &Identity, members: &Membership, own: &Member) -> Option<Problem> {
         let foreign_members = self.foreign_members(identity, members);
         let has_always_been_alone = members.members().count() == 1 && members.removed_count() == 0;
@@ -166,13 +166,13 @@ impl Expected {
         }
     }
 
-    /// Whether this member has founded its cluster with the settings that it has now.
+    /// Whether this member has bootstrapped its cluster with the settings that it has now.
     fn bootstrapped(&self, own: &Member) -> bool {
         let urls = self.peer_urls.as_ref().unwrap_or(&own.peer_urls);
         member_id(urls, &self.token).0 == own.id
     }
 
-    /// A token can only be recognised in the IDs of founding members, together with their URLs.
+    /// A token can only be recognised in the IDs of initial members, together with their URLs.
     fn token(&self, identity: &Identity, members: &Membership, own: &Member) -> Option<Problem> {
         let ids = members.members().map(|member| MemberId(member.id));
         let is_as_bootstrapped = cluster_id(ids) == identity.cluster_id;
@@ -264,7 +264,7 @@ mod tests {
     const EXISTING: &str = "--initial-cluster-state=existing";
     const OWN_URL: &str = "--initial-advertise-peer-urls=http://a:1";
 
-    /// A cluster founded by these members. The first one is asked.
+    /// A cluster bootstrapped by these members. The first one is asked.
     fn bootstrapped(initial_members: &str, token: &str) -> (Identity, Membership) {
         let members = InitialCluster::parse(initial_members).unwrap();
         let members = members.with_ids(token).unwrap();
@@ -333,7 +333,7 @@ mod tests {
         let token = "--initial-cluster-token=t";
         let new_cluster = [LIST, OWN_URL, token];
         assert_eq!(found(&cluster, &new_cluster), [""; 0]);
-        // Whoever joined in place of c has a list without a common token.
+        // The member that replaced c has a list without a common token.
         for (gone, new) in [("c", "d"), ("b", "e")] {
             let change = removed(&cluster.1, gone);
             cluster.1.apply(&change, 1).unwrap();

@@ -93,7 +93,7 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// A warning of the log.
+    /// Converts a warning from the log.
     pub fn of_line(line: &Line) -> Self {
         let mut line = line.clone();
         let mut take = |name| {

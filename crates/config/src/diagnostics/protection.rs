@@ -9,7 +9,7 @@ use etcd_platform::net::Url;
 struct Side {
     /// The field of etcd's log lines that names the URL.
     field: &'static str,
-    /// The schemes that they name.
+    /// The URL schemes in use.
     schemes: &'static str,
     client_cert_auth: &'static str,
     /// Options that only matter if certificates are verified.
@@ -91,7 +91,7 @@ fn open_urls(config: &Config) -> Vec<Open<'_>> {
     let open = |(side, tls, url): (&'static Side, &Tls, _)| {
         let lacks_authentication = config.settings.bool(side.client_cert_auth);
         let is_open = if Url::is_tls(url) {
-            // With a certificate of its own making, a member verifies nobody.
+            // With a self-signed certificate, a member verifies no other certificate.
             lacks_authentication && tls.auto_tls && tls.cert_file.is_none()
         } else {
             lacks_authentication || tls.auto_tls || tls.cert_file.is_some()
@@ -137,7 +137,7 @@ impl Open<'_> {
     }
 }
 
-/// Restrictions on certificates that nobody has to show.
+/// Restrictions on certificates that are not required.
 fn without_effect(side: &Side, tls: &Tls, settings: &Settings) -> Option<Line> {
     if tls.client_cert_auth || tls.trusted_ca_file.is_some() {
         return None;

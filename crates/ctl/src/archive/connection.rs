@@ -16,7 +16,7 @@ use etcd_base::pb::etcdserverpb::{HashKvRequest, RangeRequest, StatusRequest};
 use etcd_client::log::Logger;
 use etcd_client::{Client, ClientConfig, Deadline, Error};
 
-/// Time limit for connecting and for short calls.
+/// Timeout for connecting and for short calls.
 const CALL_MAX: Duration = Duration::from_secs(5);
 
 pub(super) struct MemberConnection {

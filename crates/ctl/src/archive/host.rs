@@ -17,9 +17,9 @@ use etcd_platform::systemd::Notifier;
 pub(super) struct ArchiverHost {
     spec: Spec,
     notifier: Notifier,
-    /// Stops an archiver that is to save one snapshot.
+    /// Stops an archiver that saves a single snapshot.
     once: Option<CancellationToken>,
-    /// How that went.
+    /// The result of saving a single snapshot.
     outcome: RefCell<Option<Result<(), String>>>,
 }
 

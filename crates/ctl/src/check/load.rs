@@ -19,7 +19,7 @@ pub(super) const AUTO_COMPACT: Flag =
 pub(super) const AUTO_DEFRAG: Flag =
     Flag::bool("auto-defrag", "defragment the members after the check");
 
-/// Time limit for each clean-up step.
+/// Timeout for each clean-up step.
 pub(super) const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Number of clients for each load.

@@ -14,7 +14,7 @@ use etcd_doctor::prometheus::{Metrics, page};
 use etcd_doctor::{Certificate, EndpointFacts, Facts, named_with_size, seconds_now};
 use etcd_platform::tls;
 
-/// Time limit for all queries to one endpoint.
+/// Timeout for all queries to one endpoint.
 const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Queries the endpoints of a client, and those of all members they list.
@@ -62,7 +62,7 @@ pub(crate) async fn collect(spec: &Spec, timeout: Duration) -> Result<Facts, Fai
     Ok(facts)
 }
 
-/// The prefix that takes most, with its size; `None` if the member cannot tell.
+/// The prefix that uses the most space, with its size; `None` if the member does not report it.
 async fn largest_prefix(client: &Client, deadline: Deadline) -> Option<String> {
     let space = client.space(SpaceRequest {}, deadline).await.ok()?;
     space.largest.as_ref().map(named_with_size)
@@ -96,7 +96,7 @@ async fn ask_all(
     join_all(asking).await
 }
 
-/// Asks the only endpoint.
+/// Queries a client's only endpoint.
 async fn ask(spec: Spec, given: bool, timeout: Duration) -> EndpointFacts {
     let text = spec.client.endpoints.concat();
     let endpoint = Endpoint::parse(&text);

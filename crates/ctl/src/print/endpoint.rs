@@ -10,7 +10,7 @@ use serde::Serialize;
 
 #[derive(Serialize)]
 pub struct EndpointHealth {
-    /// As given by the user.
+    /// The endpoint as given by the user.
     pub endpoint: String,
     #[serde(rename = "health")]
     pub healthy: bool,
@@ -76,7 +76,7 @@ impl Printable for Vec<EndpointHealth> {
 
 /// The response of one endpoint.
 pub struct EndpointResponse<R> {
-    /// As given by the user.
+    /// The endpoint as given by the user.
     pub endpoint: String,
     pub response: R,
 }

@@ -15,16 +15,16 @@ use etcd_base::pb::etcdserverpb::{
 use etcd_cli::exit::Failure;
 use etcd_client::{Error, text};
 
-/// Number of keys in a transaction, until the server refuses that: its default limit.
+/// Maximum keys per transaction: the server's default limit. Lowered if the server rejects it.
 const BATCH_KEYS_MAX: usize = 128;
-/// The same for their size, somewhat below the default limit.
+/// Maximum bytes per transaction, somewhat below the server's default limit.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// What guard and operation add to the size of a key and its value, at most.
 const OVERHEAD_BYTES: usize = 48;
 /// Number of attempts in a row that settle no key.
 const ATTEMPTS_MAX: u32 = 15;
 
-/// Notes the fate of each write in the plan as it goes. `progress` gets the number of settled keys.
+/// Records the status of each write in the plan as it goes. `progress` gets the number of settled keys.
 pub(super) async fn apply(
     cluster: &impl Writable,
     plan: &mut RestorePlan,
@@ -92,7 +92,7 @@ fn size(difference: &Difference) -> usize {
     2 * difference.key.len() + difference.value.len() + OVERHEAD_BYTES
 }
 
-/// One attempt, which leaves pending what is to be tried again.
+/// One attempt, which leaves pending what is to be retried.
 async fn write(cluster: &impl Writable, batch: &mut [&mut Difference]) -> Result<(), Error> {
     let request = TxnRequest {
         compare: batch.iter().map(|it| guard(it)).collect(),

@@ -29,7 +29,7 @@ pub(super) trait Writable: Readable {
 /// A real cluster.
 pub(super) struct Connected {
     pub(super) client: Client,
-    /// For each request.
+    /// The timeout of each request.
     pub(super) timeout: Duration,
 }
 
@@ -61,7 +61,7 @@ impl Writable for Connected {
     }
 }
 
-/// Whether a request or its response exceeds a limit of the server or the client. Servers do not tell their limits.
+/// Whether a request or its response exceeds a limit of the server or the client. Servers do not report their limits.
 pub(super) fn is_too_large(error: &Error) -> bool {
     error.is("etcdserver: too many operations in txn request")
         || error.is("etcdserver: request is too large")

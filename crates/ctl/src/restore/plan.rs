@@ -15,9 +15,9 @@ use etcd_base::pb::{KeyValue, KeyValueFields};
 use etcd_cli::exit::Failure;
 use etcd_client::Error;
 
-/// Number of keys in the first page. Pages grow from there, since nobody knows the size of the values yet.
+/// Number of keys in the first page. Pages grow from there, since the size of the values is not known yet.
 const FIRST_PAGE_KEYS: i64 = if cfg!(test) { 2 } else { 16 };
-/// Upstream etcd counts the rest of the range for every page, so small pages would take quadratic time.
+/// Upstream etcd counts the rest of the range forevery page, so small pages would take quadratic time.
 const PAGE_KEYS_MAX: i64 = 8192;
 /// Size of a page above which the next one is smaller.
 const PAGE_BYTES: usize = 8 << 20;
@@ -42,15 +42,15 @@ pub(super) enum Remedy {
     Skip,
 }
 
-/// What has become of a write.
+/// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteStatus {
     /// Not attempted, or without a response.
     Pending,
     Done,
-    /// Somebody else has changed the key since it was compared.
+    /// Another client has changed the key since it was compared.
     Conflict,
-    /// Its lease has ended since then.
+    /// The key's lease has expired since the key was compared.
     LeaseExpired,
     /// It exceeds a size limit even in a transaction of its own.
     TooLarge,
@@ -90,7 +90,7 @@ impl Difference {
 
 #[derive(Debug, Default)]
 pub(super) struct RestorePlan {
-    /// In key order.
+    /// The keys that differ, in key order.
     pub(super) differences: Vec<Difference>,
     /// Number of keys that are as the source has them.
     pub(super) unchanged: u64,

@@ -34,7 +34,7 @@ impl fmt::Display for Selector {
     }
 }
 
-/// The same keys in order, each selected once.
+/// The selected keys in order, each selected once.
 pub(super) fn disjoint(mut selectors: Vec<Selector>) -> Vec<Selector> {
     selectors.sort_by_key(|selector| (selector.key.clone(), !selector.is_prefix));
     selectors.dedup_by(|next, kept| {

@@ -195,7 +195,7 @@ fn load_snapshot(path: &Path, directory: &Path) -> Result<Replay, BoxError> {
     load().map_err(|error: BoxError| format!("loading {name}: {error}").into())
 }
 
-/// Asks a member, and fails unless its answer is exact.
+/// Queries a member, and fails unless its response is exact.
 async fn revision_at(
     cluster: &Connected,
     selection: &[Selector],
@@ -260,7 +260,7 @@ fn when(change: &UndecidedChange) -> String {
     }
 }
 
-/// In a form that `--at` reads.
+/// Formats a local time as `--at` reads it.
 pub(super) fn local(time: Timestamp) -> String {
     let zoned = time.to_zoned(TimeZone::system());
     zoned.strftime("%Y-%m-%d %H:%M:%S%.3f%:z").to_string()

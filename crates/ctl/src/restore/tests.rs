@@ -234,7 +234,7 @@ fn restore(
     Some((plan, applied == Some(Ok(()))))
 }
 
-/// Returns the fates that occurred.
+/// Returns the write statuses that occurred.
 fn simulate(seed: u64) -> Vec<WriteStatus> {
     let mut random = StdRng::seed_from_u64(seed);
     let policy = RestorePolicy {

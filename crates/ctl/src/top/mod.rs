@@ -49,7 +49,7 @@ simple and json.",
     ..Command::NEW
 };
 
-/// Time limit for the responses of one member.
+/// Timeout for the responses of one member.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Control sequences: alternative screen on and off, cursor to the top.
@@ -189,7 +189,7 @@ async fn read(member: &Watched) -> Reading {
     }
 }
 
-/// What the console shows of a member; `None` from etcd and older servers.
+/// What the console shows of a member; `None` from upstream etcd and earlier releases.
 async fn latest_sample(client: &Client, deadline: Deadline) -> Option<Sample> {
     let asked = client.samples(SamplesRequest { after: 0 }, deadline).await;
     asked.ok()?.samples.pop()

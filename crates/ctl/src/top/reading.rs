@@ -22,7 +22,7 @@ pub(super) struct Watched {
 pub(super) struct Reading {
     pub(super) status: Option<pb::StatusResponse>,
     pub(super) metrics: Option<Metrics>,
-    /// What the member has noted itself, if its metrics cannot be read.
+    /// The member's own sample, if its metrics cannot be read.
     pub(super) sample: Option<Sample>,
     pub(super) at: Option<Instant>,
     pub(super) error: Option<String>,

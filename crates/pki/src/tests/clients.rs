@@ -123,7 +123,7 @@ fn connect(address: &str, ca: &Path, pair: &Path) -> Vec<(&'static str, Result<S
 struct Operator {
     random: StdRng,
     directory: tempfile::TempDir,
-    /// Each with the CAs above it.
+    /// The CA certificates, each with the CAs above it.
     chains: Vec<Vec<usize>>,
 }
 

@@ -38,7 +38,7 @@ struct World {
     random: StdRng,
     hosts: Vec<TestHost>,
     members: Vec<usize>,
-    /// Each with the uses that it has left.
+    /// The tokens, each with its remaining uses.
     tokens: Vec<(Token, usize)>,
     applications: Vec<Application>,
     rotations: Vec<Rotation>,
@@ -156,7 +156,7 @@ impl World {
         });
     }
 
-    /// The host keeps running, and nobody tells the PKI.
+    /// The host keeps running, and the PKI is not updated.
     fn remove_member(&mut self) {
         let member = self.member();
         if self.members.len() > 1 {

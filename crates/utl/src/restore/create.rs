@@ -199,7 +199,7 @@ pub(crate) fn as_snapshot(state: &Frozen, scratch: &Path) -> Result<File, BoxErr
 /// What a state is restored from.
 enum Content {
     Snapshot(File),
-    /// The state of a moment in an archive.
+    /// A recovery point in an archive.
     Archive(Box<Replay>),
 }
 
@@ -236,7 +236,7 @@ pub(crate) fn check_sha256(path: &Path, skip: bool, shown: &Shown) -> Result<(),
 
 /// The directories of the new member.
 struct Directories {
-    /// As given by the user, for messages.
+    /// The data directory as given by the user, for messages.
     data_text: String,
     data: PathBuf,
     wal: PathBuf,
@@ -336,7 +336,7 @@ pub(crate) struct NewMember<'a> {
 }
 
 impl NewMember<'_> {
-    /// Creates a member for this server, unless `verify` refuses the file meanwhile.
+    /// Creates a member for this server, unless `verify` rejects the file meanwhile.
     pub(crate) fn write(
         &self,
         file: &File,
@@ -369,7 +369,7 @@ impl NewMember<'_> {
         Ok(())
     }
 
-    /// The same with a database that needs no import.
+    /// Creates a member from a database that needs no import.
     fn adopt(&self, replay: Replay, disk: &Arc<dyn Disk>) -> Result<(), BoxError> {
         let (mut database, unchanged) = replay.finish()?;
         let state = database.frozen()?;
@@ -407,7 +407,7 @@ impl NewMember<'_> {
         Ok(())
     }
 
-    /// A snapshot with nothing behind it has the same as its file.
+    /// The restore ID of a replayed state. Without later entries, it equals that of the snapshot file.
     fn replayed_id(
         &self,
         state: &Frozen,
@@ -420,7 +420,7 @@ impl NewMember<'_> {
         }
     }
 
-    /// Writes the state of a moment in an archive as a snapshot, for a member of etcd.
+    /// Writes a recovery point in an archive as a snapshot, for an upstream member.
     fn snapshot_of(&self, replay: Replay, scratch: &Path) -> Result<(RestoreId, File), BoxError> {
         let (database, unchanged) = replay.finish()?;
         let state = database.frozen()?;
@@ -428,7 +428,7 @@ impl NewMember<'_> {
         Ok((restore_id, as_snapshot(&state, scratch)?))
     }
 
-    /// Creates a member for etcd. Its database replaces the mark.
+    /// Creates a member for upstream etcd. Its database replaces the mark.
     fn write_for_upstream(
         &self,
         file: &File,

@@ -27,7 +27,7 @@ pub(super) struct Located {
     pub(super) replay: Option<Replay>,
     pub(super) known: KnownRevisions,
     pub(super) origin: Option<Origin>,
-    /// With this, other members find the same.
+    /// The recovery point with which other members restore the same state.
     pub(super) point: RestorePoint,
 }
 
@@ -46,7 +46,7 @@ impl RestoreSource {
         })
     }
 
-    /// For messages.
+    /// A description for messages.
     pub(super) fn text(&self) -> String {
         match self {
             Self::File(path) => path.to_string_lossy().into_owned(),

@@ -141,7 +141,7 @@ fn a_moment_is_restored_from_a_snapshot_of_etcd_and_the_log_behind_it() {
     let bumped = archive.restore("--revision=99 --bump-revision=100 --mark-compacted");
     assert_eq!(bumped.map(|(revision, _)| revision), Ok(199));
 
-    // A snapshot that is cut or empty is passed over.
+    // A snapshot that is truncated or empty is skipped.
     archive.snapshot(3, 3, &unpack(SNAPSHOT)[..40_000]);
     archive.snapshot(3, 4, b"");
     assert_eq!(archive.restore(""), Ok((101, 20)));
@@ -189,7 +189,7 @@ fn a_replayed_database_is_as_good_as_a_restored_snapshot() {
     let line = line.split_whitespace().collect::<Vec<_>>().join(" ");
     for (flags, revision) in [("", 100), (" --bump-revision=50 --mark-compacted", 150)] {
         call(&archive.directory, &format!("{line}{flags}")).unwrap();
-        // Members that were restored in either way go on together.
+        // Members that were restored in either way form one cluster.
         assert_eq!(
             restore_id("native") == restore_id("restored"),
             flags.is_empty()
