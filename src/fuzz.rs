@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn the_corpus_breaks_nothing() {
+    fn the_corpus_causes_no_panic() {
         for (name, target) in TARGETS {
             for input in corpus(name) {
                 target(&input);
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_like_the_corpus_breaks_anything() {
+    fn mutations_of_the_corpus_cause_no_panic() {
         let mut random = SmallRng::seed_from_u64(1);
         for (name, target) in TARGETS {
             for input in corpus(name) {
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_short_breaks_anything() {
+    fn short_inputs_cause_no_panic() {
         for (_, target) in TARGETS {
             target(&[]);
             for first in 0..=u8::MAX {

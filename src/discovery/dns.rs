@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_record_with_an_advertised_address_is_this_members() {
+    async fn the_record_with_an_advertised_address_identifies_this_member() {
         let asked = SignalRequest::by("http://10.0.0.1:2380").await;
         assert_eq!(
             asked.members("ex.test", "").await.unwrap(),
@@ -357,7 +357,7 @@ mod tests {
 
     /// The texts are those of etcd 3.7.1 for the same records.
     #[tokio::test]
-    async fn refusals_are_etcds() {
+    async fn errors_match_upstream() {
         let asked = SignalRequest::by("http://10.0.0.9:2380").await;
         assert_eq!(
             asked.members("ex.test", "").await.unwrap_err(),

@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn refusals_are_etcds() {
+    async fn errors_match_upstream() {
         let etcd = TestMember::new().await;
         let endpoint = etcd.listen().await;
         for (token, size, other, error) in [

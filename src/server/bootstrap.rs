@@ -429,7 +429,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test]
-    async fn founders_agree_on_everybodys_id_without_a_word() {
+    async fn initial_members_derive_the_same_ids_independently() {
         let (_silent, url) = port().await;
         let began = begin(&format!(",a={url}"), &["--initial-cluster-token=t"])
             .await
@@ -441,7 +441,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test]
-    async fn a_member_that_lost_its_data_founds_no_second_cluster() {
+    async fn a_member_that_lost_its_data_does_not_bootstrap_a_second_cluster() {
         let (listener, url) = port().await;
         let own =
             etcd_core::membership::member_id(&["http://127.0.0.1:1".to_owned()], "etcd-cluster");
@@ -465,7 +465,7 @@ pub(super) mod tests {
     const JOIN: &str = "--initial-cluster-state=existing";
 
     #[tokio::test]
-    async fn a_discovery_service_knows_no_running_cluster() {
+    async fn a_discovery_service_cannot_be_used_to_join_a_running_cluster() {
         let endpoint = "--discovery-endpoints=http://127.0.0.1:9";
         let flags = ["--initial-cluster=", "--discovery-token=t", endpoint, JOIN];
         let text = "discovery URL should not be set when joining existing initial cluster";
@@ -547,7 +547,7 @@ pub(super) mod tests {
 
     /// The texts are those of etcd 3.7.1 in the same cases.
     #[tokio::test]
-    async fn whoever_does_not_fit_the_cluster_does_not_join() {
+    async fn a_member_that_does_not_match_the_cluster_does_not_join() {
         let cluster = |members: &str| {
             format!(
                 "error validating peerURLs {{ClusterID:7b Members:[{members}] RemovedMemberIDs:[]}}: "
@@ -607,7 +607,7 @@ cluster(&known.join(" ")) + &text
     }
 
     #[tokio::test]
-    async fn mistakes_in_the_initial_cluster_are_final() {
+    async fn an_invalid_initial_cluster_is_a_configuration_error() {
         for (others, flags, text) in [
             (
                 "",

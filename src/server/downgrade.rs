@@ -84,7 +84,7 @@ mod tests {
     use etcd_core::membership::Downgrade;
 
     #[test]
-    fn data_is_left_for_the_version_that_the_cluster_has_come_down_to() {
+    fn data_is_converted_for_the_downgraded_cluster_version() {
         let target = |version: &str, enabled, to: &str| {
             let mut members = Membership::default();
             members.set_version(version.to_owned());

@@ -213,7 +213,7 @@ mod tests {
     /// Each way in which a member can end other than on request: whether the next start may go better, and what the status
     /// text of the unit has to name.
     #[test]
-    fn only_what_a_restart_may_cure_is_started_again() {
+    fn only_transient_failures_allow_a_restart() {
         let text = str::to_owned;
         let rejection = |exit_code| StartRejection {
             text: text("member 1 has already been bootstrapped"),
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_manager_is_told_the_number_of_what_the_text_says() {
+    fn errno_is_derived_from_the_error_text() {
         for (text, number) in [
             (
                 "mkdir /data/etcd: read-only file system; add a drop-in",

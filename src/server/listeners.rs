@@ -475,7 +475,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_process_takes_all_descriptors_it_may_have_and_divides_them() {
+    fn the_descriptor_limit_is_raised_and_divided() {
         let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
         setrlimit(Resource::RLIMIT_NOFILE, hard.min(512), hard).unwrap();
         let divided = places().unwrap();
@@ -496,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_certificates_are_asked_for_in_etcds_words() {
+    fn missing_certificate_errors_match_upstream() {
         let url = Url::parse("https://localhost:2").unwrap();
         assert_eq!(
             no_certificate("client", &url, &[]),

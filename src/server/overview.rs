@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_fail_is_what_is_up_beyond_a_majority() {
+    fn tolerated_failures_are_the_live_voters_beyond_a_quorum() {
         let reports = |voters: &str| -> Reports {
             let members = (1..).zip(voters.chars()).map(|(id, state)| {
                 let member = Member {

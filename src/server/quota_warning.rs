@@ -98,7 +98,7 @@ mod tests {
     use etcd_member::test_support::{put, runtime, settings};
 
     #[test]
-    fn a_database_that_fills_up_names_what_fills_it() {
+    fn the_quota_warning_names_the_largest_prefix() {
         let directory = tempfile::tempdir().unwrap();
         runtime().block_on(async {
             let mut running = etcd_member::node::start(settings(directory.path())).unwrap();

@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_that_may_come_back_is_no_mistake() {
+    fn a_transient_disk_error_is_not_a_configuration_error() {
         let stop = |errno| unusable(Path::new("/data"), &io::Error::from_raw_os_error(errno));
         for errno in [
             libc::ENOSPC,
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_directory_is_its_owners_alone() {
+    fn only_the_owner_can_access_a_data_directory() {
         let parent = tempfile::tempdir().unwrap();
         let directory = parent.path().join("a/b");
         touch(&directory).unwrap();

@@ -225,7 +225,7 @@ fn model(changes: &[Change]) -> State {
 }
 
 #[test]
-fn an_archiver_that_has_sent_nothing_yet_outlasts_a_store_that_is_away() {
+fn an_archiver_survives_a_store_outage_before_its_first_upload() {
     let member = Member::start(&[]);
     let endpoints = [member.endpoint.clone()];
     let directory = tempfile::tempdir().expect("temporary directory");

@@ -78,7 +78,7 @@ async fn is_served(client: &Client, port: u16, protocol: &str, request: &[u8]) -
 }
 
 #[test]
-fn a_revoked_certificate_is_refused_on_every_port() {
+fn a_revoked_certificate_is_rejected_on_every_port() {
     let directory = tempfile::tempdir().expect("directory");
     write_certificates(directory.path());
     let file = |name: &str| directory.path().join(name);

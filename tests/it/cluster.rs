@@ -126,7 +126,7 @@ fn three_members_are_one_cluster() {
         every_member_takes_writes_and_sees_those_of_the_others(&cluster).await;
         leases_live_by_the_leaders_clock(&cluster).await;
         the_leader_compares_what_is_compacted(&cluster).await;
-        a_leader_that_stops_fails_nobody(&mut cluster).await;
+        stopping_the_leader_fails_no_request(&mut cluster).await;
         a_leader_that_is_killed_is_replaced(&mut cluster).await;
         cluster.assert_equal().await;
         a_learner_becomes_a_voter_by_itself(&cluster).await;
@@ -217,7 +217,7 @@ async fn the_leader_compares_what_is_compacted(cluster: &Cluster) {
 
 /// No request through the remaining members fails or waits for an election timeout. The simulation limits their
 /// latency, in virtual time (`leaders_stop`).
-async fn a_leader_that_stops_fails_nobody(cluster: &mut Cluster) {
+async fn stopping_the_leader_fails_no_request(cluster: &mut Cluster) {
     let leader = cluster.leader(&[0, 1, 2]).await;
     let others: Vec<_> = (0..3).filter(|member| *member != leader).collect();
     let (stop, stopped) = tokio::sync::watch::channel(false);

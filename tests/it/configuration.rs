@@ -314,7 +314,7 @@ fn difference(seed: u64) -> Option<String> {
 }
 
 #[test]
-fn a_check_finds_what_a_start_would_fail_for() {
+fn config_check_finds_the_errors_that_fail_a_start() {
     let next = AtomicU64::new(0);
     let differences = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..THREADS)
@@ -337,7 +337,7 @@ fn a_check_finds_what_a_start_would_fail_for() {
 }
 
 #[test]
-fn the_last_line_of_a_failed_start_says_so() {
+fn the_last_log_line_reports_a_failed_start() {
     let directory = tempfile::tempdir().expect("directory");
     let taken = TcpListener::bind("127.0.0.1:0").expect("port");
     let url = format!("http://{}", taken.local_addr().expect("address"));

@@ -401,7 +401,7 @@ fn a_user_with_a_certificate_can_switch_users_but_not_log_out() {
 }
 
 #[test]
-fn a_member_that_is_lost_is_missed() {
+fn a_lost_member_is_shown_as_down() {
     let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
     let mut members = Member::start_cluster(&[binary; 3], &[]);
     let Some(mut browser) = Browser::start() else {
@@ -481,7 +481,7 @@ fn ages_advance_and_do_not_depend_on_the_clock_of_the_browser() {
 }
 
 #[test]
-fn only_browsers_are_led_to_the_console_unless_it_is_off() {
+fn only_browsers_are_redirected_to_the_console_unless_it_is_off() {
     let status = |member: &Member, path: &str, accept: &str| {
         let request = format!(
             "GET {path} HTTP/1.1\r\nHost: h\r\nConnection: close\r\nAccept: {accept}\r\n\r\n"
@@ -503,7 +503,7 @@ fn only_browsers_are_led_to_the_console_unless_it_is_off() {
 }
 
 #[test]
-fn a_tree_of_much_data_needs_no_values() {
+fn a_large_tree_is_shown_without_reading_values() {
     let member = Member::start(&[]);
     let tree = || etcdctl(&member, &["get", "--tree"]);
     put(&member, b"/a/b/small", b"1");

@@ -125,7 +125,7 @@ fn a_collector_can_listen_on_a_unix_socket() {
 }
 
 #[test]
-fn a_collector_that_hangs_or_is_absent_stops_nobody() {
+fn a_hanging_or_absent_collector_blocks_no_request() {
     let hanging = TcpListener::bind("127.0.0.1:0").expect("bind");
     let ports = [hanging.local_addr().expect("address").port(), free_port()];
     let mut members = ports.map(|port| {

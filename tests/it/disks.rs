@@ -119,7 +119,7 @@ fn filled_cluster(flags: &[&str]) -> Vec<Member> {
 }
 
 #[test]
-fn a_damaged_value_is_fetched_by_whatever_meets_it() {
+fn a_corrupt_value_is_refetched_on_any_access() {
     let mut members = filled_cluster(&[]);
     let snapshot = members[0].data_dir().join("snapshot");
     let comparison = format!("value(\"k\") = \"{}\"\n\nget after\n\n\n", precious());
@@ -191,7 +191,7 @@ fn a_database_is_rebuilt_without_a_quorum_but_only_once_a_day() {
 }
 
 #[test]
-fn a_member_with_a_damaged_log_only_returns_under_a_new_id() {
+fn a_member_with_a_corrupt_log_only_returns_under_a_new_id() {
     let mut members = filled_cluster(&[]);
     let member = &mut members[0];
     let own = id(member);
@@ -213,7 +213,7 @@ fn a_member_with_a_damaged_log_only_returns_under_a_new_id() {
 }
 
 #[test]
-fn a_running_member_retires_a_damaged_log() {
+fn a_running_member_retires_a_corrupt_log() {
     let mut member = Member::start(&[]);
     fill(&member);
     punch_hole(&member_dir(&member));

@@ -38,7 +38,7 @@ async fn stored(client: &mut KvClient<Channel>, key: &Bytes) -> (u64, i64) {
 }
 
 #[test]
-fn a_stop_is_orderly_and_what_was_written_is_there_after() {
+fn a_graceful_stop_preserves_all_writes() {
     let mut member = Member::start(&[]);
     let runtime = tokio::runtime::Runtime::new().expect("runtime");
     let key = Bytes::from_static(b"k");
@@ -61,7 +61,7 @@ fn a_stop_is_orderly_and_what_was_written_is_there_after() {
 }
 
 #[test]
-fn a_second_process_on_the_same_data_is_refused() {
+fn a_second_process_on_the_same_data_is_rejected() {
     let member = Member::start(&[]);
     let (client, peer) = (free_port(), free_port());
     let output = Command::new(env!("CARGO_BIN_EXE_etcd"))
@@ -111,7 +111,7 @@ fn fill(members: &[Member], value: &str) -> String {
 }
 
 #[test]
-fn a_full_database_takes_writes_again_after_the_usual_three_commands() {
+fn a_full_database_accepts_writes_after_compaction_defrag_and_disarm() {
     let flags = [
         "--quota-backend-bytes=1000000",
         // Long enough for the commands to overtake the compaction.
@@ -204,7 +204,7 @@ fn a_follower_renews_leases_at_the_next_leader_when_one_hangs() {
 }
 
 #[test]
-fn a_leader_that_is_cut_off_sends_keep_alives_on() {
+fn a_partitioned_leader_ends_keep_alives_with_leader_changed() {
     let binary = Path::new(env!("CARGO_BIN_EXE_etcd"));
     let members = Member::start_cluster(&[binary; 3], &[]);
     let runtime = tokio::runtime::Runtime::new().expect("runtime");

@@ -66,7 +66,7 @@ fn the_member_with_the_highest_priority_becomes_the_leader() {
 
 /// Support tools count these lines of etcd.
 #[test]
-fn unresponsive_peers_are_logged_with_etcds_messages() {
+fn unresponsive_peers_are_logged_with_upstream_messages() {
     let mut members = start(&["--heartbeat-interval=10", "--election-timeout=200"]);
     let survivor = members.remove(0);
     // Ports that accept connections, and never respond.

@@ -129,7 +129,7 @@ fn write_files(directory: &Path) {
 }
 
 #[test]
-fn files_of_any_editor_are_read_or_named() {
+fn files_of_any_editor_are_read_or_diagnosed() {
     let member = Member::start(&["--bcrypt-cost=4"]);
     let directory = tempfile::tempdir().expect("directory");
     let directory = directory.path();

@@ -22,7 +22,7 @@ fn read_line(stream: &mut impl BufRead) -> String {
 }
 
 #[test]
-fn a_client_that_reaches_a_limit_is_told() {
+fn a_client_that_reaches_a_limit_gets_an_error() {
     let member = Member::start(&["--max-concurrent-streams=2"]);
     let ask = |request: &str| http::exchange(&member.endpoint, request);
     let range = r#"{"key":"YQ=="}"#;
@@ -78,7 +78,7 @@ fn each_message_of_a_stream_is_one_chunk() {
 }
 
 #[test]
-fn it_can_be_turned_off() {
+fn the_json_api_can_be_disabled() {
     let member = Member::start(&["--enable-grpc-gateway=false"]);
     let request = post("/v3/kv/range", "", "{}");
     let (head, _) = http::exchange(&member.endpoint, &request);

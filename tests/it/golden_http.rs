@@ -76,13 +76,13 @@ impl Names {
 }
 
 #[test]
-fn every_recorded_answer() {
+fn http_responses_match_the_recording() {
     replay(include_str!("../golden/http.jsonl"));
 }
 
 /// Where our errors say more than etcd's, the recording has ours.
 #[test]
-fn every_recorded_answer_in_json() {
+fn json_responses_match_the_recording() {
     replay(include_str!("../golden/gateway.jsonl"));
 }
 

@@ -123,7 +123,7 @@ fn name_id(word: &str) -> String {
 }
 
 #[test]
-fn a_start_and_a_stop_are_told_as_etcd_tells_them() {
+fn start_and_stop_logs_match_upstream() {
     let mut member = Member::start(&[]);
     assert!(member.terminate().success());
     let lines = logged(&member.log());

@@ -365,7 +365,7 @@ fn run<R>(member: &Member, scenario: impl AsyncFnOnce(&Client) -> R) -> R {
 }
 
 #[test]
-fn one_of_everything_is_counted_as_etcd_counts_it() {
+fn counts_after_one_call_of_each_kind_match_upstream() {
     let (member, ours) = start(&["--metrics=extensive"]);
     let before = Page::of(&member);
     run(&member, one_of_everything);
@@ -513,7 +513,7 @@ fn lines(member: &Member, message: &str) -> Vec<Value> {
 }
 
 #[test]
-fn what_takes_long_is_logged_and_counted() {
+fn slow_requests_are_logged_and_counted() {
     let (member, _) = start(&[
         "--warning-apply-duration=1ns",
         "--warning-unary-request-duration=1ns",

@@ -120,7 +120,7 @@ fn text(output: &Output) -> String {
 
 /// Migration and rollback: keys, users and alarms stay, and so does the member. `ETCD=path` starts etcd 3.5 in between.
 #[test]
-fn a_server_started_on_the_data_of_etcd_serves_it_and_gives_it_back() {
+fn upstream_data_is_migrated_served_and_rolled_back() {
     let directory = unpack("3.5.36-plain");
     let own = Path::new(env!("CARGO_BIN_EXE_etcd"));
     let member = directory.path().join("m1/member");

@@ -73,7 +73,7 @@ async fn have_responses(client: &mut SendRequest<Bytes>, name: &str, requests: V
 }
 
 #[tokio::test]
-async fn ten_thousand_watchers_and_keep_alives_are_answered_on_one_connection() {
+async fn ten_thousand_watchers_and_keep_alives_are_served_on_one_connection() {
     let member = Member::start(&["--unsafe-no-fsync"]);
     let socket = TcpStream::connect(&member.endpoint).await.expect("connect");
     // With the window its own limit for small frames that it has not read yet grows.

@@ -11,7 +11,7 @@ use crate::member::{Member, free_port};
 use crate::skip::skip;
 
 #[test]
-fn memory_is_locked_or_the_start_is_refused() {
+fn memory_is_locked_or_the_start_fails() {
     const REFUSED: i32 = 78;
     // Check whether this host permits it: without a usable directory, the process exits after locking its memory.
     let words = ["--memory-mlock", "--data-dir=/proc/none"];
@@ -66,7 +66,7 @@ fn a_member_finds_its_cluster_at_a_discovery_service() {
 
 /// A member without a valid certificate tries again ten times per second.
 #[test]
-fn refused_handshakes_do_not_fill_the_log() {
+fn rejected_handshakes_do_not_fill_the_log() {
     const TRIES: usize = 30;
     let address = format!("127.0.0.1:{}", free_port());
     let urls = [

@@ -119,7 +119,7 @@ fn the_list_of_proxies_has_the_clusters_header_even_while_it_is_down() {
 }
 
 #[test]
-fn threads_of_a_gateway_interrupt_nobody() {
+fn gateway_threads_use_batch_scheduling() {
     let gateway = start("gateway", "127.0.0.1:1", &[]);
     let threads = format!("/proc/{}/task", gateway.child.id());
     for thread in std::fs::read_dir(threads).expect("threads") {
@@ -133,7 +133,7 @@ fn threads_of_a_gateway_interrupt_nobody() {
 }
 
 #[test]
-fn a_gateway_leads_to_a_member_that_can_be_reached() {
+fn a_gateway_forwards_to_a_reachable_member() {
     let mut member = Member::start(&[]);
     let nobody = format!("127.0.0.1:{}", free_port());
     let endpoints = format!("http://{nobody},{}", member.endpoint);
@@ -335,7 +335,7 @@ async fn unread_streams_of_one_client_do_not_delay_another() {
 }
 
 #[test]
-fn pages_of_strangers_cannot_use_a_proxy() {
+fn a_proxy_enforces_cors_and_the_host_whitelist() {
     let member = Member::start(&[]);
     let flags = ["--cors=http://a.example", "--host-whitelist=localhost"];
     let proxy = start("grpc-proxy", &member.endpoint, &flags);

@@ -119,7 +119,7 @@ fn wait_for_line(member: &Member, line: &str) {
 /// After a power failure, a member may start first, and without the disk that was to be mounted. It has acknowledged a write that
 /// the next one to start does not have, so these two must not continue without the third.
 #[test]
-fn a_member_that_lost_its_data_has_no_say_even_if_it_starts_first() {
+fn a_member_that_lost_its_data_cannot_vote_even_if_it_starts_first() {
     let mut members = Member::start_cluster(&[env!("CARGO_BIN_EXE_etcd").as_ref(); 3], &[]);
     etcdctl(&members[1], &["put", "k", "old"]);
     members[1].terminate();

@@ -65,7 +65,7 @@ fn now() -> Timestamp {
 }
 
 #[test]
-fn a_deleted_prefix_comes_back_by_time_beside_other_writes_and_after_a_crash() {
+fn a_deleted_prefix_is_restored_by_time_beside_other_writes_and_after_a_crash() {
     let mut member = Member::start(&[]);
     let is_over = AtomicBool::new(false);
     let (first, second) = std::thread::scope(|scope| {
@@ -114,7 +114,7 @@ fn a_deleted_prefix_comes_back_by_time_beside_other_writes_and_after_a_crash() {
 }
 
 #[test]
-fn a_change_whose_time_is_in_doubt_is_named() {
+fn a_change_with_an_uncertain_time_is_reported() {
     let member = Member::start(&[]);
     ok(&member, "put /a 1");
     ok(&member, "put /a 2");
@@ -191,7 +191,7 @@ fn a_snapshot_is_restored_within_small_limits_and_leases_are_respected() {
 }
 
 #[test]
-fn a_change_during_the_question_is_reported_and_stays() {
+fn a_change_during_the_confirmation_prompt_is_reported_and_kept() {
     let member = Member::start(&[]);
     ok(&member, "put /a 1");
     ok(&member, "put /b 1");

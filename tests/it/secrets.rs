@@ -133,7 +133,7 @@ fn get(endpoint: &str, path: &str) -> String {
 }
 
 #[test]
-fn no_secret_is_written_down() {
+fn no_secret_is_logged_or_exposed() {
     let mut member = Member::start(&[
         "--log-level=debug",
         "--bcrypt-cost=4",

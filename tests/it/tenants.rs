@@ -184,7 +184,7 @@ fn top_shows_clients_to_root_and_the_audit_log_is_complete_after_a_stop() {
 }
 
 #[test]
-fn settings_that_would_audit_nothing_are_refused() {
+fn settings_that_would_audit_nothing_are_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let data = format!("--data-dir={}", directory.path().display());
     for (flags, problem) in [

@@ -139,7 +139,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn gaps_divide_what_can_be_restored() {
+    fn gaps_split_recovery_windows() {
         let catalog = catalog(&[
             "a-0 00 s5",
             "a-0 01 3-8",
@@ -158,7 +158,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn of_the_files_of_two_archivers_the_fewest_are_read() {
+    fn the_fewest_files_are_read_when_two_archivers_overlap() {
         let catalog = catalog(&[
             "a-0 01 3-8",
             "a-0 02 5-12",
@@ -177,7 +177,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn files_that_cannot_be_used_are_named_and_still_show_how_far_the_history_went() {
+    fn unusable_files_are_reported_and_still_mark_the_end_of_the_history() {
         let files = [
             ("notes.txt", 5),
             ("a-0/etcd-20261223T100000Z-rev5-entry5.db", 0),

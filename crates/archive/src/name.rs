@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn chain_selects_by_cluster_restore_or_generation() {
+    fn a_timeline_is_selected_by_cluster_restore_or_generation() {
         let [old, new] = ["a1-0", "a1-0-t12.000000ff"].map(|id| TimelineId::parse(id).unwrap());
         let selected = |selector: &str| [old, new].map(|id| id.is_selected_by(selector));
         assert_eq!(selected("a1"), [true, true]);
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_does_not_know_of_a_restore_may_have_any() {
+    fn a_member_without_a_restore_id_matches_any_restore() {
         let id = TimelineId::parse("1-5").unwrap();
         assert!(id.may_be_of(ClusterId(1), RestoreId::ANY));
         assert!(!id.may_be_of(ClusterId(1), RestoreId(0)));

@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_guessed() {
+    fn ambiguous_and_invalid_times_are_rejected() {
         for (text, expected) in [
             ("2026-07-01 12:00 CET", "add the offset"),
             ("2026-12-01 12:00 CEST", "add the offset"),

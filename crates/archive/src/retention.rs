@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn hours_are_whole_and_older_days_and_weeks_have_a_snapshot() {
+    fn retention_keeps_whole_hours_and_a_snapshot_per_older_day_and_week() {
         let left = left(&archive(0..24 * 20), KEEP);
         let [timeline] = &left.timelines[..] else {
             panic!("{left:?}")
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn what_somebody_wants_to_keep_is_kept() {
+    fn kept_snapshots_are_exempt_from_retention() {
         let mut files = archive(0..100);
         let kept = |files: &mut Vec<(String, u64)>, at: usize| {
             files[at].0 = files[at].0.replace(".db", "-kept.db");
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_from_the_future_takes_no_place() {
+    fn a_future_snapshot_does_not_count_toward_retention() {
         let mut files = archive(0..10);
         let before = KEEP.obsolete(&Catalog::new(files.clone()), own());
         files.push((

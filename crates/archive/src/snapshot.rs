@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_of_etcd_says_where_it_ends() {
+    fn index_and_revision_are_read_from_an_upstream_snapshot() {
         let packed: &[u8] = include_bytes!("../../storage/src/bbolt/testdata/snapshot.db.gz");
         let mut content = Vec::new();
         flate2::read::GzDecoder::new(packed)

@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_stand_anywhere_and_in_every_form() {
+    fn flags_are_parsed_in_any_position_and_form() {
         let (flags, rest) =
             parse("a --prefix b --limit 5 -wjson --endpoints=x:1,y:2 --endpoints z:3 -- --c")
                 .unwrap();
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_read_as_in_pflag() {
+    fn errors_match_pflag() {
         let error = |line| parse(line).err().unwrap();
         assert_eq!(error("--bogus"), "unknown flag: --bogus");
         assert_eq!(error("-z"), "unknown shorthand flag: 'z' in -z");

@@ -168,14 +168,14 @@ mod tests {
     };
 
     #[test]
-    fn only_people_hear_of_what_etcd_does_not_have() {
+    fn extensions_appear_only_in_interactive_help() {
         let path = Path(vec![&ROOT, &CHILD]);
         assert!(!usage(&path, HelpReader::Script).contains("--tree"));
         assert!(usage(&path, HelpReader::Person).contains("--tree"));
     }
 
     #[test]
-    fn the_layout_is_cobras() {
+    fn the_layout_matches_cobra() {
         assert_eq!(
             help(&Path(vec![&ROOT, &CHILD]), HelpReader::Script),
             "a child\n\nUsage:\n  ctl child <x> [flags]\n\nFlags:\n  \

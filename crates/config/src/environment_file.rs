@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn systemds_rules() {
+    fn parsing_matches_systemd() {
         let text = "# A=0\nA=1\n  B = \"x y\"  \n[member]\nexport C=1\nD='{\"a\": 1}'\nE=a # b \nF=a\\\nb\n\
                     G=\"q\\\"\\n\"\nH=\nA=2\r\nI={\"a\": 'b'}\n;J=1\nK=\"a\" 'b' c\"d\"\nL=\"a\nb\"\nM= a \\ \n9=1\nN=1";
         let expected = [
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn files_saved_elsewhere() {
+    fn files_from_other_platforms_are_parsed() {
         let expected = [("A", "1", 1), ("B", "2", 3)].map(|(n, v, l)| (n.into(), v.into(), l));
         assert_eq!(assignments(b"A=1\r\r\nB=2\r"), expected);
         // German comments of Windows are fine, values are not.

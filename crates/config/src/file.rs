@@ -407,7 +407,7 @@ mod tests {
 
     /// The expected texts are etcd 3.7.1's output for the same files.
     #[test]
-    fn errors_are_gos() {
+    fn errors_match_upstream() {
         let json = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal ";
         for (text, reason) in [
             (

@@ -270,7 +270,7 @@ mod tests {
 
     /// The texts are etcd 3.7.1's output for the same input.
     #[test]
-    fn what_is_advertised_must_be_in_the_cluster() {
+    fn advertised_urls_must_be_in_the_initial_cluster() {
         let two = "m=http://b:1,n=http://c:1,m=http://a:1";
         assert_eq!(check(two, "http://b:1,http://a:1"), Ok(()));
         assert_eq!(check("m=http://127.0.0.1:1", "http://127.0.0.1:1"), Ok(()));
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn any_address_of_a_host_will_do() {
+    fn any_address_of_a_host_matches() {
         let places = |hosts: &[&str]| -> Vec<Vec<String>> {
             let addresses = |host: &&str| host.split(' ').map(str::to_owned).collect();
             hosts.iter().map(addresses).collect()
@@ -322,7 +322,7 @@ mod tests {
 
     /// IDs of a real etcd 3.7.1 cluster.
     #[test]
-    fn ids_are_those_etcd_gives() {
+    fn member_ids_match_upstream() {
         let urls = [31001, 31011, 31021].map(|port| format!("http://127.0.0.1:{port}"));
         let text = format!("a={},b={},c={}", urls[0], urls[1], urls[2]);
         let cluster = InitialCluster::parse(&text).unwrap();

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_end_after_the_longer_timeout() {
+    fn stalls_end_after_the_longer_timeout() {
         let options = options_of(&["--raft-read-timeout=1s", "--raft-write-timeout=9s"]);
         assert_eq!(options.unwrap().pause_max, Duration::from_secs(9));
     }

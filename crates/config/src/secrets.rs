@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_no_option_of_tokens() {
+    fn a_key_in_the_auth_token_option_is_redacted() {
         let shown = |text| OPTIONS[position("auth-token").unwrap()].concealed(text);
         for text in [
             "simple",

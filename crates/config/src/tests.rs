@@ -25,7 +25,7 @@ use etcd_platform::logging::Level;
 
 /// The table has etcd's flags, with the same types, defaults, variables and order.
 #[test]
-fn table_is_etcds() {
+fn the_option_table_matches_upstream() {
     let golden = include_str!("testdata/flags.txt");
     let mut ours = OPTIONS
         .iter()
@@ -77,7 +77,7 @@ fn samples_are_the_generated_ones() {
 
 /// With every option uncommented, both samples contain only defaults.
 #[test]
-fn samples_say_the_defaults() {
+fn samples_contain_the_defaults() {
     let is_setting = |text: &str| {
         let key = text
             .trim_start()
@@ -127,7 +127,7 @@ fn samples_say_the_defaults() {
 }
 
 #[test]
-fn startup_line_has_etcds_fields() {
+fn the_startup_line_has_the_upstream_fields() {
     let surroundings = Surroundings::default();
     let words = ["etcd", "--name=a", "--auto-compaction-retention=5"].map(str::to_owned);
     let Start::Run(run) = surroundings.with(words.to_vec(), start) else {
@@ -194,7 +194,7 @@ const COMPANIONS: [(&str, &[(&str, &str)]); 2] = [
 /// Every option either changes the configuration or is mentioned in a log line at startup. Whether the program reads
 /// the configuration is checked by the compiler, which rejects unread fields.
 #[test]
-fn every_option_makes_a_difference_or_says_that_it_makes_none() {
+fn every_option_has_an_effect_or_logs_that_it_has_none() {
     let started = |given: &[(&'static str, &str)]| {
         let mut settings = Settings::defaults();
         for (name, text) in given {
@@ -239,7 +239,7 @@ fn every_option_makes_a_difference_or_says_that_it_makes_none() {
 }
 
 #[test]
-fn the_status_of_the_unit_names_what_is_open() {
+fn the_unit_status_names_unprotected_urls() {
     let unprotected = |flags: &[&str]| {
         let words = [&["etcd", "--cert-file=c", "--key-file=k"], flags].concat();
         let words = words.into_iter().map(str::to_owned).collect();

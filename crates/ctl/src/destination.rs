@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_refused_before_anything_is_fetched() {
+    fn a_directory_is_rejected_before_anything_is_fetched() {
         let directory = tempfile::tempdir().unwrap();
         let text = directory.path().to_str().unwrap();
         let rejected = Destination::open(text).map(drop).unwrap_err();

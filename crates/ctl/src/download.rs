@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_transfer_may_take_hours_but_not_stand_still() {
+    async fn a_transfer_times_out_only_when_it_stalls() {
         for _ in 0..100 {
             let minute = tokio::time::sleep(Duration::from_secs(60));
             assert_eq!(step(None, minute).await, Ok(()));

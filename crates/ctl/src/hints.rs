@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_people_meet_have_a_hint() {
+    fn common_errors_have_a_hint() {
         assert!(hint("failed to grant lease (etcdserver: no leader)").is_some());
         assert_eq!(hint("bad number of arguments"), None);
         let unknown = "unknown command \"ls\" for \"etcdctl\"";

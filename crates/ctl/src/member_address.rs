@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_where_a_member_can_start_is_fine() {
+    async fn a_usable_address_is_accepted() {
         let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", free.local_addr().unwrap());
         drop(free);
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_nobody_knows_and_a_port_in_use_are_not() {
+    async fn an_unresolvable_name_and_a_port_in_use_are_reported() {
         let member = server("200 OK\r\nX-Etcd-Cluster-Id: cdf818194e3a8c32").await;
         let clients = server("404 Not Found").await;
         let unknown = "http://member.invalid:2380".to_owned();

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_change_waits_for_the_members_and_for_nothing_else() {
+    async fn a_change_is_retried_only_while_members_are_not_connected() {
         for (settled_after, text, made, attempts) in [
             (0, TOO_EARLY, true, 1),
             (5, TOO_EARLY, true, 6),

@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_replacement_goes_on_with_its_learner() {
+    fn an_interrupted_replacement_resumes_with_its_learner() {
         let member = |id, name: &str, url: &str, is_learner| pb::Member {
             id,
             name: name.to_owned(),

@@ -72,7 +72,7 @@ mod tests {
     use super::super::PROGRAM;
 
     #[test]
-    fn what_moved_to_etcdutl_says_so() {
+    fn commands_moved_to_etcdutl_refer_to_it() {
         for line in [
             "etcdctl snapshot restore a.db --data-dir d --name n",
             "etcdctl snapshot status a.db -w table",

@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_comparisons_say_how_far_they_could_be_read() {
+    fn malformed_comparisons_report_the_parsed_parts() {
         let bad = "malformed comparison: ";
         for (line, rest) in [
             (r#"value("k1")="v""#, r#"; got value("k1")  """#),

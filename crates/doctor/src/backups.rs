@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn the_texts_of_an_archiver_stay_text() {
+    fn archiver_texts_are_escaped() {
         let backup = Backup {
             error: "PUT \"é\": \x1b[2J\n\u{202e}".to_owned(),
             ..continuous("a`; echo `", 3723)

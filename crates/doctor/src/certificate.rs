@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_tells_its_names_and_its_end() {
+    fn names_and_expiry_are_read_from_a_certificate() {
         let names = ["db.example".to_owned(), "10.0.0.1".to_owned()];
         let made = rcgen::generate_simple_self_signed(names.clone()).unwrap();
         let certificate = Certificate::parse(made.cert.der()).unwrap();

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_judged_as_doctor_judges_them() {
+    fn member_reports_yield_the_findings_of_doctor() {
         let mut reports: Vec<_> = (1..=3).map(|id| (member(id), Ok(report(id, 1)))).collect();
         assert_eq!(judge(&reports, Vec::new(), None), []);
 

@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_members_export_becomes_findings() {
+    fn exported_problems_become_findings() {
         let expiry = |name: &str, days: f64| {
             let at = seconds_now() + days * 86_400.0;
             format!(

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn auto_goes_past_everything_and_its_amount_gives_the_same_revision() {
+    fn auto_exceeds_all_known_revisions_and_its_amount_reproduces_it() {
         for (highest, expected) in [
             (5, 2 * MARGIN),
             (MARGIN - 1, 2 * MARGIN),
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn too_small_an_amount_is_only_for_a_further_member() {
+    fn too_small_a_bump_is_accepted_only_for_a_further_member() {
         let admit = |amount, id| {
             Bump::By(amount)
                 .raise(5, known(20, 900))
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn hourly_snapshots_know_of_each_other() {
+    fn revisions_of_adjacent_hourly_snapshots_count() {
         let directory = tempfile::tempdir().unwrap();
         let names = [
             "etcd-20261223T100000Z-rev5.db",

@@ -496,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_say_what_they_ask_for() {
+    fn operations_are_derived_from_requests() {
         let request = |request| RequestOp {
             request: Some(request),
         };

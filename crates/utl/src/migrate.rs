@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_read_and_refused_as_in_etcd() {
+    fn version_parsing_matches_upstream() {
         assert_eq!(
             target("3.6").map(|version| version.to_string()),
             Ok("3.6.0".to_owned())

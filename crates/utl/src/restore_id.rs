@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn it_depends_on_the_data_and_on_nothing_else() {
+    fn the_restore_id_depends_only_on_the_data() {
         let id = |file: &File| of(file, None, false).unwrap();
         let original = id(&snapshot());
         let later = BucketWrite::put(Bucket::Meta, "consistent_index", vec![9; 8]);

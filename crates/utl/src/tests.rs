@@ -108,7 +108,7 @@ fn check_log(directory: &Path, cluster: u64, own: u64, members: usize) {
 }
 
 #[test]
-fn a_snapshot_has_the_status_etcd_gives_it() {
+fn snapshot_status_matches_upstream() {
     let directory = directory_with("snap.db", &unpack(SNAPSHOT));
     let status = status_of_file(&open(&directory.path().join("snap.db"))).unwrap();
     assert_eq!(
@@ -125,7 +125,7 @@ fn a_snapshot_has_the_status_etcd_gives_it() {
 }
 
 #[test]
-fn files_that_are_no_snapshot_are_refused_in_etcds_words() {
+fn invalid_snapshots_are_rejected_with_upstream_errors() {
     let directory = directory_with("junk", &b"junk".repeat(4096));
     fs::write(directory.path().join("empty"), b"").unwrap();
     fs::write(directory.path().join("short"), b"xxxxxxxxxx").unwrap();
@@ -190,7 +190,7 @@ fn files_that_are_no_snapshot_are_refused_in_etcds_words() {
 }
 
 #[test]
-fn a_snapshot_with_any_byte_changed_is_refused() {
+fn a_snapshot_with_any_byte_changed_is_rejected() {
     // As small as possible: all its buckets are empty.
     let directory = directory_with("etcd.db", &unpack(SNAPSHOT));
     let etcds = open(&directory.path().join("etcd.db"));
@@ -283,7 +283,7 @@ fn a_rewritten_database_keeps_owner_mode_and_place() {
 
 /// What people have in their backup directories besides snapshots.
 #[test]
-fn a_file_that_is_no_snapshot_is_named_with_the_remedy() {
+fn a_file_of_another_format_is_diagnosed_with_a_remedy() {
     let whole = unpack(SNAPSHOT);
     let directory = directory_with("whole", &whole);
     let put = |name: &str, content: &[u8]| fs::write(directory.path().join(name), content).unwrap();
@@ -419,7 +419,7 @@ fn no_interruption_of_a_restore_ends_in_an_empty_cluster() {
 }
 
 #[test]
-fn no_interruption_of_a_first_start_is_more_than_a_delay() {
+fn an_interrupted_first_start_can_be_repeated() {
     let mut calls = 0;
     loop {
         let disk = SimulatedDisk::new();
@@ -509,7 +509,7 @@ fn a_restore_that_fails_leaves_a_mark_and_can_be_repeated() {
 }
 
 #[test]
-fn a_restored_cluster_knows_its_users_and_asks_for_them_unless_told_otherwise() {
+fn a_restore_keeps_users_and_by_default_authentication() {
     let directory = directory_with("open.db", &unpack(SNAPSHOT));
     let file = open(&directory.path().join("open.db"));
     let mut edited = Edited::new(&file).unwrap();
@@ -533,7 +533,7 @@ fn a_restored_cluster_knows_its_users_and_asks_for_them_unless_told_otherwise() 
 }
 
 #[test]
-fn a_member_of_etcd_in_go_is_restored() {
+fn a_member_is_restored_in_the_upstream_format() {
     let directory = directory_with("snap.db", &unpack(SNAPSHOT));
     call(
         &directory,
@@ -560,7 +560,7 @@ fn a_member_of_etcd_in_go_is_restored() {
 }
 
 #[test]
-fn a_member_of_this_etcd_is_restored() {
+fn a_member_is_restored_in_the_native_format() {
     let directory = directory_with("snap.db", &unpack(SNAPSHOT));
     let cluster = "m1=http://127.0.0.1:14380,m2=http://127.0.0.1:14480";
     call(
@@ -615,7 +615,7 @@ fn a_raised_revision_hashes_as_in_etcd_in_either_format() {
 }
 
 #[test]
-fn defragmentation_keeps_every_row_and_gives_space_back() {
+fn defragmentation_keeps_every_row_and_releases_space() {
     let directory = tempfile::tempdir().unwrap();
     let database = directory.path().join("d/member/snap/db");
     fs::create_dir_all(database.parent().unwrap()).unwrap();
@@ -673,7 +673,7 @@ fn migration_changes_the_version_and_nothing_else() {
 }
 
 #[test]
-fn migration_of_this_etcds_data_says_where_to_go() {
+fn migrating_native_data_fails_with_advice() {
     let directory = directory_with("snap.db", &unpack(SNAPSHOT));
     call(&directory, "snapshot restore $/snap.db --data-dir $/d").unwrap();
     call(&directory, "migrate --data-dir $/d --target-version 3.7").unwrap();
@@ -683,7 +683,7 @@ fn migration_of_this_etcds_data_says_where_to_go() {
 }
 
 #[test]
-fn a_cluster_that_makes_no_sense_is_refused_in_etcds_words() {
+fn an_invalid_cluster_is_rejected_with_upstream_errors() {
     let directory = tempfile::tempdir().unwrap();
     for (flags, message) in [
         (
@@ -721,7 +721,7 @@ fn a_cluster_that_makes_no_sense_is_refused_in_etcds_words() {
 }
 
 #[test]
-fn a_database_in_use_is_waited_for_and_then_given_up() {
+fn waiting_for_a_locked_database_times_out() {
     let directory = directory_with("db", &unpack(STOPPED));
     let held = database::open_upstream(&directory.path().join("db"), None);
     assert_eq!(

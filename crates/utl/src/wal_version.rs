@@ -47,7 +47,7 @@ mod tests {
     use etcd_base::pb::etcdserverpb::{DowngradeVersionTestRequest, PutRequest, RequestHeader};
 
     #[test]
-    fn a_log_needs_what_its_newest_entry_needs() {
+    fn a_log_requires_the_highest_version_of_its_entries() {
         let entry = |command| Entry {
             data: Request {
                 header: RequestHeader::default(),

@@ -61,7 +61,7 @@ impl Drop for ObjectStore {
 }
 
 #[test]
-fn a_bucket_is_as_good_as_a_directory() {
+fn a_bucket_behaves_like_a_directory() {
     let program = std::env::var("MINIO").unwrap_or_default();
     if !Path::new(&program).exists() {
         skip(

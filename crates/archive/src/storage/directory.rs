@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn what_killed_archivers_left_behind_is_removed_once_it_is_old() {
+    fn old_leftovers_of_killed_archivers_are_removed() {
         let directory = tempfile::tempdir().unwrap();
         let chain = directory.path().join("a-0");
         let scratch = scratch_in(directory.path()).unwrap().keep();

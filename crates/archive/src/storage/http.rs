@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_nobody_asked_for_are_not_sent() {
+    fn unpermitted_requests_are_not_sent() {
         for host in [
             "169.254.169.254",
             "169.254.170.2",

@@ -628,7 +628,7 @@ async fn writes_have_checksums_if_and_only_if_the_store_demands_them() {
 }
 
 #[tokio::test]
-async fn a_file_that_cannot_be_deleted_does_not_keep_the_others() {
+async fn a_failed_deletion_does_not_block_the_others() {
     let store = MockStore::start().await;
     let mut names = vec!["a-0/held".to_owned()];
     names.extend((0..1001).map(|at| format!("a-0/{at}")));
@@ -733,7 +733,7 @@ async fn a_typo_in_a_setting_is_an_error_that_names_it() {
 }
 
 #[tokio::test]
-async fn google_and_azure_tell_a_missing_file_from_a_missing_bucket() {
+async fn google_and_azure_distinguish_a_missing_file_from_a_missing_bucket() {
     let store = MockStore::start().await;
     for (url, file, container) in [
         ("gs://b", "NoSuchKey", "NoSuchBucket"),
@@ -795,7 +795,7 @@ async fn a_ca_bundle_is_trusted_and_an_unknown_ca_fails_at_once() {
 }
 
 #[test]
-fn other_locations_are_refused_without_their_secrets() {
+fn unsupported_locations_are_rejected_without_showing_secrets() {
     let open = |location| super::open(location, &[], Arc::new(|_| {})).map(drop);
     let rejected = open("ftp://u:secret@h/x").unwrap_err();
     assert!(rejected.contains("specify a directory") && !rejected.contains("secret"));

@@ -7,7 +7,7 @@ use super::super::support::Support;
 use super::*;
 
 #[test]
-fn every_flag_of_earlier_versions_is_accepted_or_refused_with_a_reason() {
+fn every_flag_of_earlier_versions_is_accepted_or_rejected_with_a_reason() {
     let table = include_str!("../testdata/earlier-flags.txt");
     for line in table.lines().filter(|line| !line.starts_with('#')) {
         let [_versions, flags, expected] =

@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_is_laid_out_and_text_is_left() {
+    fn json_is_indented_and_text_is_unchanged() {
         assert_eq!(value(br#"{"a":[1]}"#), "{\n  \"a\": [\n    1\n  ]\n}\n");
         assert_eq!(value(b"7"), "7\n");
         assert_eq!(value(b"\x01\xff"), "\"\\x01\\xff\"\n");
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_messages_are_bytes() {
+    fn malformed_messages_are_shown_as_bytes() {
         assert_eq!(fields(b"\x0a\x05ab", 0), None);
         assert_eq!(value(b"k8s\0\x0a\x05"), "\"k8s\\x00\\n\\x05\"\n");
     }

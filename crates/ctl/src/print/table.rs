@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn boxes_are_etcds() {
+    fn tables_match_upstream() {
         assert_eq!(
             drawn(&[vec!["8e9e".into(), "false ".into()]]),
             "┌──────┬────────────┐\n\
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_box_without_rows_has_no_inner_rule() {
+    fn a_table_without_rows_has_no_inner_rule() {
         assert_eq!(
             drawn(&[]),
             "┌────┬────────────┐\n│ ID │ IS LEARNER │\n└────┴────────────┘\n"

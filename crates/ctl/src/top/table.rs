@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_without_metrics_says_what_it_has_noted() {
+    fn a_member_without_metrics_shows_its_own_sample() {
         let sample = Sample {
             requests_per_second: 70,
             watches: 3,

@@ -132,7 +132,7 @@ fn generated(now: i64) -> (Authority, Authority) {
 }
 
 #[tokio::test]
-async fn certificates_renew_alone_after_any_time_and_any_damage() {
+async fn certificates_renew_locally_after_any_delay_or_corruption() {
     let past = now() - 730 * DAY;
     let host = TestHost::initial_member(&generated(past), past).await;
     let (store, peer) = (&host.store, host.store.path(names::PEER_CERT));
@@ -201,7 +201,7 @@ async fn only_the_private_directory_has_the_ca_keys() {
 }
 
 #[tokio::test]
-async fn a_token_survives_any_way_of_saving_it_and_no_typo() {
+async fn a_token_survives_reformatting_and_typos_are_detected() {
     let token = TestHost::initial_member(&generated(now()), now())
         .await
         .invite(1, 60);
@@ -228,7 +228,7 @@ async fn a_token_survives_any_way_of_saving_it_and_no_typo() {
 }
 
 #[tokio::test]
-async fn a_refused_token_says_why_and_changes_nothing() {
+async fn a_rejected_token_reports_the_reason_and_changes_nothing() {
     let first = TestHost::initial_member(&generated(now()), now()).await;
     let stranger = TestHost::initial_member(&generated(now()), now()).await;
     let (used, expired, revoked) = (first.invite(1, 60), first.invite(1, 0), first.invite(1, 60));
@@ -282,7 +282,7 @@ async fn a_refused_token_says_why_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn an_operators_cas_must_be_fit_and_separate() {
+async fn imported_cas_must_be_usable_and_separate() {
     let directory = tempfile::tempdir().unwrap();
     let params = |name: &str| {
         let mut params = CertificateParams::default();

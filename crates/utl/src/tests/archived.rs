@@ -125,7 +125,7 @@ impl Written {
 }
 
 #[test]
-fn a_moment_is_restored_from_a_snapshot_of_etcd_and_the_log_behind_it() {
+fn a_recovery_point_is_restored_from_an_upstream_snapshot_and_the_log() {
     let archive = Written::new();
     let grant = Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 5 });
     archive.log(
@@ -163,7 +163,7 @@ fn a_moment_is_restored_from_a_snapshot_of_etcd_and_the_log_behind_it() {
 }
 
 #[test]
-fn a_replayed_database_is_as_good_as_a_restored_snapshot() {
+fn a_replayed_database_is_equivalent_to_a_restored_snapshot() {
     let archive = Written::new();
     archive.log(0, 1, vec![put("new/a", 0), put("new/b", 0)]);
     assert_eq!(archive.restore(""), Ok((100, 20)));
@@ -214,7 +214,7 @@ fn a_replayed_database_is_as_good_as_a_restored_snapshot() {
 }
 
 #[test]
-fn nobody_restores_across_a_gap() {
+fn a_restore_across_a_gap_fails() {
     let archive = Written::new();
     archive.log(0, 1, vec![put("a1", 0), put("a2", 0)]);
     archive.log(3, 4, vec![put("a4", 0)]);
@@ -252,7 +252,7 @@ fn a_truncated_last_file_fails_the_restore_and_the_verification() {
 }
 
 #[test]
-fn two_histories_in_one_directory_of_format_1_are_refused() {
+fn two_histories_in_one_directory_of_format_1_are_rejected() {
     let archive = Written::new();
     archive.snapshot(-30, 40, &unpack(SNAPSHOT));
     let rejected = archive.restore("").unwrap_err();
@@ -260,7 +260,7 @@ fn two_histories_in_one_directory_of_format_1_are_refused() {
 }
 
 #[test]
-fn the_revision_goes_past_the_archive_or_the_bump_is_refused() {
+fn the_revision_exceeds_the_archive_or_the_bump_is_rejected() {
     let archive = Written::new();
     archive.log(0, 1, vec![put("a1", 0), put("a2", 0), put("a3", 0)]);
     let revision = |bump: &str| {
