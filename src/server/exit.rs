@@ -30,9 +30,9 @@ pub(super) enum Stop {
     Configuration(String),
     /// A restart may help, for example once a disk has space or a name resolves: exits with status 1.
     Failure(String),
-    /// The member was running; otherwise like [`Stop::Failure`].
+    /// A running member failed: exits with status 1, like [`Stop::Failure`].
     Ended(String),
-    /// The member and its cluster do not fit.
+    /// The member does not match its cluster.
     Rejected(StartRejection),
     /// Its data cannot take part in the cluster any more; like [`Stop::Configuration`].
     Excluded(Exclusion),
@@ -73,7 +73,7 @@ impl From<TlsError> for Stop {
     }
 }
 
-/// What is said about an end.
+/// What is reported when a member exits.
 #[derive(Debug, PartialEq, Eq)]
 struct ExitReport {
     /// etcd's last line.
@@ -213,7 +213,7 @@ mod tests {
     /// Each way in which a member can end other than on request: whether the next start may go better, and what the status
     /// text of the unit has to name.
     #[test]
-    fn only_what_a_restart_may_cure_is_started_again() {
+    fn only_transient_failures_allow_a_restart() {
         let text = str::to_owned;
         let rejection = |exit_code| StartRejection {
             text: text("member 1 has already been bootstrapped"),
@@ -232,7 +232,7 @@ mod tests {
                 78,
                 "another etcd",
             ),
-            // The cluster refuses the member: for good, or until its other members run.
+            // The cluster rejects the member: permanently, or until its other members run.
             (
                 rejection(EXIT_CONFIG).into(),
                 78,
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_manager_is_told_the_number_of_what_the_text_says() {
+    fn errno_is_derived_from_the_error_text() {
         for (text, number) in [
             (
                 "mkdir /data/etcd: read-only file system; add a drop-in",

@@ -1,5 +1,5 @@
-//! Every kind of text that people hand over, saved as their editors do it: the result is that of the clean file, or a message
-//! names the cause. Snapshots, which are no text, are in `src/utl/tests.rs`, and more forms of keys in
+//! Every kind of text that people provide, saved as their editors do it: the result is that of the clean file, or a message
+//! names the cause. Snapshots, which are no text, are in `crates/utl/src/tests.rs`, and more forms of keys in
 //! `crates/platform/src/tls/tests`.
 
 use std::fs;
@@ -129,7 +129,7 @@ fn write_files(directory: &Path) {
 }
 
 #[test]
-fn files_of_any_editor_are_read_or_named() {
+fn files_of_any_editor_are_read_or_diagnosed() {
     let member = Member::start(&["--bcrypt-cost=4"]);
     let directory = tempfile::tempdir().expect("directory");
     let directory = directory.path();

@@ -46,7 +46,7 @@ fn call(
     (response, stream)
 }
 
-/// Sends all requests of a stream and reads until each has been answered.
+/// Sends all requests of a stream and reads until each has a response.
 async fn have_responses(client: &mut SendRequest<Bytes>, name: &str, requests: Vec<Value>) {
     let (response, _stream) = call(client, name, &requests);
     let mut responded = 0;
@@ -73,7 +73,7 @@ async fn have_responses(client: &mut SendRequest<Bytes>, name: &str, requests: V
 }
 
 #[tokio::test]
-async fn ten_thousand_watchers_and_keep_alives_are_answered_on_one_connection() {
+async fn ten_thousand_watchers_and_keep_alives_are_served_on_one_connection() {
     let member = Member::start(&["--unsafe-no-fsync"]);
     let socket = TcpStream::connect(&member.endpoint).await.expect("connect");
     // With the window its own limit for small frames that it has not read yet grows.

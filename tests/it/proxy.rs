@@ -119,7 +119,7 @@ fn the_list_of_proxies_has_the_clusters_header_even_while_it_is_down() {
 }
 
 #[test]
-fn threads_of_a_gateway_interrupt_nobody() {
+fn gateway_threads_use_batch_scheduling() {
     let gateway = start("gateway", "127.0.0.1:1", &[]);
     let threads = format!("/proc/{}/task", gateway.child.id());
     for thread in std::fs::read_dir(threads).expect("threads") {
@@ -133,7 +133,7 @@ fn threads_of_a_gateway_interrupt_nobody() {
 }
 
 #[test]
-fn a_gateway_leads_to_a_member_that_can_be_reached() {
+fn a_gateway_forwards_to_a_reachable_member() {
     let mut member = Member::start(&[]);
     let nobody = format!("127.0.0.1:{}", free_port());
     let endpoints = format!("http://{nobody},{}", member.endpoint);
@@ -186,7 +186,7 @@ fn watchers_behind_a_proxy_share_a_watch_and_miss_nothing() {
         past += &early.next().expect("an event");
     }
     assert!(past.contains("\"value\":\"MA==\""), "{past}");
-    // The watch goes on at the next revision, and nobody sees an event again.
+    // The watch resumes at the next revision, and no event is repeated.
     member.kill();
     member.restart();
     put("Mg==");
@@ -335,7 +335,7 @@ async fn unread_streams_of_one_client_do_not_delay_another() {
 }
 
 #[test]
-fn pages_of_strangers_cannot_use_a_proxy() {
+fn a_proxy_enforces_cors_and_the_host_whitelist() {
     let member = Member::start(&[]);
     let flags = ["--cors=http://a.example", "--host-whitelist=localhost"];
     let proxy = start("grpc-proxy", &member.endpoint, &flags);

@@ -119,7 +119,7 @@ fn assert_absent(secrets: &[&str], text: &[u8], place: &Path) {
     }
 }
 
-/// What everyone can read who reaches the port.
+/// What any client that reaches the port can read.
 fn get(endpoint: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(endpoint).expect("connection");
     write!(
@@ -133,7 +133,7 @@ fn get(endpoint: &str, path: &str) -> String {
 }
 
 #[test]
-fn no_secret_is_written_down() {
+fn no_secret_is_logged_or_exposed() {
     let mut member = Member::start(&[
         "--log-level=debug",
         "--bcrypt-cost=4",

@@ -79,7 +79,8 @@ impl TimelineId {
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['-', '.']))
     }
 
-    /// Whether a member with these IDs may have this history. One that joined through a Go member does not know the restore.
+    /// Whether a member with these IDs may have this history. One that joined through an upstream member does not know the
+    /// restore.
     pub(super) fn may_be_of(self, cluster_id: ClusterId, restore_id: RestoreId) -> bool {
         let is_any = [self.restore_id, restore_id].contains(&RestoreId::ANY);
         self.cluster_id == cluster_id && (is_any || self.restore_id == restore_id)
@@ -112,7 +113,7 @@ pub struct SnapshotName {
     pub index: u64,
     /// The digest of that entry and the size of the file. `None`: format 1.
     pub proof: Option<(Digest, u64)>,
-    /// Whether retention leaves it alone.
+    /// Whether it is exempt from retention.
     pub is_kept: bool,
 }
 
@@ -134,9 +135,9 @@ pub struct LogProof {
     /// The revision after its last entry is at most this.
     pub revision: i64,
     pub anchor: u64,
-    /// Of the entry before its first.
+    /// The digest of the entry before the file's first.
     pub previous: Digest,
-    /// Of its last entry.
+    /// The digest of the file's last entry.
     pub digest: Digest,
     pub bytes: u64,
     /// By how many milliseconds the clocks disagreed at its end.
@@ -157,7 +158,7 @@ impl LogName {
         self
     }
 
-    /// Where it ends; `None`: only its content tells.
+    /// Where it ends; `None`: only its content shows that.
     pub(super) fn end(&self) -> Option<LogPosition> {
         self.proof.map(|proof| LogPosition {
             index: self.last_index,
@@ -213,7 +214,7 @@ impl Name {
         }
     }
 
-    /// The size that the file was written with, if its name tells.
+    /// The size that the file was written with, if its name includes it.
     pub fn bytes(&self) -> Option<u64> {
         match self {
             Self::Snapshot(snapshot) => snapshot.proof.map(|(_, bytes)| bytes),
@@ -413,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn chain_selects_by_cluster_restore_or_generation() {
+    fn a_timeline_is_selected_by_cluster_restore_or_generation() {
         let [old, new] = ["a1-0", "a1-0-t12.000000ff"].map(|id| TimelineId::parse(id).unwrap());
         let selected = |selector: &str| [old, new].map(|id| id.is_selected_by(selector));
         assert_eq!(selected("a1"), [true, true]);
@@ -427,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_does_not_know_of_a_restore_may_have_any() {
+    fn a_member_without_a_restore_id_matches_any_restore() {
         let id = TimelineId::parse("1-5").unwrap();
         assert!(id.may_be_of(ClusterId(1), RestoreId::ANY));
         assert!(!id.may_be_of(ClusterId(1), RestoreId(0)));

@@ -36,7 +36,7 @@ impl Retention {
         })
     }
 
-    /// Of snapshots at these ascending times, the indexes of those that are retained.
+    /// The indexes of the retained snapshots, given their times in ascending order.
     pub fn retained(&self, times: &[Timestamp]) -> BTreeSet<usize> {
         let mut retained = BTreeSet::new();
         for (period, numbers) in self.periods(times) {
@@ -130,7 +130,7 @@ fn lineage(catalog: &Catalog, own: TimelineId) -> Vec<&Timeline> {
             let Some(earlier) = catalog.timeline(link.to) else {
                 continue;
             };
-            // One that went on is another cluster's, such as the original of a restored copy.
+            // A timeline that continued is another cluster's, such as the original of a restored copy.
             let has_ended = earlier.followed_until() <= Some(link.time);
             let is_new = lineage.iter().all(|it| it.id != earlier.id);
             if earlier.id.cluster_id == own.cluster_id && has_ended && is_new {
@@ -195,7 +195,7 @@ mod tests {
         TimelineId::parse("a-0").unwrap()
     }
 
-    /// A snapshot for every half hour, each followed by ten entries.
+    /// A snapshot forevery half hour, each followed by ten entries.
     fn archive(hours: impl Iterator<Item = u64>) -> Vec<(String, u64)> {
         let begin: Timestamp = "2026-12-01T00:00:00Z".parse().unwrap();
         let mut files = Vec::new();
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn hours_are_whole_and_older_days_and_weeks_have_a_snapshot() {
+    fn retention_keeps_whole_hours_and_a_snapshot_per_older_day_and_week() {
         let left = left(&archive(0..24 * 20), KEEP);
         let [timeline] = &left.timelines[..] else {
             panic!("{left:?}")
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn what_somebody_wants_to_keep_is_kept() {
+    fn kept_snapshots_are_exempt_from_retention() {
         let mut files = archive(0..100);
         let kept = |files: &mut Vec<(String, u64)>, at: usize| {
             files[at].0 = files[at].0.replace(".db", "-kept.db");
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_from_the_future_takes_no_place() {
+    fn a_future_snapshot_does_not_count_toward_retention() {
         let mut files = archive(0..10);
         let before = KEEP.obsolete(&Catalog::new(files.clone()), own());
         files.push((

@@ -16,8 +16,8 @@ const FSYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
 /// Findings that the largest prefix explains.
 const ABOUT_SPACE: [&str; 2] = ["quota-high", "alarm-nospace"];
 
-/// Findings about members and their reports, or why there is none. `largest` is the prefix that takes most, if that may be
-/// named.
+/// Findings about members and their reports, or why there is none. `largest` is the prefix that uses the most space, if
+/// that may be named.
 pub fn judge(
     reports: &[(Member, Result<MemberReport, String>)],
     alarms: Vec<pb::AlarmMember>,
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_judged_as_doctor_judges_them() {
+    fn member_reports_yield_the_findings_of_doctor() {
         let mut reports: Vec<_> = (1..=3).map(|id| (member(id), Ok(report(id, 1)))).collect();
         assert_eq!(judge(&reports, Vec::new(), None), []);
 

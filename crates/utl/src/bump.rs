@@ -32,11 +32,11 @@ pub enum Bump {
 /// The revisions in the backups that a restore comes from.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KnownRevisions {
-    /// Of the cluster being restored.
+    /// The highest revision of the cluster being restored.
     highest: i64,
-    /// Of anything at that location.
+    /// The highest revision of any cluster at the backup location.
     highest_of_any: i64,
-    /// Restores that the cluster has been through; `None`: the backups do not tell.
+    /// Restores that the cluster has been through; `None`: unknown.
     restores: Option<Vec<RestoreId>>,
 }
 
@@ -66,7 +66,7 @@ impl KnownRevisions {
         }
     }
 
-    /// Of a member's own data.
+    /// The revisions known from a member's own data.
     pub(super) fn up_to(highest: i64) -> Self {
         Self {
             highest,
@@ -75,7 +75,7 @@ impl KnownRevisions {
         }
     }
 
-    /// Of the hourly snapshots beside one, which have their revisions in their names.
+    /// The revisions in the names of the hourly snapshots next to a snapshot file.
     pub(super) fn beside(snapshot: &Path) -> Self {
         let revision = |path: &Path| {
             let name = path.file_name()?.to_str()?.strip_prefix("etcd-")?;
@@ -183,7 +183,7 @@ impl Bump {
 }
 
 impl BumpedRevision {
-    /// Refuses a revision that is too low, unless this may be a further member of a cluster that was restored in the same way.
+    /// Rejects a revision that is too low, unless this may be a further member of a cluster that was restored in the same way.
     pub(super) fn check(&self, restore_id: RestoreId) -> Result<(), BoxError> {
         let (Some(revision), Some((highest, restores))) = (self.revision, &self.too_low) else {
             return Ok(());
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn auto_goes_past_everything_and_its_amount_gives_the_same_revision() {
+    fn auto_exceeds_all_known_revisions_and_its_amount_reproduces_it() {
         for (highest, expected) in [
             (5, 2 * MARGIN),
             (MARGIN - 1, 2 * MARGIN),
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn too_small_an_amount_is_only_for_a_further_member() {
+    fn too_small_a_bump_is_accepted_only_for_a_further_member() {
         let admit = |amount, id| {
             Bump::By(amount)
                 .raise(5, known(20, 900))
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn hourly_snapshots_know_of_each_other() {
+    fn revisions_of_adjacent_hourly_snapshots_count() {
         let directory = tempfile::tempdir().unwrap();
         let names = [
             "etcd-20261223T100000Z-rev5.db",
