@@ -278,7 +278,7 @@ pub fn tokens(input: &[u8]) {
     let text = String::from_utf8_lossy(text);
     match kind {
         0 => {
-            let _ = Tokens::made_after(&text);
+            let _ = Tokens::login_index(&text);
         }
         kind => verify_token(&text, kind == 1),
     }

@@ -52,14 +52,14 @@ use listeners::Listeners;
 /// own threads. A failpoint can delay any number of tasks.
 const BLOCKING_THREADS_MAX: usize = if cfg!(feature = "failpoints") { 512 } else { 4 };
 /// Timeout for draining clients when the process stops. Most take milliseconds.
-const LEAVE_MAX: Duration = Duration::from_secs(5);
+const CLIENT_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The drain ends after this time without calls and writes. Long enough for a busy client that has not yet read the
 /// request to leave and sends its next call here.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// Interval for checking for calls and writes during a drain.
 const SILENCE_POLL: Duration = Duration::from_millis(10);
 /// Timeout for draining the calls of a member that is about to be removed.
-const CALLS_MAX: Duration = Duration::from_secs(2);
+const REMOVAL_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Before a removal, calls count as drained after this time without any.
 const CALLS_PAUSE: Duration = Duration::from_millis(50);
 /// A drained member that has not been removed after this time serves clients again.
@@ -68,7 +68,7 @@ const REMOVAL_MAX: Duration = Duration::from_secs(5);
 const TASKS_MAX: Duration = Duration::from_millis(500);
 /// After a leadership transfer this member keeps running for this time, because others send requests here until they know
 /// the new leader.
-const DRAIN: Duration = Duration::from_millis(200);
+const LEADERSHIP_TRANSFER_GRACE: Duration = Duration::from_millis(200);
 /// The timeout extension requested from the service manager during startup.
 const START_EXTENSION: Duration = Duration::from_secs(30);
 /// Interval between timeout extensions during startup.
@@ -314,14 +314,14 @@ async fn stop(
     announce::closing(config, "closing etcd server");
     // Must come first: requests that arrive in the meantime wait for the next leader.
     let drain = if transfer_leadership(&running.handle).await {
-        DRAIN
+        LEADERSHIP_TRANSFER_GRACE
     } else {
         Duration::ZERO
     };
     let drained = async {
-        serving.reject_clients();
+        serving.drain_clients();
         tokio::select! {
-            () = serving.finish_clients(LEAVE_MAX) => {}
+            () = serving.finish_clients(CLIENT_DRAIN_TIMEOUT) => {}
             () = silence(SILENCE_MAX) => serving.finish_clients(Duration::ZERO).await,
         }
     };
@@ -338,10 +338,10 @@ async fn stop(
 /// if it is not removed.
 async fn drain(clients: Shutdown, done: oneshot::Sender<()>) {
     clients.start_drain();
-    let _ = tokio::time::timeout(CALLS_MAX, silence(CALLS_PAUSE)).await;
+    let _ = tokio::time::timeout(REMOVAL_DRAIN_TIMEOUT, silence(CALLS_PAUSE)).await;
     let _ = done.send(());
     tokio::time::sleep(REMOVAL_MAX).await;
-    clients.readmit();
+    clients.end_drain();
 }
 
 /// Resolves after this time without new calls and pending writes.

@@ -53,7 +53,7 @@ enum RecordOwner {
     Own(SocketAddr, Url),
     Other(Vec<SocketAddr>),
     /// No member: the record's host has no address.
-    Nobodys(String),
+    Unresolved(String),
 }
 
 /// The members listed, this one among them.
@@ -176,7 +176,7 @@ async fn records(
     let mut records = Vec::new();
     for (host, port) in listed {
         let whose = match places(resolver, &host, port).await {
-            Err(reason) => RecordOwner::Nobodys(reason),
+            Err(reason) => RecordOwner::Unresolved(reason),
             Ok(places) => match own.iter().find(|(own, _)| places.contains(own)) {
                 Some((place, url)) => RecordOwner::Own(*place, url.clone()),
                 None => RecordOwner::Other(places),
@@ -228,7 +228,7 @@ impl Listed {
     /// Why a record does not count.
     fn mistake(&self, record: &Record) -> Option<String> {
         match &record.whose {
-            RecordOwner::Nobodys(reason) => Some(reason.clone()),
+            RecordOwner::Unresolved(reason) => Some(reason.clone()),
             RecordOwner::Own(_, url) if url.scheme().to_string() != self.scheme => Some(format!(
                 "bootstrap at {} from DNS for {} has scheme mismatch with expected peer {url}",
                 record.url, self.service
@@ -286,7 +286,7 @@ impl Listed {
                 let places = places.join(" or ");
                 format!("another member: no URL that this one advertises is at {places}")
             }
-            RecordOwner::Nobodys(reason) => reason.clone(),
+            RecordOwner::Unresolved(reason) => reason.clone(),
         }
     }
 }

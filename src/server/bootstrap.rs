@@ -264,7 +264,7 @@ async fn join(
         ));
     }
     let limit = Duration::from_secs(5) + 2 * config.raft.election_timeout;
-    if !running.takes_this_version(own, http, limit).await {
+    if !running.accepts_this_version(own, http, limit).await {
         return Err(failure(
             "incompatible with current running cluster",
             "see the preceding warnings for the incompatible versions; a member can join a cluster of the same or an older \

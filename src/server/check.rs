@@ -79,7 +79,7 @@ fn find_problems(check: &Check, config: Config) -> Vec<Problem> {
         .enable_all()
         .build();
     let mut found = match runtime {
-        Ok(runtime) => runtime.block_on(obstacles(check, config)),
+        Ok(runtime) => runtime.block_on(startup_errors(check, config)),
         Err(error) => vec![Stop::Failure(format!("cannot start the runtime: {error}"))],
     };
     found.dedup();
@@ -138,8 +138,8 @@ fn problem(stop: Stop) -> Problem {
 }
 
 /// Every error that would fail a start.
-async fn obstacles(check: &Check, mut config: Config) -> Vec<Stop> {
-    let trace = Trace::of(&config);
+async fn startup_errors(check: &Check, mut config: Config) -> Vec<Stop> {
+    let trace = CreatedPaths::of(&config);
     let mut found = Vec::new();
     let mut step = |result: Result<(), Stop>| found.extend(result.err());
     if let Err(error) = open_log(&config, logging::probe) {
@@ -382,9 +382,9 @@ fn is_active(unit: &str) -> bool {
 }
 
 /// The paths that a check may create and must remove.
-struct Trace(Vec<PathBuf>);
+struct CreatedPaths(Vec<PathBuf>);
 
-impl Trace {
+impl CreatedPaths {
     fn of(config: &Config) -> Self {
         let listen = &config.listen;
         let urls = listen.client_urls.iter().chain(&listen.client_http_urls);

@@ -15,7 +15,7 @@ pub(super) fn findings(node: &NodeHandle) -> impl Iterator<Item = Finding> {
         .rfind(|kind| state.is_recent(*kind));
     let corrupt = |what: &str| {
         (
-            Urgency::Astray,
+            Urgency::Misdirected,
             format!("{what} DAMAGED on disk: see etcdctl scrub"),
         )
     };

@@ -42,7 +42,7 @@ pub(super) struct Listeners {
     metrics: Vec<(Bound, bool)>,
     client_tls: Option<Arc<tls::Server>>,
     peer_tls: Option<Arc<tls::Server>>,
-    places: ConnectionLimits,
+    connection_limits: ConnectionLimits,
 }
 
 pub(super) struct Serving {
@@ -59,9 +59,9 @@ pub(super) struct Serving {
 }
 
 impl Listeners {
-    /// Binds all sockets. `places` limits the number of connections. Errors have etcd's texts. Addresses, certificates
+    /// Binds all sockets. `connection_limits` limits the number of connections. Errors have etcd's texts. Addresses, certificates
     /// and names may become available after this start.
-    pub(super) fn bind(config: &Config, places: ConnectionLimits) -> Result<Self, Stop> {
+    pub(super) fn bind(config: &Config, connection_limits: ConnectionLimits) -> Result<Self, Stop> {
         let listen = &config.listen;
         tracing::info!(
             "listen-peer-urls" = %List(&listen.peer_urls),
@@ -93,13 +93,13 @@ impl Listeners {
             metrics,
             client_tls,
             peer_tls,
-            places,
+            connection_limits,
         })
     }
 
     /// Serves peers and metrics, which do not need a ready member.
     pub(super) fn serve_before_ready(self, config: &Config, node: &NodeHandle) -> Serving {
-        let serving = listener::Serving::new(self.places);
+        let serving = listener::Serving::new(self.connection_limits);
         let agent = config::host_root().join(etcd_pki::AGENT_SOCKET);
         let peers = serving.apart().with_pki_agent(&agent);
         let endpoints = Arc::new(PeerEndpoints {
@@ -175,8 +175,8 @@ impl Serving {
             services.audit_with(audit);
         }
         if config.http.console {
-            services.judge_with(overview::judge(node.clone()));
-            tokio::spawn(services.clone().take_notes(config.member.member_dir()));
+            services.set_diagnose(overview::judge(node.clone()));
+            tokio::spawn(services.clone().run_sampler(config.member.member_dir()));
         }
         // Certificates only identify users if they are mandatory.
         let names_users = config.client_tls.client_cert_auth;
@@ -237,7 +237,7 @@ impl Serving {
     }
 
     /// Stops accepting clients and drains the connected ones. Calls that they send before they notice are still served.
-    pub(super) fn reject_clients(&self) {
+    pub(super) fn drain_clients(&self) {
         self.client.lock().clear();
         self.serving.shutdown.begin();
     }
@@ -434,22 +434,22 @@ const CLIENTS_FEW: usize = 1000;
 
 /// Raises the limit of file descriptors to the maximum, like Go programs do, and divides them. The error says how to
 /// get more.
-pub(super) fn places() -> Result<ConnectionLimits, String> {
+pub(super) fn connection_limits() -> Result<ConnectionLimits, String> {
     let limit = getrlimit(Resource::RLIMIT_NOFILE);
     let (soft, hard) = limit.map_err(|error| format!("file descriptor limit: {error}"))?;
     let limit = match setrlimit(Resource::RLIMIT_NOFILE, hard, hard) {
         Ok(()) => hard,
         Err(_) => soft,
     };
-    let places = divide(limit)?;
-    if places.clients < CLIENTS_FEW {
+    let connection_limits = divide(limit)?;
+    if connection_limits.clients < CLIENTS_FEW {
         tracing::warn!(
             limit,
-            "max-client-connections" = places.clients,
+            "max-client-connections" = connection_limits.clients,
             "the file descriptor limit is low and restricts the number of connections; raise LimitNOFILE of the unit or ulimit -Hn"
         );
     }
-    Ok(places)
+    Ok(connection_limits)
 }
 
 /// Clients get as many connections as in etcd, unless the other listeners need them.
@@ -462,11 +462,11 @@ fn divide(descriptors: u64) -> Result<ConnectionLimits, String> {
              {reserved} are needed; raise LimitNOFILE of the unit or ulimit -Hn"
         ));
     }
-    let places = |descriptors| usize::try_from(descriptors).unwrap_or(usize::MAX);
+    let connection_limits = |descriptors| usize::try_from(descriptors).unwrap_or(usize::MAX);
     Ok(ConnectionLimits {
-        clients: places(descriptors - reserved),
-        metrics: places(share),
-        peers: places(share),
+        clients: connection_limits(descriptors - reserved),
+        metrics: connection_limits(share),
+        peers: connection_limits(share),
     })
 }
 
@@ -478,7 +478,7 @@ mod tests {
     fn the_descriptor_limit_is_raised_and_divided() {
         let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
         setrlimit(Resource::RLIMIT_NOFILE, hard.min(512), hard).unwrap();
-        let divided = places().unwrap();
+        let divided = connection_limits().unwrap();
         assert_eq!(getrlimit(Resource::RLIMIT_NOFILE).unwrap(), (hard, hard));
         assert_eq!(divided, divide(hard).unwrap());
 

@@ -8,7 +8,7 @@ use etcd_member::node::NodeHandle;
 use etcd_platform::systemd::{Finding, Urgency};
 
 /// Percentage of the quota at which the first warning is logged.
-const TOLD_PERCENT: i64 = 80;
+const WARNING_PERCENT: i64 = 80;
 /// Further growth, in percent, after which the warning is repeated.
 const STEP_PERCENT: i64 = 5;
 /// Growth below this percentage counts as noise.
@@ -47,7 +47,7 @@ impl QuotaWarning {
             0 => return,
             quota_bytes => size_bytes.saturating_mul(100) / quota_bytes,
         };
-        if percent < TOLD_PERCENT {
+        if percent < WARNING_PERCENT {
             (self.told_percent, self.finding) = (0, None);
         } else if percent >= self.told_percent + STEP_PERCENT {
             self.told_percent = percent;

@@ -149,7 +149,7 @@ impl RunningCluster {
 
     /// Whether a member of this version may join: at least one member must report a compatible cluster version, and
     /// none an incompatible one.
-    pub(super) async fn takes_this_version(
+    pub(super) async fn accepts_this_version(
         &self,
         own: MemberId,
         http: &HttpClient,

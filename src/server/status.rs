@@ -129,7 +129,7 @@ impl Line {
         let unprotected = self.unprotected.clone().into_iter();
         let quota_warning = self.quota_warning.finding();
         let handshakes = tls_failure(&self.node).map(|text| Finding {
-            urgency: Urgency::Astray,
+            urgency: Urgency::Misdirected,
             text,
         });
         let findings = unprotected

@@ -53,7 +53,7 @@ pub struct Options {
 /// A test, which returns a summary or an error.
 type Check = fn(&Options) -> Result<String, String>;
 
-const PROOFS: [(&str, Check); 6] = [
+const CHECKS: [(&str, Check); 6] = [
     ("watch", watch::check),
     ("lock", lock::check),
     ("doctor", doctor::check),
@@ -64,7 +64,7 @@ const PROOFS: [(&str, Check); 6] = [
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    let trials = PROOFS.map(|(name, check)| {
+    let trials = CHECKS.map(|(name, check)| {
         let options = options.clone();
         Trial::test(name, move || {
             println!("{name}: {}", check(&options)?);

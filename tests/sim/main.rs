@@ -185,7 +185,7 @@ fn away() -> Trial {
 }
 
 fn every_copy_corrupt() -> Trial {
-    Trial::test("every_copy_damaged", || {
+    Trial::test("every_copy_corrupt", || {
         World::every_copy_corrupt().map_err(Failed::from)
     })
 }

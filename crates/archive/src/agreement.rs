@@ -75,7 +75,7 @@ pub(super) async fn is_same_history(
 }
 
 /// Where the log stood still while a snapshot had later entries. This shows two clusters even if their files do not overlap.
-fn overtaken(timeline: &Timeline) -> Option<u64> {
+fn find_stalled_log(timeline: &Timeline) -> Option<u64> {
     let is_overtaken = |log: &&LogName| {
         let until = log.time.as_millisecond() - TOLERANCE_MILLISECONDS;
         let mut snapshots = timeline.snapshots.iter().filter(|it| it.proof.is_some());
@@ -106,7 +106,7 @@ async fn find_conflict(
             *time = log.time.min(*time);
         }
     }
-    let mut conflict = overtaken(timeline);
+    let mut conflict = find_stalled_log(timeline);
     let mut compared = BTreeSet::new();
     for (position, &end) in &ends {
         if continued

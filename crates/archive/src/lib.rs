@@ -45,7 +45,7 @@ pub use log_file::pack;
 #[cfg(any(test, feature = "test-support"))]
 pub use name::LogName;
 pub use name::{Name, SnapshotName, TimelineId};
-pub use reader::{Piece, read};
+pub use reader::{LogReadResult, read};
 pub use recovery::{Archive, Recovered, Replayed};
 pub use recovery_target::parse as parse_time;
 pub use replay::Replay;

@@ -20,7 +20,7 @@ const DECODED_MAX: usize = 2;
 
 /// The next piece of a log.
 #[derive(Debug)]
-pub enum Piece {
+pub enum LogReadResult {
     /// A file, without the entries that came before.
     Log(DecodedLog),
     /// A file that cannot be used. Another archiver's file may have the same entries.
@@ -36,7 +36,7 @@ pub fn read(
     storage: Arc<dyn Storage>,
     timeline: Timeline,
     after: &SnapshotName,
-) -> std::io::Result<Receiver<Piece>> {
+) -> std::io::Result<Receiver<LogReadResult>> {
     let (sender, pieces) = sync_channel(DECODED_MAX);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -71,11 +71,11 @@ struct Reading {
 
 impl Reading {
     /// Runs until the end, or until the receiver is dropped.
-    async fn run(mut self, pieces: &SyncSender<Piece>) {
+    async fn run(mut self, pieces: &SyncSender<LogReadResult>) {
         loop {
             self.request();
             let Some((name, content)) = self.requested.pop_front() else {
-                let _ = pieces.send(Piece::End);
+                let _ = pieces.send(LogReadResult::End);
                 return;
             };
             let content = content.await;
@@ -85,15 +85,15 @@ impl Reading {
                 .map_err(|error| FileError::of(&name, error));
             let log = content.and_then(|content| DecodedLog::decode(name, &content, self.floor));
             let piece = match log.and_then(|log| self.join(log)) {
-                Ok(log) => Piece::Log(log),
+                Ok(log) => LogReadResult::Log(log),
                 Err(FileError::Lost(why)) => {
                     self.timeline.logs.retain(|log| *log != name);
                     self.requested.clear();
                     self.path = self.timeline.path_after(self.index).into();
-                    Piece::Lost(why)
+                    LogReadResult::Lost(why)
                 }
                 Err(FileError::Unavailable(why)) => {
-                    let _ = pieces.send(Piece::Unavailable(why));
+                    let _ = pieces.send(LogReadResult::Unavailable(why));
                     return;
                 }
             };

@@ -10,7 +10,7 @@ use super::clock::{TOLERANCE_MILLISECONDS, TimeBounds, at_millisecond, local};
 use super::clock::{second_after, second_before};
 use super::log_file::{ArchivedEntry, DecodedLog, FileError};
 use super::name::{SnapshotName, TimelineId};
-use super::reader::{Piece, read};
+use super::reader::{LogReadResult, read};
 use super::selection::{RecoveryError, RecoveryOptions};
 use super::storage::Storage;
 use super::timeline::{Target, Timeline};
@@ -273,19 +273,19 @@ impl<S: Replayed> Replaying<'_, S> {
         let pieces = read(storage, timeline, &self.found.snapshot).map_err(failed)?;
         loop {
             let log = match pieces.recv().map_err(failed)? {
-                Piece::Log(log) => log,
-                Piece::Lost(why) => {
+                LogReadResult::Log(log) => log,
+                LogReadResult::Lost(why) => {
                     (self.archive.warn)(&why);
                     self.lost = Some(why);
                     continue;
                 }
-                Piece::Unavailable(_) if is_planted(Fault::UnavailableEndsLog) => {
+                LogReadResult::Unavailable(_) if is_planted(Fault::UnavailableEndsLog) => {
                     (self.read_index, self.covered) = (u64::MAX - 1, i64::MAX);
                     return Ok(None);
                 }
-                Piece::Unavailable(_) if self.is_reached() => return Ok(None),
-                Piece::Unavailable(why) => return Err(RecoveryError::Failed(why)),
-                Piece::End => return Ok(None),
+                LogReadResult::Unavailable(_) if self.is_reached() => return Ok(None),
+                LogReadResult::Unavailable(why) => return Err(RecoveryError::Failed(why)),
+                LogReadResult::End => return Ok(None),
             };
             self.lost = None;
             for archived in log.entries {

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 
 use super::log_file::DecodedLog;
 use super::name::SnapshotName;
-use super::reader::{Piece, read};
+use super::reader::{LogReadResult, read};
 use super::recovery::{Archive, Replayed};
 use super::replay::Replay;
 use super::selection::RecoveryOptions;
@@ -86,9 +86,9 @@ pub async fn verify(
     let pieces = read(archive.storage.clone(), timeline.clone(), first)?;
     loop {
         let log = match pieces.recv()? {
-            Piece::Log(log) => log,
-            Piece::Lost(why) | Piece::Unavailable(why) => return Err(why.into()),
-            Piece::End => break,
+            LogReadResult::Log(log) => log,
+            LogReadResult::Lost(why) | LogReadResult::Unavailable(why) => return Err(why.into()),
+            LogReadResult::End => break,
         };
         unknown.extend(log.hashes);
         hashes += compare(&replay, &mut unknown)?;

@@ -285,7 +285,7 @@ impl AsyncRead for FirstFrame {
 impl FirstFrame {
     /// A server that rejects the handshake sends the reason and closes. To read that reason even when writing already fails,
     /// write errors are ignored until the first frame.
-    fn unless_new<T>(
+    fn ignore_error_before_first_frame<T>(
         &self,
         polled: Poll<std::io::Result<T>>,
         instead: T,
@@ -304,7 +304,7 @@ impl AsyncWrite for FirstFrame {
         bytes: &[u8],
     ) -> Poll<std::io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.unless_new(polled, bytes.len())
+        self.ignore_error_before_first_frame(polled, bytes.len())
     }
 
     fn poll_write_vectored(
@@ -313,7 +313,7 @@ impl AsyncWrite for FirstFrame {
         slices: &[std::io::IoSlice<'_>],
     ) -> Poll<std::io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
-        self.unless_new(polled, slices.iter().map(|slice| slice.len()).sum())
+        self.ignore_error_before_first_frame(polled, slices.iter().map(|slice| slice.len()).sum())
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -322,7 +322,7 @@ impl AsyncWrite for FirstFrame {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_flush(cx);
-        self.unless_new(polled, ())
+        self.ignore_error_before_first_frame(polled, ())
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {

@@ -21,7 +21,7 @@ pub struct Probe {
     /// Its certificate in DER.
     pub certificate: Option<Vec<u8>>,
     /// Why the certificate is rejected; `None`: it is accepted, or there is none.
-    pub distrust: Option<VerificationError>,
+    pub verification_error: Option<VerificationError>,
 }
 
 /// Timeout for each step.
@@ -41,7 +41,7 @@ pub async fn probe(endpoint: &Endpoint, tls: Option<&tls::Client>) -> Probe {
         found.speaks_tls = Some(true);
         found.certificate = Some(certificate.to_vec());
         if let Some(tls) = tls {
-            found.distrust = tls.check(endpoint.server_name(), &chain).err();
+            found.verification_error = tls.check(endpoint.server_name(), &chain).err();
         }
     } else {
         match probe_http(endpoint).await {

@@ -40,7 +40,7 @@ pub(super) async fn run(host: &Host, force: bool) -> Outcome {
             None => "the cluster was not contacted. If it still lists this member, use etcd cluster join TOKEN --replace NAME, or etcdctl member remove there".to_owned(),
         });
     } else if let Some(state) = host.store.load()? {
-        resign(host, &state).await?;
+        remove_member_and_host(host, &state).await?;
     } else if data::stored(&config)?.is_some_and(|it| !it.is_unused) {
         return Err("this member was not set up with etcd cluster: run etcdctl member remove, then etcd cluster leave --force".into());
     } else if !pki.exists() {
@@ -119,7 +119,7 @@ fn standalone_settings(host: &Host, config: &Config) -> Changes {
 }
 
 /// Removes the member, and then the host.
-async fn resign(host: &Host, state: &PkiState) -> Outcome {
+async fn remove_member_and_host(host: &Host, state: &PkiState) -> Outcome {
     let own = state.own()?;
     let api = Api::of_others(host, state);
     if api.is_empty() {

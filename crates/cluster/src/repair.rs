@@ -81,7 +81,7 @@ async fn repair_data(host: &Host, replace: bool) -> Outcome {
     host.report.field("reason", &*reason);
     host.report.line(format!("Needs repair: {reason}."));
     if !is_resumed && service::is_ready(MEMBER).await? {
-        require_help(&config, kind == RepairKind::Member && !replace).await?;
+        require_repair_benefit(&config, kind == RepairKind::Member && !replace).await?;
     }
     host.stop_member().await?;
     let replace = kind == RepairKind::Member;
@@ -117,7 +117,7 @@ async fn repair_data(host: &Host, replace: bool) -> Outcome {
 }
 
 /// Fails unless a member that serves clients gains from being stopped.
-async fn require_help(config: &Config, is_log_corrupt: bool) -> Outcome {
+async fn require_repair_benefit(config: &Config, is_log_corrupt: bool) -> Outcome {
     if is_log_corrupt {
         let text = "a running member repairs its WAL without a restart, unless ETCD_AUTO_REPAIR is off: run etcdctl scrub, or pass --replace";
         return Err(text.into());

@@ -2,7 +2,7 @@
 
 use super::get::is_serializable;
 use super::member_address;
-use super::member_change::{check_urls, peer_urls, say_how_to_start};
+use super::member_change::{check_urls, peer_urls, print_start_variables};
 use super::member_name::resolve;
 use super::print::{MemberChange, eprint};
 use crate::GlobalFlags;
@@ -129,7 +129,7 @@ async fn add(mut invocation: Invocation) -> Result<(), Failure> {
             added.id
         ));
     }
-    say_how_to_start(&display, &name, &given, &response)
+    print_start_variables(&display, &name, &given, &response)
 }
 
 /// Warns about wrong peer URLs, and fails if the mistake would lose quorum.

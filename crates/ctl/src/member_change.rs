@@ -40,7 +40,7 @@ pub(super) async fn once_settled<T>(
 }
 
 /// Prints the variables with which to start the new member, unless the output is for programs.
-pub(super) fn say_how_to_start(
+pub(super) fn print_start_variables(
     display: &Display,
     name: &str,
     given: &str,

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::global::Spec;
-use super::member_change::{check_urls, once_settled, peer_urls, say_how_to_start};
+use super::member_change::{check_urls, once_settled, peer_urls, print_start_variables};
 use super::print::{Display, MemberChange, eprint};
 use super::{member_address, progress};
 use crate::GlobalFlags;
@@ -80,7 +80,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
                 members: members.clone(),
                 ..pb::MemberAddResponse::default()
             };
-            say_how_to_start(&display, &name, &given, &response)?;
+            print_start_variables(&display, &name, &given, &response)?;
             say_when_to_start(added.id);
         }
         return replacement.by_learner(added.id).await;
@@ -96,7 +96,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         );
         return Err(Failure::error(message));
     }
-    let is_up = responses(&spec, old).await;
+    let is_up = is_responding(&spec, old).await;
     // By default a cluster has at most one learner.
     if is_up && !old.is_learner && new_urls.len() == urls.len() {
         return replacement.of_running(urls).await;
@@ -110,7 +110,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let others = members
         .iter()
         .filter(|member| member.id != old.id && !member.is_learner);
-    let responding = others.map(|member| responses(&spec, member));
+    let responding = others.map(|member| is_responding(&spec, member));
     let responding = futures_util::future::join_all(responding).await;
     let up = responding.iter().filter(|is_up| **is_up).count();
     // Including the new member, which has not started yet.
@@ -167,7 +167,7 @@ fn added_before<'a>(
 }
 
 /// Whether a member responds to clients.
-async fn responses(spec: &Spec, member: &pb::Member) -> bool {
+async fn is_responding(spec: &Spec, member: &pb::Member) -> bool {
     for url in &member.client_ur_ls {
         let Ok(mut config) = spec.at(url).quiet().config() else {
             continue;
@@ -253,7 +253,7 @@ impl Replacement<'_> {
         };
         let response = once_settled(self.invocation.duration("command-timeout"), add).await?;
         self.display.show(&response)?;
-        say_how_to_start(self.display, self.name, self.given, &response)?;
+        print_start_variables(self.display, self.name, self.given, &response)?;
         Ok(response.member.unwrap_or_default().id)
     }
 }

@@ -15,14 +15,14 @@ pub(super) fn password(question: &str) -> Result<String, Failure> {
     let mut out = std::io::stdout();
     write!(out, "{question}")?;
     out.flush()?;
-    let response = unseen(read_line);
+    let response = without_echo(read_line);
     writeln!(out)?;
     out.flush()?;
     response.map_err(Failure::error)
 }
 
 /// Runs `read` with the terminal's echo disabled.
-fn unseen<T>(read: impl FnOnce() -> T) -> T {
+fn without_echo<T>(read: impl FnOnce() -> T) -> T {
     let input = std::io::stdin();
     let not_a_terminal = || {
         eprint(format_args!(

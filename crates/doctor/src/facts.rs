@@ -47,13 +47,13 @@ impl Facts {
     }
 
     /// Whether a member responds at any endpoint.
-    pub(crate) fn responses(&self, id: u64) -> bool {
+    pub(crate) fn is_responding(&self, id: u64) -> bool {
         self.endpoints.iter().any(|it| it.member_id() == Some(id))
     }
 
     /// Whether a member takes part in the cluster. One that cannot be reached from here may well do.
     pub(crate) fn is_up(&self, id: u64) -> bool {
-        self.responses(id)
+        self.is_responding(id)
             || self.is_healthy_upstream(id)
             || self
                 .is_connected(id)
@@ -81,7 +81,10 @@ impl Facts {
     fn has_unseen_quorum(&self) -> bool {
         let voters = self.members.iter().filter(|member| !member.is_learner);
         let (all, responding) = voters.fold((0, 0), |(all, responding), voter| {
-            (all + 1, responding + usize::from(self.responses(voter.id)))
+            (
+                all + 1,
+                responding + usize::from(self.is_responding(voter.id)),
+            )
         });
         self.has_leader() && responding <= all / 2
     }

@@ -248,7 +248,7 @@ fn certificate(facts: &EndpointFacts, host: &str, collector: &mut FindingCollect
         validity(certificate, "the server's certificate", fix, collector);
     }
     let is_valid = collector.findings.len() == before;
-    let Some(why) = facts.probe.distrust.as_ref().filter(|_| is_valid) else {
+    let Some(why) = facts.probe.verification_error.as_ref().filter(|_| is_valid) else {
         return;
     };
     if let VerificationError::NotForHost(_) = why {
@@ -323,7 +323,7 @@ fn respond(all: &Facts, facts: &EndpointFacts, collector: &mut FindingCollector)
             "authentication is enabled, but no user is given",
             "pass --user name[:password]",
         );
-    } else if !error.is_empty() && facts.probe.distrust.is_none() {
+    } else if !error.is_empty() && facts.probe.verification_error.is_none() {
         collector.critical(
             "no-answer",
             format!("the server accepts connections but does not respond: {error} {connection}"),

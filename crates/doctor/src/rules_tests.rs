@@ -230,11 +230,11 @@ fn faults_of_certificates() {
     seeded(&["certificate-name"], |facts| {
         let endpoint = with_certificate(facts, certificate(400 * DAY_SECONDS));
         let text = "certificate is valid for 10.0.0.1, not 10.0.0.2";
-        endpoint.probe.distrust = Some(VerificationError::NotForHost(text.to_owned()));
+        endpoint.probe.verification_error = Some(VerificationError::NotForHost(text.to_owned()));
     });
     seeded(&["certificate-untrusted"], |facts| {
         let endpoint = with_certificate(facts, certificate(400 * DAY_SECONDS));
-        endpoint.probe.distrust = Some(VerificationError::UnknownAuthority(None));
+        endpoint.probe.verification_error = Some(VerificationError::UnknownAuthority(None));
     });
     let alerted = |facts: &mut Facts| {
         let endpoint = with_certificate(facts, certificate(400 * DAY_SECONDS));

@@ -24,7 +24,7 @@ use etcd_core::raft::eraftpb::Message;
 use etcd_platform::logging::RateLimit;
 
 /// Maximum number of senders that get responses although they are not members (yet).
-const STRANGERS_MAX: usize = 16;
+const FOREIGN_MEMBERS_MAX: usize = 16;
 
 /// Connections to all other members. Clones share them.
 #[derive(Clone)]
@@ -265,7 +265,7 @@ impl Peers {
         if is_known || remotes.is_stopped {
             return;
         }
-        if remotes.foreign_members.len() == STRANGERS_MAX {
+        if remotes.foreign_members.len() == FOREIGN_MEMBERS_MAX {
             remotes.foreign_members.remove(0).close();
         }
         tracing::info!("remote-peer-id" = %id, "added new remote peer");

@@ -19,7 +19,7 @@ const INTERVAL: Duration = Duration::from_secs(4);
 /// Larger clock differences are logged.
 const DRIFT_MAX: SignedDuration = SignedDuration::from_secs(1);
 /// A persistent problem is logged this often.
-const TOLD_INTERVAL: Duration = Duration::from_secs(30);
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// etcd's name for the connections used for raft messages.
 const ROUND_TRIPPER: &str = "ROUND_TRIPPER_RAFT_MESSAGE";
 /// Weight of a new measurement in the moving average.
@@ -100,7 +100,7 @@ pub(super) async fn run(remote: Arc<Remote>) {
             told = None;
             continue;
         }
-        if told.is_some_and(|told| told.elapsed() < TOLD_INTERVAL) {
+        if told.is_some_and(|told| told.elapsed() < LOG_INTERVAL) {
             continue;
         }
         told = Some(Instant::now());

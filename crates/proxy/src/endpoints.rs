@@ -39,7 +39,9 @@ pub(super) async fn discover(
         } else {
             Default::default()
         };
-        let distrust = found.distrust.map(|distrust| distrust.to_string());
+        let distrust = found
+            .verification_error
+            .map(|distrust| distrust.to_string());
         let unencrypted = (found.speaks_tls != Some(true)).then(|| "no TLS".to_owned());
         match found.unreachable.or(distrust).or(unencrypted) {
             None => valid.push((url, record)),

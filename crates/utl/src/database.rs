@@ -28,7 +28,7 @@ const PANIC_CODE: u8 = 2;
 /// An open database.
 pub(super) enum Database {
     /// A database of upstream etcd, locked while this exists.
-    Go(UpstreamFile),
+    Upstream(UpstreamFile),
     /// A database of this server.
     Native(Box<(Store, Loaded)>),
 }
@@ -144,7 +144,7 @@ pub(super) fn open_upstream(path: &Path, deadline: Option<Instant>) -> Result<Da
     }
     diagnosis::check(path, false).map_err(|wrong| format!("invalid database: {wrong}"))?;
     let file = File::open(&RealDisk, path).map_err(|error| error.to_string())?;
-    Ok(Database::Go(UpstreamFile { file, _lock: lock }))
+    Ok(Database::Upstream(UpstreamFile { file, _lock: lock }))
 }
 
 fn is_over(deadline: Option<Instant>) -> bool {

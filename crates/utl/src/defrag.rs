@@ -44,7 +44,7 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
 
 fn defragment(database: Database, path: &Path) -> Result<(), BoxError> {
     match database {
-        Database::Go(go) => timed(path, go_size(&go.file)?, || {
+        Database::Upstream(go) => timed(path, go_size(&go.file)?, || {
             write_file(&Edited::new(&go.file)?, path)?;
             go_size(&File::open(&RealDisk, path)?)
         }),

@@ -53,7 +53,7 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
 pub(super) fn hash(database: Database, revision: i64) -> Result<KvHash, MvccError> {
     let mut loader = Loader::default();
     let (scheduled, finished, last, source): (_, _, _, Arc<dyn RevisionSource>) = match database {
-        Database::Go(go) => {
+        Database::Upstream(go) => {
             let revisions = ForeignRevisions::new(go.file)?;
             let (scheduled, finished) = revisions.compact_marks()?;
             let rows = revisions.rows(0, i64::MAX, usize::MAX)?;

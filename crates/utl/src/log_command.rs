@@ -13,8 +13,8 @@ use serde_json::json;
 
 use super::wal_reader::MemberLog;
 use etcd_archive::{
-    Archive, ArchivedEntry, Piece, RecoveryWindow, Replay, TimeBounds, Timeline, TimelineId,
-    at_millisecond, local, read,
+    Archive, ArchivedEntry, LogReadResult, RecoveryWindow, Replay, TimeBounds, Timeline,
+    TimelineId, at_millisecond, local, read,
 };
 use etcd_base::go::escape_controls;
 use etcd_base::pb::etcdserverpb::{RequestOp, request_op};
@@ -147,7 +147,7 @@ impl History {
             let before = self.found.len();
             let windows = timeline.windows();
             for window in windows.iter().filter(|it| it.last_index > it.first.index) {
-                let read = self.read_stretch(archive, timeline, window).await?;
+                let read = self.read_window(archive, timeline, window).await?;
                 lacking = lacking.or(read.err());
             }
             if windows.is_empty() && timeline.logs.iter().any(|log| !log.is_idle()) {
@@ -191,7 +191,7 @@ impl History {
     }
 
     /// The inner error says why it was not read to its end.
-    async fn read_stretch(
+    async fn read_window(
         &mut self,
         archive: &Archive,
         timeline: &Timeline,
@@ -207,15 +207,15 @@ impl History {
         let mut lost = None;
         loop {
             match pieces.recv()? {
-                Piece::Log(file) => {
+                LogReadResult::Log(file) => {
                     lost = None;
                     for archived in file.entries {
                         self.replay(&mut replay, archived)?;
                     }
                 }
-                Piece::Lost(why) => lost = Some(why),
-                Piece::Unavailable(why) => return Ok(Err(why)),
-                Piece::End => return Ok(lost.map_or(Ok(()), Err)),
+                LogReadResult::Lost(why) => lost = Some(why),
+                LogReadResult::Unavailable(why) => return Ok(Err(why)),
+                LogReadResult::End => return Ok(lost.map_or(Ok(()), Err)),
             }
         }
     }
@@ -223,7 +223,7 @@ impl History {
     fn read_member(&mut self, wal_dir: &Path) -> Result<(), BoxError> {
         let member = MemberLog::read(wal_dir)?;
         let scratch = tempfile::tempdir()?;
-        let mut replay = if member.is_whole {
+        let mut replay = if member.starts_at_bootstrap {
             Some(Replay::begin_empty(&scratch.path().join("state"))?)
         } else {
             None
@@ -244,7 +244,7 @@ impl History {
                 None => self.read_request(&archived)?,
             }
         }
-        if !member.is_whole {
+        if !member.starts_at_bootstrap {
             log(Line::warn(
                 "the WAL does not reach back to the cluster's bootstrap, so it shows only requests, which may have failed",
             ));
@@ -261,7 +261,7 @@ impl History {
     }
 
     /// Sets the time to that of an entry, if it has one: its proposer's where that is plausible, else the latest possible.
-    fn see_time(&mut self, archived: &ArchivedEntry) {
+    fn update_time(&mut self, archived: &ArchivedEntry) {
         let (stamp, latest) = (archived.stamp(), archived.time.latest);
         let is_plausible = latest == 0 || stamp.abs_diff(latest) < 1000;
         let time = if is_plausible { stamp } else { latest };
@@ -272,7 +272,7 @@ impl History {
 
     /// Applies an entry, and finds out what it has changed.
     fn replay(&mut self, replay: &mut Replay, archived: ArchivedEntry) -> Result<(), BoxError> {
-        self.see_time(&archived);
+        self.update_time(&archived);
         let request = archived.request.as_ref();
         let user = request.map_or(String::new(), |it| it.header.username.clone());
         let lease = request.and_then(|request| match &request.command {
@@ -298,7 +298,7 @@ impl History {
 
     /// Extracts an entry's request, without the state that it was applied to.
     fn read_request(&mut self, archived: &ArchivedEntry) -> Result<(), BoxError> {
-        self.see_time(archived);
+        self.update_time(archived);
         let Some(request) = &archived.request else {
             return Ok(());
         };

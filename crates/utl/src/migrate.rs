@@ -85,7 +85,7 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
     database::require_file(&path).map_err(Failure::error)?;
     match database::open_member(invocation, &data_dir)? {
         Database::Native(_) => reject_native(&target, &data_dir),
-        Database::Go(go) => {
+        Database::Upstream(go) => {
             let wal_dir = Path::new(&data_dir).join("member").join("wal");
             let force = flags.bool("force");
             migrate(&go.file, &path, &wal_dir, &target, force).map_err(Failure::error)

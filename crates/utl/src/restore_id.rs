@@ -89,7 +89,7 @@ fn identity(
         if disable_auth {
             data.add(b"disable-auth");
         }
-        data.pass_on();
+        data.step_forwarded();
         drop(data);
         let digest = hashing.join().map_err(|_| "the data cannot be hashed")?;
         let mut id = [0; 8];
@@ -124,7 +124,7 @@ impl Data {
             self.add(part);
         }
         if self.part.len() >= PART_BYTES {
-            self.pass_on();
+            self.step_forwarded();
         }
     }
 
@@ -132,7 +132,7 @@ impl Data {
         self.part.extend_from_slice(bytes);
     }
 
-    fn pass_on(&mut self) {
+    fn step_forwarded(&mut self) {
         // The hashing thread only ends early if it panics, which is noticed at the end.
         let next = Vec::with_capacity(self.part.capacity());
         let _ = self.parts.send(std::mem::replace(&mut self.part, next));

@@ -12,7 +12,7 @@ pub(super) struct MemberLog {
     /// Consecutive entries, without gaps.
     pub(super) entries: Vec<Entry>,
     /// Whether the cluster began with them, with nothing before.
-    pub(super) is_whole: bool,
+    pub(super) starts_at_bootstrap: bool,
     /// The last entry of which this log says that it is committed, or that cannot be replaced by others.
     pub(super) last_certain: u64,
 }
@@ -21,10 +21,10 @@ impl MemberLog {
     /// Reads the log in a directory as far back as possible.
     pub(super) fn read(directory: &Path) -> Result<Self, WalError> {
         let metadata = wal::metadata(&RealDisk, directory)?;
-        let of = |log: Recovered, is_whole| Self {
+        let of = |log: Recovered, starts_at_bootstrap| Self {
             last_certain: last_certain(&log),
             entries: log.entries,
-            is_whole,
+            starts_at_bootstrap,
         };
         let bootstrap = wal::read(&RealDisk, directory, &WalSnapshot::default());
         // The log of a restored cluster begins as well, but not with an empty state.

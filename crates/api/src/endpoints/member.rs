@@ -31,9 +31,9 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
     /// Makes a learner a voting member.
     fn promote(&self, learner: MemberId) -> impl Future<Output = Result<(), NodeError>> + Send;
     /// Drains this member's clients before its removal.
-    fn send_clients_away(&self) -> impl Future<Output = ()> + Send;
+    fn drain_own_clients(&self) -> impl Future<Output = ()> + Send;
     /// Pauses the writes of other members until the in-flight calls of a member that is being removed have finished.
-    fn let_calls_finish(&self, leaving: MemberId) -> impl Future<Output = ()> + Send;
+    fn pause_writes_for_removal(&self, leaving: MemberId) -> impl Future<Output = ()> + Send;
     /// Whether a downgrade is in progress.
     fn is_downgrading(&self) -> bool;
     /// This member's status report for cluster diagnostics.
@@ -101,12 +101,12 @@ impl ServedMember for NodeHandle {
             .await
     }
 
-    async fn send_clients_away(&self) {
-        NodeHandle::send_clients_away(self).await;
+    async fn drain_own_clients(&self) {
+        NodeHandle::drain_own_clients(self).await;
     }
 
-    async fn let_calls_finish(&self, leaving: MemberId) {
-        NodeHandle::let_calls_finish(self, leaving).await;
+    async fn pause_writes_for_removal(&self, leaving: MemberId) {
+        NodeHandle::pause_writes_for_removal(self, leaving).await;
     }
 
     fn is_downgrading(&self) -> bool {

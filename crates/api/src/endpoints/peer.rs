@@ -282,11 +282,11 @@ async fn drain<B>(
     check_cluster(member, request)?;
     let rest = request.uri().path().strip_prefix(DRAIN_PATH);
     match rest.unwrap_or_default() {
-        "" => member.send_clients_away().await,
+        "" => member.drain_own_clients().await,
         leaving => {
             let id = leaving.strip_prefix('/').and_then(|id| id.parse().ok());
             let leaving = id.map(MemberId).ok_or_else(not_found)?;
-            member.let_calls_finish(leaving).await;
+            member.pause_writes_for_removal(leaving).await;
         }
     }
     Ok(marked(member, ok(JSON, "{}")))

@@ -110,11 +110,11 @@ impl ServedMember for Fake {
         Err(ApplyError::Membership(rejected).into())
     }
 
-    async fn send_clients_away(&self) {
+    async fn drain_own_clients(&self) {
         self.alarm.store(-1, Ordering::Relaxed);
     }
 
-    async fn let_calls_finish(&self, leaving: MemberId) {
+    async fn pause_writes_for_removal(&self, leaving: MemberId) {
         self.alarm.store(leaving.0 as i32, Ordering::Relaxed);
     }
 

@@ -98,7 +98,7 @@ impl Server {
         request: ProclaimRequest,
     ) -> Result<ProclaimResponse, Status> {
         let keys = self.keys(context).await?;
-        let position = keys.place_of(request.leader).await?;
+        let position = keys.position_of(request.leader).await?;
         let header = Some(position.proclaim(&keys, request.value).await?);
         Ok(ProclaimResponse { header })
     }
@@ -109,7 +109,7 @@ impl Server {
         request: ResignRequest,
     ) -> Result<ResignResponse, Status> {
         let keys = self.keys(context).await?;
-        let position = keys.place_of(request.leader).await?;
+        let position = keys.position_of(request.leader).await?;
         let header = Some(position.leave(&keys).await?);
         Ok(ResignResponse { header })
     }
@@ -234,7 +234,7 @@ impl Keys {
     }
 
     /// The queue position described by a caller's earlier response.
-    async fn place_of(&self, leader: Option<LeaderKey>) -> Result<QueuePosition, Status> {
+    async fn position_of(&self, leader: Option<LeaderKey>) -> Result<QueuePosition, Status> {
         let leader = leader.ok_or_else(status::missing_leader)?;
         let lease = self.lease(leader.lease).await?;
         let mut position = QueuePosition::new(&leader.name, lease);

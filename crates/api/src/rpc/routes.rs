@@ -278,7 +278,7 @@ impl Services {
     }
 
     /// Sets the callback that runs the cluster diagnostics.
-    pub fn judge_with(&self, diagnose: Diagnose) {
+    pub fn set_diagnose(&self, diagnose: Diagnose) {
         // Set only once.
         let _ = self.server.diagnose.set(diagnose);
     }
@@ -290,7 +290,7 @@ impl Services {
     }
 
     /// Samples metrics and revision timestamps for the console every few seconds, until streams end.
-    pub async fn take_notes(self, member_dir: PathBuf) {
+    pub async fn run_sampler(self, member_dir: PathBuf) {
         let Server {
             sampler,
             node,

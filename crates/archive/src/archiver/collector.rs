@@ -137,7 +137,7 @@ impl Collector {
     }
 
     /// Whether a new file would add anything to the archive.
-    pub(super) fn has_news(&self) -> bool {
+    pub(super) fn has_unarchived_progress(&self) -> bool {
         !self.batches.is_empty() || !self.hashes.is_empty() || self.current_at.is_some()
     }
 

@@ -82,7 +82,7 @@ impl<'a> LogSession<'a> {
     ) -> (Tip, Result<(), String>) {
         self.judge_clocks();
         let result = self.follow(orders).await.map_err(|error| error.to_string());
-        if self.collector.has_news() {
+        if self.collector.has_unarchived_progress() {
             self.close_file().await;
         }
         (self.collector.tip(), result)
@@ -220,7 +220,7 @@ impl<'a> LogSession<'a> {
 
     async fn close_file(&mut self) {
         self.closes_at = Instant::now() + FILE_INTERVAL;
-        if !self.collector.has_news() {
+        if !self.collector.has_unarchived_progress() {
             return;
         }
         let closed = self.collector.close();

@@ -91,7 +91,7 @@ impl Expected {
         self.force_new_cluster.then(|| {
             contradiction(
                 "force-new-cluster",
-                Urgency::Astray,
+                Urgency::Misdirected,
                 "every start with --force-new-cluster removes all other members".to_owned(),
                 "remove the option now, before members are added".to_owned(),
             )
@@ -120,7 +120,7 @@ impl Expected {
         };
         Some(contradiction(
             option,
-            Urgency::Astray,
+            Urgency::Misdirected,
             problem,
             if self.is_enrolled {
                 "add members with etcd cluster invite and etcd cluster join; if the membership is as intended, correct the setting".to_owned()

@@ -53,12 +53,12 @@ impl IntervalTree {
             is_red: true,
             children: [None, None],
         });
-        self.hang(path.last(), new);
+        self.link_to_parent(path.last(), new);
         self.balance(path);
     }
 
     /// Links a node to its parent, or makes it the root.
-    fn hang(&mut self, parent: Option<&(NodeIndex, usize)>, place: NodeIndex) {
+    fn link_to_parent(&mut self, parent: Option<&(NodeIndex, usize)>, place: NodeIndex) {
         match parent {
             Some(&(parent, side)) => self.nodes[parent].children[side] = Some(place),
             None => self.root = Some(place),
@@ -86,7 +86,7 @@ impl IntervalTree {
             self.nodes[top].is_red = false;
             self.nodes[grandparent].is_red = true;
             let top = self.rotate(grandparent, parents_side);
-            self.hang(path.last(), top);
+            self.link_to_parent(path.last(), top);
             break;
         }
         if let Some(root) = self.root {

@@ -90,7 +90,7 @@ impl Tokens {
     }
 
     /// Index of the log entry before the login that created this token. `None` if it has no valid form.
-    pub fn made_after(token: &str) -> Option<u64> {
+    pub fn login_index(token: &str) -> Option<u64> {
         let (_, index) = token.split_once('.')?;
         index
             .bytes()
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn a_token_contains_the_log_index_of_its_login() {
-        assert_eq!(Tokens::made_after("abc.24"), Some(24));
+        assert_eq!(Tokens::login_index("abc.24"), Some(24));
         for other in [
             "",
             "abc",
@@ -162,7 +162,7 @@ mod tests {
             "a.b.1",
             "a.99999999999999999999",
         ] {
-            assert_eq!(Tokens::made_after(other), None, "{other}");
+            assert_eq!(Tokens::login_index(other), None, "{other}");
         }
     }
 }

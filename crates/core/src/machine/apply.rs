@@ -86,7 +86,7 @@ impl Machine {
             changes: outcome.changes,
             effect: outcome.effect,
         };
-        if let Some(error) = self.mvcc.take_unread() {
+        if let Some(error) = self.mvcc.take_response_error() {
             let text =
                 format!("the request was applied, but its response is not available: {error}");
             applied.result = Err(ApplyError::Damaged(text));

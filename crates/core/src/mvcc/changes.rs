@@ -151,13 +151,13 @@ impl View {
                 read => break read?.into_iter(),
             }
         };
-        let changes = rows.into_iter().map(|(mut row, numberless)| {
+        let changes = rows.into_iter().map(|(mut row, lacks_metadata)| {
             if row.tombstone {
                 let record = Bytes::new();
                 return Ok(PastChange { row, record });
             }
             let record = records.next().flatten().ok_or(MvccError::Compacted)?;
-            if numberless {
+            if lacks_metadata {
                 let fields = fields(row.revision, &record)?;
                 row.create_revision = fields.create_revision;
                 row.version = fields.version;

@@ -111,12 +111,12 @@ impl Collected {
                 at: number << 32 | u64::from(start),
             }));
         }
-        self.sort_alike(fork, &mut rows, 0, LEVELS_MAX);
+        self.sort_with_common_prefix(fork, &mut rows, 0, LEVELS_MAX);
         rows
     }
 
     /// Sorts rows whose keys have the same first bytes, and which are in the order of history.
-    fn sort_alike(
+    fn sort_with_common_prefix(
         &self,
         fork: &impl Fork,
         rows: &mut [RowPosition],
@@ -193,7 +193,7 @@ impl Collected {
         }
         for alike in rows.chunk_by_mut(|a, b| a.rank == b.rank) {
             match alike[0].rank as u8 {
-                GOES_ON => self.sort_alike(fork, alike, same_bytes, levels),
+                KEY_CONTINUES => self.sort_with_common_prefix(fork, alike, same_bytes, levels),
                 _ => mark_first(alike),
             }
         }
@@ -227,14 +227,14 @@ fn mark_first(rows: &mut [RowPosition]) {
 /// Number of bytes of a key in a rank.
 const RANK_KEY_BYTES: usize = 7;
 /// The last byte of a rank whose key has more bytes than those in it.
-const GOES_ON: u8 = RANK_KEY_BYTES as u8 + 1;
+const KEY_CONTINUES: u8 = RANK_KEY_BYTES as u8 + 1;
 
 /// The next bytes of a key, and then their number, so that shorter keys come first.
 fn rank(key: &[u8]) -> u64 {
     let mut bytes = [0; 8];
     let count = key.len().min(RANK_KEY_BYTES);
     bytes[..count].copy_from_slice(&key[..count]);
-    bytes[RANK_KEY_BYTES] = key.len().min(GOES_ON.into()) as u8;
+    bytes[RANK_KEY_BYTES] = key.len().min(KEY_CONTINUES.into()) as u8;
     u64::from_be_bytes(bytes)
 }
 

@@ -92,7 +92,7 @@ impl Mvcc {
 
     /// Returns why the response to the last write is incomplete although the write was applied: a record that only the
     /// response needs is corrupt. What a write changes must not depend on one member's disk.
-    pub fn take_unread(&mut self) -> Option<StoreError> {
+    pub fn take_response_error(&mut self) -> Option<StoreError> {
         self.unread.take()
     }
 

@@ -76,7 +76,7 @@ fn replace(child: &mut Child, key: &[u8], leaf: Leaf) {
         Node::Inner(inner) => {
             let at = inner.child_of(key);
             replace(&mut inner.children[at], key, leaf);
-            inner.tidy(at);
+            inner.rebalance(at);
         }
     }
     child.summary = Summary {
@@ -103,7 +103,7 @@ impl Node {
 
 impl Inner {
     /// Removes a child that has become empty, and merges one that has become small with a neighbour.
-    fn tidy(&mut self, at: usize) {
+    fn rebalance(&mut self, at: usize) {
         if self.children[at].node.is_empty() {
             self.children.remove(at);
             if self.separators.len() > 0 {

@@ -18,7 +18,7 @@ use etcd_base::types::Revision;
 use etcd_storage::store::{Change, Values};
 
 /// Number of keys to skip before checking again whether the response is still wanted.
-const KEYS_UNASKED: usize = if cfg!(test) { 4 } else { 8192 };
+const CANCEL_CHECK_KEYS: usize = if cfg!(test) { 4 } else { 8192 };
 /// Number of keys processed together; records are read in batches if the index lacks information.
 pub(super) const KEYS_TOGETHER: usize = if cfg!(test) { 3 } else { 1024 };
 
@@ -102,7 +102,7 @@ struct Item<'a> {
     create_revision: i64,
     version: i64,
     /// Whether the index lacks the create revision and the version.
-    numberless: bool,
+    lacks_metadata: bool,
     /// Position in key order.
     place: u64,
     /// The number to sort by.
@@ -269,13 +269,13 @@ impl<'a> StateReader<'a> {
         Ok((pairs, more))
     }
 
-    /// Passes the keys of a range except the first `skip` to `sort_out` in batches.
+    /// Passes the keys of a range except the first `skip` to `filter_batch` in batches.
     fn items(
         &self,
         range: &KeyRange<'_>,
         at: i64,
         (skip, take): (u64, usize),
-        mut sort_out: impl FnMut(&mut Vec<Item<'a>>) -> Result<(), MvccError>,
+        mut filter_batch: impl FnMut(&mut Vec<Item<'a>>) -> Result<(), MvccError>,
     ) -> Result<(), MvccError> {
         let mut items = Vec::new();
         let mut place = 0;
@@ -285,30 +285,30 @@ impl<'a> StateReader<'a> {
                 key: found.key,
                 create_revision: found.head.map_or(0, |head| head.create_revision),
                 version: found.head.map_or(0, |head| head.version),
-                numberless: found.head.is_none(),
+                lacks_metadata: found.head.is_none(),
                 place,
                 rank: 0,
                 value: Bytes::new(),
             });
             place += 1;
             match items.len() {
-                KEYS_TOGETHER.. => sort_out(&mut items),
+                KEYS_TOGETHER.. => filter_batch(&mut items),
                 _ => Ok(()),
             }
         })?;
-        sort_out(&mut items)
+        filter_batch(&mut items)
     }
 
     /// Adds metadata that the index lacks.
     fn number(&self, items: &mut [Item<'_>], at: i64) -> Result<(), MvccError> {
-        let numberless = items.iter().filter(|item| item.numberless);
-        let revisions: Vec<_> = numberless.map(|item| item.stored.revision()).collect();
+        let lacks_metadata = items.iter().filter(|item| item.lacks_metadata);
+        let revisions: Vec<_> = lacks_metadata.map(|item| item.stored.revision()).collect();
         if revisions.is_empty() {
             return Ok(());
         }
         let records = self.records(&revisions, at)?;
-        let numberless = items.iter_mut().filter(|item| item.numberless);
-        for (item, record) in numberless.zip(records) {
+        let lacks_metadata = items.iter_mut().filter(|item| item.lacks_metadata);
+        for (item, record) in lacks_metadata.zip(records) {
             let fields = fields(item.stored.revision(), &record)?;
             item.create_revision = fields.create_revision;
             item.version = fields.version;
@@ -356,7 +356,7 @@ impl<'a> StateReader<'a> {
             if seen == take {
                 return ControlFlow::Break(Ok(()));
             }
-            if seen % KEYS_UNASKED == 0 && !(self.wanted)() {
+            if seen % CANCEL_CHECK_KEYS == 0 && !(self.wanted)() {
                 return ControlFlow::Break(Err(MvccError::Unwanted));
             }
             ControlFlow::Continue(())

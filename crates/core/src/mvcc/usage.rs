@@ -26,7 +26,7 @@ const ENTRIES: usize = 10;
 const ENTRIES_MAX: usize = 1000;
 
 /// A usage scan in progress.
-pub struct Survey {
+pub struct UsageScan {
     view: View,
     request: UsageRequest,
     /// The first key not visited yet.
@@ -96,13 +96,13 @@ impl Top {
 
 impl View {
     /// Starts a scan of space usage.
-    pub fn survey(&self, request: UsageRequest) -> Survey {
+    pub fn survey(&self, request: UsageRequest) -> UsageScan {
         let entries_max = match request.limit {
             0 => ENTRIES,
             limit => (limit as usize).min(ENTRIES_MAX),
         };
         let top = || Top::new(entries_max);
-        Survey {
+        UsageScan {
             view: self.clone(),
             next: request.key.to_vec(),
             total: Usage::default(),
@@ -117,7 +117,7 @@ impl View {
     }
 }
 
-impl Survey {
+impl UsageScan {
     /// Visits the next keys. Returns the response after the last one; it has no header.
     pub fn step(mut self) -> ControlFlow<UsageResponse, Self> {
         let tree = self.view.tree.clone();

@@ -103,7 +103,7 @@ pub struct Driver<W, R> {
     /// Readers without a ticket.
     new_readers: Readers<R>,
     /// Readers waiting for a read index, by ticket.
-    asking: Vec<(u64, Readers<R>)>,
+    awaiting_read_index: Vec<(u64, Readers<R>)>,
     /// Readers waiting for an index to be applied.
     confirmed: Vec<(u64, Readers<R>)>,
     tickets: u64,
@@ -142,7 +142,7 @@ impl<W: Proposer, R> Driver<W, R> {
             forwarded: Vec::new(),
             forwarded_bytes: 0,
             new_readers: Vec::new(),
-            asking: Vec::new(),
+            awaiting_read_index: Vec::new(),
             confirmed: Vec::new(),
             tickets: 0,
             committed,
@@ -181,7 +181,7 @@ impl<W: Proposer, R> Driver<W, R> {
             message.msg_type == MessageType::MsgPropose as i32 && !self.core.is_void(&message);
         if is_proposal {
             // Those that wait come first.
-            self.pass_on();
+            self.step_forwarded();
             self.core.transfer_before_removal(&message);
         }
         let is_early = is_proposal
@@ -206,7 +206,7 @@ impl<W: Proposer, R> Driver<W, R> {
     }
 
     /// Other members' proposals go into the log or, if they are not bound to a term, on to the new leader.
-    fn pass_on(&mut self) {
+    fn step_forwarded(&mut self) {
         if self.forwarded.is_empty() || !self.has_leader() {
             return;
         }
@@ -299,7 +299,10 @@ impl<W: Proposer, R> Driver<W, R> {
 
     /// The number of the latest read index request, and for how many ticks the oldest reader has waited for a response.
     pub fn unconfirmed_reads(&self) -> Option<(u64, u64)> {
-        let asked = self.asking.iter().flat_map(|(_, readers)| readers.first());
+        let asked = self
+            .awaiting_read_index
+            .iter()
+            .flat_map(|(_, readers)| readers.first());
         let oldest = asked.chain(self.new_readers.first()).next()?;
         Some((
             self.tickets,
@@ -320,7 +323,7 @@ impl<W: Proposer, R> Driver<W, R> {
     pub fn take_actions(&mut self) -> Option<Actions<W, R>> {
         self.start();
         self.reject_outdated();
-        self.pass_on();
+        self.step_forwarded();
         self.drop_abandoned();
         self.append_change();
         self.append();
@@ -333,7 +336,7 @@ impl<W: Proposer, R> Driver<W, R> {
         };
         for ready in output.reads {
             let is_asked = |(ticket, _): &mut (u64, _)| ready.tickets.contains(ticket);
-            for (_, mut readers) in self.asking.extract_if(.., is_asked) {
+            for (_, mut readers) in self.awaiting_read_index.extract_if(.., is_asked) {
                 let done = readers.extract_if(.., |reader| !reader.needs_state);
                 self.readers
                     .extend(done.map(|reader| (reader.waiter, Ok(()))));
@@ -524,7 +527,7 @@ impl<W: Proposer, R> Driver<W, R> {
         if !self.new_readers.is_empty() && self.core.soft_state().leader != 0 {
             self.tickets += 1;
             let readers = std::mem::take(&mut self.new_readers);
-            self.asking.push((self.tickets, readers));
+            self.awaiting_read_index.push((self.tickets, readers));
             self.core.read_index(self.tickets);
         }
     }
@@ -541,14 +544,18 @@ impl<W: Proposer, R> Driver<W, R> {
 
     fn expire_readers(&mut self) {
         let now = self.now;
-        let asked = self.asking.iter_mut().chain(&mut self.confirmed);
+        let asked = self
+            .awaiting_read_index
+            .iter_mut()
+            .chain(&mut self.confirmed);
         let waiting = asked.map(|(_, readers)| readers);
         for readers in waiting.chain([&mut self.new_readers]) {
             let late = readers.extract_if(.., |reader| reader.deadline <= now);
             self.readers
                 .extend(late.map(|reader| (reader.waiter, Err(RequestRejected::TimedOut))));
         }
-        self.asking.retain(|(_, readers)| !readers.is_empty());
+        self.awaiting_read_index
+            .retain(|(_, readers)| !readers.is_empty());
         self.confirmed.retain(|(_, readers)| !readers.is_empty());
     }
 }

@@ -223,7 +223,7 @@ impl Log {
     }
 
     /// Sets the entries read from disk, or clears them.
-    pub(super) fn lay_out(&mut self, fetched: Vec<Entry>) {
+    pub(super) fn set_fetched(&mut self, fetched: Vec<Entry>) {
         self.fetched = fetched;
     }
 
@@ -442,7 +442,7 @@ mod tests {
         let (first, last, term) = (6, 7, 2);
         assert_eq!(log.fetch(6), Some(Fetch { first, last, term }));
         assert_eq!([log.fetch(4), log.fetch(8)], [None, None]);
-        log.lay_out(vec![entry(6, 2, 10), entry(7, 2, 10)]);
+        log.set_fetched(vec![entry(6, 2, 10), entry(7, 2, 10)]);
         assert_eq!(entries(&log, 6, 9, None), Ok(vec![6, 7]));
         assert_eq!(entries(&log, 7, 9, None), Ok(vec![7]));
         assert_eq!(entries(&log, 8, 9, None), Ok(vec![8]));

@@ -44,7 +44,7 @@ impl Hub {
         if stream.blocked {
             return Ok(());
         }
-        let Some((from, leader)) = stream.next_leader(self.revision) else {
+        let Some((from, leader)) = stream.next_unsynced(self.revision) else {
             return Ok(());
         };
         let chunk = match self.read(leader, from, view) {
@@ -70,7 +70,7 @@ impl Hub {
         rejected.sort_unstable();
         for (next, watcher) in chosen {
             if rejected.binary_search(&watcher).is_err() {
-                self.bring_forward(watcher, next, chunk.to);
+                self.advance_watcher(watcher, next, chunk.to);
             }
         }
         self.streams[leading as usize].cursor = (chunk.to, leader);
@@ -85,7 +85,7 @@ impl Hub {
             && !self.streams[id as usize].blocked
         {
             if is_planted(Fault::DropCompacted) {
-                self.bring_forward(watcher, next, compact_revision);
+                self.advance_watcher(watcher, next, compact_revision);
                 continue;
             }
             let watch_id = self.watchers[watcher as usize].watch_id;
@@ -203,7 +203,7 @@ impl Hub {
     }
 
     /// Records that a watcher that needed `next` has received everything before `to`.
-    fn bring_forward(&mut self, watcher: u32, next: i64, to: i64) {
+    fn advance_watcher(&mut self, watcher: u32, next: i64, to: i64) {
         if to <= next {
             return;
         }
@@ -223,7 +223,7 @@ impl Hub {
 
 impl Stream {
     /// The first watcher after the cursor that is behind, in rounds; `revision` is the hub's.
-    fn next_leader(&mut self, revision: i64) -> Option<(i64, u32)> {
+    fn next_unsynced(&mut self, revision: i64) -> Option<(i64, u32)> {
         let mut behind = self.unsynced.range((Excluded(self.cursor), Unbounded));
         let next = behind.next().filter(|(next, _)| *next <= self.round);
         if next.is_none() {

@@ -435,7 +435,7 @@ impl Hub {
                     rest.len()
                 };
                 let (part, later) = rest.split_at(count);
-                self.allot(part);
+                self.add_to_delivery(part);
                 rest = later;
             }
         }
@@ -463,7 +463,7 @@ impl Hub {
     }
 
     /// Adds the events of one watcher to its stream's delivery.
-    fn allot(&mut self, share: &[(u32, u32)]) {
+    fn add_to_delivery(&mut self, share: &[(u32, u32)]) {
         let Some((at, field)) = share.first().copied() else {
             return;
         };

@@ -195,7 +195,7 @@ pub(super) async fn delete_all(client: &Client, prefix: &[u8]) -> Result<i64, Er
 }
 
 /// Compacts and defragments if requested.
-pub(super) async fn tidy(
+pub(super) async fn compact_and_defragment(
     invocation: &Invocation,
     client: &Client,
     revision: Option<i64>,

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::cluster::{Writable, exceeds_prefix_quota, is_too_large, is_transient};
-use super::plan::{Difference, Remedy, RestorePlan, WriteStatus};
+use super::plan::{Difference, RestoreAction, RestorePlan, WriteStatus};
 use etcd_base::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::{
@@ -131,7 +131,7 @@ async fn examine(cluster: &impl Writable, difference: &Difference) -> Result<Wri
     let mut found = cluster.range(request).await?;
     let pair = found.kvs.pop().map(|pair| pair.into_fields());
     let is_as_wanted = match (&pair, difference.remedy) {
-        (pair, Remedy::Delete) => pair.is_none(),
+        (pair, RestoreAction::Delete) => pair.is_none(),
         (None, _) => false,
         (Some(pair), _) => {
             pair.value == difference.value && pair.lease == difference.lease_to_write()
@@ -157,7 +157,7 @@ fn guard(difference: &Difference) -> Compare {
 fn operation(difference: &Difference) -> RequestOp {
     let key = difference.key.clone();
     let request = match difference.remedy {
-        Remedy::Delete => Request::RequestDeleteRange(DeleteRangeRequest {
+        RestoreAction::Delete => Request::RequestDeleteRange(DeleteRangeRequest {
             key,
             ..DeleteRangeRequest::default()
         }),

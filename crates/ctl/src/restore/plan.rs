@@ -32,7 +32,7 @@ pub(super) struct RestorePolicy {
 
 /// What is to be done about a key that differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Remedy {
+pub(super) enum RestoreAction {
     Create,
     Update,
     Delete,
@@ -60,7 +60,7 @@ pub(super) enum WriteStatus {
 #[derive(Clone, Debug)]
 pub(super) struct Difference {
     pub(super) key: Bytes,
-    pub(super) remedy: Remedy,
+    pub(super) remedy: RestoreAction,
     /// The key's `mod_revision` in the cluster; 0: it is absent.
     pub(super) seen_revision: i64,
     /// The value to write.
@@ -75,7 +75,7 @@ pub(super) struct Difference {
 
 impl Difference {
     pub(super) fn is_write(&self) -> bool {
-        !matches!(self.remedy, Remedy::Keep | Remedy::Skip)
+        !matches!(self.remedy, RestoreAction::Keep | RestoreAction::Skip)
     }
 
     pub(super) fn grows(&self) -> bool {
@@ -165,20 +165,20 @@ fn difference(
     policy: RestorePolicy,
 ) -> Option<Difference> {
     let remedy = match (&was, &is) {
-        (None, _) if policy.deletes_newer => Remedy::Delete,
-        (None, _) => Remedy::Keep,
-        (Some(_), _) if is_lease_gone && !policy.detaches => Remedy::Skip,
-        (Some(_), None) => Remedy::Create,
+        (None, _) if policy.deletes_newer => RestoreAction::Delete,
+        (None, _) => RestoreAction::Keep,
+        (Some(_), _) if is_lease_gone && !policy.detaches => RestoreAction::Skip,
+        (Some(_), None) => RestoreAction::Create,
         (Some(was), Some(is)) => {
             let lease = if is_lease_gone { 0 } else { was.lease };
             if is.value == was.value && is.lease == lease {
                 return None;
             }
-            Remedy::Update
+            RestoreAction::Update
         }
     };
     let (value, lease) = match &was {
-        Some(was) if remedy != Remedy::Skip => (&was.value[..], was.lease),
+        Some(was) if remedy != RestoreAction::Skip => (&was.value[..], was.lease),
         was => (&[][..], was.as_ref().map_or(0, |was| was.lease)),
     };
     // Copied, or they would keep their whole page in memory.

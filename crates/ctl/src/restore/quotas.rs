@@ -3,7 +3,7 @@
 use tonic::Code;
 
 use super::cluster::Connected;
-use super::plan::{Remedy, RestorePlan};
+use super::plan::{RestoreAction, RestorePlan};
 use etcd_base::go::{HumanBytes, quote};
 use etcd_base::pb::inspectpb::{Quota, QuotasRequest};
 use etcd_cli::exit::Failure;
@@ -49,7 +49,7 @@ fn shortage(quota: &Quota, plan: &RestorePlan) -> Option<String> {
     for write in writes {
         let record =
             |value_bytes: usize, overhead: u64| (write.key.len() + value_bytes) as u64 + overhead;
-        let is_deletion = write.remedy == Remedy::Delete;
+        let is_deletion = write.remedy == RestoreAction::Delete;
         let after = (!is_deletion).then(|| record(write.value.len(), RECORD_BYTES_MIN));
         let overhead = if is_deletion {
             RECORD_BYTES_MAX
@@ -113,9 +113,9 @@ mod tests {
         };
         let fits = |value_bytes| {
             let mut plan = RestorePlan::default();
-            plan.differences = vec![write(Remedy::Delete, 0, Some(0)); 100];
+            plan.differences = vec![write(RestoreAction::Delete, 0, Some(0)); 100];
             plan.differences
-                .push(write(Remedy::Create, value_bytes, None));
+                .push(write(RestoreAction::Create, value_bytes, None));
             shortage(&quota, &plan).is_none()
         };
         assert_eq!([2400, 10_000].map(fits), [true, false]);

@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 
-use super::plan::{Difference, Remedy, RestorePlan, WriteStatus};
+use super::plan::{Difference, RestoreAction, RestorePlan, WriteStatus};
 use super::source::{RestoredFrom, local};
 use etcd_base::go::quote;
 use etcd_cli::counted;
@@ -46,29 +46,29 @@ pub(super) fn difference(origin: &RestoredFrom, plan: &RestorePlan) -> String {
     }
     let _ = writeln!(out, ", revision {}", origin.revision);
     for (remedy, is_lease_gone, sign, heading) in [
-        (Remedy::Create, false, '+', "to create"),
+        (RestoreAction::Create, false, '+', "to create"),
         (
-            Remedy::Create,
+            RestoreAction::Create,
             true,
             '+',
             "to create as permanent, because the lease is gone",
         ),
-        (Remedy::Update, false, '~', "to update"),
+        (RestoreAction::Update, false, '~', "to update"),
         (
-            Remedy::Update,
+            RestoreAction::Update,
             true,
             '~',
             "to update as permanent, because the lease is gone",
         ),
-        (Remedy::Delete, false, '-', "to delete"),
+        (RestoreAction::Delete, false, '-', "to delete"),
         (
-            Remedy::Keep,
+            RestoreAction::Keep,
             false,
             '=',
             "to keep although newer than the target (see --delete-newer)",
         ),
         (
-            Remedy::Skip,
+            RestoreAction::Skip,
             true,
             '!',
             "to skip, because the lease is gone (see --expired-leases)",
@@ -106,7 +106,9 @@ pub(super) fn shortfall(plan: &RestorePlan, accepts_skipped: bool) -> Option<Str
     let failed =
         FAILURES.map(|(fate, why, advice)| (count(plan, |it| it.fate == fate), why, advice));
     let skipped = (
-        count(plan, |it| it.remedy == Remedy::Skip && !accepts_skipped),
+        count(plan, |it| {
+            it.remedy == RestoreAction::Skip && !accepts_skipped
+        }),
         "whose lease is gone",
         "accept that with --expired-leases=skip, or make such keys permanent with --expired-leases=detach",
     );
@@ -160,11 +162,11 @@ pub(super) fn json(origin: &RestoredFrom, plan: &RestorePlan) -> Result<(), Fail
     )?;
     for (at, difference) in plan.differences.iter().enumerate() {
         let action = match difference.remedy {
-            Remedy::Create => "create",
-            Remedy::Update => "update",
-            Remedy::Delete => "delete",
-            Remedy::Keep => "keep",
-            Remedy::Skip => "skip",
+            RestoreAction::Create => "create",
+            RestoreAction::Update => "update",
+            RestoreAction::Delete => "delete",
+            RestoreAction::Keep => "keep",
+            RestoreAction::Skip => "skip",
         };
         let result = match difference.fate {
             _ if !difference.is_write() => "none",

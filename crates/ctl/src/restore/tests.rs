@@ -12,7 +12,7 @@ use tonic::Code;
 
 use super::apply::apply;
 use super::cluster::{Readable, Writable};
-use super::plan::{Remedy, RestorePlan, RestorePolicy, WriteStatus, compare};
+use super::plan::{RestoreAction, RestorePlan, RestorePolicy, WriteStatus, compare};
 use super::report::shortfall;
 use super::selection::{Selector, disjoint};
 use etcd_base::pb::etcdserverpb::{
@@ -285,7 +285,7 @@ fn simulate(seed: u64) -> Vec<WriteStatus> {
         let shown = second.differences.iter().find(|it| it.key == key);
         if pair.lease != 0 && !model.leases.contains(&pair.lease) {
             if !policy.detaches {
-                assert_eq!(shown.unwrap().remedy, Remedy::Skip);
+                assert_eq!(shown.unwrap().remedy, RestoreAction::Skip);
                 assert!(shortfall(&second, false).is_some());
                 continue;
             }

@@ -12,7 +12,7 @@ use serde::Serialize;
 use tonic::Code;
 
 use super::reading::Watched;
-use super::table::lay_out;
+use super::table::set_fetched;
 use etcd_base::go::{HumanBytes, escape_controls};
 use etcd_base::keys::prefix_end;
 use etcd_base::pb::inspectpb::{ClientsRequest, ClientsResponse};
@@ -287,7 +287,7 @@ impl Load {
 
 fn table<const N: usize>(titles: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     let mut out = String::new();
-    lay_out(
+    set_fetched(
         &mut out,
         &[titles.map(str::to_owned)]
             .into_iter()

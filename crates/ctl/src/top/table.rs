@@ -40,7 +40,7 @@ pub(super) fn draw(rows: &[Row]) -> String {
     let mut out = String::new();
     let titles = Row::default().columns().map(|(title, _)| title.to_owned());
     let cells = rows.iter().map(|row| row.columns().map(|(_, cell)| cell));
-    lay_out(
+    set_fetched(
         &mut out,
         &[titles].into_iter().chain(cells).collect::<Vec<_>>(),
     );
@@ -148,7 +148,7 @@ fn milliseconds(seconds: f64) -> String {
 }
 
 /// Makes columns as wide as their widest cell; only the first is left-aligned. The first line is the head.
-pub(super) fn lay_out<const N: usize>(out: &mut String, lines: &[[String; N]]) {
+pub(super) fn set_fetched<const N: usize>(out: &mut String, lines: &[[String; N]]) {
     let (bold, end) = bold();
     let width = |column: usize| {
         let widths = lines.iter().map(|cells| cells[column].chars().count());

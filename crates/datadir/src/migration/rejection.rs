@@ -93,7 +93,7 @@ pub enum Rejection {
 
 impl Rejection {
     /// Whether the rejection may be transient: a retry may succeed on unchanged data.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(
             self,
             Self::InUse(_)

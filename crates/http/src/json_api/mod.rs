@@ -56,7 +56,7 @@ use routes::{Routes, routes};
 /// The type of the response that was translated; etcd's gateway reports it.
 const METADATA_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
 /// The header that names the origin of a request's page. Scripts cannot set it.
-const MADE_BY: HeaderName = HeaderName::from_static("sec-fetch-site");
+const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// Serves requests below `/v3/`.
 pub type JsonApi = Box<
@@ -109,7 +109,7 @@ impl Gateway {
         let name = name.filter(|name| !name.is_empty() && (self.certificates_name_users)());
         let is_own_page = request
             .headers()
-            .get(MADE_BY)
+            .get(SEC_FETCH_SITE)
             .is_some_and(|by| by == "same-origin");
         if name.is_some() && !is_own_page {
             return error(

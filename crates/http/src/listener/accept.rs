@@ -115,7 +115,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay after an error that persists for a while, such as too many open files.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
 /// Minimum interval between log lines about waiting connections, per listener.
-const WAITING_TOLD_INTERVAL: Duration = Duration::from_secs(60);
+const WAITING_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Accepts connections of a listener until shutdown, determines their protocol and passes them to `run`.
 ///
@@ -231,7 +231,7 @@ impl ConnectionLimit {
         metrics::global().connections_waited.with(&[listener]).inc();
         if self
             .last_warning
-            .is_none_or(|last| last.elapsed() >= WAITING_TOLD_INTERVAL)
+            .is_none_or(|last| last.elapsed() >= WAITING_LOG_INTERVAL)
         {
             self.last_warning = Some(Instant::now());
             tracing::warn!(

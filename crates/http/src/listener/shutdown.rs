@@ -56,7 +56,7 @@ impl Shutdown {
     }
 
     /// Serves new connections again.
-    pub fn readmit(&self) {
+    pub fn end_drain(&self) {
         *self.leave.lock() = self.stop.child_token();
     }
 

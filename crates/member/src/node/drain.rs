@@ -20,13 +20,13 @@ pub const DRAIN_PATH: &str = "/members/farewell";
 /// A member that takes longer to drain is removed anyway.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Grace period for in-flight requests on a member that cannot drain its clients.
-const LAST_CALLS: Duration = Duration::from_millis(100);
+const CALL_GRACE_PERIOD: Duration = Duration::from_millis(100);
 /// Maximum time for which writes are paused while another member leaves.
 const HOLD_MAX: Duration = Duration::from_millis(400);
 /// Interval at which a leaving member is polled.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Grace period for the open connections of a member that has begun to refuse new ones.
-const LAST_CONNECTIONS: Duration = Duration::from_millis(50);
+const CONNECTION_GRACE_PERIOD: Duration = Duration::from_millis(50);
 
 impl NodeHandle {
     /// Drains the clients of a member. Returns when their requests have finished.
@@ -36,7 +36,7 @@ impl NodeHandle {
             return;
         };
         if id == self.identity().member_id {
-            return self.send_clients_away().await;
+            return self.drain_own_clients().await;
         }
         if self.peers().connected_since(id).is_none() {
             return;
@@ -51,7 +51,7 @@ impl NodeHandle {
             _ => return,
         }
         if self.status().role == Role::Leader {
-            self.let_calls_finish(id).await;
+            self.pause_writes_for_removal(id).await;
         } else if let Some(request) = self.drain(format!("{DRAIN_PATH}/{}", id.0)) {
             let asking = self.shared.ask_leader(&request, |_| true);
             let _ = timeout(DRAIN_TIMEOUT, asking).await;
@@ -66,7 +66,7 @@ impl NodeHandle {
     }
 
     /// Drains the clients of this member. Returns when their requests have finished.
-    pub async fn send_clients_away(&self) {
+    pub async fn drain_own_clients(&self) {
         let (done, ended) = oneshot::channel();
         if self.shared.drains.send(done).await.is_ok() {
             let _ = ended.await;
@@ -76,7 +76,7 @@ impl NodeHandle {
     /// Lets in-flight requests finish on a member that is about to be removed and cannot drain: upstream etcd serves
     /// clients until its process exits, and then drops their connections. This leader therefore pauses writes proposed
     /// by other members. Clients then wait on a remaining member, not on the leaving one, until that one has exited.
-    pub async fn let_calls_finish(&self, leaving: MemberId) {
+    pub async fn pause_writes_for_removal(&self, leaving: MemberId) {
         let membership = self.view().membership.clone();
         let Some(member) = membership.member(leaving).cloned() else {
             return;
@@ -89,7 +89,7 @@ impl NodeHandle {
             "leaving-member-id" = %leaving,
             "pausing writes to drain a member that is being removed"
         );
-        sleep(LAST_CALLS).await;
+        sleep(CALL_GRACE_PERIOD).await;
         let handle = self.clone();
         tokio::spawn(async move {
             let _ = timeout(HOLD_MAX, handle.until_gone(&member)).await;
@@ -105,8 +105,8 @@ impl NodeHandle {
             return;
         };
         while self.shared.ask(member, &request).await.is_ok() {
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
-        sleep(LAST_CONNECTIONS).await;
+        sleep(CONNECTION_GRACE_PERIOD).await;
     }
 }

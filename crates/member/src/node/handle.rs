@@ -344,7 +344,7 @@ impl NodeHandle {
         let shared = &self.shared;
         let user = self.known_token_user(token);
         let applied = shared.published.applied_index();
-        let may_come = Tokens::made_after(token).is_some_and(|index| index >= applied);
+        let may_come = Tokens::login_index(token).is_some_and(|index| index >= applied);
         if user.is_some() || !may_come {
             return Ok(user);
         }

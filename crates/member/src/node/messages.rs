@@ -210,5 +210,5 @@ pub(crate) enum AfterCheckpoint {
     /// Maintenance between two checkpoints.
     Run(Box<dyn FnOnce(&mut Store) + Send>),
     /// Respond to a request whose effects must also be durable in the database.
-    PlannedResponse(Responder, Box<Result<Response, NodeError>>),
+    Respond(Responder, Box<Result<Response, NodeError>>),
 }

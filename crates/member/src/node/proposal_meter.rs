@@ -22,7 +22,7 @@ enum ProposalOutcome {
     /// Got no response, or not in time.
     Failed,
     /// Rejected by the size or overload limit, which etcd does not count.
-    TurnedAway,
+    OverLimit,
 }
 
 impl ProposalMeter {
@@ -43,7 +43,7 @@ impl ProposalMeter {
         self.outcome = match result {
             Ok(_) | Err(NodeError::Apply(_)) => ProposalOutcome::Responded,
             Err(NodeError::RequestTooLarge | NodeError::Stopped) => ProposalOutcome::Refused,
-            Err(NodeError::TooManyRequests) => ProposalOutcome::TurnedAway,
+            Err(NodeError::TooManyRequests) => ProposalOutcome::OverLimit,
             Err(_) => ProposalOutcome::Failed,
         };
     }
@@ -56,7 +56,7 @@ impl Drop for ProposalMeter {
         if self.outcome == ProposalOutcome::Failed {
             metrics.proposals_failed.inc();
         }
-        if self.outcome != ProposalOutcome::TurnedAway {
+        if self.outcome != ProposalOutcome::OverLimit {
             let success = self.outcome == ProposalOutcome::Responded;
             let seconds = self.began.elapsed().as_secs_f64();
             metrics.request.observe(self.request, success, seconds);
@@ -80,7 +80,7 @@ mod tests {
         assert!(outcome(Ok(())) == ProposalOutcome::Responded);
         assert!(outcome(Err(ApplyError::NoSpace.into())) == ProposalOutcome::Responded);
         assert!(outcome(Err(NodeError::RequestTooLarge)) == ProposalOutcome::Refused);
-        assert!(outcome(Err(NodeError::TooManyRequests)) == ProposalOutcome::TurnedAway);
+        assert!(outcome(Err(NodeError::TooManyRequests)) == ProposalOutcome::OverLimit);
         assert!(outcome(Err(NodeError::Timeout)) == ProposalOutcome::Failed);
         assert!(outcome(Err(NodeError::LeaderChanged)) == ProposalOutcome::Failed);
         let failed = metrics::global().proposals_failed.get();

@@ -132,7 +132,7 @@ impl HttpClient {
         }
         let body = body.map_err(Into::into).boxed_unsync();
         let response = self.client.request(Request::from_parts(head, body)).await;
-        let response = response.map_err(|error| upstream_error_text(&error, "EOF"))?;
+        let response = response.map_err(|error| root_cause(&error, "EOF"))?;
         Ok(response.map(|body| body.map_err(broken as fn(_) -> _)))
     }
 
@@ -179,7 +179,7 @@ fn target(url: &Url, path: &Uri) -> Result<Uri, BoxError> {
 }
 
 /// Returns the first system error, or error of this program, among the causes.
-fn upstream_error_text(error: &(dyn Error + 'static), end: &str) -> io::Error {
+fn root_cause(error: &(dyn Error + 'static), end: &str) -> io::Error {
     let ended = || io::Error::new(io::ErrorKind::UnexpectedEof, end.to_owned());
     let mut last = error;
     loop {
@@ -205,7 +205,7 @@ fn upstream_error_text(error: &(dyn Error + 'static), end: &str) -> io::Error {
 }
 
 fn broken(error: hyper::Error) -> io::Error {
-    upstream_error_text(&error, "unexpected EOF")
+    root_cause(&error, "unexpected EOF")
 }
 
 /// Opens connections for the client.

@@ -19,7 +19,7 @@ pub enum Urgency {
     /// Writes will be rejected.
     Filling,
     /// Writes go to the wrong cluster, or a cluster loses members.
-    Astray,
+    Misdirected,
     /// Unauthenticated clients can read and change everything, or eavesdrop.
     Unprotected,
 }
@@ -183,14 +183,14 @@ mod tests {
         };
         status.show([
             finding(Urgency::Ineffective, "one"),
-            finding(Urgency::Astray, "two"),
-            finding(Urgency::Astray, "three"),
+            finding(Urgency::Misdirected, "two"),
+            finding(Urgency::Misdirected, "three"),
             finding(Urgency::Ineffective, "four"),
         ]);
         assert_eq!(status.to_string(), "leader term 0 rev 0; WARNING: two");
         status.show([
             finding(Urgency::Unprotected, "five"),
-            finding(Urgency::Astray, "six"),
+            finding(Urgency::Misdirected, "six"),
         ]);
         assert_eq!(status.to_string(), "leader term 0 rev 0; WARNING: five");
         status.show([]);

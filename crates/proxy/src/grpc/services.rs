@@ -163,14 +163,14 @@ impl Services {
                 })
             }
             Route::Forwarded | Route::Unscoped | Route::MemberList => {
-                unary!(|context, request| inner.pass_on(path, context, request))
+                unary!(|context, request| inner.step_forwarded(path, context, request))
             }
             Route::Range => keys!(RangeRequest RangeResponse),
             Route::Put => keys!(PutRequest PutResponse),
             Route::DeleteRange => keys!(DeleteRangeRequest DeleteRangeResponse),
             Route::Txn => keys!(TxnRequest TxnResponse),
             Route::TimeToLive => unary!(|context, request| async {
-                let outcome = inner.pass_on(path, context, request).await?;
+                let outcome = inner.step_forwarded(path, context, request).await?;
                 let namespace = &inner.kv.namespace;
                 namespace
                     .translated::<LeaseTimeToLiveResponse>(outcome.0)
@@ -225,7 +225,7 @@ impl Inner {
         })
     }
 
-    async fn pass_on(
+    async fn step_forwarded(
         &self,
         path: &'static str,
         context: &Context,

@@ -194,7 +194,7 @@ impl Direction {
             Ok(0) => self.is_read = true,
             Ok(_) => return Ok(true),
             // Also if the kernel cannot do it for this kind of socket.
-            Err(error) if is_passing(&error) => {}
+            Err(error) if is_transient(&error) => {}
             Err(error) => return Err(error),
         }
         self.pipe.take().into_iter().for_each(Pipe::give_back);
@@ -211,7 +211,7 @@ fn unless_blocked<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 /// Whether reading through the buffer can go on after this error.
-fn is_passing(error: &io::Error) -> bool {
+fn is_transient(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported, WouldBlock};
     matches!(
         error.kind(),

@@ -44,9 +44,9 @@ pub struct Size {
 pub enum Defragmented {
     Partly,
     /// The file is as small as its content permits.
-    Wholly,
+    Complete,
     /// The defragmentation failed, for instance because the disk lacks the space. The database is unchanged.
-    GivenUp(StoreError),
+    Aborted(StoreError),
 }
 
 /// The database, owned by the single thread that writes to it.
@@ -265,8 +265,8 @@ impl Store {
         loop {
             match self.defragment_step()? {
                 Defragmented::Partly => {}
-                Defragmented::Wholly => return Ok(()),
-                Defragmented::GivenUp(error) => return Err(error),
+                Defragmented::Complete => return Ok(()),
+                Defragmented::Aborted(error) => return Err(error),
             }
         }
     }
@@ -279,12 +279,12 @@ impl Store {
             Ok(None) => return Ok(Defragmented::Partly),
             Ok(Some(finished)) => finished,
             Err(error) if current.failure().is_some() => return self.shared.attempt(|| Err(error)),
-            Err(error) => return Ok(Defragmented::GivenUp(error)),
+            Err(error) => return Ok(Defragmented::Aborted(error)),
         };
         failpoint::hit("defragBeforeRename");
         let built = self.shared.attempt(|| finished.install())?;
         self.replace(built);
-        Ok(Defragmented::Wholly)
+        Ok(Defragmented::Complete)
     }
 
     /// Bytes that the current defragmentation has copied, and their total.

@@ -25,7 +25,7 @@ const NOT_THERE: [io::ErrorKind; 2] = [io::ErrorKind::NotFound, io::ErrorKind::N
 pub enum Mark {
     None,
     /// A restore is in progress.
-    UnderWay,
+    InProgress,
     /// A restore was interrupted or has failed.
     Interrupted,
     /// A database of upstream etcd.
@@ -79,7 +79,7 @@ impl Unfinished {
             Ok(if file.try_lock()? {
                 Mark::Interrupted
             } else {
-                Mark::UnderWay
+                Mark::InProgress
             })
         };
         find().map_err(|error| StoreError::io(&path, error))

@@ -22,7 +22,7 @@ pub(super) struct Decoder<'a> {
     /// Current value of the chain; `None` until it is known from the first segment read.
     crc: Option<u32>,
     torn: bool,
-    mends: Vec<TailRepair>,
+    tail_repairs: Vec<TailRepair>,
 }
 
 /// The state at the end of a segment.
@@ -35,7 +35,7 @@ pub(super) struct Ending {
     /// Whether an incompletely written record follows.
     pub(super) torn: bool,
     /// Changes needed before others can read the segment.
-    pub(super) mends: Vec<TailRepair>,
+    pub(super) tail_repairs: Vec<TailRepair>,
 }
 
 impl<'a> Decoder<'a> {
@@ -54,7 +54,7 @@ impl<'a> Decoder<'a> {
             records: 0,
             crc,
             torn: false,
-            mends: Vec::new(),
+            tail_repairs: Vec::new(),
         }
     }
 
@@ -143,7 +143,7 @@ impl<'a> Decoder<'a> {
                 offset: self.at,
                 crc,
                 torn: self.torn,
-                mends: self.mends,
+                tail_repairs: self.tail_repairs,
             }),
             _ => Err(self.corrupt(self.at, "the segment ends before its metadata")),
         }
@@ -171,14 +171,16 @@ impl<'a> Decoder<'a> {
             Frame::Broken(what) => what,
         };
         let crc = self.crc.unwrap_or_default();
-        match tail::judge(&mut self.source, at, crc).map_err(io_error("read", &self.path))? {
+        match tail::classify_frame(&mut self.source, at, crc)
+            .map_err(io_error("read", &self.path))?
+        {
             Tail::End => Ok(None),
             Tail::Torn => {
                 self.torn = true;
                 Ok(None)
             }
             Tail::Kept(record, length, mend) => {
-                self.mends.push(mend);
+                self.tail_repairs.push(mend);
                 Ok(Some((record, length)))
             }
             Tail::Damaged => self.corruption(at, what),

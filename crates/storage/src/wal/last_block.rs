@@ -45,7 +45,7 @@ impl LastBlock {
     }
 
     /// Whether [`LastBlock::followed_by`] returns blocks for records of this size.
-    pub(super) fn has_room_behind(&self, bytes: usize) -> bool {
+    pub(super) fn can_append(&self, bytes: usize) -> bool {
         self.used_bytes + bytes <= WRITE_BYTES_MAX
     }
 
@@ -79,7 +79,7 @@ mod tests {
             let mut expected = log[start..].to_vec();
             expected.resize(expected.len().next_multiple_of(BLOCK_BYTES), 0);
             let is_small = expected.len() <= WRITE_BYTES_MAX;
-            assert_eq!(last.has_room_behind(bytes), is_small, "{bytes}");
+            assert_eq!(last.can_append(bytes), is_small, "{bytes}");
             assert!(last.followed_by(&records) == is_small.then_some(&*expected));
             last.advance(&records);
         }

@@ -357,7 +357,7 @@ impl Wal {
         let end = self.offset.next_multiple_of(BLOCK_BYTES as u64);
         let is_prepared = self.options.sync && end <= self.prepared_offset;
         let bytes = self.encoder.bytes().len();
-        let is_small = bytes > 0 && self.last_block.has_room_behind(bytes);
+        let is_small = bytes > 0 && self.last_block.can_append(bytes);
         is_prepared && is_small && !self.dirty && !is_planted(Fault::SkipFsync)
     }
 

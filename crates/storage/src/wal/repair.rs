@@ -38,7 +38,7 @@ pub(super) fn prepare(
     } else {
         None
     };
-    for mend in &ending.mends {
+    for mend in &ending.tail_repairs {
         tail.file
             .write_at(&mend.bytes, mend.offset)
             .map_err(io_error("repair", &path))?;

@@ -49,7 +49,11 @@ pub(super) enum Tail {
 }
 
 /// Examines the unreadable frame at `at` in the last segment; `crc` is the value of the chain before it.
-pub(super) fn judge(source: &mut SegmentReader<'_>, at: u64, crc: u32) -> io::Result<Tail> {
+pub(super) fn classify_frame(
+    source: &mut SegmentReader<'_>,
+    at: u64,
+    crc: u32,
+) -> io::Result<Tail> {
     let head = at + FRAME_BYTES;
     let Some(field) = source.length_field(at)? else {
         let rest = source.bytes(at, head)?;
@@ -158,7 +162,7 @@ fn broken_record(
         return Ok(Tail::Torn);
     }
     let bytes = source.bytes(head, head + length.record)?;
-    Ok(match mended_bit(&bytes, header, crc) {
+    Ok(match correct_flipped_bit(&bytes, header, crc) {
         None => Tail::Torn,
         Some((position, byte)) => {
             let offset = head + position as u64;
@@ -212,7 +216,7 @@ fn bits(bytes: &[u8]) -> u32 {
 
 /// The position and correct value of the only byte in a payload in which flipping one bit corrects the checksum. A
 /// flipped bit in the checksum itself is reported as the unchanged last byte.
-fn mended_bit(record: &Bytes, header: RecordHeader, crc: u32) -> Option<(usize, u8)> {
+fn correct_flipped_bit(record: &Bytes, header: RecordHeader, crc: u32) -> Option<(usize, u8)> {
     let payload = record.get(header.bytes as usize..)?;
     let difference = crc32c::crc32c_append(crc, payload) ^ header.crc;
     if difference.count_ones() == 1 {
@@ -259,7 +263,7 @@ mod tests {
     }
 
     fn verdict(segment: &[u8], at: usize) -> Tail {
-        judge(
+        classify_frame(
             &mut SegmentReader::of_bytes(Bytes::copy_from_slice(segment)),
             at as u64,
             PREVIOUS,

@@ -256,7 +256,7 @@ impl Directories {
         let is_unfinished = !Store::exists(&RealDisk, &member)
             && matches!(
                 Unfinished::find(&RealDisk, &member),
-                Ok(Mark::Interrupted | Mark::UnderWay)
+                Ok(Mark::Interrupted | Mark::InProgress)
             );
         if data.exists() && !is_unfinished && !holds_no_file(&data) {
             let data = quote(data_text);

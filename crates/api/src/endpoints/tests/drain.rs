@@ -16,7 +16,7 @@ async fn drained_clients_can_reconnect_later() {
     for _ in 0..50 {
         assert!(!is_ok(&plain_exchange(address, GET_VERSION).await));
     }
-    serving.shutdown.readmit();
+    serving.shutdown.end_drain();
     assert!(is_ok(&plain_exchange(address, GET_VERSION).await));
 }
 

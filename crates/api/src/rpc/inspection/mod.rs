@@ -34,7 +34,7 @@ impl Server {
         context: &Context,
         request: UsageRequest,
     ) -> Result<UsageResponse, Status> {
-        let caller = self.visitor(context).await?;
+        let caller = self.inspection_caller(context).await?;
         let range_end = &request.range_end;
         let auth = self.node.view().auth.clone();
         auth.check(&caller, Access::Read, &request.key, range_end)
@@ -54,14 +54,14 @@ impl Server {
     }
 
     /// Identifies the caller of a request that learners also serve.
-    async fn visitor(&self, context: &Context) -> Result<Caller, Status> {
+    async fn inspection_caller(&self, context: &Context) -> Result<Caller, Status> {
         self.admit_learner(context)?;
         self.caller(context).await
     }
 
     /// The part of the current state that the caller may read.
     async fn visible(&self, context: &Context) -> Result<Visible, Status> {
-        let caller = self.visitor(context).await?;
+        let caller = self.inspection_caller(context).await?;
         let view = self.node.view();
         Ok(view
             .mvcc
@@ -102,7 +102,7 @@ impl Server {
         context: &Context,
         request: HistoryRequest,
     ) -> Result<HistoryResponse, Status> {
-        let caller = self.visitor(context).await?;
+        let caller = self.inspection_caller(context).await?;
         let view = self.node.view();
         let check = |access| view.auth.check(&caller, access, &request.key, &[]);
         check(Access::Read).map_err(status::of)?;
@@ -127,7 +127,7 @@ impl Server {
         context: &Context,
         _: SpaceRequest,
     ) -> Result<SpaceResponse, Status> {
-        let caller = self.visitor(context).await?;
+        let caller = self.inspection_caller(context).await?;
         let view = self.node.view();
         view.auth
             .check(&caller, Access::Read, ALL_KEYS, ALL_KEYS)
@@ -158,7 +158,7 @@ impl Server {
         context: &Context,
         _: SessionRequest,
     ) -> Result<SessionResponse, Status> {
-        let caller = self.visitor(context).await?;
+        let caller = self.inspection_caller(context).await?;
         Ok(SessionResponse {
             is_authentication_enabled: self.node.is_auth_enabled(),
             user: caller.name().to_owned(),
@@ -172,7 +172,7 @@ impl Server {
         context: &Context,
         request: ExplainRequest,
     ) -> Result<ExplainResponse, Status> {
-        let caller = self.visitor(context).await?;
+        let caller = self.inspection_caller(context).await?;
         let auth = self.node.view().auth.clone();
         if request.user != caller.name() {
             auth.check_right(&caller, Right::Root).map_err(status::of)?;
@@ -190,7 +190,7 @@ impl Server {
         context: &Context,
         _: OverviewRequest,
     ) -> Result<OverviewResponse, Status> {
-        let caller = self.visitor(context).await?;
+        let caller = self.inspection_caller(context).await?;
         let Some(diagnose) = self.diagnose.get() else {
             return Err(Status::unimplemented(
                 "etcdserver: cluster diagnostics are not available on this server",
@@ -208,7 +208,7 @@ impl Server {
         context: &Context,
         request: SamplesRequest,
     ) -> Result<SamplesResponse, Status> {
-        self.visitor(context).await?;
+        self.inspection_caller(context).await?;
         let samples = self.sampler.samples(request.after);
         Ok(SamplesResponse { samples })
     }
@@ -218,7 +218,7 @@ impl Server {
         context: &Context,
         _: BackupsRequest,
     ) -> Result<BackupsResponse, Status> {
-        let caller = self.visitor(context).await?;
+        let caller = self.inspection_caller(context).await?;
         let mut backups = self.node.backups().all().to_vec();
         let auth = self.node.view().auth.clone();
         if auth

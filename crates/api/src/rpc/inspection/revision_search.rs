@@ -281,7 +281,7 @@ impl RevisionSearch {
             // Stands for all that did not fit.
             changes.push(UndecidedChange {
                 latest: UNBOUNDED,
-                ..self.noted_bounds(self.last_revision + 1)
+                ..self.timestamp_bounds(self.last_revision + 1)
             });
         }
         let earlier = changes.iter().take_while(|it| it.latest < self.time);
@@ -322,9 +322,9 @@ impl RevisionSearch {
     /// The latest time of compacted changes, and the bounds of all sampled ones.
     fn bounds(&self) -> (i64, Vec<UndecidedChange>) {
         let revisions = self.samples.keys();
-        let mut changes: Vec<_> = revisions.map(|it| self.noted_bounds(*it)).collect();
+        let mut changes: Vec<_> = revisions.map(|it| self.timestamp_bounds(*it)).collect();
         let compacted = self.view.compact_revision();
-        let mut compacted_latest = self.noted_bounds(compacted).latest;
+        let mut compacted_latest = self.timestamp_bounds(compacted).latest;
         let Some(matches) = self.matches() else {
             return (compacted_latest, changes);
         };
@@ -375,7 +375,7 @@ impl RevisionSearch {
     }
 
     /// The bounds of a revision's time by the revision timestamps around it.
-    fn noted_bounds(&self, revision: i64) -> UndecidedChange {
+    fn timestamp_bounds(&self, revision: i64) -> UndecidedChange {
         let at = self.window.partition_point(|it| it.revision < revision);
         let (before, after) = self.window.split_at(at);
         let earliest = before.iter().rev().find(|mark| mark.time != 0);

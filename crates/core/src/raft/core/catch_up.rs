@@ -90,7 +90,7 @@ impl Core {
         if raft.state != Role::Leader {
             return;
         }
-        raft.mut_store().lay_out(entries);
+        raft.mut_store().set_fetched(entries);
         for id in raft.prs().iter().map(|(&id, _)| id).collect::<Vec<_>>() {
             let mut sent = fetch.first - 1;
             while let Some(progress) = raft.prs().get(id)
@@ -102,7 +102,7 @@ impl Core {
                 raft.send_append(id);
             }
         }
-        raft.mut_store().lay_out(Vec::new());
+        raft.mut_store().set_fetched(Vec::new());
     }
 
     /// The ranges that followers need next and that are not in memory.

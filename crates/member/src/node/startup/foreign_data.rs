@@ -24,7 +24,7 @@ pub fn reject_foreign_data(disk: &dyn Disk, member_dir: &Path) -> Result<(), Sta
             Mark::None | Mark::Native => continue,
             // It is migrated when the member starts.
             Mark::Database if other == member_dir => return Ok(()),
-            Mark::UnderWay => {
+            Mark::InProgress => {
                 let reason = format!("a snapshot is being restored into {}", data_dir.display());
                 return Err(failed(reason));
             }

@@ -22,7 +22,7 @@ const LATER_FILES: &str = "snap.before-take-over.2";
 
 impl From<Rejection> for StartError {
     fn from(rejection: Rejection) -> Self {
-        if rejection.may_pass() {
+        if rejection.is_transient() {
             failed(rejection)
         } else {
             Self::Rejected(rejection.to_string())

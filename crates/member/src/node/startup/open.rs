@@ -230,9 +230,9 @@ fn defragment(store: &mut Store, threshold_bytes: u64) -> Result<(), StoreError>
     let outcome = loop {
         match store.defragment_step()? {
             Defragmented::Partly => {}
-            Defragmented::Wholly => break Ok(()),
+            Defragmented::Complete => break Ok(()),
             // The database is usable as it is.
-            Defragmented::GivenUp(error) => break Err(error),
+            Defragmented::Aborted(error) => break Err(error),
         }
     };
     defragmentation.end(store, outcome);

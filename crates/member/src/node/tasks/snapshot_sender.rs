@@ -35,7 +35,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Maximum backoff for a member that cannot install snapshots, for instance because its disk is full.
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 /// A member that needs another snapshot within this time has failed to install the last one.
-const SOON: Duration = Duration::from_secs(60);
+const BACKOFF_WINDOW: Duration = Duration::from_secs(60);
 
 /// When a member got its last snapshot, and how long it waits for another one.
 #[derive(Clone, Copy, Debug)]
@@ -55,7 +55,7 @@ impl Backoff {
     /// Doubles the backoff if the member failed to install the last snapshot.
     fn again(&mut self, now: Instant) {
         let due = self.last + self.pause;
-        self.pause = if now < due + self.pause.max(SOON) {
+        self.pause = if now < due + self.pause.max(BACKOFF_WINDOW) {
             (2 * self.pause).min(PAUSE_MAX)
         } else {
             PAUSE_MIN

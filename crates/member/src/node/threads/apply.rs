@@ -309,10 +309,7 @@ impl Applier {
             let waits = is_physical && is_compacted(&applied.result);
             let response = applied.result.map_err(NodeError::from);
             if waits {
-                self.after_compactions(AfterCheckpoint::PlannedResponse(
-                    responder,
-                    Box::new(response),
-                ))
+                self.after_compactions(AfterCheckpoint::Respond(responder, Box::new(response)))
             } else {
                 batch.responses.push((responder, response))
             }

@@ -163,9 +163,7 @@ impl CheckpointLoop {
     fn follow_up(&mut self, then: Vec<AfterCheckpoint>) {
         for then in then {
             match then {
-                AfterCheckpoint::PlannedResponse(responder, response) => {
-                    drop(responder.send(*response))
-                }
+                AfterCheckpoint::Respond(responder, response) => drop(responder.send(*response)),
                 AfterCheckpoint::Freeze(responder) => {
                     let _ = responder.send(self.store.frozen().map_err(NodeError::from));
                 }
@@ -242,13 +240,13 @@ impl CheckpointLoop {
             Ok(()) => self.step(Store::defragment_step)?,
             Err(error) => {
                 self.store.abandon_defragmentation();
-                Defragmented::GivenUp(error)
+                Defragmented::Aborted(error)
             }
         };
         match stepped {
             Defragmented::Partly => self.report_progress(),
-            Defragmented::Wholly => self.end_defragmentation(Ok(())),
-            Defragmented::GivenUp(error) => self.end_defragmentation(Err(error)),
+            Defragmented::Complete => self.end_defragmentation(Ok(())),
+            Defragmented::Aborted(error) => self.end_defragmentation(Err(error)),
         }
         self.begin_requested_defragmentation();
         Ok(())

@@ -1,6 +1,6 @@
 //! Data directories of upstream etcd, in the states that they were left in, together with their last responses.
 //!
-//! `tests/upgrade_handler` has a few of each kind. `ETCD_DIRECTORIES=path cargo test -p etcd-member migration` also runs all
+//! `tests/upstream-data` has a few of each kind. `ETCD_DIRECTORIES=path cargo test -p etcd-member migration` also runs all
 //! below `path`: directories with an `expected.json` and the data of members `m1`, `m2`, ….
 
 mod downgrade;
