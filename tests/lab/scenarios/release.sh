@@ -1,20 +1,10 @@
-# shellcheck shell=bash
-# The scenarios of packaging/lab for docs/install.md and docs/upgrade.md: repositories, the tarball, the image and rolling upgrades.
-# They use the files of `make dist`. With the output of `make packages`, they derive the others from the packages.
-# shellcheck disable=SC2154 # The variables are those of packaging/lab.
+# shellcheck shell=bash disable=SC2034,SC2154
 
 # Prints a directory with the programs of the packages.
 packaged_programs() {
     local package
     for package in "$packages"/etcd-{server,client}_*_"$architecture".deb; do dpkg-deb --extract "$package" "$work/programs" || return 1; done
     echo "$work/programs/usr/bin"
-}
-
-host_release_scripts() {
-    local programs
-    programs=$(packaged_programs) || return 1
-    "$here/packaging/check-release" "$programs" 2>&1 | sed 's/^/    /'
-    return "${PIPESTATUS[0]}"
 }
 
 # Publishes the repository on the host, and installs curl on m1.
@@ -44,11 +34,6 @@ from_host="s|https://packages.example.org/etcd|http://$network.1:8080|"
 damage() {
     local file
     for file; do printf '\377\000' | dd of="$file" bs=1 seek=100000 conv=notrunc status=none; done
-}
-
-runs_this_release() {
-    wait_active 300 && is "$(sh_in m1 '/proc/$(systemctl show -P MainPID etcd)/exe --version | grep ^Release')" \
-        "Release: $("$here/packaging/identity" release) (Rust)" "the running server"
 }
 
 scenario_apt_repository() {
@@ -145,82 +130,4 @@ scenario_image() {
         is "$(run m1 stat -c %u:%a /image/var/lib/etcd/default.etcd)" $user:700 "the data directory" || return 1
         run m1 systemctl stop "etcd-$user" && run m1 rm -r /image/var/lib/etcd/default.etcd
     done
-}
-
-# pod FILTER: reads kubeadm's manifest of etcd.
-pod() { jq -r ".spec | .containers[0] as \$etcd | $1" "$work/pod.json"; }
-
-# Starts the manifest's command with its volumes, and waits for its probes. There is no kubelet in the lab.
-start_pod() {
-    local command volumes probes probe
-    mapfile -t command < <(pod '$etcd.command[]')
-    mapfile -t volumes < <(pod '.volumes[] as $volume | $etcd.volumeMounts[] | select(.name == $volume.name) |
-        "--property=BindPaths=\($volume.hostPath.path):\(.mountPath)"')
-    mapfile -t probes < <(pod '$etcd | (.startupProbe, .livenessProbe, .readinessProbe).httpGet as $get |
-        "http://\($get.host):\((.ports[]? | select(.name == $get.port).containerPort) // $get.port)\($get.path)"')
-    is "${#probes[@]}" 3 probes && container --unit=etcd "${volumes[@]}" -- "${command[@]}" || return 1
-    for probe in "${probes[@]}"; do
-        until_in m1 "curl -fsS $probe" || { wrong "$probe: $(run m1 journalctl -u etcd -o cat -n 3 --no-pager)"; return 1; }
-    done
-    say "    probes: ${probes[*]}"
-}
-
-# kubeadm's stacked etcd: its own manifest and certificates, with the image.
-scenario_static_pod() {
-    local programs kubectl='timeout 60 kubectl --kubeconfig=/etc/kubernetes/super-admin.conf'
-    programs=$(kubernetes_programs) || { wrong "the programs of Kubernetes could not be fetched"; return 1; }
-    install_debians m1 curl && unpack_image && tar -C "$programs" -c . | run m1 tar -x --no-same-owner -C /usr/bin || return 1
-    { guide "stacked etcd" && printf '%s\n' "kubernetesVersion: $(run m1 kubeadm version -o short)" --- 'apiVersion: kubeadm.k8s.io/v1beta4' \
-        'kind: InitConfiguration' "localAPIEndpoint: {advertiseAddress: $network.11}"; } | sh_in m1 'cat >/tmp/kubeadm.yaml'
-    sh_in m1 "set -e; for phase in 'certs all' 'kubeconfig all' 'etcd local' 'control-plane apiserver'; do
-        kubeadm init phase \$phase --config /tmp/kubeadm.yaml; done" >"$work/kubeadm.log" 2>&1 || { wrong "kubeadm: $(tail -n 5 "$work/kubeadm.log")"; return 1; }
-    run m1 kubectl patch --local -f /etc/kubernetes/manifests/etcd.yaml -p '{}' -o json >"$work/pod.json"
-    [[ $(pod '$etcd.image') == localhost/etcd:*-rs* ]] || { wrong "the manifest has the image $(pod '$etcd.image')"; return 1; }
-    is "$(run m1 stat -c %U:%a /var/lib/etcd /etc/kubernetes/pki/etcd/server.key | xargs)" "root:700 root:600" "kubeadm's files" && start_pod || return 1
-
-    sh_in m1 "systemd-run -q --unit=kube-apiserver \$(sed -n '/^  - command:/,/^    image:/s/^    - //p' /etc/kubernetes/manifests/kube-apiserver.yaml)"
-    until_in m1 "$kubectl get --raw /readyz" && until_in m1 "$kubectl create configmap before --from-literal=a=1" ||
-        { wrong "the API server is not ready: $(run m1 journalctl -u kube-apiserver -o cat -n 5 --no-pager)"; return 1; }
-    run m1 systemctl kill --signal=KILL etcd && until_in m1 'systemctl is-failed etcd' && run m1 systemctl reset-failed etcd && start_pod || return 1
-    until_in m1 "$kubectl create configmap after --from-literal=a=2" || { wrong "no writes after the pod's restart"; return 1; }
-    # What `kubectl exec` would run.
-    local pki=/etc/kubernetes/pki/etcd
-    is "$(container --wait --pipe -p BindPaths=$pki -- etcdctl --endpoints=https://127.0.0.1:2379 --cacert=$pki/ca.crt \
-        --cert=$pki/healthcheck-client.crt --key=$pki/healthcheck-client.key get --prefix --keys-only /registry/configmaps/default/ | xargs)" \
-        "/registry/configmaps/default/after /registry/configmaps/default/before" "objects in etcd" || return 1
-    say "    $(run m1 kubeadm version -o short)"
-}
-
-# A cluster with TLS and an archive is upgraded member by member while a client writes. The archive spans both releases.
-scenario_rolling_upgrade() {
-    local number before revision keys
-    install_from=$(first_packages) start_archived_cluster || return 1
-    before=$(run m1 etcd --version | sed -n 's/^Git SHA: //p')
-    # A copy, because dpkg replaces the program.
-    run m1 install -D /usr/bin/etcdctl /tmp/client/etcdctl
-    start_load "$with_settings; PATH=/tmp/client:/usr/bin"
-    sleep 12
-    read -r revision keys < <(sh_in m1 "$with_settings; etcdctl get --prefix /web/ --count-only -w fields" |
-        awk '/^"(Revision|Count)"/ { print $3 }' | xargs)
-    for number in 1 2 3; do
-        sh_in m$number 'dpkg -i /packages/etcd-server_*.deb /packages/etcd-client_*.deb' >"$work/dpkg.log" 2>&1 &&
-            until_in m1 "($with_settings; etcdctl endpoint health --cluster)" || { wrong "upgrade of m$number: $(tail -n 3 "$work/dpkg.log")"; return 1; }
-        sleep 5
-    done
-    client_settings=$with_settings stop_load 0 && all_active && runs_this_release || return 1
-    is "$(sh_in m1 "$with_settings; etcdctl endpoint hashkv --cluster | cut -d, -f2- | uniq -c | awk '{ print \$1 }'")" 3 "members with the same hash" || return 1
-
-    local last restored
-    last=$(run m1 tail -n 1 /var/tmp/acknowledged)
-    until_in m1 "($with_settings; etcdutl log --from=\$ETCD_BACKUP_TO --key=$last | grep -q $last)" || { wrong "not archived: $(backup_log)"; return 1; }
-    for restored in "--revision=$revision" ''; do
-        sh_in m1 "set -e; systemctl stop restored || :; rm -rf /var/tmp/restored
-            ($with_settings; etcdutl snapshot restore --from=\$ETCD_BACKUP_TO $restored --data-dir=/var/tmp/restored)
-            systemd-run -q --unit=restored -p Type=notify etcd --data-dir=/var/tmp/restored --listen-peer-urls=http://127.0.0.1:12380 \
-                --listen-client-urls=http://127.0.0.1:12379 --advertise-client-urls=http://127.0.0.1:12379" >"$work/restore.log" 2>&1 ||
-            { wrong "restore $restored: $(tail -n 3 "$work/restore.log")"; return 1; }
-        [[ -z $restored ]] || is "$(run m1 etcdctl --endpoints=127.0.0.1:12379 get --prefix /web/ --keys-only | grep -c .)" "$keys" \
-            "keys at revision $revision, from before the upgrade" || return 1
-    done
-    client_settings='export ETCDCTL_ENDPOINTS=127.0.0.1:12379' nothing_lost && say "    from $before; restored revision $revision and the latest"
 }

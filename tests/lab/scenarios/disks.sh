@@ -1,6 +1,4 @@
-# shellcheck shell=bash
-# The scenarios of packaging/lab for docs/disks.md. They use the helpers of packaging/lab-cluster.
-# shellcheck disable=SC2154 # The variables are those of packaging/lab.
+# shellcheck shell=bash disable=SC2034,SC2154
 
 member_dir=/var/lib/etcd/member
 
@@ -10,9 +8,6 @@ spoil() {
         for offset in \$offsets; do printf XXXX | dd of=$3 bs=1 seek=\$offset conv=notrunc,fsync status=none || exit 1; done" ||
         wrong "could not damage '$2' in $3 on m$1"
 }
-
-member_id() { run m1 etcdctl member list | awk -F', ' -v name="m$1" '$3 == name { print $1 }'; }
-member_log() { run "m$1" journalctl -u etcd -o cat -n 8 --no-pager; }
 
 # repaired NUMBER KIND: the status line and doctor report this repair, and no remaining damage.
 repaired() {

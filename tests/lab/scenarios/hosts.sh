@@ -1,7 +1,4 @@
-# shellcheck shell=bash
-# The scenarios of packaging/lab for "Repairing a host" and "Stopping a member safely" in docs/clusters.md. They use the helpers of
-# packaging/lab-cluster and packaging/lab-disks. The client runs on m1, the faults hit m3, and no request may fail.
-# shellcheck disable=SC2154 # The variables are those of packaging/lab.
+# shellcheck shell=bash disable=SC2034,SC2154
 
 # m3 gets a disk, so that it can be rebooted and copied.
 cluster_under_load() {
@@ -10,13 +7,6 @@ cluster_under_load() {
 
 # power_on NUMBER [ADDRESS-NUMBER]: does not wait for the member, which may be unable to start.
 power_on() { boot "m$1" "$release" "${2:-$1}" starting; }
-
-# says MACHINE PATTERN COMMAND…: the command's output matches, whatever its exit status.
-says() {
-    local said
-    said=$(run "$1" timeout 120 "${@:3}" 2>&1)
-    grep -q -e "$2" <<<"$said" || wrong "${*:3} on $1 does not say '$2': $said"
-}
 
 # repair NUMBER [OPTION…]: the command changes something, and nothing when it is repeated.
 repair() {
@@ -95,62 +85,4 @@ scenario_host_old_etc() {
     rm -r "${work:?}/m3.disk/etc" && mv "$work/m3.disk/var/tmp/etc" "$work/m3.disk/etc" && power_on 3 || return 1
     until_in m3 'systemctl is-active -q etcd' || { wrong "m3 does not start: $(member_log 3)"; return 1; }
     says m1 registry-stale etcdctl doctor -w json && repair 3 && says m1 revoked bash -c "$put" && is_repaired "$id" && says m1 revoked bash -c "$put"
-}
-
-# at_once COMMAND NUMBER…: the output of each machine is in $work/at-once.NUMBER.
-at_once() {
-    local number pids=() result=0
-    for number in "${@:2}"; do
-        run "m$number" timeout 240 bash -c "$1" >"$work/at-once.$number" 2>&1 </dev/null &
-        pids[number]=$!
-    done
-    for number in "${@:2}"; do
-        wait "${pids[number]}" || wrong "$1 on m$number: $(tail -n 5 "$work/at-once.$number")" || result=1
-    done
-    return $result
-}
-
-# runs_installed NUMBER…: the member's program is the file that the package has installed last.
-runs_installed() {
-    local number
-    for number; do
-        run "m$number" test "/proc/$(state "$number" MainPID)/exe" -ef /usr/bin/etcd ||
-            { wrong "m$number was not restarted: $(tail -n 5 "$work/at-once.$number")"; return 1; }
-    done
-}
-
-# upgrade_at_once UPGRADE REMOVAL: with all members healthy, then with one down.
-upgrade_at_once() {
-    create_cluster && follow m1 "cluster use" && voters "m1 m2 m3" || return 1
-    local number before=() later began=$EPOCHREALTIME
-    for number in 1 2 3; do before[number]=$(state $number InvocationID); done
-    start_load "$as_web" && at_once "$1" 1 2 3 && runs_installed 1 2 3 || return 1
-    say "    three hosts upgraded in $(bc_ms "$began") ms"
-    for number in 1 2 3; do
-        [[ $(state $number InvocationID) != "${before[number]}" ]] || { wrong "m$number has the same process"; return 1; }
-        is "$(state $number ActiveState etcd-pki)" active "etcd-pki on m$number" || return 1
-    done
-    all_active && tolerates_a_failure && stop_load 0 || return 1
-
-    # Masked, because the package starts a member that is merely stopped.
-    start_load "$as_web" && run m3 systemctl mask -q --runtime --now etcd || return 1
-    for number in 1 2; do before[number]=$(state $number InvocationID); done
-    at_once "$1" 1 2 3 || return 1
-    for number in 1 2; do
-        is "$(state $number InvocationID)" "${before[number]}" "the process of m$number while m3 is down" || return 1
-        later=$(sed -n 's/.*Later, run: //p' "$work/at-once.$number")
-        [[ -n $later ]] && grep -q 'lose the quorum.*m3' "$work/at-once.$number" ||
-            { wrong "m$number gives no reason or no command: $(tail -n 5 "$work/at-once.$number")"; return 1; }
-    done
-    sh_in m3 'systemctl unmask -q --runtime etcd && systemctl start --no-block etcd' &&
-        at_once "$later" 1 2 && runs_installed 1 2 3 && tolerates_a_failure && stop_load 0 || return 1
-
-    says m3 'CA keys in /etc/etcd/pki/cluster were kept' bash -c "$2" &&
-        run m3 test -s /etc/etcd/pki/cluster/private/state.json || wrong "the removal of the package"
-}
-
-scenario_upgrade_at_once() { upgrade_at_once 'dpkg -i /packages/etcd-{server,client}_*.deb' 'dpkg -P etcd-server'; }
-
-scenario_upgrade_at_once_rpm() {
-    install_with='rpm -i --nodeps /packages/etcd-*.rpm' upgrade_at_once 'rpm -U --nodeps --force /packages/etcd-*.rpm' 'rpm -e etcd'
 }
