@@ -1,52 +1,70 @@
-# shellcheck shell=bash disable=SC2034,SC2154
+# shellcheck shell=bash disable=SC2034,SC2154 # The lab's files share their variables.
+# Helpers for the member on m1, and for the code blocks of the manual.
 
-install_ours() {
-    sh_in m1 'dpkg -i /packages/etcd-server_*.deb /packages/etcd-client_*.deb </dev/null' >"$work/dpkg.log" 2>&1 ||
-        wrong "dpkg -i: $(tail -n 5 "$work/dpkg.log")"
-}
+dpkg_install='dpkg -i /packages/etcd-server_*.deb /packages/etcd-client_*.deb'
 
-wait_active() {
-    sh_in m1 "for i in \$(seq ${1:-50}); do systemctl is-active -q etcd && exit 0; sleep 0.1; done; exit 1" ||
-        wrong "etcd is $(property ActiveState), Status: $(property StatusText)"
-}
-put() { run m1 etcdctl put "$1" "$2" >/dev/null || wrong "put $1"; }
-holds() { [[ $(run m1 etcdctl get "$1" --print-value-only 2>&1) == "$2" ]] || wrong "$1 is not $2: $(run m1 etcdctl get "$1" 2>&1)"; }
-property() { run m1 systemctl show -P "$1" "${2:-etcd}"; }
+install_packages() { quietly m1 "$dpkg_install"; }
 
-# drop_in NAME LINE…: settings for the next start of the service.
-drop_in() {
-    local name=$1
-    shift
-    printf '%s\n' '[Service]' "$@" >"$work/drop-in"
-    sh_in m1 "install -d /etc/systemd/system/etcd.service.d && cat >/etc/systemd/system/etcd.service.d/$name.conf && systemctl daemon-reload" <"$work/drop-in"
-}
-
-logged() { [[ $(sh_in m1 "journalctl --sync; journalctl -u etcd -q --no-pager MESSAGE_ID=$1 | wc -l") -gt 0 ]] || wrong "no line with MESSAGE_ID=$1 in the journal"; }
-
-# Settings may hold passwords.
-settings_mode='stat -c %U:%G:%a /etc/etcd/config/etcd.conf /etc/etcd/backup.conf | xargs'
-
-# guide NAME: commands or settings in the guides, with the addresses of this network.
-guide() {
-    sed -n "/^ *<!-- $1 -->/,/^ *<!-- end -->/p" "$here"/docs/*.md | sed -n '/^ *```[a-z]/,/^ *```$/p' |
-        sed "/^ *\`\`\`/d; s/10\.0\.0\./$network.1/g"
-}
-
-# follow MACHINE NAME [SED-SCRIPT]: runs commands of a guide.
-follow() {
-    local commands
-    commands=$(guide "$2" | sed "${3:-}")
-    [[ -n $commands ]] || { wrong "no guide has '$2'"; return 1; }
-    run "$1" timeout 180 bash -ec "$commands" >"$work/follow.log" 2>&1 || wrong "$2 on $1: $(tail -n 5 "$work/follow.log")"
+install_and_start() {
+    install_packages
+    wait_active
 }
 
 # The directory on the machines with the packages to upgrade from.
 first_packages() {
-    [[ -n $former ]] || say "    FORMER_PACKAGES is not set: upgrading from the same version" >&2
-    [[ -n $former ]] && say /former || say /packages
+    if [[ -n $former ]]; then
+        echo /former
+    else
+        note "FORMER_PACKAGES is not set: upgrading from the same version" >&2
+        echo /packages
+    fi
 }
 
-runs_this_release() {
-    wait_active 300 && is "$(sh_in m1 '/proc/$(systemctl show -P MainPID etcd)/exe --version | grep ^Release')" \
-        "Release: $("$here/packaging/identity" release) (Rust)" "the running server"
+# wait_active [SECONDS]
+wait_active() { until_in m1 'systemctl is-active -q etcd' "${1:-5}" || fail "etcd is not active"; }
+
+# property NAME [UNIT]
+property() { run m1 systemctl show -P "$1" "${2:-etcd}"; }
+
+put() { run m1 etcdctl put "$1" "$2" >/dev/null; }
+
+# assert_value KEY VALUE
+assert_value() { assert_eq "$(run m1 etcdctl get "$1" --print-value-only 2>&1)" "$2" "value of $1"; }
+
+# assert_logged MESSAGE-ID
+assert_logged() {
+    sh_in m1 "journalctl --sync; journalctl -u etcd -q MESSAGE_ID=$1 | grep -q ." || fail "no line with MESSAGE_ID=$1 in the journal"
+}
+
+# Settings may hold passwords.
+assert_settings_private() {
+    assert_eq "$(run m1 stat -c %U:%G:%a /etc/etcd/config/etcd.conf /etc/etcd/backup.conf | xargs)" "root:etcd:640 root:root:600" \
+        "mode of the settings"
+}
+
+assert_catalog_installed() {
+    assert_eq "$(run m1 journalctl --list-catalog 2>/dev/null | count ^13158360fa854eaea9147bd8766519e1)" 1 "catalog entries"
+}
+
+assert_runs_this_release() {
+    wait_active 30
+    assert_eq "$(sh_in m1 '/proc/$(systemctl show -P MainPID etcd)/exe --version | grep ^Release')" \
+        "Release: $("$repo/packaging/identity" release) (Rust)" "the running server"
+}
+
+# drop_in NAME LINE…: settings for the next start of the service.
+drop_in() {
+    printf '%s\n' '[Service]' "${@:2}" |
+        sh_in m1 "install -d /etc/systemd/system/etcd.service.d; cat >/etc/systemd/system/etcd.service.d/$1.conf; systemctl daemon-reload"
+}
+
+# guide NAME: prints the code between <!-- NAME --> and <!-- end --> in the manual, with the addresses of this network.
+guide() {
+    sed -n "/^ *<!-- $1 -->/,/^ *<!-- end -->/p" "$repo"/docs/*.md | sed -n '/^ *```[a-z]/,/^ *```$/p' |
+        sed "/^ *\`\`\`/d; s/10\.0\.0\./$network.1/g" | grep '' || fail "no page in docs/ has a code block '$1'"
+}
+
+# follow MACHINE NAME [SED-SCRIPT]: runs a code block of the manual. Its output is in $work/guide.log.
+follow() {
+    sh_in "$1" "$(guide "$2" | sed "${3:-}")" 180 >"$work/guide.log" 2>&1 || fail "'$2' on $1: $(tail -n 5 "$work/guide.log")"
 }

@@ -1,40 +1,39 @@
-# shellcheck shell=bash disable=SC2034,SC2154
+# shellcheck shell=bash disable=SC2154 # The lab's files share their variables.
+# Checks of the packages that need no machine.
 
-missing() { command -v "$1" >/dev/null || wrong "$1 is missing (apt-get install $1)" || return 0; return 1; }
+require_program() { command -v "$1" >/dev/null || fail "$1 is missing (apt-get install $1)"; }
 
-host_check() { "$here/packaging/check" 2>&1 | sed 's/^/    /'; return "${PIPESTATUS[0]}"; }
+host_check() { "$repo/packaging/check" 2>&1 | indent; }
 
 host_lintian() {
-    missing lintian && return 1
-    local said placeholder=()
+    require_program lintian
+    local options=(--allow-root --fail-on none --tag-display-limit 0 --display-info) report=$work/lintian
     # Only a signed release needs a maintainer.
     [[ $(dpkg-deb --field "$packages"/etcd-client_*_"$architecture".deb Maintainer) != *@localhost* ]] ||
-        placeholder=(--suppress-tags 'bogus-mail-host,bogus-mail-host-in-debian-changelog')
-    said=$(lintian "${placeholder[@]}" --allow-root --fail-on none --tag-display-limit 0 --display-info "$packages"/etcd-{server,client}_*.deb 2>&1)
-    say "    lintian: $(grep -c '^E:' <<<"$said") errors, $(grep -c '^W:' <<<"$said") warnings, $(grep -c '^I:' <<<"$said") notes"
-    ! grep '^[EW]:' <<<"$said"
+        options+=(--suppress-tags 'bogus-mail-host,bogus-mail-host-in-debian-changelog')
+    lintian "${options[@]}" "$packages"/etcd-{server,client}_*.deb &>"$report" || fail "lintian: $(tail -n 5 "$report")"
+    note "lintian: $(count ^E: "$report") errors, $(count ^W: "$report") warnings, $(count ^I: "$report") notes"
+    ! grep '^[EW]:' "$report" || fail "lintian complains"
 }
 
 host_rpmlint() {
-    missing rpmlint && return 1
-    local said
-    said=$(cd "$here" && rpmlint -r rpm/etcd.rpmlintrc "$packages"/*.rpm rpm/etcd.spec 2>&1)
-    say "    rpmlint: $(grep -o '[0-9]* errors, [0-9]* warnings' <<<"$said")"
-    [[ $said == *" 0 errors, 0 warnings"* ]] || wrong "$said"
+    require_program rpmlint
+    local report
+    report=$(env -C "$repo" rpmlint -r rpm/etcd.rpmlintrc "$packages"/*.rpm rpm/etcd.spec 2>&1) || fail "$report"
+    [[ $report == *" 0 errors, 0 warnings"* ]] || fail "$report"
+    note "rpmlint: 0 errors, 0 warnings"
 }
 
 # Rebuilds a release, or builds the packages twice. With ETCD_BINARIES, only the packaging is repeated.
 host_reproducible() {
     local dist=
     [[ ! -f $packages/BUILDINFO || -n ${ETCD_BINARIES:-} ]] || dist=$packages
-    say "    of ${ETCD_BINARIES:-the sources}:"
-    "$here/packaging/reproducible" "$dist" 2>&1 | sed 's/^/    /'
-    return "${PIPESTATUS[0]}"
+    note "of ${ETCD_BINARIES:-the sources}:"
+    "$repo/packaging/reproducible" "$dist" 2>&1 | indent
 }
 
 host_release_scripts() {
     local programs
-    programs=$(packaged_programs) || return 1
-    "$here/packaging/check-release" "$programs" 2>&1 | sed 's/^/    /'
-    return "${PIPESTATUS[0]}"
+    programs=$(packaged_programs)
+    "$repo/packaging/check-release" "$programs" 2>&1 | indent
 }

@@ -1,48 +1,53 @@
-# shellcheck shell=bash disable=SC2034,SC2154
+# shellcheck shell=bash disable=SC2154 # The lab's files share their variables.
+# docs/restore.md.
 
+revision_in() { sed -n 's/.*"revision":\([0-9]*\).*/\1/p' | grep . || fail "no revision in the response"; }
+
+# From a local snapshot, without an archive.
 scenario_backup() {
-    install_ours && wait_active || return 1
-    put a 1 || return 1
-    run m1 systemctl start etcd-backup || { wrong "backup: $(run m1 journalctl -u etcd-backup -o cat -n 6 --no-pager)"; return 1; }
-    put a 2 || return 1
-    say "    $(run m1 journalctl -u etcd-backup -o cat --no-pager | grep ^saved)"
-    sh_in m1 "set -e; $(guide "member restore" | sed 's|--from=.* --at=.* --bump|"$(ls /var/lib/etcd-backup/etcd-*.db)" --bump|')" >"$work/restore.log" 2>&1 ||
-        { wrong "restore: $(tail -n 3 "$work/restore.log") $(property StatusText)"; return 1; }
-    holds a 1
+    install_and_start
+    put a 1
+    run m1 systemctl start etcd-backup
+    put a 2
+    note "$(run m1 journalctl -u etcd-backup -o cat | sed -n /^saved/p)"
+    follow m1 "member restore" 's|--from=.* --at=.* --bump|"$(ls /var/lib/etcd-backup/etcd-*.db)" --bump|'
+    assert_value a 1
 }
 
 scenario_member_restore() {
-    install_ours && start_archive || return 1
+    install_packages
+    start_archive
     local at before
-    at=$(mistake) && before=$(run m1 etcdctl get a -w json | revision_in) || { wrong "put"; return 1; }
-    follow m1 "member restore" "$at" && holds a 1 || return 1
-    [[ $(run m1 etcdctl get a -w json | revision_in) -gt $before ]] || { wrong "the revision is not past $before"; return 1; }
-    archives restored
+    at=$(make_mistake)
+    before=$(run m1 etcdctl get a -w json | revision_in)
+    follow m1 "member restore" "$at"
+    assert_value a 1
+    [[ $(run m1 etcdctl get a -w json | revision_in) -gt $before ]] || fail "the revision is not past $before"
+    assert_archives restored
 }
 
 # Twice, since the second restore has to go past the revisions of the first.
 scenario_cluster_restore() {
-    start_archived_cluster || return 1
-    local etcdctl="$with_settings; etcdctl" round at before number command member
+    start_archived_cluster
+    local round at before number command
     for round in 1 2; do
-        at=$(mistake) || { wrong "put"; return 1; }
-        before=$(sh_in m1 "$etcdctl get a -w json" | revision_in)
-        for number in 1 2 3; do follow m$number "cluster restore: stop members" || return 1; done
-        follow m1 "cluster restore: stop archiver" && follow m1 "cluster restore: first member" "$at" || return 1
-        cp "$work/follow.log" "$work/printed"
+        at=$(make_mistake)
+        before=$(sh_in m1 "$with_settings; etcdctl get a -w json" | revision_in)
+        for number in 1 2 3; do follow m$number "cluster restore: stop members"; done
+        follow m1 "cluster restore: stop archiver"
+        follow m1 "cluster restore: first member" "$at"
         for number in 2 3; do
-            command=$(sed -n "/^# On n$number:\$/{n;p}" "$work/printed")
-            [[ $command == "etcdutl snapshot restore "* ]] || { wrong "no command for n$number: $(cat "$work/printed")"; return 1; }
-            sh_in m$number "set -e; $(guide "cluster restore: other members"); $command" >"$work/restore.log" 2>&1 ||
-                { wrong "$command: $(tail -n 3 "$work/restore.log")"; return 1; }
+            command=$(sed -n "/^# On n$number:\$/{n;p}" "$work/guide.log")
+            [[ $command == "etcdutl snapshot restore "* ]] || fail "no command for n$number: $(cat "$work/guide.log")"
+            quietly m$number "$(guide "cluster restore: other members"); $command"
         done
-        for number in 1 2 3; do follow m$number "cluster restore: start members" || return 1; done
-        follow m1 "cluster restore: start archiver" && all_active || return 1
+        for number in 1 2 3; do follow m$number "cluster restore: start members"; done
+        follow m1 "cluster restore: start archiver"
+        all_active
         for number in 1 2 3; do
-            member="$as_client etcdctl --endpoints=https://127.0.0.1:2379 get a"
-            is "$(sh_in m$number "$member --print-value-only" 2>&1)" 1 "a on n$number after restore $round" || return 1
-            [[ $(sh_in m$number "$member -w json" | revision_in) -gt $before ]] || { wrong "the revision of n$number is not past $before"; return 1; }
-            sh_in m$number 'rm -r /var/lib/etcd/member.before-restore'
+            assert_eq "$(etcdctl_on $number 'get a --print-value-only')" 1 "a on n$number after restore $round"
+            [[ $(etcdctl_on $number 'get a -w json' | revision_in) -gt $before ]] || fail "the revision of n$number is not past $before"
+            run m$number rm -r /var/lib/etcd/member.before-restore
         done
     done
 }
