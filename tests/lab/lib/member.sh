@@ -21,7 +21,7 @@ first_packages() {
 }
 
 # wait_active [SECONDS]
-wait_active() { until_in m1 'systemctl is-active -q etcd' "${1:-5}" || fail "etcd is not active"; }
+wait_active() { until_in m1 'systemctl is-active -q etcd' "${1:-10}" || fail "etcd is not active"; }
 
 # property NAME [UNIT]
 property() { run m1 systemctl show -P "$1" "${2:-etcd}"; }

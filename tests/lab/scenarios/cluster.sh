@@ -165,8 +165,9 @@ scenario_credentials() {
         certutil -d $db -N --empty-password; certutil -d $db -A -n etcd -t C,, -i browser-ca.crt; pk12util -d $db -i client.p12 -w password'
     printf '{"AutoSelectCertificateForUrls": ["{\\"pattern\\": \\"%s\\", \\"filter\\": {}}"]}\n' "https://$network.11:2379" |
         sh_in m1 'cat >/etc/chromium/policies/managed/etcd.json'
-    quietly m1 "chromium --headless --no-sandbox --disable-gpu --timeout=15000 --virtual-time-budget=5000 \
-        --dump-dom https://$network.11:2379/console/ >/tmp/page" 90
+    # Only the page matters, not how Chromium exits.
+    sh_in m1 "chromium --headless --no-sandbox --disable-gpu --timeout=15000 --virtual-time-budget=5000 \
+        --dump-dom https://$network.11:2379/console/ >/tmp/page" 90 &>"$work/output" || :
     run m1 grep -q alice /tmp/page || fail "Chromium: $(tail -n 3 "$work/output") $(run m1 head -c 300 /tmp/page)"
 
     quietly m1 'etcd cert revoke web'
