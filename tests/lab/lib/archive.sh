@@ -1,0 +1,62 @@
+# shellcheck shell=bash disable=SC2034,SC2154 # The lab's files share their variables.
+# Helpers for the object store and the archiver.
+
+with_settings='set -a; . /etc/etcd/backup.conf; set +a'
+
+# An empty object store on the bridge, until the scenario ends.
+start_store() {
+    [[ -x $minio ]] || fail "no object store $minio: packaging/deps minio"
+    rm -rf "$work/store"
+    mkdir -p "$work/store/bucket"
+    MINIO_ROOT_USER=KEY-ID MINIO_ROOT_PASSWORD=SECRET-KEY MINIO_BROWSER=off MINIO_UPDATE=off HOME=$work \
+        "$minio" server --quiet --address "$network.1:9000" "$work/store" >"$work/store.log" 2>&1 &
+    store_pid=$!
+    disown
+    until_in m1 ": </dev/tcp/$network.1/9000" || fail "the store does not start: $(tail -n 3 "$work/store.log")"
+}
+
+# A stalled store accepts connections and never responds.
+stall_store() { kill -STOP "$store_pid"; }
+resume_store() { kill -CONT "$store_pid"; }
+
+# archive_settings MACHINE [PATTERN]: the manual's settings for that store, without the lines that match.
+archive_settings() {
+    {
+        guide "backup settings" | grep -v "${2:-^$}"
+        printf '%s\n' "AWS_ENDPOINT_URL=http://$network.1:9000" AWS_ALLOW_HTTP=true
+    } | sh_in "$1" 'cat >>/etc/etcd/backup.conf'
+}
+
+# Archives the single member on m1.
+start_archive() {
+    wait_active
+    start_store
+    archive_settings m1 ^ETCDCTL_
+    follow m1 "backup start"
+}
+
+# The cluster of docs/manual-cluster.md, with backup settings on each member and an archiver on m1.
+start_archived_cluster() {
+    start_cluster
+    start_store
+    local number
+    for number in 1 2 3; do archive_settings m$number; done
+    follow m1 "backup start"
+}
+
+# assert_archives KEY: a new key gets into the archive.
+assert_archives() {
+    put "$1" 1
+    assert_archived "$1"
+}
+
+assert_archived() {
+    until_in m1 "($with_settings; etcdutl log --from=\$ETCD_BACKUP_TO --key=$1 | grep -q $1)" ||
+        fail "$1 is not archived; the archiver is $(property ActiveState etcd-backup)"
+}
+
+# Sets the key a to 1, and later to 2. Prints a sed script that puts a time between the two into a code block.
+make_mistake() {
+    sh_in m1 "$with_settings; etcdctl put a 1 >/dev/null; sleep 2
+        date '+s/2026-12-23 10:15:30/%F %T/'; sleep 2; etcdctl put a 2 >/dev/null"
+}

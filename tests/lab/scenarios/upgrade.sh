@@ -1,0 +1,96 @@
+# shellcheck shell=bash disable=SC2154 # The lab's files share their variables.
+# Upgrades of a cluster under load: docs/upgrade.md, and "Stopping a member safely" in docs/clusters.md.
+
+# assert_runs_installed NUMBER…: the member's program is the file that the package has installed last.
+assert_runs_installed() {
+    local number
+    for number; do
+        run "m$number" test "/proc/$(state "$number" MainPID)/exe" -ef /usr/bin/etcd ||
+            fail "m$number was not restarted: $(tail -n 5 "$work/output.$number")"
+    done
+}
+
+# upgrade_at_once UPGRADE REMOVAL: with all members healthy, then with one down.
+upgrade_at_once() {
+    create_cluster
+    follow m1 "cluster use"
+    assert_voters "m1 m2 m3"
+    local number before=() later began=$EPOCHREALTIME
+    for number in 1 2 3; do before[number]=$(state $number InvocationID); done
+    start_load "$as_web"
+    at_once "$1" 1 2 3
+    assert_runs_installed 1 2 3
+    note "three hosts upgraded in $(ms_since "$began") ms"
+    for number in 1 2 3; do
+        [[ $(state $number InvocationID) != "${before[number]}" ]] || fail "m$number has the same process"
+        assert_eq "$(state $number ActiveState etcd-pki)" active "etcd-pki on m$number"
+    done
+    all_active
+    assert_tolerates_a_failure
+    stop_load 0
+
+    start_load "$as_web"
+    # Masked, because the package starts a member that is merely stopped.
+    run m3 systemctl mask -q --runtime --now etcd
+    for number in 1 2; do before[number]=$(state $number InvocationID); done
+    at_once "$1" 1 2 3
+    for number in 1 2; do
+        assert_eq "$(state $number InvocationID)" "${before[number]}" "the process of m$number while m3 is down"
+        grep -q 'lose the quorum.*m3' "$work/output.$number" || fail "m$number gives no reason: $(tail -n 5 "$work/output.$number")"
+        later=$(sed -n 's/.*Later, run: //p' "$work/output.$number")
+        [[ -n $later ]] || fail "m$number gives no command: $(tail -n 5 "$work/output.$number")"
+    done
+    sh_in m3 'systemctl unmask -q --runtime etcd; systemctl start --no-block etcd'
+    at_once "$later" 1 2
+    assert_runs_installed 1 2 3
+    assert_tolerates_a_failure
+    stop_load 0
+
+    quietly m3 "$2" 120
+    grep -q 'CA keys in /etc/etcd/pki/cluster were kept' "$work/output" || fail "the removal does not mention the CA keys"
+    run m3 test -s /etc/etcd/pki/cluster/private/state.json || fail "the removal deleted the CA keys"
+}
+
+scenario_upgrade_at_once() { upgrade_at_once "$dpkg_install" 'dpkg -P etcd-server'; }
+
+scenario_upgrade_at_once_rpm() {
+    install_with='rpm -i --nodeps /packages/etcd-*.rpm' upgrade_at_once 'rpm -U --nodeps --force /packages/etcd-*.rpm' 'rpm -e etcd'
+}
+
+# A cluster with TLS and an archive is upgraded member by member while a client writes. The archive spans both releases.
+scenario_rolling_upgrade() {
+    local number before fields revision keys
+    install_with="dpkg -i $(first_packages)/etcd-{server,client}_*.deb" start_archived_cluster
+    before=$(run m1 etcd --version | sed -n 's/^Git SHA: //p')
+    # A copy, because dpkg replaces the program.
+    run m1 install -D /usr/bin/etcdctl /tmp/client/etcdctl
+    start_load "$with_settings; PATH=/tmp/client:/usr/bin"
+    sleep 12
+    fields=$(sh_in m1 "$with_settings; etcdctl get --prefix /web/ --count-only -w fields" | awk '/^"(Revision|Count)"/ { print $3 }')
+    read -r revision keys <<<"${fields//$'\n'/ }"
+    for number in 1 2 3; do
+        quietly m$number "$dpkg_install"
+        until_in m1 "($with_settings; etcdctl endpoint health --cluster)" || fail "the cluster is unhealthy after the upgrade of m$number"
+        sleep 5
+    done
+    client_settings=$with_settings stop_load 0
+    all_active
+    assert_runs_this_release
+    assert_eq "$(sh_in m1 "$with_settings; etcdctl endpoint hashkv --cluster" | cut -d, -f2- | uniq -c | awk '{ print $1 }')" 3 \
+        "members with the same hash"
+
+    local target
+    assert_archived "$(run m1 tail -n 1 /var/tmp/acknowledged)"
+    for target in "--revision=$revision" ''; do
+        quietly m1 "systemctl stop restored || :; rm -rf /var/tmp/restored
+            ($with_settings; etcdutl snapshot restore --from=\$ETCD_BACKUP_TO $target --data-dir=/var/tmp/restored)
+            systemd-run -q --unit=restored -p Type=notify etcd --data-dir=/var/tmp/restored --listen-peer-urls=http://127.0.0.1:12380 \
+                --listen-client-urls=http://127.0.0.1:12379 --advertise-client-urls=http://127.0.0.1:12379"
+        if [[ -n $target ]]; then
+            assert_eq "$(run m1 etcdctl --endpoints=127.0.0.1:12379 get --prefix /web/ --keys-only | count .)" "$keys" \
+                "keys at revision $revision, from before the upgrade"
+        fi
+    done
+    client_settings='export ETCDCTL_ENDPOINTS=127.0.0.1:12379' assert_nothing_lost
+    note "from $before; restored revision $revision and the latest"
+}
