@@ -1,13 +1,16 @@
 //! Runs the programs, each in a temporary directory and without the caller's environment.
 
+#[path = "../it/ports.rs"]
+mod ports;
+
+pub use ports::free_port;
+
 use std::fs::{self, File};
 use std::net::TcpListener;
-use std::ops::Range;
 use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
@@ -17,24 +20,6 @@ use tempfile::TempDir;
 /// Only detects hangs.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
-/// Ports below the ephemeral range, any of which might be taken by a connection.
-const PORTS: Range<u16> = 20_000..32_000;
-
-/// A port without a listener.
-pub fn free_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Different processes start at different ports.
-    let begin = std::process::id().wrapping_mul(61) as u16;
-    for _ in PORTS {
-        let step = begin.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
-        let port = PORTS.start + step % (PORTS.end - PORTS.start);
-        // Binding would not do: a child that another thread is spawning could inherit the listener.
-        if std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
-            return port;
-        }
-    }
-    panic!("every port of {PORTS:?} is taken");
-}
 
 /// A listener that never responds, for settings that name another server.
 pub fn silent_listener() -> (TcpListener, u16) {

@@ -1,12 +1,14 @@
 //! A member for a test, with a new data directory and free ports; killed on drop.
 
+#[path = "ports.rs"]
+mod ports;
+
+pub use ports::free_port;
+
 use std::fs::File;
 use std::io::Read;
-use std::net::TcpListener;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 /// Maximum time for a start on a busy machine.
@@ -204,24 +206,6 @@ fn spawn(binary: &Path, arguments: &[String], log: &Path) -> Child {
 
 fn log_path(directory: &Path, start: usize) -> PathBuf {
     directory.join(format!("log.{start}"))
-}
-
-/// Ports below the ephemeral range, any of which might be taken by a connection.
-const PORTS: Range<u16> = 20_000..32_000;
-
-/// A port without a listener, not returned by any other call in this process.
-pub fn free_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Different processes start at different ports.
-    let begin = (std::process::id() * 61) as u16;
-    for _ in PORTS {
-        let step = begin.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
-        let port = PORTS.start + step % (PORTS.end - PORTS.start);
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
-    panic!("every port of {PORTS:?} is taken");
 }
 
 /// Unlike etcd, a member below its quota disarms NOSPACE alarms, once a second. One without a quota does not.
