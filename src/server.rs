@@ -165,7 +165,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     let mut settings = settings::node(config)?;
     let token_kind = TokenKind::from_option(&config.auth_token).map_err(Stop::Configuration)?;
     *audit = settings::audit(config)?;
-    let places = listeners::places().map_err(Stop::Configuration)?;
+    let places = listeners::connection_limits().map_err(Stop::Configuration)?;
     let repairer = repair::repairer(config, &settings, &notifier);
     // Before the ports are open, so that clients and members do not wait for this one.
     tokio::select! {

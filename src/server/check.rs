@@ -149,7 +149,11 @@ async fn startup_errors(check: &Check, mut config: Config) -> Vec<Stop> {
     // A unit has limits of its own.
     if check.unit.is_none() {
         step(memory::lock_if_configured(&config).map_err(Stop::Configuration));
-        step(listeners::places().map(drop).map_err(Stop::Configuration));
+        step(
+            listeners::connection_limits()
+                .map(drop)
+                .map_err(Stop::Configuration),
+        );
     }
     match &check.unit {
         Some(unit) => {

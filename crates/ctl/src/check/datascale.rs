@@ -1,7 +1,8 @@
 //! `check datascale`: memory usage of a server for a given number of keys.
 
 use super::load::{
-    AUTO_COMPACT, AUTO_DEFRAG, Summary, delete_all, load, prepare, puts, tidy, writers,
+    AUTO_COMPACT, AUTO_DEFRAG, Summary, compact_and_defragment, delete_all, load, prepare, puts,
+    writers,
 };
 use crate::print::say;
 use crate::progress::Bar;
@@ -48,7 +49,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let summary = write(&clients, pairs, &prefix).await;
     let after = memory_bytes(&server, &spec.tls, "after").await?;
     let revision = delete_all(&clients[0], &prefix).await?;
-    tidy(&invocation, &clients[0], Some(revision)).await?;
+    compact_and_defragment(&invocation, &clients[0], Some(revision)).await?;
     reported(!summary.report_errors()?)?;
     let used = (after - before) / (1024.0 * 1024.0);
     say(format_args!(

@@ -1,7 +1,8 @@
 //! `check perf`: puts at a fixed rate for one minute.
 
 use super::load::{
-    AUTO_COMPACT, AUTO_DEFRAG, Summary, delete_all, load, prepare, puts, tidy, writers,
+    AUTO_COMPACT, AUTO_DEFRAG, Summary, compact_and_defragment, delete_all, load, prepare, puts,
+    writers,
 };
 use crate::print::say;
 use crate::progress::Bar;
@@ -58,7 +59,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let summary = write(&clients, rate, &prefix, stop).await;
     bar.finish();
     let revision = clean_up(&clients[0], &prefix).await?;
-    tidy(&invocation, &clients[0], revision).await?;
+    compact_and_defragment(&invocation, &clients[0], revision).await?;
     verdict(&summary, rate)
 }
 

@@ -116,7 +116,7 @@ async fn ask(spec: Spec, given: bool, timeout: Duration) -> EndpointFacts {
         && facts.probe.speaks_tls == Some(true)
         && serves_plaintext(&spec, timeout).await
     {
-        (facts.probe.speaks_tls, facts.probe.distrust) = (Some(false), None);
+        (facts.probe.speaks_tls, facts.probe.verification_error) = (Some(false), None);
         facts.certificate = None;
     }
     if facts.probe.unreachable.is_some() || facts.probe.speaks_tls == Some(!facts.uses_tls) {
