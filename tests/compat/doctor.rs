@@ -12,7 +12,7 @@ use crate::gate::{Observations, Task};
 pub fn observe(task: &Task) -> Observations {
     let mut rules = String::new();
     let files = fs::read_dir(corpus::repository().join("crates/doctor/src")).unwrap();
-    let pitfalls = corpus::repository().join("crates/config/src/diagnostics/problem.rs");
+    let pitfalls = corpus::repository().join("crates/config/src/problem.rs");
     for path in files.map(|file| file.unwrap().path()).chain([pitfalls]) {
         if path.is_file() && !path.to_string_lossy().ends_with("tests.rs") {
             let source = fs::read_to_string(path).unwrap();

@@ -47,6 +47,7 @@ struct Exchange {
     /// The request's body.
     send: Option<String>,
     status: String,
+    #[serde(rename = "reply_headers")]
     response_headers: Vec<String>,
     body: Option<String>,
     /// The constant beginning of a body that varies after that.

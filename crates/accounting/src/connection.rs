@@ -12,10 +12,10 @@ use super::write_order::WriteOrders;
 
 /// Equal only to its clones: addresses do not distinguish the clients of a Unix socket.
 #[derive(Clone, Debug, Default)]
-pub struct Connection(Arc<State>);
+pub struct Connection(Arc<ConnectionState>);
 
 #[derive(Debug, Default)]
-struct State {
+struct ConnectionState {
     address: ClientAddress,
     task: Option<TaskHandle>,
     has_input_ended: AtomicBool,
@@ -30,10 +30,10 @@ struct State {
 impl Connection {
     /// The connection that the current task serves.
     pub fn new(address: ClientAddress) -> Self {
-        Self(Arc::new(State {
+        Self(Arc::new(ConnectionState {
             address,
             task: TaskHandle::current(),
-            ..State::default()
+            ..ConnectionState::default()
         }))
     }
 

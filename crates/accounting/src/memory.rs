@@ -18,7 +18,7 @@ use etcd_platform::metrics;
 use etcd_platform::net::address_text;
 
 type UserOrHost = (Option<Arc<str>>, Source);
-type State = Budget<UserOrHost, Connection, Owner>;
+type MemoryState = Budget<UserOrHost, Connection, Owner>;
 
 /// Cancels a call, or retracts a watch buffer. It is called without a lock.
 pub type Reclaimer = Arc<dyn Fn() + Send + Sync>;
@@ -44,7 +44,7 @@ struct Owner {
 }
 
 pub(super) struct Memory {
-    budget: Mutex<State>,
+    budget: Mutex<MemoryState>,
     /// When memory last overflowed, was reclaimed or was waited for too long, in seconds since 1970; 0: never.
     pub(super) exhausted_at: AtomicI64,
     log_limit: RateLimit<String>,
@@ -78,7 +78,7 @@ impl Memory {
             .collect()
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    fn change<T>(&self, change: impl FnOnce(&mut MemoryState) -> T) -> T {
         let mut budget = self.budget.lock();
         let result = change(&mut budget);
         budget.grant(Owner::notify);

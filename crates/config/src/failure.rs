@@ -12,7 +12,7 @@ use super::sources::Sources;
 use super::table::OPTIONS;
 use super::validate::ConfigError;
 use super::value::Kind;
-use crate::diagnostics::Problem;
+use crate::problem::Problem;
 use etcd_base::go::quote;
 use etcd_platform::logging::Line;
 

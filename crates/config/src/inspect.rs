@@ -24,7 +24,7 @@ use super::table::OPTIONS;
 use super::unit::{self, Unit};
 use super::value::Kind;
 use super::{command_line, sample};
-use crate::diagnostics::Problem;
+use crate::problem::Problem;
 use etcd_platform::logging::{Level, Line};
 
 /// Reads `etcd discovery check …`: returns what the member would read.

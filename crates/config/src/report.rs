@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::exit::{EXIT_CONFIG, EXIT_USAGE};
 use super::options::Opt;
-use crate::diagnostics::Problem;
+use crate::problem::Problem;
 
 /// The result of examining a configuration.
 #[derive(Debug)]

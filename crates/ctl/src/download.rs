@@ -70,7 +70,7 @@ pub(super) async fn download_with(
     let began = tokio::time::Instant::now();
     log.log(Line::info("fetching snapshot").with("endpoint", endpoint.as_str()));
     let version = first.version.clone();
-    let mut writer = Writer {
+    let mut writer = DownloadWriter {
         file: tokio::fs::File::from_std(file),
         digest: Sha256::new(),
         tail: Vec::new(),
@@ -129,7 +129,7 @@ async fn copy(
     client: &Client,
     stream: &mut Streaming<SnapshotResponse>,
     first: SnapshotResponse,
-    writer: &mut Writer,
+    writer: &mut DownloadWriter,
     deadline: Deadline,
 ) -> Result<(), String> {
     // `remaining_bytes` does not include the chunk it comes with.
@@ -172,7 +172,7 @@ fn log_broken(client: &Client, status: &Status) {
 
 /// Writes the snapshot and computes the digest of everything except its last bytes, which are the digest sent by the
 /// server.
-struct Writer {
+struct DownloadWriter {
     /// Written to by another thread: a slow reader of a pipe must not keep this one from responding to the server's
     /// pings.
     file: tokio::fs::File,
@@ -181,7 +181,7 @@ struct Writer {
     size: u64,
 }
 
-impl Writer {
+impl DownloadWriter {
     async fn write(&mut self, chunk: &[u8]) -> std::io::Result<()> {
         self.file.write_all(chunk).await?;
         self.size += chunk.len() as u64;

@@ -7,9 +7,9 @@
 //! An outdated `--initial-cluster` is not a contradiction, however much the membership has changed. It is only reported if it
 //! can never have described this cluster.
 
-use super::problem::{Problem, ProblemKind};
 use crate::initial_cluster::InitialCluster;
 use crate::model::Config;
+use crate::problem::{Problem, ProblemKind};
 use etcd_base::types::MemberId;
 use etcd_core::membership::{Member, Membership, cluster_id, member_id};
 use etcd_member::node::Identity;

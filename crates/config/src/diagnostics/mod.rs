@@ -12,8 +12,7 @@
 
 pub mod contradictions;
 pub mod pitfalls;
-mod problem;
 pub(crate) mod protection;
 pub(crate) mod unintended;
 
-pub use problem::{Pitfall, Problem, ProblemKind};
+pub use crate::problem::{Pitfall, Problem, ProblemKind};

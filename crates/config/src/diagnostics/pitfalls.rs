@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::problem::{Pitfall, Problem, ProblemKind};
 use crate::model::{Config, Tls};
+use crate::problem::{Pitfall, Problem, ProblemKind};
 use crate::process::host_root;
 use etcd_base::types::MemberId;
 use etcd_core::membership::{Member, Membership};

@@ -696,7 +696,7 @@ impl Core {
             let mut hard_state = self.node.raft.hard_state();
             let has_changed = hard_state != self.written;
             if cfg!(debug_assertions) {
-                invariants::assert_hard_state_advances(&self.written, &hard_state);
+                self.assert_hard_state_advances(&hard_state);
             }
             self.written.clone_from(&hard_state);
             self.outstanding.push_back(Outstanding {

@@ -14,8 +14,8 @@ use etcd_core::auth::AuthError;
 use etcd_member::node::Meter;
 use etcd_platform::logging::AuditSink;
 use record::Ending;
-use subject::{Access, Class, Subject};
 pub(super) use subject::{Audited, Outcome};
+use subject::{Class, KeyAccess, Subject};
 
 /// Which calls are recorded.
 #[derive(Clone, Debug, Default)]
@@ -33,7 +33,7 @@ pub struct AuditFilter {
 
 impl AuditFilter {
     fn selects(&self, subject: &Subject) -> bool {
-        let touches = |access: &Access, prefix: &Bytes| match &access.range_end[..] {
+        let touches = |access: &KeyAccess, prefix: &Bytes| match &access.range_end[..] {
             [] => access.key.starts_with(prefix),
             range_end => {
                 let end = prefix_end(prefix);
@@ -41,10 +41,10 @@ impl AuditFilter {
                     && (end == ALL_KEYS || access.key < end)
             }
         };
-        let covers = |access: &Access| {
+        let covers = |access: &KeyAccess| {
             self.prefixes.is_empty() || self.prefixes.iter().any(|prefix| touches(access, prefix))
         };
-        let is_in_scope = |counts: fn(&Access) -> bool| {
+        let is_in_scope = |counts: fn(&KeyAccess) -> bool| {
             self.prefixes.is_empty()
                 || subject.may_touch_any_key
                 || subject.accesses.iter().any(|it| counts(it) && covers(it))

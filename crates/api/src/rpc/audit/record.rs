@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use tonic::Status;
 
-use super::subject::{Access, Subject};
+use super::subject::{KeyAccess, Subject};
 use etcd_member::node::Meter;
 use etcd_platform::metrics::grpc_code_name;
 use etcd_platform::net::address_text;
@@ -96,7 +96,7 @@ fn write<S: Serializer>(
 /// Leaves out the branches that are known not to have run.
 fn operations<M: SerializeMap>(
     map: &mut M,
-    accesses: &[Access],
+    accesses: &[KeyAccess],
     ending: &Ending<'_>,
 ) -> Result<(), M::Error> {
     let listed_max = match ending {
@@ -112,7 +112,7 @@ fn operations<M: SerializeMap>(
     }
 }
 
-impl Serialize for Access {
+impl Serialize for KeyAccess {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
         map.serialize_entry("operation", self.operation)?;
@@ -124,7 +124,7 @@ impl Serialize for Access {
     }
 }
 
-fn keys<M: SerializeMap>(map: &mut M, access: &Access) -> Result<(), M::Error> {
+fn keys<M: SerializeMap>(map: &mut M, access: &KeyAccess) -> Result<(), M::Error> {
     text(map, "key", &access.key)?;
     if access.range_end.is_empty() {
         Ok(())

@@ -27,7 +27,7 @@ pub(in crate::rpc) enum Class {
 
 pub(in crate::rpc) struct Subject {
     pub(super) class: Class,
-    pub(super) accesses: Vec<Access>,
+    pub(super) accesses: Vec<KeyAccess>,
     /// Whether it touches keys that the request does not name.
     pub(super) may_touch_any_key: bool,
     pub(super) lease: i64,
@@ -41,7 +41,7 @@ pub(in crate::rpc) struct Subject {
 /// A position in [`Subject::txns`], and whether the conditions of that transaction must hold.
 type Branch = (usize, bool);
 
-pub(super) struct Access {
+pub(super) struct KeyAccess {
     /// Within a transaction, what it is and the branches that lead to it, separated by dots.
     pub(super) operation: &'static str,
     pub(super) branch: Cow<'static, str>,
@@ -149,7 +149,7 @@ impl Subject {
         (key, range_end): (&Bytes, &Bytes),
         is_read: bool,
     ) {
-        self.accesses.push(Access {
+        self.accesses.push(KeyAccess {
             operation,
             branch: branch.clone(),
             key: key.clone(),

@@ -32,6 +32,16 @@ impl Core {
         }
     }
 
+    /// Term and commit index never decrease, and a member votes once per term.
+    pub(super) fn assert_hard_state_advances(&self, next: &HardState) {
+        let written = &self.written;
+        let keeps_vote = written.term < next.term || written.vote == 0 || written.vote == next.vote;
+        assert!(
+            written.term <= next.term && written.commit <= next.commit && keeps_vote,
+            "{next:?} follows {written:?}"
+        );
+    }
+
     fn assert_log_indexes(&self) {
         let (raft, log) = (&self.node.raft, &self.node.raft.raft_log);
         assert!(
@@ -88,15 +98,6 @@ impl Core {
             );
         }
     }
-}
-
-/// Term and commit index never decrease, and a member votes once per term.
-pub(super) fn assert_hard_state_advances(written: &HardState, next: &HardState) {
-    let keeps_vote = written.term < next.term || written.vote == 0 || written.vote == next.vote;
-    assert!(
-        written.term <= next.term && written.commit <= next.commit && keeps_vote,
-        "{next:?} follows {written:?}"
-    );
 }
 
 /// Whether the receiver relies on the sender never returning to an earlier term.

@@ -118,7 +118,7 @@ impl Problem {
         }
     }
 
-    pub(super) fn of_kind(kind: ProblemKind, text: String, fix: String) -> Self {
+    pub(crate) fn of_kind(kind: ProblemKind, text: String, fix: String) -> Self {
         Self {
             kind,
             fix: Some(fix),
