@@ -35,6 +35,7 @@ use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
 use redb::StorageBackend;
@@ -145,13 +146,12 @@ pub(super) struct BlockFile {
 
 /// redb's header with additional fields.
 struct Head {
-    /// Incremented with each write.
+    /// Incremented with each write. It starts at the time of creation in microseconds, so that a
+    /// stale sector with the header of an earlier file is never the newest copy.
     sequence: u64,
     /// Minimum number of data blocks in the file.
     blocks: u64,
     content: [u8; HEAD_CONTENT_BYTES],
-    /// The copies in the file differed by more than an interrupted write explains.
-    is_ambiguous: bool,
 }
 
 /// Checksums of the blocks in a group; 0 for blocks never written.
@@ -206,11 +206,6 @@ impl BlockFile {
         };
         this.resize_groups(blocks);
         Ok(this)
-    }
-
-    /// Whether the header may be a stale sector of another database. Block checksums do not detect that.
-    pub(super) fn has_ambiguous_header(&self) -> bool {
-        self.head.lock().is_ambiguous
     }
 
     /// Counters of data written from now on.
@@ -439,32 +434,26 @@ impl std::fmt::Debug for BlockFile {
 
 impl Head {
     fn empty() -> Self {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
         Self {
-            sequence: 0,
+            sequence: now.map_or(0, |now| now.as_micros() as u64),
             blocks: 0,
             content: [0; HEAD_CONTENT_BYTES],
-            is_ambiguous: false,
         }
     }
 
     /// Decodes the latest intact copy.
     fn decode(block: &[u8; BLOCK_BYTES]) -> io::Result<Self> {
         let copies = HEAD_COPIES.map(|at| Self::decode_copy(&block[at..at + SECTOR_BYTES]));
-        let is_ambiguous = matches!(&copies, [Some(a), Some(b)]
-            if a.sequence.abs_diff(b.sequence) != 1 && (a.sequence, a.content) != (b.sequence, b.content));
         let newest = copies
             .into_iter()
             .flatten()
             .max_by_key(|copy| copy.sequence);
-        let newest = newest.ok_or_else(|| {
+        newest.ok_or_else(|| {
             corrupt(
                 0,
                 "this is not a state file, or both copies of its header are lost",
             )
-        })?;
-        Ok(Self {
-            is_ambiguous,
-            ..newest
         })
     }
 
@@ -478,7 +467,6 @@ impl Head {
             sequence: number(HEAD_SEQUENCE_AT)?,
             blocks: number(HEAD_BLOCKS_AT)?,
             content: content.try_into().ok()?,
-            is_ambiguous: false,
         })
     }
 

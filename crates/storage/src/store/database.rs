@@ -120,9 +120,7 @@ impl Database {
         let is_detached = file.is_detached();
         let mut builder = redb::Builder::new();
         builder.set_cache_size(cache_bytes);
-        builder.set_check_integrity_on_open(
-            opening == Opening::Verifying || file.has_ambiguous_header(),
-        );
+        builder.set_check_integrity_on_open(opening == Opening::Verifying);
         let redb = if opening == Opening::WriteBehind {
             builder.create_with_backend(WriteBehind::new(file).map_err(failed)?)
         } else {
