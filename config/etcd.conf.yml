@@ -201,7 +201,7 @@
 # Let automatic compaction remove history within the retention period when the database is about to exceed its quota.
 #auto-compaction-early: true
 
-# Disk damage to repair automatically: data whatever keeps the member ID; member also a damaged WAL, by rejoining under a new ID.
+# Disk corruption to repair automatically: data whatever keeps the member ID; member also a corrupt WAL, by rejoining under a new ID.
 #auto-repair: "data"
 
 # Interval between background checks of the database and the WAL (0: only with etcdctl scrub).

@@ -26,19 +26,19 @@ groups:
         expr: etcd_disk_damaged_values > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} found {{ $value }} damaged values on its disk"
-          action: "etcdctl scrub lists the keys; see the manual's page on damaged and full disks"
+          summary: "{{ $labels.instance }} found {{ $value }} corrupt values on its disk"
+          action: "etcdctl scrub lists the keys; see the manual's page on corrupt and full disks"
       - alert: EtcdDamagedFiles
         expr: etcd_disk_damaged_files > 0
         labels: {severity: critical}
         annotations:
-          summary: "The {{ $labels.file }} of {{ $labels.instance }} is damaged on disk"
+          summary: "The {{ $labels.file }} of {{ $labels.instance }} is corrupt on disk"
           action: "Run etcd cluster repair on that host, and check its disk"
       - alert: EtcdDiskRepaired
         expr: etcd_disk_last_repair_timestamp_seconds > 0 and time() - etcd_disk_last_repair_timestamp_seconds < 86400
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has repaired disk damage ({{ $labels.kind }}) in the last 24 hours"
+          summary: "{{ $labels.instance }} has repaired disk corruption ({{ $labels.kind }}) in the last 24 hours"
           action: "Check the disk and the kernel log"
       - alert: EtcdDiskFilling
         expr: etcd_disk_space_low > 0

@@ -83,11 +83,11 @@ pub(super) enum ClusterCommand {
     OkToStop,
     /// After the permanent loss of quorum, continue with this member alone, and print a join token
     Recover {
-        /// Delete keys whose values are damaged on disk, and list them
+        /// Delete keys whose values are corrupt on disk, and list them
         #[arg(long)]
         omit_damaged: bool,
     },
-    /// Repair this host's settings, certificates, address or damaged data, from its data and the other members
+    /// Repair this host's settings, certificates, address or corrupt data, from its data and the other members
     Repair(Repair),
     /// Replace this member's data with a recovery point of an archive, or with a snapshot
     Restore(Restore),

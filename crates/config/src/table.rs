@@ -143,7 +143,7 @@ pub const OPTIONS: &[Opt] = &[
     opt("auto-compaction-mode", Text, "periodic", Clustering, "periodic to keep history by time, revision to keep a number of revisions."),
     opt("auto-compaction-early", Bool, "true", Clustering, "Let automatic compaction remove history within the retention period when the database is about to exceed its quota.")
         .beyond(),
-    opt("auto-repair", Choice(&["off", "data", "member"]), "data", Clustering, "Disk damage to repair automatically: data whatever keeps the member ID; member also a damaged WAL, by rejoining under a new ID.")
+    opt("auto-repair", Choice(&["off", "data", "member"]), "data", Clustering, "Disk corruption to repair automatically: data whatever keeps the member ID; member also a corrupt WAL, by rejoining under a new ID.")
         .beyond(),
     opt("scrub-interval", Duration, "24h", Clustering, "Interval between background checks of the database and the WAL (0: only with etcdctl scrub).")
         .beyond(),

@@ -14,7 +14,7 @@ use etcd_cli::{Command, Invocation};
 pub(super) static COMMAND: Command = Command {
     name: "scrub",
     group: etcd_cli::groups::MAINTENANCE,
-    short: "Checks the members' databases and WALs for disk damage, and repairs it",
+    short: "Checks the members' databases and WALs for disk corruption, and repairs it",
     persistent: &[CLUSTER],
     beyond: true,
     run: Some(|invocation| Box::pin(run(invocation))),

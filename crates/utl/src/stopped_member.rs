@@ -25,7 +25,7 @@ use etcd_storage::wal::{self, WalError};
 
 pub(super) const OMIT_DAMAGED: Flag = Flag::bool(
     "omit-damaged",
-    "rescue a damaged member: omit and list damaged values, and replay its WAL only up to the first damage",
+    "rescue a corrupt member: omit and list corrupt values, and replay its WAL only up to the first corruption",
 )
 .beyond();
 
