@@ -3,7 +3,10 @@
 
 require_program() { command -v "$1" >/dev/null || fail "$1 is missing (apt-get install $1)"; }
 
-host_check() { "$repo/packaging/check" 2>&1 | indent; }
+host_check() {
+    dpkg-deb -x "$packages"/etcd-server_*_"$architecture".deb "$work/server"
+    ETCD_BINARIES=$work/server/usr/bin "$repo/packaging/check" 2>&1 | indent
+}
 
 host_lintian() {
     require_program lintian

@@ -84,7 +84,7 @@ make_install='cd /tmp/tree; make install ETCD_BINARIES=/tmp/package/usr/bin CARG
 
 # `make install` in the sources, with the packages' programs; then the same again, as an upgrade.
 scenario_by_hand() {
-    git -C "$repo" archive HEAD Makefile README.md docs packaging config systemd | sh_in m1 'mkdir /tmp/tree; tar -x -C /tmp/tree
+    git -C "$repo" archive HEAD | sh_in m1 'mkdir /tmp/tree; tar -x -C /tmp/tree
         for package in /packages/etcd-{server,client}_*.deb; do dpkg-deb -x $package /tmp/package; done'
     quietly m1 "$make_install; systemctl enable --now etcd"
     assert_catalog_installed
