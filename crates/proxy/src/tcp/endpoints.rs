@@ -10,10 +10,10 @@ const WEIGHTLESS_SHARE: u32 = 100;
 
 pub(super) struct Endpoints {
     records: Vec<ServiceRecord>,
-    state: Mutex<State>,
+    state: Mutex<Rotation>,
 }
 
-struct State {
+struct Rotation {
     /// Whether each could be reached the last time.
     active: Vec<bool>,
     /// Endpoints without weights take turns.
@@ -25,7 +25,7 @@ impl Endpoints {
         let active = vec![true; records.len()];
         Self {
             records,
-            state: Mutex::new(State { active, turn: 0 }),
+            state: Mutex::new(Rotation { active, turn: 0 }),
         }
     }
 
@@ -59,7 +59,7 @@ impl Endpoints {
 
 fn choose(
     records: &[ServiceRecord],
-    state: &mut State,
+    state: &mut Rotation,
     tried: &[usize],
     random: &mut impl Rng,
 ) -> Option<usize> {
@@ -99,7 +99,7 @@ mod tests {
         };
         let records: Vec<_> = records.iter().map(record).collect();
         let active = (0..records.len()).map(|at| !inactive.contains(&at));
-        let mut state = State {
+        let mut state = Rotation {
             active: active.collect(),
             turn: 0,
         };
