@@ -24,6 +24,8 @@ use etcd_platform::metrics;
 
 /// Interval for checking whether an expired lease has been revoked.
 const REVOCATION_POLL: Duration = Duration::from_millis(50);
+/// Interval for checking whether the first entry of the term has been applied.
+const FIRST_ENTRY_POLL: Duration = Duration::from_millis(5);
 /// A renewal that has waited longer for a quorum is repeated before it is acknowledged.
 const RENEWAL_AGE_MAX: Duration = Duration::from_millis(20);
 /// How long a leader may need to prove that it still leads, in election timeouts. By then, the others have another one.
@@ -209,7 +211,9 @@ impl NodeHandle {
                 (_, None) => return Ok(None),
                 (Some(left), Some(_)) => break left,
                 // The grant, or the first entry of the term, has only just been applied.
-                (None, Some(_)) => tokio::task::yield_now().await,
+                (None, Some(_)) if self.shared.published.term() == led_term => {}
+                // The read index does not always wait for that entry, and the disk may stall.
+                (None, Some(_)) => tokio::time::sleep(FIRST_ENTRY_POLL).await,
             }
         };
         let keys = if with_keys {
