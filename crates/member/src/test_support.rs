@@ -95,7 +95,12 @@ pub fn put(key: &str, value: &str) -> Command {
 /// Returns a function that takes the very expensive writes out of a forwarded proposal, and proposes them in turn.
 pub fn divert_forwarded(node: &NodeHandle) -> impl Fn(&mut Message) + use<> {
     let (diversion, diverted) = crate::node::diversion(node.identity().member_id);
-    tokio::spawn(crate::node::propose_diverted(node.clone(), diverted));
+    let admission = node.shared.admission.clone();
+    tokio::spawn(crate::node::propose_diverted(
+        node.clone(),
+        admission,
+        diverted,
+    ));
     let published = node.shared.published.clone();
     move |message| diversion.start(diversion.divert(message, &published))
 }

@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use tokio::sync::{oneshot, watch};
 
 use crate::node::admission::Permit;
+use crate::node::disk_space::SpaceState;
 use crate::node::error::{NodeError, StartError, failed};
 use crate::node::messages::{AfterCheckpoint, ApplyInput, RaftInput, Waiter, WalTask};
 use crate::node::passwords::Passwords;
@@ -97,6 +98,10 @@ impl NodeHandle {
     /// Number of values known to be corrupt on disk.
     pub fn corrupt_values(&self) -> usize {
         self.shared.corruption.count()
+    }
+
+    pub fn disk_space(&self) -> SpaceState {
+        self.shared.disk_space.state()
     }
 
     pub fn watches(&self) -> &Watches {
@@ -492,13 +497,9 @@ impl NodeHandle {
                 "message exceeded backend quota; raising alarm"
             );
         }
-        self.raise(AlarmType::Nospace, self.identity().member_id)
+        let own = self.identity().member_id;
+        self.set_alarm(AlarmAction::Activate, AlarmType::Nospace, own)
             .await;
-    }
-
-    /// Raises an alarm for a member.
-    pub(crate) async fn raise(&self, alarm: AlarmType, member: MemberId) {
-        self.set_alarm(AlarmAction::Activate, alarm, member).await;
     }
 
     pub(crate) async fn set_alarm(&self, action: AlarmAction, alarm: AlarmType, member: MemberId) {

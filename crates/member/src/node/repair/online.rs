@@ -8,21 +8,18 @@ use tokio::time::{sleep, timeout};
 
 use crate::node::error::{Failure, NodeError};
 use crate::node::handle::NodeHandle;
-use crate::node::messages::{AfterCheckpoint, ApplyInput};
-use crate::node::repair::protocol::RepairClient;
 use crate::node::repair::scrub;
-use crate::node::repair::state::{RepairKind, RepairState, now, suffix};
+use crate::node::repair::state::{RepairKind, RepairState, Repairs, now, suffix};
 use crate::node::settings::AutoRepair;
-use crate::node::shared::Shared;
+use crate::node::tasks::capabilities::{DiskState, MaintainStorage, Observe, Propose, QueryPeers};
 use etcd_base::disk::REBUILD;
 use etcd_base::pb::etcdserverpb::AlarmRequest;
 use etcd_base::pb::inspectpb::ScrubResponse;
 use etcd_base::types::BoxError;
-use etcd_core::auth::Caller;
 use etcd_core::machine::{Command, Fatal};
 use etcd_core::mvcc::MvccError;
 use etcd_platform::logging::{GoDuration, message_id};
-use etcd_storage::store::{StoreError, shown_key};
+use etcd_storage::store::{Reader, StoreError, shown_key};
 use etcd_storage::wal::{CorruptSegment, Wal};
 
 /// Pauses between attempts to repair what is still corrupt.
@@ -37,18 +34,21 @@ const RETIRE_ATTEMPTS: u32 = 100;
 const RETIRE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Ends when it has stopped the member.
-pub(crate) async fn run(node: NodeHandle, failures: mpsc::UnboundedSender<Failure>) {
-    let (shared, repairs) = (&node.shared, &node.shared.repairs);
+pub(crate) async fn run(
+    node: impl MaintainStorage + Propose + QueryPeers,
+    failures: mpsc::UnboundedSender<Failure>,
+) {
+    let repairs = node.repairs();
     let (mut retry_at, mut pause) = (Instant::now(), RETRY_MIN);
     loop {
         let _ = timeout(pause, repairs.changed.notified()).await;
-        if let Some(corruption) = fatal_corruption(shared, None) {
+        if let Some(corruption) = fatal_corruption(node.reader(), repairs, None) {
             return drop(failures.send(Failure::new("database", corruption)));
         }
         let is_due = Instant::now() >= retry_at;
         // Errors mean that the member is stopping or overloaded.
         let _ = repair_values(&node, is_due).await;
-        let has_log_corruption = repairs.state().log_corruption.is_some() && is_enabled(shared);
+        let has_log_corruption = repairs.state().log_corruption.is_some() && is_enabled(&node);
         if is_due && (repairs.is_log_suspect.swap(false, Ordering::Relaxed) || has_log_corruption) {
             // A running scrub checks the log as well.
             match repairs.scrubbing.try_lock() {
@@ -74,25 +74,26 @@ pub(crate) async fn run(node: NodeHandle, failures: mpsc::UnboundedSender<Failur
 }
 
 /// Runs scrubs at their higher rate until `work` ends.
-async fn awaited<R>(node: &NodeHandle, work: impl Future<Output = R>) -> R {
-    let waiting = &node.shared.repairs.waiting;
+async fn awaited<R>(node: &impl DiskState, work: impl Future<Output = R>) -> R {
+    let waiting = &node.repairs().waiting;
     waiting.fetch_add(1, Ordering::Relaxed);
     let result = work.await;
     waiting.fetch_sub(1, Ordering::Relaxed);
     result
 }
 
-fn is_enabled(shared: &Shared) -> bool {
-    shared.settings.auto_repair >= AutoRepair::Data
+fn is_enabled(node: &impl Observe) -> bool {
+    node.settings().auto_repair >= AutoRepair::Data
 }
 
 /// If the database is unusable because of corruption, or a thread has failed with `error` because of that, requests a rebuild
 /// and returns the message. Blocks.
-pub(crate) fn fatal_corruption(shared: &Shared, error: Option<&BoxError>) -> Option<String> {
-    let reason = match (
-        shared.reader.failure(),
-        error.and_then(|it| it.downcast_ref()),
-    ) {
+pub(crate) fn fatal_corruption(
+    reader: &Reader,
+    repairs: &Repairs,
+    error: Option<&BoxError>,
+) -> Option<String> {
+    let reason = match (reader.failure(), error.and_then(|it| it.downcast_ref())) {
         (Some(error @ StoreError::Damaged { .. }), _) => error.to_string(),
         (_, Some(Fatal(MvccError::Store(StoreError::DamagedRecord { revision, key })))) => format!(
             "a write depends on the value of key {:?} at revision {}, which is damaged on disk: {REBUILD}",
@@ -101,21 +102,19 @@ pub(crate) fn fatal_corruption(shared: &Shared, error: Option<&BoxError>) -> Opt
         ),
         _ => return None,
     };
-    shared
-        .repairs
-        .update(|state| state.database_corruption = Some(reason.clone()));
-    shared.repairs.save();
-    if let Err(error) = shared.repairs.request_rebuild(&reason) {
+    repairs.update(|state| state.database_corruption = Some(reason.clone()));
+    repairs.save();
+    if let Err(error) = repairs.request_rebuild(&reason) {
         tracing::warn!(%error, "failed to request a rebuild of the database");
     }
     Some(reason)
 }
 
 /// Writes the copies of corrupt values. `retry`: first looks for those that are missing.
-async fn repair_values(node: &NodeHandle, retry: bool) -> Result<(), NodeError> {
-    let shared = &node.shared;
-    if retry && is_enabled(shared) && shared.corruption.count() > 0 {
-        let (values, corruption) = (shared.values.clone(), shared.corruption.clone());
+async fn repair_values(node: &impl MaintainStorage, retry: bool) -> Result<(), NodeError> {
+    let (repairs, corruption) = (node.repairs(), node.corruption());
+    if retry && is_enabled(node) && corruption.count() > 0 {
+        let (values, corruption) = (node.values().clone(), corruption.clone());
         let (done, ended) = oneshot::channel::<()>();
         // Not on a thread of the runtime, which would not wait for slow members.
         let _ = std::thread::Builder::new()
@@ -132,21 +131,21 @@ async fn repair_values(node: &NodeHandle, retry: bool) -> Result<(), NodeError> 
             });
         let _ = ended.await;
     }
-    if shared.corruption.has_copies() {
+    if corruption.has_copies() {
         node.with_store(|_| {}).await?;
     }
-    for (revision, key) in shared.corruption.take_repaired() {
+    for (revision, key) in corruption.take_repaired() {
         let details = format!(
             "rewrote key {:?} at revision {}",
             shown_key(&key),
             revision.main
         );
-        shared.repairs.repaired(RepairKind::Value, &details);
+        repairs.repaired(RepairKind::Value, &details);
     }
-    let has_corrupt_values = shared.corruption.count() > 0;
-    shared.repairs.update(|state| {
+    let has_corrupt_values = corruption.count() > 0;
+    repairs.update(|state| {
         // What an earlier run has found is only known again after a scrub.
-        let is_unknown = state.has_corrupt_values && !shared.repairs.is_current();
+        let is_unknown = state.has_corrupt_values && !repairs.is_current();
         state.has_corrupt_values = has_corrupt_values || is_unknown;
     });
     Ok(())
@@ -154,8 +153,8 @@ async fn repair_values(node: &NodeHandle, retry: bool) -> Result<(), NodeError> 
 
 /// Verifies the log, and retires corrupt segments: a running member has in memory what it needs of them. Returns the number of
 /// bytes verified.
-async fn repair_log(node: &NodeHandle) -> Result<u64, BoxError> {
-    let repairs = &node.shared.repairs;
+async fn repair_log(node: &(impl MaintainStorage + Propose)) -> Result<u64, BoxError> {
+    let repairs = node.repairs();
     loop {
         let (bytes, corrupt) = scrub::log(node).await?;
         let reason = corrupt.as_ref().map(|corrupt| corrupt.reason.clone());
@@ -173,7 +172,7 @@ async fn repair_log(node: &NodeHandle) -> Result<u64, BoxError> {
             // Also without repairs, so that archivers can read what follows.
             node.with_wal(Wal::rotate).await?;
         }
-        if !is_enabled(&node.shared) || !retire(node, Some(corrupt.clone())).await? {
+        if !is_enabled(node) || !retire(node, Some(corrupt.clone())).await? {
             return Ok(bytes);
         }
         repairs.repaired(
@@ -185,16 +184,16 @@ async fn repair_log(node: &NodeHandle) -> Result<u64, BoxError> {
 
 /// Makes the segments before the current one unnecessary, and removes them as [`Wal::retire`] does. Needs a quorum.
 pub(crate) async fn retire(
-    node: &NodeHandle,
+    node: &(impl MaintainStorage + Propose),
     corrupt: Option<CorruptSegment>,
 ) -> Result<bool, NodeError> {
     // Any entry will do: the snapshot record must be for one in the current segment.
     let entry = Command::Alarm(AlarmRequest::default());
-    if node.propose(Caller::Member, entry).await.is_err() {
+    if node.propose(None, entry).await.is_err() {
         return Ok(false);
     }
     let index = node.status().applied_index;
-    node.send_apply(ApplyInput::Checkpoint(AfterCheckpoint::Mark))?;
+    node.request_snapshot_record()?;
     for _ in 0..RETIRE_ATTEMPTS {
         sleep(RETIRE_INTERVAL).await;
         let corrupt = corrupt.clone();
@@ -213,35 +212,33 @@ pub(crate) async fn retire(
 }
 
 /// Stops a member whose database is corrupt but still usable, if the cluster can spare it and can help.
-async fn stop_for_rebuild(node: &NodeHandle) -> Option<Failure> {
-    let (shared, state) = (node.shared.clone(), node.shared.repairs.state());
+async fn stop_for_rebuild(node: &(impl DiskState + QueryPeers)) -> Option<Failure> {
+    let (repairs, state) = (node.repairs().clone(), node.repairs().state());
     let reason = state
         .database_corruption
         .clone()
-        .filter(|_| is_enabled(&shared))?;
+        .filter(|_| is_enabled(node))?;
     let has_tried = state
         .stopped_at
         .is_some_and(|at| now().abs_diff(at) < FAILURE_PAUSE.as_secs());
-    if has_tried || state.is_recent(RepairKind::Database) || !shared.repairs.is_current() {
+    if has_tried || state.is_recent(RepairKind::Database) || !repairs.is_current() {
         return None;
     }
     let (client, membership) = (node.repair_client(), node.view().membership.clone());
-    let is_connected = |id| shared.peers.connected_since(id).is_some();
+    let is_connected = |id| node.is_connected(id);
     let others = client.others_have_quorum(&membership, is_connected, |it| {
         !it.is_corrupt && !it.is_full
     });
     if others.await != (true, true) {
         return None;
     }
-    shared
-        .repairs
-        .update(|state| state.stopped_at = Some(now()));
+    repairs.update(|state| state.stopped_at = Some(now()));
     save(node).await;
     let text = format!(
         "{}; restarting to rebuild the database from another member",
         without_remedy(&reason)
     );
-    let requested = tokio::task::spawn_blocking(move || shared.repairs.request_rebuild(&reason));
+    let requested = tokio::task::spawn_blocking(move || repairs.request_rebuild(&reason));
     let requested = requested.await.ok()?;
     requested
         .inspect_err(|error| tracing::warn!(%error, "failed to request a rebuild of the database"))
@@ -259,16 +256,16 @@ pub(crate) fn without_remedy(message: &str) -> &str {
         .trim_end_matches([' ', ',', ';', ':'])
 }
 
-async fn save(node: &NodeHandle) {
-    let repairs = node.shared.repairs.clone();
+async fn save(node: &impl DiskState) {
+    let repairs = node.repairs().clone();
     if repairs.needs_saving() {
         let _ = tokio::task::spawn_blocking(move || repairs.save()).await;
     }
 }
 
 /// Never ends.
-pub(crate) async fn scrub_periodically(node: NodeHandle, interval: Duration) {
-    let state = node.shared.repairs.state();
+pub(crate) async fn scrub_periodically(node: impl MaintainStorage + Propose, interval: Duration) {
+    let state = node.repairs().state();
     // Members that start together should not scrub together.
     let share = (node.identity().member_id.0 % 1000) as f64 / 1000.0;
     let first = interval.min(FAILURE_PAUSE).mul_f64(0.1 + 0.9 * share);
@@ -289,8 +286,8 @@ pub(crate) async fn scrub_periodically(node: NodeHandle, interval: Duration) {
     }
 }
 
-async fn scrub(node: &NodeHandle) -> Result<ScrubResponse, BoxError> {
-    let repairs = &node.shared.repairs;
+async fn scrub(node: &(impl MaintainStorage + Propose)) -> Result<ScrubResponse, BoxError> {
+    let repairs = node.repairs();
     let _scrubbing = repairs.scrubbing.lock().await;
     let (began, repairs_before) = (Instant::now(), repairs.count.load(Ordering::Relaxed));
     let scrubbed = async {
@@ -313,7 +310,7 @@ async fn scrub(node: &NodeHandle) -> Result<ScrubResponse, BoxError> {
     save(node).await;
     repairs.changed.notify_one();
     let state = repairs.state();
-    let values = node.shared.corruption.records().into_iter();
+    let values = node.corruption().records().into_iter();
     let values =
         values.map(|(revision, key)| StoreError::DamagedRecord { revision, key }.to_string());
     let response = ScrubResponse {
@@ -359,11 +356,5 @@ impl NodeHandle {
     /// Schedules a check of the WAL, because reading an entry has failed.
     pub fn suspect_log(&self, index: u64) {
         self.shared.repairs.suspect_log(index);
-    }
-
-    pub(crate) fn repair_client(&self) -> RepairClient {
-        let identity = self.identity();
-        let ids = (identity.cluster_id, identity.member_id);
-        RepairClient::new(self.shared.http.clone(), ids, identity.restore_id)
     }
 }

@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use crate::node::handle::NodeHandle;
-use crate::node::repair::state::RepairKind;
+use crate::node::repair::state::{RepairKind, Repairs};
 use crate::node::settings::AutoRepair;
+use crate::node::tasks::capabilities::MaintainStorage;
 use etcd_base::disk::RealDisk;
 use etcd_base::types::BoxError;
 use etcd_storage::store::{Store, StoreError, TreeScrub, database_path};
@@ -19,7 +19,7 @@ const BACKGROUND_PAUSES: u32 = 19;
 const AWAITED_PAUSES: u32 = 1;
 
 #[derive(Clone, Copy)]
-struct Throttle<'a>(&'a NodeHandle);
+struct Throttle<'a>(&'a Repairs);
 
 impl Throttle<'_> {
     /// Runs a step on a blocking thread, and pauses.
@@ -33,7 +33,7 @@ impl Throttle<'_> {
             (step(&mut state), state, began.elapsed())
         })
         .await?;
-        let pauses = match self.0.shared.repairs.waiting.load(Ordering::Relaxed) {
+        let pauses = match self.0.waiting.load(Ordering::Relaxed) {
             0 => BACKGROUND_PAUSES,
             _ => AWAITED_PAUSES,
         };
@@ -43,16 +43,18 @@ impl Throttle<'_> {
 }
 
 /// Returns the number of bytes verified, and any corruption outside of values.
-pub(super) async fn database(node: &NodeHandle) -> Result<(u64, Option<String>), BoxError> {
-    let member_dir = node.shared.settings.member_dir.clone();
+pub(super) async fn database(
+    node: &impl MaintainStorage,
+) -> Result<(u64, Option<String>), BoxError> {
+    let member_dir = node.settings().member_dir.clone();
     // Without its directory, a file system may have been unmounted.
     let is_deleted =
         move || member_dir.join("snap").is_dir() && !Store::exists(&RealDisk, &member_dir);
     if tokio::task::spawn_blocking(is_deleted).await? {
-        let path = database_path(&node.shared.settings.member_dir);
+        let path = database_path(&node.settings().member_dir);
         return Ok((0, Some(format!("{} has been deleted", path.display()))));
     }
-    if node.shared.settings.auto_repair >= AutoRepair::Data {
+    if node.settings().auto_repair >= AutoRepair::Data {
         blocks(node).await?;
     }
     let (mut scrub, mut failures) = (TreeScrub::default(), 0);
@@ -63,7 +65,7 @@ pub(super) async fn database(node: &NodeHandle) -> Result<(u64, Option<String>),
             Ok(view) => {
                 let (began, mut state) = (Instant::now(), (scrub, view));
                 while matches!(outcome, Ok(false)) && began.elapsed() < VIEW_MAX {
-                    (state, outcome) = Throttle(node)
+                    (state, outcome) = Throttle(node.repairs())
                         .step(state, |(scrub, view)| scrub.step(view))
                         .await?;
                     failures *= u32::from(outcome.is_err());
@@ -84,11 +86,13 @@ pub(super) async fn database(node: &NodeHandle) -> Result<(u64, Option<String>),
     }
 }
 
-async fn blocks(node: &NodeHandle) -> Result<(), BoxError> {
+async fn blocks(node: &impl MaintainStorage) -> Result<(), BoxError> {
     let mut scrub = node.with_store(|store| store.scrub_blocks()).await??;
     loop {
         let (is_suspect, rewritten);
-        (scrub, is_suspect) = Throttle(node).step(scrub, |scrub| scrub.step()).await?;
+        (scrub, is_suspect) = Throttle(node.repairs())
+            .step(scrub, |scrub| scrub.step())
+            .await?;
         match is_suspect? {
             None => return Ok(()),
             Some(false) => continue,
@@ -99,18 +103,22 @@ async fn blocks(node: &NodeHandle) -> Result<(), BoxError> {
             .await?;
         if let count @ 1.. = rewritten? {
             let details = format!("rewrote {count} blocks of the database from the page cache");
-            node.shared.repairs.repaired(RepairKind::Block, &details);
+            node.repairs().repaired(RepairKind::Block, &details);
         }
     }
 }
 
 /// Returns the number of bytes verified, and the first corrupt segment.
-pub(super) async fn log(node: &NodeHandle) -> Result<(u64, Option<CorruptSegment>), BoxError> {
+pub(super) async fn log(
+    node: &impl MaintainStorage,
+) -> Result<(u64, Option<CorruptSegment>), BoxError> {
     let mut suspected = None;
     loop {
         let (mut scrub, mut corrupt) = (node.with_wal(|wal| Ok(wal.scrub())).await??, Ok(None));
         while !scrub.is_finished() && corrupt.is_ok() {
-            (scrub, corrupt) = Throttle(node).step(scrub, |scrub| scrub.step()).await?;
+            (scrub, corrupt) = Throttle(node.repairs())
+                .step(scrub, |scrub| scrub.step())
+                .await?;
         }
         // A segment may have been purged in the meantime, so only corruption that is found twice counts.
         let corrupt = corrupt?;

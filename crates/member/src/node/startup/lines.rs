@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use prost::Message;
 
+use crate::node::settings::Identity;
 use crate::node::shared::Shared;
 use etcd_base::pb::raftpb::ConfChange;
 use etcd_base::types::MemberId;
@@ -122,12 +123,12 @@ pub(crate) fn fast_forwarding(shared: &Shared) {
 }
 
 /// A configuration change took effect. Rejected changes are empty and name no member.
-pub(crate) fn configuration(shared: &Shared, change: &ConfChange) {
+pub(crate) fn configuration(identity: &Identity, change: &ConfChange) {
     let decoded = ConfigurationChange::decode(&change.encode_to_vec());
     if let Ok((_, ConfigurationChange::Add(member))) = decoded {
         tracing::info!(
-            "cluster-id" = %shared.identity.cluster_id,
-            "local-member-id" = %shared.identity.member_id,
+            "cluster-id" = %identity.cluster_id,
+            "local-member-id" = %identity.member_id,
             "added-peer-id" = %MemberId(member.id),
             "added-peer-peer-urls" = %List(&member.peer_urls),
             "added-peer-is-learner" = member.is_learner,

@@ -207,13 +207,18 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         Box::pin(responses.deliver()),
         Box::pin(background::follow_effects(
             node.clone(),
+            node.clients().clone(),
             effects,
             removed.clone(),
         )),
         Box::pin(snapshot_sender::run(node.clone(), snapshots_wanted)),
         Box::pin(snapshot_receiver::run(node.clone(), snapshots_incoming)),
         Box::pin(node.shared.clients.clone().run()),
-        Box::pin(forwarded::run(node.clone(), diverted)),
+        Box::pin(forwarded::run(
+            node.clone(),
+            node.shared.admission.clone(),
+            diverted,
+        )),
         Box::pin(lease_clock::run(node.clone())),
         Box::pin(versions::run(node.clone())),
         Box::pin(promotion::run(node.clone())),
@@ -254,7 +259,7 @@ fn chosen_tasks(node: &NodeHandle) -> Vec<BoxFuture<'static, ()>> {
     let mut tasks: Vec<BoxFuture<'static, ()>> = Vec::new();
     if shared.settings.hurries_first_election {
         tasks.push(Box::pin(background::fast_forward_first_election(
-            shared.clone(),
+            node.clone(),
         )));
     }
     if let Some(interval) = shared.settings.scrub_interval {
@@ -338,7 +343,7 @@ fn spawn(
             let is_final = matches!(error.downcast_ref(), Some(Rejected::LostData { .. }));
             let corruption = shared
                 .upgrade()
-                .and_then(|it| online::fatal_corruption(&it, Some(&error)));
+                .and_then(|it| online::fatal_corruption(&it.reader, &it.repairs, Some(&error)));
             let _ = failures.send(match corruption {
                 _ if is_final => Failure::from(Exclusion::Diverged {
                     cause: format!("{error}; "),

@@ -6,14 +6,13 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
 use crate::node::error::NodeError;
-use crate::node::handle::NodeHandle;
 use crate::node::messages::RaftInput;
-use crate::node::shared::Shared;
 use crate::node::startup::lines;
+use crate::node::tasks::capabilities::{Propose, RaftInbox, SetAlarms};
 use crate::node::tasks::versions;
+use etcd_accounting::Clients;
 use etcd_base::pb::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use etcd_base::types::MemberId;
-use etcd_core::auth::Caller;
 use etcd_core::machine::{Command, Effect};
 
 /// Delay before one of the member's own proposals is retried.
@@ -30,7 +29,7 @@ const CATCH_UP_PAUSE: Duration = Duration::from_millis(10);
 const DRAIN: Duration = Duration::from_secs(1);
 
 /// Publishes name and client URLs through the log. Returns when that is applied and the member is ready.
-pub(crate) async fn publish_attributes(node: &NodeHandle) {
+pub(crate) async fn publish_attributes(node: &impl Propose) {
     let identity = node.identity();
     loop {
         let publish = Command::ClusterMemberAttrSet(ClusterMemberAttrSetRequest {
@@ -40,7 +39,7 @@ pub(crate) async fn publish_attributes(node: &NodeHandle) {
                 client_urls: identity.client_urls.clone(),
             }),
         });
-        match node.propose(Caller::Member, publish).await {
+        match node.propose(None, publish).await {
             Ok(_) => break,
             // There are no other clients yet: entries committed before startup are still being applied.
             Err(NodeError::TooManyRequests) => tokio::time::sleep(CATCH_UP_PAUSE).await,
@@ -62,30 +61,30 @@ pub(crate) async fn publish_attributes(node: &NodeHandle) {
             identity.client_urls.join(" ")
         ),
         "cluster-id" = %identity.cluster_id,
-        "publish-timeout" = %etcd_platform::logging::GoDuration::from(node.shared.settings.request_timeout()),
+        "publish-timeout" = %etcd_platform::logging::GoDuration::from(node.settings().request_timeout()),
         "published local member to cluster through raft"
     );
 }
 
 /// Starts the first election before the timeout once enough other members are connected.
-pub(crate) async fn fast_forward_first_election(shared: Arc<Shared>) {
-    let own = shared.identity.member_id.0;
+pub(crate) async fn fast_forward_first_election(node: impl RaftInbox) {
+    let own = node.identity().member_id.0;
     let polls = FAST_FORWARD_WINDOW.as_millis() / FAST_FORWARD_INTERVAL.as_millis();
     for _ in 0..polls {
         tokio::time::sleep(FAST_FORWARD_INTERVAL).await;
-        let membership = shared.published.load().membership.clone();
-        let is_there = |id| shared.peers.connected_since(MemberId(id)).is_some();
+        let membership = node.view().membership.clone();
+        let is_there = |id| node.is_connected(MemberId(id));
         let others = membership.members().filter(|member| member.id != own);
         if others.filter(|member| is_there(member.id)).count() >= FAST_FORWARD_PEERS_MIN {
-            let ticks = shared.settings.election_ticks();
+            let ticks = node.settings().election_ticks();
             tracing::info!(
-                "local-member-id" = %shared.identity.member_id,
+                "local-member-id" = %node.identity().member_id,
                 "forward-ticks" = ticks.saturating_sub(2),
                 "election-ticks" = ticks,
                 "active-remote-members" = FAST_FORWARD_PEERS_MIN,
                 "initialized peer connections; fast-forwarding election ticks"
             );
-            let _ = shared.raft.try_send(RaftInput::FastForwardElection);
+            let _ = node.raft().try_send(RaftInput::FastForwardElection);
             return;
         }
     }
@@ -93,19 +92,19 @@ pub(crate) async fn fast_forward_first_election(shared: Arc<Shared>) {
 
 /// Handles effects that require a proposal by this member.
 pub(crate) async fn follow_effects(
-    node: NodeHandle,
+    node: impl SetAlarms,
+    clients: Arc<Clients>,
     mut effects: mpsc::UnboundedReceiver<Effect>,
     removed: watch::Sender<bool>,
 ) {
-    let shared = &node.shared;
     while let Some(effect) = effects.recv().await {
         match effect {
             Effect::QuotaExceeded => node.raise_no_space().await,
-            Effect::LeaseRevoked(lease) => shared.clients.lease_revoked(lease),
+            Effect::LeaseRevoked(lease) => clients.lease_revoked(lease),
             Effect::ConfigurationDecided(change) => {
-                lines::configuration(shared, &change);
-                let own = shared.identity.member_id;
-                if shared.published.load().membership.is_removed(own) {
+                lines::configuration(node.identity(), &change);
+                let own = node.identity().member_id;
+                if node.view().membership.is_removed(own) {
                     // Until then it helps the other members to commit the change.
                     let removed = removed.clone();
                     tokio::spawn(async move {
@@ -115,7 +114,7 @@ pub(crate) async fn follow_effects(
                 }
             }
             Effect::ClusterVersionChanged { former } => {
-                versions::announce(shared, former.as_deref());
+                versions::announce(&node, former.as_deref());
             }
             _ => {}
         }

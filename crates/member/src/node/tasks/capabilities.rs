@@ -1,7 +1,6 @@
 //! What a background task may do with its member. Its signature lists the capabilities that it uses.
 //!
-//! Tasks that are part of a thread's protocol (`forwarded`, `snapshot_sender`, `snapshot_receiver`, `full_disk`) use the
-//! [`NodeHandle`] itself.
+//! No task takes the [`NodeHandle`] itself. Shared state that only one task needs is an argument of that task.
 
 use std::io;
 use std::sync::Arc;
@@ -13,33 +12,42 @@ use tokio::sync::watch;
 use crate::node::backups::Backups;
 use crate::node::clock::Timed;
 use crate::node::disk_space::DiskSpace;
-use crate::node::error::NodeError;
+use crate::node::error::{NodeError, StartError};
 use crate::node::handle::NodeHandle;
+use crate::node::messages::{AfterCheckpoint, ApplyInput, RaftInput};
+use crate::node::queue::Sender;
+use crate::node::reads::frozen_views::FrozenView;
+use crate::node::reads::read_pool::LongRead;
+use crate::node::repair::protocol::RepairClient;
 use crate::node::repair::state::Repairs;
 use crate::node::settings::{Identity, Settings};
 use crate::node::shared::Status;
 use crate::node::threads::raft::status::Role;
-use etcd_accounting::Meter;
+use etcd_accounting::{ClientAddress, Clients, Meter};
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::pb::inspectpb::MemberReport;
+use etcd_base::pb::raftpb::Message;
 use etcd_base::types::MemberId;
 use etcd_core::auth::Caller;
 use etcd_core::lease::Expiry;
 use etcd_core::machine::{self, Command, Published};
 use etcd_core::membership::Member;
 use etcd_core::mvcc::KvHash;
+use etcd_peer::Peers;
+use etcd_storage::store::{Corruption, ImportSource, Reader, Store, Values};
+use etcd_storage::wal::{Wal, WalError};
 
 /// Defines a capability, and grants it to [`NodeHandle`].
 macro_rules! capability {
-    ($(#[$doc:meta])* $name:ident $(: $base:ident)? { $(fn $method:ident(&$node:ident $(, $argument:ident: $type:ty)*) -> $output:ty $body:block)* }) => {
+    ($(#[$doc:meta])* $name:ident $(: $base:ident)? { $(fn $method:ident $(<$result:ident>)? (&$node:ident $(, $argument:ident: $type:ty)*) -> $output:ty $body:block)* }) => {
         $(#[$doc])*
-        pub(crate) trait $name $(: $base)? {
-            $(fn $method(&$node $(, $argument: $type)*) -> $output;)*
+        pub(crate) trait $name: Clone + Send + Sync + 'static $(+ $base)? {
+            $(fn $method $(<$result: Send + 'static>)? (&$node $(, $argument: $type)*) -> $output;)*
         }
 
         impl $name for NodeHandle {
-            $(fn $method(&$node $(, $argument: $type)*) -> $output $body)*
+            $(fn $method $(<$result: Send + 'static>)? (&$node $(, $argument: $type)*) -> $output $body)*
         }
     };
 }
@@ -72,6 +80,7 @@ capability! {
         fn set_alarm(&self, action: AlarmAction, alarm: AlarmType, member: MemberId) -> impl Future<Output = ()> + Send {
             NodeHandle::set_alarm(self, action, alarm, member)
         }
+        fn raise_no_space(&self) -> impl Future<Output = ()> + Send { NodeHandle::raise_no_space(self) }
     }
 }
 
@@ -83,6 +92,10 @@ capability! {
         }
         fn report_of(&self, member: &Member) -> impl Future<Output = Result<MemberReport, String>> + Send {
             self.ask_for_report(member)
+        }
+        fn repair_client(&self) -> RepairClient {
+            let identity = &self.shared.identity;
+            RepairClient::new(self.shared.http.clone(), (identity.cluster_id, identity.member_id), identity.restore_id)
         }
     }
 }
@@ -127,8 +140,53 @@ capability! {
 
 capability! {
     /// Accesses the state of the disk.
-    DiskState {
+    DiskState: Observe {
         fn space(&self) -> &DiskSpace { &self.shared.disk_space }
-        fn repairs(&self) -> &Repairs { &self.shared.repairs }
+        fn repairs(&self) -> &Arc<Repairs> { &self.shared.repairs }
+    }
+}
+
+capability! {
+    /// Verifies and rewrites the database and the log.
+    MaintainStorage: DiskState {
+        fn with_store<R>(&self, work: impl FnOnce(&mut Store) -> R + Send + 'static) -> impl Future<Output = Result<R, NodeError>> + Send {
+            NodeHandle::with_store(self, work)
+        }
+        fn with_wal<R>(&self, work: impl FnOnce(&mut Wal) -> Result<R, WalError> + Send + 'static) -> impl Future<Output = Result<R, NodeError>> + Send {
+            NodeHandle::with_wal(self, work)
+        }
+        fn request_snapshot_record(&self) -> Result<(), NodeError> { self.send_apply(ApplyInput::Checkpoint(AfterCheckpoint::Mark)) }
+        fn reader(&self) -> &Reader { &self.shared.reader }
+        fn values(&self) -> &Arc<Values> { &self.shared.values }
+        fn corruption(&self) -> &Arc<Corruption> { &self.shared.corruption }
+    }
+}
+
+capability! {
+    /// Sends input to the raft thread.
+    RaftInbox: Observe {
+        fn raft(&self) -> &Sender<RaftInput> { &self.shared.raft }
+    }
+}
+
+capability! {
+    /// Reads snapshots of the database, and sends them to other members.
+    SendSnapshots: Observe {
+        fn clients(&self) -> &Arc<Clients> { &self.shared.clients }
+        fn begin_read(&self, client: &Meter) -> impl Future<Output = Result<LongRead, NodeError>> + Send {
+            NodeHandle::begin_read(self, client)
+        }
+        fn freeze(&self, client: ClientAddress) -> impl Future<Output = Result<Arc<FrozenView>, NodeError>> + Send {
+            NodeHandle::freeze(self, client)
+        }
+        fn corrupt_values(&self) -> usize { NodeHandle::corrupt_values(self) }
+        fn peers(&self) -> &Peers { &self.shared.peers }
+    }
+}
+
+capability! {
+    /// Replaces the member's state by a snapshot from the leader. Blocks.
+    InstallSnapshots: Observe {
+        fn install(&self, message: Message, database: ImportSource<'_>) -> Result<(), StartError> { self.take_snapshot(message, database) }
     }
 }

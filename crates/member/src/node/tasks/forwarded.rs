@@ -10,10 +10,10 @@ use futures_util::StreamExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use crate::node::admission::SLOW_WORK_MIN;
-use crate::node::handle::NodeHandle;
+use crate::node::admission::{Admission, SLOW_WORK_MIN};
 use crate::node::messages::{RaftInput, Waiter};
 use crate::node::request_id::is_from;
+use crate::node::tasks::capabilities::RaftInbox;
 use crate::node::threads::apply::status::ApplyStatus;
 use etcd_accounting::{Meter, OrderedWrite, Tenant, WriteOrders};
 use etcd_base::pb::raftpb::{Entry, Message, MessageType};
@@ -117,18 +117,22 @@ impl Diversion {
 }
 
 /// Proposes diverted writes in turn with this member's own. Runs until the member stops.
-pub(crate) async fn run(node: NodeHandle, mut writes: mpsc::UnboundedReceiver<Write>) {
+pub(crate) async fn run(
+    node: impl RaftInbox,
+    admission: Arc<Admission>,
+    mut writes: mpsc::UnboundedReceiver<Write>,
+) {
     let writes = futures_util::stream::poll_fn(|cx| writes.poll_recv(cx));
     writes
-        .for_each_concurrent(None, |write| propose(&node, write))
+        .for_each_concurrent(None, |write| propose(&node, &admission, write))
         .await;
 }
 
 /// The member that forwarded the write finds it in the log by its ID. If it is dropped here, that member repeats it in
 /// the next term, or its caller times out.
-async fn propose(node: &NodeHandle, write: Write) {
-    let (shared, mut message) = (&node.shared, write.message);
-    let deadline = Instant::now() + shared.settings.request_timeout();
+async fn propose(node: &impl RaftInbox, admission: &Arc<Admission>, write: Write) {
+    let mut message = write.message;
+    let deadline = Instant::now() + node.settings().request_timeout();
     if timeout_at(deadline, write.ordered.unblocked())
         .await
         .is_err()
@@ -136,16 +140,14 @@ async fn propose(node: &NodeHandle, write: Write) {
         return;
     }
     let Some((request, work)) = write.slow else {
-        let _ = node.send(RaftInput::Message(Box::new(message)));
+        let _ = node.raft().try_send(RaftInput::Message(Box::new(message)));
         return;
     };
     let (meter, left) = (
         Meter::default(),
         deadline.saturating_duration_since(Instant::now()),
     );
-    let turn = shared
-        .admission
-        .acquire(&meter, Tenant::Member(message.from), work, left);
+    let turn = admission.acquire(&meter, Tenant::Member(message.from), work, left);
     let (Some(mut permit), Some(entry)) = (turn.await, message.entries.pop()) else {
         return;
     };
@@ -158,7 +160,7 @@ async fn propose(node: &NodeHandle, write: Write) {
         permit: Some(permit),
         is_forwarded: true,
     });
-    let _ = node.send(RaftInput::Propose(Proposal {
+    let _ = node.raft().try_send(RaftInput::Propose(Proposal {
         id,
         data: entry.data,
         waiter,

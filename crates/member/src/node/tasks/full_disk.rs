@@ -9,8 +9,10 @@ use tokio::sync::mpsc;
 
 use crate::node::disk_space::{Measurement, SpacePolicy, SpaceState, Volume};
 use crate::node::error::Failure;
-use crate::node::handle::NodeHandle;
 use crate::node::repair::online::retire;
+use crate::node::tasks::capabilities::{
+    DiskState, MaintainStorage, Observe, Propose, QueryPeers, SetAlarms,
+};
 use etcd_base::disk::ReserveDisk;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
@@ -24,13 +26,13 @@ const FAST_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Ends when it has stopped the member.
 pub(crate) async fn run(
-    node: NodeHandle,
+    node: impl MaintainStorage + Propose + QueryPeers + SetAlarms,
     disk: ReserveDisk,
     failures: mpsc::UnboundedSender<Failure>,
 ) {
-    let (shared, metrics) = (&node.shared, metrics::global());
-    let unit = shared.settings.wal_segment_bytes;
-    let volumes = Volume::of_member(&shared.settings);
+    let (settings, metrics) = (node.settings(), metrics::global());
+    let unit = settings.wal_segment_bytes;
+    let volumes = Volume::of_member(settings);
     let mut policies: Vec<_> = volumes.iter().map(|_| SpacePolicy::default()).collect();
     let mut trimming = None;
     loop {
@@ -47,14 +49,14 @@ pub(crate) async fn run(
             now.map(|now| policy.judge(now.unit(unit), now, content_bytes, pending_bytes))
         });
         let (before, state) = (
-            shared.disk_space.state(),
+            node.space().state(),
             states.fold(SpaceState::default(), SpaceState::or),
         );
         let Some(free_bytes) = measurements.iter().flatten().map(|it| it.free_bytes).min() else {
             tokio::time::sleep(INTERVAL).await;
             continue;
         };
-        shared.disk_space.set_state(state);
+        node.space().set_state(state);
         report(before, state, free_bytes);
         let is_trimming = trimming
             .as_ref()
@@ -69,7 +71,7 @@ pub(crate) async fn run(
             it.available_bytes().saturating_sub(unwritten_bytes) < it.unit(unit) / 3
         });
         let is_needed = state.is_full && is_needed(&node).await;
-        shared.disk_space.set_blocks_writes(is_needed);
+        node.space().set_blocks_writes(is_needed);
         if is_needed {
             raise_alarm(&node).await;
         } else if state.is_full && is_urgent
@@ -81,12 +83,12 @@ pub(crate) async fn run(
                 node.set_alarm(AlarmAction::Deactivate, AlarmType::Nospace, own)
                     .await;
             }
-            let repairs = shared.repairs.clone();
+            let repairs = node.repairs().clone();
             repairs.update(|state| state.has_disk_alarm = has_own_alarm(&node));
             let _ = tokio::task::spawn_blocking(move || repairs.save()).await;
             let text = format!(
                 "no space left on the file system of {}: this member stops until there is, or until the others need it",
-                shared.settings.member_dir.display()
+                settings.member_dir.display()
             );
             return drop(failures.send(Failure::orderly(text)));
         }
@@ -128,11 +130,11 @@ fn report(before: SpaceState, state: SpaceState, free_bytes: u64) {
 }
 
 /// Sets the size of log segments and, if space is tight, removes all earlier ones.
-async fn trim_log(node: NodeHandle) {
-    let shared = node.shared.clone();
+async fn trim_log(node: impl MaintainStorage + Propose) {
+    let member = node.clone();
     let rotated = node.with_wal(move |wal| {
-        let small = shared.disk_space.small_segment_bytes();
-        wal.set_segment_bytes(small.unwrap_or(shared.settings.wal_segment_bytes));
+        let small = member.space().small_segment_bytes();
+        wal.set_segment_bytes(small.unwrap_or(member.settings().wal_segment_bytes));
         small.map(|_| wal.rotate()).transpose()
     });
     if let Ok(Some(())) = rotated.await {
@@ -142,20 +144,20 @@ async fn trim_log(node: NodeHandle) {
 }
 
 /// Whether the cluster has no quorum of members with free space.
-async fn is_needed(node: &NodeHandle) -> bool {
+async fn is_needed(node: &impl QueryPeers) -> bool {
     let (client, membership) = (node.repair_client(), node.view().membership.clone());
-    let is_connected = |id| node.peers().connected_since(id).is_some();
+    let is_connected = |id| node.is_connected(id);
     let others = client.others_have_quorum(&membership, is_connected, |it| !it.is_full);
     !others.await.0
 }
 
-fn has_own_alarm(node: &NodeHandle) -> bool {
+fn has_own_alarm(node: &impl Observe) -> bool {
     let alarms = node.view().alarms.list(AlarmType::Nospace as i32);
     let own = node.identity().member_id;
     alarms.iter().any(|it| it.member_id == own.0)
 }
 
-async fn raise_alarm(node: &NodeHandle) {
+async fn raise_alarm(node: &(impl SetAlarms + DiskState)) {
     let (own, view) = (node.identity().member_id, node.view());
     let is_voter = view.membership.voters().any(|voter| voter.id == own.0);
     drop(view);
@@ -164,14 +166,9 @@ async fn raise_alarm(node: &NodeHandle) {
             message_id = message_id::DISK_FULL,
             "no quorum of members has free disk space; raising alarm"
         );
-        node.raise(AlarmType::Nospace, own).await;
-        let repairs = &node.shared.repairs;
+        node.set_alarm(AlarmAction::Activate, AlarmType::Nospace, own)
+            .await;
+        let repairs = node.repairs();
         repairs.update(|state| state.has_disk_alarm = true);
-    }
-}
-
-impl NodeHandle {
-    pub fn disk_space(&self) -> SpaceState {
-        self.shared.disk_space.state()
     }
 }

@@ -2,7 +2,7 @@
 
 pub(crate) mod background;
 pub(crate) mod backup_reports;
-mod capabilities;
+pub(crate) mod capabilities;
 pub(crate) mod compaction;
 pub(crate) mod corruption;
 pub(crate) mod forwarded;

@@ -12,7 +12,7 @@ use futures_util::{Stream, StreamExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinError;
 
-use crate::node::handle::NodeHandle;
+use crate::node::tasks::capabilities::InstallSnapshots;
 use etcd_base::disk::{Access, Disk, RealDisk, open_file};
 use etcd_base::pb::raftpb::Message;
 use etcd_base::types::BoxError;
@@ -35,7 +35,7 @@ pub(crate) struct Incoming {
 }
 
 /// Receives one snapshot after the other.
-pub(crate) async fn run(node: NodeHandle, mut incoming: mpsc::Receiver<Incoming>) {
+pub(crate) async fn run(node: impl InstallSnapshots, mut incoming: mpsc::Receiver<Incoming>) {
     while let Some(snapshot) = incoming.recv().await {
         let taken = receive(&node, snapshot.message, snapshot.database).await;
         let _ = snapshot.responder.send(taken);
@@ -43,7 +43,7 @@ pub(crate) async fn run(node: NodeHandle, mut incoming: mpsc::Receiver<Incoming>
 }
 
 pub(crate) async fn receive(
-    node: &NodeHandle,
+    node: &impl InstallSnapshots,
     message: Message,
     database: SnapshotBody,
 ) -> Result<(), SnapshotRejected> {
@@ -56,7 +56,7 @@ pub(crate) async fn receive(
         // The leader learns from the next append how far this member is.
         return Ok(());
     }
-    let path = node.shared.settings.member_dir.join("snap").join(FILE);
+    let path = node.settings().member_dir.join("snap").join(FILE);
     let node = node.clone();
     let taken = read_blocking(database, move |mut input| {
         let began = Instant::now();
@@ -64,9 +64,9 @@ pub(crate) async fn receive(
         input.read_exact(&mut magic)?;
         let input = Read::chain(io::Cursor::new(magic), input);
         if magic == STREAM_MAGIC {
-            node.take_snapshot(message, StreamReader::open(input)?)?
+            node.install(message, StreamReader::open(input)?.into())?
         } else {
-            node.take_snapshot(message, &save(&path, input)?)?
+            node.install(message, (&save(&path, input)?).into())?
         }
         let saved = &metrics::global().snap_db_save;
         saved.observe_duration(began.elapsed());

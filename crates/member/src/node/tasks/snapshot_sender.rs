@@ -15,10 +15,10 @@ use hashbrown::HashMap;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::node::handle::NodeHandle;
 use crate::node::messages::RaftInput;
 use crate::node::reads::frozen_views::FrozenView;
 use crate::node::reads::read_pool::LongRead;
+use crate::node::tasks::capabilities::{RaftInbox, SendSnapshots};
 use etcd_accounting::{ClientAddress, Connection, Meter};
 use etcd_base::go::GoDuration;
 use etcd_base::pb::raftpb::{Snapshot, SnapshotMetadata};
@@ -80,7 +80,10 @@ pub(crate) struct Prepared {
 }
 
 /// Serves the members for which raft wants a snapshot.
-pub(crate) async fn run(node: NodeHandle, mut wanted: mpsc::UnboundedReceiver<u64>) {
+pub(crate) async fn run(
+    node: impl SendSnapshots + RaftInbox,
+    mut wanted: mpsc::UnboundedReceiver<u64>,
+) {
     let mut backoffs: HashMap<u64, Backoff> = HashMap::new();
     while let Some(to) = wanted.recv().await {
         let now = Instant::now();
@@ -102,9 +105,9 @@ pub(crate) async fn run(node: NodeHandle, mut wanted: mpsc::UnboundedReceiver<u6
     }
 }
 
-async fn send(node: &NodeHandle, to: u64) {
-    let shared = &node.shared;
-    let is_native = shared.peers.accepts_native_snapshots(MemberId(to)).await;
+async fn send(node: &(impl SendSnapshots + RaftInbox), to: u64) {
+    let peers = node.peers();
+    let is_native = peers.accepts_native_snapshots(MemberId(to)).await;
     let prepared = prepare(node, is_native).await.inspect_err(|error| {
         tracing::warn!(to = %MemberId(to), %error, "failed to create a snapshot for a member");
     });
@@ -116,12 +119,12 @@ async fn send(node: &NodeHandle, to: u64) {
         message,
     };
     // Waits for room in the inbox: raft does not ask again before it has a response.
-    let raft = shared.raft.clone();
+    let raft = node.raft().clone();
     let offered = tokio::task::spawn_blocking(move || raft.send(offer)).await;
     // There is no message if the member does not need the snapshot any more.
     if let (Ok(Ok(())), Ok(message), Some(prepared)) = (offered, response.await, prepared) {
         tracing::info!(
-            from = %shared.identity.member_id,
+            from = %node.identity().member_id,
             to = %MemberId(to),
             bytes = prepared.file_bytes,
             size = %HumanBytes(prepared.file_bytes),
@@ -131,18 +134,21 @@ async fn send(node: &NodeHandle, to: u64) {
         let pieces = prepared.into_stream().inspect_err(move |_| {
             // Another leader may have all values.
             if node.corrupt_values() > 0 {
-                let _ = node.send(RaftInput::RequestLeadershipTransfer);
+                let _ = node.raft().try_send(RaftInput::RequestLeadershipTransfer);
             }
         });
         if is_native {
-            shared.peers.send_native_snapshot(message, pieces)
+            peers.send_native_snapshot(message, pieces)
         } else {
-            shared.peers.send_snapshot(message, pieces)
+            peers.send_snapshot(message, pieces)
         }
     }
 }
 
-pub(crate) async fn prepare(node: &NodeHandle, is_native: bool) -> Result<Prepared, BoxError> {
+pub(crate) async fn prepare(
+    node: &impl SendSnapshots,
+    is_native: bool,
+) -> Result<Prepared, BoxError> {
     let meter = Meter::new(
         node.clients(),
         "SendSnapshot",

@@ -12,9 +12,8 @@ use futures_util::future::join_all;
 use http::Request;
 use semver::Version;
 
-use crate::node::shared::Shared;
 use crate::node::startup::lines::minor;
-use crate::node::tasks::capabilities::{Propose, QueryPeers};
+use crate::node::tasks::capabilities::{Observe, Propose, QueryPeers};
 use etcd_base::pb::membershippb::{ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use etcd_core::machine::Command;
 use etcd_core::membership::{FIRST_STORAGE_VERSION, Member, Membership, storage_version};
@@ -142,12 +141,12 @@ async fn version_of(node: &impl QueryPeers, member: &Member) -> Option<Version> 
 }
 
 /// Logs that the cluster version has changed from `former`, as every etcd member does.
-pub(crate) fn announce(shared: &Shared, former: Option<&str>) {
-    let membership = shared.published.load().membership.clone();
+pub(crate) fn announce(node: &impl Observe, former: Option<&str>) {
+    let membership = node.view().membership.clone();
     let Some(version) = membership.version() else {
         return;
     };
-    let identity = &shared.identity;
+    let identity = node.identity();
     match former {
         None => tracing::info!(
             "cluster-id" = %identity.cluster_id,
@@ -184,7 +183,7 @@ pub(crate) fn announce(shared: &Shared, former: Option<&str>) {
     if membership.downgrade().enabled {
         tracing::info!(
             "target-version" = version,
-            "server-version" = shared.settings.server_version,
+            "server-version" = node.settings().server_version,
             fix = "stop this etcd, and start the target version on its data directory",
             "The server is ready to downgrade"
         );
