@@ -292,7 +292,7 @@ impl World {
         let importer = Importer::replacing(disk.clone(), &member.settings.member_dir, 1 << 20);
         let suffix = ".damaged";
         let rebuilt = match Rebuild::begin(&disk, &member.settings) {
-            Err(StartError::Corrupt(why)) => return self.begin_replacement(id, &why),
+            Err(StartError::Corrupt(why)) => return self.begin_replacement(id, &why.to_string()),
             Err(error) => Err(error),
             Ok(rebuild) if rebuild.is_log_complete() => rebuild.set_aside(suffix).map(|_| true),
             Ok(mut rebuild) => match self.download(id) {

@@ -42,25 +42,13 @@ pub enum CoreError {
     #[error("raft log: entry {index} has term {term}, less than the entry before it")]
     TermOrder { index: u64, term: u64 },
     /// The checkpoint is newer than the log.
-    #[error(
-        "the state is applied up to entry {applied} but the raft log ends at {last_index}: log files are missing; \
-         restore them, or {}",
-        REBUILD
-    )]
+    #[error("{}, or {REBUILD}", self.without_remedy())]
     AppliedBeyondLog { applied: u64, last_index: u64 },
     /// The log starts after the checkpoint.
-    #[error(
-        "the state is applied up to entry {applied} but the raft log starts after {snapshot_index}: \
-         the entries between them are missing; {}",
-        REBUILD
-    )]
+    #[error("{}; {REBUILD}", self.without_remedy())]
     AppliedBelowLog { applied: u64, snapshot_index: u64 },
     /// The log lacks committed entries.
-    #[error(
-        "entries up to {commit} were committed but the raft log ends at {last_index}: \
-         log files are missing; {}",
-        REBUILD
-    )]
+    #[error("{}; {REBUILD}", self.without_remedy())]
     CommitBeyondLog { commit: u64, last_index: u64 },
     /// The configuration is invalid.
     #[error("raft members: {0}")]
@@ -68,6 +56,32 @@ pub enum CoreError {
     /// Rejected by `raft` itself.
     #[error("raft: {0}")]
     Raft(String),
+}
+
+impl CoreError {
+    /// The message without the advice to rebuild the member.
+    pub fn without_remedy(&self) -> String {
+        match self {
+            Self::AppliedBeyondLog {
+                applied,
+                last_index,
+            } => format!(
+                "the state is applied up to entry {applied} but the raft log ends at {last_index}: log files are missing; \
+                 restore them"
+            ),
+            Self::AppliedBelowLog {
+                applied,
+                snapshot_index,
+            } => format!(
+                "the state is applied up to entry {applied} but the raft log starts after {snapshot_index}: \
+                 the entries between them are missing"
+            ),
+            Self::CommitBeyondLog { commit, last_index } => format!(
+                "entries up to {commit} were committed but the raft log ends at {last_index}: log files are missing"
+            ),
+            other => other.to_string(),
+        }
+    }
 }
 
 /// Checks `restored` and returns its compensated hard state; see the module documentation.

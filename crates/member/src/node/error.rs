@@ -1,7 +1,10 @@
 //! Errors of requests, and failures that stop the process.
 
+use serde::{Deserialize, Serialize};
+
 use crate::node::queue::SendError;
 use etcd_accounting::Overloaded;
+use etcd_base::disk::REBUILD;
 use etcd_base::types::MemberId;
 use etcd_core::machine::ApplyError;
 use etcd_core::membership::ChangeRejected;
@@ -89,6 +92,52 @@ pub enum Exclusion {
     Diverged { cause: String, remedy: String },
 }
 
+/// Corruption of the database or the WAL. It is stored as its message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(from = "String", into = "String")]
+#[error("{message}")]
+pub struct Diagnosis {
+    /// The message without its general remedy, for which a repair substitutes a specific one.
+    pub(crate) cause: String,
+    message: String,
+}
+
+impl Diagnosis {
+    pub(crate) fn new(cause: String, message: impl std::fmt::Display) -> Self {
+        let message = message.to_string();
+        Self { cause, message }
+    }
+
+    /// With [`REBUILD`] as the remedy.
+    pub(crate) fn rebuild(cause: String, separator: &str) -> Self {
+        let message = format!("{cause}{separator}{REBUILD}");
+        Self { cause, message }
+    }
+}
+
+/// Parses a message that an earlier process has stored.
+impl From<String> for Diagnosis {
+    fn from(message: String) -> Self {
+        let cause = message.strip_suffix(REBUILD).unwrap_or(&message);
+        let cause = cause.strip_suffix("check the disk, then ").unwrap_or(cause);
+        let cause = cause.strip_suffix("or ").unwrap_or(cause);
+        let cause = cause.trim_end_matches([' ', ',', ';', ':']).to_owned();
+        Self { cause, message }
+    }
+}
+
+impl From<Diagnosis> for String {
+    fn from(diagnosis: Diagnosis) -> Self {
+        diagnosis.message
+    }
+}
+
+impl From<StoreError> for Diagnosis {
+    fn from(error: StoreError) -> Self {
+        Self::new(error.without_remedy(), error)
+    }
+}
+
 /// Why a member did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -99,7 +148,7 @@ pub enum StartError {
     Excluded(#[from] Exclusion),
     /// The database or the WAL is corrupt.
     #[error("start: {0}")]
-    Corrupt(String),
+    Corrupt(Diagnosis),
     /// Any other failure.
     #[error(transparent)]
     Failed(#[from] Failure),
@@ -108,7 +157,7 @@ pub enum StartError {
 impl From<StoreError> for StartError {
     fn from(error: StoreError) -> Self {
         match error {
-            StoreError::Damaged { .. } => Self::Corrupt(error.to_string()),
+            StoreError::Damaged { .. } => Self::Corrupt(error.into()),
             StoreError::Format { .. } => Self::Rejected(error.to_string()),
             other => failed(other),
         }
@@ -127,7 +176,7 @@ impl From<LoadError> for StartError {
 impl From<WalError> for StartError {
     fn from(error: WalError) -> Self {
         if error.is_corruption() {
-            Self::Corrupt(error.to_string())
+            Self::Corrupt(Diagnosis::new(error.without_remedy(), error))
         } else {
             failed(error)
         }

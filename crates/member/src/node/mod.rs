@@ -46,7 +46,7 @@ pub use admission::{CHEAP_WORK_MAX, Permit};
 pub use backups::{BackupTable, RejectedReport};
 pub use disk_space::SpaceState;
 pub use drain::DRAIN_PATH;
-pub use error::{Exclusion, Failure, NodeError, StartError};
+pub use error::{Diagnosis, Exclusion, Failure, NodeError, StartError};
 pub use etcd_accounting::{
     BacklogShare, ClientAddress, Clients, Connection, MemoryUsage, Meter, OrderedWrite,
     RequestMemory, Reservation, UNCOUNTED_BYTES_MAX,

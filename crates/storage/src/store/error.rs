@@ -32,10 +32,7 @@ pub enum StoreError {
         error: Arc<io::Error>,
     },
     /// The file is corrupt.
-    #[error(
-        "{} is damaged{}: {reason}; {}",
-        .path.display(), offset.map(|at| format!(" at offset {at}")).unwrap_or_default(), REBUILD
-    )]
+    #[error("{}; {REBUILD}", self.without_remedy())]
     Damaged {
         path: PathBuf,
         /// Offset of the corrupt block, if known.
@@ -92,6 +89,23 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    /// The message without the advice to rebuild the member.
+    pub fn without_remedy(&self) -> String {
+        match self {
+            Self::Damaged {
+                path,
+                offset,
+                reason,
+            } => {
+                let at = offset
+                    .map(|at| format!(" at offset {at}"))
+                    .unwrap_or_default();
+                format!("{} is damaged{at}: {reason}", path.display())
+            }
+            other => other.to_string(),
+        }
+    }
+
     /// An I/O error on `path`.
     pub(super) fn io(path: &Path, error: io::Error) -> Self {
         let corrupt = error

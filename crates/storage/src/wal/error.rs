@@ -29,21 +29,14 @@ pub enum WalError {
     #[error("{dir} contains no write-ahead log (no *.wal file): check --data-dir and --wal-dir")]
     NotFound { dir: PathBuf },
     /// Segments are missing at the start or in between.
-    #[error(
-        "{dir}: the segment {missing} is missing: restore the file, or {}",
-        REBUILD
-    )]
+    #[error("{}, or {REBUILD}", self.without_remedy())]
     MissingSegment {
         dir: PathBuf,
         /// Describes the missing segments.
         missing: String,
     },
     /// Corruption that a crash cannot cause.
-    #[error(
-        "{what}: in file {path} at position: {offset}. The log is damaged and cannot be used from there on: \
-         check the disk, then {}",
-        REBUILD
-    )]
+    #[error("{}: check the disk, then {REBUILD}", self.without_remedy())]
     Corrupt {
         path: PathBuf,
         /// Offset in the segment.
@@ -88,6 +81,21 @@ pub enum WalError {
 }
 
 impl WalError {
+    /// The message without the advice to rebuild the member.
+    pub fn without_remedy(&self) -> String {
+        match self {
+            Self::MissingSegment { dir, missing } => format!(
+                "{}: the segment {missing} is missing: restore the file",
+                dir.display()
+            ),
+            Self::Corrupt { path, offset, what } => format!(
+                "{what}: in file {} at position: {offset}. The log is damaged and cannot be used from there on",
+                path.display()
+            ),
+            other => other.to_string(),
+        }
+    }
+
     /// Whether the files have lost some of what was written to them.
     pub fn is_corruption(&self) -> bool {
         matches!(self, Self::Corrupt { .. } | Self::MissingSegment { .. })

@@ -10,8 +10,7 @@ use http::{Response, StatusCode};
 use http_body_util::BodyDataStream;
 
 use crate::node::disk_space::{Volume, is_exhausted};
-use crate::node::error::{StartError, failed};
-use crate::node::repair::online::without_remedy;
+use crate::node::error::{Diagnosis, StartError, failed};
 use crate::node::repair::protocol::{self, RepairClient, collect, number};
 use crate::node::repair::rebuild::{Rebuild, log_start, set_member_aside};
 use crate::node::repair::state::{
@@ -152,8 +151,8 @@ impl Repairer {
             Some(RepairRequest::Database { reason }) => {
                 // If there is no rebuild, the member runs for as long as it does not read the corrupt data.
                 let is_wanted = self.settings.auto_repair >= AutoRepair::Data;
-                if is_wanted && let Err(failure) = self.rebuild_automatically(&reason).await {
-                    let error = self.explain(&reason, failure);
+                if is_wanted && let Err(failure) = self.rebuild_automatically(&reason.cause).await {
+                    let error = self.explain(&reason.cause, failure);
                     tracing::warn!(%error, "failed to rebuild the database");
                 }
                 Ok(None)
@@ -183,16 +182,16 @@ impl Repairer {
     }
 
     /// Repairs the cause of a failed start, as far as the settings permit. Returns like [`Repairer::resume`].
-    pub async fn repair(&self, corruption: String) -> Result<Option<Bootstrap>, StartError> {
+    pub async fn repair(&self, corruption: Diagnosis) -> Result<Option<Bootstrap>, StartError> {
         if self.settings.auto_repair == AutoRepair::Off {
             return Err(StartError::Corrupt(corruption));
         }
-        let (reason, outcome) = match self.rebuild_automatically(&corruption).await {
+        let (reason, outcome) = match self.rebuild_automatically(&corruption.cause).await {
             Err(RepairError::Log(reason)) if self.settings.auto_repair == AutoRepair::Member => {
                 let replaced = self.replace(&reason).await;
                 (reason, replaced)
             }
-            rebuilt => (corruption, rebuilt.map(|()| None)),
+            rebuilt => (corruption.cause, rebuilt.map(|()| None)),
         };
         outcome.map_err(|error| self.explain(&reason, error))
     }
@@ -253,12 +252,13 @@ impl Repairer {
                 ),
             ),
             RepairError::Other(StartError::Rejected(text)) => {
-                return StartError::Rejected(format!("{}. {text}", without_remedy(corruption)));
+                return StartError::Rejected(format!("{corruption}. {text}"));
             }
             RepairError::Other(StartError::Excluded(exclusion)) => return exclusion.clone().into(),
             RepairError::Other(error) => (corruption, format!("The repair failed: {error}")),
         };
-        StartError::Corrupt(format!("{}. {remedy}", without_remedy(cause)))
+        let message = format!("{cause}. {remedy}");
+        StartError::Corrupt(Diagnosis::new(cause.to_owned(), message))
     }
 
     async fn rebuild_automatically(&self, reason: &str) -> Result<(), RepairError> {
@@ -286,17 +286,16 @@ impl Repairer {
         require_log(&*self.disk, &self.settings.wal_dir)?;
         let this = self.clone();
         match blocking(move || Rebuild::begin(&this.disk, &this.settings)).await {
-            Err(StartError::Corrupt(reason)) => Err(RepairError::Log(reason)),
+            Err(StartError::Corrupt(reason)) => Err(RepairError::Log(reason.cause)),
             begun => Ok(begun?),
         }
     }
 
     async fn rebuild(&self, reason: &str) -> Result<(), RepairError> {
         let rebuild = self.begin().await?;
-        let error = without_remedy(reason);
         tracing::error!(
             message_id = message_id::DISK_CORRUPT,
-            error,
+            error = reason,
             "rebuilding the database"
         );
         let (source, aside) = if rebuild.is_log_complete() {
@@ -432,7 +431,7 @@ impl Repairer {
         })?;
         tracing::error!(
             message_id = message_id::DISK_CORRUPT,
-            error = without_remedy(reason),
+            error = reason,
             "replacing this member"
         );
         self.continue_replacement(replacement).await
@@ -622,14 +621,12 @@ pub fn diagnose(
     // A running member may delete a file while it is being read.
     let marked = match read().or_else(|_| read()) {
         Err(StartError::Corrupt(reason)) => {
-            return Ok(Some((
-                RepairKind::Member,
-                without_remedy(&reason).to_owned(),
-            )));
+            return Ok(Some((RepairKind::Member, reason.cause)));
         }
         marked => marked?,
     };
     let known = RepairState::load(&*disk, member_dir);
+    let known_cause = known.database_corruption.map(|it| it.cause);
     let corruption = match database.and_then(|it| it.corrupt()) {
         Ok(rows) => match rows.first() {
             Some(row) => Some(format!(
@@ -638,19 +635,19 @@ pub fn diagnose(
                 shown_key(&row.key),
                 row.revision.main
             )),
-            None if known.database_corruption.is_some() => known.database_corruption,
+            None if known_cause.is_some() => known_cause,
             None => (applied < marked && !store::received_path(&path).exists())
                 .then(|| "the database is older than the log".to_owned()),
         },
-        Err(StoreError::InUse(_)) => known.database_corruption.or(known
+        Err(StoreError::InUse(_)) => known_cause.or(known
             .has_corrupt_values
             .then(|| "values are damaged".to_owned())),
         Err(error @ (StoreError::Damaged { .. } | StoreError::Missing(_))) => {
-            Some(error.to_string())
+            Some(error.without_remedy())
         }
         Err(error) => return Err(failed(error)),
     };
-    Ok(corruption.map(|reason| (RepairKind::Database, without_remedy(&reason).to_owned())))
+    Ok(corruption.map(|cause| (RepairKind::Database, cause)))
 }
 
 /// Whether the others have a quorum without a member, and whether one of them can help with its repair.

@@ -6,13 +6,12 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use crate::node::error::{Failure, NodeError};
+use crate::node::error::{Diagnosis, Failure, NodeError};
 use crate::node::handle::NodeHandle;
 use crate::node::repair::scrub;
 use crate::node::repair::state::{RepairKind, RepairState, Repairs, now, suffix};
 use crate::node::settings::AutoRepair;
 use crate::node::tasks::capabilities::{DiskState, MaintainStorage, Observe, Propose, QueryPeers};
-use etcd_base::disk::REBUILD;
 use etcd_base::pb::etcdserverpb::AlarmRequest;
 use etcd_base::pb::inspectpb::ScrubResponse;
 use etcd_base::types::BoxError;
@@ -62,7 +61,8 @@ pub(crate) async fn run(
         save(&node).await;
         let state = repairs.state();
         let is_corrupt = state.has_corrupt_values
-            || state.database_corruption.or(state.log_corruption).is_some();
+            || state.database_corruption.is_some()
+            || state.log_corruption.is_some();
         if !is_corrupt {
             pause = RETRY_MIN;
             retry_at = Instant::now();
@@ -87,24 +87,27 @@ fn is_enabled(node: &impl Observe) -> bool {
 }
 
 /// If the database is unusable because of corruption, or a thread has failed with `error` because of that, requests a rebuild
-/// and returns the message. Blocks.
+/// and returns the diagnosis. Blocks.
 pub(crate) fn fatal_corruption(
     reader: &Reader,
     repairs: &Repairs,
     error: Option<&BoxError>,
-) -> Option<String> {
+) -> Option<Diagnosis> {
     let reason = match (reader.failure(), error.and_then(|it| it.downcast_ref())) {
-        (Some(error @ StoreError::Damaged { .. }), _) => error.to_string(),
-        (_, Some(Fatal(MvccError::Store(StoreError::DamagedRecord { revision, key })))) => format!(
-            "a write depends on the value of key {:?} at revision {}, which is damaged on disk: {REBUILD}",
-            shown_key(key),
-            revision.main
-        ),
+        (Some(error @ StoreError::Damaged { .. }), _) => error.into(),
+        (_, Some(Fatal(MvccError::Store(StoreError::DamagedRecord { revision, key })))) => {
+            let cause = format!(
+                "a write depends on the value of key {:?} at revision {}, which is damaged on disk",
+                shown_key(key),
+                revision.main
+            );
+            Diagnosis::rebuild(cause, ": ")
+        }
         _ => return None,
     };
     repairs.update(|state| state.database_corruption = Some(reason.clone()));
     repairs.save();
-    if let Err(error) = repairs.request_rebuild(&reason) {
+    if let Err(error) = repairs.request_rebuild(reason.clone()) {
         tracing::warn!(%error, "failed to request a rebuild of the database");
     }
     Some(reason)
@@ -236,24 +239,14 @@ async fn stop_for_rebuild(node: &(impl DiskState + QueryPeers)) -> Option<Failur
     save(node).await;
     let text = format!(
         "{}; restarting to rebuild the database from another member",
-        without_remedy(&reason)
+        reason.cause
     );
-    let requested = tokio::task::spawn_blocking(move || repairs.request_rebuild(&reason));
+    let requested = tokio::task::spawn_blocking(move || repairs.request_rebuild(reason));
     let requested = requested.await.ok()?;
     requested
         .inspect_err(|error| tracing::warn!(%error, "failed to request a rebuild of the database"))
         .ok()?;
     Some(Failure::orderly(text))
-}
-
-/// The cause in a message that ends with [`REBUILD`].
-pub(crate) fn without_remedy(message: &str) -> &str {
-    let cause = message.strip_suffix(REBUILD).unwrap_or(message);
-    let cause = cause.strip_suffix("check the disk, then ").unwrap_or(cause);
-    cause
-        .strip_suffix("or ")
-        .unwrap_or(cause)
-        .trim_end_matches([' ', ',', ';', ':'])
 }
 
 async fn save(node: &impl DiskState) {
@@ -293,10 +286,10 @@ async fn scrub(node: &(impl MaintainStorage + Propose)) -> Result<ScrubResponse,
     let scrubbed = async {
         let wal_bytes = repair_log(node).await?;
         let (database_bytes, corruption) = scrub::database(node).await?;
-        if let Some(error) = corruption.as_deref() {
+        if let Some(error) = &corruption {
             tracing::error!(
                 message_id = message_id::DISK_CORRUPT,
-                error,
+                error = error.to_string(),
                 "the database is damaged"
             );
         }
@@ -318,11 +311,14 @@ async fn scrub(node: &(impl MaintainStorage + Propose)) -> Result<ScrubResponse,
         database_bytes,
         wal_bytes,
         repairs: repairs.count.load(Ordering::Relaxed) - repairs_before,
-        damage: [state.database_corruption, state.log_corruption]
-            .into_iter()
-            .flatten()
-            .chain(values)
-            .collect(),
+        damage: [
+            state.database_corruption.map(String::from),
+            state.log_corruption,
+        ]
+        .into_iter()
+        .flatten()
+        .chain(values)
+        .collect(),
     };
     tracing::info!(
         "database-bytes" = database_bytes,

@@ -5,10 +5,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::node::error::{StartError, failed};
+use crate::node::error::{Diagnosis, StartError, failed};
 use crate::node::settings::Settings;
 use crate::node::startup::open::{check_log, term_at};
-use etcd_base::disk::{Disk, REBUILD, with_suffix};
+use etcd_base::disk::{Disk, with_suffix};
 use etcd_base::fault::{Fault, is_planted};
 use etcd_base::pb::raftpb::HardState;
 use etcd_core::membership::Membership;
@@ -30,10 +30,8 @@ pub struct Rebuild {
 /// The latest snapshot record of a log.
 pub(crate) fn log_start(disk: &dyn Disk, dir: &Path) -> Result<WalSnapshot, StartError> {
     let missing = || {
-        let dir = dir.display();
-        StartError::Corrupt(format!(
-            "log files are missing in {dir}: restore them, or {REBUILD}"
-        ))
+        let cause = format!("log files are missing in {}: restore them", dir.display());
+        StartError::Corrupt(Diagnosis::rebuild(cause, ", or "))
     };
     if !wal::exists(disk, dir)? {
         return Err(missing());

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use crate::node::error::Diagnosis;
 use crate::node::repair::state::{RepairKind, Repairs};
 use crate::node::settings::AutoRepair;
 use crate::node::tasks::capabilities::MaintainStorage;
@@ -45,14 +46,15 @@ impl Throttle<'_> {
 /// Returns the number of bytes verified, and any corruption outside of values.
 pub(super) async fn database(
     node: &impl MaintainStorage,
-) -> Result<(u64, Option<String>), BoxError> {
+) -> Result<(u64, Option<Diagnosis>), BoxError> {
     let member_dir = node.settings().member_dir.clone();
     // Without its directory, a file system may have been unmounted.
     let is_deleted =
         move || member_dir.join("snap").is_dir() && !Store::exists(&RealDisk, &member_dir);
     if tokio::task::spawn_blocking(is_deleted).await? {
         let path = database_path(&node.settings().member_dir);
-        return Ok((0, Some(format!("{} has been deleted", path.display()))));
+        let cause = format!("{} has been deleted", path.display());
+        return Ok((0, Some(Diagnosis::new(cause.clone(), cause))));
     }
     if node.settings().auto_repair >= AutoRepair::Data {
         blocks(node).await?;
@@ -79,7 +81,7 @@ pub(super) async fn database(
             // It may have read checksums while a checkpoint wrote them.
             Err(StoreError::Damaged { .. }) if failures == 0 => failures += 1,
             Err(error @ StoreError::Damaged { .. }) => {
-                return Ok((scrub.bytes, Some(error.to_string())));
+                return Ok((scrub.bytes, Some(error.into())));
             }
             Err(error) => return Err(error.into()),
         }

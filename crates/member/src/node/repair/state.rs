@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
+use crate::node::error::Diagnosis;
 use etcd_base::disk::{Disk, read_file, replace_file};
 use etcd_platform::logging::message_id;
 use etcd_platform::metrics;
@@ -63,7 +64,7 @@ pub struct RepairState {
     /// When the member last stopped in order to rebuild its database.
     pub stopped_at: Option<i64>,
     /// Unrepaired corruption of the database, other than of values.
-    pub database_corruption: Option<String>,
+    pub database_corruption: Option<Diagnosis>,
     pub has_corrupt_values: bool,
     /// A NOSPACE alarm is active because of this member's disk.
     pub has_disk_alarm: bool,
@@ -155,7 +156,7 @@ impl Repairs {
     }
 
     /// Records the end of a scrub.
-    pub(crate) fn scrubbed(&self, database_corruption: Option<String>) {
+    pub(crate) fn scrubbed(&self, database_corruption: Option<Diagnosis>) {
         self.update(|state| {
             (state.scrubbed_at, state.database_corruption) = (Some(now()), database_corruption)
         });
@@ -206,8 +207,7 @@ impl Repairs {
     }
 
     /// Requests a rebuild of the database at the next start. Blocks.
-    pub(crate) fn request_rebuild(&self, reason: &str) -> io::Result<()> {
-        let reason = reason.to_owned();
+    pub(crate) fn request_rebuild(&self, reason: Diagnosis) -> io::Result<()> {
         RepairRequest::Database { reason }.save(&*self.disk, &self.member_dir)
     }
 }
@@ -220,14 +220,11 @@ fn publish(state: &RepairState) {
         metrics.last_repair.with(&[kind.name()]).set(at);
         metrics.repairs.with(&[kind.name()]).add(0);
     }
-    for (file, corruption) in [
-        ("database", &state.database_corruption),
-        ("wal", &state.log_corruption),
+    for (file, is_corrupt) in [
+        ("database", state.database_corruption.is_some()),
+        ("wal", state.log_corruption.is_some()),
     ] {
-        metrics
-            .corrupt_files
-            .with(&[file])
-            .set(corruption.is_some().into());
+        metrics.corrupt_files.with(&[file]).set(is_corrupt.into());
     }
 }
 
@@ -236,7 +233,7 @@ fn publish(state: &RepairState) {
 #[serde(rename_all = "lowercase")]
 pub enum RepairRequest {
     /// The running member has found corruption that a start may not detect.
-    Database { reason: String },
+    Database { reason: Diagnosis },
     /// From `etcd cluster repair`.
     Manual { replace: bool },
     /// From now on, the member never starts under its old ID.

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::node::error::{StartError, failed};
+use crate::node::error::{Diagnosis, StartError, failed};
 use crate::node::settings::{Identity, Settings};
 use crate::node::startup::bootstrap::{
     BOOTSTRAP_TERM, force_new_cluster, initial_members, removed,
@@ -188,11 +188,12 @@ fn open_store(
     if wal::exists(&**disk, &settings.wal_dir).map_err(failed)? {
         let mark = wal::last_snapshot(&**disk, &settings.wal_dir)?;
         if mark.is_none_or(|mark| mark.index > 0) {
-            return Err(StartError::Corrupt(format!(
-                "{} is missing, but the log in {} continues from a snapshot: restore the file, or {REBUILD}",
+            let cause = format!(
+                "{} is missing, but the log in {} continues from a snapshot: restore the file",
                 database_path(member_dir).display(),
                 settings.wal_dir.display()
-            )));
+            );
+            return Err(StartError::Corrupt(Diagnosis::rebuild(cause, ", or ")));
         }
     }
     Ok(None)
@@ -290,11 +291,12 @@ fn open_log(
     let applied_index = database.map_or(0, |database| database.applied_index);
     let newest = wal::newest_snapshot(&**disk, dir, applied_index)?;
     let at = newest.ok_or_else(|| {
-        StartError::Corrupt(format!(
-            "the log in {} starts after entry {applied_index}, the last one applied: log files are missing; restore them, \
-             or {REBUILD}",
+        let cause = format!(
+            "the log in {} starts after entry {applied_index}, the last one applied: log files are missing; \
+             restore them",
             dir.display(),
-        ))
+        );
+        StartError::Corrupt(Diagnosis::rebuild(cause, ", or "))
     })?;
     let (wal, recovered) = Wal::open(disk.clone(), dir, &at, settings.wal_options())?;
     let is_of_restore = recovered
@@ -334,7 +336,8 @@ pub(crate) fn check_log(log: &Recovered, at: &WalSnapshot, applied: u64) -> Resu
         None if commit > last_index => CoreError::CommitBeyondLog { commit, last_index },
         None => return Ok(()),
     };
-    Err(StartError::Corrupt(error.to_string()))
+    let diagnosis = Diagnosis::new(error.without_remedy(), error);
+    Err(StartError::Corrupt(diagnosis))
 }
 
 /// The term of an entry in a log that was read from `at`.
