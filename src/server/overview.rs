@@ -13,6 +13,7 @@ use etcd_base::types::MemberId;
 use etcd_core::membership::Member;
 use etcd_doctor as doctor;
 use etcd_member::node::{BackupTable, NodeHandle};
+use etcd_platform::net::ConnectError;
 
 /// How long a response is cached for all visitors.
 const FRESH: Duration = Duration::from_millis(1500);
@@ -58,7 +59,7 @@ struct Overview {
     behind: HashMap<u64, (Instant, u64)>,
 }
 
-type Reports = Vec<(Member, Result<MemberReport, String>)>;
+type Reports = Vec<(Member, Result<MemberReport, ConnectError>)>;
 
 impl Overview {
     /// Reads local state only; sends no requests.
@@ -129,7 +130,7 @@ impl Overview {
             .filter_map(|(_, report)| report.as_ref().ok());
         let statuses = statuses.filter_map(|report| report.status.as_ref());
         let committed = statuses.map(|status| status.raft_index).max();
-        let state = |(member, report): &(Member, Result<MemberReport, String>)| {
+        let state = |(member, report): &(Member, Result<MemberReport, ConnectError>)| {
             let id = member.id;
             let mut state = MemberState {
                 name: if member.name.is_empty() {
@@ -270,7 +271,7 @@ mod tests {
                     ..Member::default()
                 };
                 let report = match state {
-                    '-' => Err(String::new()),
+                    '-' => Err(ConnectError::no_response()),
                     _ => Ok(MemberReport::default()),
                 };
                 (member, report)

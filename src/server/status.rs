@@ -16,6 +16,7 @@ use etcd_core::membership::Membership;
 use etcd_member::node::{NodeHandle, Role};
 use etcd_platform::logging;
 use etcd_platform::metrics::{self, HistogramSnapshot, Metrics, Runtime};
+use etcd_platform::net::ConnectErrorKind;
 use etcd_platform::systemd::{Finding, Notifier, StatusText, Urgency};
 use etcd_platform::tls;
 
@@ -210,17 +211,14 @@ fn tls_failure(node: &NodeHandle) -> Option<String> {
     let view = node.view();
     view.membership.members().find_map(|member| {
         let error = node.peers().dial_error(MemberId(member.id))?;
-        let cause = match ["x509", "tls:", "alert"]
-            .iter()
-            .any(|it| error.contains(it))
-        {
-            true => error,
+        let cause = match error.kind {
+            ConnectErrorKind::Tls(_) => error.text,
             // A port closes connections with the other scheme without a response.
-            false if error.ends_with("EOF") => format!(
+            ConnectErrorKind::Closed => format!(
                 "{error}; check that it serves {}",
                 member.peer_urls.join(",")
             ),
-            false => return None,
+            _ => return None,
         };
         let name = match member.name.as_str() {
             "" => format!("{:x}", member.id),

@@ -5,6 +5,7 @@
 
 use super::connection::{CONNECT_TIMEOUT, Connection, ConnectionOptions};
 use super::endpoint::Endpoint;
+use etcd_platform::net::ConnectError;
 use parking_lot::Mutex;
 use rand::Rng;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ pub(super) struct Balancer {
 
 struct BalancerState {
     slots: Mutex<Vec<Slot>>,
-    last_error: Mutex<Option<String>>,
+    last_error: Mutex<Option<ConnectError>>,
     was_connected: AtomicBool,
     changes: watch::Sender<()>,
 }
@@ -132,7 +133,8 @@ impl Balancer {
     pub(super) async fn connect_once(&self) -> Result<(), String> {
         let endpoint = self.endpoints().into_iter().next();
         let endpoint = endpoint.ok_or("there is no endpoint")?;
-        let (connection, driver) = Connection::open(&endpoint, &self.options).await?;
+        let opened = Connection::open(&endpoint, &self.options).await;
+        let (connection, driver) = opened.map_err(|error| error.text)?;
         self.shared.set_connection(&endpoint, Some(connection));
         self.shared.was_connected.store(true, Ordering::Relaxed);
         let task = self.tasks.lock().spawn(driver);
@@ -143,7 +145,7 @@ impl Balancer {
     }
 
     /// The error of the last failed connection attempt.
-    pub(super) fn last_error(&self) -> Option<String> {
+    pub(super) fn last_error(&self) -> Option<ConnectError> {
         self.shared.last_error.lock().clone()
     }
 
@@ -201,7 +203,7 @@ async fn keep_connected(
     loop {
         let opening = Connection::open(&endpoint, &options);
         let opened = tokio::time::timeout(CONNECT_TIMEOUT, opening).await;
-        match opened.unwrap_or_else(|_| Err("context deadline exceeded".to_owned())) {
+        match opened.unwrap_or_else(|_| Err(ConnectError::other("context deadline exceeded"))) {
             Ok((connection, driver)) => {
                 shared.set_connection(&endpoint, Some(connection));
                 shared.was_connected.store(true, Ordering::Relaxed);

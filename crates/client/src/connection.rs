@@ -5,7 +5,9 @@
 
 use super::endpoint::Endpoint;
 use super::request_body::RequestBody;
-use etcd_platform::net::{CoalescingWriter, ForwardProxies, Stream, address_text, dial};
+use etcd_platform::net::{
+    CoalescingWriter, ConnectError, ConnectErrorKind, ForwardProxies, Stream, address_text, dial,
+};
 use etcd_platform::tls::{self, handshake_error_text};
 use http_body_util::BodyExt;
 use http_body_util::combinators::MapErr;
@@ -14,8 +16,8 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use std::io::ErrorKind;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -45,6 +47,8 @@ const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 /// stop the others. Each call has a limit of its own.
 const CONNECTION_WINDOW_BYTES: u32 = i32::MAX as u32;
 
+const PREFACE: &str = "error reading server preface";
+
 /// Both addresses of a connection, for log lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Peer {
@@ -72,14 +76,17 @@ impl Connection {
     pub(super) async fn open(
         endpoint: &Endpoint,
         options: &ConnectionOptions,
-    ) -> Result<(Self, Driver), String> {
-        let dialing = |error: String| format!("transport: Error while dialing: {error}");
-        let address = endpoint.address.clone().map_err(dialing)?;
+    ) -> Result<(Self, Driver), ConnectError> {
+        let dialing = |error| during("transport: Error while dialing", error);
+        let address = endpoint
+            .address
+            .clone()
+            .map_err(|text| dialing(text.into()))?;
         let stream = match &options.proxies {
             Some(proxies) => proxies.dial(&address, CONNECT_TIMEOUT).await,
             None => dial(&address, None, CONNECT_TIMEOUT).await,
         };
-        let mut stream = stream.map_err(|error| dialing(error.to_string()))?;
+        let mut stream = stream.map_err(|error| dialing(error.into()))?;
         let peer = Arc::new(Peer {
             remote: stream
                 .remote()
@@ -89,16 +96,19 @@ impl Connection {
         });
         if let Some(tls) = &options.tls {
             let handshake = tls.connect(endpoint.server_name(), stream, "h2").await;
-            let encrypted = handshake
-                .map_err(|error| format!("transport: authentication handshake failed: {error}"))?;
+            let encrypted = handshake.map_err(|error| {
+                during("transport: authentication handshake failed", error.into())
+            })?;
             stream = Stream::Tls(Box::new(encrypted));
         }
         let (up, mut is_up) = oneshot::channel();
+        let failure = Arc::new(OnceLock::new());
         let watched = FirstFrame {
             stream,
             head: [0; 9],
             seen: 0,
             up: Some(up),
+            failure: failure.clone(),
         };
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
@@ -107,17 +117,17 @@ impl Connection {
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .handshake(TokioIo::new(CoalescingWriter::new(watched)))
             .await
-            .map_err(|error| format!("error reading server preface: {error}"))?;
+            .map_err(|error| during(PREFACE, ConnectError::other(error.to_string())))?;
         let mut connection = Box::pin(connection);
         tokio::select! {
             up = &mut is_up => match up {
                 Ok(true) => {}
                 Ok(false) => {
-                    return Err("error reading server preface: http2: not a settings frame".to_owned());
+                    return Err(during(PREFACE, ConnectError::other("http2: not a settings frame")));
                 }
-                Err(_) => return Err(no_preface(connection.await)),
+                Err(_) => return Err(no_preface(connection.await, &failure)),
             },
-            ended = &mut connection => return Err(no_preface(ended)),
+            ended = &mut connection => return Err(no_preface(ended, &failure)),
         }
         let driver: Driver = Box::pin(async move {
             // The calls on the connection report how it ended.
@@ -165,16 +175,24 @@ impl Connection {
     }
 }
 
+fn during(step: &str, error: ConnectError) -> ConnectError {
+    ConnectError::new(error.kind, format!("{step}: {error}"))
+}
+
 /// Why a connection ended before the server's first frame. A server that requires another client certificate reports it
 /// only after the handshake.
-fn no_preface(ended: hyper::Result<()>) -> String {
+fn no_preface(ended: hyper::Result<()>, failure: &OnceLock<ConnectErrorKind>) -> ConnectError {
     let error = ended.err();
     let source = error.as_ref().and_then(std::error::Error::source);
     let source = source.and_then(|e| e.downcast_ref::<std::io::Error>());
-    match source.filter(|error| error.kind() == ErrorKind::InvalidData) {
-        Some(alert) => format!("error reading server preface: {alert}"),
-        None => "error reading server preface: EOF".to_owned(),
-    }
+    let error = match source.filter(|error| error.kind() == ErrorKind::InvalidData) {
+        Some(alert) => ConnectError::new(
+            *failure.get().unwrap_or(&ConnectErrorKind::Other),
+            alert.to_string(),
+        ),
+        None => ConnectError::new(ConnectErrorKind::Closed, "EOF"),
+    };
+    during(PREFACE, error)
 }
 
 /// A response body whose errors are gRPC statuses.
@@ -240,6 +258,8 @@ struct FirstFrame {
     head: [u8; 9],
     seen: usize,
     up: Option<oneshot::Sender<bool>>,
+    /// Why TLS failed before that frame.
+    failure: Arc<OnceLock<ConnectErrorKind>>,
 }
 
 impl FirstFrame {
@@ -274,6 +294,7 @@ impl AsyncRead for FirstFrame {
             Poll::Ready(Err(error))
                 if self.up.is_some() && error.kind() == ErrorKind::InvalidData =>
             {
+                let _ = self.failure.set(ConnectErrorKind::of(&error));
                 let text = handshake_error_text(&error);
                 Poll::Ready(Err(std::io::Error::new(ErrorKind::InvalidData, text)))
             }

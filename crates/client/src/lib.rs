@@ -47,6 +47,7 @@ pub use watch::Watcher;
 pub use etcd_base::keys::{ALL_KEYS, prefix_end};
 
 use balancer::Balancer;
+use etcd_platform::net::ConnectError;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -164,9 +165,10 @@ impl Client {
     }
 
     /// The error of the last failed connection attempt.
-    pub fn last_connection_error(&self) -> Option<String> {
-        let reason = self.inner.balancer.last_error()?;
-        Some(format!("connection error: desc = {reason:?}"))
+    pub fn last_connection_error(&self) -> Option<ConnectError> {
+        let ConnectError { kind, text } = self.inner.balancer.last_error()?;
+        let text = format!("connection error: desc = {text:?}");
+        Some(ConnectError { kind, text })
     }
 
     /// Waits for the first connection, with a timeout, so that a wrong address is reported. Later on, calls without a deadline
@@ -184,7 +186,7 @@ impl Client {
             Error::Unreachable {
                 endpoints: endpoints.join(", "),
                 seconds: timeout.as_secs(),
-                reason: self.inner.balancer.last_error(),
+                reason: self.inner.balancer.last_error().map(|error| error.text),
             }
         })
     }

@@ -1,7 +1,7 @@
 //! Probing an endpoint: is it reachable, does it speak TLS, and with which certificate?
 
 use super::endpoint::Endpoint;
-use etcd_platform::net::{ForwardProxies, Stream};
+use etcd_platform::net::{ConnectError, ForwardProxies, Stream};
 use etcd_platform::tls::{self, VerificationError};
 use rustls::pki_types::CertificateDer;
 use std::io::ErrorKind;
@@ -13,7 +13,7 @@ use tokio::time::timeout;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Probe {
     /// Why it cannot be connected to; `None`: it can.
-    pub unreachable: Option<String>,
+    pub unreachable: Option<ConnectError>,
     /// Whether it speaks TLS; `None`: neither TLS nor any other known protocol.
     pub speaks_tls: Option<bool>,
     /// Whether it accepts connections but sends nothing, like a server that has yet to start serving.
@@ -53,12 +53,13 @@ pub async fn probe(endpoint: &Endpoint, tls: Option<&tls::Client>) -> Probe {
     found
 }
 
-async fn connect(endpoint: &Endpoint) -> Result<Stream, String> {
+async fn connect(endpoint: &Endpoint) -> Result<Stream, ConnectError> {
     let proxies = ForwardProxies::from_environment();
-    let connected = proxies.dial(endpoint.address.as_ref()?, STEP_TIMEOUT).await;
+    let address = endpoint.address.clone()?;
+    let connected = proxies.dial(&address, STEP_TIMEOUT).await;
     connected.map_err(|error| match error.kind() {
-        ErrorKind::TimedOut => "no answer to the connection attempt".to_owned(),
-        _ => error.to_string(),
+        ErrorKind::TimedOut => ConnectError::no_response(),
+        _ => error.into(),
     })
 }
 

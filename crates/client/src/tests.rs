@@ -310,7 +310,7 @@ async fn a_call_without_a_server_ends_at_its_deadline() {
     let error = client.put(Default::default(), deadline).await.unwrap_err();
     assert_eq!(error, Error::DeadlineExceeded);
     let balancer = &client.inner.balancer;
-    let why = balancer.last_error().unwrap();
+    let why = balancer.last_error().unwrap().text;
     assert!(why.contains("connect: connection refused"), "{why}");
 }
 

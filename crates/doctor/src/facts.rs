@@ -8,6 +8,7 @@ use etcd_base::go::HumanBytes;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::pb::inspectpb::{Backup, UsageEntry};
 use etcd_client::Probe;
+use etcd_platform::net::ConnectError;
 
 /// Usage of the quota that is worth a warning.
 const QUOTA_PERCENT_WARNING: u64 = 80;
@@ -118,7 +119,7 @@ pub struct EndpointFacts {
     /// Why the login failed.
     pub login_error: Option<String>,
     /// Why no connection could be made.
-    pub connection_error: Option<String>,
+    pub connection_error: Option<ConnectError>,
     /// Duration of a linearizable read.
     pub read_seconds: Option<f64>,
     /// Why the read failed.

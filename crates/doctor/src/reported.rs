@@ -10,6 +10,7 @@ use etcd_base::pb::etcdserverpb as pb;
 use etcd_base::pb::inspectpb::{Finding, MemberReport, UsageEntry};
 use etcd_client::Probe;
 use etcd_core::membership::Member;
+use etcd_platform::net::ConnectError;
 
 const EXPIRY: &str = "etcd_tls_certificate_expiry_timestamp_seconds";
 const FSYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
@@ -19,7 +20,10 @@ const ABOUT_SPACE: [&str; 2] = ["quota-high", "alarm-nospace"];
 /// Findings about members and their reports, or why there is none. `largest` is the prefix that uses the most space, if
 /// that may be named.
 pub fn judge(
-    reports: &[(Member, Result<MemberReport, String>)],
+    reports: &[(
+        Member,
+        Result<MemberReport, impl Clone + Into<ConnectError>>,
+    )],
     alarms: Vec<pb::AlarmMember>,
     largest: Option<&UsageEntry>,
 ) -> Vec<Finding> {
@@ -55,7 +59,12 @@ pub fn fsync_seconds(report: &MemberReport) -> Option<f64> {
     metrics.histogram(FSYNC).quantile(0.99)
 }
 
-pub fn endpoint_facts((member, report): &(Member, Result<MemberReport, String>)) -> EndpointFacts {
+pub fn endpoint_facts(
+    (member, report): &(
+        Member,
+        Result<MemberReport, impl Clone + Into<ConnectError>>,
+    ),
+) -> EndpointFacts {
     let url = member.client_urls.first().or(member.peer_urls.first());
     let url = url.cloned().unwrap_or_default();
     let uses_tls = url.starts_with("https");
@@ -77,7 +86,7 @@ pub fn endpoint_facts((member, report): &(Member, Result<MemberReport, String>))
             facts.metrics = Some(metrics);
             facts.backups.clone_from(&report.backups);
         }
-        Err(reason) => facts.probe.unreachable = Some(reason.clone()),
+        Err(reason) => facts.probe.unreachable = Some(reason.clone().into()),
     }
     facts
 }
@@ -150,7 +159,8 @@ mod tests {
 
     #[test]
     fn member_reports_yield_the_findings_of_doctor() {
-        let mut reports: Vec<_> = (1..=3).map(|id| (member(id), Ok(report(id, 1)))).collect();
+        let mut reports: Vec<(_, Result<_, String>)> =
+            (1..=3).map(|id| (member(id), Ok(report(id, 1)))).collect();
         assert_eq!(judge(&reports, Vec::new(), None), []);
 
         reports[1].1 = Err("connection refused".to_owned());

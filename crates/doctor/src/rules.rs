@@ -10,7 +10,8 @@ use etcd_base::go::HumanBytes;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_cli::counted;
 use etcd_client::Endpoint;
-use etcd_platform::tls::VerificationError;
+use etcd_platform::net::{ConnectError, ConnectErrorKind};
+use etcd_platform::tls::{TlsFailure, VerificationError};
 
 const DAY_SECONDS: i64 = 24 * 3600;
 
@@ -174,18 +175,23 @@ fn connection(all: &Facts, facts: &EndpointFacts, collector: &mut FindingCollect
 }
 
 /// The reason a connection fails determines the fix.
-fn unreachable(all: &Facts, facts: &EndpointFacts, why: &str, collector: &mut FindingCollector) {
-    let (code, fix) = match why {
-        _ if why.contains("connection refused") => (
+fn unreachable(
+    all: &Facts,
+    facts: &EndpointFacts,
+    why: &ConnectError,
+    collector: &mut FindingCollector,
+) {
+    let (code, fix) = match why.kind {
+        ConnectErrorKind::Refused => (
             "endpoint-refused",
             "nothing is listening: start etcd (`systemctl status etcd`), or correct the port",
         ),
-        _ if why.contains("no answer") => (
+        ConnectErrorKind::NoResponse => (
             "endpoint-timeout",
             "the host does not respond: correct the address, start the host, or open the port in \
              the firewall",
         ),
-        _ if why.contains("lookup") => (
+        ConnectErrorKind::UnknownHost => (
             "endpoint-unknown-host",
             "correct the host name or its DNS records",
         ),
@@ -292,9 +298,9 @@ fn validity(certificate: &Certificate, what: &str, fix: &str, collector: &mut Fi
 /// How the server responds to calls.
 fn respond(all: &Facts, facts: &EndpointFacts, collector: &mut FindingCollector) {
     let error = facts.error.as_deref().unwrap_or_default();
-    let connection = facts.connection_error.as_deref().unwrap_or_default();
-    let alert = connection.split_once("remote error: tls: ");
-    if alert.is_some_and(|(_, alert)| alert.contains("certificate") || alert == "access denied") {
+    let connection = facts.connection_error.as_ref();
+    let rejected = ConnectErrorKind::Tls(TlsFailure::CertificateRejected);
+    if let Some(connection) = connection.filter(|it| it.kind == rejected) {
         let (code, problem) = match &all.client_certificate {
             None => (
                 "client-certificate-missing",
@@ -324,6 +330,7 @@ fn respond(all: &Facts, facts: &EndpointFacts, collector: &mut FindingCollector)
             "pass --user name[:password]",
         );
     } else if !error.is_empty() && facts.probe.verification_error.is_none() {
+        let connection = connection.map_or("", |it| &it.text);
         collector.critical(
             "no-answer",
             format!("the server accepts connections but does not respond: {error} {connection}"),

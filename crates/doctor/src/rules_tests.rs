@@ -85,7 +85,7 @@ fn down(facts: &mut Facts, index: usize, why: &str) {
     let endpoint = &mut facts.endpoints[index];
     endpoint.status = None;
     endpoint.probe = Probe {
-        unreachable: Some(why.to_owned()),
+        unreachable: Some(why.to_owned().into()),
         ..Probe::default()
     };
 }
@@ -240,7 +240,10 @@ fn faults_of_certificates() {
         let endpoint = with_certificate(facts, certificate(400 * DAY_SECONDS));
         endpoint.status = None;
         endpoint.error = Some("context deadline exceeded".to_owned());
-        endpoint.connection_error = Some("remote error: tls: certificate required".to_owned());
+        endpoint.connection_error = Some(ConnectError::new(
+            ConnectErrorKind::Tls(TlsFailure::CertificateRejected),
+            "remote error: tls: certificate required",
+        ));
     };
     seeded(&["client-certificate-missing", "quorum-at-risk"], alerted);
     seeded(

@@ -7,7 +7,8 @@ use http::{Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 
 use etcd_base::types::MemberId;
-use etcd_platform::net::ResponseBody;
+use etcd_platform::net::{ConnectError, ConnectErrorKind, ResponseBody};
+use etcd_platform::tls::TlsFailure;
 
 pub(super) const SERVER_FROM: HeaderName = HeaderName::from_static("x-server-from");
 pub(super) const SERVER_VERSION: HeaderName = HeaderName::from_static("x-server-version");
@@ -53,6 +54,23 @@ pub(super) enum PeerError {
 
 /// Maximum size of a response that is read.
 pub(super) const RESPONSE_BYTES_MAX: usize = 4 << 10;
+
+impl From<&PeerError> for ConnectError {
+    fn from(error: &PeerError) -> Self {
+        let kind = match error {
+            PeerError::Io(error) => ConnectErrorKind::of(error),
+            // A reverse proxy reports its own connection's failure as text.
+            PeerError::Status(_, body)
+                if ["x509", "tls:", "alert"].iter().any(|it| body.contains(it)) =>
+            {
+                ConnectErrorKind::Tls(TlsFailure::Other)
+            }
+            PeerError::Status(_, body) if body.ends_with("EOF") => ConnectErrorKind::Closed,
+            _ => ConnectErrorKind::Other,
+        };
+        Self::new(kind, error.to_string())
+    }
+}
 
 impl PeerError {
     /// The meaning of an error response whose body has yet to be read.

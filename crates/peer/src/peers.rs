@@ -22,6 +22,7 @@ use etcd_core::membership::Membership;
 use etcd_core::raft::Connectivity;
 use etcd_core::raft::eraftpb::Message;
 use etcd_platform::logging::RateLimit;
+use etcd_platform::net::ConnectError;
 
 /// Maximum number of senders that get responses although they are not members (yet).
 const FOREIGN_MEMBERS_MAX: usize = 16;
@@ -197,7 +198,7 @@ impl Peers {
     }
 
     /// Why this member cannot open a stream to another one.
-    pub fn dial_error(&self, member: MemberId) -> Option<String> {
+    pub fn dial_error(&self, member: MemberId) -> Option<ConnectError> {
         self.member(member)?.status.dial_error()
     }
 

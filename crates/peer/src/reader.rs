@@ -47,9 +47,7 @@ pub(super) async fn run(remote: Arc<Remote>, kind: StreamKind) {
         interval = REDIAL_INTERVAL.min(2 * interval);
         let url = remote.url();
         let dialed = dial(&remote, kind, &url).await;
-        remote
-            .status
-            .dialed(dialed.as_ref().err().map(ToString::to_string));
+        remote.status.dialed(dialed.as_ref().err().map(Into::into));
         let stream = match dialed {
             Ok(stream) => stream,
             Err(failure) => {

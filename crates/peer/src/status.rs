@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 
 use etcd_base::types::MemberId;
 use etcd_platform::metrics::{self, Counter, Gauge};
+use etcd_platform::net::ConnectError;
 
 /// How long one direction may lack a stream while the other has one. Members redial ten times per second.
 const ONE_WAY_MAX: Duration = Duration::from_secs(2);
@@ -46,7 +47,7 @@ pub(super) struct PeerStatus {
     since: Mutex<Option<Instant>>,
     streams: Arc<Mutex<Streams>>,
     /// Why the last attempt to open a stream failed, if it did.
-    dial_error: Mutex<Option<String>>,
+    dial_error: Mutex<Option<ConnectError>>,
     activated: Notify,
     active: Arc<Gauge>,
     disconnected: Arc<Counter>,
@@ -137,11 +138,11 @@ impl PeerStatus {
         self.activated.notified().await;
     }
 
-    pub(super) fn dialed(&self, error: Option<String>) {
+    pub(super) fn dialed(&self, error: Option<ConnectError>) {
         *self.dial_error.lock() = error;
     }
 
-    pub(super) fn dial_error(&self) -> Option<String> {
+    pub(super) fn dial_error(&self) -> Option<ConnectError> {
         self.dial_error.lock().clone()
     }
 

@@ -43,7 +43,8 @@ pub(super) async fn discover(
             .verification_error
             .map(|distrust| distrust.to_string());
         let unencrypted = (found.speaks_tls != Some(true)).then(|| "no TLS".to_owned());
-        match found.unreachable.or(distrust).or(unencrypted) {
+        let unreachable = found.unreachable.map(|error| error.text);
+        match unreachable.or(distrust).or(unencrypted) {
             None => valid.push((url, record)),
             Some(error) => tracing::warn!(
                 "srv-server" = domain,

@@ -13,6 +13,7 @@ use etcd_base::pb::etcdserverpb::{DowngradeInfo, ResponseHeader, StatusResponse}
 use etcd_base::pb::inspectpb::MemberReport;
 use etcd_core::membership::Member;
 use etcd_platform::metrics;
+use etcd_platform::net::ConnectError;
 
 /// Where other members ask for it.
 pub const REPORT_PATH: &str = "/members/report";
@@ -92,7 +93,10 @@ impl NodeHandle {
 
     /// The reports of all members, or why there is none. Takes no longer than `timeout`. Members of upstream etcd respond with
     /// an empty report.
-    pub async fn reports(&self, timeout: Duration) -> Vec<(Member, Result<MemberReport, String>)> {
+    pub async fn reports(
+        &self,
+        timeout: Duration,
+    ) -> Vec<(Member, Result<MemberReport, ConnectError>)> {
         let own = self.identity().member_id.0;
         let membership = self.view().membership.clone();
         let asking = membership.members().map(async |member| {
@@ -101,22 +105,23 @@ impl NodeHandle {
             } else {
                 tokio::time::timeout(timeout, self.ask_for_report(member))
                     .await
-                    .unwrap_or_else(|_| Err("no answer to the connection attempt".to_owned()))
+                    .unwrap_or_else(|_| Err(ConnectError::no_response()))
             };
             (member.clone(), report)
         });
         join_all(asking).await
     }
 
-    pub(super) async fn ask_for_report(&self, member: &Member) -> Result<MemberReport, String> {
+    pub(super) async fn ask_for_report(
+        &self,
+        member: &Member,
+    ) -> Result<MemberReport, ConnectError> {
         let mut request = Request::new(Bytes::new());
         *request.uri_mut() = Uri::from_static(REPORT_PATH);
-        let response = self.shared.ask(member, &request).await;
-        let response = response.map_err(|error| error.to_string())?;
+        let response = self.shared.ask(member, &request).await?;
         match response.status() {
-            StatusCode::OK => {
-                MemberReport::decode(response.into_body()).map_err(|error| error.to_string())
-            }
+            StatusCode::OK => MemberReport::decode(response.into_body())
+                .map_err(|error| ConnectError::other(error.to_string())),
             _ => Ok(MemberReport::default()),
         }
     }

@@ -10,7 +10,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{Address, Stream};
+use super::{Address, ConnectError, ConnectErrorKind, Stream};
 use etcd_base::go::os_error_text;
 
 /// Inactivity after which the kernel checks whether the other side still exists, and the interval between its nine
@@ -52,8 +52,10 @@ async fn dial_tcp(
 ) -> io::Result<TcpStream> {
     let deadline = Instant::now() + time_limit;
     let host = if host.is_empty() { "localhost" } else { host };
-    let failed =
-        |kind, reason: &str| io::Error::new(kind, format!("dial tcp: lookup {host}: {reason}"));
+    let failed = |kind, reason: &str| {
+        let text = format!("dial tcp: lookup {host}: {reason}");
+        io::Error::new(kind, ConnectError::new(ConnectErrorKind::UnknownHost, text))
+    };
     let addresses = match timeout_at(deadline, lookup_host((host, port))).await {
         Ok(Ok(addresses)) => addresses.collect::<Vec<_>>(),
         Ok(Err(error)) => return Err(failed(kind(&error), &os_error_text(&error))),
@@ -93,7 +95,10 @@ fn named(error: &io::Error, what: fmt::Arguments<'_>) -> io::Error {
         (io::ErrorKind::TimedOut, None) => format!("{what}: i/o timeout"),
         _ => format!("{what}: connect: {}", os_error_text(error)),
     };
-    io::Error::new(kind(error), text)
+    io::Error::new(
+        kind(error),
+        ConnectError::new(ConnectErrorKind::of(error), text),
+    )
 }
 
 /// The kind of an error. A lack of descriptors or buffers, which has none, is `QuotaExceeded`.
@@ -119,6 +124,7 @@ mod tests {
         let error = dial(&nobody, None, MOMENT).await.unwrap_err();
         let rejected = format!("dial tcp 127.0.0.1:{port}: connect: connection refused");
         assert_eq!(error.to_string(), rejected);
+        assert_eq!(ConnectErrorKind::of(&error), ConnectErrorKind::Refused);
 
         let nowhere = Address::Unix("/nowhere/etcd.sock".into());
         let error = dial(&nowhere, None, MOMENT).await.unwrap_err();

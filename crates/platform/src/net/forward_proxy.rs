@@ -11,6 +11,7 @@ use hyper_util::rt::TokioIo;
 use tower::Service;
 
 use super::address::Address;
+use super::connect_error::{ConnectError, ConnectErrorKind};
 use super::dial::dial;
 use super::stream::Stream;
 
@@ -140,12 +141,14 @@ impl ForwardProxy {
         time_limit: Duration,
     ) -> io::Result<Stream> {
         let address = self.address()?;
-        let failed = |kind, reason: &dyn std::fmt::Display| {
+        let failed = |kind, cause, reason: &dyn std::fmt::Display| {
             let text = format!("proxyconnect tcp {address} (HTTPS_PROXY; see NO_PROXY): {reason}");
-            io::Error::new(kind, text)
+            io::Error::new(kind, ConnectError::new(cause, text))
         };
         let stream = dial(&address, from, time_limit).await;
-        let mut stream = Some(stream.map_err(|error| failed(error.kind(), &error))?);
+        let mut stream = Some(
+            stream.map_err(|error| failed(error.kind(), ConnectErrorKind::of(&error), &error))?,
+        );
         let connector = tower::service_fn(move |_: Uri| {
             let stream = stream.take().map(TokioIo::new);
             std::future::ready(stream.ok_or(io::Error::from(io::ErrorKind::NotConnected)))
@@ -156,8 +159,16 @@ impl ForwardProxy {
         }
         match tokio::time::timeout(time_limit, tunnel.call(to)).await {
             Ok(Ok(stream)) => Ok(stream.into_inner()),
-            Ok(Err(error)) => Err(failed(io::ErrorKind::ConnectionRefused, &error)),
-            Err(_) => Err(failed(io::ErrorKind::TimedOut, &"i/o timeout")),
+            Ok(Err(error)) => Err(failed(
+                io::ErrorKind::ConnectionRefused,
+                ConnectErrorKind::Other,
+                &error,
+            )),
+            Err(_) => Err(failed(
+                io::ErrorKind::TimedOut,
+                ConnectErrorKind::Other,
+                &"i/o timeout",
+            )),
         }
     }
 }

@@ -23,7 +23,7 @@ use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tower::Service;
 
-use super::{Address, ForwardProxies, Stream, Url, dial};
+use super::{Address, ConnectError, ConnectErrorKind, ForwardProxies, Stream, Url, dial};
 use crate::environment::Environment;
 use crate::tls;
 use etcd_base::go::os_error_text;
@@ -189,7 +189,10 @@ fn root_cause(error: &(dyn Error + 'static), end: &str) -> io::Error {
                     io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")
                 }
                 io::ErrorKind::UnexpectedEof => ended(),
-                kind => io::Error::new(kind, os_error_text(error)),
+                kind => io::Error::new(
+                    kind,
+                    ConnectError::new(ConnectErrorKind::of(error), os_error_text(error)),
+                ),
             };
         }
         if let Some(error) = last.downcast_ref::<hyper::Error>()
@@ -470,7 +473,8 @@ mod tests {
             stream.shutdown().await.unwrap();
             let _ = stream.read_to_end(&mut Vec::new()).await;
         });
-        assert_eq!(error.unwrap_err().to_string(), "EOF");
+        let closed = ConnectError::new(ConnectErrorKind::Closed, "EOF");
+        assert_eq!(ConnectError::from(error.unwrap_err()), closed);
         drop(listener);
         let error = text(&client, &url, "/").await.unwrap_err().to_string();
         let rejected = format!("dial tcp {}: connect: connection refused", url.authority());

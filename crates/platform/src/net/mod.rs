@@ -9,6 +9,7 @@
 
 mod address;
 mod coalescing_writer;
+mod connect_error;
 mod dial;
 mod dns;
 mod forward_proxy;
@@ -20,6 +21,7 @@ pub mod url;
 
 pub use address::Address;
 pub use coalescing_writer::CoalescingWriter;
+pub use connect_error::{ConnectError, ConnectErrorKind};
 pub use dial::{dial, keep_alive};
 pub use dns::{Resolver, ServiceRecord};
 pub use forward_proxy::ForwardProxies;

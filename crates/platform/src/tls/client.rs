@@ -15,9 +15,10 @@ use tokio_rustls::client::TlsStream;
 
 use super::certificate::Purpose;
 use super::defect::FileError;
+use super::error::HandshakeError;
 use super::files::{self, Watched};
 use super::verify::{Allowed, ServerVerifier};
-use super::{Protocol, TlsError, VerificationError, handshake_error_text};
+use super::{Protocol, TlsError, TlsFailure, VerificationError, handshake_error_text};
 use crate::environment::Environment;
 
 /// Options of outgoing connections.
@@ -112,7 +113,10 @@ impl Client {
         stream: S,
         protocol: &str,
     ) -> io::Result<TlsStream<S>> {
-        let name = self.server_name(host).map_err(io::Error::other)?;
+        let name = self.server_name(host).map_err(|text| {
+            let failure = Some(TlsFailure::Other);
+            io::Error::other(HandshakeError { failure, text })
+        })?;
         let connector = TlsConnector::from(self.config());
         let connector = connector.with_alpn(vec![protocol.as_bytes().to_vec()]);
         let connected = connector.connect(name, stream).await;
@@ -123,7 +127,8 @@ impl Client {
             if let (true, Some(broken)) = (text.contains(UNKNOWN), loaded.broken.first()) {
                 text = format!("{text}; skipped {}", broken.defect.at(&broken.path));
             }
-            io::Error::new(error.kind(), text)
+            let failure = TlsFailure::of_handshake(&error);
+            io::Error::new(error.kind(), HandshakeError { failure, text })
         })
     }
 

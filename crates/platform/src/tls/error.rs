@@ -145,6 +145,56 @@ impl TlsError {
     }
 }
 
+/// How TLS has ended an outgoing connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TlsFailure {
+    /// The server requires a client certificate, or another one.
+    CertificateRejected,
+    Other,
+}
+
+impl TlsFailure {
+    /// For a failed handshake, or an alert after it: with TLS 1.3, that is when a server rejects a certificate.
+    pub fn of(error: &io::Error) -> Option<Self> {
+        if let Some(handshake) = error.get_ref()?.downcast_ref::<HandshakeError>() {
+            return handshake.failure;
+        }
+        match tls_error(error)? {
+            rustls::Error::AlertReceived(
+                AlertDescription::BadCertificate
+                | AlertDescription::UnsupportedCertificate
+                | AlertDescription::CertificateRevoked
+                | AlertDescription::CertificateExpired
+                | AlertDescription::CertificateUnknown
+                | AlertDescription::UnknownCA
+                | AlertDescription::CertificateRequired,
+            ) => Some(Self::CertificateRejected),
+            rustls::Error::AlertReceived(_) => Some(Self::Other),
+            _ => None,
+        }
+    }
+
+    /// `None` if the transport has failed, or if this side's allow list or revocation list excludes the server.
+    pub(super) fn of_handshake(error: &io::Error) -> Option<Self> {
+        match tls_error(error)? {
+            rustls::Error::InvalidCertificate(
+                CertificateError::NotValidForNameContext { .. }
+                | CertificateError::NotValidForName
+                | CertificateError::Revoked,
+            ) => None,
+            _ => Self::of(error).or(Some(Self::Other)),
+        }
+    }
+}
+
+/// The error of a client's handshake.
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+pub(super) struct HandshakeError {
+    pub(super) failure: Option<TlsFailure>,
+    pub(super) text: String,
+}
+
 /// Whether the peer has merely disconnected, which is only logged at debug level.
 pub fn is_end_of_stream(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};

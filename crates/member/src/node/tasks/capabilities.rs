@@ -35,6 +35,7 @@ use etcd_core::machine::{self, Command, Published};
 use etcd_core::membership::Member;
 use etcd_core::mvcc::KvHash;
 use etcd_peer::Peers;
+use etcd_platform::net::ConnectError;
 use etcd_storage::store::{Corruption, ImportSource, Reader, Store, Values};
 use etcd_storage::wal::{Wal, WalError};
 
@@ -90,7 +91,7 @@ capability! {
         fn query(&self, member: &Member, request: &Request<Bytes>) -> impl Future<Output = io::Result<Response<Bytes>>> + Send {
             self.shared.ask(member, request)
         }
-        fn report_of(&self, member: &Member) -> impl Future<Output = Result<MemberReport, String>> + Send {
+        fn report_of(&self, member: &Member) -> impl Future<Output = Result<MemberReport, ConnectError>> + Send {
             self.ask_for_report(member)
         }
         fn repair_client(&self) -> RepairClient {
