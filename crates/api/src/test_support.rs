@@ -63,19 +63,7 @@ impl TestMember {
     pub async fn listen(&self) -> String {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = listener.local_addr().unwrap().to_string();
-        let services = self.services.clone();
-        tokio::spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                let services = services.clone();
-                let service = hyper::service::service_fn(move |request| {
-                    let response = services.call(Default::default(), None, request);
-                    async { Ok::<_, Infallible>(response.await) }
-                });
-                let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
-                    .serve_connection(TokioIo::new(stream), service);
-                tokio::spawn(connection);
-            }
-        });
+        serve(listener, self.services.clone());
         endpoint
     }
 
@@ -88,4 +76,20 @@ impl TestMember {
     pub fn stop(mut self) {
         self.running.take().unwrap().stop();
     }
+}
+
+/// Not `async`: an async function is compiled again in every crate that calls it, and this one contains all services.
+fn serve(listener: tokio::net::TcpListener, services: Services) {
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let services = services.clone();
+            let service = hyper::service::service_fn(move |request| {
+                let response = services.call(Default::default(), None, request);
+                async { Ok::<_, Infallible>(response.await) }
+            });
+            let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
+                .serve_connection(TokioIo::new(stream), service);
+            tokio::spawn(connection);
+        }
+    });
 }
