@@ -167,6 +167,7 @@ impl TlsFailure {
                 | AlertDescription::CertificateExpired
                 | AlertDescription::CertificateUnknown
                 | AlertDescription::UnknownCA
+                | AlertDescription::AccessDenied
                 | AlertDescription::CertificateRequired,
             ) => Some(Self::CertificateRejected),
             rustls::Error::AlertReceived(_) => Some(Self::Other),
