@@ -9,6 +9,7 @@ use super::catalog::{CONFLICTING, Catalog};
 use super::clock::TOLERANCE_MILLISECONDS;
 use super::log_file::{DecodedLog, FileError};
 use super::name::{LogName, Name, TimelineId};
+use super::position::DigestKey;
 use super::storage::Storage;
 use super::timeline::Timeline;
 
@@ -21,11 +22,13 @@ pub(super) enum Agreement {
     Different,
 }
 
-/// Compares the end of a file with the files of a timeline that span or adjoin it.
+/// Compares the end of a file with the files of a timeline that span or adjoin it. `foreign_key`: the digest key of that file, if
+/// it differs from the timeline's. Comparisons for which a key is missing are added to `unchecked`.
 async fn compare(
     storage: &dyn Storage,
-    end: &LogName,
+    (end, foreign_key): (&LogName, Option<DigestKey>),
     timeline: &Timeline,
+    unchecked: &mut Vec<(u64, String)>,
 ) -> Result<Agreement, FileError> {
     let Some(position) = end.end() else {
         return Ok(Agreement::Unknown);
@@ -35,7 +38,9 @@ async fn compare(
     let mut agreement = Agreement::Unknown;
     for log in timeline.logs.iter().filter(spans).filter(|log| *log != end) {
         let (digest, is_early) = match log.proof {
-            Some(proof) if log.last_index == index => (Some(proof.digest), false),
+            Some(proof) if log.last_index == index && foreign_key.is_none() => {
+                (Some(proof.digest), false)
+            }
             _ => match DecodedLog::fetch(storage, *log).await {
                 Ok(log) => {
                     // A clone may have changed while the original was idle.
@@ -43,9 +48,15 @@ async fn compare(
                     let next = log.split_after(index).1.first();
                     let is_early = next.is_some_and(|next| next.time.latest < idle_until)
                         && timeline.uncertainty_at(end.time).is_none();
-                    (log.digest_at(index, None), is_early)
+                    let key = foreign_key.unwrap_or(log.digest_key);
+                    let digest = log.unkeyed_digest_at(index, None);
+                    (digest.map(|digest| key.apply(digest)), is_early)
                 }
                 Err(FileError::Lost(_)) => continue,
+                Err(FileError::MissingKey(why)) => {
+                    unchecked.push((index, why));
+                    continue;
+                }
                 Err(unavailable) => return Err(unavailable),
             },
         };
@@ -68,9 +79,22 @@ pub(super) async fn is_same_history(
     both.sort_by_key(|timeline| timeline.last_index());
     let [shorter, longer] = both;
     let tip = shorter.tip();
-    match tip.filter(|tip| tip.last_index == shorter.last_index()) {
-        Some(tip) => Ok(compare(storage, &tip, longer).await? == Agreement::Same),
-        None => Ok(false),
+    let Some(tip) = tip.filter(|tip| tip.last_index == shorter.last_index()) else {
+        return Ok(false);
+    };
+    let foreign_key = match tip.keys {
+        None => longer.is_encrypted().then(DigestKey::default),
+        Some(_) => match DecodedLog::fetch(storage, tip).await {
+            Ok(log) => Some(log.digest_key),
+            Err(FileError::Lost(_)) => return Ok(false),
+            Err(unavailable) => return Err(unavailable),
+        },
+    };
+    let mut unchecked = Vec::new();
+    let agreement = compare(storage, (&tip, foreign_key), longer, &mut unchecked).await?;
+    match unchecked.pop() {
+        Some((_, why)) => Err(FileError::MissingKey(why)),
+        None => Ok(agreement == Agreement::Same),
     }
 }
 
@@ -91,6 +115,7 @@ fn find_stalled_log(timeline: &Timeline) -> Option<u64> {
 async fn find_conflict(
     storage: &dyn Storage,
     timeline: &Timeline,
+    unchecked: &mut Vec<(u64, String)>,
 ) -> Result<Option<u64>, FileError> {
     // The latest file for each position, and the positions from which a hash chain continues.
     let (mut ends, mut continued) = (BTreeMap::new(), BTreeMap::new());
@@ -118,7 +143,7 @@ async fn find_conflict(
         let mut end = end;
         // Back along this hash chain, to where the others agree with it.
         while compared.insert(end.to_string())
-            && compare(storage, end, timeline).await? == Agreement::Different
+            && compare(storage, (end, None), timeline, unchecked).await? == Agreement::Different
         {
             let is_before = |log: &&LogName| !log.is_idle() && log.end() == end.end();
             let last = timeline.logs.iter().find(is_before).unwrap_or(end);
@@ -147,7 +172,10 @@ impl Catalog {
         let Some(timeline) = self.timelines.iter_mut().find(|it| it.id == id) else {
             return Ok(());
         };
-        let Some(index) = find_conflict(storage, timeline).await? else {
+        let mut unchecked = Vec::new();
+        let conflict = find_conflict(storage, timeline, &mut unchecked).await?;
+        timeline.unchecked = unchecked;
+        let Some(index) = conflict else {
             return Ok(());
         };
         timeline.conflict = Some(index);

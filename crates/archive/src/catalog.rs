@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 
 use super::clock::local;
+use super::key_id::KeyId;
 use super::name::{Name, TimelineId};
 use super::timeline::{RecoveryWindow, Target, Timeline};
 
@@ -16,6 +17,10 @@ pub struct Catalog {
     pub timelines: Vec<Timeline>,
     /// Files that will not be used, and why.
     pub unusable: Vec<(String, &'static str)>,
+    /// The recovery keys with which a verification has succeeded.
+    pub verified: Vec<KeyId>,
+    /// Timelines that are only a directory.
+    empty: Vec<TimelineId>,
 }
 
 impl Catalog {
@@ -23,6 +28,14 @@ impl Catalog {
     pub fn new(files: impl IntoIterator<Item = (String, u64)>) -> Self {
         let mut catalog = Self::default();
         for (path, bytes) in files {
+            if let Some(key) = KeyId::of_verification_record(&path) {
+                catalog.verified.push(key);
+                continue;
+            }
+            if let Some(id) = path.strip_suffix('/').and_then(TimelineId::parse) {
+                catalog.empty.push(id);
+                continue;
+            }
             let Some(name) = Name::parse(&path) else {
                 let foreign = "is not a file of the archive";
                 catalog.unusable.push((path, foreign));
@@ -67,6 +80,68 @@ impl Catalog {
         self.timelines.iter().find(|timeline| timeline.id == id)
     }
 
+    /// Any snapshot or log file that is encrypted, or any that is not.
+    pub fn find_data(&self, is_encrypted: bool) -> Option<Name> {
+        let files = self.timelines.iter().flat_map(|it| {
+            let snapshots = it.snapshots.iter().copied().map(Name::Snapshot);
+            snapshots.chain(it.logs.iter().copied().map(Name::Log))
+        });
+        files.into_iter().find(|name| name.is_data(is_encrypted))
+    }
+
+    /// Fails if a writer would mix encrypted and unencrypted files. An earlier release would then restore the last unencrypted
+    /// state as the latest.
+    pub fn check_writer(&self, is_encrypting: bool) -> Result<(), String> {
+        match self.find_data(!is_encrypting) {
+            None => Ok(()),
+            Some(name) if is_encrypting => Err(format!(
+                "this location has unencrypted files, such as {name}: use a new location for an encrypted archive, or move them away"
+            )),
+            Some(name) => Err(format!(
+                "this location has encrypted files, such as {name}, and no key is configured: set ETCD_BACKUP_IDENTITY_FILE and \
+                 ETCD_BACKUP_RECIPIENTS, or use another location"
+            )),
+        }
+    }
+
+    /// What shows that the history went on after the end of a timeline, as in a partial copy. `selector`: as in a recovery.
+    pub(super) fn sign_of_later_state(
+        &self,
+        of: &Timeline,
+        selector: Option<&str>,
+    ) -> Option<String> {
+        let last_index = of.last_index();
+        let is_selected = |id: TimelineId| selector.is_none_or(|it| id.is_selected_by(it));
+        let generations = self.timelines.iter().filter(|it| it.ends().is_some());
+        let generations = generations.map(|it| it.id).filter(|id| is_selected(*id));
+        let newest = generations.map(|id| id.generation).max();
+        let is_newer = |id: TimelineId| is_selected(id) && Some(id.generation) > newest;
+        let mut ids = self.timelines.iter().map(|it| &it.id).chain(&self.empty);
+        if let Some(id) = ids.find(|id| is_newer(**id)) {
+            return Some(format!("the later timeline {id} lacks its files"));
+        }
+        let mut forks = self
+            .timelines
+            .iter()
+            .filter_map(|it| Some((it.id, it.parent()?)));
+        if let Some((child, (_, index, _))) =
+            forks.find(|(_, (parent, index, _))| *parent == of.id && *index > last_index)
+        {
+            return Some(format!(
+                "the archive ends at entry {last_index}, but timeline {child} forked from it at entry {index}"
+            ));
+        }
+        let mut paths = self.unusable.iter().map(|(path, _)| path);
+        let is_later = |path: &&String| match incomplete_name(path) {
+            Some(name) if name.timeline() != of.id => is_newer(name.timeline()),
+            Some(Name::Snapshot(it)) => it.index > last_index,
+            Some(Name::Log(it)) => it.last_index > last_index,
+            Some(Name::Link(_)) | None => false,
+        };
+        let path = paths.find(is_later)?;
+        Some(format!("{path} is an incomplete copy of a later file"))
+    }
+
     /// The timelines of one cluster: those with its ID, and those that were restored from them or that they were restored from.
     pub fn family(&self, id: TimelineId) -> Vec<&Timeline> {
         let mut clusters = vec![id.cluster_id];
@@ -83,6 +158,12 @@ impl Catalog {
         let family = timelines.filter(|it| clusters.contains(&it.id.cluster_id));
         family.collect()
     }
+}
+
+/// The name that a file with a temporary suffix, such as `.part`, was to get.
+fn incomplete_name(path: &str) -> Option<Name> {
+    let mut ends = path.rmatch_indices('.');
+    ends.find_map(|(end, _)| Name::parse(&path[..end]))
 }
 
 /// The recovery points on either side of a target, to add to an error.
@@ -193,6 +274,33 @@ pub(super) mod tests {
         let timeline = &catalog.timelines[0];
         assert_eq!((timeline.last_index(), timeline.highest_revision()), (9, 8));
         assert_eq!(timeline.windows(), []);
+    }
+
+    #[test]
+    fn a_partial_copy_shows_that_a_later_state_existed() {
+        let sign = |path: &str, selector| {
+            let files = ["a-0-t1.00000001/etcd-20261223T100000Z-rev5-entry5.db", path];
+            let catalog = Catalog::new(files.map(|path| (path.to_owned(), 1)));
+            catalog.sign_of_later_state(&catalog.timelines[0], selector)
+        };
+        let [own, later] =
+            ["a-0-t1.00000001", "b-7-t2.00000001"].map(|id| format!("{id}/etcd-20261223T110000Z"));
+        let fork = |index| format!("{later}-parent-a-0-t1.00000001-entry{index}-rev5.txt");
+        for (path, selector, is_partial) in [
+            (format!("{own}-entries6-9.log.gz.3f9a.partial"), None, true),
+            (format!("{own}-entries3-5.log.gz.part"), None, false),
+            (format!("{later}-rev2-entry2.db.part"), None, true),
+            ("b-7-t2.00000001/".to_owned(), None, true),
+            ("b-7-t2.00000001/".to_owned(), Some("a"), false),
+            // Of an archiver that joined another one's timeline instead.
+            ("a-0-t1.00000002/".to_owned(), None, false),
+            (fork(5), None, true),
+            (fork(5), Some("a"), false),
+            (fork(6), Some("a"), true),
+            ("notes.txt".to_owned(), None, false),
+        ] {
+            assert_eq!(sign(&path, selector).is_some(), is_partial, "{path}");
+        }
     }
 
     #[test]

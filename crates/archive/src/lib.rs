@@ -1,4 +1,4 @@
-//! Archives: snapshots and the log after them, for point-in-time recovery (ADR 27, 32).
+//! Archives: snapshots and the log after them, for point-in-time recovery (ADR 27, 32, 45).
 //!
 //! ```text
 //!   member ──► archiver ──► storage: a directory or a bucket, with a subdirectory for each timeline
@@ -10,7 +10,7 @@
 //! are in the log, so [`machine::Machine`](etcd_core::machine::Machine) itself restores what lies between two snapshots. Several
 //! archivers may write to one timeline: their files overlap, and any that provably continues the history will do.
 //!
-//! Deliberately absent: an index of files, which could be out of date, and encryption, which the storage provides.
+//! Deliberately absent: an index of files, which could be out of date.
 
 #![forbid(unsafe_code)]
 
@@ -18,6 +18,8 @@ mod agreement;
 mod archiver;
 mod catalog;
 mod clock;
+mod encryption;
+mod key_id;
 mod log_file;
 mod name;
 mod position;
@@ -39,6 +41,10 @@ pub use archiver::{
 };
 pub use catalog::Catalog;
 pub use clock::{TimeBounds, at_millisecond, local};
+pub use encryption::{
+    DecryptionError, Encryption, IdentityFile, Keyring, PrivateKey, PublicKey, is_encrypted,
+};
+pub use key_id::{KeyId, KeySet};
 pub use log_file::ArchivedEntry;
 #[cfg(any(test, feature = "test-support"))]
 pub use log_file::pack;
@@ -52,5 +58,5 @@ pub use replay::Replay;
 pub use retention::Retention;
 pub use selection::RecoveryOptions;
 pub use snapshot::{index_and_revision, last_revision};
-pub use timeline::{RecoveryWindow, Target, Timeline};
+pub use timeline::{KeyPeriod, RecoveryWindow, Target, Timeline};
 pub use verification::verify;

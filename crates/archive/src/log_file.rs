@@ -9,8 +9,9 @@ use flate2::write::GzEncoder;
 use prost::Message;
 
 use super::clock::{Observed, TimeBounds};
+use super::encryption::Encryption;
 use super::name::LogName;
-use super::position::{Digest, LogPosition, is_anchor};
+use super::position::{Digest, DigestKey, LogPosition, is_anchor};
 use super::storage::{Storage, StorageError};
 use etcd_base::pb::archivepb::{Batch, KnownHash, LogFile};
 use etcd_base::pb::raftpb::Entry;
@@ -18,6 +19,7 @@ use etcd_core::machine::{Command, Request};
 
 /// Size of a file's content, which is in memory as a whole. Writers stay far below.
 const CONTENT_BYTES_MAX: u64 = 1 << 30;
+const MISMATCH: &str = "contains entries that do not match its name";
 
 /// An entry, decoded, with its time.
 #[derive(Clone, Debug, PartialEq)]
@@ -79,6 +81,9 @@ pub enum FileError {
     /// It could not be fetched, and may be intact.
     #[error("{0}")]
     Unavailable(String),
+    /// None of its keys is available, and it may be intact.
+    #[error("{0}")]
+    MissingKey(String),
     /// It is corrupt, or was deleted.
     #[error("{0}")]
     Lost(String),
@@ -88,6 +93,8 @@ impl FileError {
     pub(super) fn of(name: &impl std::fmt::Display, error: StorageError) -> Self {
         match error {
             StorageError::Missing(_) => Self::Lost(format!("{name} no longer exists")),
+            StorageError::Corrupt(text) => Self::Lost(text),
+            StorageError::MissingKey(text) => Self::MissingKey(text),
             StorageError::Unavailable(cause) => {
                 Self::Unavailable(format!("could not fetch {name}: {cause}"))
             }
@@ -95,11 +102,26 @@ impl FileError {
     }
 }
 
-/// The content of a file as it is stored.
+/// The content of an unencrypted file.
 pub fn pack(file: &LogFile) -> std::io::Result<Bytes> {
     let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
     packed.write_all(&file.encode_to_vec())?;
     Ok(packed.finish()?.into())
+}
+
+/// Compresses and encrypts a file, and adds its size and keys to its name.
+pub(super) fn seal(
+    name: LogName,
+    file: &LogFile,
+    encryption: Option<&Encryption>,
+) -> std::io::Result<(LogName, Bytes)> {
+    let mut content = pack(file)?;
+    if let Some(encryption) = encryption {
+        content = encryption.encrypt(&content[..], Vec::new())?.into();
+    }
+    let keys = encryption.map(Encryption::keys);
+    let name = name.with_size(content.len() as u64);
+    Ok((LogName { keys, ..name }, content))
 }
 
 /// A log file that is complete and is what its name says.
@@ -111,6 +133,9 @@ pub struct DecodedLog {
     pub hashes: Vec<KnownHash>,
     /// No change before then comes after its last entry; milliseconds since 1970.
     pub covered: i64,
+    pub(super) digest_key: DigestKey,
+    /// The digest of the entry before it, not keyed.
+    previous: Digest,
 }
 
 impl DecodedLog {
@@ -127,6 +152,11 @@ impl DecodedLog {
     }
 
     fn of(name: LogName, file: LogFile, floor: i64) -> Result<Self, String> {
+        let previous = Digest(file.previous_digest);
+        let named = name.proof.map_or(Digest(0), |proof| proof.previous);
+        let digest_key = DigestKey::from_bytes(&file.digest_key, name.keys.is_some());
+        let digest_key = digest_key.filter(|key| key.apply(previous) == named);
+        let digest_key = digest_key.ok_or(MISMATCH)?;
         let mut floor = name.proof.map_or(floor, |_| file.floor_milliseconds);
         let mut entries = Vec::new();
         for batch in &file.batches {
@@ -149,12 +179,14 @@ impl DecodedLog {
             entries,
             hashes: file.hashes,
             covered,
+            digest_key,
+            previous,
         };
         let digest = name.proof.map(|proof| proof.digest);
         if digest.is_none() || digest == log.digest_at(name.last_index, None) {
             Ok(log)
         } else {
-            Err("contains entries that do not match its name".to_owned())
+            Err(MISMATCH.to_owned())
         }
     }
 
@@ -164,16 +196,23 @@ impl DecodedLog {
         self.entries.split_at(at)
     }
 
-    /// The digest of one of its entries, or of the one before them. Format 1 needs an anchor for that, or the digest `before` the
-    /// file.
+    /// The digest of one of its entries, or of the one before them, as in its timeline's names. Format 1 needs an anchor for that,
+    /// or the digest `before` the file.
     pub(super) fn digest_at(&self, index: u64, before: Option<Digest>) -> Option<Digest> {
+        Some(
+            self.digest_key
+                .apply(self.unkeyed_digest_at(index, before)?),
+        )
+    }
+
+    pub(super) fn unkeyed_digest_at(&self, index: u64, before: Option<Digest>) -> Option<Digest> {
         if !(self.name.first_index - 1..=self.name.last_index).contains(&index) {
             return None;
         }
         let (entries, _) = self.split_after(index);
         let (start, entries) = match last_anchor(entries) {
             Some(at) => (Digest::default(), &entries[at..]),
-            None => (self.name.proof.map(|it| it.previous).or(before)?, entries),
+            None => (self.name.proof.map(|_| self.previous).or(before)?, entries),
         };
         let then = |digest: Digest, it: &ArchivedEntry| digest.then(&it.entry, it.request.as_ref());
         Some(entries.iter().fold(start, then))
@@ -212,12 +251,11 @@ fn unpack(name: &LogName, content: &[u8]) -> Result<LogFile, String> {
     let is_named = (file.cluster_id, file.restore_id)
         == (timeline.cluster_id.0, timeline.restore_id.0)
         && file.first_index == name.first_index
-        && file.previous_digest == name.proof.map_or(0, |proof| proof.previous.0)
         && name.first_index + entries as u64 == name.last_index + 1;
     if is_named {
         Ok(file)
     } else {
-        Err("contains entries that do not match its name".to_owned())
+        Err(MISMATCH.to_owned())
     }
 }
 
@@ -267,6 +305,7 @@ mod tests {
             first_index: 5,
             last_index: 9,
             proof: None,
+            keys: None,
         };
         (name, pack(&file).unwrap())
     }

@@ -6,7 +6,10 @@
 //!   etcd-TIME-entriesFIRST-LAST-revR-anchorA-PREVIOUS-DIGEST-SIZEb[-skewMS][-uncertainFROM.TO][-repeatedFROM.TO].log.gz
 //!   etcd-TIME-parent-TIMELINE-entryI-revR.txt
 //!   etcd-TIME-replaces-TIMELINE.txt
+//! verified-KEY.txt
 //! ```
+//!
+//! An encrypted snapshot or log file has `-kKEY.KEY…` before its extension and `.age` after it, and its digests are keyed.
 //!
 //! Format 1 has directories `CLUSTER-RESTORE`, and names that end after the entries. Such a directory may be continued in format 2.
 
@@ -17,6 +20,7 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
+use super::key_id::KeySet;
 use super::position::{Digest, LogPosition};
 use etcd_base::types::{ClusterId, RestoreId};
 
@@ -115,6 +119,8 @@ pub struct SnapshotName {
     pub proof: Option<(Digest, u64)>,
     /// Whether it is exempt from retention.
     pub is_kept: bool,
+    /// `None`: it is not encrypted.
+    pub keys: Option<KeySet>,
 }
 
 /// A file with log entries. One without any records that the cluster was idle.
@@ -127,6 +133,8 @@ pub struct LogName {
     pub last_index: u64,
     /// `None`: format 1.
     pub proof: Option<LogProof>,
+    /// `None`: it is not encrypted.
+    pub keys: Option<KeySet>,
 }
 
 /// What binds a log file to its history.
@@ -195,6 +203,7 @@ impl Name {
         let (time, rest) = name.strip_prefix("etcd-")?.split_once('-')?;
         let time = DateTime::strptime(TIME, time).ok()?;
         let time = time.to_zoned(TimeZone::UTC).ok()?.timestamp();
+        let rest = rest.strip_suffix(".age").unwrap_or(rest);
         let name = if let Some(rest) = rest.strip_suffix(".log.gz") {
             Self::Log(parse_log(timeline, time, rest)?)
         } else if let Some(rest) = rest.strip_suffix(".db") {
@@ -212,6 +221,20 @@ impl Name {
             Self::Log(log) => log.timeline,
             Self::Link(link) => link.timeline,
         }
+    }
+
+    /// `None`: it is not encrypted. Links have no content of the cluster.
+    pub fn keys(&self) -> Option<KeySet> {
+        match self {
+            Self::Snapshot(snapshot) => snapshot.keys,
+            Self::Log(log) => log.keys,
+            Self::Link(_) => None,
+        }
+    }
+
+    /// Whether it has content of the cluster, and is encrypted or not as stated.
+    pub(super) fn is_data(&self, is_encrypted: bool) -> bool {
+        !matches!(self, Self::Link(_)) && self.keys().is_some() == is_encrypted
     }
 
     /// The size that the file was written with, if its name includes it.
@@ -238,7 +261,26 @@ fn size(field: Option<&str>) -> Option<u64> {
     number(field?.strip_suffix('b'), "")
 }
 
+/// Splits off the last field if it lists keys.
+fn split_keys(text: &str) -> (&str, Option<KeySet>) {
+    let split = text.rsplit_once('-');
+    let split = split.and_then(|(rest, last)| Some((rest, Some(KeySet::parse(last)?))));
+    split.unwrap_or((text, None))
+}
+
+fn write_extension(
+    f: &mut fmt::Formatter<'_>,
+    extension: &str,
+    keys: Option<KeySet>,
+) -> fmt::Result {
+    match keys {
+        Some(keys) => write!(f, "-{keys}.{extension}.age"),
+        None => write!(f, ".{extension}"),
+    }
+}
+
 fn parse_snapshot(timeline: TimelineId, time: Timestamp, text: &str) -> Option<SnapshotName> {
+    let (text, keys) = split_keys(text);
     let kept = text.strip_suffix("-kept");
     let mut fields = kept.unwrap_or(text).split('-').peekable();
     Some(SnapshotName {
@@ -247,14 +289,16 @@ fn parse_snapshot(timeline: TimelineId, time: Timestamp, text: &str) -> Option<S
         revision: number(fields.next(), "rev")?,
         index: number(fields.next(), "entry")?,
         proof: match fields.peek() {
-            None => None,
-            Some(_) => Some((digest(fields.next())?, size(fields.next())?)),
+            None if keys.is_none() => None,
+            _ => Some((digest(fields.next())?, size(fields.next())?)),
         },
         is_kept: kept.is_some(),
+        keys,
     })
 }
 
 fn parse_log(timeline: TimelineId, time: Timestamp, text: &str) -> Option<LogName> {
+    let (text, keys) = split_keys(text);
     let mut fields = text.split('-').peekable();
     let first_index: u64 = number(fields.next(), "entries")?;
     let last_index = number(fields.next(), "")?;
@@ -264,8 +308,9 @@ fn parse_log(timeline: TimelineId, time: Timestamp, text: &str) -> Option<LogNam
         first_index,
         last_index,
         proof: None,
+        keys,
     };
-    if fields.peek().is_some() {
+    if fields.peek().is_some() || keys.is_some() {
         let mut proof = LogProof {
             revision: number(fields.next(), "rev")?,
             anchor: number(fields.next(), "anchor")?,
@@ -316,7 +361,10 @@ impl fmt::Display for SnapshotName {
         if let Some((digest, bytes)) = self.proof {
             write!(f, "-{digest}-{bytes}b")?;
         }
-        f.write_str(if self.is_kept { "-kept.db" } else { ".db" })
+        if self.is_kept {
+            f.write_str("-kept")?;
+        }
+        write_extension(f, "db", self.keys)
     }
 }
 
@@ -337,7 +385,7 @@ impl fmt::Display for LogName {
                 }
             }
         }
-        f.write_str(".log.gz")
+        write_extension(f, "log.gz", self.keys)
     }
 }
 
@@ -411,6 +459,31 @@ mod tests {
             assert_eq!(parse("cdf8-0", rest), None, "{rest}");
         }
         assert_eq!(Name::parse("notes/todo.txt"), None);
+    }
+
+    #[test]
+    fn an_encrypted_name_has_both_keys_and_suffix_and_fits_a_file_system() {
+        let keys = "k0000000a.0000000b.0000000c.0000000d";
+        let parse = |rest: &str| Name::parse(&format!("a-0/etcd-20261223T101530Z-{rest}"));
+        let snapshot = "rev1-entry2-00000000000000ab-12320b-kept";
+        let name = parse(&format!("{snapshot}-{keys}.db.age")).unwrap();
+        assert_eq!(name.keys().unwrap().recovery_keys().len(), 3);
+        for rest in [
+            format!("{snapshot}.db.age"),
+            format!("{snapshot}-{keys}.db"),
+            format!("{snapshot}-k0000000a.db.age"),
+            format!("{snapshot}-{keys}.0000000e.db.age"),
+            format!("rev1-entry2-{keys}.db.age"),
+            format!("entries1-2-{keys}.log.gz.age"),
+        ] {
+            assert_eq!(parse(&rest), None, "{rest}");
+        }
+        let (index, period) = (99_999_999_999u64, "1798020930.1798020931");
+        let longest = parse(&format!(
+            "entries{index}-{index}-rev{index}99-anchor{index}-{DIGESTS}-16777216b-skew9999999999-uncertain{period}-repeated{period}-\
+             {keys}.log.gz.age"
+        ));
+        assert!(longest.unwrap().to_string().len() - "a-0/".len() <= 255);
     }
 
     #[test]

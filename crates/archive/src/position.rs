@@ -6,6 +6,7 @@
 
 use std::fmt;
 
+use aws_lc_rs::hmac;
 use sha2::{Digest as _, Sha256};
 
 use etcd_base::pb::raftpb::Entry;
@@ -24,7 +25,10 @@ impl Digest {
         for number in [before, entry.index, entry.term, kind] {
             hash.update(number.to_be_bytes());
         }
-        let hash = hash.chain_update(&entry.data).finalize();
+        Self::truncating(&hash.chain_update(&entry.data).finalize())
+    }
+
+    fn truncating(hash: &[u8]) -> Self {
         let mut first = [0; 8];
         first.copy_from_slice(&hash[..8]);
         Self(u64::from_be_bytes(first))
@@ -34,6 +38,43 @@ impl Digest {
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
+    }
+}
+
+/// Keys the digests in the names of an encrypted timeline, with which a reader of the store could otherwise test guesses of an
+/// entry. Every log file of the timeline contains it. The default, for an unencrypted timeline, changes no digest.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub struct DigestKey(Option<[u8; 32]>);
+
+impl DigestKey {
+    pub(super) fn random() -> Self {
+        Self(Some(rand::random()))
+    }
+
+    /// `None`: the length does not fit the kind of timeline.
+    pub(super) fn from_bytes(bytes: &[u8], is_encrypted: bool) -> Option<Self> {
+        if is_encrypted {
+            Some(Self(Some(bytes.try_into().ok()?)))
+        } else {
+            bytes.is_empty().then(Self::default)
+        }
+    }
+
+    pub(super) fn as_bytes(&self) -> &[u8] {
+        self.0.as_ref().map_or(&[], |key| key)
+    }
+
+    /// The digest as it appears in names.
+    pub(super) fn apply(self, digest: Digest) -> Digest {
+        let Some(key) = self.0 else { return digest };
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &key);
+        Digest::truncating(hmac::sign(&key, &digest.0.to_be_bytes()).as_ref())
+    }
+}
+
+impl fmt::Debug for DigestKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("DigestKey")
     }
 }
 
@@ -53,6 +94,12 @@ pub struct LogPosition {
 }
 
 impl LogPosition {
+    /// The position as it appears in names.
+    pub(super) fn keyed(self, key: DigestKey) -> Self {
+        let digest = key.apply(self.digest);
+        Self { digest, ..self }
+    }
+
     pub(super) fn then(self, entry: &Entry, request: Option<&Request>) -> Self {
         Self {
             index: entry.index,

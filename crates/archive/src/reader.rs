@@ -25,7 +25,7 @@ pub enum LogReadResult {
     Log(DecodedLog),
     /// A file that cannot be used. Another archiver's file may have the same entries.
     Lost(String),
-    /// A file could not be fetched. Nothing follows.
+    /// A file could not be fetched, or its key is missing. Nothing follows.
     Unavailable(String),
     /// No usable file has the next entry. Nothing follows.
     End,
@@ -92,7 +92,7 @@ impl Reading {
                     self.path = self.timeline.path_after(self.index).into();
                     LogReadResult::Lost(why)
                 }
-                Err(FileError::Unavailable(why)) => {
+                Err(FileError::Unavailable(why) | FileError::MissingKey(why)) => {
                     let _ = pieces.send(LogReadResult::Unavailable(why));
                     return;
                 }

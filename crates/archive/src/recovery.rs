@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use super::catalog::{Catalog, nearest};
 use super::clock::{TOLERANCE_MILLISECONDS, TimeBounds, at_millisecond, local};
 use super::clock::{second_after, second_before};
+use super::encryption::{Decrypting, Keyring};
 use super::log_file::{ArchivedEntry, DecodedLog, FileError};
 use super::name::{SnapshotName, TimelineId};
 use super::reader::{LogReadResult, read};
@@ -43,14 +44,22 @@ pub struct Recovered<S> {
 
 /// An archive to recover from.
 pub struct Archive {
+    /// Returns plaintext.
     pub storage: Arc<dyn Storage>,
+    pub keyring: Keyring,
     pub catalog: Catalog,
     /// Called for each file that is skipped.
     pub warn: fn(&str),
 }
 
 impl Archive {
-    pub async fn open(storage: Arc<dyn Storage>, warn: fn(&str)) -> Result<Self, RecoveryError> {
+    /// Needs no key; reading a file does.
+    pub async fn open(
+        storage: Arc<dyn Storage>,
+        keyring: Keyring,
+        warn: fn(&str),
+    ) -> Result<Self, RecoveryError> {
+        let storage = Arc::new(Decrypting::new(storage, keyring.clone()));
         let files = storage.list().await;
         let files = files.map_err(|error| RecoveryError::Failed(error.to_string()))?;
         let mut catalog = Catalog::new(files);
@@ -63,6 +72,7 @@ impl Archive {
         }
         Ok(Self {
             storage,
+            keyring,
             catalog,
             warn,
         })
@@ -96,6 +106,12 @@ impl Archive {
         };
         // The others are prefixes of the first, so they may end too early.
         let last_index = timelines.first().map_or(0, |it| it.last_index());
+        let of_latest = timelines
+            .first()
+            .filter(|_| wanted.target == Target::Latest);
+        let selector = wanted.selector.as_deref();
+        let later = of_latest.and_then(|it| self.catalog.sign_of_later_state(it, selector));
+        let later = later.map(|sign| format!("the latest state cannot be restored: {sign}"));
         let is_usable = |it: &&Timeline| it.snapshots.iter().any(|it| wanted.target.is_after(it));
         let mut attempts: Vec<_> = timelines.into_iter().filter(is_usable).collect();
         if wanted.accepts_earlier && attempts.len() > 1 {
@@ -105,10 +121,13 @@ impl Archive {
         let mut rejection = None;
         for (attempt, timeline) in attempts.iter().enumerate() {
             let takes_any = wanted.accepts_earlier && attempt + 1 == attempts.len();
-            let why = match self
+            let mut replayed = self
                 .replay(timeline, wanted.target, last_index, scratch)
-                .await
-            {
+                .await;
+            if let Ok(found) = &mut replayed {
+                found.shortfall = found.shortfall.take().or(later.clone());
+            }
+            let why = match replayed {
                 Ok(mut found) if found.shortfall.is_none() || takes_any => {
                     found.shortfall = found.shortfall.or(shortfall);
                     return Ok(found);
@@ -251,6 +270,11 @@ impl<S: Replayed> Replaying<'_, S> {
                 self.check_end(last_index).await?
             }
         };
+        let replayed = self.found.snapshot.index + 1..=self.read_index;
+        let mut unchecked = self.timeline.unchecked.iter();
+        if let Some((_, missing_key)) = unchecked.find(|(index, _)| replayed.contains(index)) {
+            return Err(failed(missing_key));
+        }
         self.found.shortfall = shortfall;
         if let Target::Time(time) = self.target {
             let doubt = self.timeline.uncertainty_at(time);

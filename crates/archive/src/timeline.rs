@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 
+use super::key_id::KeySet;
 use super::name::{LinkName, LogName, Name, SnapshotName, TimelineId};
 
 /// By how much two archivers' snapshots may be out of order: their members lag, and their downloads take time.
@@ -27,6 +28,16 @@ pub struct Timeline {
     pub unusable: Vec<Name>,
     /// After this entry, two clusters wrote different ones.
     pub conflict: Option<u64>,
+    /// Entries at which the files of two archivers were not compared, each with the error about the missing key.
+    pub unchecked: Vec<(u64, String)>,
+}
+
+/// The times of the first and the last file with a set of keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyPeriod {
+    pub keys: KeySet,
+    pub from: Timestamp,
+    pub to: Timestamp,
 }
 
 /// Recovery points without a gap.
@@ -96,6 +107,29 @@ impl Timeline {
             _ => None,
         });
         self.logs.iter().chain(unusable)
+    }
+
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.logs.iter().any(|log| log.keys.is_some())
+    }
+
+    /// Which keys its files need, oldest first. Periods overlap while archivers switch to a new key.
+    pub fn key_periods(&self) -> Vec<KeyPeriod> {
+        let snapshots = self.snapshots.iter().map(|it| (it.keys, it.time));
+        let files = snapshots.chain(self.logs.iter().map(|it| (it.keys, it.time)));
+        let mut periods: Vec<KeyPeriod> = Vec::new();
+        for (keys, time) in files.filter_map(|(keys, time)| Some((keys?, time))) {
+            match periods.iter_mut().find(|it| it.keys == keys) {
+                Some(it) => (it.from, it.to) = (it.from.min(time), it.to.max(time)),
+                None => periods.push(KeyPeriod {
+                    keys,
+                    from: time,
+                    to: time,
+                }),
+            }
+        }
+        periods.sort_by_key(|it| (it.from, it.to));
+        periods
     }
 
     /// The time of its first snapshot.

@@ -5,6 +5,7 @@ use std::path::Path;
 use futures_util::{StreamExt, TryStreamExt};
 use jiff::Timestamp;
 
+use super::key_id::KeySet;
 use super::log_file::DecodedLog;
 use super::name::SnapshotName;
 use super::reader::{LogReadResult, read};
@@ -27,6 +28,8 @@ pub struct Verified {
     pub time: Timestamp,
     /// How many hashes were compared; never 0.
     pub hashes: usize,
+    /// The keys of the latest snapshot.
+    pub keys: Option<KeySet>,
 }
 
 /// Begins at the snapshot before the latest, so that the log that leads from one to the other is verified, too. The latest, which
@@ -55,9 +58,21 @@ pub async fn verify(
         return Err(missing(window.last_index));
     }
     let snapshots = timeline.snapshots.iter().rev().take(2);
-    let snapshots: Vec<_> = snapshots
+    let mut snapshots: Vec<_> = snapshots
         .filter(|it| it.index >= window.first.index)
         .collect();
+    // After a rotation, a restore of the latest state needs only the new key.
+    if let [_, older] = snapshots[..] {
+        let later = timeline
+            .logs
+            .iter()
+            .filter(|it| it.last_index > older.index);
+        let mut keys = later.map(|it| it.keys).chain([older.keys]);
+        if !keys.all(|keys| archive.keyring.can_read(keys)) {
+            (archive.warn)(&format!("{older} or the log after it needs another key"));
+            snapshots.pop();
+        }
+    }
     let (mut loaded, mut latest_hash) = (None, None);
     for name in &snapshots {
         // There is room for one at a time.
@@ -125,6 +140,7 @@ pub async fn verify(
         revision,
         time,
         hashes,
+        keys: snapshots[0].keys,
     })
 }
 
@@ -143,7 +159,7 @@ async fn hashes_beside_path(
     let logs = timeline.logs.iter().filter(|log| {
         let is_later = log.last_index > after.index;
         let is_at = log.last_index == after.index && log.time.as_second() >= since;
-        (is_later || is_at) && !path.contains(log)
+        (is_later || is_at && archive.keyring.can_read(log.keys)) && !path.contains(log)
     });
     let fetched =
         futures_util::stream::iter(logs).map(|log| DecodedLog::fetch(&*archive.storage, *log));

@@ -59,6 +59,8 @@ pub enum Fault {
     RetainAcrossTimelines,
     /// A restore takes a log file that cannot be fetched for the end of the log.
     UnavailableEndsLog,
+    /// A restore takes a file for which it has no key for a corrupt one.
+    MissingKeyIsCorruption,
     /// The memory budget reclaims nothing from a stalled client.
     KeepStalledMemory,
     /// A user's share of the memory budget applies to each purpose separately.

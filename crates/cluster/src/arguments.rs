@@ -91,6 +91,12 @@ pub(super) enum ClusterCommand {
     Repair(Repair),
     /// Replace this member's data with a recovery point of an archive, or with a snapshot
     Restore(Restore),
+    /// Replace the key that encrypts the archive; no file is rewritten
+    RotateBackupKey {
+        /// Public age key of a recovery key; can be repeated [default: the current ones]
+        #[arg(long, value_name = "KEY")]
+        backup_recipient: Vec<String>,
+    },
     /// Move a running plaintext cluster to TLS without losing quorum
     Secure(Secure),
 }
@@ -160,6 +166,9 @@ pub(super) struct Init {
     /// Archive continuously to a directory or an s3://, gs:// or az:// URL; credentials are taken from the environment
     #[arg(long, value_name = "LOCATION")]
     pub(super) backup_to: Option<String>,
+    /// Encrypt the archive, with this public age key as a recovery key; can be repeated
+    #[arg(long, value_name = "KEY", requires = "backup_to")]
+    pub(super) backup_recipient: Vec<String>,
     /// Serve /metrics and health checks on all members: a port, ADDRESS:PORT or a URL; plaintext unless https://
     #[arg(long, value_name = "ADDRESS", value_parser = metrics_url)]
     pub(super) metrics: Option<String>,
@@ -233,6 +242,15 @@ pub(super) struct Restore {
     /// The timeline, as in etcdutl backup list
     #[arg(long, visible_alias = "chain")]
     pub(super) timeline: Option<String>,
+    /// If the archive does not cover the target, restore the nearest earlier point
+    #[arg(long, conflicts_with_all = ["snapshot", "prepare"])]
+    pub(super) accept_earlier: bool,
+    /// age identity file with the key of an encrypted backup [default: this host's archive key]
+    #[arg(long, value_name = "FILE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(super) identity: Option<String>,
+    /// Read unencrypted files although a key is configured
+    #[arg(long)]
+    pub(super) allow_unencrypted: bool,
     /// Restore a single-member cluster, because the other hosts are gone
     #[arg(long, conflicts_with = "initial_cluster")]
     pub(super) alone: bool,

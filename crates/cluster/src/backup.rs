@@ -1,9 +1,15 @@
 //! The settings and the units of the archiver.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
 use super::host::{Host, Outcome};
+use etcd_archive::{Catalog, storage};
 use etcd_base::secrets::without_secrets;
 use etcd_config as config;
-use etcd_pki::files;
+use etcd_ctl::archive_keys::{IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, encryption};
+use etcd_pki::{files, names};
 
 const SETTINGS: &str = "/etc/etcd/backup.conf";
 pub(super) const ARCHIVER: &str = "etcd-backup.service";
@@ -24,6 +30,15 @@ const TEMPORARY: [&str; 7] = [
 ];
 /// `ReadWritePaths=` of the unit.
 const WRITABLE: [&str; 4] = ["/srv/", "/mnt/", "/media/", "/backup/"];
+/// Timeout for listing the archive. The archiver reports a location that stays unreachable.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// `None`: the location cannot be listed.
+pub(super) async fn list(location: &str, variables: &[(String, String)]) -> Option<Catalog> {
+    let storage = storage::open(location, variables, Arc::new(|_| {})).ok()?;
+    let files = tokio::time::timeout(LISTING_TIMEOUT, storage.list()).await;
+    Some(Catalog::new(files.ok()?.ok()?))
+}
 
 impl Host {
     /// The archiver's variables, including its credentials.
@@ -32,12 +47,66 @@ impl Host {
         Ok(config::variables(&file).map_err(|reason| format!("read {SETTINGS}: {reason}"))?)
     }
 
-    pub(super) fn backup_location(&self) -> Outcome<Option<String>> {
+    fn backup_setting(&self, wanted: &str) -> Outcome<Option<String>> {
         let last = self
             .backup_variables()?
             .into_iter()
-            .rfind(|(name, _)| name == LOCATION);
+            .rfind(|(name, _)| name == wanted);
         Ok(last.map(|(_, value)| value).filter(|it| !it.is_empty()))
+    }
+
+    pub(super) fn backup_location(&self) -> Outcome<Option<String>> {
+        self.backup_setting(LOCATION)
+    }
+
+    fn cluster_key_path(&self) -> String {
+        self.store.path(names::ARCHIVE_KEY).display().to_string()
+    }
+
+    pub(super) fn has_archive_key(&self) -> Outcome<bool> {
+        let state = self.store.load()?;
+        Ok(state.is_some_and(|it| it.registry.active_archive_key().is_some()))
+    }
+
+    /// Whether this host's backups are encrypted with the key that the hosts share.
+    pub(super) fn uses_cluster_key(&self) -> Outcome<bool> {
+        Ok(self.backup_setting(IDENTITY_VARIABLE)? == Some(self.cluster_key_path()))
+    }
+
+    /// Fails unless an archiver could write to a location. `recovery_keys`: those on the command line.
+    pub(super) async fn check_backup(
+        &self,
+        location: &str,
+        recovery_keys: &BTreeSet<String>,
+    ) -> Outcome {
+        let variables = config::variables(&self.plan_backup(location)?)?;
+        let registry = self.store.load()?.map(|it| it.registry).unwrap_or_default();
+        let active = registry.active_archive_key();
+        let identity = self.backup_setting(IDENTITY_VARIABLE)?;
+        let recipients = self.backup_setting(RECIPIENTS_VARIABLE)?;
+        let is_manual = recipients.is_some() || identity.is_some() && !self.uses_cluster_key()?;
+        let is_encrypting = if recovery_keys.is_empty() && (is_manual || active.is_none()) {
+            let remedy = |error| {
+                format!(
+                    "{SETTINGS}: {error}. Correct it, or remove the keys there and pass --backup-recipient"
+                )
+            };
+            encryption(identity, recipients).map_err(remedy)?.is_some()
+        } else if is_manual {
+            return Err(format!(
+                "{SETTINGS} has keys of its own: remove {IDENTITY_VARIABLE} and {RECIPIENTS_VARIABLE} there and use a new location, or \
+                 omit --backup-recipient"
+            )
+            .into());
+        } else if active
+            .is_some_and(|(_, it)| !recovery_keys.is_empty() && it.recovery_keys != *recovery_keys)
+        {
+            return Err("the archive has other recovery keys: replace them with etcd cluster rotate-backup-key".into());
+        } else {
+            true
+        };
+        let catalog = list(location, &variables).await.unwrap_or_default();
+        Ok(catalog.check_writer(is_encrypting)?)
     }
 
     /// The settings file for archiving to a location, with the store's credentials from this process's environment.
@@ -59,6 +128,10 @@ impl Host {
             .filter(|(name, _)| prefix.is_some_and(|(_, it)| name.starts_with(it)))
             .collect();
         let mut changes = vec![(LOCATION, Some(location))];
+        let key_path = self.cluster_key_path();
+        if self.has_archive_key()? && self.backup_setting(IDENTITY_VARIABLE)?.is_none() {
+            changes.push((IDENTITY_VARIABLE, Some(&key_path)));
+        }
         changes.extend(
             credentials
                 .iter()

@@ -5,10 +5,10 @@ use std::io::Read;
 
 use futures_util::future::join_all;
 
-use super::api::label;
+use super::api::{Api, label};
 use super::arguments::{self, Authorities, Identity, TokenSource};
 use super::host::{Host, Outcome};
-use super::network::{authority, authority_of, is_loopback};
+use super::network::{authority, authority_of, is_loopback, reach};
 use etcd_config::Config;
 use etcd_pki::{
     Authority, Checked, ClusterMember, Error, HostDetails, HostIdentity, HostKey, PkiState, Token,
@@ -293,6 +293,50 @@ impl Host {
         } else {
             Err(format!("not all members are reachable:{errors}").into())
         }
+    }
+
+    /// [`Self::replicate`], for a command that resumes when it is repeated.
+    pub(super) async fn replicate_or_advise(
+        &self,
+        members: &[ClusterMember],
+    ) -> Outcome<Vec<String>> {
+        let replicated = self.replicate(members).await;
+        Ok(replicated
+            .map_err(|error| format!("{error}\nStart or replace them, then repeat this command"))?)
+    }
+
+    /// Prepares the creation of new keys, and returns the members.
+    pub(super) async fn trust_only_members(&self) -> Outcome<Vec<ClusterMember>> {
+        let state = self.enrolled()?;
+        let members = Api::new(self, &state).members().await?;
+        let own = &state.own()?.details.peer_address;
+        if !members
+            .iter()
+            .flat_map(|it| &it.peer_urls)
+            .any(|url| authority_of(url) == own)
+        {
+            return Err("this host is not a member: rotate on one that is".into());
+        }
+        if self.is_dry_run() {
+            for member in &members {
+                reach(&member.peer_urls)
+                    .await
+                    .map_err(|error| format!("{} is not reachable: {error}", member.name))?;
+            }
+        } else {
+            // Only the hosts that belong to the members get the new keys, however the others have left.
+            let mut hosts = self.replicate_or_advise(&members).await?;
+            hosts.push(state.host_key.id().to_owned());
+            let prune = |state: &mut PkiState| {
+                state
+                    .registry
+                    .remove_hosts(|id, _| !hosts.iter().any(|it| it == id))
+            };
+            self.change_pki("stop trusting hosts that are no longer members", prune)
+                .await?;
+        }
+
+        Ok(members)
     }
 
     /// Replicates a change that may arrive later: the agents keep retrying.

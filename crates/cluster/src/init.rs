@@ -12,7 +12,7 @@ use super::settings::{
     CLUSTER_STATE, Changes, METRICS, address_settings, initial_cluster, membership_settings,
     peer_url,
 };
-use super::{data, network};
+use super::{backup_key, data, network};
 use etcd_base::go::GoDuration;
 use etcd_base::pb::etcdserverpb as pb;
 use etcd_config::Config;
@@ -24,6 +24,7 @@ use etcd_platform::net::Url;
 const TOKEN_USES: usize = 2;
 
 pub(super) async fn run(host: &Host, options: Init) -> Outcome {
+    let recovery_keys = backup_key::recovery_keys(&options.backup_recipient)?;
     host.begin()?;
     service::require(&[MEMBER, AGENT]).await?;
     let config = host.service_config()?.config;
@@ -61,7 +62,7 @@ pub(super) async fn run(host: &Host, options: Init) -> Outcome {
     }
     let plan = host.plan(&changes)?;
     if let Some(location) = &options.backup_to {
-        host.plan_backup(location)?;
+        host.check_backup(location, &recovery_keys).await?;
     }
     if !is_configured && keeps_data {
         name_affected_clients(host, &config);
@@ -102,7 +103,12 @@ pub(super) async fn run(host: &Host, options: Init) -> Outcome {
     )
     .await?;
     match &options.backup_to {
-        Some(location) => host.archive_to(location).await?,
+        Some(location) => {
+            if !recovery_keys.is_empty() && !host.has_archive_key()? {
+                host.introduce_archive_key(&recovery_keys).await?;
+            }
+            host.archive_to(location).await?;
+        }
         // A running archiver has the plaintext URL.
         None if is_changed && service::is_started(ARCHIVER).await? => {
             host.stop(ARCHIVER).await?;

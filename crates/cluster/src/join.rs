@@ -1,5 +1,6 @@
 //! `etcd cluster join`.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use super::api::{self, Api, deadline, label};
@@ -125,6 +126,10 @@ pub(super) async fn run(host: &Host, options: Join) -> Outcome {
     host.announce().await?;
     host.clear_journal(JOURNAL)?;
     if let Some(location) = &options.backup_to {
+        // Only an enrolled host knows whether the cluster has an archive key.
+        if !host.is_dry_run() || host.store.load()?.is_some() {
+            host.check_backup(location, &BTreeSet::new()).await?;
+        }
         host.archive_to(location).await?;
     }
     host.describe_member(&details);

@@ -12,6 +12,7 @@ mod agent;
 mod api;
 mod arguments;
 mod backup;
+mod backup_key;
 mod certificates;
 mod clone;
 mod data;
@@ -96,6 +97,9 @@ fn run(host: &Host, command: Command) -> Pin<Box<dyn Future<Output = Outcome> + 
             ClusterCommand::Recover { omit_damaged } => Box::pin(recover::run(host, omit_damaged)),
             ClusterCommand::Repair(options) => Box::pin(repair::run(host, options)),
             ClusterCommand::Restore(options) => Box::pin(restore::run(host, options)),
+            ClusterCommand::RotateBackupKey { backup_recipient } => {
+                Box::pin(backup_key::rotate(host, backup_recipient))
+            }
             ClusterCommand::Secure(options) => Box::pin(secure::run(host, options)),
         },
         Command::Cert { command, .. } => match command {

@@ -15,13 +15,15 @@ use super::recover::running;
 use super::service::{self, MEMBER};
 use super::settings::{initial_cluster, peer_url};
 use super::staging::{clear, install, staging};
-use etcd_archive::RecoveryOptions;
+use etcd_archive::storage::scratch_in;
+use etcd_archive::{RecoveryOptions, Target, local};
 use etcd_cli::exit::Failure;
 use etcd_config::{Config, InitialCluster};
+use etcd_ctl::archive_keys::ReaderKeys;
 use etcd_ctl::recovery_flags;
 use etcd_pki::{ClusterMember, files, now, random_hex, time_text};
 use etcd_utl::restore::{DataFormat, RestoreOptions, RestorePoint, restore};
-use etcd_utl::{Bump, check_snapshot};
+use etcd_utl::{Bump, applied_revision, check_snapshot};
 
 const JOURNAL: &str = "restore";
 /// The journal entry with the tokens of all restores on this host.
@@ -67,8 +69,14 @@ pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
     let source = source(host, &options)?;
     let point = point(host, &options)?;
     let sha256 = checksum(&options)?;
+    let variables = host.backup_variables()?;
+    let keys = ReaderKeys::new(
+        options.identity.as_deref(),
+        options.allow_unencrypted,
+        &variables,
+    )?;
     if options.prepare {
-        return prepare(host, &config, &point).await;
+        return prepare(host, &config, &point, &keys).await;
     }
     let earlier = host.read_journal::<Progress>(JOURNAL)?;
     let mut tokens: Vec<String> = host.read_journal(TOKENS)?.unwrap_or_default();
@@ -112,7 +120,7 @@ pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
                 &config,
                 &options,
                 (source, sha256),
-                &point,
+                (&point, &keys),
                 earlier.filter(|it| it.phase != Phase::Done),
             )
             .await?
@@ -143,7 +151,8 @@ pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
     if progress.phase < Phase::Staged {
         let what = format!("restore the data for {}", progress.cluster);
         let staged = host.step(what, async {
-            progress.command = stage(host, &config, &options, point, &progress, own).await?;
+            progress.command =
+                stage(host, &config, &options, (point, keys), &progress, own).await?;
             advance(&mut progress, Phase::Staged)
         });
         if let Err(error) = staged.await {
@@ -193,11 +202,18 @@ pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
 }
 
 /// Fails unless this host can read the archive, and only then stops its member.
-async fn prepare(host: &Host, config: &Config, point: &RestorePoint) -> Outcome {
+async fn prepare(host: &Host, config: &Config, point: &RestorePoint, keys: &ReaderKeys) -> Outcome {
     data::check_movable(config)?;
-    check_archive(host, point).await?;
+    check_archive(host, point, keys).await?;
     if let RestorePoint::File(path) = point {
-        check_snapshot(path).map_err(message)?;
+        let member_dir = config.member.member_dir();
+        let directory = member_dir.ancestors().skip(1).find(|it| it.is_dir());
+        let scratch = keys
+            .needs_decryption(path)?
+            .then(|| scratch_in(directory.unwrap_or(&host.root)));
+        let scratch = scratch.transpose()?;
+        let plaintext = scratch.as_ref().map(|it| keys.plaintext(path, it.path()));
+        check_snapshot(plaintext.transpose()?.as_ref().unwrap_or(path)).map_err(message)?;
     }
     host.stop_member().await?;
     host.report.line(
@@ -206,13 +222,27 @@ async fn prepare(host: &Host, config: &Config, point: &RestorePoint) -> Outcome 
     Ok(())
 }
 
-async fn check_archive(host: &Host, point: &RestorePoint) -> Outcome {
-    if let RestorePoint::Archive { location, .. } = point {
-        let archive = recovery_flags::open_location(location, &host.backup_variables()?).await;
+async fn check_archive(host: &Host, point: &RestorePoint, keys: &ReaderKeys) -> Outcome {
+    if let RestorePoint::Archive { location, wanted } = point {
+        let archive =
+            recovery_flags::open_location(location, &host.backup_variables()?, keys).await;
         let archive = archive
             .map_err(|error| format!("this host cannot read the archive: {}", message(error)))?;
         if archive.catalog.timelines.is_empty() {
             return Err("this host cannot read the archive: there is none at that location. Check the path, and that it is mounted".into());
+        }
+        // Other targets may need only earlier keys, and an ambiguous one is reported by the restore.
+        let timelines = match wanted.target {
+            Target::Latest => archive.timelines_of(wanted).await.unwrap_or_default(),
+            _ => Vec::new(),
+        };
+        let latest = timelines.first().and_then(|it| it.snapshots.last()?.keys);
+        if let Some(needed) = latest.filter(|_| !archive.keyring.can_read(latest)) {
+            let needed = needed.describe();
+            return Err(format!(
+                "this host cannot read the archive: it is encrypted to {needed}, which is missing: pass its file with --identity"
+            )
+            .into());
         }
     }
     Ok(())
@@ -275,7 +305,7 @@ fn point(host: &Host, options: &Restore) -> Outcome<RestorePoint> {
     let wanted = RecoveryOptions {
         target: target.map_err(message)?,
         selector: options.timeline.clone().filter(|it| !it.is_empty()),
-        accepts_earlier: false,
+        accepts_earlier: options.accept_earlier,
     };
     Ok(RestorePoint::Archive {
         location: location(host, options)?,
@@ -382,7 +412,7 @@ async fn begin(
     config: &Config,
     options: &Restore,
     (source, sha256): (Vec<String>, Option<String>),
-    point: &RestorePoint,
+    (point, keys): (&RestorePoint, &ReaderKeys),
     abandoned: Option<Progress>,
 ) -> Outcome<Progress> {
     data::check_movable(config)?;
@@ -401,7 +431,7 @@ async fn begin(
         .partition(|it| it.name == config.member.name);
     // The first member already runs on the restored data when the others follow.
     let is_first = options.initial_cluster_token.is_none();
-    check_archive(host, point).await?;
+    check_archive(host, point, keys).await?;
     if is_first {
         let names: Vec<_> = running(&others).await.into_iter().map(label).collect();
         if !names.is_empty() {
@@ -443,7 +473,7 @@ async fn stage(
     host: &Host,
     config: &Config,
     options: &Restore,
-    point: RestorePoint,
+    (point, keys): (RestorePoint, ReaderKeys),
     progress: &Progress,
     own: &ClusterMember,
 ) -> Outcome<Option<String>> {
@@ -457,8 +487,14 @@ async fn stage(
         };
         *option = directory.display().to_string();
     }
+    let is_latest =
+        matches!(&point, RestorePoint::Archive { wanted, .. } if wanted.target == Target::Latest);
+    let (old_dir, old_wal_dir) = (config.member.member_dir(), config.member.wal_dir());
+    let stopped = is_latest.then(|| applied_revision(&old_dir, &old_wal_dir));
     let restored = restore(RestoreOptions {
         point,
+        keys,
+        members: stopped.flatten().into_iter().collect(),
         variables: host.backup_variables()?,
         name: own.name.clone(),
         peer_urls: own.peer_urls.join(","),
@@ -478,6 +514,19 @@ async fn stage(
         initial_memory_map_size: 0,
     });
     let restored = Box::pin(restored).await.map_err(message)?;
+    if let Some(reason) = &restored.shortfall {
+        host.report.note(format!(
+            "this is an earlier state than the target: {reason}"
+        ));
+    }
+    if let Some((revision, time)) = restored.recovered {
+        let age = recovery_flags::age(time);
+        host.report.line(format_args!(
+            "The archived state is revision {revision} of {}, {age} ago.",
+            local(time)
+        ));
+        host.report.field("recovery_point", time.to_string());
+    }
     if !progress.is_first || restored.others.is_empty() {
         return Ok(None);
     }
@@ -487,6 +536,12 @@ async fn stage(
         format!("--initial-cluster={}", progress.cluster),
         format!("--initial-cluster-token={}", progress.token),
     ]);
+    words.extend(options.identity.iter().map(|it| format!("--identity={it}")));
+    words.extend(
+        options
+            .allow_unencrypted
+            .then(|| "--allow-unencrypted".to_owned()),
+    );
     words.extend(progress.sha256.iter().map(|it| format!("--sha256={it}")));
     Ok(Some(format!(
         "etcd cluster restore {}",

@@ -1,10 +1,8 @@
 //! `etcd cert rotate-ca`. The stages are those of `etcd_pki`'s rotation.
 
-use super::api::Api;
 use super::arguments::Rotate;
 use super::enrollment::{are_active, generate_authorities};
 use super::host::{Host, Outcome};
-use super::network::{authority_of, reach};
 use etcd_pki::{Authority, ClusterMember, PkiState, Registry, Stage, now, time_text};
 
 /// A rotation within this time of the last one is taken for a repetition of that command.
@@ -13,39 +11,7 @@ const REPETITION_SECONDS: i64 = 3600;
 pub(super) async fn run(host: &Host, options: Rotate) -> Outcome {
     host.begin()?;
     let supplied = options.authorities.import(host)?;
-    let state = host.enrolled()?;
-    let members = Api::new(host, &state).members().await?;
-    let own = &state.own()?.details.peer_address;
-    if !members
-        .iter()
-        .flat_map(|it| &it.peer_urls)
-        .any(|url| authority_of(url) == own)
-    {
-        return Err("this host is not a member: rotate on one that is".into());
-    }
-    let replicate = async || -> Outcome<Vec<String>> {
-        let replicated = host.replicate(&members).await;
-        Ok(replicated
-            .map_err(|error| format!("{error}\nStart or replace them, then repeat this command"))?)
-    };
-    if host.is_dry_run() {
-        for member in &members {
-            reach(&member.peer_urls)
-                .await
-                .map_err(|error| format!("{} is not reachable: {error}", member.name))?;
-        }
-    } else {
-        // Only the hosts that belong to the members get the new keys, however the others have left.
-        let mut hosts = replicate().await?;
-        hosts.push(state.host_key.id().to_owned());
-        let prune = |state: &mut PkiState| {
-            state
-                .registry
-                .remove_hosts(|id, _| !hosts.iter().any(|it| it == id))
-        };
-        host.change_pki("stop trusting hosts that are no longer members", prune)
-            .await?;
-    }
+    let members = host.trust_only_members().await?;
 
     let state = host.store.state()?;
     let mut preview = state.clone();
@@ -72,7 +38,7 @@ pub(super) async fn run(host: &Host, options: Rotate) -> Outcome {
         };
         let step = next_step(&registry, &options)?;
         if !host.is_dry_run() {
-            replicate().await?;
+            host.replicate_or_advise(&members).await?;
         }
         let Some(step) = step else {
             return conclude(host, &registry, &members);

@@ -3,6 +3,7 @@
 mod connection;
 mod host;
 
+use std::cell::Cell;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -14,6 +15,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, watch};
 
 use self::host::ArchiverHost;
+use super::archive_keys::{self, IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, given, variable};
+use super::print::eprint;
 use super::signals;
 use crate::GlobalFlags;
 use etcd_archive::{Archiver, Retention, Spool, storage};
@@ -22,6 +25,10 @@ use etcd_cli::{Command, Flag, Invocation};
 
 /// Timeout for the location at the start. A network file system that is unreachable may never respond.
 const PREPARE_MAX: Duration = Duration::from_secs(10);
+/// Interval between checks of `--identity-source`.
+const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The exit status on which etcd-backup.service restarts: `EX_TEMPFAIL`.
+const RESTART: u8 = 75;
 /// Errors at the start that waiting does not fix.
 const MISTAKES: [ErrorKind; 3] = [
     ErrorKind::NotADirectory,
@@ -51,6 +58,18 @@ pub(super) static COMMAND: Command = Command {
             "once",
             "save one snapshot that is exempt from retention, delete nothing, and exit",
         ),
+        Flag::text(
+            "identity",
+            "age identity file whose last key encrypts the archive (default: $ETCD_BACKUP_IDENTITY_FILE)",
+        ),
+        Flag::text(
+            "recipients",
+            "public recovery keys, separated by commas (default: $ETCD_BACKUP_RECIPIENTS)",
+        ),
+        Flag::text(
+            "identity-source",
+            "file that the identity file is a copy of: exit with status 75 once their modification times differ",
+        ),
     ],
     beyond: true,
     run: Some(|invocation| Box::pin(run(invocation))),
@@ -69,6 +88,21 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         days: count("keep-daily"),
         weeks: count("keep-weekly"),
     };
+    let identity = given(&invocation, "identity")?.or_else(|| variable(IDENTITY_VARIABLE, &[]));
+    let recipients = given(&invocation, "recipients")?;
+    let recipients = recipients.or_else(|| variable(RECIPIENTS_VARIABLE, &[]));
+    let encryption = archive_keys::encryption(identity.clone(), recipients);
+    let encryption = encryption.map_err(Failure::error)?;
+    let copied = match (identity, given(&invocation, "identity-source")?) {
+        (None, Some(_)) => return Err(Failure::args("--identity-source requires --identity")),
+        (copy, source) => copy.zip(source),
+    };
+    if let Some(encryption) = &encryption {
+        let keys = encryption.keys().describe();
+        eprint(format_args!(
+            "etcd-backup: new files are encrypted, and need {keys}"
+        ));
+    }
     let (spec, _) = invocation.spec().await?;
     // Unreadable TLS files are a mistake in the settings.
     spec.config()?;
@@ -104,6 +138,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         spool,
         scratch,
         retention: (!is_once).then_some(retention),
+        encryption,
     };
     let keep = Notify::new();
     if is_once {
@@ -114,14 +149,37 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
             keep.notify_one();
         }
     };
+    let must_restart = Cell::new(false);
+    let key_changes = async {
+        if let Some((copy, source)) = &copied {
+            changed(copy.as_ref(), source.as_ref()).await;
+            eprint(format_args!(
+                "etcd-backup: {source} has changed; restarting"
+            ));
+            must_restart.set(!stop.is_cancelled());
+            stop.cancel();
+        }
+        std::future::pending().await
+    };
     tokio::select! {
-        archived = Box::pin(archiver.run(stop, &keep)) => archived.map_err(Failure::error)?,
+        () = key_changes => {}
+        archived = Box::pin(archiver.run(stop.clone(), &keep)) => archived.map_err(Failure::error)?,
         () = reloads => {}
     }
     if is_once {
         host.outcome().map_err(Failure::error)
+    } else if must_restart.get() {
+        Err(Failure::silent(RESTART))
     } else {
         Ok(())
+    }
+}
+
+/// Returns once a copy is outdated. Only root can read the source, so a new copy takes a restart of the service.
+async fn changed(copy: &Path, source: &Path) {
+    let time = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
+    while time(copy).zip(time(source)).is_none_or(|(a, b)| a == b) {
+        tokio::time::sleep(KEY_CHECK_INTERVAL).await;
     }
 }
 

@@ -35,6 +35,10 @@ registered again by its next report. Requires the root role.",
             "archiver",
             "name of the backup (default when reporting: the host name)",
         ),
+        Flag::bool(
+            "recovery-key-unverified",
+            "the snapshot is encrypted, and no recovery key has been verified: etcdctl doctor warns",
+        ),
     ],
     beyond: true,
     run: Some(|invocation| Box::pin(run(invocation))),
@@ -69,6 +73,7 @@ fn request(invocation: &Invocation) -> Result<ReportRequest, Failure> {
             .then(|| flags.duration("snapshot-age").as_millis() as u64),
         is_snapshot_only: !forget,
         forget,
+        is_recovery_key_unverified: flags.bool("recovery-key-unverified"),
         ..ReportRequest::default()
     })
 }

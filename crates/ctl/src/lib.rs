@@ -8,6 +8,7 @@
 
 mod alarm;
 mod archive;
+pub mod archive_keys;
 mod auth;
 mod backup_report;
 mod check;
@@ -27,6 +28,7 @@ mod get;
 mod global;
 mod hints;
 mod input;
+pub mod latest_state;
 mod lease;
 mod local_member;
 mod lock;

@@ -2,14 +2,17 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
-use jiff::Zoned;
+use jiff::{Timestamp, Zoned};
 use parking_lot::Mutex;
 
+use super::archive_keys::ReaderKeys;
 use super::log::log;
 use etcd_archive::{
     Archive, Recovered, RecoveryOptions, Replay, Target, local, parse_time, storage,
 };
+use etcd_base::go::GoDuration;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Flag, Invocation};
 use etcd_platform::logging::Line;
@@ -43,15 +46,16 @@ pub const ACCEPT_EARLIER: Flag = Flag::bool(
 .beyond();
 
 /// Opens the archive that `--from` names.
-pub async fn open(invocation: &Invocation) -> Result<Archive, Failure> {
+pub async fn open(invocation: &Invocation, keys: &ReaderKeys) -> Result<Archive, Failure> {
     invocation.require_flags(&["from"])?;
-    open_location(&invocation.flags.text("from"), &[]).await
+    open_location(&invocation.flags.text("from"), &[], keys).await
 }
 
 /// `variables` apply unless the process has its own.
 pub async fn open_location(
     location: &str,
     variables: &[(String, String)],
+    keys: &ReaderKeys,
 ) -> Result<Archive, Failure> {
     let last = Mutex::new(String::new());
     let notice = Arc::new(move |cause: &str| {
@@ -64,7 +68,16 @@ pub async fn open_location(
     });
     let storage = storage::open(location, variables, notice).map_err(Failure::error)?;
     let warn = |reason: &str| log(Line::warn("skipped a file").with("reason", reason));
-    Archive::open(storage, warn).await.map_err(Failure::error)
+    let archive = Archive::open(storage, keys.keyring(), warn).await;
+    let archive = archive.map_err(Failure::error)?;
+    keys.check(&archive.catalog).map_err(Failure::error)?;
+    Ok(archive)
+}
+
+/// How long ago a time was, in whole seconds.
+pub fn age(time: Timestamp) -> GoDuration {
+    let seconds = Timestamp::now().duration_since(time).as_secs();
+    Duration::from_secs(seconds.max(0).unsigned_abs()).into()
 }
 
 /// The value of `--timeline`.
@@ -135,14 +148,14 @@ pub async fn find(
     log(Line::info("found the state in the archive")
         .display("time", local(found.time))
         .with("revision", found.state.revision())
-        .display("snapshot", found.snapshot));
+        .display("snapshot", found.snapshot)
+        .display("age", age(found.time)));
     Ok(found)
 }
 
 /// The state that the flags name.
 pub(crate) async fn recover(invocation: &Invocation, scratch: &Path) -> Result<Replay, Failure> {
     let wanted = wanted(invocation)?;
-    Ok(find(&open(invocation).await?, &wanted, scratch)
-        .await?
-        .state)
+    let archive = open(invocation, &ReaderKeys::of(invocation)?).await?;
+    Ok(find(&archive, &wanted, scratch).await?.state)
 }

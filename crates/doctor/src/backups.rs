@@ -18,8 +18,32 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     let mut table = BackupTable::default();
     table.merge(facts.endpoints.iter().flat_map(|it| it.backups.clone()));
     let mut findings: Vec<_> = table.active().filter_map(|it| judge(it, &table)).collect();
+    findings.extend(table.active().filter_map(unverified));
     findings.sort_by(|one, other| one.subject.cmp(&other.subject));
     findings
+}
+
+fn unverified(backup: &Backup) -> Option<Finding> {
+    let (kind, source, delay) = if backup.is_snapshot_only {
+        (
+            "snapshot",
+            "/var/lib/etcd-backup/FILE",
+            "with the next snapshot",
+        )
+    } else {
+        ("continuous", "LOCATION", "within 5 minutes")
+    };
+    backup.is_recovery_key_unverified.then(|| Finding {
+        severity: Severity::Warning,
+        code: "backup-key-unverified",
+        subject: format!("{kind} backup on {}", escaped(&backup.archiver)),
+        problem: "it is encrypted, and has never been verified with one of its recovery keys; if they are lost together with the \
+                  hosts, so is the backup"
+            .to_owned(),
+        fix: format!(
+            "run `etcdutl backup verify --from={source} --identity=RECOVERY-KEY-FILE`; this warning then ends {delay}"
+        ),
+    })
 }
 
 fn judge(backup: &Backup, table: &BackupTable) -> Option<Finding> {
@@ -161,7 +185,15 @@ mod tests {
             is_forgotten: true,
             ..stale.clone()
         };
+        let unverified = Backup {
+            is_recovery_key_unverified: true,
+            ..continuous("b", 5)
+        };
         for (backups, expected) in [
+            (
+                vec![unverified],
+                "Warning backup-key-unverified continuous backup on b",
+            ),
             (vec![], ""),
             (vec![fresh.clone(), hourly("a", 7200)], ""),
             (vec![forgotten, stale.clone()], ""),

@@ -30,6 +30,8 @@ pub mod names {
     pub const REVOKED: &str = "revoked.crl";
     /// The `ETCDCTL_*` variables for the local member.
     pub const ENVIRONMENT: &str = "etcdctl.env";
+    /// The archive's age identity file, if it is encrypted. Only root can read it.
+    pub const ARCHIVE_KEY: &str = "archive.key";
     /// A copy of the registry, without keys.
     pub const REGISTRY: &str = "registry.json";
 }
@@ -104,6 +106,9 @@ pub(crate) fn derive(
     output.file(names::ENVIRONMENT, environment)?;
     let public = serde_json::to_vec_pretty(registry).map_err(Error::invalid)?;
     output.file(names::REGISTRY, public)?;
+    if state.write_identity_file(&directory.join(names::ARCHIVE_KEY), output.access)? {
+        output.changed.push(names::ARCHIVE_KEY);
+    }
     Ok(output.changed)
 }
 

@@ -97,12 +97,17 @@ impl HostIdentity {
                 break;
             }
         }
-        let Bundle { registry, keys } = outcome?;
+        let Bundle {
+            registry,
+            keys,
+            archive_keys,
+        } = outcome?;
         registry.check_format()?;
         Ok(PkiState {
             registry,
             host_key,
             keys,
+            archive_keys,
         })
     }
 }

@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 mod agent;
+mod archive_key;
 mod authority;
 mod browser;
 mod channel;
@@ -40,7 +41,9 @@ pub use host_key::HostKey;
 pub use identity::{HostIdentity, is_clone};
 pub use invitation::Token;
 pub use protocol::{Checked, ClusterMember, Overview, check, enroll};
-pub use registry::{Generation, Host, HostDetails, Invitation, Issued, Registry, Stage};
+pub use registry::{
+    ArchiveKey, Generation, Host, HostDetails, Invitation, Issued, Registry, Stage,
+};
 pub use rehearsal::rehearse;
 pub use replication::synchronize;
 pub use state::PkiState;

@@ -23,6 +23,20 @@ pub struct Registry {
     /// Application certificates, by serial number, in hexadecimal.
     pub certificates: BTreeMap<String, Issued>,
     pub invitations: BTreeMap<String, Invitation>,
+    /// The archive's keys, by an ID that sorts in the order of creation. Earlier releases ignore them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub archive_keys: BTreeMap<String, ArchiveKey>,
+}
+
+/// The public part of an archive key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchiveKey {
+    /// As in the names of files.
+    pub id: String,
+    /// The operator's public keys, to which files are encrypted as well.
+    pub recovery_keys: BTreeSet<String>,
+    /// The newest active key encrypts.
+    pub is_active: bool,
 }
 
 /// A machine that holds or has held the CA keys.
@@ -107,6 +121,7 @@ impl Default for Registry {
             generations: BTreeMap::new(),
             certificates: BTreeMap::new(),
             invitations: BTreeMap::new(),
+            archive_keys: BTreeMap::new(),
         }
     }
 }
@@ -139,6 +154,9 @@ impl Registry {
             own.revoked |= other.revoked;
             own.used_by.extend(other.used_by);
         });
+        merge_records(&mut self.archive_keys, other.archive_keys, |own, other| {
+            own.is_active |= other.is_active;
+        });
     }
 
     /// Whether it knows everything that another one does.
@@ -163,7 +181,8 @@ impl Registry {
         let records = hosts
             .chain(generations)
             .chain(certificates)
-            .chain(invitations);
+            .chain(invitations)
+            .chain(self.archive_keys.values().map(|it| it.is_active.into()));
         records.fold(0, |sum, changes| {
             sum.saturating_add(changes).saturating_add(1)
         })
@@ -174,6 +193,17 @@ impl Registry {
         let mut generations = self.generations.iter();
         let active = generations.rfind(|(_, it)| it.stage == Stage::Active);
         active.ok_or_else(|| Error::invalid("the PKI registry has no active CA"))
+    }
+
+    /// The archive key that encrypts.
+    pub fn active_archive_key(&self) -> Option<(&String, &ArchiveKey)> {
+        self.archive_keys.iter().rfind(|(_, it)| it.is_active)
+    }
+
+    /// The archive key of an unfinished rotation.
+    pub fn pending_archive_key(&self) -> Option<(&String, &ArchiveKey)> {
+        let newest = self.archive_keys.last_key_value();
+        newest.filter(|(_, it)| !it.is_active)
     }
 
     /// The generations that have not reached a stage, oldest first.

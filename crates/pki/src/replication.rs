@@ -21,6 +21,13 @@ pub async fn synchronize(store: &PkiStore, address: &str) -> Result<String, Erro
     let Response::Bundle(merged) = call(&mut channel, &state.bundle()).await? else {
         return Err(unexpected());
     };
+    let pending = state.registry.pending_archive_key();
+    let lacks_key = pending.is_some_and(|(id, _)| !merged.archive_keys.contains_key(id));
     store.update(now(), |state| state.merge(merged))?;
+    if lacks_key {
+        return Err(Error::Invalid(format!(
+            "the host at {address} cannot store the archive key: upgrade etcd there"
+        )));
+    }
     Ok(host)
 }

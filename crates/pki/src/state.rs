@@ -22,6 +22,9 @@ pub(crate) struct Bundle {
     pub(crate) registry: Registry,
     /// The CA keys, by generation.
     pub(crate) keys: BTreeMap<String, AuthorityKeys>,
+    /// The private archive keys, by their ID in the registry.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) archive_keys: BTreeMap<String, String>,
 }
 
 /// The contents of a store.
@@ -30,6 +33,7 @@ pub struct PkiState {
     pub registry: Registry,
     pub host_key: HostKey,
     pub(crate) keys: BTreeMap<String, AuthorityKeys>,
+    pub(crate) archive_keys: BTreeMap<String, String>,
 }
 
 impl PkiState {
@@ -87,6 +91,7 @@ impl PkiState {
         Bundle {
             registry: self.registry.clone(),
             keys: keys.collect(),
+            archive_keys: self.archive_keys.clone(),
         }
     }
 
@@ -100,6 +105,9 @@ impl PkiState {
         self.registry.merge(other.registry);
         for (id, keys) in other.keys {
             self.keys.entry(id).or_insert(keys);
+        }
+        for (id, key) in other.archive_keys {
+            self.archive_keys.entry(id).or_insert(key);
         }
         Ok(())
     }

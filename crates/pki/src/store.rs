@@ -55,7 +55,12 @@ impl PkiStore {
 
     /// The state; `None`: this host is not enrolled.
     pub fn load(&self) -> Result<Option<PkiState>, Error> {
-        let Some(Bundle { registry, keys }) = self.read_json(&self.private(STATE))? else {
+        let Some(Bundle {
+            registry,
+            keys,
+            archive_keys,
+        }) = self.read_json(&self.private(STATE))?
+        else {
             return Ok(None);
         };
         registry.check_format()?;
@@ -65,6 +70,7 @@ impl PkiStore {
             registry,
             host_key,
             keys,
+            archive_keys,
         }))
     }
 
@@ -126,6 +132,7 @@ impl PkiStore {
             registry: Registry::default(),
             host_key: HostKey::generate()?,
             keys: BTreeMap::new(),
+            archive_keys: BTreeMap::new(),
         };
         let host = Host {
             version: 0,

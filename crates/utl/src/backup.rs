@@ -1,25 +1,27 @@
-//! `backup`: shows what an archive can restore, and verifies that it does.
+//! `backup`: shows what an archive can restore, and with which keys.
 
-use std::time::Duration;
-
-use jiff::Timestamp;
 use serde_json::json;
 
-use etcd_archive::{self as archive, Catalog, RecoveryWindow, Timeline, local};
-use etcd_base::go::GoDuration;
+use etcd_archive::{Catalog, KeyId, KeyPeriod, RecoveryWindow, Timeline, local};
 use etcd_cli::exit::Failure;
-use etcd_cli::{Command, Flag, Invocation};
+use etcd_cli::{Command, Invocation};
 use etcd_ctl::GlobalFlags;
+use etcd_ctl::archive_keys::ReaderKeys;
 use etcd_ctl::log::log;
 use etcd_ctl::print::json::push_value;
-use etcd_ctl::print::{Printable, Printed, say};
-use etcd_ctl::{progress, recovery_flags};
+use etcd_ctl::print::{Printable, Printed};
+use etcd_ctl::recovery_flags;
 use etcd_platform::logging::Line;
 
 pub(super) static COMMAND: Command = Command {
     name: "backup",
     short: "Lists and verifies archives written by `etcdctl snapshot archive`",
-    children: &[&LIST, &VERIFY, &crate::prune::COMMAND],
+    children: &[
+        &LIST,
+        &crate::verify::COMMAND,
+        &crate::prune::COMMAND,
+        &crate::encrypt::COMMAND,
+    ],
     beyond: true,
     ..Command::NEW
 };
@@ -32,31 +34,10 @@ static LIST: Command = Command {
     ..Command::NEW
 };
 
-static VERIFY: Command = Command {
-    name: "verify",
-    short: "Restores the latest state to a temporary directory and compares it with the cluster's hashes",
-    flags: &[
-        recovery_flags::FROM,
-        recovery_flags::TIMELINE,
-        SCRATCH,
-        MAX_AGE,
-    ],
-    run: Some(|invocation| Box::pin(verify(invocation))),
-    ..Command::NEW
-};
-
-const SCRATCH: Flag = Flag::text(
-    "scratch-dir",
-    "directory for the temporary restore; needs as much free space as the database (default: $TMPDIR)",
-);
-const MAX_AGE: Flag = Flag::duration(
-    "max-age",
-    "fail if the latest recovery point is older than this",
-);
-
 async fn list(invocation: Invocation) -> Result<(), Failure> {
     let display = invocation.display(false)?;
-    let catalog = recovery_flags::open(&invocation).await?.catalog;
+    let keys = ReaderKeys::for_listing();
+    let catalog = recovery_flags::open(&invocation, &keys).await?.catalog;
     if catalog.timelines.is_empty() {
         log(Line::warn(
             "no archive at this location: specify the directory that contains the timelines",
@@ -91,16 +72,33 @@ impl Printable for CatalogListing<'_> {
                 "uncertain": uncertain.collect::<Vec<_>>(),
             })
         };
+        let period = |period: &KeyPeriod| {
+            let ids = |ids: &[KeyId]| ids.iter().map(KeyId::to_string).collect::<Vec<_>>();
+            let mut verified = period.keys.recovery_keys().to_vec();
+            verified.retain(|id| self.0.verified.contains(id));
+            json!({
+                "from": period.from.to_string(),
+                "to": period.to.to_string(),
+                "archiveKey": period.keys.archive_key().to_string(),
+                "recoveryKeys": ids(period.keys.recovery_keys()),
+                "verifiedKeys": ids(&verified),
+            })
+        };
         let history = |timeline: &Timeline| {
             let parent = timeline.parent().map(|(id, index, revision)| {
                 json!({ "id": id.to_string(), "forkIndex": index, "forkRevision": revision })
             });
-            json!({
+            let mut history = json!({
                 "id": timeline.id.to_string(),
                 "stretches": offered(timeline).iter().map(window).collect::<Vec<_>>(),
                 "parent": parent,
                 "highestRevision": timeline.highest_revision(),
-            })
+            });
+            let keys: Vec<_> = timeline.key_periods().iter().map(period).collect();
+            if !keys.is_empty() {
+                history["keys"] = keys.into();
+            }
+            history
         };
         let histories: Vec<_> = self.0.timelines.iter().map(history).collect();
         let unusable = self.0.unusable.iter();
@@ -174,39 +172,13 @@ fn rows(timeline: &Timeline) -> Vec<Vec<String>> {
         None if timeline.ends().is_some() => row(ends, ends, None, "no: it has no usable snapshot"),
         _ => {}
     }
-    rows
-}
-
-async fn verify(invocation: Invocation) -> Result<(), Failure> {
-    // Before the restore, which may take longer than the limit.
-    let now = Timestamp::now();
-    let archive = recovery_flags::open(&invocation).await?;
-    let flags = &invocation.flags;
-    let scratch = match flags.text("scratch-dir").as_str() {
-        "" => tempfile::tempdir(),
-        directory => tempfile::tempdir_in(directory),
-    }?;
-    let shown = progress::spinner("restoring");
-    let verified = archive::verify(
-        &archive,
-        recovery_flags::selector(&invocation),
-        scratch.path(),
-    )
-    .await;
-    let verified = verified.map_err(Failure::error)?;
-    drop(shown);
-    let age = Duration::try_from(now.duration_since(verified.time)).unwrap_or_default();
-    if flags.is_given("max-age") && age > flags.duration("max-age") {
-        return Err(Failure::error(format!(
-            "the latest recovery point, {}, is {} old: is the archiver running? See `journalctl -u etcd-backup`",
-            local(verified.time),
-            GoDuration::from(Duration::from_secs(age.as_secs()))
-        )));
+    for period in timeline.key_periods() {
+        row(
+            period.from,
+            period.to,
+            None,
+            &format!("with {}", period.keys.describe()),
+        );
     }
-    say(format!(
-        "restored revision {} of {}; {} of the cluster's hashes compared, all equal",
-        verified.revision,
-        local(verified.time),
-        verified.hashes
-    ))
+    rows
 }

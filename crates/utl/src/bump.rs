@@ -79,6 +79,7 @@ impl KnownRevisions {
     pub(super) fn beside(snapshot: &Path) -> Self {
         let revision = |path: &Path| {
             let name = path.file_name()?.to_str()?.strip_prefix("etcd-")?;
+            let name = name.strip_suffix(".age").unwrap_or(name);
             let (_, rest) = name.strip_suffix(".db")?.split_once("Z-rev")?;
             rest.split('-').next()?.parse::<i64>().ok()
         };

@@ -9,8 +9,8 @@
 //! bbolt files are replaced atomically: the new file is written next to the old one, synced and renamed, while the old one is
 //! locked. An interruption at any time leaves one complete file.
 //!
-//! Deliberately absent: `ETCDUTL_*` variables, and connections to members. An archive in an object store is read over the
-//! network.
+//! Deliberately absent: `ETCDUTL_*` variables. The network is used for an archive in an object store, and to ask members whether
+//! they have a later state than its latest.
 
 #![forbid(unsafe_code)]
 
@@ -22,6 +22,7 @@ mod defrag;
 mod diagnosis;
 mod downgrade;
 mod edited;
+mod encrypt;
 mod etcd_version;
 mod hashkv;
 mod log_command;
@@ -38,12 +39,14 @@ mod stopped_member;
 #[cfg(test)]
 mod tests;
 mod upstream_member;
+mod verify;
 mod wal_reader;
 mod wal_version;
 
 pub use bump::Bump;
 pub use recovery::Recovery;
 pub use status::check_snapshot;
+pub use stopped_member::applied_revision;
 
 use etcd_cli::{Command, Flag};
 use etcd_cli::{HELP_COMMAND, Program};

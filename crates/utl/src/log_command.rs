@@ -24,6 +24,7 @@ use etcd_cli::{Command, Flag, Invocation};
 use etcd_client::prefix_end;
 use etcd_core::machine::{Command as SignalRequest, Request};
 use etcd_ctl::GlobalFlags;
+use etcd_ctl::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys};
 use etcd_ctl::log::log;
 use etcd_ctl::print::json::push_value;
 use etcd_ctl::print::{Printable, Printed};
@@ -37,6 +38,8 @@ pub(super) static COMMAND: Command = Command {
     flags: &[
         recovery_flags::FROM,
         recovery_flags::TIMELINE,
+        IDENTITY,
+        ALLOW_UNENCRYPTED,
         Flag::text(
             "data-dir",
             "data directory of a running or stopped member (instead of --from)",
@@ -93,6 +96,11 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
         return Err(invocation
             .misused("specify either an archive with --from, or a member with --data-dir"));
     }
+    if wal_dir.is_some()
+        && (flags.is_given(IDENTITY.name) || flags.is_given(ALLOW_UNENCRYPTED.name))
+    {
+        return Err(invocation.misused("--identity and --allow-unencrypted require --from"));
+    }
     let display = invocation.display(false)?;
     let key = flags.bytes("key");
     let end = if flags.bool("prefix") {
@@ -111,7 +119,7 @@ async fn run(invocation: Invocation) -> Result<(), Failure> {
     let lacking = match wal_dir {
         Some(wal_dir) => history.read_member(&wal_dir).map(|()| None),
         None => {
-            let archive = recovery_flags::open(&invocation).await?;
+            let archive = recovery_flags::open(&invocation, &ReaderKeys::of(&invocation)?).await?;
             history
                 .read_archive(&archive, recovery_flags::selector(&invocation))
                 .await

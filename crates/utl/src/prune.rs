@@ -55,7 +55,7 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
     ))
 }
 
-/// The files `etcd-TIME-revREVISION.db`, oldest first.
+/// The files `etcd-TIME-revREVISION.db` or `…-KEYS.db.age`, oldest first.
 fn snapshots(directory: &Path) -> Result<Vec<(Timestamp, String)>, Failure> {
     let unreadable = |error| Failure::error(path_error("open", directory, &error));
     let mut snapshots = Vec::new();
@@ -64,9 +64,9 @@ fn snapshots(directory: &Path) -> Result<Vec<(Timestamp, String)>, Failure> {
         let name = entry.file_name().to_string_lossy().into_owned();
         let stem = name
             .strip_prefix("etcd-")
-            .and_then(|it| it.strip_suffix(".db"));
+            .and_then(|it| it.strip_suffix(".age").unwrap_or(it).strip_suffix(".db"));
         let Some((time, _)) = stem
-            .filter(|it| !it.ends_with("-kept"))
+            .filter(|it| !it.ends_with("-kept") && !it.contains("-kept-k"))
             .and_then(|it| it.split_once("Z-rev"))
         else {
             continue;

@@ -16,6 +16,7 @@ use etcd_base::types::BoxError;
 use etcd_cli::Flag;
 use etcd_core::machine::{ApplyError, Fatal, Request};
 use etcd_core::mvcc::MvccError;
+use etcd_ctl::latest_state::MemberRevision;
 use etcd_ctl::log::log;
 use etcd_platform::logging::Line;
 use etcd_storage::store::{
@@ -45,6 +46,18 @@ pub(super) struct ReplayedState {
     pub(super) revision: i64,
     /// Has the copy of a corrupt database.
     _scratch: Option<TempDir>,
+}
+
+/// The revision of a stopped member's database, which is committed, unlike the end of its log. `None`: its files cannot be read,
+/// which is a common reason for a restore.
+pub fn applied_revision(member_dir: &Path, wal_dir: &Path) -> Option<MemberRevision> {
+    let cluster_id = wal::metadata(&RealDisk, wal_dir).ok()?.cluster_id;
+    let (_, loaded) = Store::open_copy(&RealDisk, &store::locate(&RealDisk, member_dir)).ok()?;
+    Some(MemberRevision {
+        member: "this host's member".to_owned(),
+        cluster_id,
+        revision: loaded.current_revision(),
+    })
 }
 
 impl Files {

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::clock::{Observed, TOLERANCE_MILLISECONDS, TimeBounds, second_after, second_before};
 use crate::log_file::ArchivedEntry;
 use crate::name::{LogName, LogProof, TimelineId};
-use crate::position::LogPosition;
+use crate::position::{DigestKey, LogPosition};
 use etcd_base::pb::archivepb::{Batch, FollowResponse, KnownHash, LogFile};
 
 /// Size at which a file is closed early.
@@ -47,7 +47,9 @@ pub(super) fn milliseconds(duration: Duration) -> i64 {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tip {
     pub(super) timeline: TimelineId,
+    /// As in file names, except inside a [`Collector`].
     pub(super) position: LogPosition,
+    pub(super) digest_key: DigestKey,
     /// An upper bound.
     pub(super) revision: i64,
     /// No later entry was committed before then.
@@ -57,11 +59,12 @@ pub(super) struct Tip {
 
 impl Tip {
     /// `None`: the name is of format 1.
-    pub(super) fn of(name: &LogName) -> Option<Self> {
+    pub(super) fn of(name: &LogName, digest_key: DigestKey) -> Option<Self> {
         let proof = name.proof?;
         Some(Self {
             timeline: name.timeline,
             position: name.end()?,
+            digest_key,
             revision: proof.revision,
             covered: name.time.as_millisecond(),
             skew: proof.skew,
@@ -69,7 +72,7 @@ impl Tip {
     }
 }
 
-/// A file that is yet to be compressed. Its name lacks the size.
+/// A file that is yet to be compressed. Its name lacks the size and the keys.
 pub(super) struct Closed {
     pub(super) name: LogName,
     pub(super) file: LogFile,
@@ -98,8 +101,10 @@ pub(super) struct Collector {
 }
 
 impl Collector {
-    /// Resumes after a tip, which a barrier has shown to be part of the member's log.
-    pub(super) fn new(tip: Tip, barrier: Barrier) -> Self {
+    /// Resumes after a tip, which a barrier has shown to be part of the member's log at `position`. Digests are chained before
+    /// they are keyed.
+    pub(super) fn new(tip: Tip, position: LogPosition, barrier: Barrier) -> Self {
+        let tip = Tip { position, ..tip };
         let mut this = Self {
             tip,
             closed: tip,
@@ -120,7 +125,16 @@ impl Collector {
     }
 
     pub(super) fn tip(&self) -> Tip {
-        self.tip
+        let position = self.tip.position.keyed(self.tip.digest_key);
+        Tip {
+            position,
+            ..self.tip
+        }
+    }
+
+    /// Where the log ends, with the digest that is not keyed.
+    pub(super) fn position(&self) -> LogPosition {
+        self.tip.position
     }
 
     pub(super) fn last_barrier(&self) -> &Barrier {
@@ -261,13 +275,14 @@ impl Collector {
             proof: Some(LogProof {
                 revision: tip.revision.max(0),
                 anchor: tip.position.anchor,
-                previous: before.position.digest,
-                digest: tip.position.digest,
+                previous: tip.digest_key.apply(before.position.digest),
+                digest: tip.digest_key.apply(tip.position.digest),
                 bytes: 0,
                 skew: tip.skew,
                 uncertain: self.uncertain.take().map(window),
                 repeated: self.repeated.take().map(window),
             }),
+            keys: None,
         };
         self.bytes = 0;
         let file = LogFile {
@@ -279,6 +294,7 @@ impl Collector {
             previous_digest: before.position.digest.0,
             floor_milliseconds: std::mem::replace(&mut self.file_floor, self.floor),
             covered_milliseconds: tip.covered,
+            digest_key: tip.digest_key.as_bytes().to_vec().into(),
         };
         Closed {
             name,

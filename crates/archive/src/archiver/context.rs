@@ -13,12 +13,15 @@ use super::environment::{ArchiverEvent, Environment};
 use super::health::Health;
 use super::outbox::Outbox;
 use crate::catalog::Catalog;
+use crate::encryption::Encryption;
 use crate::name::{SnapshotName, TimelineId};
-use crate::storage::{Storage, StorageError};
+use crate::storage::Storage;
 
 pub(super) struct ArchiverContext {
     pub(super) environment: Rc<dyn Environment>,
+    /// Returns plaintext.
     pub(super) store: Arc<dyn Storage>,
+    pub(super) encryption: Option<Encryption>,
     pub(super) outbox: Outbox,
     pub(super) health: Rc<Health>,
     /// Where snapshots are downloaded to.
@@ -46,25 +49,12 @@ impl ArchiverContext {
         self.environment.notify(ArchiverEvent::Notice(text));
     }
 
-    /// Lists the store's files. A missing directory counts as empty.
-    pub(super) async fn files(&self) -> Result<Vec<(String, u64)>, String> {
-        match self.store.list().await {
-            Err(StorageError::Missing(_)) => {
-                let created = self.store.prepare().await;
-                created
-                    .map(|()| Vec::new())
-                    .map_err(|error| error.to_string())
-            }
-            listed => listed.map_err(|error| error.to_string()),
-        }
-    }
-
     /// The store's catalog, after checking the timelines selected by `is_checked` for conflicts.
     pub(super) async fn catalog(
         &self,
         is_checked: impl Fn(TimelineId) -> bool,
     ) -> Result<Catalog, String> {
-        let mut catalog = Catalog::new(self.files().await?);
+        let mut catalog = self.outbox.list().await?;
         let ids: Vec<_> = catalog.timelines.iter().map(|it| it.id).collect();
         for id in ids.into_iter().filter(|id| is_checked(*id)) {
             let checked = catalog.check_agreement(&*self.store, id).await;

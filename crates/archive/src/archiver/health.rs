@@ -57,6 +57,7 @@ pub(super) struct Health {
     /// Whether a snapshot in the store leads there; `None`: not checked yet.
     pub(super) is_restorable: Cell<Option<bool>>,
     pub(super) snapshot: Cell<Option<PastInstant>>,
+    pub(super) is_recovery_key_unverified: Cell<bool>,
 }
 
 impl Health {
@@ -67,6 +68,7 @@ impl Health {
             sent: Cell::default(),
             is_restorable: Cell::default(),
             snapshot: Cell::default(),
+            is_recovery_key_unverified: Cell::default(),
         }
     }
 
@@ -109,6 +111,7 @@ impl Health {
             recovery_point_age_milliseconds: recovery_point.map(age),
             snapshot_age_milliseconds: self.snapshot.get().map(age),
             error: error.unwrap_or_default(),
+            is_recovery_key_unverified: self.is_recovery_key_unverified.get(),
             ..ReportRequest::default()
         })
     }

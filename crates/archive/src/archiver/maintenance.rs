@@ -10,6 +10,7 @@ use super::context::{ArchiverContext, SnapshotOrder};
 use super::environment::ArchiverEvent;
 use super::health::{Activity, PastInstant};
 use crate::catalog::Catalog;
+use crate::encryption::Encryption;
 use crate::name::{LogName, Name, SnapshotName, TimelineId};
 use crate::retention::Retention;
 use crate::storage::StorageError;
@@ -33,6 +34,10 @@ pub(super) struct Maintenance<'a> {
     retention: Option<Retention>,
     /// Whether a snapshot that is exempt from retention was requested.
     keeps_next: bool,
+    /// Whether it is yet to be checked that the latest state can be restored with this archiver's keys alone.
+    may_have_new_keys: bool,
+    /// The last log file of the archiver that ran here before.
+    inherited: Option<LogName>,
     /// Why the last clean-up failed, which is logged once.
     cleanup_error: Option<String>,
 }
@@ -62,6 +67,8 @@ impl<'a> Maintenance<'a> {
             orders,
             retention,
             keeps_next: false,
+            may_have_new_keys: true,
+            inherited: context.outbox.last(),
             cleanup_error: None,
         }
     }
@@ -206,6 +213,19 @@ impl<'a> Maintenance<'a> {
             tended.needs_snapshot |= dated.is_none();
             Some(*dated.unwrap_or(latest))
         });
+        let keys = context.encryption.as_ref().map(Encryption::keys);
+        // Only once: while a rotation is in progress, two archivers would take turns forever.
+        if std::mem::take(&mut self.may_have_new_keys) {
+            let logs = timeline.iter().flat_map(|it| &it.logs);
+            let needed = logs.filter(|log| base.is_some_and(|base| log.last_index > base.index));
+            let needed = needed.chain(&self.inherited).map(|log| log.keys);
+            tended.needs_snapshot |= needed.chain(base.map(|it| it.keys)).any(|it| it != keys);
+        }
+        let is_verified = |id| catalog.verified.contains(id);
+        let is_unverified = keys
+            .as_ref()
+            .is_some_and(|it| !it.recovery_keys().iter().any(is_verified));
+        health.is_recovery_key_unverified.set(is_unverified);
         if let (true, Some(timeline), Some(now)) = (is_recheck, timeline, now) {
             // Without one, nothing would show that the changes of that time have been made by now.
             let is_open = |(_, to, _): (_, Timestamp, _)| to.as_second() > now.as_second() + 60;

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 use super::collector::{Barrier, milliseconds};
 use super::environment::{Entries, Environment, FollowError, Source};
 use crate::clock::Observed;
-use crate::position::{Digest, LogPosition};
+use crate::position::{Digest, DigestKey, LogPosition};
 use etcd_base::pb::archivepb::FollowResponse;
 use etcd_base::pb::raftpb::Entry;
 use etcd_core::machine::Request;
@@ -23,7 +23,8 @@ const ANCHOR_DISTANCE_MAX: u64 = 4096;
 /// Whether a position is part of a member's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Overlap {
-    Proved,
+    /// With the digest that is not keyed.
+    Proved(LogPosition),
     Diverged,
     /// The log does not go back that far.
     Unknown,
@@ -96,7 +97,7 @@ impl Upstream {
     /// Compares an archived position with the log. The barrier must be later than the archiving of that position.
     pub(super) async fn overlap(
         &self,
-        position: LogPosition,
+        (position, key): (LogPosition, DigestKey),
         barrier: &Barrier,
     ) -> Result<Overlap, String> {
         if position.index > barrier.index {
@@ -106,7 +107,7 @@ impl Upstream {
             return Ok(Overlap::Unknown);
         }
         match self.read(position.anchor, position.index).await {
-            Ok(found) if found == Some(position) => Ok(Overlap::Proved),
+            Ok(Some(found)) if found.keyed(key) == position => Ok(Overlap::Proved(found)),
             Ok(_) => Ok(Overlap::Diverged),
             Err(FollowError::NotInLog) => Ok(Overlap::Unknown),
             Err(FollowError::Failed(cause)) => Err(cause),

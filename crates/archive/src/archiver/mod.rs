@@ -39,6 +39,7 @@ use self::maintenance::Maintenance;
 use self::outbox::Outbox;
 pub use self::outbox::Spool;
 use self::tailer::Tailer;
+use super::encryption::{Decrypting, Encryption};
 use super::retention::Retention;
 use super::storage::Storage;
 
@@ -57,6 +58,7 @@ pub struct Archiver {
     pub scratch: PathBuf,
     /// `None`: nothing is deleted.
     pub retention: Option<Retention>,
+    pub encryption: Option<Encryption>,
 }
 
 impl Archiver {
@@ -68,13 +70,16 @@ impl Archiver {
         let outbox = Outbox::open(
             self.store.clone(),
             self.spool,
+            self.encryption.clone(),
             environment.clone(),
             health.clone(),
         );
+        let keyring = self.encryption.as_ref().map(|it| it.keyring().clone());
         let context = ArchiverContext {
             outbox: outbox.await?,
             environment,
-            store: self.store,
+            store: Arc::new(Decrypting::new(self.store, keyring.unwrap_or_default())),
+            encryption: self.encryption,
             health,
             scratch: self.scratch,
             stop,
@@ -84,7 +89,7 @@ impl Archiver {
         let connected = RefCell::new(None);
         let (orders, ordered) = mpsc::channel(1);
         let archiving = async {
-            let tailer = Tailer::new(&context, &connected, ordered);
+            let tailer = Tailer::new(&context, &connected, ordered).await;
             let maintenance = Maintenance::new(&context, orders, self.retention);
             futures_util::future::join(tailer.run(), maintenance.run(keep)).await;
             let _ = timeout(FLUSH_MAX, context.outbox.drained()).await;

@@ -5,7 +5,7 @@
 //! store.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +17,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::backoff::Backoff;
 use super::environment::{ArchiverEvent, Environment};
 use super::health::{Activity, Health, PastInstant};
-use crate::log_file::FileError;
+use crate::catalog::Catalog;
+use crate::encryption::Encryption;
+use crate::log_file::{DecodedLog, FileError};
 use crate::name::{LogName, Name, TimelineId};
+use crate::position::DigestKey;
 use crate::storage::{Storage, StorageError};
 use etcd_base::go::HumanBytes;
 
@@ -26,6 +29,8 @@ use etcd_base::go::HumanBytes;
 const QUEUED_BYTES_MAX: u64 = 8 << 30;
 /// The file that records the name of the last uploaded log file.
 const LAST_SENT: &str = "last-sent";
+/// The encrypted file with the ID and the digest key of the timeline being written.
+const DIGEST_KEY: &str = "digest-key.age";
 /// Time after which a request that is still under way is reported.
 const RESPONSE_MAX: Duration = Duration::from_secs(30);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -52,6 +57,9 @@ struct Waiting {
 pub(super) struct Outbox {
     store: Arc<dyn Storage>,
     spool: Spool,
+    encryption: Option<Encryption>,
+    /// Whether the last listing showed that sending does not mix encrypted and unencrypted files.
+    may_send: Cell<bool>,
     environment: Rc<dyn Environment>,
     health: Rc<Health>,
     waiting: RefCell<VecDeque<Waiting>>,
@@ -65,6 +73,7 @@ impl Outbox {
     pub(super) async fn open(
         store: Arc<dyn Storage>,
         spool: Spool,
+        encryption: Option<Encryption>,
         environment: Rc<dyn Environment>,
         health: Rc<Health>,
     ) -> Result<Self, String> {
@@ -79,18 +88,34 @@ impl Outbox {
             })
         });
         let mut waiting: Vec<_> = waiting.collect();
+        let is_foreign = |name: &Name| name.is_data(encryption.is_none());
+        let foreign = waiting.iter().map(|it| it.name).filter(is_foreign);
+        let foreign: Vec<_> = foreign.collect();
+        if let Some(name) = foreign.first() {
+            environment.notify(ArchiverEvent::Lost(&format!(
+                "{} queued files, such as {name}, were written before encryption was enabled or disabled, and are not uploaded: run the \
+                 archiver once more with its earlier settings, or delete them",
+                foreign.len()
+            )));
+            // Their links belong to the earlier location, too.
+            let timelines: BTreeSet<_> = foreign.iter().map(Name::timeline).collect();
+            waiting.retain(|it| !timelines.contains(&it.name.timeline()));
+        }
         waiting.sort_by_key(|it| {
             let log = log_of(&it.name).map(|log| (log.last_index, log.time));
             (it.name.timeline().generation, log)
         });
         let last_sent = spool.storage.get(LAST_SENT).await.unwrap_or_default();
         let last_sent = Name::parse(&String::from_utf8_lossy(&last_sent));
+        let last_sent = last_sent.filter(|it| !is_foreign(it));
         let last_sent = last_sent.as_ref().and_then(log_of);
         let past = |log: LogName| PastInstant::of(log.time, environment.now());
         health.sent.set(last_sent.map(past));
         Ok(Self {
             store,
             spool,
+            encryption,
+            may_send: Cell::new(false),
             environment,
             health,
             waiting: RefCell::new(waiting.into()),
@@ -98,6 +123,55 @@ impl Outbox {
             added: Notify::new(),
             removed: Notify::new(),
         })
+    }
+
+    /// Lists the store, and fails if this archiver must not write to it. A missing directory counts as empty.
+    pub(super) async fn list(&self) -> Result<Catalog, String> {
+        let files = match self.store.list().await {
+            Err(StorageError::Missing(_)) => {
+                let created = self.store.prepare().await;
+                created.map(|()| Vec::new()).map_err(|it| it.to_string())
+            }
+            listed => listed.map_err(|error| error.to_string()),
+        };
+        let catalog = Catalog::new(files?);
+        let checked = catalog.check_writer(self.encryption.is_some());
+        self.may_send.set(checked.is_ok());
+        checked.map(|()| catalog)
+    }
+
+    /// Lets the next archiver resume an encrypted timeline without the store. If this fails, it asks the store.
+    pub(super) async fn save_digest_key(&self, timeline: TimelineId, key: DigestKey) {
+        let record = [timeline.to_string().as_bytes(), key.as_bytes()].concat();
+        if let Some(encryption) = &self.encryption
+            && let Ok(content) = encryption.encrypt(&record[..], Vec::new())
+        {
+            let _ = self.spool.storage.put(DIGEST_KEY, content.into()).await;
+        }
+    }
+
+    /// The digest key of a file that an earlier archiver has written here.
+    pub(super) async fn digest_key_of(&self, log: LogName) -> Option<DigestKey> {
+        let Some(encryption) = &self.encryption else {
+            return Some(DigestKey::default());
+        };
+        let read = async |name: &str| {
+            let (content, mut plaintext) = (self.spool.storage.get(name).await.ok()?, Vec::new());
+            let decrypted = encryption
+                .keyring()
+                .decrypt(None, &content[..], &mut plaintext);
+            decrypted.ok().map(|()| plaintext)
+        };
+        if let Some(content) = read(&log.to_string()).await
+            && let Ok(queued) = DecodedLog::decode(log, &content, 0)
+        {
+            return Some(queued.digest_key);
+        }
+        let record = read(DIGEST_KEY).await?;
+        DigestKey::from_bytes(
+            record.strip_prefix(log.timeline.to_string().as_bytes())?,
+            true,
+        )
     }
 
     /// The last log file that the store is known to have taken.
@@ -224,6 +298,9 @@ impl Outbox {
     }
 
     async fn send(&self, file: Waiting) -> Result<(), String> {
+        if !self.may_send.get() {
+            self.list().await?;
+        }
         let name = file.name.to_string();
         let content = match file.content {
             Some(content) => Ok(content),

@@ -8,8 +8,9 @@ use super::environment::ArchiverEvent;
 use super::member::{Overlap, Upstream};
 use crate::catalog::Catalog;
 use crate::clock::second_after;
-use crate::log_file::{DecodedLog, FileError, pack};
+use crate::log_file::{DecodedLog, FileError, seal};
 use crate::name::{LinkName, LogName, Name, TimelineId};
+use crate::position::DigestKey;
 use crate::timeline::Timeline;
 use etcd_base::fault::{Fault, is_planted};
 use etcd_base::pb::archivepb::Origin;
@@ -65,10 +66,11 @@ impl<'a> Resumption<'a> {
             return Ok(Err(Discontinuity::Diverged));
         }
         let barrier = self.upstream.barrier().await?;
-        Ok(match self.upstream.overlap(tip.position, &barrier).await? {
-            Overlap::Proved => Ok(Collector::new(tip, barrier)),
+        let end = (tip.position, tip.digest_key);
+        Ok(match self.upstream.overlap(end, &barrier).await? {
+            Overlap::Proved(position) => Ok(Collector::new(tip, position, barrier)),
             Overlap::Diverged if is_planted(Fault::AssumeContinuity) => {
-                Ok(Collector::new(tip, barrier))
+                Ok(Collector::new(tip, tip.position, barrier))
             }
             Overlap::Diverged => Err(Discontinuity::Diverged),
             Overlap::Unknown => Err(Discontinuity::Gap),
@@ -89,8 +91,22 @@ impl<'a> Resumption<'a> {
         let mut reason = Discontinuity::NoTimeline;
         let timelines = catalog.timelines.iter().rev();
         let timelines = timelines.filter(|it| self.may_continue(it.id) && is_candidate(it.id));
-        for timeline in timelines.take(CANDIDATES_MAX) {
-            if let Some(tip) = self.tip_of(timeline).await? {
+        for (age, timeline) in timelines.take(CANDIDATES_MAX).enumerate() {
+            let tip = match self.tip_of(timeline).await {
+                // An earlier key may have been discarded, with the timelines that it was for.
+                Err(FileError::MissingKey(_)) if age > 0 => None,
+                Err(FileError::MissingKey(_)) => {
+                    let keys = timeline.tip().and_then(|tip| tip.keys);
+                    let key = keys.map(|it| it.archive_key()).unwrap_or_default();
+                    return Err(format!(
+                        "timeline {} cannot be continued without the archive key {key}: give all archivers the same identity file, \
+                         with all earlier keys. If that key is lost, use a new location",
+                        timeline.id
+                    ));
+                }
+                tip => tip.map_err(|error| error.to_string())?,
+            };
+            if let Some(tip) = tip {
                 match self.check(tip).await? {
                     Ok(collector) => return Ok(Ok(collector)),
                     // Older timelines are expected to be out of reach.
@@ -103,27 +119,46 @@ impl<'a> Resumption<'a> {
     }
 
     /// `None`: nothing can be proved about where it ends.
-    async fn tip_of(&self, timeline: &Timeline) -> Result<Option<Tip>, String> {
+    async fn tip_of(&self, timeline: &Timeline) -> Result<Option<Tip>, FileError> {
         let is_linear = timeline.conflict.is_none() && !timeline.is_mixed();
         // Corrupt files or snapshots after the tip may be of a history that was rolled back.
         let is_last = |tip: &LogName| is_linear && tip.last_index == timeline.last_index();
         let Some(name) = timeline.tip().filter(is_last) else {
             return Ok(None);
         };
-        if let Some(tip) = Tip::of(&name) {
-            return Ok(Some(tip));
+        if name.proof.is_some() {
+            let key = self.digest_key_of(timeline).await?;
+            return Ok(key.and_then(|key| Tip::of(&name, key)));
         }
         match DecodedLog::fetch(&*self.context.store, name).await {
             Ok(log) => Ok(log.end().map(|position| Tip {
                 timeline: timeline.id,
                 position,
+                digest_key: log.digest_key,
                 revision: timeline.highest_revision(),
                 covered: log.covered,
                 skew: 0,
             })),
             Err(FileError::Lost(_)) => Ok(None),
-            Err(FileError::Unavailable(cause)) => Err(cause),
+            Err(unavailable) => Err(unavailable),
         }
+    }
+
+    /// Reads it from the newest intact file. `None`: there is none.
+    async fn digest_key_of(&self, timeline: &Timeline) -> Result<Option<DigestKey>, FileError> {
+        if !timeline.is_encrypted() {
+            return Ok(Some(DigestKey::default()));
+        }
+        let mut logs = timeline.logs.clone();
+        logs.sort_by_key(|it| (it.last_index, it.time));
+        for name in logs.into_iter().rev() {
+            match DecodedLog::fetch(&*self.context.store, name).await {
+                Ok(log) => return Ok(Some(log.digest_key)),
+                Err(FileError::Lost(_)) => {}
+                Err(unavailable) => return Err(unavailable),
+            }
+        }
+        Ok(None)
     }
 
     /// Starts a timeline, unless another archiver does so at the same time. `before`: the one that this archiver has followed.
@@ -143,20 +178,24 @@ impl<'a> Resumption<'a> {
             restore_id: self.restore_id,
         };
         let barrier = self.upstream.barrier().await?;
+        let position = self.upstream.position_of(barrier.index).await?;
+        let encryption = context.encryption.as_ref();
+        let digest_key = encryption.map_or_else(DigestKey::default, |_| DigestKey::random());
         let tip = Tip {
             timeline: id,
-            position: self.upstream.position_of(barrier.index).await?,
+            position: position.keyed(digest_key),
+            digest_key,
             revision: barrier.revision,
             covered: 0,
             skew: 0,
         };
-        let mut collector = Collector::new(tip, barrier);
+        let mut collector = Collector::new(tip, position, barrier);
         let parent = self.parent(catalog, before, &barrier).await?;
 
         // A file without entries announces it. If it cannot be written, maintenance may have to make room first.
         let closed = collector.close();
-        let content = pack(&closed.file).map_err(|error| error.to_string())?;
-        let name = closed.name.with_size(content.len() as u64);
+        let sealed = seal(closed.name, &closed.file, encryption);
+        let (name, content) = sealed.map_err(|error| error.to_string())?;
         if context
             .store
             .put(&name.to_string(), content.clone())
@@ -164,7 +203,7 @@ impl<'a> Resumption<'a> {
             .is_ok()
         {
             tokio::time::sleep(SETTLE).await;
-            let catalog = Catalog::new(context.files().await?);
+            let catalog = context.outbox.list().await?;
             let is_rival = |other: TimelineId| {
                 other.generation == id.generation && other < id || other.generation > id.generation
             };
@@ -217,18 +256,24 @@ impl<'a> Resumption<'a> {
         let previous = before.and_then(|id| catalog.timeline(id));
         let previous = previous.or_else(|| timelines.find(|it| self.may_continue(it.id)));
         if let Some(previous) = previous.filter(|it| self.may_continue(it.id)) {
+            let key = match self.digest_key_of(previous).await {
+                Err(FileError::MissingKey(_)) => None,
+                key => key.map_err(|error| error.to_string())?,
+            };
             // Bisects the ends of its files.
-            let mut ends: Vec<_> = previous.logs.iter().filter_map(Tip::of).collect();
+            let ends = previous.logs.iter().filter_map(|log| Tip::of(log, key?));
+            let mut ends: Vec<_> = ends.collect();
             ends.sort_by_key(|tip| tip.position.index);
             let (mut rest, mut shared) = (&ends[..], None);
             while let Some(middle) = rest.get(rest.len() / 2) {
-                let overlap = self.upstream.overlap(middle.position, barrier).await?;
-                if overlap == Overlap::Proved {
+                let end = (middle.position, middle.digest_key);
+                let overlap = self.upstream.overlap(end, barrier).await?;
+                if matches!(overlap, Overlap::Proved(_)) {
                     shared = Some((previous.id, (middle.position.index, middle.revision)));
                 }
                 rest = match overlap {
                     Overlap::Diverged => &rest[..rest.len() / 2],
-                    Overlap::Proved | Overlap::Unknown => &rest[rest.len() / 2 + 1..],
+                    Overlap::Proved(_) | Overlap::Unknown => &rest[rest.len() / 2 + 1..],
                 };
             }
             if shared.is_some() {

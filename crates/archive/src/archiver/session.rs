@@ -15,10 +15,12 @@ use super::environment::{Downloaded, Entries, FollowError};
 use super::health::Activity;
 use super::member::{SILENCE_MAX, Upstream};
 use crate::clock::{TOLERANCE_MILLISECONDS, second_after};
-use crate::log_file::pack;
+use crate::encryption::Encryption;
+use crate::log_file::seal;
 use crate::name::{Name, SnapshotName};
 use crate::position::Digest;
 use crate::storage::scratch_in;
+use etcd_base::go::path_error;
 use etcd_base::pb::archivepb::{FollowResponse, KnownHash};
 
 /// Time after which a change must be in the archive, less what it takes to get there.
@@ -93,7 +95,7 @@ impl<'a> LogSession<'a> {
         orders: &mut mpsc::Receiver<SnapshotOrder>,
     ) -> Result<(), FollowError> {
         let context = self.context;
-        let first_index = self.collector.tip().position.index + 1;
+        let first_index = self.collector.position().index + 1;
         let (_, mut entries) = self.upstream.follow(first_index).await?;
         let mut timeline = context.timeline.subscribe();
         let mut barrier = self.next_barrier();
@@ -224,16 +226,20 @@ impl<'a> LogSession<'a> {
             return;
         }
         let closed = self.collector.close();
-        let packed = if prost::Message::encoded_len(&closed.file) <= INLINE_ENTRIES_BYTES_MAX {
-            pack(&closed.file)
+        let is_small = prost::Message::encoded_len(&closed.file) <= INLINE_ENTRIES_BYTES_MAX;
+        let encryption = self.context.encryption.clone();
+        let sealing = move || seal(closed.name, &closed.file, encryption.as_ref());
+        let sealed = if is_small {
+            sealing()
         } else {
-            let packed = tokio::task::spawn_blocking(move || pack(&closed.file)).await;
-            packed.unwrap_or_else(|error| Err(error.into()))
+            let sealed = tokio::task::spawn_blocking(sealing).await;
+            sealed.unwrap_or_else(|error| Err(error.into()))
         };
-        match packed {
-            Ok(content) => {
-                let name = Name::Log(closed.name.with_size(content.len() as u64));
-                self.context.outbox.push(name, content, closed.current_at);
+        match sealed {
+            Ok((name, content)) => {
+                self.context
+                    .outbox
+                    .push(Name::Log(name), content, closed.current_at);
             }
             // The next audit finds the gap.
             Err(error) => self
@@ -247,7 +253,7 @@ impl<'a> LogSession<'a> {
         &mut self,
         order: SnapshotOrder,
     ) -> LocalBoxFuture<'static, Result<Fetched, String>> {
-        let position = self.collector.tip().position;
+        let position = self.collector.position();
         self.binding = Some(Binding {
             order,
             first_index: position.index,
@@ -255,6 +261,7 @@ impl<'a> LogSession<'a> {
             fetched: None,
         });
         let (source, scratch) = (self.upstream.source.clone(), self.context.scratch.clone());
+        let encryption = self.context.encryption.clone();
         Box::pin(async move {
             let directory = scratch_in(&scratch);
             let directory = directory.map_err(|error| {
@@ -264,9 +271,14 @@ impl<'a> LogSession<'a> {
                 )
             })?;
             let path = directory.path().join("snapshot.db");
+            let (downloaded, hash) = (source.snapshot(&path).await?, source.hash().await);
+            let path = match encryption {
+                Some(encryption) => encrypt(encryption, path).await?,
+                None => path,
+            };
             Ok(Fetched {
-                downloaded: source.snapshot(&path).await?,
-                hash: source.hash().await,
+                downloaded,
+                hash,
                 directory,
                 path,
             })
@@ -289,10 +301,10 @@ impl<'a> LogSession<'a> {
 
     /// Passes the snapshot to maintenance once the log has reached it.
     fn bind_snapshot(&mut self) {
-        let tip = self.collector.tip();
+        let last_index = self.collector.position().index;
         let is_reached = |binding: &mut Binding| {
             let fetched = binding.fetched.as_ref();
-            fetched.is_some_and(|it| it.downloaded.index <= tip.position.index)
+            fetched.is_some_and(|it| it.downloaded.index <= last_index)
         };
         let Some(Binding {
             order,
@@ -303,6 +315,7 @@ impl<'a> LogSession<'a> {
         else {
             return;
         };
+        let tip = self.collector.tip();
         let Downloaded {
             index,
             revision,
@@ -321,8 +334,9 @@ impl<'a> LogSession<'a> {
                     time,
                     revision,
                     index,
-                    proof: Some((*digest, bytes?.len())),
+                    proof: Some((tip.digest_key.apply(*digest), bytes?.len())),
                     is_kept: false,
+                    keys: self.context.encryption.as_ref().map(Encryption::keys),
                 },
                 path: fetched.path,
                 _directory: fetched.directory,
@@ -337,4 +351,15 @@ impl<'a> LogSession<'a> {
         self.closes_at = Instant::now();
         let _ = order.send(snapshot);
     }
+}
+
+/// Replaces a snapshot with an encrypted file, and returns its path.
+async fn encrypt(encryption: Encryption, path: PathBuf) -> Result<PathBuf, String> {
+    let encrypting = tokio::task::spawn_blocking(move || {
+        let encrypted = path.with_extension("age");
+        encryption.encrypt_file(&path, &encrypted)?;
+        std::fs::remove_file(&path).map_err(|error| path_error("remove", &path, &error))?;
+        Ok(encrypted)
+    });
+    encrypting.await.map_err(|error| error.to_string())?
 }

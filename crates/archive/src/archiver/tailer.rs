@@ -37,24 +37,28 @@ pub(super) struct Tailer<'a> {
     tip: Option<Tip>,
     /// The timeline it wrote last.
     before: Option<TimelineId>,
+    /// The timeline whose digest key is in the spool.
+    saved_key_of: Option<TimelineId>,
     has_followed: bool,
     /// Attempts since a member's log first failed to go back far enough.
     attempts_with_gap: Option<usize>,
 }
 
 impl<'a> Tailer<'a> {
-    pub(super) fn new(
+    pub(super) async fn new(
         context: &'a ArchiverContext,
         connected: &'a RefCell<Option<Rc<dyn Source>>>,
         orders: mpsc::Receiver<SnapshotOrder>,
     ) -> Self {
         let last = context.outbox.last();
+        let tip = async { Tip::of(&last?, context.outbox.digest_key_of(last?).await?) };
         Self {
             context,
             connected,
             orders,
-            tip: last.as_ref().and_then(Tip::of),
+            tip: tip.await,
             before: last.map(|log| log.timeline),
+            saved_key_of: None,
             has_followed: false,
             attempts_with_gap: None,
         }
@@ -96,7 +100,10 @@ impl<'a> Tailer<'a> {
         let Some((upstream, collector)) = resumed.transpose()?.flatten() else {
             return Ok(());
         };
-        let id = collector.tip().timeline;
+        let (id, digest_key) = (collector.tip().timeline, collector.tip().digest_key);
+        if self.saved_key_of.replace(id) != Some(id) {
+            context.outbox.save_digest_key(id, digest_key).await;
+        }
         (self.before, self.attempts_with_gap) = (Some(id), None);
         let known = context.timeline.borrow().to_owned();
         if known != Some(id) {

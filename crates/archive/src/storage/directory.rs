@@ -226,7 +226,11 @@ fn files(directory: &Path) -> io::Result<Vec<(String, u64)>> {
             files.push((name, found.len()));
             continue;
         }
-        for (inside, path) in unless_missing(entries(&path))?.unwrap_or_default() {
+        let inside = unless_missing(entries(&path))?;
+        if inside.as_ref().is_some_and(Vec::is_empty) {
+            files.push((format!("{name}/"), 0));
+        }
+        for (inside, path) in inside.unwrap_or_default() {
             files.extend(metadata(&path)?.map(|found| (format!("{name}/{inside}"), found.len())));
         }
     }

@@ -14,6 +14,12 @@ pub enum StorageError {
     /// The store responded that this file does not exist.
     #[error("{0}")]
     Missing(String),
+    /// The file cannot be decrypted with the right key.
+    #[error("{0}")]
+    Corrupt(String),
+    /// The reader has none of the file's keys: says nothing about the file.
+    #[error("{0}")]
+    MissingKey(String),
     /// Anything else: says nothing about the file.
     #[error("{0}")]
     Unavailable(String),
@@ -30,7 +36,8 @@ pub trait Storage: Send + Sync {
         Ok(())
     }
 
-    /// Paths and sizes of everything in the archive. A missing directory is `Missing`.
+    /// Paths and sizes of everything in the archive. A missing directory is `Missing`. An empty timeline directory is listed with
+    /// a trailing slash.
     async fn list(&self) -> Result<Vec<(String, u64)>, StorageError>;
 
     /// The size of one file.

@@ -11,7 +11,7 @@ use super::memory::{Files, Memory, StoreFault, sizes};
 use crate::clock::TOLERANCE_MILLISECONDS;
 use crate::selection::RecoveryError;
 use crate::{
-    Archive, Catalog, Name, Recovered, RecoveryOptions, Target, TimelineId, at_millisecond,
+    Archive, Catalog, Keyring, Name, Recovered, RecoveryOptions, Target, TimelineId, at_millisecond,
 };
 
 /// Shows that the checks have something to check.
@@ -24,6 +24,8 @@ pub(super) struct Counts {
     pub(super) healthy: u64,
     pub(super) timelines: u64,
     pub(super) conflicts: u64,
+    pub(super) missing_keys: u64,
+    pub(super) rotations: u64,
 }
 
 impl Counts {
@@ -35,11 +37,17 @@ impl Counts {
         self.healthy += other.healthy;
         self.timelines += other.timelines;
         self.conflicts += other.conflicts;
+        self.missing_keys += other.missing_keys;
+        self.rotations += other.rotations;
     }
 }
 
-pub(super) async fn open(files: &Files, fault: StoreFault) -> Result<Archive, RecoveryError> {
-    Archive::open(Arc::new(Memory::of(files.clone(), fault)), |_| {}).await
+pub(super) async fn open(
+    files: &Files,
+    fault: StoreFault,
+    keyring: Keyring,
+) -> Result<Archive, RecoveryError> {
+    Archive::open(Arc::new(Memory::of(files.clone(), fault)), keyring, |_| {}).await
 }
 
 pub(super) fn wanted(target: Target, timeline: Option<TimelineId>) -> RecoveryOptions {
@@ -98,13 +106,13 @@ pub(super) fn check_exact(
 
 /// Errors of the store fail a restore, or make no difference.
 pub(super) async fn check_store_errors(
-    files: &Files,
+    (files, keyring): (&Files, Keyring),
     wanted: &RecoveryOptions,
     expected: Option<Model>,
     scratch: &Path,
 ) {
     let found = async {
-        open(files, StoreFault::Busy)
+        open(files, StoreFault::Busy, keyring)
             .await?
             .recover::<Model>(wanted, scratch)
             .await
@@ -115,6 +123,44 @@ pub(super) async fn check_store_errors(
             expected,
             "store errors changed the result of {wanted:?}"
         );
+    }
+}
+
+/// A missing key fails a restore and is named as the cause, or makes no difference. Returns whether it failed.
+pub(super) async fn check_missing_keys(
+    (files, keyring): (&Files, Keyring),
+    (lives, complete): (&[Life], &Catalog),
+    wanted: &RecoveryOptions,
+    expected: Option<Model>,
+    scratch: &Path,
+) -> bool {
+    let archive = open(files, StoreFault::None, keyring).await.unwrap();
+    let found = archive.recover::<Model>(wanted, scratch).await;
+    if let Err(RecoveryError::Failed(cause)) = &found {
+        assert!(cause.contains("which is missing"), "{cause}");
+        return true;
+    }
+    // A conflict in files that a restore neither reads nor can read stays unknown to it.
+    if complete.timelines.iter().all(|it| it.conflict.is_none()) {
+        let state = found.as_ref().ok().map(|it| it.state);
+        assert_eq!(
+            state, expected,
+            "a missing key changed the result of {wanted:?}"
+        );
+    } else if let Ok(found) = &found {
+        check_exact(lives, &archive.catalog, wanted, found);
+    }
+    false
+}
+
+/// Nothing of an encrypted archive is plaintext, apart from names and links.
+pub(super) fn check_encrypted(files: &Files, is_intact: bool) {
+    for (path, content) in files {
+        if let Some(name) = Name::parse(path).filter(|it| !matches!(it, Name::Link(_))) {
+            let is_whole = is_intact && name.bytes() == Some(content.len() as u64);
+            let is_age = !is_whole || content.starts_with(b"age-encryption.org/v1");
+            assert!(name.keys().is_some() && is_age, "{path} is not encrypted");
+        }
     }
 }
 

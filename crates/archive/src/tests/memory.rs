@@ -113,7 +113,7 @@ impl Storage for Memory {
     }
 
     async fn get(&self, name: &str) -> Result<Bytes, StorageError> {
-        let busy = name.ends_with(".log.gz").then_some(StoreFault::Busy);
+        let busy = name.contains(".log.gz").then_some(StoreFault::Busy);
         self.request(busy, |shared| shared.files.get(name).cloned())
             .await
     }

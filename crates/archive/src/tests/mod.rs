@@ -1,9 +1,11 @@
 //! A seeded simulation of the archive's life cycle: the real archiver, retention and recovery against a model of clusters.
 //!
-//! `ARCHIVE_SEEDS=1000` runs more seeds, and `ARCHIVE_SEED=17` one with a trace.
+//! `ARCHIVE_SEEDS=1000` runs more seeds, and `ARCHIVE_SEED=17` one with a trace. Each seed runs with and without encryption. age
+//! pads its headers at random, so with encryption, the sizes of files differ between runs.
 
 mod cluster;
 mod invariants;
+mod keys;
 pub(super) mod memory;
 mod world;
 
@@ -22,6 +24,15 @@ fn number(variable: &str) -> Option<u64> {
 
 #[test]
 fn the_life_cycle_keeps_its_invariants() {
+    life_cycle(false);
+}
+
+#[test]
+fn the_encrypted_life_cycle_keeps_its_invariants() {
+    life_cycle(true);
+}
+
+fn life_cycle(is_encrypted: bool) {
     let seeds = match number("ARCHIVE_SEED") {
         Some(seed) => seed..seed + 1,
         None => 0..number("ARCHIVE_SEEDS").unwrap_or(SEEDS),
@@ -30,7 +41,7 @@ fn the_life_cycle_keeps_its_invariants() {
     let mut totals = invariants::Counts::default();
     let mut failed = Vec::new();
     for seed in seeds {
-        match catch_unwind(|| world::run(seed, is_traced)) {
+        match catch_unwind(|| world::run(seed, is_encrypted, is_traced)) {
             Ok(counts) => totals.add(&counts),
             Err(_) => failed.push(seed),
         }
@@ -38,6 +49,8 @@ fn the_life_cycle_keeps_its_invariants() {
     println!("{totals:?}");
     assert!(failed.is_empty(), "replay with ARCHIVE_SEED: {failed:?}");
     let has_checked = totals.restored > 0 && totals.offered > 0 && totals.healthy > 0;
+    let has_checked =
+        has_checked && (totals.missing_keys > 0 && totals.rotations > 0) == is_encrypted;
     assert!(has_checked || is_traced, "{totals:?}");
 }
 
@@ -59,8 +72,9 @@ fn times_can_be_restored_again_once_a_clock_is_corrected() {
 
 fn is_caught(fault: Fault, invariant: &str) {
     plant(Some(fault));
+    let is_encrypted = fault == Fault::MissingKeyIsCorruption;
     let caught = (0..SEEDS_PER_FAULT_MAX).any(|seed| {
-        let panic = catch_unwind(|| world::run(seed, false)).err();
+        let panic = catch_unwind(|| world::run(seed, is_encrypted, false)).err();
         let text = panic.and_then(|panic| panic.downcast::<String>().ok());
         text.is_some_and(|text| text.contains(invariant))
     });
@@ -80,4 +94,12 @@ fn it_catches_retention_across_timelines() {
 #[test]
 fn it_catches_a_restore_that_ignores_an_unavailable_file() {
     is_caught(Fault::UnavailableEndsLog, "store errors changed the result");
+}
+
+#[test]
+fn it_catches_a_missing_key_that_is_taken_for_corruption() {
+    is_caught(
+        Fault::MissingKeyIsCorruption,
+        "a missing key changed the result",
+    );
 }

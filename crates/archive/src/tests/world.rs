@@ -1,7 +1,8 @@
 //! Generates random events for clusters, archivers, clocks and the store, in virtual time.
 
+mod checks;
+
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,12 +19,11 @@ use tokio::time::{Instant, advance, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::cluster::{Life, Model, ModelMember, ModelSource, TrueClock, hash};
-use super::invariants::{self, Counts, check_exact, open, wanted};
+use super::invariants::{self, Counts, open, wanted};
+use super::keys::{HostKeys, Keys};
 use super::memory::{Files, Memory, StoreFault};
-use crate::selection::RecoveryError;
 use crate::{
-    Archive, Archiver, ArchiverEvent, Environment, RecoveryOptions, Retention, Source, Spool,
-    Target, TimelineId, at_millisecond,
+    Archive, Archiver, ArchiverEvent, Environment, Retention, Source, Spool, Target, at_millisecond,
 };
 use etcd_base::pb::archivepb::{Origin, ReportRequest};
 
@@ -111,6 +111,7 @@ struct Process {
     host: Rc<Host>,
     site: usize,
     running: Option<(JoinHandle<()>, CancellationToken)>,
+    keys: HostKeys,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -133,10 +134,11 @@ enum Event {
     EmptyStore,
     ClockJump,
     HoursPass,
+    RotateKey,
 }
 
 /// The events, with their weights. Each seed omits some, so that others can accumulate.
-const EVENTS: [(Event, u32); 18] = [
+const EVENTS: [(Event, u32); 19] = [
     (Event::Write, 30),
     (Event::WriteThroughUpstream, 6),
     (Event::Restart, 4),
@@ -155,12 +157,14 @@ const EVENTS: [(Event, u32); 18] = [
     (Event::EmptyStore, 1),
     (Event::ClockJump, 3),
     (Event::HoursPass, 6),
+    (Event::RotateKey, 12),
 ];
 
 struct World {
     random: StdRng,
     clock: TrueClock,
     store: Memory,
+    keys: Keys,
     scratch: TempDir,
     sites: Vec<Site>,
     lives: Vec<Rc<RefCell<Life>>>,
@@ -178,10 +182,15 @@ struct World {
 }
 
 /// Panics if an invariant is violated.
-pub(super) fn run(seed: u64, is_traced: bool) -> Counts {
+pub(super) fn run(seed: u64, is_encrypted: bool, is_traced: bool) -> Counts {
     in_virtual_time(async {
         let mut world = World::new(seed, is_traced);
         let mut events = EVENTS.to_vec();
+        if is_encrypted {
+            world.keys.add_generation();
+        } else {
+            events.retain(|(event, _)| *event != Event::RotateKey);
+        }
         events.retain(|(_, weight)| *weight >= 10 || world.random.random_bool(0.6));
         (0..world.processes.len()).for_each(|at| world.start(at));
         for step in 0..STEPS {
@@ -247,7 +256,7 @@ pub(super) fn run_with_archiver_ahead(seed: u64) -> Counts {
         let time = at_millisecond(world.clock.now());
         world.happen(Event::Write).await;
         sleep(Duration::from_secs(10)).await;
-        let archive = open(&world.files(), StoreFault::None).await.unwrap();
+        let archive = world.open(&world.files()).await;
         for (id, _, _) in invariants::offered(&archive.catalog) {
             let wanted = wanted(Target::Time(time), Some(id));
             match archive
@@ -274,6 +283,7 @@ impl World {
             random: StdRng::seed_from_u64(seed),
             clock: TrueClock(Instant::now()),
             store: Memory::with_latency(seed),
+            keys: Keys::default(),
             scratch: tempfile::tempdir().unwrap(),
             sites: Vec::new(),
             lives: Vec::new(),
@@ -337,6 +347,7 @@ impl World {
                 host: Rc::new(host),
                 site: self.sites.len(),
                 running: None,
+                keys: self.processes.first().map(|it| it.keys).unwrap_or_default(),
             });
         }
         self.sites.push(site);
@@ -356,6 +367,12 @@ impl World {
     fn start(&mut self, at: usize) {
         let process = &mut self.processes[at];
         let (host, stop) = (process.host.clone(), CancellationToken::new());
+        // Room for about as many files, despite their headers.
+        let spool_bytes = if self.keys.is_encrypted() {
+            16_000
+        } else {
+            4_000
+        };
         let archiver = Archiver {
             environment: host.clone(),
             store: Arc::new(Memory {
@@ -365,11 +382,12 @@ impl World {
             retries: watch::channel(String::new()).1,
             spool: Spool {
                 storage: Arc::new(host.spool.clone()),
-                free_bytes: Box::new(|| Ok(4_000)),
+                free_bytes: Box::new(move || Ok(spool_bytes)),
                 is_durable: true,
             },
             scratch: self.scratch.path().to_owned(),
             retention: Some(RETENTION),
+            encryption: self.keys.encryption(process.keys),
         };
         let stopped = stop.clone();
         let running = async move { Box::pin(archiver.run(stopped, &host.keep)).await.unwrap() };
@@ -466,6 +484,15 @@ impl World {
             }
             Event::LoseFile | Event::FlipBit | Event::EmptyStore => self.corruption(event),
             Event::ClockJump => self.jump(&life, member, process),
+            Event::RotateKey => {
+                let hosts: Vec<_> = self.processes.iter().map(|it| it.keys).collect();
+                self.processes[process].keys = self.keys.step(&hosts, process);
+                // Otherwise the archiver goes on with the keys that it was started with.
+                if self.random.random_bool(0.7) {
+                    self.stop(process).await;
+                    self.start(process);
+                }
+            }
             Event::HoursPass => {
                 advance(Duration::from_secs(self.random.random_range(1_800..9_000))).await
             }
@@ -498,7 +525,7 @@ impl World {
 
     async fn restore(&mut self, site: usize, life: &Life) {
         if self.last_restore.is_none() || self.random.random_bool(0.6) {
-            let archive = open(&self.files(), StoreFault::None).await.unwrap();
+            let archive = self.open(&self.files()).await;
             let mut wanted = self.draw_wanted(&archive);
             wanted.accepts_earlier = true;
             let Ok(found) = archive.recover::<Model>(&wanted, self.scratch.path()).await else {
@@ -597,6 +624,10 @@ impl World {
                 .for_each(|it| it.stuck_at = None);
         }
         for at in 0..self.processes.len() {
+            if self.keys.is_encrypted() {
+                self.processes[at].keys = self.keys.finished();
+                self.stop(at).await;
+            }
             if self.processes[at].running.is_none() {
                 self.start(at);
             }
@@ -613,233 +644,17 @@ impl World {
         self.store.shared.lock().files.clone()
     }
 
+    /// With the recovery keys alone.
+    async fn open(&self, files: &Files) -> Archive {
+        let keyring = self.keys.recovery(usize::MAX);
+        open(files, StoreFault::None, keyring).await.unwrap()
+    }
+
     fn lives(&self) -> Vec<Life> {
         self.lives
             .iter()
             .map(|life| life.borrow().clone())
             .collect()
-    }
-
-    /// Mostly close to a change.
-    fn draw_wanted(&mut self, archive: &Archive) -> RecoveryOptions {
-        let life = self.lives.choose(&mut self.random).unwrap().borrow();
-        let near = life.log.choose(&mut self.random).unwrap();
-        let distance = *[2, 1_500, 20_000].choose(&mut self.random).unwrap();
-        let time = near.time + self.random.random_range(-distance..distance);
-        let target = match self.random.random_range(0..8) {
-            0 => Target::Latest,
-            1 | 2 => Target::Revision(near.state.revision),
-            3 => Target::Index(near.state.index),
-            _ => Target::Time(at_millisecond(time.min(self.clock.now()))),
-        };
-        let timeline = archive.catalog.timelines.choose(&mut self.random);
-        let mut wanted = wanted(
-            target,
-            timeline
-                .map(|it| it.id)
-                .filter(|_| self.random.random_bool(0.3)),
-        );
-        wanted.accepts_earlier = self.random.random_bool(0.1);
-        wanted
-    }
-
-    async fn check(&mut self, samples: usize) {
-        let (files, lives) = (self.files(), self.lives());
-        let archive = open(&files, StoreFault::None).await.unwrap();
-        let scratch = self.scratch.path().to_owned();
-        if self.is_traced {
-            files.keys().for_each(|name| println!("      {name}"));
-        }
-        for _ in 0..samples {
-            let wanted = self.draw_wanted(&archive);
-            let found = archive.recover::<Model>(&wanted, &scratch).await;
-            match &found {
-                Ok(found) => {
-                    check_exact(&lives, &archive.catalog, &wanted, found);
-                    self.counts.restored += 1;
-                }
-                Err(RecoveryError::Failed(cause)) => panic!("{wanted:?}: {cause}"),
-                Err(_) => self.counts.rejected += 1,
-            }
-            let expected = found.ok().map(|found| found.state);
-            invariants::check_store_errors(&files, &wanted, expected, &scratch).await;
-        }
-        // Only reading a file shows a flipped bit.
-        if self.has_flipped_bit {
-            return;
-        }
-        let offered = invariants::offered(&archive.catalog);
-        for &(id, from, to) in offered.choose_multiple(&mut self.random, samples) {
-            let between = self
-                .random
-                .random_range(from.as_millisecond()..=to.as_millisecond());
-            for time in [from, at_millisecond(between), to] {
-                let wanted = wanted(Target::Time(time), Some(id));
-                match archive.recover::<Model>(&wanted, &scratch).await {
-                    Ok(found) => check_exact(&lives, &archive.catalog, &wanted, &found),
-                    Err(error) => panic!("{time} of {id} is listed, but: {error}"),
-                }
-                self.counts.offered += 1;
-            }
-        }
-        self.check_health(&archive).await;
-    }
-
-    /// Whether any timeline restores a state that a life had at a time, or later.
-    async fn has_state_since(&self, archive: &Archive, life: &Life, time: i64) -> bool {
-        let then = life.log.partition_point(|it| it.time < time);
-        let states = &life.log[then.saturating_sub(1)..];
-        for timeline in archive.catalog.timelines.iter().rev() {
-            let wanted = wanted(Target::Latest, Some(timeline.id));
-            if let Ok(found) = archive.recover::<Model>(&wanted, self.scratch.path()).await
-                && states
-                    .iter()
-                    .any(|it| it.state.content == found.state.content)
-            {
-                return true;
-            }
-        }
-        false
-    }
-
-    /// A healthy report means that the recovery point is current.
-    async fn check_health(&mut self, archive: &Archive) {
-        for at in 0..self.processes.len() {
-            let report = self.processes[at].host.report.borrow().clone();
-            let Some((report, time)) = report else {
-                continue;
-            };
-            let Some(age) = report
-                .recovery_point_age_milliseconds
-                .filter(|age| *age < 30_000)
-            else {
-                continue;
-            };
-            // An archiver that lags may collide with a clone's at any time, and finds out with its next audit.
-            let is_settled =
-                !self.has_clone && time > self.disturbed + 2 * AUDIT.as_millis() as i64;
-            if !report.error.is_empty() || !is_settled {
-                continue;
-            }
-            let point = time - age as i64;
-            let mut is_current = false;
-            for life in self
-                .lives()
-                .iter()
-                .filter(|it| it.ended.is_none_or(|ended| ended >= point))
-            {
-                is_current = is_current || self.has_state_since(archive, life, point).await;
-            }
-            assert!(
-                is_current,
-                "archiver {at} reports {report:?} at {time}, but that cannot be restored"
-            );
-            self.counts.healthy += 1;
-        }
-    }
-
-    /// Once everything works, each archiver is healthy and each cluster's state is in the archive.
-    async fn check_recovered(&mut self) {
-        let archive = open(&self.files(), StoreFault::None).await.unwrap();
-        let timelines = &archive.catalog.timelines;
-        self.counts.timelines += timelines.len() as u64;
-        self.counts.conflicts += timelines.iter().filter(|it| it.conflict.is_some()).count() as u64;
-        for process in &self.processes {
-            let (report, _) = process.host.report.borrow().clone().unwrap();
-            let is_current = report
-                .recovery_point_age_milliseconds
-                .is_some_and(|age| age < 10_000);
-            let is_well = report.error.is_empty() || report.error.contains("clocks");
-            assert!(
-                is_current && is_well,
-                "archiver {} reports {report:?}",
-                process.host.number
-            );
-        }
-        if self.has_flipped_bit {
-            return;
-        }
-        for site in 0..self.sites.len() {
-            let life = self.sites[site].borrow().borrow().clone();
-            let is_archived = self
-                .has_state_since(&archive, &life, self.clock.now())
-                .await;
-            assert!(
-                is_archived,
-                "the state of site {site} is not in the archive"
-            );
-        }
-        // Without `--timeline`, the latest state is that of the only cluster, or the target is ambiguous.
-        let latest = archive
-            .recover::<Model>(&wanted(Target::Latest, None), self.scratch.path())
-            .await;
-        match (latest, &self.sites[..]) {
-            (Ok(found), [site]) => {
-                assert_eq!(found.state.content, site.borrow().borrow().state().content)
-            }
-            (Ok(found), _) => assert!(
-                self.has_wrong_clock,
-                "{} was chosen among clusters",
-                found.snapshot
-            ),
-            (Err(error), _) => assert!(matches!(error, RecoveryError::Ambiguous(_)), "{error}"),
-        }
-    }
-
-    async fn check_retention(&mut self) {
-        let deletions = std::mem::take(&mut self.store.shared.lock().deletions);
-        for (process, deleted, before) in deletions {
-            self.trace(format!("  archiver {process} deleted {deleted:#?}"));
-            let window = self.clock.now() - (RETENTION.hours as i64 - 1) * HOUR;
-            invariants::check_retention(
-                &before,
-                &deleted,
-                Some(window).filter(|_| !self.has_wrong_clock),
-            );
-            self.counts.pruned += 1;
-            // Nothing of a cluster that this archiver's site has never been, or been restored from.
-            let site = self.processes[process].site;
-            if self.sites.len() > 1 && !self.has_clone && self.last_restore.is_none() {
-                let foreign = self
-                    .timelines_written_by(|other| other != site, &before)
-                    .await;
-                let touched = invariants::timelines_of(&deleted);
-                assert!(
-                    touched.is_disjoint(&foreign),
-                    "retention deleted files of {foreign:?}"
-                );
-            }
-        }
-    }
-
-    /// The timelines whose latest state is one with changes that a site has now.
-    async fn timelines_written_by(
-        &self,
-        is_site: impl Fn(usize) -> bool,
-        files: &Files,
-    ) -> BTreeSet<TimelineId> {
-        let archive = open(files, StoreFault::None).await.unwrap();
-        let mut written = BTreeSet::new();
-        for timeline in &archive.catalog.timelines {
-            let wanted = wanted(Target::Latest, Some(timeline.id));
-            let Ok(found) = archive.recover::<Model>(&wanted, self.scratch.path()).await else {
-                continue;
-            };
-            let has_it = |site: &Site| {
-                site.borrow()
-                    .borrow()
-                    .log
-                    .iter()
-                    .any(|it| it.state == found.state)
-            };
-            let mut sites = self.sites.iter().enumerate();
-            if found.state.content != EMPTY.content
-                && sites.any(|(at, site)| is_site(at) && has_it(site))
-            {
-                written.insert(timeline.id);
-            }
-        }
-        written
     }
 }
 

@@ -6,6 +6,7 @@ use jiff::{Timestamp, Zoned};
 
 use super::plan::RestorePolicy;
 use super::selection::{self, Selector};
+use crate::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY};
 use crate::recovery_flags::{ACCEPT_EARLIER, AT, FROM, REVISION, TIMELINE};
 use etcd_archive::parse_time;
 use etcd_base::go::quote;
@@ -21,6 +22,8 @@ pub(super) const FLAGS: &[Flag] = &[
     FROM,
     TIMELINE,
     ACCEPT_EARLIER,
+    IDENTITY,
+    ALLOW_UNENCRYPTED,
     Flag::text("snapshot", "restore the keys from this snapshot file"),
     Flag::bool("delete-newer", "delete keys that did not exist at the recovery target"),
     Flag::text(
@@ -150,6 +153,11 @@ fn wanted(invocation: &Invocation) -> Result<PastState, Failure> {
             return rejected(&format!(
                 "--{name} requires an archive: specify it with --from"
             ));
+        }
+    }
+    for name in [IDENTITY.name, ALLOW_UNENCRYPTED.name] {
+        if flags.is_given(name) && !is_archive && snapshot.is_none() {
+            return rejected(&format!("--{name} requires --from or --snapshot"));
         }
     }
     match (snapshot, time, revision) {

@@ -13,6 +13,7 @@ use tonic::Code;
 use super::cluster::{Connected, Readable};
 use super::options::{PastState, RestoreOptions};
 use super::selection::Selector;
+use crate::archive_keys::ReaderKeys;
 use crate::{progress, recovery_flags};
 use etcd_archive::Replay;
 use etcd_archive::storage::scratch_in;
@@ -87,7 +88,9 @@ impl<'a> RestoreSource<'a> {
             }
             PastState::Snapshot(path, revision) => {
                 let scratch = scratch()?;
-                let replay = load_snapshot(path, &scratch.path().join("state"));
+                let path = ReaderKeys::of(invocation)?.plaintext(path, scratch.path());
+                let path = path.map_err(Failure::error)?;
+                let replay = load_snapshot(&path, &scratch.path().join("state"));
                 let replay = replay.map_err(Failure::error)?;
                 let first = replay.view().mvcc.compact_revision().max(1);
                 let last = replay.revision();
@@ -101,8 +104,7 @@ impl<'a> RestoreSource<'a> {
             }
             PastState::Archive => {
                 let scratch = scratch()?;
-                let replay =
-                    recovery_flags::recover(invocation, &scratch.path().join("state")).await?;
+                let replay = recovery_flags::recover(invocation, scratch.path()).await?;
                 Ok(replayed("archive", replay.revision(), replay, scratch))
             }
         }

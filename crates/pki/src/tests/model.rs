@@ -11,7 +11,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use super::{TestHost, generated};
-use crate::{DAY, Issued, Leaf, Role, Stage, Token, names, now, synchronize};
+use crate::{ArchiveKey, DAY, Issued, Leaf, Role, Stage, Token, names, now, synchronize};
 
 const SEEDS: u64 = 3;
 const EVENTS: usize = 60;
@@ -44,6 +44,8 @@ struct World {
     rotations: Vec<Rotation>,
     /// Removed hosts, and generations whose keys they must never get.
     secrets: Vec<(usize, String)>,
+    /// Archive keys, each with the hosts that must never get it.
+    archive_keys: Vec<(String, Vec<usize>)>,
 }
 
 impl World {
@@ -165,11 +167,12 @@ impl World {
         }
     }
 
-    async fn begin_rotation(&mut self) {
+    /// Returns a member's host that has synchronized with all others, and trusts no further host.
+    async fn trust_only_members(&mut self) -> Option<usize> {
         let host = self.member();
         for other in self.members.clone() {
             if other != host && !self.synchronize(host, other).await {
-                return;
+                return None;
             }
         }
         let addresses: Vec<_> = self
@@ -177,10 +180,72 @@ impl World {
             .iter()
             .map(|it| self.hosts[*it].details.peer_address.clone())
             .collect();
-        let generation = self.hosts[host].change(|state| {
+        self.hosts[host].change(|state| {
             state
                 .registry
                 .remove_hosts(|_, it| !addresses.contains(&it.peer_address));
+        });
+        Some(host)
+    }
+
+    /// `etcd cluster rotate-backup-key`, which may be interrupted before any step.
+    async fn rotate_archive_key(&mut self) {
+        let Some(host) = self.trust_only_members().await else {
+            return;
+        };
+        let id = self.archive_keys.len().to_string();
+        let private = format!("AGE-SECRET-KEY-{id}!");
+        let removed = (0..self.hosts.len()).filter(|it| !self.members.contains(it));
+        self.archive_keys.push((private.clone(), removed.collect()));
+        let key = ArchiveKey {
+            id: id.clone(),
+            recovery_keys: ["age1".to_owned()].into(),
+            is_active: false,
+        };
+        self.hosts[host].change(|state| state.add_archive_key(key, private));
+        for other in self.members.clone() {
+            if self.random.random_bool(0.1) || other != host && !self.synchronize(host, other).await
+            {
+                return;
+            }
+        }
+        self.hosts[host].change(|state| state.activate_archive_key(&id));
+    }
+
+    fn check_archive_keys(&self) {
+        let state = |at: usize| self.hosts[at].store.state().unwrap();
+        let has = |at: usize, key: &str| state(at).archive_keys.values().any(|it| it == key);
+        for &at in &self.members {
+            let path = self.hosts[at].store.path(names::ARCHIVE_KEY);
+            let file = std::fs::read_to_string(path).unwrap_or_default();
+            let active = state(at)
+                .registry
+                .active_archive_key()
+                .map(|it| it.1.id.clone());
+            let last = file.lines().last();
+            assert_eq!(
+                last.map(str::to_owned),
+                active.map(|id| format!("AGE-SECRET-KEY-{id}!"))
+            );
+            let is_shared = |key| self.members.iter().all(|other| has(*other, key));
+            assert!(
+                last.is_none_or(is_shared),
+                "a host lacks a key that is in use"
+            );
+        }
+        for (key, removed) in &self.archive_keys {
+            assert!(
+                !removed.iter().any(|at| has(*at, key)),
+                "a removed host has a new archive key"
+            );
+        }
+    }
+
+    async fn begin_rotation(&mut self) {
+        let Some(host) = self.trust_only_members().await else {
+            return;
+        };
+        let generation = self.hosts[host].change(|state| {
             state
                 .add_generation(&generated(now()), false, now())
                 .unwrap()
@@ -277,21 +342,24 @@ async fn run(seed: u64) {
         applications: Vec::new(),
         rotations: Vec::new(),
         secrets: Vec::new(),
+        archive_keys: Vec::new(),
     };
     for _ in 0..EVENTS {
-        match world.random.random_range(0..20) {
+        match world.random.random_range(0..22) {
             0..=3 if world.hosts.len() < HOSTS_MAX => world.join().await,
             4 if world.applications.len() < 2 => world.issue(),
             5 => world.revoke(),
             6 => world.remove_member(),
             7 | 8 if world.rotations.len() < 2 => world.begin_rotation().await,
             9..=16 if !world.rotations.is_empty() => world.continue_rotation().await,
+            20 | 21 => world.rotate_archive_key().await,
             _ => {
                 let [from, to] = [(); 2].map(|()| world.random.random_range(0..world.hosts.len()));
                 world.synchronize(from, to).await;
             }
         }
         world.check();
+        world.check_archive_keys();
     }
     let members = world.members.clone();
     for (&from, &to) in members

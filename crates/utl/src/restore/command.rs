@@ -8,6 +8,7 @@ use crate::stopped_member::OMIT_DAMAGED;
 use etcd_base::go::quote;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Flag, Invocation};
+use etcd_ctl::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys};
 use etcd_ctl::recovery_flags;
 
 pub(crate) static COMMAND: Command = Command {
@@ -66,6 +67,8 @@ pub(crate) static COMMAND: Command = Command {
         recovery_flags::INDEX,
         recovery_flags::TIMELINE,
         recovery_flags::ACCEPT_EARLIER,
+        IDENTITY,
+        ALLOW_UNENCRYPTED,
     ],
     run: Some(|invocation| Box::pin(async move { run(&invocation).await })),
     ..Command::NEW
@@ -93,6 +96,8 @@ async fn run(invocation: &Invocation) -> Result<(), Failure> {
     let restored = restore(RestoreOptions {
         point: point(invocation)?,
         variables: Vec::new(),
+        keys: ReaderKeys::of(invocation)?,
+        members: Vec::new(),
         name: flags.text("name"),
         peer_urls: flags.text("initial-advertise-peer-urls"),
         initial_cluster: flags.text("initial-cluster"),

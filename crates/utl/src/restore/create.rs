@@ -9,6 +9,7 @@ use std::thread;
 
 use bytes::Bytes;
 
+use etcd_archive::storage::scratch_in;
 use etcd_archive::{Replay, last_revision};
 use etcd_base::disk::{Access, Disk, RealDisk, create_dir_all};
 use etcd_base::go::{path_error, quote};
@@ -50,7 +51,7 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
         &options.name,
     )
     .map_err(Failure::error)?;
-    let source = RestoreSource::open(&options.point, &options.variables).await?;
+    let source = RestoreSource::open(&options).await?;
     let (snapshot, is_archived) = (source.text(), options.point.is_archive());
     let say = |message: &'static str| {
         log(Line::info(message)
@@ -61,19 +62,33 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
             .with("initial-memory-map-size", options.initial_memory_map_size));
     };
     say("restoring snapshot");
-    let path = PathBuf::from(&snapshot);
-    let mut copy = None;
+    let mut path = PathBuf::from(&snapshot);
+    let (mut copy, mut _decrypted) = (None, None);
     if !is_archived {
         // With a wrong file name, no restore is attempted.
         OsFile::open(&path).map_err(|error| Failure::error(path_error("open", &path, &error)))?;
+        // The data directory is not created before the source is known to be usable.
+        let scratch = std::path::absolute(&directories.data)?;
+        let scratch = scratch
+            .ancestors()
+            .find(|it| it.is_dir())
+            .unwrap_or(&scratch);
+        if options
+            .keys
+            .needs_decryption(&path)
+            .map_err(Failure::error)?
+        {
+            let directory = scratch_in(scratch);
+            let directory =
+                directory.map_err(|error| Failure::error(path_error("mkdir", scratch, &error)))?;
+            path = options
+                .keys
+                .plaintext(&path, directory.path())
+                .map_err(Failure::error)?;
+            _decrypted = Some(directory);
+        }
         if options.skip_hash_check && store::is_native(&RealDisk, &path) {
             let files = stopped_member::Files::beside(&path, options.omit_damaged);
-            // The data directory is not created before the source is known to be usable.
-            let scratch = std::path::absolute(&directories.data)?;
-            let scratch = scratch
-                .ancestors()
-                .find(|it| it.is_dir())
-                .unwrap_or(&scratch);
             copy = Some(
                 files
                     .and_then(|it| it.read(scratch))
@@ -160,10 +175,17 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
                 Ok(remove_scratch()?)
             }
         };
-        written.map(|()| (located.point, bumped.amount))
+        written.map(|()| {
+            (
+                located.point,
+                bumped.amount,
+                located.recovered,
+                located.shortfall,
+            )
+        })
     }
     .await;
-    let (point, revision_bump) = restored.map_err(|reason| {
+    let (point, revision_bump, recovered, shortfall) = restored.map_err(|reason| {
         // Frees the disk space. The mark remains.
         let _ = remove_remains(&*disk, &member_dir);
         log(
@@ -187,6 +209,8 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
         point,
         revision_bump,
         others,
+        recovered,
+        shortfall,
     })
 }
 

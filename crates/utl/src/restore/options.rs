@@ -2,9 +2,13 @@
 
 use std::path::PathBuf;
 
+use jiff::Timestamp;
+
 use crate::bump::Bump;
 use etcd_archive::RecoveryOptions;
 use etcd_core::membership::Member;
+use etcd_ctl::archive_keys::ReaderKeys;
+use etcd_ctl::latest_state::MemberRevision;
 
 /// The state to restore.
 #[derive(Clone, Debug)]
@@ -34,6 +38,9 @@ pub struct RestoreOptions {
     pub point: RestorePoint,
     /// Variables for the object store, which apply unless the process has its own.
     pub variables: Vec<(String, String)>,
+    pub keys: ReaderKeys,
+    /// Members that are not reachable through the variables, for comparison with the latest state.
+    pub members: Vec<MemberRevision>,
     pub name: String,
     pub peer_urls: String,
     pub initial_cluster: String,
@@ -59,4 +66,8 @@ pub struct RestoreResult {
     /// What was added to the revision.
     pub revision_bump: u64,
     pub others: Vec<Member>,
+    /// The revision in the archive, and when the cluster had it.
+    pub recovered: Option<(i64, Timestamp)>,
+    /// Why that is earlier than the target, if that was accepted.
+    pub shortfall: Option<String>,
 }

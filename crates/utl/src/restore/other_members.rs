@@ -7,14 +7,15 @@ use etcd_cli::exit::Failure;
 use etcd_ctl::print::say;
 
 /// Flags that are the same for all members if they were given.
-const SHARED: [&str; 5] = [
+const SHARED: [&str; 6] = [
     "initial-cluster",
     "initial-cluster-token",
     "data-dir",
     "wal-dir",
     "format",
+    "identity",
 ];
-const SHARED_SWITCHES: [&str; 2] = ["skip-hash-check", "disable-auth"];
+const SHARED_SWITCHES: [&str; 3] = ["skip-hash-check", "disable-auth", "allow-unencrypted"];
 
 impl RestorePoint {
     /// As arguments of `etcdutl snapshot restore` or `etcd cluster restore`.

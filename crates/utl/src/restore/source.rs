@@ -1,8 +1,12 @@
 //! What `snapshot restore` restores: a snapshot file, or a recovery point in an archive.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use super::options::RestorePoint;
+use jiff::Timestamp;
+use tokio::time::{Instant, sleep};
+
+use super::options::{RestoreOptions, RestorePoint};
 use crate::bump::KnownRevisions;
 use etcd_archive::{
     Archive, Name, Recovered, RecoveryOptions, Replay, Replayed, SnapshotName, Target,
@@ -10,7 +14,14 @@ use etcd_archive::{
 use etcd_base::secrets::without_secrets;
 use etcd_base::types::Origin;
 use etcd_cli::exit::Failure;
+use etcd_ctl::archive_keys::ReaderKeys;
+use etcd_ctl::latest_state::{ARCHIVER_LAG_MAX, MemberRevision, reachable_members};
+use etcd_ctl::log::log;
 use etcd_ctl::recovery_flags;
+use etcd_platform::logging::Line;
+
+/// Interval between listings while an archiver may still be sending the latest changes.
+const LISTING_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(super) enum RestoreSource {
     File(PathBuf),
@@ -18,6 +29,8 @@ pub(super) enum RestoreSource {
         location: String,
         archive: Archive,
         wanted: RecoveryOptions,
+        /// The restored state must not be older than what these have.
+        members: Vec<MemberRevision>,
     },
 }
 
@@ -29,20 +42,47 @@ pub(super) struct Located {
     pub(super) origin: Option<Origin>,
     /// The recovery point with which other members restore the same state.
     pub(super) point: RestorePoint,
+    pub(super) recovered: Option<(i64, Timestamp)>,
+    pub(super) shortfall: Option<String>,
 }
 
 impl RestoreSource {
-    pub(super) async fn open(
-        point: &RestorePoint,
-        variables: &[(String, String)],
-    ) -> Result<Self, Failure> {
-        Ok(match point.clone() {
-            RestorePoint::File(path) => Self::File(path),
-            RestorePoint::Archive { location, wanted } => Self::Archive {
-                archive: recovery_flags::open_location(&location, variables).await?,
-                location,
-                wanted,
-            },
+    pub(super) async fn open(options: &RestoreOptions) -> Result<Self, Failure> {
+        let (location, wanted) = match options.point.clone() {
+            RestorePoint::File(path) => return Ok(Self::File(path)),
+            RestorePoint::Archive { location, wanted } => (location, wanted),
+        };
+        let mut members = Vec::new();
+        if wanted.target == Target::Latest {
+            members = reachable_members(&options.variables).await;
+            members.extend_from_slice(&options.members);
+        }
+        let deadline = Instant::now() + ARCHIVER_LAG_MAX;
+        let archive = loop {
+            let opened =
+                recovery_flags::open_location(&location, &options.variables, &options.keys);
+            let archive = opened.await?;
+            // The operator may have selected a timeline that has ended.
+            if let Some(selector) = &wanted.selector {
+                let timelines = &archive.catalog.timelines;
+                members.retain(|member| {
+                    let newest = timelines
+                        .iter()
+                        .rfind(|it| it.id.cluster_id == member.cluster_id);
+                    newest.is_some_and(|it| it.id.is_selected_by(selector))
+                });
+            }
+            let is_behind = members.iter().any(|it| it.is_ahead_of(&archive.catalog));
+            if !is_behind || wanted.accepts_earlier || Instant::now() >= deadline {
+                break archive;
+            }
+            sleep(LISTING_INTERVAL).await;
+        };
+        Ok(Self::Archive {
+            location,
+            archive,
+            wanted,
+            members,
         })
     }
 
@@ -56,21 +96,42 @@ impl RestoreSource {
 
     /// Needs the directory for itself.
     pub(super) async fn locate(&self, scratch: &Path) -> Result<Located, Failure> {
-        let (location, archive, wanted) = match self {
+        let (location, archive, wanted, members) = match self {
             Self::File(path) => return locate_file(path).await,
             Self::Archive {
                 location,
                 archive,
                 wanted,
-            } => (location, archive, wanted),
+                members,
+            } => (location, archive, wanted, members),
         };
-        let found = recovery_flags::find(archive, wanted, scratch).await?;
+        let mut found = recovery_flags::find(archive, wanted, scratch).await?;
         let (index, revision) = found.state.position();
+        let is_later = |it: &&MemberRevision| {
+            it.cluster_id == found.snapshot.timeline.cluster_id && it.revision > revision
+        };
+        if let Some(later) = members.iter().find(is_later) {
+            let (member, age) = (&later.member, recovery_flags::age(found.time));
+            let reason = format!(
+                "the archive ends at revision {revision}, {age} ago, but {member} has revision {}: the archive is a partial copy, \
+                 or its archiver has stopped",
+                later.revision
+            );
+            if !wanted.accepts_earlier {
+                return Err(Failure::error(format!(
+                    "the latest state cannot be restored: {reason}. Add --accept-earlier to restore revision {revision}"
+                )));
+            }
+            log(Line::warn("restoring an earlier state than the target").with("reason", &*reason));
+            found.shortfall = Some(reason);
+        }
         let exact = found.is_last.then_some(revision);
         Ok(Located {
             known: KnownRevisions::of_archive(&archive.catalog, found.snapshot.timeline, exact),
             origin: Some(origin(&found.snapshot, index, revision)),
             point: fixed_point(location, wanted.target, &found),
+            recovered: Some((revision, found.time)),
+            shortfall: found.shortfall,
             replay: Some(found.state),
         })
     }
@@ -83,12 +144,15 @@ async fn locate_file(path: &Path) -> Result<Located, Failure> {
         known: KnownRevisions::beside(path),
         origin: None,
         point: RestorePoint::File(file.clone().into()),
+        recovered: None,
+        shortfall: None,
     };
     // It may be a file of an archive in a directory.
     let root = Path::new(&file).ancestors().nth(2);
     let inside = root.and_then(|root| Path::new(&file).strip_prefix(root).ok()?.to_str());
     if let (Some(root), Some(Name::Snapshot(name))) = (root, inside.and_then(Name::parse)) {
-        let archive = recovery_flags::open_location(&root.to_string_lossy(), &[]).await?;
+        let (root, keys) = (root.to_string_lossy(), ReaderKeys::default());
+        let archive = recovery_flags::open_location(&root, &[], &keys).await?;
         located.known = KnownRevisions::of_archive(&archive.catalog, name.timeline, None);
         located.origin = Some(origin(&name, name.index, name.revision));
     }

@@ -60,6 +60,7 @@ impl Written {
         let name = SnapshotName {
             timeline: TIMELINE,
             proof: None,
+            keys: None,
             time: at(minute),
             revision: 98 + offset as i64,
             index: self.index + offset,
@@ -90,6 +91,7 @@ impl Written {
         let name = LogName {
             timeline: TIMELINE,
             proof: None,
+            keys: None,
             time: at(minute + entries.len() as i64 - 1),
             first_index,
             last_index: first_index + entries.len() as u64 - 1,

@@ -154,6 +154,7 @@ impl BackupTable {
             },
             snapshot_age_milliseconds: report.snapshot_age_milliseconds,
             error: without_secrets(&report.error).into_owned(),
+            is_recovery_key_unverified: report.is_recovery_key_unverified,
             ..Backup::default()
         }]);
         Ok(())
@@ -210,6 +211,7 @@ impl BackupTable {
                 version(before) == version(now)
                     || !now.is_snapshot_only
                         && now.is_forgotten == before.is_forgotten
+                        && now.is_recovery_key_unverified == before.is_recovery_key_unverified
                         && is_progress(
                             now.recovery_point_age_milliseconds,
                             before.recovery_point_age_milliseconds,

@@ -1,0 +1,128 @@
+//! Creates and rotates the archive key (ADR 45): `--backup-recipient` and `etcd cluster rotate-backup-key`.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use super::backup::ARCHIVER;
+use super::host::{Host, Outcome};
+use super::service;
+use etcd_archive::{Encryption, PrivateKey, PublicKey};
+use etcd_pki::{ArchiveKey, now};
+
+const LISTING_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The values of `--backup-recipient`, validated. clap would print a private key that was passed by mistake.
+pub(super) fn recovery_keys(values: &[String]) -> Outcome<BTreeSet<String>> {
+    let keys = PublicKey::parse_list(&values.join(","))?;
+    if !values.is_empty() {
+        Encryption::new(vec![PrivateKey::generate(&keys)], keys.clone())?;
+    }
+    Ok(keys.iter().map(PublicKey::to_string).collect())
+}
+
+pub(super) async fn rotate(host: &Host, recipients: Vec<String>) -> Outcome {
+    let given = recovery_keys(&recipients)?;
+    host.begin()?;
+    let registry = host.enrolled()?.registry;
+    let (_, active) = registry.active_archive_key().ok_or(
+        "this cluster has no archive key: create one with etcd cluster init --backup-to LOCATION --backup-recipient KEY",
+    )?;
+    let newest = registry.pending_archive_key().map_or(active, |(_, it)| it);
+    let recovery_keys = if given.is_empty() {
+        &newest.recovery_keys
+    } else {
+        &given
+    };
+    let id = host.introduce_archive_key(recovery_keys).await?;
+    if host.is_dry_run() {
+        return Ok(());
+    }
+    host.report.field("archive_key", &*id);
+    if host.uses_cluster_key()? && service::is_started(ARCHIVER).await? {
+        host.step(
+            "save a snapshot with the new key",
+            await_snapshot(host, &id),
+        )
+        .await?;
+    }
+    host.report.line(format_args!(
+        "All archivers switch to the archive key {id} and save a snapshot. Older files keep their keys: see etcdutl backup list."
+    ));
+    if *recovery_keys != active.recovery_keys {
+        host.report.note(
+            "keep the earlier recovery keys for as long as files need them, and test the new ones with etcdutl backup verify --identity",
+        );
+    }
+    Ok(())
+}
+
+async fn await_snapshot(host: &Host, id: &str) -> Outcome {
+    let (variables, began) = (host.backup_variables()?, Instant::now());
+    // In the snapshots-only mode, the next run uses the key.
+    let Some(location) = host.backup_location()? else {
+        return Ok(());
+    };
+    while began.elapsed() < host.long_timeout() {
+        let timelines = super::backup::list(&location, &variables)
+            .await
+            .unwrap_or_default()
+            .timelines;
+        let mut keys = timelines
+            .iter()
+            .flat_map(|it| &it.snapshots)
+            .filter_map(|it| it.keys);
+        if keys.any(|it| it.archive_key().to_string() == id) {
+            return Ok(());
+        }
+        host.report.waiting("for the archiver".to_owned());
+        tokio::time::sleep(LISTING_INTERVAL).await;
+    }
+    Err("the key is active, but the archiver has saved no snapshot with it: see journalctl -u etcd-backup".into())
+}
+
+impl Host {
+    /// Gives all hosts a new key, or the one of an unfinished rotation, and then activates it. Returns its ID.
+    pub(super) async fn introduce_archive_key(
+        &self,
+        recovery_keys: &BTreeSet<String>,
+    ) -> Outcome<String> {
+        let private = PrivateKey::generate(&PublicKey::parse_list(
+            &Vec::from_iter(recovery_keys.iter().cloned()).join(","),
+        )?);
+        let mut id = private.id().to_string();
+        let what = "create an archive key, and give it to all members' hosts";
+        self.step(what, async {
+            let members = self.trust_only_members().await?;
+            self.store.update(now(), |state| {
+                match state.registry.pending_archive_key() {
+                    Some((_, it)) if it.recovery_keys == *recovery_keys => id.clone_from(&it.id),
+                    _ => {
+                        let key = ArchiveKey {
+                            id: id.clone(),
+                            recovery_keys: recovery_keys.clone(),
+                            is_active: false,
+                        };
+                        state.add_archive_key(key, private.expose());
+                    }
+                }
+                Ok(())
+            })?;
+            self.replicate_or_advise(&members).await?;
+            self.store
+                .update(now(), |state| Ok(state.activate_archive_key(&id)))?;
+            // Hosts that miss this have the key, and learn from their agents that it is active.
+            self.announce().await
+        })
+        .await?;
+        // Another host may have rotated at the same time.
+        let registry = self.store.load()?.map(|it| it.registry).unwrap_or_default();
+        match registry.active_archive_key() {
+            Some((_, it)) if it.recovery_keys == *recovery_keys => Ok(it.id.clone()),
+            _ if self.is_dry_run() => Ok(id),
+            _ => Err(
+                "another host has set other recovery keys at the same time: repeat this command"
+                    .into(),
+            ),
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Compares the latest state of an archive with what members show, since a partial copy of an archive can look complete.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, timeout};
+
+use super::archive_keys::variable;
+use super::log::log;
+use etcd_archive::Catalog;
+use etcd_base::pb::etcdserverpb::StatusRequest;
+use etcd_base::secrets::without_secrets;
+use etcd_base::types::{BoxError, ClusterId};
+use etcd_client::log::Logger;
+use etcd_client::{Client, ClientConfig, Credentials, TlsOptions};
+use etcd_config::host_root;
+use etcd_pki::{PkiStore, names};
+use etcd_platform::logging::Line;
+
+/// Members are usually down during a restore.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A working archiver has archived every change after this time.
+pub const ARCHIVER_LAG_MAX: Duration = Duration::from_secs(15);
+
+/// A revision that a member has applied.
+#[derive(Clone, Debug)]
+pub struct MemberRevision {
+    /// For messages.
+    pub member: String,
+    pub cluster_id: ClusterId,
+    pub revision: i64,
+}
+
+impl MemberRevision {
+    /// Whether the archive has this member's cluster, but not its revision.
+    pub fn is_ahead_of(&self, catalog: &Catalog) -> bool {
+        let timelines = catalog.timelines.iter();
+        let own = timelines.filter(|it| it.id.cluster_id == self.cluster_id);
+        let highest = own.map(|it| it.highest_revision()).max();
+        highest.is_some_and(|highest| highest < self.revision)
+    }
+}
+
+/// Queries the members in `ETCDCTL_ENDPOINTS`, or this host's own if `etcd cluster` has set it up. The default endpoint is not
+/// used: an unrelated member there could have the same cluster ID.
+pub async fn reachable_members(defaults: &[(String, String)]) -> Vec<MemberRevision> {
+    let mut variables = defaults.to_vec();
+    if variable("ETCDCTL_ENDPOINTS", defaults).is_none() {
+        let own = std::fs::read(PkiStore::below(&host_root()).path(names::ENVIRONMENT));
+        variables.extend(etcd_config::variables(&own.unwrap_or_default()).unwrap_or_default());
+    }
+    let endpoints = variable("ETCDCTL_ENDPOINTS", &variables).unwrap_or_default();
+    let endpoints = endpoints.split(',').map(str::trim);
+    let queries = endpoints.filter(|it| !it.is_empty()).map(async |endpoint| {
+        let endpoint = without_secrets(endpoint);
+        let error = match timeout(MEMBER_TIMEOUT, query(&endpoint, &variables)).await {
+            Ok(Ok(found)) => return Some(found),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "timeout".to_owned(),
+        };
+        let line = Line::info("cannot ask a member whether it has a later state");
+        log(line.with("endpoint", &*endpoint).with("error", error));
+        None
+    });
+    join_all(queries).await.into_iter().flatten().collect()
+}
+
+async fn query(endpoint: &str, variables: &[(String, String)]) -> Result<MemberRevision, BoxError> {
+    let text = |name| variable(name, variables).unwrap_or_default();
+    let tls = TlsOptions {
+        cacert: text("ETCDCTL_CACERT"),
+        cert: text("ETCDCTL_CERT"),
+        key: text("ETCDCTL_KEY"),
+        insecure_transport: text("ETCDCTL_INSECURE_TRANSPORT") != "false",
+        insecure_skip_verify: text("ETCDCTL_INSECURE_SKIP_TLS_VERIFY") == "true",
+        ..TlsOptions::default()
+    };
+    let (user, password) = (text("ETCDCTL_USER"), text("ETCDCTL_PASSWORD"));
+    let login = if password.is_empty() {
+        user.split_once(':')
+    } else {
+        Some((&*user, &*password))
+    };
+    let client = Client::connect_once(ClientConfig {
+        endpoints: vec![endpoint.to_owned()],
+        dial_timeout: MEMBER_TIMEOUT,
+        keepalive_time: MEMBER_TIMEOUT,
+        keepalive_timeout: MEMBER_TIMEOUT,
+        request_bytes_max: ClientConfig::REQUEST_BYTES_MAX,
+        response_bytes_max: ClientConfig::RESPONSE_BYTES_MAX,
+        tls: tls.load()?,
+        proxies: None,
+        credentials: login.map_or(Credentials::None, |(user, password)| {
+            Credentials::Password {
+                user: user.to_owned(),
+                password: password.to_owned(),
+            }
+        }),
+        logger: Logger::silent(),
+    });
+    let (client, deadline) = (client.await?, Some(Instant::now() + MEMBER_TIMEOUT));
+    let header = client.status(StatusRequest {}, deadline).await?.header;
+    let header = header.ok_or("the response has no header")?;
+    Ok(MemberRevision {
+        member: format!("the member at {endpoint}"),
+        cluster_id: ClusterId(header.cluster_id),
+        revision: header.revision,
+    })
+}

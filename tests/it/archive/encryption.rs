@@ -1,0 +1,334 @@
+//! Encrypted archives and snapshots, with the keys and the decryption of the `age` program, and partial copies.
+
+use super::*;
+use crate::skip::skip;
+
+const MARKER: &str = "a-value-that-must-stay-secret";
+
+struct Fixture {
+    member: Member,
+    directory: tempfile::TempDir,
+}
+
+fn run(program: &str, variables: &Variables<'_>, arguments: &[&str]) -> Result<String, String> {
+    let mut command = Command::new(program);
+    let output = command
+        .args(arguments)
+        .envs(variables.iter().copied())
+        .output()
+        .expect(program);
+    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    if output.status.success() {
+        Ok(text(&output.stdout))
+    } else {
+        Err(text(&output.stderr))
+    }
+}
+
+#[track_caller]
+fn assert_fails<T: std::fmt::Debug>(result: Result<T, String>, expected: &str) {
+    let error = result.expect_err(expected);
+    assert!(error.contains(expected), "{error}");
+}
+
+fn has_age() -> bool {
+    let is_installed = Command::new("age").arg("--version").output().is_ok();
+    if !is_installed {
+        skip("encrypted backups", "apt-get install age");
+    }
+    is_installed
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let this = Self {
+            member: Member::start(&[]),
+            directory: tempfile::tempdir().unwrap(),
+        };
+        fs::create_dir(this.path("state")).unwrap();
+        this
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.directory.path().join(name).display().to_string()
+    }
+
+    /// Appends a key to a file, and returns its public key.
+    fn add_key(&self, name: &str) -> String {
+        let new = run("age-keygen", &[], &[]).unwrap();
+        let old = fs::read_to_string(self.path(name)).unwrap_or_default();
+        fs::write(self.path(name), old + &new).unwrap();
+        new.split_whitespace()
+            .find(|it| it.starts_with("age1"))
+            .unwrap()
+            .to_owned()
+    }
+
+    fn etcdctl(&self, variables: &Variables<'_>, arguments: &[&str]) -> Result<String, String> {
+        let arguments = [&["--endpoints", &self.member.endpoint], arguments].concat();
+        run(env!("CARGO_BIN_EXE_etcdctl"), variables, &arguments)
+    }
+
+    fn put(&self, key: &str) {
+        self.etcdctl(&[], &["put", key, MARKER]).unwrap();
+    }
+
+    /// Returns once it has saved another snapshot.
+    fn start_archiver(&self, variables: &Variables<'_>) -> Child {
+        let (archive, state) = (self.path("archive"), PathBuf::from(self.path("state")));
+        let saved = || {
+            fs::read_to_string(state.join("log"))
+                .unwrap_or_default()
+                .matches("\nsaved ")
+                .count()
+        };
+        let (before, endpoints) = (saved(), [self.member.endpoint.clone()]);
+        let archiver = archiver(variables, &endpoints, &archive, &state);
+        until("a snapshot", || saved() > before);
+        archiver
+    }
+
+    /// The keys of the restored state.
+    fn restore(&self, variables: &Variables<'_>, arguments: &[&str]) -> Result<String, String> {
+        let state = restored(
+            variables,
+            &format!("--from={}", self.path("archive")),
+            arguments,
+        )?;
+        Ok(state.into_keys().collect())
+    }
+
+    fn files(&self, ending: &str) -> Vec<PathBuf> {
+        files(self.path("archive").as_ref(), ending)
+    }
+
+    fn doctor_warns(&self) -> bool {
+        let mut doctor = Command::new(env!("CARGO_BIN_EXE_etcdctl"));
+        let output = doctor
+            .args(["--endpoints", &self.member.endpoint, "doctor", "-w", "json"])
+            .output();
+        String::from_utf8_lossy(&output.unwrap().stdout).contains("backup-key-unverified")
+    }
+
+    /// Also searches the queue and the archiver's log.
+    fn assert_no_plaintext(&self) {
+        let places = [self.path("archive"), self.path("state")];
+        let found = run(
+            "sh",
+            &[],
+            &[
+                "-c",
+                "find \"$@\" -type f -exec zgrep -l -e $0 -e AGE-SECRET {} +; :",
+                MARKER,
+                &places[0],
+                &places[1],
+            ],
+        );
+        assert_eq!(found.unwrap(), "");
+    }
+}
+
+#[test]
+fn an_encrypted_archive_is_restored_with_any_key_of_its_period() {
+    if !has_age() {
+        return;
+    }
+    let it = Fixture::new();
+    let (archive, identity) = (it.path("archive"), it.path("archive.key"));
+    let from = format!("--from={archive}");
+    let keys = |recipient| {
+        [
+            ("ETCD_BACKUP_IDENTITY_FILE", &*identity),
+            ("ETCD_BACKUP_RECIPIENTS", recipient),
+        ]
+    };
+    let [old, new] = ["old.key", "new.key"].map(|name| format!("--identity={}", it.path(name)));
+    let [_, first, second] = ["archive.key", "old.key", "new.key"].map(|name| it.add_key(name));
+
+    it.put("a");
+    let archiver = it.start_archiver(&keys(&first));
+    it.put("b");
+    until("a warning about the recovery key", || it.doctor_warns());
+    stop(archiver);
+    it.add_key("archive.key");
+    it.put("c");
+    let archiver = it.start_archiver(&keys(&second));
+    it.put("d");
+    stop(archiver);
+    it.assert_no_plaintext();
+
+    assert_eq!(it.restore(&keys(""), &[]).unwrap(), "abcd");
+    assert_eq!(it.restore(&[], &[&new]).unwrap(), "abcd");
+    assert_eq!(it.restore(&[], &[&old, "--revision=3"]).unwrap(), "ab");
+    for arguments in [
+        &[][..],
+        &[&*old],
+        &[&old, "--accept-earlier"],
+        &[&new, "--revision=3"],
+    ] {
+        assert_fails(it.restore(&[], arguments), "which is missing");
+    }
+    let listed = etcdutl(&[], &["backup", "list", &from]).unwrap();
+    assert_eq!(listed.matches("every moment").count(), 1, "{listed}");
+    assert_eq!(listed.matches("with archive key").count(), 2, "{listed}");
+    let changes = etcdutl(&keys(""), &["log", &from, "--key=", "--prefix"]).unwrap();
+    assert_eq!(changes.lines().count(), 3, "{changes}");
+    it.etcdctl(&[], &["del", "b"]).unwrap();
+    it.etcdctl(
+        &[],
+        &[
+            "restore",
+            &from,
+            &old,
+            "--prefix=b",
+            "--revision=3",
+            "--yes",
+        ],
+    )
+    .unwrap();
+    assert!(it.etcdctl(&[], &["get", "b"]).unwrap().contains(MARKER));
+
+    // The archive key proves nothing about the recovery keys.
+    let records = || fs::read_dir(&archive).unwrap().count() - 1;
+    etcdutl(&keys(""), &["backup", "verify", &from]).unwrap();
+    assert_eq!(records(), 0);
+    etcdutl(&[], &["backup", "verify", &from, &new]).unwrap();
+    assert_eq!(records(), 1);
+    let endpoints = [it.member.endpoint.clone()];
+    let archiver = super::archiver(
+        &keys(&second),
+        &endpoints,
+        &archive,
+        it.path("state").as_ref(),
+    );
+    until("the end of the warning", || !it.doctor_warns());
+    stop(archiver);
+
+    let snapshot = it.files(".db.age").pop().unwrap().display().to_string();
+    run(
+        "age",
+        &[],
+        &[
+            "-d",
+            "-i",
+            &it.path("new.key"),
+            "-o",
+            &it.path("plain.db"),
+            &snapshot,
+        ],
+    )
+    .unwrap();
+    assert_eq!(restored(&[], &it.path("plain.db"), &[]).unwrap().len(), 3);
+    assert_eq!(restored(&[], &snapshot, &[&new]).unwrap().len(), 3);
+    assert_fails(restored(&[], &snapshot, &[&old]), "which is missing");
+
+    assert_fails(
+        it.etcdctl(&[], &["snapshot", "archive", &archive, "--once"]),
+        "has encrypted files",
+    );
+    assert_fails(
+        it.etcdctl(&keys(""), &["snapshot", "archive", &archive]),
+        "1 to 3 recovery keys",
+    );
+    assert_eq!(it.files(".db").len() + it.files(".log.gz").len(), 0);
+}
+
+#[test]
+fn an_unencrypted_archive_stays_unencrypted_and_needs_a_flag() {
+    if !has_age() {
+        return;
+    }
+    let it = Fixture::new();
+    let (identity, recipient) = (it.path("archive.key"), it.add_key("recovery.key"));
+    it.add_key("archive.key");
+    let keys = [
+        ("ETCD_BACKUP_IDENTITY_FILE", &*identity),
+        ("ETCD_BACKUP_RECIPIENTS", &recipient),
+    ];
+    it.put("a");
+    stop(it.start_archiver(&[]));
+    let once = ["snapshot", "archive", &it.path("archive"), "--once"];
+    assert_fails(it.etcdctl(&keys, &once), "has unencrypted files");
+    assert_eq!(it.files(".age").len(), 0);
+    assert_fails(it.restore(&keys, &[]), "--allow-unencrypted");
+    assert_eq!(it.restore(&keys, &["--allow-unencrypted"]).unwrap(), "a");
+}
+
+#[test]
+fn the_snapshots_only_mode_encrypts() {
+    if !has_age() {
+        return;
+    }
+    let it = Fixture::new();
+    let (identity, recipient) = (it.path("archive.key"), it.add_key("recovery.key"));
+    it.add_key("archive.key");
+    let variables = [
+        ("ETCDCTL_COMMAND", env!("CARGO_BIN_EXE_etcdctl")),
+        ("ETCDUTL_COMMAND", env!("CARGO_BIN_EXE_etcdutl")),
+        ("ETCDCTL_ENDPOINTS", &it.member.endpoint),
+        ("ETCD_BACKUP_IDENTITY_FILE", &identity),
+        ("ETCD_BACKUP_RECIPIENTS", &recipient),
+    ];
+    let (script, directory) = (
+        concat!(env!("CARGO_MANIFEST_DIR"), "/packaging/etcd-backup"),
+        it.path("archive"),
+    );
+    fs::create_dir(&directory).unwrap();
+    let save = || {
+        let saved = run(script, &variables, &[&directory]).unwrap();
+        saved.split([' ', ':']).nth(1).unwrap().to_owned()
+    };
+    it.put("a");
+    let first = save();
+    assert!(it.doctor_warns());
+    it.assert_no_plaintext();
+    let recovery = format!("--identity={}", it.path("recovery.key"));
+    assert_eq!(restored(&[], &first, &[&recovery]).unwrap()["a"], MARKER);
+    assert_fails(
+        etcdutl(&[], &["snapshot", "status", &first]),
+        "is encrypted",
+    );
+    etcdutl(&[], &["backup", "verify", "--from", &first, &recovery]).unwrap();
+    // Retention keeps the latest of each hour, day and week.
+    let name = first.rsplit_once("Z-rev").unwrap().1;
+    let [expired, kept] =
+        ["00", "01"].map(|second| format!("{directory}/etcd-20200101T0000{second}Z-rev{name}"));
+    for copy in [&expired, &kept] {
+        fs::copy(&first, copy).unwrap();
+    }
+    std::thread::sleep(Duration::from_secs(1));
+    save();
+    assert!(!it.doctor_warns() && !Path::new(&expired).exists() && Path::new(&kept).exists());
+    assert_fails(
+        run(script, &variables[..3], &[&directory]),
+        "no key is configured",
+    );
+}
+
+#[test]
+fn a_partial_copy_is_not_restored_as_the_latest_state() {
+    let it = Fixture::new();
+    let member = [("ETCDCTL_ENDPOINTS", &*it.member.endpoint)];
+    it.put("a");
+    let archiver = it.start_archiver(&[]);
+    it.put("b");
+    // It waits for the change that the archiver has yet to upload.
+    assert_eq!(it.restore(&member, &[]).unwrap(), "ab");
+    stop(archiver);
+    let later = it.files(".log.gz").into_iter();
+    let later: Vec<_> = later
+        .filter(|it| it.to_string_lossy().contains("-rev3-"))
+        .collect();
+    for file in &later {
+        fs::rename(file, file.with_extension("gz.part")).unwrap();
+    }
+    assert_fails(
+        it.restore(&[], &[]),
+        "is an incomplete copy of a later file",
+    );
+    for file in &later {
+        fs::remove_file(file.with_extension("gz.part")).unwrap();
+    }
+    assert_fails(it.restore(&member, &[]), "has revision 3");
+    assert_eq!(it.restore(&member, &["--accept-earlier"]).unwrap(), "a");
+}
