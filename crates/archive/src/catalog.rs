@@ -21,6 +21,8 @@ pub struct Catalog {
     pub verified: Vec<KeyId>,
     /// Timelines that are only a directory.
     empty: Vec<TimelineId>,
+    /// Files that a program was copying, with the names that they were to get.
+    incomplete: Vec<(String, Name)>,
 }
 
 impl Catalog {
@@ -37,8 +39,14 @@ impl Catalog {
                 continue;
             }
             let Some(name) = Name::parse(&path) else {
-                let foreign = "is not a file of the archive";
-                catalog.unusable.push((path, foreign));
+                catalog
+                    .incomplete
+                    .extend(incomplete_name(&path).map(|name| (path.clone(), name)));
+                if !path.contains("/.") {
+                    catalog
+                        .unusable
+                        .push((path, "is not a file of the archive"));
+                }
                 continue;
             };
             let corruption = match name.bytes() {
@@ -80,6 +88,17 @@ impl Catalog {
         self.timelines.iter().find(|timeline| timeline.id == id)
     }
 
+    /// That of any timeline, even one without files.
+    pub(super) fn highest_generation(&self) -> u32 {
+        let ids = self
+            .timelines
+            .iter()
+            .map(|it| it.id)
+            .chain(self.empty.iter().copied());
+        let ids = ids.chain(self.incomplete.iter().map(|(_, name)| name.timeline()));
+        ids.map(|id| id.generation).max().unwrap_or(0)
+    }
+
     /// Any snapshot or log file that is encrypted, or any that is not.
     pub fn find_data(&self, is_encrypted: bool) -> Option<Name> {
         let files = self.timelines.iter().flat_map(|it| {
@@ -99,7 +118,7 @@ impl Catalog {
             )),
             Some(name) => Err(format!(
                 "this location has encrypted files, such as {name}, and no key is configured: set ETCD_BACKUP_IDENTITY_FILE and \
-                 ETCD_BACKUP_RECIPIENTS, or use another location"
+                 ETCD_BACKUP_RECIPIENTS (or pass --backup-recipient to etcd cluster init), or use another location"
             )),
         }
     }
@@ -131,14 +150,13 @@ impl Catalog {
                 "the archive ends at entry {last_index}, but timeline {child} forked from it at entry {index}"
             ));
         }
-        let mut paths = self.unusable.iter().map(|(path, _)| path);
-        let is_later = |path: &&String| match incomplete_name(path) {
-            Some(name) if name.timeline() != of.id => is_newer(name.timeline()),
-            Some(Name::Snapshot(it)) => it.index > last_index,
-            Some(Name::Log(it)) => it.last_index > last_index,
-            Some(Name::Link(_)) | None => false,
+        let is_later = |(_, name): &&(_, Name)| match name {
+            name if name.timeline() != of.id => is_newer(name.timeline()),
+            Name::Snapshot(it) => it.index > last_index,
+            Name::Log(it) => it.last_index > last_index,
+            Name::Link(_) => false,
         };
-        let path = paths.find(is_later)?;
+        let (path, _) = self.incomplete.iter().find(is_later)?;
         Some(format!("{path} is an incomplete copy of a later file"))
     }
 
@@ -160,10 +178,12 @@ impl Catalog {
     }
 }
 
-/// The name that a file with a temporary suffix, such as `.part`, was to get.
+/// The name that a file with a temporary prefix or suffix, such as `.part`, was to get.
 fn incomplete_name(path: &str) -> Option<Name> {
-    let mut ends = path.rmatch_indices('.');
-    ends.find_map(|(end, _)| Name::parse(&path[..end]))
+    let (directory, file) = (path.split_once('/')?.0, path.rsplit_once('/')?.1);
+    let file = &file[file.find("etcd-")?..];
+    let mut ends = (0..=file.len()).rev().filter_map(|end| file.get(..end));
+    ends.find_map(|name| Name::parse(&format!("{directory}/{name}")))
 }
 
 /// The recovery points on either side of a target, to add to an error.
@@ -289,6 +309,17 @@ pub(super) mod tests {
         for (path, selector, is_partial) in [
             (format!("{own}-entries6-9.log.gz.3f9a.partial"), None, true),
             (format!("{own}-entries3-5.log.gz.part"), None, false),
+            (format!("{own}-entries6-9.log.gz_.gstmp"), None, true),
+            (
+                format!("{own}-entries6-9.log.gz.Ab12Cd").replace('/', "/."),
+                None,
+                true,
+            ),
+            (
+                format!("{own}-rev5-entry5.db").replace('/', "/._"),
+                None,
+                false,
+            ),
             (format!("{later}-rev2-entry2.db.part"), None, true),
             ("b-7-t2.00000001/".to_owned(), None, true),
             ("b-7-t2.00000001/".to_owned(), Some("a"), false),

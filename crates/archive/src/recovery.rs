@@ -223,6 +223,7 @@ impl Archive {
                 read_index: name.index,
                 covered: 0,
                 lost: None,
+                unavailable: None,
             };
             return replaying.run(last_index).await;
         }
@@ -259,6 +260,8 @@ struct Replaying<'a, S> {
     covered: i64,
     /// Why the file with the next entry could not be used.
     lost: Option<String>,
+    /// Why it could not be read. A time before the end of the previous file does not need it.
+    unavailable: Option<String>,
 }
 
 impl<S: Replayed> Replaying<'_, S> {
@@ -308,7 +311,10 @@ impl<S: Replayed> Replaying<'_, S> {
                     return Ok(None);
                 }
                 LogReadResult::Unavailable(_) if self.is_reached() => return Ok(None),
-                LogReadResult::Unavailable(why) => return Err(RecoveryError::Failed(why)),
+                LogReadResult::Unavailable(why) => {
+                    self.unavailable = Some(why);
+                    return Ok(None);
+                }
                 LogReadResult::End => return Ok(None),
             };
             self.lost = None;
@@ -369,6 +375,11 @@ impl<S: Replayed> Replaying<'_, S> {
             return Ok(None);
         }
         self.extend_coverage().await?;
+        let is_covered =
+            matches!(self.target, Target::Time(time) if time.as_millisecond() < self.covered);
+        if let Some(why) = self.unavailable.take().filter(|_| !is_covered) {
+            return Err(RecoveryError::Failed(why));
+        }
         self.found.time = self.found.time.max(at_millisecond(self.covered));
         let next = self.read_index + 1;
         let lack = match self.timeline.conflict {

@@ -57,6 +57,12 @@ pub async fn verify(
     if window.last_index < timeline.last_index() {
         return Err(missing(window.last_index));
     }
+    if let Some(sign) = archive
+        .catalog
+        .sign_of_later_state(timeline, wanted.selector.as_deref())
+    {
+        return Err(format!("the latest state is missing: {sign}").into());
+    }
     let snapshots = timeline.snapshots.iter().rev().take(2);
     let mut snapshots: Vec<_> = snapshots
         .filter(|it| it.index >= window.first.index)
@@ -148,7 +154,8 @@ fn missing(after: u64) -> BoxError {
     format!("entry {} is missing, but there are later ones", after + 1).into()
 }
 
-/// Reads the files after a snapshot that a restore does not need: those of idle times and of other archivers.
+/// Reads the files after a snapshot that a restore does not need: those of idle times and of other archivers, which may still
+/// have used other keys.
 async fn hashes_beside_path(
     archive: &Archive,
     timeline: &Timeline,
@@ -159,7 +166,7 @@ async fn hashes_beside_path(
     let logs = timeline.logs.iter().filter(|log| {
         let is_later = log.last_index > after.index;
         let is_at = log.last_index == after.index && log.time.as_second() >= since;
-        (is_later || is_at && archive.keyring.can_read(log.keys)) && !path.contains(log)
+        (is_later || is_at) && archive.keyring.can_read(log.keys) && !path.contains(log)
     });
     let fetched =
         futures_util::stream::iter(logs).map(|log| DecodedLog::fetch(&*archive.storage, *log));

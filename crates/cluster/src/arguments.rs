@@ -245,9 +245,9 @@ pub(super) struct Restore {
     /// If the archive does not cover the target, restore the nearest earlier point
     #[arg(long, conflicts_with_all = ["snapshot", "prepare"])]
     pub(super) accept_earlier: bool,
-    /// age identity file with the key of an encrypted backup [default: this host's archive key]
+    /// age identity file with the key of an encrypted backup; can be repeated [default: this host's archive key]
     #[arg(long, value_name = "FILE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    pub(super) identity: Option<String>,
+    pub(super) identity: Vec<String>,
     /// Read unencrypted files although a key is configured
     #[arg(long)]
     pub(super) allow_unencrypted: bool,

@@ -85,6 +85,14 @@ impl Host {
         let identity = self.backup_setting(IDENTITY_VARIABLE)?;
         let recipients = self.backup_setting(RECIPIENTS_VARIABLE)?;
         let is_manual = recipients.is_some() || identity.is_some() && !self.uses_cluster_key()?;
+        let is_unfinished = active.is_none() && registry.pending_archive_key().is_some();
+        if is_unfinished
+            && recovery_keys.is_empty()
+            && !is_manual
+            && self.backup_location()?.as_deref() != Some(location)
+        {
+            return Err("enabling encryption was interrupted: repeat etcd cluster init with --backup-recipient".into());
+        }
         let is_encrypting = if recovery_keys.is_empty() && (is_manual || active.is_none()) {
             let remedy = |error| {
                 format!(
@@ -140,6 +148,25 @@ impl Host {
         let file = files::read(&self.path(SETTINGS))?.unwrap_or_default();
         Ok(config::edit(&file, &changes)
             .map_err(|reason| format!("cannot edit {SETTINGS}: {reason}"))?)
+    }
+
+    /// For a host that gives up its copy of the cluster's key.
+    pub(super) async fn forget_cluster_key(&self) -> Outcome {
+        if !self.uses_cluster_key()? {
+            return Ok(());
+        }
+        self.step(
+            format!("remove {IDENTITY_VARIABLE} from {SETTINGS}"),
+            async {
+                let file = files::read(&self.path(SETTINGS))?.unwrap_or_default();
+                self.replace_file(
+                    SETTINGS,
+                    &config::edit(&file, &[(IDENTITY_VARIABLE, None)])?,
+                    0o600,
+                )
+            },
+        )
+        .await
     }
 
     /// Returns once the archive has a snapshot.

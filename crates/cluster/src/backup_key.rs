@@ -7,7 +7,7 @@ use super::backup::ARCHIVER;
 use super::host::{Host, Outcome};
 use super::service;
 use etcd_archive::{Encryption, PrivateKey, PublicKey};
-use etcd_pki::{ArchiveKey, now};
+use etcd_pki::{ArchiveKey, now, share_archive_keys};
 
 const LISTING_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -39,11 +39,8 @@ pub(super) async fn rotate(host: &Host, recipients: Vec<String>) -> Outcome {
     }
     host.report.field("archive_key", &*id);
     if host.uses_cluster_key()? && service::is_started(ARCHIVER).await? {
-        host.step(
-            "save a snapshot with the new key",
-            await_snapshot(host, &id),
-        )
-        .await?;
+        host.step("save a snapshot with the new key", await_snapshot(host))
+            .await?;
     }
     host.report.line(format_args!(
         "All archivers switch to the archive key {id} and save a snapshot. Older files keep their keys: see etcdutl backup list."
@@ -56,7 +53,7 @@ pub(super) async fn rotate(host: &Host, recipients: Vec<String>) -> Outcome {
     Ok(())
 }
 
-async fn await_snapshot(host: &Host, id: &str) -> Outcome {
+async fn await_snapshot(host: &Host) -> Outcome {
     let (variables, began) = (host.backup_variables()?, Instant::now());
     // In the snapshots-only mode, the next run uses the key.
     let Some(location) = host.backup_location()? else {
@@ -71,7 +68,10 @@ async fn await_snapshot(host: &Host, id: &str) -> Outcome {
             .iter()
             .flat_map(|it| &it.snapshots)
             .filter_map(|it| it.keys);
-        if keys.any(|it| it.archive_key().to_string() == id) {
+        // Another host may have rotated again.
+        let registry = host.store.state()?.registry;
+        let id = registry.active_archive_key().map(|(_, it)| it.id.clone());
+        if keys.any(|it| Some(it.archive_key().to_string()) == id) {
             return Ok(());
         }
         host.report.waiting("for the archiver".to_owned());
@@ -81,7 +81,8 @@ async fn await_snapshot(host: &Host, id: &str) -> Outcome {
 }
 
 impl Host {
-    /// Gives all hosts a new key, or the one of an unfinished rotation, and then activates it. Returns its ID.
+    /// Gives all hosts a new key, and then activates it. Returns its ID. The key of an unfinished rotation is never used, because a
+    /// host that has been removed since may have it.
     pub(super) async fn introduce_archive_key(
         &self,
         recovery_keys: &BTreeSet<String>,
@@ -89,25 +90,33 @@ impl Host {
         let private = PrivateKey::generate(&PublicKey::parse_list(
             &Vec::from_iter(recovery_keys.iter().cloned()).join(","),
         )?);
-        let mut id = private.id().to_string();
+        let id = private.id().to_string();
         let what = "create an archive key, and give it to all members' hosts";
         self.step(what, async {
-            let members = self.trust_only_members().await?;
+            self.trust_only_members().await?;
+            let key = ArchiveKey {
+                id: id.clone(),
+                recovery_keys: recovery_keys.clone(),
+                is_active: false,
+            };
             self.store.update(now(), |state| {
-                match state.registry.pending_archive_key() {
-                    Some((_, it)) if it.recovery_keys == *recovery_keys => id.clone_from(&it.id),
-                    _ => {
-                        let key = ArchiveKey {
-                            id: id.clone(),
-                            recovery_keys: recovery_keys.clone(),
-                            is_active: false,
-                        };
-                        state.add_archive_key(key, private.expose());
-                    }
-                }
-                Ok(())
+                Ok(state.add_archive_key(key, private.expose()))
             })?;
-            self.replicate_or_advise(&members).await?;
+            // Each exchange may tell of a host that has just joined.
+            let mut informed = BTreeSet::from([self.store.state()?.host_key.id().to_owned()]);
+            loop {
+                let registry = self.store.state()?.registry;
+                let Some((host, details)) =
+                    registry.current_hosts().find(|it| !informed.contains(it.0))
+                else {
+                    break;
+                };
+                let shared = Box::pin(share_archive_keys(&self.store, &details.peer_address)).await;
+                shared.map_err(|error| {
+                    format!("{}: {error}\nThen repeat this command", details.name)
+                })?;
+                informed.insert(host.clone());
+            }
             self.store
                 .update(now(), |state| Ok(state.activate_archive_key(&id)))?;
             // Hosts that miss this have the key, and learn from their agents that it is active.

@@ -64,6 +64,7 @@ pub(super) async fn run(host: &Host, force: bool) -> Outcome {
     host.set_aside(&config, "leave").await?;
     host.configure(plan, false).await?;
     host.clear_journal("")?;
+    host.forget_cluster_key().await?;
     if pki.exists() && force {
         // These may be the only copies of the CA keys.
         let aside = files::with_suffix(pki, &data::suffix("leave"));

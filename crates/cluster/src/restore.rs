@@ -15,12 +15,12 @@ use super::recover::running;
 use super::service::{self, MEMBER};
 use super::settings::{initial_cluster, peer_url};
 use super::staging::{clear, install, staging};
-use etcd_archive::storage::scratch_in;
 use etcd_archive::{RecoveryOptions, Target, local};
 use etcd_cli::exit::Failure;
 use etcd_config::{Config, InitialCluster};
-use etcd_ctl::archive_keys::ReaderKeys;
+use etcd_ctl::archive_keys::{ReaderKeys, identity_argument};
 use etcd_ctl::recovery_flags;
+use etcd_ctl::scratch::private_scratch;
 use etcd_pki::{ClusterMember, files, now, random_hex, time_text};
 use etcd_utl::restore::{DataFormat, RestoreOptions, RestorePoint, restore};
 use etcd_utl::{Bump, applied_revision, check_snapshot};
@@ -70,11 +70,7 @@ pub(super) async fn run(host: &Host, options: Restore) -> Outcome {
     let point = point(host, &options)?;
     let sha256 = checksum(&options)?;
     let variables = host.backup_variables()?;
-    let keys = ReaderKeys::new(
-        options.identity.as_deref(),
-        options.allow_unencrypted,
-        &variables,
-    )?;
+    let keys = ReaderKeys::new(&options.identity, options.allow_unencrypted, &variables)?;
     if options.prepare {
         return prepare(host, &config, &point, &keys).await;
     }
@@ -210,8 +206,8 @@ async fn prepare(host: &Host, config: &Config, point: &RestorePoint, keys: &Read
         let directory = member_dir.ancestors().skip(1).find(|it| it.is_dir());
         let scratch = keys
             .needs_decryption(path)?
-            .then(|| scratch_in(directory.unwrap_or(&host.root)));
-        let scratch = scratch.transpose()?;
+            .then(|| private_scratch(directory.unwrap_or(&host.root)));
+        let scratch = scratch.transpose().map_err(message)?;
         let plaintext = scratch.as_ref().map(|it| keys.plaintext(path, it.path()));
         check_snapshot(plaintext.transpose()?.as_ref().unwrap_or(path)).map_err(message)?;
     }
@@ -223,7 +219,7 @@ async fn prepare(host: &Host, config: &Config, point: &RestorePoint, keys: &Read
 }
 
 async fn check_archive(host: &Host, point: &RestorePoint, keys: &ReaderKeys) -> Outcome {
-    if let RestorePoint::Archive { location, wanted } = point {
+    if let RestorePoint::Archive { location, .. } = point {
         let archive =
             recovery_flags::open_location(location, &host.backup_variables()?, keys).await;
         let archive = archive
@@ -231,21 +227,37 @@ async fn check_archive(host: &Host, point: &RestorePoint, keys: &ReaderKeys) -> 
         if archive.catalog.timelines.is_empty() {
             return Err("this host cannot read the archive: there is none at that location. Check the path, and that it is mounted".into());
         }
-        // Other targets may need only earlier keys, and an ambiguous one is reported by the restore.
-        let timelines = match wanted.target {
-            Target::Latest => archive.timelines_of(wanted).await.unwrap_or_default(),
-            _ => Vec::new(),
-        };
-        let latest = timelines.first().and_then(|it| it.snapshots.last()?.keys);
-        if let Some(needed) = latest.filter(|_| !archive.keyring.can_read(latest)) {
-            let needed = needed.describe();
-            return Err(format!(
-                "this host cannot read the archive: it is encrypted to {needed}, which is missing: pass its file with --identity"
-            )
-            .into());
+        // The recovery target may need only an earlier key.
+        let snapshots = archive
+            .catalog
+            .timelines
+            .iter()
+            .flat_map(|it| &it.snapshots);
+        let keys: Vec<_> = snapshots.map(|it| it.keys).collect();
+        if let Some(Some(newest)) = keys.last()
+            && !archive.keyring.can_read(Some(*newest))
+        {
+            let missing = format!(
+                "its latest state needs {}, which is missing: pass its file with --identity",
+                newest.describe()
+            );
+            if !keys.iter().any(|keys| archive.keyring.can_read(*keys)) {
+                return Err(format!("this host cannot read the archive: {missing}").into());
+            }
+            host.report.note(format!(
+                "this host can only read a part of the archive: {missing}"
+            ));
         }
     }
     Ok(())
+}
+
+fn key_arguments(options: &Restore) -> Vec<String> {
+    let identities = options.identity.iter().map(|it| identity_argument(it));
+    let flag = options
+        .allow_unencrypted
+        .then(|| "--allow-unencrypted".to_owned());
+    identities.chain(flag).collect()
 }
 
 fn message(failure: Failure) -> String {
@@ -435,7 +447,8 @@ async fn begin(
     if is_first {
         let names: Vec<_> = running(&others).await.into_iter().map(label).collect();
         if !names.is_empty() {
-            let from = shlex::try_join(source.first().map(String::as_str))?;
+            let keys = key_arguments(options);
+            let from = shlex::try_join(source.iter().take(1).chain(&keys).map(String::as_str))?;
             return Err(format!(
                 "stop all other members first. On {}, run etcd cluster restore --prepare {from}, which checks that the host can read \
                  the backup. If one of them has been restored already, run the command that it printed",
@@ -536,12 +549,7 @@ async fn stage(
         format!("--initial-cluster={}", progress.cluster),
         format!("--initial-cluster-token={}", progress.token),
     ]);
-    words.extend(options.identity.iter().map(|it| format!("--identity={it}")));
-    words.extend(
-        options
-            .allow_unencrypted
-            .then(|| "--allow-unencrypted".to_owned()),
-    );
+    words.extend(key_arguments(options));
     words.extend(progress.sha256.iter().map(|it| format!("--sha256={it}")));
     Ok(Some(format!(
         "etcd cluster restore {}",

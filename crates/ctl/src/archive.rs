@@ -15,7 +15,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, watch};
 
 use self::host::ArchiverHost;
-use super::archive_keys::{self, IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, given, variable};
+use super::archive_keys::{
+    self, IDENTITY_VARIABLE, RECIPIENTS_VARIABLE, given, given_list, variable,
+};
 use super::print::eprint;
 use super::signals;
 use crate::GlobalFlags;
@@ -62,7 +64,7 @@ pub(super) static COMMAND: Command = Command {
             "identity",
             "age identity file whose last key encrypts the archive (default: $ETCD_BACKUP_IDENTITY_FILE)",
         ),
-        Flag::text(
+        Flag::list(
             "recipients",
             "public recovery keys, separated by commas (default: $ETCD_BACKUP_RECIPIENTS)",
         ),
@@ -89,7 +91,8 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         weeks: count("keep-weekly"),
     };
     let identity = given(&invocation, "identity")?.or_else(|| variable(IDENTITY_VARIABLE, &[]));
-    let recipients = given(&invocation, "recipients")?;
+    let recipients =
+        Some(given_list(&invocation, "recipients")?.join(",")).filter(|it| !it.is_empty());
     let recipients = recipients.or_else(|| variable(RECIPIENTS_VARIABLE, &[]));
     let encryption = archive_keys::encryption(identity.clone(), recipients);
     let encryption = encryption.map_err(Failure::error)?;
@@ -177,6 +180,12 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
 
 /// Returns once a copy is outdated. Only root can read the source, so a new copy takes a restart of the service.
 async fn changed(copy: &Path, source: &Path) {
+    if let Err(error) = source.metadata() {
+        eprint(format_args!(
+            "etcd-backup: cannot watch {} ({error}): after changing it, run systemctl restart etcd-backup",
+            source.display()
+        ));
+    }
     let time = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
     while time(copy).zip(time(source)).is_none_or(|(a, b)| a == b) {
         tokio::time::sleep(KEY_CHECK_INTERVAL).await;

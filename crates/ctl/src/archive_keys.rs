@@ -11,9 +11,9 @@ use etcd_pki::{PkiStore, names};
 pub const IDENTITY_VARIABLE: &str = "ETCD_BACKUP_IDENTITY_FILE";
 pub const RECIPIENTS_VARIABLE: &str = "ETCD_BACKUP_RECIPIENTS";
 
-pub const IDENTITY: Flag = Flag::text(
+pub const IDENTITY: Flag = Flag::list(
     "identity",
-    "age identity file with the key of an encrypted backup (default: $ETCD_BACKUP_IDENTITY_FILE, or this host's archive key)",
+    "age identity file with the key of an encrypted backup; can be repeated (default: $ETCD_BACKUP_IDENTITY_FILE, or this host's archive key)",
 )
 .beyond();
 pub const ALLOW_UNENCRYPTED: Flag = Flag::bool(
@@ -56,6 +56,20 @@ pub(crate) fn given(invocation: &Invocation, name: &str) -> Result<Option<String
     }
 }
 
+pub(crate) fn given_list(invocation: &Invocation, name: &str) -> Result<Vec<String>, Failure> {
+    let values = invocation.flags.list(name);
+    if invocation.flags.is_given(name) && values.iter().all(|it| it.trim().is_empty()) {
+        return Err(Failure::args(format!("--{name} is empty")));
+    }
+    Ok(values)
+}
+
+/// `--identity` in a command for another host, where a pipe of this one does not exist.
+pub fn identity_argument(path: &str) -> String {
+    let is_pipe = path.starts_with("/dev/") || path.starts_with("/proc/");
+    format!("--identity={}", if is_pipe { "FILE" } else { path })
+}
+
 /// The keys of a reader.
 #[derive(Clone)]
 pub struct ReaderKeys {
@@ -78,14 +92,14 @@ impl Default for ReaderKeys {
 
 impl ReaderKeys {
     pub fn of(invocation: &Invocation) -> Result<Self, Failure> {
-        let identity = given(invocation, IDENTITY.name)?;
+        let identities = given_list(invocation, IDENTITY.name)?;
         let allows_unencrypted = invocation.flags.bool(ALLOW_UNENCRYPTED.name);
-        Self::new(identity.as_deref(), allows_unencrypted, &[]).map_err(Failure::error)
+        Self::new(&identities, allows_unencrypted, &[]).map_err(Failure::error)
     }
 
-    /// An explicit `identity` replaces the default, so that a verification proves something about that file.
+    /// Explicit files replace the default, so that a verification proves something about them.
     pub fn new(
-        identity: Option<&str>,
+        identities: &[String],
         allows_unencrypted: bool,
         variables: &[(String, String)],
     ) -> Result<Self, String> {
@@ -93,23 +107,32 @@ impl ReaderKeys {
         let of_host = PkiStore::below(&host_root()).path(names::ARCHIVE_KEY);
         let of_host = std::fs::File::open(&of_host).is_ok().then_some(of_host);
         let default = variable(IDENTITY_VARIABLE, variables).map(PathBuf::from);
-        let keyring = match (identity, default.or(of_host)) {
-            (Some(path), _) => Ok(read(Path::new(path))?),
-            (None, Some(path)) => {
+        let keyring = match (identities, default.or(of_host)) {
+            ([_, ..], _) => {
+                let files = identities
+                    .iter()
+                    .map(|path| IdentityFile::read(path.as_ref()));
+                let files: Vec<_> = files.collect::<Result<_, _>>()?;
+                Ok(files
+                    .into_iter()
+                    .flat_map(IdentityFile::into_keys)
+                    .collect())
+            }
+            ([], Some(path)) => {
                 read(&path).map_err(|error| format!("{error}. To use another key, pass --identity"))
             }
-            (None, None) => Ok(Keyring::default()),
+            ([], None) => Ok(Keyring::default()),
         };
         Ok(Self {
             keyring,
-            is_explicit: identity.is_some(),
+            is_explicit: !identities.is_empty(),
             allows_unencrypted,
         })
     }
 
     /// This host's default keys, if they can be read. With them, a listing also compares the files of several archivers.
     pub fn for_listing() -> Self {
-        let keys = Self::new(None, true, &[]).ok();
+        let keys = Self::new(&[], true, &[]).ok();
         keys.filter(|it| it.keyring.is_ok()).unwrap_or_default()
     }
 

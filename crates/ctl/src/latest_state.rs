@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
 
@@ -29,15 +30,23 @@ pub struct MemberRevision {
     pub member: String,
     pub cluster_id: ClusterId,
     pub revision: i64,
+    /// The cluster from whose archive it was restored.
+    pub origin: Option<ClusterId>,
 }
 
 impl MemberRevision {
     /// Whether the archive has this member's cluster, but not its revision.
     pub fn is_ahead_of(&self, catalog: &Catalog) -> bool {
         let timelines = catalog.timelines.iter();
-        let own = timelines.filter(|it| it.id.cluster_id == self.cluster_id);
-        let highest = own.map(|it| it.highest_revision()).max();
-        highest.is_some_and(|highest| highest < self.revision)
+        let mut own = timelines.filter(|it| it.id.cluster_id == self.cluster_id);
+        let newest = own.next_back();
+        newest.is_some_and(|it| it.highest_revision() < self.revision)
+    }
+
+    /// Whether it has changes that came after a cluster's revision. An automatic bump at a restore is no change.
+    pub fn is_later_than(&self, cluster_id: ClusterId, revision: i64, bump_unit: i64) -> bool {
+        let is_successor = self.origin == Some(cluster_id) && self.revision % bump_unit != 0;
+        (self.cluster_id == cluster_id || is_successor) && self.revision > revision
     }
 }
 
@@ -58,7 +67,7 @@ pub async fn reachable_members(defaults: &[(String, String)]) -> Vec<MemberRevis
             Ok(Err(error)) => error.to_string(),
             Err(_) => "timeout".to_owned(),
         };
-        let line = Line::info("cannot ask a member whether it has a later state");
+        let line = Line::warn("cannot ask a member whether it has a later state");
         log(line.with("endpoint", &*endpoint).with("error", error));
         None
     });
@@ -101,7 +110,11 @@ async fn query(endpoint: &str, variables: &[(String, String)]) -> Result<MemberR
     let (client, deadline) = (client.await?, Some(Instant::now() + MEMBER_TIMEOUT));
     let header = client.status(StatusRequest {}, deadline).await?.header;
     let header = header.ok_or("the response has no header")?;
+    // Upstream etcd and users without the root role do not tell.
+    let first = async { client.follow(0, deadline).await.ok()?.next().await?.ok() };
+    let origin = first.await.and_then(|response| response.origin);
     Ok(MemberRevision {
+        origin: origin.map(|origin| ClusterId(origin.cluster_id)),
         member: format!("the member at {endpoint}"),
         cluster_id: ClusterId(header.cluster_id),
         revision: header.revision,

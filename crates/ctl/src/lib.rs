@@ -51,6 +51,7 @@ mod quota;
 pub mod recovery_flags;
 mod restore;
 mod role;
+pub mod scratch;
 mod scrub;
 mod signals;
 mod snapshot;

@@ -47,12 +47,13 @@ impl PkiState {
                 .map(|it| format!("# recovery key: {it}\n")),
         );
         // An earlier release drops the keys from the state, and the file is then their only copy on this host.
+        // A corrupt line would make all of the file unusable.
         let stored = files::read_text(path)?.unwrap_or_default();
         let is_unknown = |line: &&str| !self.archive_keys.values().any(|it| it == line);
         let stored = stored
             .lines()
             .map(str::trim)
-            .filter(|it| it.starts_with(PRIVATE_KEY));
+            .filter(|it| it.starts_with(PRIVATE_KEY) && bech32::decode(it).is_ok());
         let others = self.archive_keys.values().filter(|it| *it != last);
         for key in stored
             .filter(is_unknown)

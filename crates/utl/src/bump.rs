@@ -13,7 +13,7 @@ use etcd_platform::logging::Line;
 
 /// `auto` goes to a multiple of this, at least this far past what is known: clients may have seen changes that were never archived.
 /// Members therefore get the same revision even if the archive grows between their restores.
-const MARGIN: i64 = 1_000_000_000;
+pub(super) const MARGIN: i64 = 1_000_000_000;
 
 pub(super) const FLAG: Flag = Flag::text(
     "bump-revision",

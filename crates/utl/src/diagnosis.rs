@@ -70,9 +70,7 @@ fn cause(head: &[u8], reason: &str) -> String {
         );
     }
     if head.starts_with(b"age-encryption.org/") {
-        return "is encrypted: verify it with `etcdutl backup verify --from=FILE`, or decrypt it first (`age -d -i KEY FILE \
-                >snapshot.db`)"
-            .to_owned();
+        return "is encrypted: decrypt it first (`age -d -i KEY FILE >snapshot.db`)".to_owned();
     }
     if has(TAR) {
         return "is a tar archive: extract the snapshot first (`tar -xf FILE`)".to_owned();

@@ -13,8 +13,8 @@ use serde_json::json;
 
 use super::wal_reader::MemberLog;
 use etcd_archive::{
-    Archive, ArchivedEntry, LogReadResult, RecoveryWindow, Replay, TimeBounds, Timeline,
-    TimelineId, at_millisecond, local, read,
+    Archive, ArchivedEntry, LogReadResult, Replay, SnapshotName, TimeBounds, Timeline, TimelineId,
+    at_millisecond, local, read,
 };
 use etcd_base::go::escape_controls;
 use etcd_base::pb::etcdserverpb::{RequestOp, request_op};
@@ -29,6 +29,7 @@ use etcd_ctl::log::log;
 use etcd_ctl::print::json::push_value;
 use etcd_ctl::print::{Printable, Printed};
 use etcd_ctl::recovery_flags;
+use etcd_ctl::scratch::private_scratch;
 use etcd_platform::logging::Line;
 use etcd_storage::store::RevisionRow;
 
@@ -155,8 +156,18 @@ impl History {
             let before = self.found.len();
             let windows = timeline.windows();
             for window in windows.iter().filter(|it| it.last_index > it.first.index) {
-                let read = self.read_window(archive, timeline, window).await?;
-                lacking = lacking.or(read.err());
+                // After a missing key, the log can be read again from the first snapshot with the next one.
+                let snapshots = timeline.snapshots.iter();
+                let snapshots = snapshots
+                    .filter(|it| (window.first.index..=window.last_index).contains(&it.index));
+                let mut starts: Vec<_> = snapshots.collect();
+                starts.dedup_by_key(|it| it.keys);
+                for first in starts {
+                    let Err(why) = self.read_from(archive, timeline, first).await? else {
+                        break;
+                    };
+                    lacking.get_or_insert(why);
+                }
             }
             if windows.is_empty() && timeline.logs.iter().any(|log| !log.is_idle()) {
                 lacking.get_or_insert(format!("timeline {} has no usable snapshot", timeline.id));
@@ -199,19 +210,20 @@ impl History {
     }
 
     /// The inner error says why it was not read to its end.
-    async fn read_window(
+    async fn read_from(
         &mut self,
         archive: &Archive,
         timeline: &Timeline,
-        window: &RecoveryWindow,
+        first: &SnapshotName,
     ) -> Result<Result<(), String>, BoxError> {
-        let scratch = tempfile::tempdir()?;
-        let mut replay: Replay = match archive.load(&window.first, scratch.path()).await {
+        let scratch = private_scratch(&std::env::temp_dir());
+        let scratch = scratch.map_err(|failure| failure.message.unwrap_or_default())?;
+        let mut replay: Replay = match archive.load(first, scratch.path()).await {
             Ok(replay) => replay?,
             Err(unusable) => return Ok(Err(unusable.to_string())),
         };
-        self.time = Some(window.first.time);
-        let pieces = read(archive.storage.clone(), timeline.clone(), &window.first)?;
+        self.time = Some(first.time);
+        let pieces = read(archive.storage.clone(), timeline.clone(), first)?;
         let mut lost = None;
         loop {
             match pieces.recv()? {

@@ -14,9 +14,11 @@ use etcd_base::types::Revision;
 use etcd_cli::exit::Failure;
 use etcd_cli::{Command, Invocation};
 use etcd_ctl::GlobalFlags;
+use etcd_ctl::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys};
 use etcd_ctl::print::eprint;
 use etcd_ctl::print::json::push_value;
 use etcd_ctl::print::{Out, Printable, Printed, fields};
+use etcd_ctl::scratch::private_scratch;
 use etcd_storage::bbolt::{BboltError, File, Layout, RowSource as Rows};
 
 use super::database::{self, Database};
@@ -27,6 +29,7 @@ pub(super) static COMMAND: Command = Command {
     name: "status",
     usage: "<filename>",
     short: "Prints the hash, revision, number of keys, size and version of a snapshot",
+    flags: &[IDENTITY, ALLOW_UNENCRYPTED],
     run: Some(|invocation| Box::pin(async move { run(&invocation) })),
     ..Command::NEW
 };
@@ -51,6 +54,14 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
     let display = invocation.display(false)?;
     let path = &PathBuf::from(invocation.text(0));
     database::require_file(path).map_err(Failure::error)?;
+    let keys = ReaderKeys::of(invocation)?;
+    if keys.needs_decryption(path).map_err(Failure::error)? {
+        let scratch = private_scratch(&std::env::temp_dir())?;
+        let plaintext = keys
+            .plaintext(path, scratch.path())
+            .map_err(Failure::error)?;
+        return display.show(&verified_status(&plaintext)?);
+    }
     if database::is_native(path)
         && let Database::Native(native) = database::open_file(invocation, path)?
     {

@@ -51,11 +51,12 @@ pub(super) struct ReplayedState {
 /// The revision of a stopped member's database, which is committed, unlike the end of its log. `None`: its files cannot be read,
 /// which is a common reason for a restore.
 pub fn applied_revision(member_dir: &Path, wal_dir: &Path) -> Option<MemberRevision> {
-    let cluster_id = wal::metadata(&RealDisk, wal_dir).ok()?.cluster_id;
+    let metadata = wal::metadata(&RealDisk, wal_dir).ok()?;
     let (_, loaded) = Store::open_copy(&RealDisk, &store::locate(&RealDisk, member_dir)).ok()?;
     Some(MemberRevision {
         member: "this host's member".to_owned(),
-        cluster_id,
+        cluster_id: metadata.cluster_id,
+        origin: metadata.origin.map(|origin| origin.cluster_id),
         revision: loaded.current_revision(),
     })
 }

@@ -15,6 +15,7 @@ use etcd_cli::{Command, Flag, Invocation};
 use etcd_ctl::archive_keys::{ALLOW_UNENCRYPTED, IDENTITY, ReaderKeys, keys_in_name};
 use etcd_ctl::log::log;
 use etcd_ctl::print::say;
+use etcd_ctl::scratch::private_scratch;
 use etcd_ctl::{progress, recovery_flags};
 use etcd_platform::logging::Line;
 
@@ -48,8 +49,8 @@ async fn verify(invocation: Invocation) -> Result<(), Failure> {
     let (flags, keys) = (&invocation.flags, ReaderKeys::of(&invocation)?);
     invocation.require_flags(&["from"])?;
     let scratch = match flags.text("scratch-dir").as_str() {
-        "" => tempfile::tempdir(),
-        directory => tempfile::tempdir_in(directory),
+        "" => private_scratch(&std::env::temp_dir()),
+        directory => private_scratch(directory.as_ref()),
     }?;
     let from = flags.text("from");
     if Path::new(&from).is_file() {

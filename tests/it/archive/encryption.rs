@@ -173,6 +173,16 @@ fn an_encrypted_archive_is_restored_with_any_key_of_its_period() {
     assert_eq!(listed.matches("with archive key").count(), 2, "{listed}");
     let changes = etcdutl(&keys(""), &["log", &from, "--key=", "--prefix"]).unwrap();
     assert_eq!(changes.lines().count(), 3, "{changes}");
+    assert_eq!(
+        etcdutl(&[], &["log", &from, &old, &new, "--key=", "--prefix"]).unwrap(),
+        changes
+    );
+    let mut partial = Command::new(env!("CARGO_BIN_EXE_etcdutl"));
+    let partial = partial
+        .args(["log", &from, &new, "--key=d"])
+        .output()
+        .unwrap();
+    assert!(!partial.status.success() && !partial.stdout.is_empty());
     it.etcdctl(&[], &["del", "b"]).unwrap();
     it.etcdctl(
         &[],
@@ -231,6 +241,13 @@ fn an_encrypted_archive_is_restored_with_any_key_of_its_period() {
         "1 to 3 recovery keys",
     );
     assert_eq!(it.files(".db").len() + it.files(".log.gz").len(), 0);
+
+    // A new location gets a new timeline, and with it a new digest key.
+    let timeline = || it.files(".db.age")[0].parent().unwrap().to_owned();
+    let before = timeline();
+    fs::rename(&archive, it.path("old")).unwrap();
+    stop(it.start_archiver(&keys(&second)));
+    assert_ne!(timeline(), before);
 }
 
 #[test]
@@ -286,8 +303,9 @@ fn the_snapshots_only_mode_encrypts() {
     assert_eq!(restored(&[], &first, &[&recovery]).unwrap()["a"], MARKER);
     assert_fails(
         etcdutl(&[], &["snapshot", "status", &first]),
-        "is encrypted",
+        "which is missing",
     );
+    etcdutl(&[], &["snapshot", "status", &first, &recovery]).unwrap();
     etcdutl(&[], &["backup", "verify", "--from", &first, &recovery]).unwrap();
     // Retention keeps the latest of each hour, day and week.
     let name = first.rsplit_once("Z-rev").unwrap().1;
@@ -325,6 +343,10 @@ fn a_partial_copy_is_not_restored_as_the_latest_state() {
     assert_fails(
         it.restore(&[], &[]),
         "is an incomplete copy of a later file",
+    );
+    assert_fails(
+        etcdutl(&[], &["backup", "verify", "--from", &it.path("archive")]),
+        "is an incomplete copy",
     );
     for file in &later {
         fs::remove_file(file.with_extension("gz.part")).unwrap();

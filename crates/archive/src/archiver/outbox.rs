@@ -58,8 +58,8 @@ pub(super) struct Outbox {
     store: Arc<dyn Storage>,
     spool: Spool,
     encryption: Option<Encryption>,
-    /// Whether the last listing showed that sending does not mix encrypted and unencrypted files.
-    may_send: Cell<bool>,
+    /// Whether the last listing showed that sending would mix encrypted and unencrypted files; `None`: there was none.
+    is_location_mixed: Cell<Option<bool>>,
     environment: Rc<dyn Environment>,
     health: Rc<Health>,
     waiting: RefCell<VecDeque<Waiting>>,
@@ -115,7 +115,7 @@ impl Outbox {
             store,
             spool,
             encryption,
-            may_send: Cell::new(false),
+            is_location_mixed: Cell::new(None),
             environment,
             health,
             waiting: RefCell::new(waiting.into()),
@@ -136,8 +136,12 @@ impl Outbox {
         };
         let catalog = Catalog::new(files?);
         let checked = catalog.check_writer(self.encryption.is_some());
-        self.may_send.set(checked.is_ok());
+        self.is_location_mixed.set(Some(checked.is_err()));
         checked.map(|()| catalog)
+    }
+
+    pub(super) fn is_location_mixed(&self) -> bool {
+        self.is_location_mixed.get() == Some(true)
     }
 
     /// Lets the next archiver resume an encrypted timeline without the store. If this fails, it asks the store.
@@ -298,7 +302,7 @@ impl Outbox {
     }
 
     async fn send(&self, file: Waiting) -> Result<(), String> {
-        if !self.may_send.get() {
+        if self.is_location_mixed.get() != Some(false) {
             self.list().await?;
         }
         let name = file.name.to_string();

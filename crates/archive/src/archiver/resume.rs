@@ -169,8 +169,9 @@ impl<'a> Resumption<'a> {
         reason: Discontinuity,
     ) -> Result<Collector, String> {
         let context = self.context;
-        let generations = catalog.timelines.iter().map(|it| it.id).chain(before);
-        let generation = generations.map(|id| id.generation).max().unwrap_or(0);
+        let generation = catalog
+            .highest_generation()
+            .max(before.map_or(0, |id| id.generation));
         let id = TimelineId {
             generation: generation.saturating_add(1),
             nonce: context.environment.random() as u32,
@@ -203,7 +204,12 @@ impl<'a> Resumption<'a> {
             .is_ok()
         {
             tokio::time::sleep(SETTLE).await;
-            let catalog = context.outbox.list().await?;
+            let catalog = context.outbox.list().await;
+            if context.outbox.is_location_mixed() {
+                // An archiver of the other mode has started at the same time, and this file would block it forever.
+                let _ = context.store.delete(&[name.to_string()]).await;
+            }
+            let catalog = catalog?;
             let is_rival = |other: TimelineId| {
                 other.generation == id.generation && other < id || other.generation > id.generation
             };

@@ -182,11 +182,22 @@ impl<'a> Tailer<'a> {
             let timeline = catalog.timeline(tip.timeline);
             timeline.is_some_and(|it| it.last_index() > tip.position.index)
         };
+        let sent = context
+            .outbox
+            .last_sent()
+            .filter(|log| log.timeline == tip.timeline);
         if !context.health.is_failing(Activity::Sending)
             && let Ok(Ok(catalog)) = timeout(OPTIONAL_LISTING_MAX, resumption.catalog()).await
-            && is_overtaken(&catalog)
         {
-            return resumption.stored(&catalog, |id| id == tip.timeline).await;
+            if is_overtaken(&catalog) {
+                return resumption.stored(&catalog, |id| id == tip.timeline).await;
+            }
+            // The location is new, perhaps because a key has leaked, so it gets a new digest key.
+            if sent.is_some_and(|log| log.keys.is_some())
+                && catalog.timeline(tip.timeline).is_none()
+            {
+                return Ok(Err(Discontinuity::NoTimeline));
+            }
         }
         let resumed = resumption.check(tip).await?;
         if resumed.is_ok() {

@@ -11,14 +11,20 @@ use crate::key_id::{KeyId, KeySet, RECOVERY_KEYS_MAX};
 use etcd_base::go::path_error;
 
 const MAGIC: &[u8] = b"age-encryption.org/";
+/// As `age --armor` writes it.
+const ARMOR: &[u8] = b"-----BEGIN AGE ENCRYPTED FILE-----";
 /// The size of age's chunks.
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// Whether a regular file begins like an age file.
 pub fn is_encrypted(path: &Path) -> bool {
-    let mut head = [0; MAGIC.len()];
+    begins_with(path, MAGIC) || begins_with(path, ARMOR)
+}
+
+fn begins_with(path: &Path, magic: &[u8]) -> bool {
+    let mut head = vec![0; magic.len()];
     let read = |mut file: File| file.read_exact(&mut head);
-    path.is_file() && File::open(path).and_then(read).is_ok() && head == MAGIC
+    path.is_file() && File::open(path).and_then(read).is_ok() && head == magic
 }
 
 /// Why a file was not decrypted. The texts continue its name.
@@ -120,7 +126,11 @@ impl Keyring {
         let failed = |path, error| DecryptionError::Failed(path_error("open", path, &error));
         let input = File::open(from).map_err(|error| failed(from, error))?;
         let output = create(to).map_err(|error| failed(to, error))?;
-        let decrypted = self.decrypt(keys, BufReader::new(input), output);
+        let decrypted = if begins_with(from, ARMOR) {
+            self.decrypt(keys, age::armor::ArmoredReader::new(input), output)
+        } else {
+            self.decrypt(keys, BufReader::new(input), output)
+        };
         decrypted.inspect_err(|_| drop(std::fs::remove_file(to)))
     }
 }

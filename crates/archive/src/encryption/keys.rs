@@ -9,6 +9,7 @@ use std::str::FromStr;
 
 use age::secrecy::ExposeSecret;
 use age::{pq, x25519};
+use aws_lc_rs::agreement::{self, UnparsedPublicKey, X25519};
 
 use crate::key_id::KeyId;
 use etcd_base::go::path_error;
@@ -51,10 +52,14 @@ impl FromStr for PublicKey {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let classic = text.parse().map(Self::Classic).ok();
+        let classic = text
+            .parse()
+            .map(Self::Classic)
+            .ok()
+            .filter(|_| is_curve_point(text));
         let key = classic.or_else(|| Some(Self::PostQuantum(Box::new(text.parse().ok()?))));
         key.ok_or_else(|| {
-            let cause = if text.to_ascii_uppercase().contains("AGE-SECRET-KEY-") {
+            let cause = if has_private_key(text) {
                 "is a private key, which must not be on this host"
             } else if text.starts_with("ssh-") {
                 "is an SSH key, which is not supported"
@@ -64,6 +69,19 @@ impl FromStr for PublicKey {
             format!("a recovery key {cause}: use the public key that `age-keygen -y FILE` prints")
         })
     }
+}
+
+fn has_private_key(text: &str) -> bool {
+    text.to_ascii_uppercase().contains("AGE-SECRET-KEY-")
+}
+
+/// age panics when it encrypts to a point of low order.
+fn is_curve_point(public_key: &str) -> bool {
+    let own = agreement::PrivateKey::generate(&X25519).ok();
+    let both = own.zip(bech32::decode(public_key).ok());
+    both.is_some_and(|(own, (_, bytes))| {
+        agreement::agree(&own, UnparsedPublicKey::new(&X25519, bytes), (), |_| Ok(())).is_ok()
+    })
 }
 
 impl fmt::Display for PublicKey {
@@ -151,11 +169,20 @@ pub struct IdentityFile {
 impl IdentityFile {
     /// Reads the file once, so it may be a pipe.
     pub fn read(path: &Path) -> Result<Self, String> {
+        if has_private_key(&path.to_string_lossy()) && !path.exists() {
+            return Err(
+                "the identity is a private key: specify the name of its file instead".to_owned(),
+            );
+        }
         let mut bytes = Vec::new();
         let file = std::fs::File::open(path);
         let read = file.and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
         read.map_err(|error| format!("identity file: {}", path_error("read", path, &error)))?;
         Self::parse(&bytes).map_err(|cause| format!("identity file {} {cause}", path.display()))
+    }
+
+    pub fn into_keys(self) -> Vec<PrivateKey> {
+        self.keys
     }
 
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, String> {

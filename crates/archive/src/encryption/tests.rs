@@ -125,6 +125,14 @@ fn errors_name_the_cause_and_never_quote_a_key() {
         (of_file("age-encryption.org/v1\n"), "is encrypted"),
         (of_list(&secret), "is a private key"),
         (of_list(&public[..50]), "is mistyped"),
+        (
+            of_list("age1qqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqq5cu47z"),
+            "is mistyped",
+        ),
+        (
+            IdentityFile::read(secret.as_ref()).err().unwrap(),
+            "is a private key",
+        ),
         (of_list("ssh-ed25519 AAAA"), "SSH key"),
     ] {
         assert!(

@@ -237,13 +237,13 @@ fn files(directory: &Path) -> io::Result<Vec<(String, u64)>> {
     Ok(files)
 }
 
-/// Names and paths of what is not hidden.
+/// Names and paths of what is not hidden, and of hidden copies of the archive's files, such as rsync's.
 fn entries(directory: &Path) -> io::Result<Vec<(String, PathBuf)>> {
     let mut entries = Vec::new();
     for entry in fs::read_dir(directory).map_err(|error| named(directory, &error))? {
         let entry = entry.map_err(|error| named(directory, &error))?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if !name.starts_with('.') {
+        if !name.starts_with('.') || name.contains("Z-") && name.contains("etcd-") {
             entries.push((name, entry.path()));
         }
     }

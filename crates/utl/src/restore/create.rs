@@ -9,13 +9,13 @@ use std::thread;
 
 use bytes::Bytes;
 
-use etcd_archive::storage::scratch_in;
 use etcd_archive::{Replay, last_revision};
 use etcd_base::disk::{Access, Disk, RealDisk, create_dir_all};
 use etcd_base::go::{path_error, quote};
 use etcd_base::types::{BoxError, Origin, RestoreId, Revision};
 use etcd_cli::exit::Failure;
 use etcd_ctl::progress::{self, Shown};
+use etcd_ctl::scratch::private_scratch;
 use etcd_datadir::migration::snap_file;
 use etcd_platform::logging::Line;
 use etcd_storage::bbolt::{
@@ -78,9 +78,7 @@ pub async fn restore(options: RestoreOptions) -> Result<RestoreResult, Failure> 
             .needs_decryption(&path)
             .map_err(Failure::error)?
         {
-            let directory = scratch_in(scratch);
-            let directory =
-                directory.map_err(|error| Failure::error(path_error("mkdir", scratch, &error)))?;
+            let directory = private_scratch(scratch)?;
             path = options
                 .keys
                 .plaintext(&path, directory.path())

@@ -4,16 +4,16 @@ use super::options::{RestorePoint, RestoreResult};
 use etcd_archive::Target;
 use etcd_cli::Invocation;
 use etcd_cli::exit::Failure;
+use etcd_ctl::archive_keys::{IDENTITY, identity_argument};
 use etcd_ctl::print::say;
 
 /// Flags that are the same for all members if they were given.
-const SHARED: [&str; 6] = [
+const SHARED: [&str; 5] = [
     "initial-cluster",
     "initial-cluster-token",
     "data-dir",
     "wal-dir",
     "format",
-    "identity",
 ];
 const SHARED_SWITCHES: [&str; 3] = ["skip-hash-check", "disable-auth", "allow-unencrypted"];
 
@@ -49,6 +49,12 @@ pub(super) fn print(invocation: &Invocation, restored: &RestoreResult) -> Result
     }
     let given = SHARED.iter().filter(|name| flags.is_given(name));
     shared.extend(given.map(|name| format!("--{name}={}", flags.text(name))));
+    shared.extend(
+        flags
+            .list(IDENTITY.name)
+            .iter()
+            .map(|it| identity_argument(it)),
+    );
     let switches = SHARED_SWITCHES.iter().filter(|name| flags.bool(name));
     shared.extend(switches.map(|name| format!("--{name}")));
     for member in &restored.others {

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
 
 use super::options::{RestoreOptions, RestorePoint};
-use crate::bump::KnownRevisions;
+use crate::bump::{KnownRevisions, MARGIN};
 use etcd_archive::{
     Archive, Name, Recovered, RecoveryOptions, Replay, Replayed, SnapshotName, Target,
 };
@@ -108,7 +108,7 @@ impl RestoreSource {
         let mut found = recovery_flags::find(archive, wanted, scratch).await?;
         let (index, revision) = found.state.position();
         let is_later = |it: &&MemberRevision| {
-            it.cluster_id == found.snapshot.timeline.cluster_id && it.revision > revision
+            it.is_later_than(found.snapshot.timeline.cluster_id, revision, MARGIN)
         };
         if let Some(later) = members.iter().find(is_later) {
             let (member, age) = (&later.member, recovery_flags::age(found.time));
