@@ -66,7 +66,7 @@ ETCD_MANUAL ?=
 # yes: also install settings that require systemd 254 or newer.
 SYSTEMD_254 ?= no
 
-.PHONY: help run cluster build release profile test check lint fmt sim archive-sim crash power-cuts bit-flips watch lock doctor load chaos clients suites robustness fuzz bench cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test deps clean
+.PHONY: help run cluster build release profile test check lint fmt sim witness-model archive-sim crash power-cuts bit-flips watch lock doctor load chaos clients suites robustness fuzz bench cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test deps clean
 
 help:
 	@sed -n 's/^## //p' $(MAKEFILE_LIST)
@@ -104,9 +104,13 @@ lint: deps
 fmt:
 	$(CARGO) fmt --all
 
-## sim        simulate $(SEEDS) clusters with faults
+## witness-model  check the witness's rules exhaustively, within the bounds of ADR 46
+witness-model: deps
+	WITNESS_MODEL_FULL=1 $(CARGO) test --package etcd-witness -- --nocapture
+
+## sim        simulate $(SEEDS) clusters with faults; WITNESS=1: two members and a witness
 sim: deps
-	$(CARGO) test --quiet --test sim -- --quiet --seeds $(SEEDS)
+	$(CARGO) test --quiet --test sim -- --quiet --seeds $(SEEDS) $(if $(WITNESS),--witness)
 
 ## archive-sim simulate the life cycles of $(SEEDS) archives
 archive-sim: deps
@@ -154,11 +158,13 @@ load: deps
 ##            OTHER=path, SEED=number, MEMBERS=3,5 and more in docs/chaos.md
 chaos: deps
 	@packaging/deps chaos
+	$(if $(WITNESS),@packaging/deps minio)
 	$(if $(ETCD),,$(BUILD_RELEASE) --bin etcd)
 	cd tests/chaos && go test . && go run . -etcd $(abspath $(or $(ETCD),$(RELEASE)/etcd)) -other '$(abspath $(OTHER))' \
 		-seconds $(SECONDS) -logs $(abspath $(LOGS)) $(if $(SEED),-seed $(SEED)) $(if $(RATE),-rate $(RATE)) \
 		$(if $(filter file,$(origin MEMBERS)),,-members $(MEMBERS)) $(if $(FAULTS),-faults $(FAULTS)) \
-		$(if $(OTHER_MEMBERS),-other-members $(OTHER_MEMBERS)) $(if $(ELECTION_TIMEOUT),-election-timeout $(ELECTION_TIMEOUT))
+		$(if $(OTHER_MEMBERS),-other-members $(OTHER_MEMBERS)) $(if $(ELECTION_TIMEOUT),-election-timeout $(ELECTION_TIMEOUT)) \
+		$(if $(WITNESS),-minio $(MINIO))
 
 ## clients    test the server (or ETCD=path) with clients of other languages, old clients, Patroni and Kubernetes;
 ##            CLIENT=name, THROUGH=gateway or grpc-proxy

@@ -192,6 +192,12 @@
 # Leadership moves to the healthy voter with the highest priority. May be negative.
 #leader-priority: 0
 
+# s3://, gs:// or az:// URL at which a cluster of two members creates its witness, with which either continues alone.
+#witness: ""
+
+# File with the AWS_*, GOOGLE_* or AZURE_* variables for the witness's bucket (empty: the one that etcd cluster witness add distributes).
+#witness-credentials-file: ""
+
 # History to keep: hours or a duration in periodic mode, revisions in revision mode (0: all).
 #auto-compaction-retention: "0"
 

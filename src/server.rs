@@ -20,6 +20,7 @@ mod running_cluster;
 mod settings;
 mod status;
 mod tls_metrics;
+mod witness;
 
 use std::io::Write as _;
 use std::process::ExitCode;

@@ -13,6 +13,7 @@ tests:
       - {series: 'etcd_disk_last_repair_timestamp_seconds{job="etcd", instance="n1", kind="value"}', values: '0x60'}
       - {series: 'etcd_disk_space_low{job="etcd", instance="n1"}', values: '0x60'}
       - {series: 'etcd_disk_full{job="etcd", instance="n1"}', values: '0x60'}
+      - {series: 'etcd_witness_state{job="etcd", instance="n1", state="available"}', values: '1x60'}
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="etcd", instance="n1"}', values: '79x60'}
       - {series: 'etcd_prefix_quota_usage_ratio{job="etcd", instance="n1", prefix="/a/", limit="keys"}', values: '0.79x60'}
       - {series: 'etcd_server_admission_memory_exhausted_timestamp_seconds{job="etcd", instance="n1"}', values: '0x60'}
@@ -28,6 +29,8 @@ tests:
       - {series: 'etcd_tls_reloads_total{job="etcd", instance="n1", result="success"}', values: '0+1x60'}
     alert_rule_test:
       - {eval_time: 50m, alertname: EtcdDown}
+      - {eval_time: 50m, alertname: EtcdSingleCopy}
+      - {eval_time: 50m, alertname: EtcdWitnessUnavailable}
       - {eval_time: 50m, alertname: EtcdNoLeader}
       - {eval_time: 50m, alertname: EtcdAlarm}
       - {eval_time: 50m, alertname: EtcdDamagedValues}
@@ -56,6 +59,8 @@ tests:
       - {series: 'etcd_disk_last_repair_timestamp_seconds{job="etcd", instance="n1", kind="value"}', values: '60x60'}
       - {series: 'etcd_disk_space_low{job="etcd", instance="n1"}', values: '1x60'}
       - {series: 'etcd_disk_full{job="etcd", instance="n1"}', values: '1x60'}
+      - {series: 'etcd_witness_state{job="etcd", instance="n1", state="unavailable"}', values: '1x60'}
+      - {series: 'etcd_witness_state{job="etcd", instance="n1", state="single_copy"}', values: '1x60'}
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="etcd", instance="n1"}', values: '90x60'}
       - {series: 'etcd_prefix_quota_usage_ratio{job="etcd", instance="n1", prefix="/a/", limit="keys"}', values: '0.9x60'}
       - {series: 'etcd_prefix_quota_usage_ratio{job="etcd", instance="n2", prefix="/a/", limit="keys"}', values: '0.9x60'}
@@ -121,6 +126,14 @@ tests:
         eval_time: 50m
         exp_samples:
           - {labels: 'ALERTS{alertname="EtcdAuditRecordsDropped", alertstate="firing", job="etcd", severity="warning", instance="n1"}', value: 1}
+      - expr: ALERTS{alertname="EtcdSingleCopy", alertstate="firing"}
+        eval_time: 50m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="EtcdSingleCopy", alertstate="firing", job="etcd", severity="critical", instance="n1", state="single_copy"}', value: 1}
+      - expr: ALERTS{alertname="EtcdWitnessUnavailable", alertstate="firing"}
+        eval_time: 50m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="EtcdWitnessUnavailable", alertstate="firing", job="etcd", severity="warning", instance="n1", state="unavailable"}', value: 1}
       - expr: ALERTS{alertname="EtcdSlowDisk", alertstate="firing"}
         eval_time: 50m
         exp_samples:

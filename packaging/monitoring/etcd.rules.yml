@@ -16,6 +16,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no leader: writes and linearizable reads fail"
           action: "Start the other members; check the network and port 2380 between them"
+      - alert: EtcdSingleCopy
+        expr: etcd_witness_state{state="single_copy"} == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} runs alone with the witness: new writes have a single copy"
+          action: "Start or replace the other member; do not stop this one"
+      - alert: EtcdWitnessUnavailable
+        expr: etcd_witness_state{state="unavailable"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the witness, so it cannot take over"
+          action: "On that host, run: systemctl status etcd"
       - alert: EtcdAlarm
         expr: max by (job, alarm_type, server_id) (etcd_debugging_server_alarms) == 1
         labels: {severity: critical}

@@ -242,6 +242,7 @@ fn may_fail(reports: &Reports, leader: u64) -> u32 {
     let majority = voters.count() / 2 + 1;
     match leader {
         0 => 0,
+        _ if up == 2 && doctor::has_standby_witness(reports) => 1,
         _ => up.saturating_sub(majority) as u32,
     }
 }

@@ -49,6 +49,7 @@ pub(super) fn node(config: &Config) -> Result<node::Settings, Stop> {
         election_timeout: config.raft.election_timeout,
         pre_vote: config.raft.pre_vote,
         leader_priority: config.raft.leader_priority,
+        witness: super::witness::settings(config),
         snapshot_entries: config.raft.snapshot_count,
         snapshot_files_max: match usize::try_from(config.raft.snapshot_files_max) {
             Ok(0) | Err(_) => usize::MAX,

@@ -7,6 +7,7 @@ use super::backup_metrics;
 use super::disk_findings;
 use super::quota_metrics;
 use super::quota_warning::QuotaWarning;
+use super::witness;
 use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::types::MemberId;
 use etcd_config::Config;
@@ -95,6 +96,7 @@ impl Line {
             revision: view.mvcc.revision(),
             members: Some(members),
             peers,
+            witness: self.node.witness().map(witness::label),
             db_bytes: Some((
                 u64::try_from(view.size_bytes).unwrap_or(0),
                 self.quota_bytes,
@@ -135,6 +137,7 @@ impl Line {
         });
         let findings = unprotected
             .chain(handshakes)
+            .chain(witness::finding(&self.node))
             .chain(rejected)
             .chain(contradictions);
         findings
@@ -197,7 +200,9 @@ impl Line {
 /// Keeps the status line up to date until the member is ready. Never ends.
 pub(super) async fn keep_waiting(node: &NodeHandle, notifier: &Notifier) {
     loop {
-        let cause = tls_failure(node).map(|text| format!("; {text}"));
+        let cause = tls_failure(node)
+            .or_else(|| Some(witness::finding(node)?.text))
+            .map(|text| format!("; {text}"));
         notifier.status(&format!(
             "waiting for a leader{}",
             cause.unwrap_or_default()
@@ -270,6 +275,7 @@ fn gather(node: &NodeHandle, expected: &Expected, metrics: &Metrics) {
     let view = node.view();
     backup_metrics::gather(&node.backups(), metrics);
     quota_metrics::gather(&view, metrics);
+    witness::gather(node, metrics);
     let links = view.membership.members().flat_map(|member| {
         let id = MemberId(member.id);
         let links = node.peers().links(id).into_iter().zip(["out", "in"]);

@@ -35,3 +35,4 @@ mod skip;
 mod stalled_clients;
 mod tenants;
 mod websocket;
+mod witness;

@@ -11,6 +11,7 @@
 //! cargo test --test sim -- --away                a follower that was away is served from the log files
 //! cargo test --test sim -- --stops 3             leaders that stop under load, with the trace of this seed
 //! cargo test --test sim -- --failovers 100       leaders that crash or go silent under load, with seeds 1 to 100
+//! cargo test --test sim -- --witness --seeds 1000    two members and a witness; also with one seed, or --planted
 //! ```
 //!
 //! A member consists of the server's own parts (`member.rs`): raft driver, log, database, state machine, watch hub and
@@ -55,6 +56,9 @@ const STOPS_SEEDS: [u64; 4] = [1, 2, 3, 4];
 const CORRUPTION_SEEDS: [u64; 3] = [155, 183, 3355];
 /// Seeds of leaders that crash or go silent.
 const FAILOVER_SEEDS: u64 = 4;
+/// Seeds of two members and a witness, with random faults and with single failures.
+const WITNESS_SEEDS: u64 = 12;
+const PAIR_SEEDS: u64 = 2;
 /// Seeds a planted fault may take to be found. The rarest shows in one of 25.
 const PLANTED_SEEDS_MAX: u64 = 200;
 
@@ -78,6 +82,9 @@ struct Options {
     /// Search for every planted fault, or for this one
     #[arg(long, value_name = "FAULT", value_parser = parse_fault)]
     planted: Option<Option<Fault>>,
+    /// Simulate two members and a witness
+    #[arg(long)]
+    witness: bool,
     /// Run the scenario of a partitioned follower
     #[arg(long)]
     away: bool,
@@ -94,7 +101,7 @@ fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>, std::num::ParseIntErro
 }
 
 fn parse_fault(name: &str) -> Result<Fault, String> {
-    let mut faults = Fault::ALL.into_iter();
+    let mut faults = Fault::ALL.into_iter().chain(Fault::OF_WITNESS);
     let fault = faults.find(|fault| format!("{fault:?}") == name);
     fault.ok_or_else(|| format!("expected one of {:?}", Fault::ALL))
 }
@@ -105,13 +112,21 @@ fn main() -> ExitCode {
     let replayed = filter.and_then(|filter| filter.parse::<u64>().ok());
     let trials: Vec<Trial> = if let Some(seed) = replayed {
         options.harness.filter = None;
-        vec![replay(seed, options.planted.flatten())]
+        vec![replay(seed, options.planted.flatten(), options.witness)]
+    } else if let Some(seeds) = options.failovers.clone().filter(|_| options.witness) {
+        seeds.map(pair_fails).collect()
     } else if let Some(seeds) = options.failovers {
         seeds.map(failovers).collect()
     } else if let Some(seeds) = options.seeds {
-        seeds.map(random_failures).collect()
+        seeds
+            .map(|seed| random_failures(seed, options.witness))
+            .collect()
     } else if let Some(fault) = options.planted {
-        let faults = fault.map_or(Fault::ALL.to_vec(), |fault| vec![fault]);
+        let faults = match fault {
+            Some(fault) => vec![fault],
+            None if options.witness => Fault::OF_WITNESS.to_vec(),
+            None => Fault::ALL.to_vec(),
+        };
         faults.into_iter().map(planted).collect()
     } else if let Some(seed) = options.stops {
         vec![stops(seed, true)]
@@ -119,12 +134,14 @@ fn main() -> ExitCode {
         vec![away()]
     } else {
         // The longest first, so that all threads finish at about the same time.
-        (Fault::ALL.into_iter().map(planted))
+        (Fault::ALL.into_iter().chain(Fault::OF_WITNESS).map(planted))
             .chain([away(), twice(7), every_copy_corrupt()])
             .chain(STOPS_SEEDS.map(|seed| stops(seed, false)))
             .chain((1..=FAILOVER_SEEDS).map(failovers))
-            .chain((1..=SMOKE_SEEDS).map(random_failures))
-            .chain(CORRUPTION_SEEDS.map(random_failures))
+            .chain((1..=SMOKE_SEEDS).map(|seed| random_failures(seed, false)))
+            .chain((1..=WITNESS_SEEDS).map(|seed| random_failures(seed, true)))
+            .chain((1..=PAIR_SEEDS).map(pair_fails))
+            .chain(CORRUPTION_SEEDS.map(|seed| random_failures(seed, false)))
             .collect()
     };
     let print_panic = std::panic::take_hook();
@@ -142,10 +159,21 @@ fn main() -> ExitCode {
 }
 
 /// One run; a panic counts as a violation.
-fn run(seed: u64, fault: Option<Fault>, is_verbose: bool) -> Result<Summary, String> {
+fn run(
+    seed: u64,
+    fault: Option<Fault>,
+    has_witness: bool,
+    is_verbose: bool,
+) -> Result<Summary, String> {
     plant(fault);
     EXPECTS_PANIC.set(fault.is_some() && !is_verbose);
-    let run = AssertUnwindSafe(|| World::new(seed, fault, is_verbose).run());
+    let run = AssertUnwindSafe(|| {
+        if has_witness {
+            World::with_witness(seed, fault, is_verbose)
+        } else {
+            World::new(seed, fault, is_verbose).run()
+        }
+    });
     let outcome = catch_unwind(run);
     // The next trial reuses this thread.
     plant(None);
@@ -153,26 +181,31 @@ fn run(seed: u64, fault: Option<Fault>, is_verbose: bool) -> Result<Summary, Str
     outcome.unwrap_or_else(|_| Err("panic".to_owned()))
 }
 
-fn random_failures(seed: u64) -> Trial {
-    Trial::test(format!("seed_{seed}"), move || {
-        let summary = run(seed, None, false).map_err(|violation| {
-            format!("{violation}\n    replay: cargo test --test sim -- {seed}")
+fn random_failures(seed: u64, has_witness: bool) -> Trial {
+    let (name, flag) = if has_witness {
+        ("witness", "--witness ")
+    } else {
+        ("seed", "")
+    };
+    Trial::test(format!("{name}_{seed}"), move || {
+        let summary = run(seed, None, has_witness, false).map_err(|violation| {
+            format!("{violation}\n    replay: cargo test --test sim -- {flag}{seed}")
         })?;
         TOTAL.lock().expect("total").add(&summary);
         Ok(())
     })
 }
 
-fn replay(seed: u64, fault: Option<Fault>) -> Trial {
+fn replay(seed: u64, fault: Option<Fault>, has_witness: bool) -> Trial {
     Trial::test(format!("seed_{seed}"), move || {
-        println!("seed {seed}: {:?}", run(seed, fault, true)?);
+        println!("seed {seed}: {:?}", run(seed, fault, has_witness, true)?);
         Ok(())
     })
 }
 
 fn twice(seed: u64) -> Trial {
     Trial::test("same_seed_same_trace", move || {
-        let trace = || run(seed, None, false).map(|summary| summary.trace);
+        let trace = || run(seed, None, false, false).map(|summary| summary.trace);
         assert_eq!(trace()?, trace()?, "seed {seed}");
         Ok(())
     })
@@ -202,14 +235,21 @@ fn failovers(seed: u64) -> Trial {
     })
 }
 
+fn pair_fails(seed: u64) -> Trial {
+    Trial::test(format!("pair_fails_{seed}"), move || {
+        World::pair_fails(seed).map_err(Failed::from)
+    })
+}
+
 /// Every planted fault is found, or the checks are blind. A release build has no planted faults.
 fn planted(fault: Fault) -> Trial {
     let trial = Trial::test(format!("planted_{fault:?}"), move || {
-        let find = |seed: u64| Some((seed, run(seed, Some(fault), false).err()?));
+        let has_witness = Fault::OF_WITNESS.contains(&fault);
+        let find = |seed: u64| Some((seed, run(seed, Some(fault), has_witness, false).err()?));
         // Few seeds show these faults, so the search starts at one that is known to.
         let first = match fault {
             Fault::LoseSnapshotReport => 74,
-            Fault::FailEarly => 16,
+            Fault::FailEarly | Fault::VoteClearsHolder => 16,
             Fault::KeepConflicts => 13,
             Fault::StaleMembers => 12,
             Fault::ShortLeaseExtension => 9,

@@ -219,6 +219,7 @@ impl Member {
             corruption_checks: CorruptionChecks::default(),
             auto_repair: Default::default(),
             scrub_interval: None,
+            witness: Default::default(),
             auto_compaction: None,
             compaction_pause: Duration::ZERO,
             lease_checkpoint_interval: None,

@@ -100,6 +100,7 @@ pub(crate) fn value(pair: &KeyValue) -> Bytes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MemberChange {
     AddLearner(u64),
+    AddWitness(u64),
     Promote(u64),
     Remove(u64),
 }
@@ -114,6 +115,11 @@ impl MemberChange {
                 json!({"id": id, "peerURLs": null, "isPromote": true}),
             ),
             Self::Remove(id) => (1, id, json!(null)),
+            Self::AddWitness(id) => (
+                0,
+                id,
+                json!({"id": id, "peerURLs": ["s3://bucket/witness"]}),
+            ),
             Self::AddLearner(id) => {
                 let peer_urls = member(id).peer_urls;
                 let learner = json!({"id": id, "peerURLs": peer_urls, "isLearner": true});

@@ -29,6 +29,8 @@ pub(crate) enum FaultKind {
     CorruptDatabase,
     CorruptLog,
     FillDisk,
+    /// The witness is unreachable for one member, or for all.
+    StoreOutage,
 }
 
 /// What a member runs; see `world/implementations.rs`.
@@ -44,6 +46,7 @@ pub(crate) enum Implementation {
 #[derive(Clone, Debug)]
 pub(crate) struct Swarm {
     pub(crate) voters: u64,
+    pub(crate) has_witness: bool,
     /// The implementation of the members whose bits are set in `others`.
     pub(crate) other: Implementation,
     pub(crate) others: u64,
@@ -82,6 +85,7 @@ impl Swarm {
         let limits = Config::new(1, 1);
         Self {
             voters: 3,
+            has_witness: false,
             other: Implementation::Current,
             others: 0,
             bad_disks: 0,
@@ -169,6 +173,7 @@ impl Swarm {
         let lease_checkpoints = other != Earlier && random.one_in(3);
         Self {
             voters,
+            has_witness: false,
             other,
             others: random.number(),
             bad_disks: 0,

@@ -8,6 +8,7 @@ mod implementations;
 mod leases;
 mod scenarios;
 mod watchers;
+mod witness;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -17,7 +18,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use etcd_base::fault::Fault;
 use etcd_core::raft::eraftpb::Message;
-use etcd_core::raft::{Fetch, Role};
+use etcd_core::raft::{Fetch, Role, WitnessRequest};
+use etcd_witness::StoreResponse;
 
 use crate::checks::Checks;
 use crate::client::{Client, LeaseHolder, Operation, Watcher};
@@ -73,6 +75,10 @@ enum Event {
     Compact,
     FaultKind,
     TailRepair,
+    /// With the member and incarnation that still wait for the response.
+    StoreRequest(Option<(u64, u64)>, WitnessRequest),
+    StoreResponse(u64, u64, u64, StoreResponse),
+    CompletePair,
 }
 
 /// What travels with a snapshot message.
@@ -122,6 +128,7 @@ pub(crate) struct Summary {
     pub(crate) retired_segments: u64,
     pub(crate) rebuilds: u64,
     pub(crate) replacements: u64,
+    pub(crate) engagements: u64,
     /// The hash of the trace, equal for equal runs.
     pub(crate) trace: u64,
 }
@@ -143,6 +150,7 @@ impl Summary {
         self.retired_segments += other.retired_segments;
         self.rebuilds += other.rebuilds;
         self.replacements += other.replacements;
+        self.engagements += other.engagements;
         self.trace ^= other.trace;
     }
 }
@@ -156,6 +164,7 @@ pub(crate) struct World {
     members: BTreeMap<u64, Member>,
     next_member: u64,
     net: Net,
+    bucket: witness::Bucket,
     clients: BTreeMap<u64, Client>,
     lease_holders: BTreeMap<u64, LeaseHolder>,
     watchers: BTreeMap<u64, Watcher>,
@@ -251,6 +260,7 @@ impl World {
             made: 0,
             random,
             net: Net::new(swarm.quality),
+            bucket: witness::Bucket::default(),
             clients: (0..swarm.clients)
                 .map(|id| (id, Client::default()))
                 .collect(),
@@ -298,7 +308,7 @@ impl World {
     }
 
     /// Runs both phases.
-    pub(crate) fn run(mut self) -> Result<Summary, String> {
+    pub(crate) fn run(&mut self) -> Result<Summary, String> {
         self.begin();
         self.after(SECOND, 2 * SECOND, Event::FaultKind);
         self.run_until(FAULT_TIME, |_| false)?;
@@ -343,6 +353,7 @@ impl World {
             | Event::Fetched(id, incarnation, _)
             | Event::Crash(id, incarnation)
             | Event::Scrub(id, incarnation)
+            | Event::StoreResponse(id, incarnation, ..)
             | Event::DeathNotice(id, incarnation, _)
             | Event::OfferSnapshot(id, incarnation, _)
             | Event::ReportSnapshot {
@@ -399,6 +410,11 @@ impl World {
             Event::Compact => self.compact(),
             Event::FaultKind => self.fault(),
             Event::TailRepair => self.net.mend(),
+            Event::StoreRequest(sender, request) => self.store_executes(sender, request),
+            Event::StoreResponse(id, _, witness, response) => {
+                self.with(id, |up| up.driver.core.witness_responded(witness, response))
+            }
+            Event::CompletePair => self.complete_pair(),
         }
     }
 
@@ -422,6 +438,7 @@ impl World {
         self.note("heal", &[], format_args!("{}", self.describe()));
         self.is_healed = true;
         self.net.heal();
+        self.bucket.heal();
         self.blocked = None;
         self.replicas.set_reachable(true);
         self.swarm.sync_max = 2 * MILLISECOND;

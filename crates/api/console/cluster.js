@@ -19,6 +19,10 @@ export function verdict({ leader, noLeaderSince, members, mayFail, findings }) {
     if (members.some(member => member.alarm === 'nospace')) {
         return { level: 'critical', short: 'Quota exceeded', text: 'Database quota exceeded: writes are rejected', more: 'Reads and deletes still work.' };
     }
+    if (findings.some(finding => finding.code === 'single-copy')) {
+        return { level: 'warning', short: 'Single copy', text: `The cluster is available, but ${down ? `${down} is down` : 'has no redundancy'}`,
+            more: 'New writes have a single copy until the other member has caught up.' };
+    }
     if (down) return { level: 'warning', short: `${down} is down`, text: `The cluster is available, but ${down} is down`, more };
     if (todo) return { level: 'warning', short: `${todo} to fix`, text: `The cluster is available, with ${todo} issue${todo > 1 ? 's' : ''} to fix`, more };
     return { level: 'ok', short: 'Healthy', text: 'The cluster is healthy', more };

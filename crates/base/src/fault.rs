@@ -53,6 +53,20 @@ pub enum Fault {
     KeepIdAfterLogCorruption,
     /// A database rebuild discards the log.
     RebuildDropsLog,
+    /// A leader acknowledges for the witness as soon as it has asked to engage it.
+    AcknowledgeBeforeSwap,
+    /// A leader acknowledges entries for the witness that are not on its own disk.
+    AcknowledgeUnsynced,
+    /// A leader acknowledges for the witness until its release has been confirmed.
+    AcknowledgeDuringRelease,
+    /// A vote of the witness clears the holder.
+    VoteClearsHolder,
+    /// An engagement is marked with the term of the leader's last durable entry instead of its own.
+    EngageInEarlierTerm,
+    /// A leader engages the witness although its log has its own removal.
+    EngageBeforeRemoval,
+    /// A leader takes an engagement with an unknown outcome for a failed one.
+    ForgetUnknownSwap,
     /// An archiver continues a timeline because cluster and restore have the same IDs.
     AssumeContinuity,
     /// Retention lets the snapshots of one timeline stand for those of another.
@@ -68,7 +82,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// The faults of a member; the others are for the archive simulation and the memory budget
+    /// The faults of a member; the others are for the witness, the archive simulation and the memory budget
     /// model.
     pub const ALL: [Self; 23] = [
         Self::SkipFsync,
@@ -94,6 +108,14 @@ impl Fault {
         Self::IgnoreSyncMarker,
         Self::KeepIdAfterLogCorruption,
         Self::RebuildDropsLog,
+    ];
+
+    /// Those that the simulation of a witness must find, besides its model check.
+    pub const OF_WITNESS: [Self; 4] = [
+        Self::AcknowledgeBeforeSwap,
+        Self::AcknowledgeUnsynced,
+        Self::AcknowledgeDuringRelease,
+        Self::VoteClearsHolder,
     ];
 }
 

@@ -79,7 +79,7 @@ pub(super) enum ClusterCommand {
     },
     /// Show the health of all hosts, and how many failures the cluster tolerates
     Status,
-    /// Wait until the cluster can spare this member, taking turns with other hosts; clusters of one or two never wait
+    /// Wait until the cluster can spare this member, taking turns with other hosts; clusters that can spare none never wait
     OkToStop,
     /// After the permanent loss of quorum, continue with this member alone, and print a join token
     Recover {
@@ -99,6 +99,20 @@ pub(super) enum ClusterCommand {
     },
     /// Move a running plaintext cluster to TLS without losing quorum
     Secure(Secure),
+    /// Let either of two members continue alone, with a witness in a bucket
+    #[command(subcommand)]
+    Witness(WitnessAction),
+}
+
+#[derive(Subcommand)]
+pub(super) enum WitnessAction {
+    /// Add a witness, or test it and replace its credentials; they are taken from the environment
+    Add {
+        /// An s3://, gs:// or az:// URL that is independent of both hosts
+        location: String,
+    },
+    /// Remove the witness; its objects stay in the bucket
+    Remove,
 }
 
 #[derive(Subcommand)]

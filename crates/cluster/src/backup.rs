@@ -19,7 +19,7 @@ const LOCATION: &str = "ETCD_BACKUP_TO";
 const CREDENTIALS: [(&str, &str); 3] =
     [("s3://", "AWS_"), ("gs://", "GOOGLE_"), ("az://", "AZURE_")];
 /// Variables whose values expire.
-const TEMPORARY: [&str; 7] = [
+pub(super) const TEMPORARY: [&str; 7] = [
     "AWS_SESSION_TOKEN",
     "AWS_TOKEN",
     "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
@@ -32,6 +32,20 @@ const TEMPORARY: [&str; 7] = [
 const WRITABLE: [&str; 4] = ["/srv/", "/mnt/", "/media/", "/backup/"];
 /// Timeout for listing the archive. The archiver reports a location that stays unreachable.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// This process's variables for a kind of object store. `None`: the location is not in one.
+pub(super) fn store_variables(location: &str) -> Option<Vec<(String, String)>> {
+    let (_, prefix) = CREDENTIALS
+        .iter()
+        .find(|(scheme, _)| location.starts_with(scheme))?;
+    let environment = std::env::vars_os()
+        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    Some(
+        environment
+            .filter(|(name, _)| name.starts_with(prefix))
+            .collect(),
+    )
+}
 
 /// `None`: the location cannot be listed.
 pub(super) async fn list(location: &str, variables: &[(String, String)]) -> Option<Catalog> {
@@ -119,22 +133,17 @@ impl Host {
 
     /// The settings file for archiving to a location, with the store's credentials from this process's environment.
     pub(super) fn plan_backup(&self, location: &str) -> Outcome<Vec<u8>> {
-        let prefix = CREDENTIALS
-            .iter()
-            .find(|(scheme, _)| location.starts_with(scheme));
+        let credentials = store_variables(location);
         let is_writable = WRITABLE
             .iter()
             .any(|it| format!("{location}/").starts_with(it));
-        if prefix.is_none() && !is_writable && self.backup_location()?.as_deref() != Some(location)
+        if credentials.is_none()
+            && !is_writable
+            && self.backup_location()?.as_deref() != Some(location)
         {
             let directories = WRITABLE.join(", ");
             return Err(format!("--backup-to must be an s3://, gs:// or az:// URL, or a directory in one of {directories}").into());
         }
-        let environment = std::env::vars_os()
-            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-        let credentials: Vec<_> = environment
-            .filter(|(name, _)| prefix.is_some_and(|(_, it)| name.starts_with(it)))
-            .collect();
         let mut changes = vec![(LOCATION, Some(location))];
         let key_path = self.cluster_key_path();
         if self.has_archive_key()? && self.backup_setting(IDENTITY_VARIABLE)?.is_none() {
@@ -143,6 +152,7 @@ impl Host {
         changes.extend(
             credentials
                 .iter()
+                .flatten()
                 .map(|(name, value)| (&**name, Some(&**value))),
         );
         let file = files::read(&self.path(SETTINGS))?.unwrap_or_default();

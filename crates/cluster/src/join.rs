@@ -135,8 +135,10 @@ pub(super) async fn run(host: &Host, options: Join) -> Outcome {
     host.describe_member(&details);
     if !host.is_dry_run() {
         let members = Api::new(host, &host.store.state()?).members().await?;
-        if members.iter().filter(|it| !it.is_learner).count() == 2 {
-            host.report.note("two members tolerate no failure: if either is down, so is the cluster. Add a third");
+        let has_witness = data::stored(&host.service_config()?.config)?
+            .is_some_and(|it| it.membership.witness().is_some());
+        if members.iter().filter(|it| !it.is_learner).count() == 2 && !has_witness {
+            host.report.note("two members tolerate no failure: if either is down, so is the cluster. Add a third, or a witness");
         }
     }
     Ok(())

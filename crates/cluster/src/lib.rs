@@ -37,6 +37,7 @@ mod settings;
 mod staging;
 mod status;
 mod stop_check;
+mod witness;
 
 use std::pin::Pin;
 use std::process::ExitCode;
@@ -100,6 +101,7 @@ fn run(host: &Host, command: Command) -> Pin<Box<dyn Future<Output = Outcome> + 
             ClusterCommand::RotateBackupKey { backup_recipient } => {
                 Box::pin(backup_key::rotate(host, backup_recipient))
             }
+            ClusterCommand::Witness(action) => Box::pin(witness::run(host, action)),
             ClusterCommand::Secure(options) => Box::pin(secure::run(host, options)),
         },
         Command::Cert { command, .. } => match command {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Response, StatusCode};
+use http::{Request, Response, StatusCode};
 use prost::Message;
 
 use super::host::{Host, Outcome};
@@ -13,7 +13,7 @@ use etcd_config::peer_http_options;
 use etcd_core::membership::Member;
 use etcd_datadir::migration::StoredMember;
 use etcd_doctor::seconds_now;
-use etcd_member::node::REPORT_PATH;
+use etcd_member::node::{REPORT_PATH, WITNESS_PATH, WitnessCommand};
 use etcd_pki::names;
 use etcd_platform::net::{HttpClient, Url};
 
@@ -42,12 +42,46 @@ impl PeerPorts {
     }
 
     async fn get(&self, member: &Member, path: &str) -> Result<Response<Bytes>, String> {
+        self.ask(member, Request::get(path), Bytes::new()).await
+    }
+
+    pub(super) async fn command_witness(
+        &self,
+        member: &Member,
+        command: &WitnessCommand,
+    ) -> Outcome<String> {
+        let response = self
+            .ask(
+                member,
+                Request::post(WITNESS_PATH),
+                serde_json::to_vec(command)?.into(),
+            )
+            .await;
+        let response = response.map_err(|error| {
+            format!("this host's member is unreachable ({error}): see systemctl status etcd")
+        })?;
+        match response.status() {
+            StatusCode::OK => Ok(String::from_utf8_lossy(response.body()).into_owned()),
+            StatusCode::NOT_FOUND => Err(
+                "this host's member runs upstream etcd or an earlier release: restart it".into(),
+            ),
+            _ => Err(String::from_utf8_lossy(response.body()).trim().into()),
+        }
+    }
+
+    async fn ask(
+        &self,
+        member: &Member,
+        head: http::request::Builder,
+        body: Bytes,
+    ) -> Result<Response<Bytes>, String> {
+        let request = head.body(body).map_err(|error| error.to_string())?;
         let mut outcome = Err("it has no peer URL".to_owned());
         for url in &member.peer_urls {
             let url = Url::parse(url)?;
             outcome = match tokio::time::timeout(
                 self.timeout,
-                Box::pin(self.http.get(&url, path, RESPONSE_BYTES_MAX)),
+                Box::pin(self.http.ask(&url, request.clone(), RESPONSE_BYTES_MAX)),
             )
             .await
             {

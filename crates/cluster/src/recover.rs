@@ -13,6 +13,7 @@ use super::peers::PeerPorts;
 use super::service::{self, MEMBER};
 use super::settings::{initial_cluster, membership_settings};
 use super::staging::{clear, install, staging};
+use super::witness::fence_others;
 use etcd_config::Config;
 use etcd_datadir::migration::StoredMember;
 use etcd_pki::files;
@@ -50,7 +51,7 @@ pub(super) async fn run(host: &Host, omit_damaged: bool) -> Outcome {
     let config = host.service_config()?.config;
     let is_managed = host.store.load()?.is_some();
     let stored = data::stored(&config);
-    let has_others = matches!(&stored, Ok(Some(stored)) if !others(stored).is_empty());
+    let has_others = matches!(&stored, Ok(Some(stored)) if !others(stored).is_empty() || stored.membership.witness().is_some());
     let earlier = host.read_journal::<Progress>(JOURNAL)?;
     let is_staged = staging(&config).iter().any(|(_, data)| data.exists());
     let mut progress = match earlier {
@@ -121,10 +122,23 @@ async fn stage(
     } else {
         OBSERVATION
     };
-    if let Err(error) = prove_loss(host, &others, !own.is_learner, observation).await {
+    let has_witness = stored.membership.witness().is_some();
+    // Even a single member needs its witness.
+    let is_alone_with_witness = has_witness && others.iter().all(|it| it.is_learner);
+    let is_counted = !own.is_learner && !is_alone_with_witness;
+    if let Err(error) = prove_loss(host, &others, is_counted, observation).await {
         // The member that runs may be the one that has recovered.
         Box::pin(PeerPorts::new(host, config)?.require_membership(stored)).await?;
         return Err(error);
+    }
+    if has_witness && earlier.is_none() {
+        Box::pin(fence_others(
+            host,
+            &PeerPorts::new(host, config)?,
+            stored,
+            own,
+        ))
+        .await?;
     }
     let mut progress = Progress {
         lost: others.iter().map(|it| it.id).collect(),
@@ -142,7 +156,11 @@ async fn stage(
     }
     host.write_journal(JOURNAL, &progress)?;
     host.stop_member().await?;
-    let names: Vec<_> = others.iter().map(label).collect();
+    let names: Vec<_> = others
+        .iter()
+        .map(label)
+        .chain(has_witness.then(|| "the witness".to_owned()))
+        .collect();
     let create = async {
         // Its log may have grown until it stopped.
         let stored = data::stored(config)?.ok_or("this host's member has no data")?;

@@ -39,7 +39,9 @@ pub(super) async fn run(host: &Host, options: Repair) -> Outcome {
         is_replacing,
     ) {
         Box::pin(peers.require_membership(&stored)).await?;
-        let is_needed = stored.membership.voters().count() < 3
+        let is_needed = stored.membership.voters().count()
+            + usize::from(stored.membership.witness().is_some())
+            < 3
             && stored
                 .membership
                 .voters()

@@ -33,11 +33,7 @@ pub(super) async fn run(host: &Host) -> Outcome {
     let peers = PeerPorts::new(host, &config)?;
     let mut members = peers.members(&stored).await;
     members.sort_by(|one, other| one.name.cmp(&other.name));
-    let facts = Facts {
-        endpoints: join_all(members.iter().map(|it| ask(&peers, it))).await,
-        members: members.iter().map(Member::to_wire).collect(),
-        ..Facts::default()
-    };
+    let facts = gather(&peers, &members).await;
     let rows = facts
         .members
         .iter()
@@ -50,10 +46,16 @@ pub(super) async fn run(host: &Host) -> Outcome {
     host.report.field("tolerated_failures", tolerated);
     host.report.line(match tolerated {
         None => "\nThe cluster has no quorum.".to_owned(),
-        Some(0) if voters == 2 => "\nThe cluster tolerates no failure: two members need each other for a quorum. Add a third.".to_owned(),
+        Some(0) if voters == 2 && !facts.has_witness() => "\nThe cluster tolerates no failure: two members need each other for a quorum. Add a third.".to_owned(),
         Some(0) => "\nThe cluster tolerates no failure.".to_owned(),
         Some(count) => format!("\nThe cluster tolerates {}.", counted(count, "failure")),
     });
+    if let Some(witness) = stored.membership.witness() {
+        let location = witness.peer_urls.join(",");
+        host.report
+            .line(format_args!("Its witness is at {location}."));
+        host.report.field("witness", location);
+    }
     if !members.iter().any(|it| it.id == stored.member_id.0) {
         host.report
             .note("this host is no longer a member: run etcd cluster leave --force");
@@ -75,6 +77,14 @@ pub(super) async fn run(host: &Host) -> Outcome {
         ));
     }
     Ok(())
+}
+
+pub(super) async fn gather(peers: &PeerPorts, members: &[Member]) -> Facts {
+    Facts {
+        endpoints: join_all(members.iter().map(|it| ask(peers, it))).await,
+        members: members.iter().map(Member::to_wire).collect(),
+        ..Facts::default()
+    }
 }
 
 async fn ask(peers: &PeerPorts, member: &Member) -> EndpointFacts {

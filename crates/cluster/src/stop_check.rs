@@ -40,7 +40,8 @@ pub(super) async fn run(host: &Host) -> Outcome {
 
 async fn wait(host: &Host, config: &Config, stored: &StoredMember) -> Outcome {
     let (own, began) = (stored.member_id.0, Instant::now());
-    let is_small = stored.membership.voters().count() < 3;
+    let has_witness = stored.membership.witness().is_some();
+    let is_small = stored.membership.voters().count() + usize::from(has_witness) < 3;
     if is_small || !stored.membership.voters().any(|it| it.id == own) {
         return Ok(host.report.line("The cluster is too small to keep a quorum without any member, or this one does not vote."));
     }
@@ -72,11 +73,16 @@ async fn wait(host: &Host, config: &Config, stored: &StoredMember) -> Outcome {
         };
         quorum_seen = Instant::now();
         let members = wire.iter().zip(probed.iter().map(Result::is_ok));
-        let missing = match judge_stop(
-            members,
-            |from, to| metrics.get(&from).is_some_and(|it| is_cut(it, to)),
-            &[own],
-        ) {
+        let verdict = if has_witness {
+            Box::pin(super::witness::judge_stop(&peers, &voters, own)).await
+        } else {
+            judge_stop(
+                members,
+                |from, to| metrics.get(&from).is_some_and(|it| is_cut(it, to)),
+                &[own],
+            )
+        };
+        let missing = match verdict {
             StopVerdict::Waiting(names) => Some(names.join(", ")),
             StopVerdict::Safe | StopVerdict::Impossible => None,
         };

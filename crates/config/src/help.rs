@@ -35,7 +35,7 @@ pub(super) const USAGE: &str = "Usage:
     Run with the settings of a YAML or JSON file; other flags and ETCD_* variables are ignored.
     Durations in the file are whole nanoseconds.
 
-  etcd cluster init | join | invite | leave | status | ok-to-stop | repair | recover | restore | secure
+  etcd cluster init | join | invite | leave | status | ok-to-stop | repair | recover | restore | secure | witness
     Set up this host as a member of a cluster with TLS, and change or recover that cluster.
 
   etcd cert issue | list | revoke | rotate-ca

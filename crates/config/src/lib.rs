@@ -92,6 +92,23 @@ pub fn variables(file: &[u8]) -> Result<Vec<(String, String)>, String> {
         .collect())
 }
 
+/// The assignments in a file of credentials, which systemd does not read. It may have a byte order mark and `export`.
+pub fn credential_variables(file: &[u8]) -> Result<Vec<(String, String)>, String> {
+    let file = file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(file);
+    let lines = file.split_inclusive(|it| *it == b'\n');
+    let plain: Vec<u8> = lines
+        .flat_map(|it| it.trim_ascii_start().strip_prefix(b"export ").unwrap_or(it))
+        .copied()
+        .collect();
+    match environment_file::parse(&plain)
+        .ok()
+        .and_then(|it| it.skipped.into_iter().next())
+    {
+        Some(skipped) => Err(format!("line {} is not NAME=value", skipped.line)),
+        None => variables(&plain),
+    }
+}
+
 /// What the process is to do.
 #[derive(Debug)]
 pub enum Start {

@@ -25,6 +25,9 @@ use etcd_platform::traces::TraceOptions;
 pub struct Config {
     pub member: Member,
     pub raft: Raft,
+    /// Where to create a witness if the cluster has none.
+    pub witness: Option<String>,
+    pub witness_credentials_file: Option<PathBuf>,
     pub storage: Storage,
     /// Addresses to listen on.
     pub listen: Listen,

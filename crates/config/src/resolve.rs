@@ -201,6 +201,8 @@ fn build(settings: Settings, checked: validate::Checked, warnings: Vec<Line>) ->
             dedicated_wal_dir: path(s, "wal-dir"),
         },
         raft: raft(s),
+        witness: Some(s.text("witness").to_owned()).filter(|it| !it.is_empty()),
+        witness_credentials_file: path(s, "witness-credentials-file"),
         storage: storage(s),
         listen: Listen {
             peer_urls: s.urls("listen-peer-urls").to_vec(),

@@ -139,6 +139,10 @@ pub const OPTIONS: &[Opt] = &[
     opt("pre-vote", Bool, "true", Clustering, "Run a pre-vote round before an election, so that a member that rejoins after a network partition does not disrupt the cluster."),
     opt("leader-priority", Int64, "0", Clustering, "Leadership moves to the healthy voter with the highest priority. May be negative.")
         .beyond(),
+    opt("witness", Text, "", Clustering, "s3://, gs:// or az:// URL at which a cluster of two members creates its witness, with which either continues alone.")
+        .beyond(),
+    opt("witness-credentials-file", Text, "", Clustering, "File with the AWS_*, GOOGLE_* or AZURE_* variables for the witness's bucket (empty: the one that etcd cluster witness add distributes).")
+        .beyond(),
     opt("auto-compaction-retention", Text, "0", Clustering, "History to keep: hours or a duration in periodic mode, revisions in revision mode (0: all)."),
     opt("auto-compaction-mode", Text, "periodic", Clustering, "periodic to keep history by time, revision to keep a number of revisions."),
     opt("auto-compaction-early", Bool, "true", Clustering, "Let automatic compaction remove history within the retention period when the database is about to exceed its quota.")

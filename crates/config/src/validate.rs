@@ -306,6 +306,19 @@ fn check_features(s: &Settings) -> Result<(), ConfigError> {
             text,
         ));
     }
+    let witness = s.text("witness");
+    if !witness.is_empty()
+        && !["s3://", "gs://", "az://"]
+            .iter()
+            .any(|it| witness.starts_with(it))
+    {
+        let text = "--witness must be an s3://, gs:// or az:// URL".to_owned();
+        return Err(invalid(
+            "witness",
+            "use a URL such as s3://bucket/witness",
+            text,
+        ));
+    }
     // etcd panics over the first after it has started.
     for name in ["corrupt-check-time", "scrub-interval"] {
         if s.nanos(name) < 0 {

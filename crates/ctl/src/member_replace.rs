@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use super::doctor::collect::collect;
 use super::global::Spec;
 use super::member_change::{check_urls, once_settled, peer_urls, print_start_variables};
 use super::print::{Display, MemberChange, eprint};
@@ -97,6 +98,14 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
         return Err(Failure::error(message));
     }
     let is_up = is_responding(&spec, old).await;
+    let is_pair = members.iter().filter(|it| !it.is_learner).count() == 2;
+    let has_witness = is_pair && collect(&spec, RESPONSE_TIMEOUT).await?.has_witness();
+    if is_up && !old.is_learner && has_witness {
+        return Err(Failure::error(format!(
+            "member {:x} is running, and a cluster with a witness has no room for a third voter: stop it first",
+            old.id
+        )));
+    }
     // By default a cluster has at most one learner.
     if is_up && !old.is_learner && new_urls.len() == urls.len() {
         return replacement.of_running(urls).await;
@@ -115,7 +124,7 @@ async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let up = responding.iter().filter(|is_up| **is_up).count();
     // Including the new member, which has not started yet.
     let needed = responding.len().div_ceil(2) + 1;
-    if !old.is_learner && up < needed {
+    if !old.is_learner && up + usize::from(has_witness) < needed {
         return Err(Failure::error(format!(
             "only {up} of the other {} voting members respond, and {needed} are needed: start them first",
             responding.len()

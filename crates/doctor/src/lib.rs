@@ -17,6 +17,7 @@ mod reported;
 mod rules;
 mod setup;
 mod tenants;
+mod witness;
 
 pub use certificate::Certificate;
 pub use facts::{EndpointFacts, Facts, is_nearly_full, named_with_size, seconds_now};
@@ -24,3 +25,4 @@ pub use finding::{Finding, Severity};
 pub use quorum::{StopVerdict, is_cut, judge_stop, member_label};
 pub use reported::{endpoint_facts, fsync_seconds, judge};
 pub use rules::diagnose;
+pub use witness::has_standby_witness;

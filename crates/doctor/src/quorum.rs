@@ -2,6 +2,7 @@
 
 use super::facts::Facts;
 use super::prometheus::Metrics;
+use super::witness;
 use etcd_base::pb::etcdserverpb as pb;
 
 /// Limit for the number of entries a member is behind.
@@ -63,6 +64,34 @@ pub fn judge_stop<'a>(
     }
 }
 
+/// `voters`: each with its metrics, if it is healthy. A leader whose metrics are unknown may have the only copy.
+fn judge_stop_with_witness(
+    voters: &[(&pb::Member, Option<&Metrics>)],
+    leader: u64,
+    stopped: &[u64],
+) -> StopVerdict {
+    let remaining: Vec<_> = voters
+        .iter()
+        .filter(|(it, _)| !stopped.contains(&it.id))
+        .collect();
+    let (survivor, metrics) = match remaining[..] {
+        _ if remaining.len() == voters.len() => return StopVerdict::Safe,
+        [one] => one,
+        _ => return StopVerdict::Impossible,
+    };
+    let is_redundant = |(it, metrics): &(&pb::Member, Option<&Metrics>)| {
+        it.id == leader && metrics.is_some_and(|it| !witness::is(it, "single_copy"))
+    };
+    match metrics {
+        Some(metrics) if !witness::is(metrics, "available") => StopVerdict::Waiting(vec![format!(
+            "the witness, as seen from {}",
+            member_label(survivor)
+        )]),
+        Some(_) if survivor.id == leader || voters.iter().any(is_redundant) => StopVerdict::Safe,
+        _ => StopVerdict::Waiting(vec![member_label(survivor)]),
+    }
+}
+
 /// A member's name, or its ID if it has not started.
 pub fn member_label(member: &pb::Member) -> String {
     if member.name.is_empty() {
@@ -101,8 +130,7 @@ impl Facts {
             .filter(|id| self.is_healthy(*id))
             .collect();
         let has_quorum = self.endpoints.iter().any(|it| it.read_seconds.is_some());
-        let spare = healthy
-            .len()
+        let spare = (healthy.len() + usize::from(self.has_witness() && healthy.len() == 2))
             .checked_sub(voters().count() / 2 + 1)
             .or(has_quorum.then_some(0))?;
         // Each set of members that may fail is a bit mask.
@@ -120,6 +148,20 @@ impl Facts {
     }
 
     pub fn judge_stop(&self, stopped: &[u64]) -> StopVerdict {
+        if self.has_witness() {
+            let voters = self.members.iter().filter(|it| !it.is_learner);
+            let voters: Vec<_> = voters
+                .map(|it| {
+                    (
+                        it,
+                        self.metrics_of(it.id).filter(|_| self.is_healthy(it.id)),
+                    )
+                })
+                .collect();
+            let statuses = self.endpoints.iter().filter_map(|it| it.status.as_ref());
+            let newest = statuses.max_by_key(|it| (it.raft_term, it.leader));
+            return judge_stop_with_witness(&voters, newest.map_or(0, |it| it.leader), stopped);
+        }
         let members = self.members.iter().map(|it| (it, self.is_healthy(it.id)));
         judge_stop(
             members,
@@ -165,6 +207,47 @@ mod tests {
                 judge_stop(members, |_, _| false, &Vec::from_iter(1..=stopped)),
                 expected,
                 "{states}"
+            );
+        }
+    }
+
+    /// Member 1 leads. An empty list of states: the member is not healthy.
+    #[test]
+    fn with_a_witness_a_stop_is_safe_if_the_survivor_can_continue_alone() {
+        let waiting = |name: &str| StopVerdict::Waiting(vec![name.to_owned()]);
+        for (states, stopped, expected) in [
+            (["available", "available"], &[1][..], StopVerdict::Safe),
+            (["available", "available"], &[2], StopVerdict::Safe),
+            (["available", "available"], &[1, 2], StopVerdict::Impossible),
+            (["available single_copy", "available"], &[1], waiting("2")),
+            (["available single_copy", ""], &[1], waiting("2")),
+            (["available single_copy", ""], &[2], StopVerdict::Safe),
+            (["", "available"], &[1], waiting("2")),
+            (
+                ["available", "unavailable"],
+                &[1],
+                waiting("the witness, as seen from 2"),
+            ),
+            (["available", "unavailable"], &[2], StopVerdict::Safe),
+        ] {
+            let members = [1, 2].map(|id| pb::Member {
+                id,
+                ..Default::default()
+            });
+            let metrics = states.map(|states| {
+                let lines = states
+                    .split(' ')
+                    .map(|it| format!("etcd_witness_state{{state=\"{it}\"}} 1\n"));
+                (!states.is_empty()).then(|| Metrics::new(lines.collect::<String>()))
+            });
+            let voters: Vec<_> = members
+                .iter()
+                .zip(metrics.iter().map(Option::as_ref))
+                .collect();
+            assert_eq!(
+                judge_stop_with_witness(&voters, 1, stopped),
+                expected,
+                "{states:?} {stopped:?}"
             );
         }
     }

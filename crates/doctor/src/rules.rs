@@ -79,6 +79,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     collector.findings.extend(super::hosts::diagnose(facts));
     collector.findings.extend(super::disks::diagnose(facts));
     collector.findings.extend(super::tenants::diagnose(facts));
+    collector.findings.extend(super::witness::diagnose(facts));
     // Lost quorum is the outage itself; the other critical findings are its details.
     let rank = |finding: &Finding| (finding.severity, finding.code != "quorum-lost");
     collector.findings.sort_by_key(rank);
@@ -584,7 +585,8 @@ fn quorum(facts: &Facts, collector: &mut FindingCollector) {
     let all = voters.clone().count();
     let up = voters.filter(|member| facts.is_up(member.id)).count();
     let majority = all / 2 + 1;
-    if all == 0 {
+    // The witness has findings of its own.
+    if all == 0 || facts.has_witness() && facts.has_leader() {
         return;
     }
     collector.subject = "the cluster".to_owned();
@@ -612,7 +614,7 @@ fn quorum(facts: &Facts, collector: &mut FindingCollector) {
             ),
         );
     }
-    if all.is_multiple_of(2) {
+    if all.is_multiple_of(2) && !facts.has_witness() {
         collector.notice(
             "even-members",
             match all {
@@ -623,7 +625,11 @@ fn quorum(facts: &Facts, collector: &mut FindingCollector) {
                     all - 1
                 ),
             },
-            "add a member",
+            if all == 2 {
+                "add a member; without a third host: `etcd cluster witness add`"
+            } else {
+                "add a member"
+            },
         );
     } else if all == 1 {
         collector.notice(

@@ -229,6 +229,9 @@ fn membership(error: MembershipError) -> Status {
             Status::failed_precondition("etcdserver: too many learner members in cluster")
         }
         MembershipError::LastVoter => change_rejected(ChangeRejected::NotEnoughStarted),
+        error @ MembershipError::TooManyForWitness => {
+            Status::failed_precondition(error.to_string())
+        }
         error @ MembershipError::Malformed(_) => failed(&error),
     }
 }

@@ -32,6 +32,8 @@ pub mod names {
     pub const ENVIRONMENT: &str = "etcdctl.env";
     /// The archive's age identity file, if it is encrypted. Only root can read it.
     pub const ARCHIVE_KEY: &str = "archive.key";
+    /// The variables for the witness's bucket, if the cluster has had a witness.
+    pub const WITNESS_CREDENTIALS: &str = "witness.env";
     /// A copy of the registry, without keys.
     pub const REGISTRY: &str = "registry.json";
 }
@@ -106,6 +108,9 @@ pub(crate) fn derive(
     output.file(names::ENVIRONMENT, environment)?;
     let public = serde_json::to_vec_pretty(registry).map_err(Error::invalid)?;
     output.file(names::REGISTRY, public)?;
+    if let Some((_, text)) = &state.witness_credentials {
+        output.file(names::WITNESS_CREDENTIALS, text.clone())?;
+    }
     if state.write_identity_file(&directory.join(names::ARCHIVE_KEY), output.access)? {
         output.changed.push(names::ARCHIVE_KEY);
     }

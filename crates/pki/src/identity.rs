@@ -101,6 +101,7 @@ impl HostIdentity {
             registry,
             keys,
             archive_keys,
+            witness_credentials,
         } = outcome?;
         registry.check_format()?;
         Ok(PkiState {
@@ -108,6 +109,7 @@ impl HostIdentity {
             host_key,
             keys,
             archive_keys,
+            witness_credentials,
         })
     }
 }

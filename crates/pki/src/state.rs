@@ -25,6 +25,9 @@ pub(crate) struct Bundle {
     /// The private archive keys, by their ID in the registry.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) archive_keys: BTreeMap<String, String>,
+    /// A version, and the content of [`WITNESS_CREDENTIALS`](crate::names::WITNESS_CREDENTIALS). The greatest wins.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) witness_credentials: Option<(u64, String)>,
 }
 
 /// The contents of a store.
@@ -34,9 +37,25 @@ pub struct PkiState {
     pub host_key: HostKey,
     pub(crate) keys: BTreeMap<String, AuthorityKeys>,
     pub(crate) archive_keys: BTreeMap<String, String>,
+    pub(crate) witness_credentials: Option<(u64, String)>,
 }
 
 impl PkiState {
+    /// The variables for the witness's bucket, as an environment file; empty: none.
+    pub fn witness_credentials(&self) -> &str {
+        self.witness_credentials
+            .as_ref()
+            .map_or("", |(_, text)| text)
+    }
+
+    pub fn set_witness_credentials(&mut self, text: String) {
+        let version = self
+            .witness_credentials
+            .as_ref()
+            .map_or(0, |(version, _)| *version);
+        self.witness_credentials = Some((version.saturating_add(1), text));
+    }
+
     /// This host's record.
     pub fn own(&self) -> Result<&Host, Error> {
         let own = self.registry.hosts.get(self.host_key.id());
@@ -92,6 +111,7 @@ impl PkiState {
             registry: self.registry.clone(),
             keys: keys.collect(),
             archive_keys: self.archive_keys.clone(),
+            witness_credentials: self.witness_credentials.clone(),
         }
     }
 
@@ -106,6 +126,10 @@ impl PkiState {
         for (id, keys) in other.keys {
             self.keys.entry(id).or_insert(keys);
         }
+        self.witness_credentials = self
+            .witness_credentials
+            .take()
+            .max(other.witness_credentials);
         for (id, key) in other.archive_keys {
             self.archive_keys.entry(id).or_insert(key);
         }

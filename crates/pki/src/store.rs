@@ -59,6 +59,7 @@ impl PkiStore {
             registry,
             keys,
             archive_keys,
+            witness_credentials,
         }) = self.read_json(&self.private(STATE))?
         else {
             return Ok(None);
@@ -71,6 +72,7 @@ impl PkiStore {
             host_key,
             keys,
             archive_keys,
+            witness_credentials,
         }))
     }
 
@@ -133,6 +135,7 @@ impl PkiStore {
             host_key: HostKey::generate()?,
             keys: BTreeMap::new(),
             archive_keys: BTreeMap::new(),
+            witness_credentials: None,
         };
         let host = Host {
             version: 0,

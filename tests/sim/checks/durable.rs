@@ -107,16 +107,18 @@ impl Durable {
         ))
     }
 
-    /// A leader counts an entry as committed.
+    /// A leader counts an entry as committed. `witnesses`: those that count as having it.
     pub(crate) fn commits(
         &self,
         leader: u64,
         (index, term): (u64, u64),
-        voters: &[u64],
+        (voters, witnesses): (&[u64], &[u64]),
     ) -> Verdict {
         let has_it = |voter: &u64| {
             let log = self.members.get(voter);
-            log.is_some_and(|log| log.base.0 >= index || log.terms.get(&index) == Some(&term))
+            witnesses.contains(voter)
+                || log
+                    .is_some_and(|log| log.base.0 >= index || log.terms.get(&index) == Some(&term))
         };
         let without: Vec<_> = voters.iter().filter(|voter| !has_it(voter)).collect();
         if without.len() * 2 < voters.len() {

@@ -257,6 +257,8 @@ impl World {
             return;
         };
         let status = core.status();
+        let witnesses =
+            self.witnesses_of((status.commit, core.term_at(status.commit).unwrap_or(0)));
         let checks = &mut self.checks;
         let mut verdict = Ok(());
         if let Some(state) = actions.state {
@@ -283,7 +285,7 @@ impl World {
             self.newest_durable = status.commit;
             let entry = (status.commit, core.term_at(status.commit).unwrap_or(0));
             let voters = core.conf_state().voters;
-            verdict = verdict.and(checks.durable.commits(id, entry, &voters));
+            verdict = verdict.and(checks.durable.commits(id, entry, (&voters, &witnesses)));
         }
         for (entry, _) in &actions.committed {
             verdict = verdict.and(checks.committed.commits(id, entry));
@@ -310,6 +312,9 @@ impl World {
         }
         for message in actions.messages {
             self.send(message);
+        }
+        if let Some(request) = actions.witness {
+            self.ask_store(id, request);
         }
         let Some(member) = self.members.get_mut(&id) else {
             return;
@@ -489,7 +494,7 @@ impl World {
             let verdict = committed.iter().try_for_each(|(entry, _)| {
                 checks.committed.commits(id, entry)?;
                 let place = (entry.index, entry.term);
-                checks.durable.commits(id, place, &[id])
+                checks.durable.commits(id, place, (&[id], &[]))
             });
             checks.judge(|_| verdict);
             if let Some(up) = self.up(id) {
@@ -645,7 +650,7 @@ impl World {
         );
         match change {
             // As etcd: a second to let the others know.
-            MemberChange::Remove(out) if is_accepted => {
+            MemberChange::Remove(out) if is_accepted && self.members.contains_key(&out) => {
                 self.after(SECOND, SECOND + 1, Event::Leave(out, entry.index));
             }
             MemberChange::AddLearner(new) if is_accepted && !self.members.contains_key(&new) => {

@@ -87,6 +87,8 @@ impl World {
                 };
                 self.with(victim, |up| up.driver.core.transfer_leader(to));
             }
+            FaultKind::StoreOutage => self.store_outage(victim),
+            FaultKind::ChangeMembers if self.swarm.has_witness => self.break_pair(victim),
             FaultKind::ChangeMembers => self.change_members(victim),
             FaultKind::BlockPeerPort => self.blocked = self.blocked.or(Some(victim)),
             FaultKind::CorruptDatabase | FaultKind::CorruptLog | FaultKind::FillDisk => {

@@ -32,7 +32,7 @@ const RETRY_MAX: u64 = 300 * MILLISECOND;
 
 impl World {
     /// A running cluster and its leader.
-    fn calm(swarm: Swarm, seed: u64, is_verbose: bool) -> Result<(Self, u64), String> {
+    pub(super) fn calm(swarm: Swarm, seed: u64, is_verbose: bool) -> Result<(Self, u64), String> {
         let mut world = Self::of(swarm, Random::new(seed), is_verbose, seed);
         world.begin();
         world.run_until(10 * SECOND, |world| world.leader().is_some())?;

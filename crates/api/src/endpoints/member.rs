@@ -6,10 +6,10 @@ use serde_json::Value;
 
 use etcd_base::pb::etcdserverpb::{AlarmMember, AlarmType};
 use etcd_base::pb::inspectpb::MemberReport;
-use etcd_base::types::{ClusterId, LeaseId, MemberId};
+use etcd_base::types::{BoxError, ClusterId, LeaseId, MemberId};
 use etcd_core::membership::ConfigurationChange;
 use etcd_core::mvcc::{KvHash, MvccError};
-use etcd_member::node::{LeaseLeft, Meter, NodeError, NodeHandle, Role};
+use etcd_member::node::{LeaseLeft, Meter, NodeError, NodeHandle, Role, WitnessCommand};
 use etcd_platform::net::response::{HttpResponse, not_found};
 
 /// The member as seen by the HTTP endpoints. Implemented by the node, and by a stub in tests.
@@ -41,6 +41,13 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
     /// Serves a repair request of a corrupt member.
     fn serve_repair(&self, _: Request<Bytes>) -> impl Future<Output = HttpResponse> + Send {
         async { not_found() }
+    }
+    /// Changes or tests the witness.
+    fn command_witness(
+        &self,
+        command: WitnessCommand,
+    ) -> impl Future<Output = Result<String, BoxError>> + Send {
+        async move { Err(format!("{command:?} is not supported").into()) }
     }
     /// Raft's state, in the format of `/debug/vars`.
     fn raft_status(&self) -> Value;
@@ -119,6 +126,10 @@ impl ServedMember for NodeHandle {
 
     async fn serve_repair(&self, request: Request<Bytes>) -> HttpResponse {
         NodeHandle::serve_repair(self, request).await
+    }
+
+    async fn command_witness(&self, command: WitnessCommand) -> Result<String, BoxError> {
+        NodeHandle::command_witness(self, command).await
     }
 
     fn raft_status(&self) -> Value {

@@ -21,7 +21,7 @@ use etcd_core::machine::ApplyError;
 use etcd_core::membership::{ChangeRejected, MembershipError};
 use etcd_http::listener::Bound;
 use etcd_http::listener::{Audience, Serving, serve_http};
-use etcd_member::node::{DRAIN_PATH, NodeError, REPAIR_PATH, REPORT_PATH};
+use etcd_member::node::{DRAIN_PATH, NodeError, REPAIR_PATH, REPORT_PATH, WITNESS_PATH};
 use etcd_peer::{Peers, RESTORE_ID};
 use etcd_platform::net::response::{HttpResponse, JSON, error, method_not_allowed, not_found, ok};
 use etcd_platform::tls;
@@ -79,6 +79,14 @@ where
                 let (head, body) = request.into_parts();
                 let body = read(Request::new(body)).await?;
                 Box::pin(member.serve_repair(Request::from_parts(head, body))).await
+            }
+            WITNESS_PATH => {
+                check_method(&request, "POST")?;
+                check_cluster(member, &request)?;
+                let command = serde_json::from_slice(&read(request).await?).map_err(malformed)?;
+                let done = Box::pin(member.command_witness(command)).await;
+                let result = done.map_err(|reason| error(StatusCode::CONFLICT, reason))?;
+                ok(HeaderValue::from_static("text/plain"), result)
             }
             REPORT_PATH => ok(PROTOBUF, member.report().encode_to_vec()),
             "/downgrade/enabled" => downgrade_enabled(member, &request).await?,
@@ -312,7 +320,9 @@ async fn promote<B>(
         NodeError::Apply(ApplyError::Membership(MembershipError::IdNotFound)) => {
             error(StatusCode::NOT_FOUND, rejected)
         }
-        NodeError::Apply(ApplyError::Membership(MembershipError::NotLearner))
+        NodeError::Apply(ApplyError::Membership(
+            MembershipError::NotLearner | MembershipError::TooManyForWitness,
+        ))
         | NodeError::ChangeRejected(ChangeRejected::LearnerNotReady) => {
             error(StatusCode::PRECONDITION_FAILED, rejected)
         }

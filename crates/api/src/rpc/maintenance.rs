@@ -209,6 +209,11 @@ impl Server {
             .map_err(|_| status::downgrade_version_format())?;
         self.node.read_index().await?;
         let view = self.node.view();
+        if view.membership.witness().is_some() {
+            return Err(Status::failed_precondition(
+                "etcdserver: etcd does not support a witness: run etcd cluster witness remove first",
+            ));
+        }
         let cluster = view
             .membership
             .version()

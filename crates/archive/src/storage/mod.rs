@@ -8,6 +8,7 @@
 //! ```
 
 mod bucket;
+mod conditional;
 mod directory;
 mod failure;
 mod http;
@@ -20,6 +21,7 @@ mod variables;
 
 use std::sync::Arc;
 
+pub use conditional::{ConditionalBucket, ObjectVersion};
 pub use directory::scratch_in;
 pub use interface::{RetryNotice, Storage, StorageError};
 

@@ -8,6 +8,7 @@ use super::{Member, Membership};
 use etcd_base::pb::raftpb::{ConfChange, ConfChangeType};
 use etcd_base::types::MemberId;
 use etcd_storage::store::{Bucket, BucketWrite};
+use etcd_witness::is_witness;
 
 /// etcd's type for a change of peer URLs, which does not concern raft.
 const UPDATE_NODE: i32 = 2;
@@ -34,6 +35,11 @@ pub enum MembershipError {
     /// A cluster without voters cannot commit anything. etcd panics.
     #[error("membership: the only voting member cannot be removed")]
     LastVoter,
+    /// The safety of a witness has only been shown for these clusters.
+    #[error(
+        "membership: a cluster has at most one witness, and then at most two voting members; to grow it, run etcd cluster witness remove first"
+    )]
+    TooManyForWitness,
     /// Not a configuration change as written by etcd.
     #[error("membership: malformed configuration change: {0}")]
     Malformed(String),
@@ -126,19 +132,32 @@ impl Membership {
         change: &ConfigurationChange,
         learners_max: usize,
     ) -> Result<Vec<BucketWrite>, MembershipError> {
+        let is_full = !self.has_room_for_voter();
         match change {
+            ConfigurationChange::Add(witness) if is_witness(witness.id) => {
+                self.add_witness(witness)
+            }
+            ConfigurationChange::Add(member)
+                if is_full && (!member.is_learner || member.awaits_promotion) =>
+            {
+                Err(MembershipError::TooManyForWitness)
+            }
             ConfigurationChange::Add(member) => self.add(member, learners_max),
             ConfigurationChange::Promote(id) => {
                 let member = self.existing(*id)?;
                 if !member.is_learner {
                     return Err(MembershipError::NotLearner);
                 }
+                if is_full {
+                    return Err(MembershipError::TooManyForWitness);
+                }
                 member.is_learner = false;
                 member.awaits_promotion = false;
                 Ok(vec![member.row()])
             }
             ConfigurationChange::Remove(id) => {
-                let is_voter = !self.existing(*id)?.is_learner;
+                let is_member = self.witness.take_if(|it| it.id == id.0).is_none();
+                let is_voter = is_member && !self.existing(*id)?.is_learner;
                 if is_voter && self.voters().count() == 1 {
                     return Err(MembershipError::LastVoter);
                 }
@@ -179,6 +198,18 @@ impl Membership {
         }
         self.members.insert(member.id, member.clone());
         Ok(vec![member.row()])
+    }
+
+    fn add_witness(&mut self, witness: &Member) -> Result<Vec<BucketWrite>, MembershipError> {
+        if self.removed.contains(&witness.id) {
+            return Err(MembershipError::IdRemoved);
+        }
+        if self.witness.is_some() || witness.is_learner || !(1..=2).contains(&self.voters().count())
+        {
+            return Err(MembershipError::TooManyForWitness);
+        }
+        self.witness = Some(witness.clone());
+        Ok(vec![witness.row()])
     }
 
     fn existing(&mut self, id: MemberId) -> Result<&mut Member, MembershipError> {

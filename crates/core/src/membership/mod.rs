@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use etcd_base::pb::etcdserverpb;
 use etcd_base::types::MemberId;
 use etcd_storage::store::{Bucket, BucketWrite};
+use etcd_witness::is_witness;
 
 pub use change::{ConfigurationChange, MembershipError};
 pub use identity::{cluster_id, member_id};
@@ -91,6 +92,8 @@ pub struct Downgrade {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
     members: BTreeMap<u64, Member>,
+    /// It is stored like a member, with its location as its peer URL, but is none for clients and peers.
+    witness: Option<Member>,
     removed: BTreeSet<u64>,
     /// `major.minor.0`; `None` until the leader has set it.
     version: Option<String>,
@@ -99,11 +102,11 @@ pub struct Membership {
 
 impl FromIterator<Member> for Membership {
     fn from_iter<I: IntoIterator<Item = Member>>(members: I) -> Self {
+        let mut members: BTreeMap<_, _> = members.into_iter().map(|it| (it.id, it)).collect();
+        let witness = members.keys().copied().find(|id| is_witness(*id));
         Self {
-            members: members
-                .into_iter()
-                .map(|member| (member.id, member))
-                .collect(),
+            witness: witness.and_then(|id| members.remove(&id)),
+            members,
             ..Self::default()
         }
     }
@@ -116,7 +119,11 @@ impl Membership {
         match (bucket, key) {
             (Bucket::Members, _) => {
                 let member: Member = serde_json::from_slice(value).ok()?;
-                self.members.insert(id()?, member);
+                if is_witness(id()?) {
+                    self.witness = Some(member);
+                } else {
+                    self.members.insert(id()?, member);
+                }
             }
             (Bucket::MembersRemoved, _) => {
                 self.removed.insert(id()?);
@@ -142,6 +149,15 @@ impl Membership {
     /// The voting members, sorted by ID.
     pub fn voters(&self) -> impl Iterator<Item = &Member> {
         self.members().filter(|member| !member.is_learner)
+    }
+
+    /// The voter that is an object in a store (ADR 46).
+    pub fn witness(&self) -> Option<&Member> {
+        self.witness.as_ref()
+    }
+
+    pub fn has_room_for_voter(&self) -> bool {
+        self.witness.is_none() || self.voters().count() < 2
     }
 
     pub fn member(&self, id: MemberId) -> Option<&Member> {

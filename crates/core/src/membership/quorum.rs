@@ -6,8 +6,9 @@
 
 use std::time::Duration;
 
-use super::{ConfigurationChange, Membership};
+use super::{ConfigurationChange, Member, Membership};
 use etcd_base::types::MemberId;
+use etcd_witness::is_witness;
 
 /// A member counts as connected after this long without interruption.
 const SETTLED_AFTER: Duration = Duration::from_secs(5);
@@ -51,6 +52,18 @@ impl Membership {
             .voters()
             .filter(|voter| voter.id == own.0 || is_settled(MemberId(voter.id)));
         match change {
+            // Without it, every voter is needed.
+            ConfigurationChange::Add(Member { id, .. })
+            | ConfigurationChange::Remove(MemberId(id))
+                if is_witness(*id) =>
+            {
+                let is_down = |voter: &Member| {
+                    voter.id != own.0 && connected_for(MemberId(voter.id)).is_none()
+                };
+                if self.voters().any(is_down) {
+                    return Err(ChangeRejected::Unhealthy);
+                }
+            }
             ConfigurationChange::Add(member) => {
                 if !member.is_learner {
                     self.check_started(None, 0, 1)?;

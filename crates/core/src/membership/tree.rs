@@ -9,7 +9,7 @@ use super::{Member, Membership};
 impl Membership {
     /// The data of a raft snapshot.
     pub fn to_tree(&self) -> Bytes {
-        let members = self.members.values().map(|member| {
+        let members = self.members.values().chain(&self.witness).map(|member| {
             let id = format!("{:x}", member.id);
             let node = member_node(&format!("/0/members/{id}"), member);
             (id, node)

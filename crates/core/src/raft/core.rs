@@ -5,22 +5,26 @@ mod failover;
 mod invariants;
 mod preference;
 mod single_member;
+mod status;
 mod successor;
+mod witness;
 
 use std::collections::{BTreeSet, VecDeque};
 
 use ::raft::{RawNode, Ready};
 use bytes::Bytes;
+use etcd_witness::is_witness;
 use raft_proto::eraftpb::{
     ConfChange, ConfState, Entry, EntryType, HardState, Message, MessageType,
 };
 
+use super::arbitration::Arbitration;
 use super::conf_change::{self, ConfChangeRejected};
 use super::config::Config;
 use super::lines::{LineKind, LineLevel, Lines};
 use super::links::{Connectivity, Links};
 use super::log::Log;
-use super::output::{CoreStatus, MemberProgress, Output, Role, SoftState, Write};
+use super::output::{Output, Role, SoftState, Write};
 use super::priorities::Preference;
 use super::reads::{self, Reads};
 use super::rejected::ProposalRejected;
@@ -57,6 +61,8 @@ pub struct Core {
     preference: Preference,
     succession: Succession,
     links: Links,
+    /// `None`: the cluster has no witness.
+    arbitration: Option<Box<Arbitration>>,
     outstanding: VecDeque<Outstanding>,
     held: VecDeque<Held>,
     released: Vec<Message>,
@@ -135,6 +141,7 @@ impl Core {
             preference: Preference::default(),
             succession: Succession::default(),
             links: Links::default(),
+            arbitration: None,
             node,
             lines,
             outstanding: VecDeque::new(),
@@ -158,6 +165,7 @@ impl Core {
             config,
         };
         core.settle_election_timeout();
+        core.find_witness();
         Ok(core)
     }
 
@@ -190,6 +198,7 @@ impl Core {
         self.tick_succession();
         self.tick_preference();
         self.tick_failover();
+        self.tick_witness();
     }
 
     /// Processes a message from a peer.
@@ -200,6 +209,10 @@ impl Core {
         // Validation clears it, because `raft` would reject votes by it.
         let priority = message.priority;
         validate::validate(&mut message, &self.validation_view())?;
+        self.step_unchecked(message, priority)
+    }
+
+    fn step_unchecked(&mut self, mut message: Message, priority: i64) -> Result<(), Rejected> {
         let is_leader = self.node.raft.state == Role::Leader;
         let kind = message.get_msg_type();
         if is_leader && kind == MessageType::MsgReadIndex && message.from == self.config.id {
@@ -218,6 +231,9 @@ impl Core {
             }
             message.term = 0;
             self.can_propose().map_err(Rejected::Proposal)?;
+            if self.is_stranding(&message) {
+                return Err(Rejected::Proposal(ProposalRejected::Transferring));
+            }
         }
         if is_heartbeat_or_response(kind) && self.node.raft.prs().get(message.from).is_some() {
             self.links
@@ -251,6 +267,9 @@ impl Core {
             error => Rejected::Raft(error.to_string()),
         });
         self.node.raft.check_quorum = true;
+        if kind == MessageType::MsgSnapshot {
+            self.find_witness();
+        }
         if is_notice {
             let messages = &mut self.node.raft.msgs;
             messages.pop_if(|last| is_acknowledgement(last));
@@ -308,7 +327,16 @@ impl Core {
     pub(super) fn can_take(&self, proposal: &Message) -> bool {
         let raft = &self.node.raft;
         let is_pending = raft.state == Role::Leader && raft.has_pending_conf();
-        self.can_propose().is_ok() && !(is_pending && proposal.entries.iter().any(is_conf_change))
+        let must_wait = is_pending && proposal.entries.iter().any(is_conf_change);
+        self.can_propose().is_ok() && !must_wait && !self.is_stranding(proposal)
+    }
+
+    fn is_stranding(&self, proposal: &Message) -> bool {
+        let mut changes = proposal
+            .entries
+            .iter()
+            .filter(|entry| is_conf_change(entry));
+        self.arbitration.is_some() && changes.any(|entry| self.would_strand_partner(&entry.data))
     }
 
     /// Starts a leadership transfer if another member's proposal removes this leader. The next
@@ -319,7 +347,7 @@ impl Core {
             let change = is_conf_change(entry).then(|| conf_change::decode(&entry.data));
             matches!(change, Some(Ok(change)) if conf_change::removes(&change, own))
         });
-        if removes_leader && self.can_take(proposal) {
+        if removes_leader && (self.can_take(proposal) || self.is_stranding(proposal)) {
             self.transfer_to_any();
         }
     }
@@ -350,6 +378,10 @@ impl Core {
         let raft = &self.node.raft;
         if raft.state == Role::Leader && raft.has_pending_conf() {
             return Err(ProposalRejected::PendingConfChange);
+        }
+        if self.would_strand_partner(&payload) {
+            self.transfer_to_any();
+            return Err(ProposalRejected::Transferring);
         }
         let entry_type = EntryType::EntryConfChange as i32;
         self.propose_entries(vec![Entry {
@@ -435,6 +467,7 @@ impl Core {
             .apply_conf_change(change)
             .map_err(|error| ConfChangeRejected::Contradiction(error.to_string()))?;
         self.lines.configuration(&conf_state);
+        self.find_witness();
         self.shared_commit = self.node.raft.raft_log.committed;
         self.snapshots_asked
             .retain(|&id| self.node.raft.prs().get(id).is_some());
@@ -452,7 +485,9 @@ impl Core {
 
     /// Transfers leadership to a voter, whoever leads now. Gives up after an election timeout.
     pub fn transfer_leader(&mut self, to: u64) {
-        self.node.transfer_leader(to);
+        if !is_witness(to) {
+            self.node.transfer_leader(to);
+        }
     }
 
     /// Moves leadership to another member: the best one if this member leads, otherwise this one if it is fit to lead.
@@ -537,6 +572,7 @@ impl Core {
         self.node.has_ready()
             || !self.released.is_empty()
             || self.install.is_some()
+            || self.arbitration.as_ref().is_some_and(|it| it.may_send())
             || self.reads.has_ready()
             || self.reads.can_open(&view)
             || self.node.store().has_requests()
@@ -547,7 +583,9 @@ impl Core {
     pub fn take_output(&mut self) -> Output {
         self.observe_own_election();
         self.open_reads();
+        self.speak_for_witness();
         let mut output = Output {
+            witness: self.take_witness_request(),
             messages: std::mem::take(&mut self.released),
             install: self.install.take(),
             ..Output::default()
@@ -567,7 +605,7 @@ impl Core {
         }));
         output.state = self.announce();
         for id in self.node.mut_store().take_snapshots_wanted() {
-            if self.snapshots_asked.insert(id) {
+            if !is_witness(id) && self.snapshots_asked.insert(id) {
                 output.snapshots_wanted.push(id);
             }
         }
@@ -587,46 +625,6 @@ impl Core {
             self.assert_invariants(&output);
         }
         output
-    }
-
-    #[must_use]
-    pub fn status(&self) -> CoreStatus {
-        let raft = &self.node.raft;
-        let mut progress: Vec<_> = match raft.state {
-            Role::Leader => raft
-                .prs()
-                .iter()
-                .map(|(&id, progress)| self.progress(id, progress))
-                .collect(),
-            _ => Vec::new(),
-        };
-        progress.sort_unstable_by_key(|member| member.id);
-        CoreStatus {
-            id: raft.id,
-            term: raft.term,
-            vote: raft.vote,
-            role: raft.state,
-            leader: raft.leader_id,
-            commit: raft.raft_log.committed,
-            applied: raft.raft_log.applied,
-            persisted: raft.raft_log.persisted,
-            first_index: raft.raft_log.first_index(),
-            last_index: raft.raft_log.last_index(),
-            log_bytes: raft.store().bytes(),
-            progress,
-            failing_to_dial: self.links.failing_to_dial(raft.id).collect(),
-        }
-    }
-
-    fn progress(&self, id: u64, progress: &::raft::Progress) -> MemberProgress {
-        MemberProgress {
-            id,
-            is_learner: self.node.raft.prs().conf().learners().contains(&id),
-            matched: progress.matched,
-            next: progress.next_idx,
-            state: progress.state,
-            recent_active: progress.recent_active || id == self.config.id,
-        }
     }
 
     /// Index of the last entry.
@@ -740,7 +738,8 @@ impl Core {
         // `raft` distinguishes the two kinds by role; what each message promises is a more precise criterion.
         let messages = [ready.take_messages(), ready.take_persisted_messages()];
         for mut message in messages.into_iter().flatten() {
-            if !self.add_features(&mut message) {
+            // Those for a witness that has just been removed.
+            if is_witness(message.to) || !self.add_features(&mut message) {
                 continue;
             }
             let kind = message.get_msg_type();

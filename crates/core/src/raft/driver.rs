@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 
 use raft_proto::eraftpb::{Entry, Message, MessageType};
 
+use super::arbitration::WitnessRequest;
 use super::config::Config;
 use super::core::Core;
 use super::lines::LogLine;
@@ -62,6 +63,8 @@ pub struct Actions<W, R> {
     pub fetches: Vec<Fetch>,
     /// Members that need a snapshot; see [`Core::offer_snapshot`].
     pub snapshots_wanted: Vec<u64>,
+    /// Execute at the store, then call [`Core::witness_responded`].
+    pub witness: Option<WitnessRequest>,
     /// Log lines for the logger `raft`.
     pub lines: Vec<LogLine>,
 }
@@ -328,6 +331,7 @@ impl<W: Proposer, R> Driver<W, R> {
         self.append_change();
         self.append();
         self.ask();
+        self.core.speak_for_witness();
         let has_output = self.core.has_output();
         let output = if has_output {
             self.core.take_output()
@@ -375,6 +379,7 @@ impl<W: Proposer, R> Driver<W, R> {
             state: output.state,
             fetches: output.fetches,
             snapshots_wanted: output.snapshots_wanted,
+            witness: output.witness,
             lines: output.lines,
         })
     }

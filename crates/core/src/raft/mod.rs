@@ -27,6 +27,7 @@
 //!    snapshot's. [`Core::conf_state`] may be ahead of it.
 //! 7. Read each of [`Actions::fetches`] from the log on the disk and pass the entries to [`Core::fetched`].
 //! 8. Call [`Core::checkpointed`] when a checkpoint is durable; it returns which part of the log can be deleted.
+//! 9. Execute [`Actions::witness`], and pass its outcome to [`Core::witness_responded`].
 //!
 //! # Invariants
 //!
@@ -47,6 +48,7 @@
 //! Joint consensus (etcd never uses it, and such entries are rejected), clock-based leases, `raft`'s own
 //! priorities (they reject votes; see `core/preference.rs`), `request_snapshot`.
 
+mod arbitration;
 mod conf_change;
 mod config;
 mod core;
@@ -70,6 +72,7 @@ mod fuzz;
 #[cfg(test)]
 mod scripts;
 
+pub use arbitration::{WitnessRequest, WitnessStatus};
 pub use config::Config;
 pub use core::Core;
 pub use driver::{Actions, Driver};

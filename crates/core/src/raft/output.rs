@@ -3,6 +3,7 @@
 pub use ::raft::{ProgressState, StateRole as Role};
 use raft_proto::eraftpb::{Entry, HardState, Message, Snapshot};
 
+use super::arbitration::WitnessRequest;
 use super::lines::LogLine;
 
 /// Term, role and leader.
@@ -33,6 +34,7 @@ pub struct Output {
     pub fetches: Vec<Fetch>,
     /// Members that need a snapshot; each is listed once until a snapshot is offered.
     pub snapshots_wanted: Vec<u64>,
+    pub witness: Option<WitnessRequest>,
     /// Log lines for the logger `raft`.
     pub lines: Vec<LogLine>,
 }

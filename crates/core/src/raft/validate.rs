@@ -7,6 +7,7 @@
 //! Comments on the checks name the panic they prevent. Tests with random bytes and random messages in every role
 //! (`fuzz.rs`) verify that no message causes one.
 
+use etcd_witness::is_witness;
 use raft_proto::eraftpb::{Entry, EntryType, Message, MessageType};
 
 use super::conf_change;
@@ -15,7 +16,7 @@ use super::rejected::ProposalRejected;
 use super::restore::check_members;
 
 /// Highest index and term accepted from a peer: `raft` does not check for overflow.
-const NUMBER_MAX: u64 = 1 << 62;
+pub(super) const NUMBER_MAX: u64 = 1 << 62;
 /// Longest read-index context; upstream etcd sends 8 bytes, this implementation 24.
 const READ_CONTEXT_BYTES_MAX: usize = 256;
 
@@ -27,7 +28,7 @@ pub enum Rejected {
     Kind(i32),
     #[error("message to {to:x} arrived at {id:x}")]
     Recipient { to: u64, id: u64 },
-    /// Without a sender, or from this member itself.
+    /// Without a sender, or from this member itself or a witness.
     #[error("message from {0:x}, which is not another member")]
     Sender(u64),
     /// The term is missing, present where it must not be, or out of range.
@@ -139,7 +140,7 @@ fn check_envelope(message: &Message, view: &View) -> Result<MessageType, Rejecte
         kind,
         MessageType::MsgPropose | MessageType::MsgReadIndex | MessageType::MsgTransferLeader
     );
-    if message.from == 0 || (message.from == view.id && !is_forwarded) {
+    if message.from == 0 || is_witness(message.from) || (message.from == view.id && !is_forwarded) {
         return Err(Rejected::Sender(message.from));
     }
     // Panic: "term should not be set when sending" when forwarding. Also, a message with term 0 counts as local and

@@ -14,7 +14,7 @@ use serde::de::IgnoredAny;
 use super::v2_keys::V2Keys;
 use etcd_base::disk::{Access, Disk};
 use etcd_base::pb::raftpb::{ConfState, Snapshot};
-use etcd_core::membership::Member;
+use etcd_core::membership::{Member, Membership};
 
 const SUFFIX: &str = ".snap";
 
@@ -95,7 +95,8 @@ pub fn newest_members(disk: &dyn Disk, snap_dir: &Path) -> Vec<Member> {
         let number = |digits| u64::from_str_radix(digits, 16).ok();
         read(disk, snap_dir, number(index)?, number(term)?)
     });
-    newest.unwrap_or_default().members
+    let membership = Membership::from_iter(newest.unwrap_or_default().members);
+    membership.members().cloned().collect()
 }
 
 fn decode(content: Bytes, index: u64, term: u64) -> Option<SnapFile> {

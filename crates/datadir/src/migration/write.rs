@@ -49,6 +49,10 @@ pub enum ExportError {
          etcd once, stop it with systemctl stop etcd, and retry"
     )]
     NewerEntries,
+    #[error(
+        "the cluster has a witness, which etcd does not support: start the members, run etcd cluster witness remove, and retry"
+    )]
+    Witness,
     #[error("the list of members cannot be read")]
     Members,
     #[error(
@@ -99,6 +103,9 @@ pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Writ
     }
 
     let mut membership = membership(&loaded)?;
+    if membership.witness().is_some() {
+        return Err(ExportError::Witness);
+    }
     let version = membership
         .version()
         .and_then(|text| Version::parse(text).ok());

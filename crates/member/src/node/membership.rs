@@ -188,6 +188,9 @@ impl NodeHandle {
                 Err(ApplyError::Membership(MembershipError::IdNotFound).into())
             }
             _ if text.contains("in sync") => Err(ChangeRejected::LearnerNotReady.into()),
+            _ if text.contains(&MembershipError::TooManyForWitness.to_string()) => {
+                Err(ApplyError::Membership(MembershipError::TooManyForWitness).into())
+            }
             // The previous leader has committed the request, but has not responded.
             _ if has_new_term && was_learner == Some(true) => self.read_index().await,
             _ => Err(ApplyError::Membership(MembershipError::NotLearner).into()),

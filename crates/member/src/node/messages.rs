@@ -101,6 +101,8 @@ pub(crate) enum RaftInput {
     Unreachable(MemberId),
     /// See `Core::report_dead`.
     Dead(MemberId),
+    /// The outcome of a request to this witness.
+    Witness(u64, etcd_witness::StoreResponse),
     /// A snapshot was delivered to this member, or lost.
     SnapshotSent {
         to: MemberId,

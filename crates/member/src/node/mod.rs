@@ -7,7 +7,7 @@
 //! proposals in the meantime.
 //!
 //! `messages` (between threads) and `settings` are the lowest layer. Above them are `threads`, `reads` (long reads and
-//! their views), `tasks` (background tasks), `repair` and `startup`.
+//! their views), `tasks` (background tasks), `repair`, `witness` and `startup`.
 //!
 //! A thread that cannot continue (after an I/O error, or if state contradicts the log) reports a [`Failure`], and the
 //! process stops: nothing is retried after an unknown outcome.
@@ -41,6 +41,9 @@ mod tests;
 mod threads;
 mod watch_inbox;
 mod watches;
+mod witness;
+mod witness_health;
+mod witness_store;
 
 pub use admission::{CHEAP_WORK_MAX, Permit};
 pub use backups::{BackupTable, RejectedReport};
@@ -73,3 +76,5 @@ pub use startup::state::Received;
 pub(crate) use tasks::forwarded::{diversion, run as propose_diverted};
 pub use threads::raft::status::Role;
 pub use watches::WatchStream;
+pub use witness::{CLAIM_INTERVAL, WITNESS_PATH, WitnessCommand, WitnessState};
+pub use witness_store::{ObjectVersion, WitnessSettings, WitnessStore};

@@ -20,7 +20,7 @@ pub const REPORT_PATH: &str = "/members/report";
 /// The quota reported if there is none.
 const NO_QUOTA: i64 = -1;
 /// The metrics in a report.
-const METRICS: [&str; 21] = [
+const METRICS: [&str; 22] = [
     "etcd_disk_backend_commit_duration_seconds",
     "etcd_disk_damaged_files",
     "etcd_disk_damaged_values",
@@ -41,6 +41,7 @@ const METRICS: [&str; 21] = [
     "etcd_server_contradicted_settings",
     "etcd_tls_certificate_expiry_timestamp_seconds",
     "etcd_tls_registry_version",
+    "etcd_witness_state",
     "process_start_time_seconds",
 ];
 

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::node::startup::bootstrap::Bootstrap;
+use crate::node::witness_store::WitnessSettings;
 use etcd_base::types::{ClusterId, MemberId, Origin, RestoreId};
 use etcd_platform::net::HttpOptions;
 use etcd_storage::wal;
@@ -76,6 +77,7 @@ pub struct Settings {
     pub pre_vote: bool,
     /// A healthy voter with a higher priority than the leader's becomes the leader.
     pub leader_priority: i64,
+    pub witness: WitnessSettings,
     /// Number of entries between snapshot records in the log.
     pub snapshot_entries: u64,
     /// Number of `.snap` files kept, besides the newest one.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::node::admission::Admission;
 use crate::node::backups::Backups;
@@ -25,10 +25,12 @@ use crate::node::threads::checkpoint::status::CheckpointStatus;
 use crate::node::threads::raft::status::{RaftStatus, Role};
 use crate::node::threads::wal::status::WalStatus;
 use crate::node::watches::Watches;
+use crate::node::witness_health::WitnessHealth;
 use etcd_accounting::Clients;
 use etcd_base::types::MemberId;
 use etcd_core::auth::Tokens;
 use etcd_core::lease::{Expiry, Zones};
+use etcd_core::raft::WitnessRequest;
 use etcd_peer::Peers;
 use etcd_platform::net::HttpClient;
 use etcd_storage::store::{Corruption, Importer, Reader, Values};
@@ -83,6 +85,11 @@ pub(crate) struct Shared {
     pub(crate) backups: Backups,
     /// Drain requests. Each gets its response when the in-flight calls have finished.
     pub(crate) drains: mpsc::Sender<oneshot::Sender<()>>,
+    /// Raft has at most one request per witness in progress.
+    pub(crate) witness_requests: mpsc::UnboundedSender<WitnessRequest>,
+    pub(crate) witness_health: watch::Receiver<WitnessHealth>,
+    /// Concurrent tests of the store would use the same object.
+    pub(crate) witness_test: tokio::sync::Mutex<()>,
     pub(crate) raft_status: Arc<RaftStatus>,
     pub(crate) wal_status: WalStatus,
     /// The state as of the last applied entry.
@@ -128,7 +135,7 @@ impl Shared {
             leader if leader == own => {
                 let others = membership.voters().filter(|voter| voter.id != own);
                 let connected = others.filter(|voter| is_connected(voter.id)).count();
-                connected < membership.voters().count() / 2
+                connected < membership.voters().count() / 2 && membership.witness().is_none()
             }
             leader => !is_connected(leader),
         };

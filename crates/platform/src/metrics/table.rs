@@ -203,6 +203,7 @@ families! {
     connections_closed: Counter = Counter::new(), "etcd_http_connections_closed_total", "Number of connections closed because their client exceeded an HTTP/2 limit.";
     connections_waited: Labelled<Counter> = Labelled::new(&["listener"], Counter::new), "etcd_http_connections_waited_total", "Number of connections delayed by the connection limit of their listener type.";
     handshakes_failed: Labelled<Counter> = Labelled::new(&["listener"], Counter::new), "etcd_tls_handshakes_failed_total", "Number of failed TLS handshakes; each kind of failure is logged at most once in ten seconds.";
+    witness_state: Labelled<Gauge> = Labelled::new(&["state"], Gauge::new), "etcd_witness_state", "1 for each state that applies to a member with a witness: available or unavailable, single_copy, and vote_rejected.";
     log_dropped: Counter = Counter::new(), "etcd_log_dropped_lines_total", "Number of log lines dropped because an output was too slow.";
     certificate_expiry: Labelled<Gauge> = Labelled::new(&["file", "subject", "usage"], Gauge::new), "etcd_tls_certificate_expiry_timestamp_seconds", "Unix time at which a certificate expires.";
     tls_reloads: Labelled<Counter> = Labelled::new(&["result", "usage"], Counter::new), "etcd_tls_reloads_total", "Number of TLS file reloads by result; after a failure the previous files remain in use.";

@@ -66,7 +66,7 @@ const UNRECORDED: [&str; 12] = [
 ];
 
 /// Families that etcd does not have.
-const OURS: [&str; 33] = [
+const OURS: [&str; 34] = [
     "etcd_prefix_quota_allotted_bytes",
     "etcd_server_admission_memory_backlog_bytes",
     "etcd_server_admission_memory_budget_bytes",
@@ -98,6 +98,7 @@ const OURS: [&str; 33] = [
     "etcd_server_leader_priority",
     "etcd_tls_certificate_expiry_timestamp_seconds",
     "etcd_tls_handshakes_failed_total",
+    "etcd_witness_state",
     "etcd_tls_reloads_total",
     "etcd_watch_lag_revisions",
 ];

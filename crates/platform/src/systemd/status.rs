@@ -35,6 +35,8 @@ pub struct StatusText {
     pub members: Option<(usize, usize)>,
     /// The other members and their state: `n2`, `n3 1203 behind`, `n4 DOWN`.
     pub peers: Vec<String>,
+    /// The state of the witness, if there is one: `witness ok`, `SINGLE COPY`.
+    pub witness: Option<&'static str>,
     /// Database size and quota; a quota of 0 means none.
     pub db_bytes: Option<(u64, u64)>,
     /// 99th percentile of the log's recent sync times.
@@ -71,6 +73,9 @@ impl fmt::Display for StatusText {
         }
         if !self.peers.is_empty() {
             write!(f, " ({})", self.peers.join(", "))?;
+        }
+        if let Some(witness) = self.witness {
+            write!(f, ", {witness}")?;
         }
         if let Some((size, quota)) = self.db_bytes {
             write!(f, ", db {}", human_bytes(size))?;
@@ -127,6 +132,7 @@ mod tests {
     #[test]
     fn the_status_line_omits_unknown_parts() {
         let full = StatusText {
+            witness: None,
             role: "leader".into(),
             term: 7,
             revision: 1234567,

@@ -24,6 +24,7 @@ impl Core {
     pub fn report_dead(&mut self, id: u64) {
         self.report_unreachable(id);
         self.failover.deaths.insert(id, 0);
+        self.witness_hears_of_death(id);
         if id == self.node.raft.leader_id
             && let Some(suspicion) = self.suspect()
         {

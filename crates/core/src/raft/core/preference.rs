@@ -1,6 +1,8 @@
 //! Chooses the member to which a leader transfers leadership: when it has to give it up, and when another member has a
 //! higher priority (ADR 37).
 
+use etcd_witness::is_witness;
+
 use super::Core;
 use crate::raft::lines::{LineKind, LineLevel};
 use crate::raft::output::{ProgressState, Role};
@@ -131,7 +133,9 @@ impl Core {
         if raft.state != Role::Leader || raft.lead_transferee.is_some() {
             return;
         }
-        let is_voter = |id: &u64| *id != raft.id && !raft.prs().conf().learners().contains(id);
+        let is_voter = |id: &u64| {
+            *id != raft.id && !is_witness(*id) && !raft.prs().conf().learners().contains(id)
+        };
         let voters = raft.prs().iter().filter(|(id, _)| is_voter(id));
         let active = voters.filter(|(_, progress)| progress.recent_active);
         let next = active.max_by_key(|(id, progress)| {

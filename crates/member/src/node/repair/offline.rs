@@ -395,17 +395,25 @@ impl Repairer {
                 .ask(&[url.to_string()], protocol::HEALTH, Bytes::new())
                 .await?
             {
-                response if response.status() == StatusCode::OK => Ok((cluster_id, own, members)),
+                response if response.status() == StatusCode::OK => {
+                    let health = serde_json::from_slice::<protocol::DiskHealth>(response.body());
+                    Ok((
+                        cluster_id,
+                        own,
+                        members,
+                        health.is_ok_and(|it| it.has_witness),
+                    ))
+                }
                 response => Err(rejection(&response)),
             }
         };
-        let (cluster_id, own, members) = self.try_each(&others, find).await?;
+        let (cluster_id, own, members, has_witness) = self.try_each(&others, find).await?;
         let urls = members
             .iter()
             .filter(|it| it.id != own.id)
             .flat_map(|it| it.peer_urls.clone());
         let voters = members.iter().filter(|it| !it.is_learner).count();
-        if !own.is_learner && voters < 3 {
+        if !own.is_learner && voters + usize::from(has_witness) < 3 {
             let text = "Its removal needs its own vote: run etcd cluster recover on the other member, then add this one again";
             return Err(StartError::Rejected(text.to_owned()).into());
         }
@@ -544,7 +552,9 @@ impl Repairer {
             .map(|it| it.node_id.0)
             .ok();
         let configured = self.configured_urls.iter().filter(|_| members.is_empty());
-        let others = members.iter().filter(|it| Some(it.id) != own);
+        let others = members
+            .iter()
+            .filter(|it| Some(it.id) != own && !etcd_witness::is_witness(it.id));
         let urls: BTreeSet<_> = others
             .flat_map(|it| &it.peer_urls)
             .chain(configured)

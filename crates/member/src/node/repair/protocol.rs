@@ -44,6 +44,9 @@ pub(crate) struct DiskHealth {
     pub(crate) is_corrupt: bool,
     /// False for members that know none of these requests.
     pub(crate) can_repair: bool,
+    pub(crate) is_leader: bool,
+    pub(crate) has_witness: bool,
+    pub(crate) can_use_witness: bool,
 }
 
 pub(crate) fn number(headers: &HeaderMap, name: &HeaderName, radix: u32) -> Option<u64> {
@@ -55,6 +58,8 @@ pub(crate) fn number(headers: &HeaderMap, name: &HeaderName, radix: u32) -> Opti
 pub(crate) struct RepairClient {
     http: HttpClient,
     member_id: MemberId,
+    /// This member leads, and the witness would vote for the other one.
+    pub(crate) has_eligible_partner: bool,
     headers: HeaderMap,
 }
 
@@ -73,6 +78,7 @@ impl RepairClient {
         Self {
             http,
             member_id,
+            has_eligible_partner: false,
             headers: ids
                 .chain([(RESTORE_ID, restore_id_header(restore_id))])
                 .collect(),
@@ -145,7 +151,10 @@ impl RepairClient {
             });
         let mut healths: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
         healths.retain(|health| accepted(*health));
-        let has_quorum = healths.len() > membership.voters().count() / 2;
+        let has_quorum = healths.len() > membership.voters().count() / 2
+            || healths
+                .iter()
+                .any(|it| it.can_use_witness && (it.is_leader || self.has_eligible_partner));
         (has_quorum, healths.iter().any(|health| health.can_repair))
     }
 }

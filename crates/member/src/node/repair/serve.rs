@@ -53,6 +53,9 @@ impl NodeHandle {
             is_full: self.shared.disk_space.state().is_full,
             is_corrupt: self.shared.repairs.state().database_corruption.is_some(),
             can_repair: true,
+            is_leader: self.status().leader == self.identity().member_id.0,
+            has_witness: self.witness().is_some(),
+            can_use_witness: self.can_use_witness(),
         };
         Ok(ok(JSON, serde_json::to_vec(&health)?))
     }

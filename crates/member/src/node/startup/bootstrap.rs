@@ -144,8 +144,13 @@ pub(crate) fn force_new_cluster(
     };
     let members = membership.members().map(|member| MemberId(member.id));
     let others = members.filter(|id| *id != own);
-    let changes = itself
+    // First, because the witness limits the number of voters.
+    let witness = membership
+        .witness()
+        .map(|it| ConfigurationChange::Remove(MemberId(it.id)));
+    let changes = witness
         .into_iter()
+        .chain(itself)
         .chain(others.map(ConfigurationChange::Remove));
     let mut hard_state = recovered.hard_state.clone();
     let last_term = recovered.entries.last().map_or(0, |entry| entry.term);

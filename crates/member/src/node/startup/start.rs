@@ -44,6 +44,7 @@ use crate::node::threads::wal::status::WalStatus;
 use crate::node::threads::watch::WatchLoop;
 use crate::node::watch_inbox;
 use crate::node::watches::Watches;
+use crate::node::witness;
 use etcd_accounting::Clients;
 use etcd_base::disk::{Disk, RealDisk, ReserveDisk};
 use etcd_base::types::BoxError;
@@ -89,6 +90,8 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     let (snapshots_incoming_sender, snapshots_incoming) = mpsc::channel(1);
 
     let (drain_sender, drains) = mpsc::channel(1);
+    let (witness_sender, witness_requests) = mpsc::unbounded_channel();
+    let witness_health = watch::Sender::default();
     let identity = opened.identity;
     let unix_milliseconds = jiff::Timestamp::now().as_millisecond() as u64;
     let hard_state = opened.restored.hard_state.clone();
@@ -149,6 +152,9 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         clients: Clients::new(settings.memory_budget_bytes),
         tokens: Timed::new(clock, Tokens::new(token_ttl_milliseconds)),
         drains: drain_sender,
+        witness_requests: witness_sender,
+        witness_test: tokio::sync::Mutex::default(),
+        witness_health: witness_health.subscribe(),
         raft_status,
         wal_status: WalStatus::default(),
         checkpoint_status: CheckpointStatus::new(state.applied_index),
@@ -222,6 +228,11 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         Box::pin(lease_clock::run(node.clone())),
         Box::pin(versions::run(node.clone())),
         Box::pin(promotion::run(node.clone())),
+        Box::pin(witness::task::run(
+            node.clone(),
+            witness_health,
+            witness_requests,
+        )),
         Box::pin(backup_reports::run(node.clone())),
         Box::pin(space::run(node.clone())),
         Box::pin(full_disk::run(
@@ -264,6 +275,12 @@ fn chosen_tasks(node: &NodeHandle) -> Vec<BoxFuture<'static, ()>> {
     }
     if let Some(interval) = shared.settings.scrub_interval {
         tasks.push(Box::pin(online::scrub_periodically(node.clone(), interval)));
+    }
+    if let Some(location) = shared.settings.witness.location.clone() {
+        tasks.push(Box::pin(crate::node::tasks::witness_setting::run(
+            node.clone(),
+            location,
+        )));
     }
     let checks = shared.settings.corruption_checks;
     if let Some(interval) = checks.periodic {

@@ -28,7 +28,7 @@ use etcd_base::pb::etcdserverpb::AlarmType;
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_base::pb::inspectpb::MemberReport;
 use etcd_base::pb::raftpb::Message;
-use etcd_base::types::MemberId;
+use etcd_base::types::{BoxError, MemberId};
 use etcd_core::auth::Caller;
 use etcd_core::lease::Expiry;
 use etcd_core::machine::{self, Command, Published};
@@ -96,7 +96,9 @@ capability! {
         }
         fn repair_client(&self) -> RepairClient {
             let identity = &self.shared.identity;
-            RepairClient::new(self.shared.http.clone(), (identity.cluster_id, identity.member_id), identity.restore_id)
+            let mut client = RepairClient::new(self.shared.http.clone(), (identity.cluster_id, identity.member_id), identity.restore_id);
+            client.has_eligible_partner = self.has_eligible_partner();
+            client
         }
     }
 }
@@ -111,6 +113,13 @@ capability! {
             self.promote_learner(id, None)
         }
         fn is_auth_enabled(&self) -> bool { NodeHandle::is_auth_enabled(self) }
+    }
+}
+
+capability! {
+    /// Adds a witness to the cluster.
+    AddWitness: Observe {
+        fn add_witness(&self, location: &str) -> impl Future<Output = Result<(), BoxError>> + Send { NodeHandle::add_witness(self, location) }
     }
 }
 

@@ -15,3 +15,4 @@ pub(crate) mod snapshot_receiver;
 pub(crate) mod snapshot_sender;
 pub(crate) mod space;
 pub(crate) mod versions;
+pub(crate) mod witness_setting;

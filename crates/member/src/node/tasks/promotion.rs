@@ -20,7 +20,9 @@ pub(crate) async fn run(node: impl Promote) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let membership = node.view().membership.clone();
-        let learners = membership.members().filter(|it| it.awaits_promotion);
+        let learners = membership
+            .members()
+            .filter(|it| it.awaits_promotion && membership.has_room_for_voter());
         let before = std::mem::take(&mut waited);
         for member in learners {
             let id = MemberId(member.id);

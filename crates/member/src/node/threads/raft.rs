@@ -30,7 +30,7 @@ use etcd_base::pb::raftpb::{Message, MessageType};
 use etcd_base::types::{BoxError, MemberId};
 use etcd_core::raft::{
     Actions, Config, Fetch, LineKind, LineLevel, LogLine, Rejected, RequestRejected, Restored,
-    SoftState,
+    SoftState, WitnessStatus,
 };
 use etcd_platform::metrics;
 
@@ -59,6 +59,8 @@ pub(crate) struct RaftLoop {
     slow_reads: SlowReads,
     /// Writes that are paused while a member is drained.
     held_writes: Option<HeldWrites>,
+    /// As last published.
+    witness: Option<WitnessStatus>,
 }
 
 /// Raft with this member's settings, as of the state on its disk.
@@ -109,6 +111,7 @@ impl RaftLoop {
             heartbeats: Heartbeats::default(),
             slow_reads: SlowReads::default(),
             held_writes: None,
+            witness: None,
         }
     }
 
@@ -227,6 +230,9 @@ impl RaftLoop {
                 RaftInput::Message(message) => self.step(*message)?,
                 RaftInput::Unreachable(member) => self.driver.report_unreachable(member.0),
                 RaftInput::Dead(member) => self.driver.core.report_dead(member.0),
+                RaftInput::Witness(id, response) => {
+                    self.driver.core.witness_responded(id, response)
+                }
                 RaftInput::SnapshotSent { to, is_delivered } => {
                     self.driver.core.report_snapshot(to.0, is_delivered);
                 }
@@ -297,6 +303,7 @@ impl RaftLoop {
             }
             // It also depends on what has been applied, which alone causes no actions.
             self.publish_sole_leader();
+            self.publish_witness();
             flush_to(&self.wal, &mut self.wal_backlog);
             flush_to(&self.apply, &mut self.apply_backlog);
             flush_to(&self.fetches, &mut self.fetch_backlog);
@@ -349,6 +356,9 @@ impl RaftLoop {
             self.shared.peers.send(actions.messages);
         }
         self.fetch_backlog.extend(actions.fetches);
+        if let Some(request) = actions.witness {
+            let _ = self.shared.witness_requests.send(request);
+        }
         for member in actions.snapshots_wanted {
             let _ = self.snapshots_wanted.send(member);
         }
@@ -432,6 +442,18 @@ impl RaftLoop {
         let is_sole = self.driver.core.is_sole_leader();
         let status = &self.shared.raft_status;
         status.sole_leader.store(is_sole, Ordering::Release);
+    }
+
+    fn publish_witness(&mut self) {
+        let status = self.driver.core.witness_status();
+        if status == self.witness {
+            return;
+        }
+        let before = std::mem::replace(&mut self.witness, status).and_then(|it| it.rejected);
+        if let (None, Some(reason)) = (before, status.and_then(|it| it.rejected)) {
+            tracing::warn!(%reason, "the witness does not vote for this member: waiting for the other one");
+        }
+        *self.shared.raft_status.witness.lock() = status;
     }
 
     fn log(&self, line: &LogLine) {

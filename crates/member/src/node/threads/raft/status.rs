@@ -2,7 +2,10 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
+
+use etcd_core::raft::WitnessStatus;
 
 /// The current role of a member in its cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,6 +30,7 @@ pub(crate) struct RaftStatus {
     pub(super) sole_leader: AtomicBool,
     pub(super) awaits_apply: AtomicBool,
     pub(super) rounds: AtomicU64,
+    pub(super) witness: Mutex<Option<WitnessStatus>>,
 }
 
 impl RaftStatus {
@@ -85,6 +89,10 @@ impl RaftStatus {
     /// Whether the thread is holding something back until more is applied, and must be woken then.
     pub(crate) fn awaits_apply(&self) -> bool {
         self.awaits_apply.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn witness(&self) -> Option<WitnessStatus> {
+        *self.witness.lock()
     }
 
     /// Number of loop iterations since startup, for a watchdog.

@@ -1,0 +1,189 @@
+//! `etcd cluster witness`. The member makes the change, through its peer port, so that it works on manual clusters too.
+
+use std::time::{Duration, Instant};
+
+use super::api::Api;
+use super::arguments::WitnessAction;
+use super::backup::{TEMPORARY, store_variables};
+use super::data;
+use super::host::{Host, Outcome};
+use super::peers::PeerPorts;
+use etcd_base::secrets::without_secrets;
+use etcd_config as config;
+use etcd_core::membership::Member;
+use etcd_datadir::migration::StoredMember;
+use etcd_doctor::StopVerdict;
+use etcd_member::node::{CLAIM_INTERVAL, WitnessCommand};
+use etcd_pki::now;
+
+/// For a renewal that is late, or has to be repeated.
+const CLAIM_MARGIN: Duration = Duration::from_secs(15);
+const CLAIM_POLL: Duration = Duration::from_secs(3);
+
+pub(super) async fn run(host: &Host, action: WitnessAction) -> Outcome {
+    host.begin()?;
+    let config = host.service_config()?.config;
+    let stored = data::stored(&config)?
+        .ok_or("this host's member has no data: run this command on a member")?;
+    let own = stored.membership.member(stored.member_id);
+    let own = own.ok_or("this host is no longer a member: run this command on a member")?;
+    let mut peers = PeerPorts::new(host, &config)?;
+    peers.timeout = host.timeout();
+    let change = async |command| peers.command_witness(own, &command).await.map(drop);
+    // `None`: the operator provides the file on each host.
+    let state = host
+        .store
+        .load()?
+        .filter(|_| config.witness_credentials_file.is_none());
+    let earlier = state.map(|it| it.witness_credentials().to_owned());
+    let WitnessAction::Add { location } = action else {
+        if stored.membership.witness().is_some() {
+            host.step("remove the witness", change(WitnessCommand::Remove))
+                .await?;
+        }
+        if earlier.is_some_and(|it| !it.is_empty()) {
+            host.step(
+                "delete its credentials on all members' hosts",
+                share(host, String::new()),
+            )
+            .await?;
+        }
+        if !host.is_dry_run() {
+            host.report.line("The cluster has no witness.");
+        }
+        return Ok(());
+    };
+    let variables =
+        store_variables(&location).ok_or("the location must be an s3://, gs:// or az:// URL")?;
+    let given = earlier
+        .as_ref()
+        .map(|earlier| credentials(host, &variables, earlier))
+        .transpose()?;
+    let changed = given.filter(|it| Some(it) != earlier.as_ref());
+    if let Some(text) = &changed {
+        host.step(
+            "give the credentials to all members' hosts",
+            share(host, text.clone()),
+        )
+        .await?;
+    }
+    let what = format!(
+        "test the store from each member, and set up the witness at {}",
+        without_secrets(&location)
+    );
+    let added = host.step(what, change(WitnessCommand::Add(location))).await;
+    if let (Err(_), Some(_), Some(earlier)) = (&added, changed, earlier.filter(|it| !it.is_empty()))
+    {
+        host.step("restore the earlier credentials", share(host, earlier))
+            .await?;
+    }
+    added?;
+    if !host.is_dry_run() {
+        host.report
+            .line("The cluster has a witness: if either member fails, the other continues.");
+    }
+    Ok(())
+}
+
+/// Whether the other member can continue without this one.
+pub(super) async fn judge_stop(peers: &PeerPorts, voters: &[&Member], own: u64) -> StopVerdict {
+    let voters: Vec<_> = voters.iter().copied().cloned().collect();
+    let verdict = super::status::gather(peers, &voters)
+        .await
+        .judge_stop(&[own]);
+    let Some(other) = voters
+        .iter()
+        .find(|it| it.id != own)
+        .filter(|_| verdict == StopVerdict::Safe)
+    else {
+        return verdict;
+    };
+    // Its metrics may be ten election timeouts old.
+    match peers.command_witness(other, &WitnessCommand::Probe).await {
+        Ok(_) => verdict,
+        Err(_) => StopVerdict::Waiting(vec![format!("the witness, as seen from {}", other.name)]),
+    }
+}
+
+/// Before a recovery: with a witness, an unreachable member may be serving clients, or do so when it returns.
+pub(super) async fn fence_others(
+    host: &Host,
+    peers: &PeerPorts,
+    stored: &StoredMember,
+    own: &Member,
+) -> Outcome {
+    if peers.probe(own).await.is_ok() {
+        return Err("quorum is not lost: this member runs with the witness. Replace a dead member with etcd cluster join TOKEN --replace NAME".into());
+    }
+    for other in stored.membership.voters().filter(|it| it.id != own.id) {
+        let name = &other.name;
+        let read = async || {
+            peers
+                .command_witness(own, &WitnessCommand::ReadClaim(other.id))
+                .await
+        };
+        let token = match read().await {
+            Ok(token) => token,
+            Err(error) => {
+                host.report.note(format!("{name} may be serving clients with the witness, which cannot be checked ({error}): make sure that it is powered off"));
+                continue;
+            }
+        };
+        let began = Instant::now();
+        while began.elapsed() < CLAIM_INTERVAL + CLAIM_MARGIN {
+            host.report.waiting(format!(
+                "{} s to confirm that {name} does not use the witness",
+                (CLAIM_INTERVAL + CLAIM_MARGIN).as_secs()
+            ));
+            tokio::time::sleep(CLAIM_POLL).await;
+            if read().await? != token {
+                return Err(format!("{name} is running, and uses the witness: repair the network between the hosts, or power it off first").into());
+            }
+        }
+        let revoke = WitnessCommand::RevokeClaim(other.id, token);
+        host.step(format!("keep {name} from using the witness"), async {
+            peers.command_witness(own, &revoke).await.map(drop)
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+/// The environment file with these variables, or else the `earlier` one.
+fn credentials(host: &Host, variables: &[(String, String)], earlier: &str) -> Outcome<String> {
+    if variables.is_empty() && earlier.is_empty() {
+        return Err(
+            "there are no credentials: export the bucket's AWS_*, GOOGLE_* or AZURE_* variables"
+                .into(),
+        );
+    }
+    if variables.is_empty() {
+        return Ok(earlier.to_owned());
+    }
+    for (name, _) in variables
+        .iter()
+        .filter(|(name, value)| TEMPORARY.contains(&&**name) && !value.is_empty())
+    {
+        host.report.note(format!("{name} is a temporary credential, and failover stops when it expires: repeat this command with permanent ones"));
+    }
+    let changes: Vec<_> = variables
+        .iter()
+        .map(|(name, value)| (&**name, Some(&**value)))
+        .collect();
+    Ok(String::from_utf8(config::edit(b"", &changes)?)?)
+}
+
+async fn share(host: &Host, credentials: String) -> Outcome {
+    if credentials.is_empty() {
+        // A host whose join the witness has blocked stays enrolled.
+        let members = Api::new(host, &host.enrolled()?).members().await?;
+        host.replicate_or_advise(&members).await?;
+    } else {
+        host.trust_only_members().await?;
+    }
+    host.store.update(
+        now(),
+        |state| Ok(state.set_witness_credentials(credentials)),
+    )?;
+    host.announce().await
+}

@@ -1,0 +1,29 @@
+//! Adds the witness of `ETCD_WITNESS`.
+
+use std::time::Duration;
+
+use crate::node::tasks::capabilities::AddWitness;
+
+/// How often the leader tries to add the witness of its settings.
+const INTERVAL: Duration = Duration::from_secs(3);
+/// After a failure, which costs requests to the store.
+const RETRY: Duration = Duration::from_secs(30);
+
+/// Adds it whenever this member leads two voters without one. Never ends.
+pub(crate) async fn run(node: impl AddWitness, url: String) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let membership = node.view().membership.clone();
+        let is_there = membership
+            .witness()
+            .is_some_and(|it| it.peer_urls == [url.trim_end_matches('/')]);
+        if node.is_leader()
+            && !is_there
+            && membership.voters().count() > 1
+            && let Err(error) = node.add_witness(&url).await
+        {
+            tracing::warn!(%error, "cannot add the witness of ETCD_WITNESS");
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! The I/O for a witness (ADR 46). The rules are in `etcd-witness`, and raft's side in `etcd-core`.
+
+mod changes;
+mod claim;
+mod conditions;
+mod location;
+mod object;
+pub(crate) mod task;
+
+pub use changes::{WITNESS_PATH, WitnessCommand, WitnessState};
+pub use claim::CLAIM_INTERVAL;

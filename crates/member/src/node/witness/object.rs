@@ -1,0 +1,166 @@
+//! The witness's object: its format, and the checks that it is the right one and has not been rolled back.
+
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use super::location::Location;
+use crate::node::settings::{Identity, Settings};
+use crate::node::witness_store::ObjectVersion;
+use etcd_witness::{EntryId, Record, StoreRequest};
+
+const FORMAT: u32 = 1;
+/// A request's timeout is two election timeouts, but at least this.
+const TIMEOUT_MIN: Duration = Duration::from_secs(2);
+/// After this time, a swap reads first: some stores ignore the condition if the object has been deleted.
+const VERSION_AGE_MAX: Duration = Duration::from_millis(500);
+pub(super) const REPLACE: &str =
+    "with both members up, run etcd cluster witness remove, then add it again";
+
+#[derive(Serialize, Deserialize)]
+struct StoredRecord {
+    format: u32,
+    /// The cluster, restore and witness IDs.
+    owner: String,
+    serial: u64,
+    term: u64,
+    vote: u64,
+    mark_term: u64,
+    mark_index: u64,
+    holder: u64,
+}
+
+#[derive(Clone)]
+pub(super) struct WitnessObject {
+    pub(super) location: Location,
+    /// The names of all objects of this witness start like this.
+    pub(super) stem: String,
+    owner: String,
+    /// The highest serial number that has been seen.
+    serial: u64,
+    /// The version with that number, and when it was seen.
+    version: Option<(ObjectVersion, Instant)>,
+}
+
+impl WitnessObject {
+    pub(super) fn new(settings: &Settings, identity: &Identity, id: u64, url: &str) -> Self {
+        let stem = format!("{}-{id:x}", identity.cluster_id);
+        let restore_id = identity.restore_id.filter(|it| *it != Default::default());
+        Self {
+            location: Location {
+                store: settings.witness.store.clone(),
+                url: url.to_owned(),
+                timeout: TIMEOUT_MIN.max(2 * settings.election_timeout),
+            },
+            owner: restore_id.map_or(stem.clone(), |it| format!("{stem}-{it}")),
+            stem,
+            serial: 0,
+            version: None,
+        }
+    }
+
+    /// From now on, a lower serial number is an error.
+    pub(super) fn expect_serial(&mut self, serial: u64) {
+        if serial > self.serial {
+            (self.serial, self.version) = (serial, None);
+        }
+    }
+
+    /// False: it exists already.
+    pub(super) async fn create(&self) -> Result<bool, String> {
+        Ok(self.write(Record::default(), None).await?.is_some())
+    }
+
+    /// Returns the stored record. `None`: a swap has met another one.
+    pub(super) async fn execute(
+        &mut self,
+        request: StoreRequest,
+    ) -> Result<Option<Record>, String> {
+        let StoreRequest::Swap(record) = request else {
+            return self.read().await.map(Some);
+        };
+        if self
+            .version
+            .as_ref()
+            .is_none_or(|(_, seen)| seen.elapsed() > VERSION_AGE_MAX)
+        {
+            self.read().await?;
+        }
+        let is_next = record.serial.checked_sub(1) == Some(self.serial);
+        let Some((replaced, _)) = self.version.take().filter(|_| is_next) else {
+            return Ok(None);
+        };
+        let written = self.write(record, Some(replaced)).await?;
+        Ok(written.map(|version| self.remember(record, version)))
+    }
+
+    pub(super) async fn read(&mut self) -> Result<Record, String> {
+        self.version = None;
+        let name = self.name();
+        let unusable = |why: &str| {
+            format!(
+                "{}: {name} {why}: restore access to the original, or {REPLACE}",
+                self.location.url
+            )
+        };
+        let (content, version) = self
+            .location
+            .get(&name)
+            .await?
+            .ok_or_else(|| unusable("is missing"))?;
+        let content = serde_json::from_slice::<StoredRecord>(&content)
+            .ok()
+            .filter(|it| it.format == FORMAT);
+        let content = content.ok_or_else(|| unusable("is corrupt, or has a newer format"))?;
+        if content.owner != self.owner {
+            return Err(unusable("belongs to another cluster"));
+        }
+        if content.serial < self.serial {
+            return Err(unusable("has been rolled back"));
+        }
+        let record = Record {
+            serial: content.serial,
+            term: content.term,
+            vote: content.vote,
+            mark: EntryId {
+                term: content.mark_term,
+                index: content.mark_index,
+            },
+            holder: content.holder,
+        };
+        Ok(self.remember(record, version))
+    }
+
+    async fn write(
+        &self,
+        record: Record,
+        replaced: Option<ObjectVersion>,
+    ) -> Result<Option<ObjectVersion>, String> {
+        let content = serde_json::to_vec(&StoredRecord {
+            format: FORMAT,
+            owner: self.owner.clone(),
+            serial: record.serial,
+            term: record.term,
+            vote: record.vote,
+            mark_term: record.mark.term,
+            mark_index: record.mark.index,
+            holder: record.holder,
+        });
+        self.location
+            .put(
+                &self.name(),
+                content.map_err(|error| error.to_string())?,
+                replaced,
+            )
+            .await
+    }
+
+    fn remember(&mut self, record: Record, version: ObjectVersion) -> Record {
+        (self.serial, self.version) = (record.serial, Some((version, Instant::now())));
+        record
+    }
+
+    fn name(&self) -> String {
+        format!("{}.json", self.stem)
+    }
+}

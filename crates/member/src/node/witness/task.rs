@@ -1,0 +1,196 @@
+//! Executes raft's requests to the witness, and keeps this member's claim. Idle while the cluster has no witness.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+
+use super::claim::{CLAIM_INTERVAL, Claim, ClaimError};
+use super::object::WitnessObject;
+use crate::node::messages::RaftInput;
+use crate::node::queue::SendError;
+use crate::node::tasks::capabilities::RaftInbox;
+use crate::node::witness_health::WitnessHealth;
+use etcd_base::types::MemberId;
+use etcd_core::raft::WitnessRequest;
+use etcd_witness::StoreResponse;
+
+const CLAIM_RETRY: Duration = Duration::from_secs(1);
+const LOST_CLAIM_RETRY: Duration = Duration::from_secs(10);
+/// Delay while the raft thread's inbox is full, or the witness's entry is being applied.
+const PAUSE: Duration = Duration::from_millis(5);
+
+pub(crate) async fn run(
+    node: impl RaftInbox,
+    health: watch::Sender<WitnessHealth>,
+    mut requests: mpsc::UnboundedReceiver<WitnessRequest>,
+) {
+    let mut next = requests.recv().await;
+    while let Some(first) = next {
+        let id = first.witness;
+        let Some(url) = location_of(&node, id).await else {
+            respond(&node, id, StoreResponse::Unknown).await;
+            next = requests.recv().await;
+            continue;
+        };
+        health.send_replace(WitnessHealth {
+            id,
+            ..WitnessHealth::default()
+        });
+        let object = WitnessObject::new(node.settings(), node.identity(), id, &url);
+        next = tokio::select! {
+            other = serve(&node, object.clone(), &health, first, &mut requests) => other,
+            () = keep_claim(&node, &object, &health) => requests.recv().await,
+        };
+    }
+}
+
+/// Raft learns of a witness just before it is published. `None`: it has been removed.
+async fn location_of(node: &impl RaftInbox, id: u64) -> Option<String> {
+    loop {
+        let membership = node.view().membership.clone();
+        match membership.witness() {
+            Some(witness) if witness.id == id => return witness.peer_urls.first().cloned(),
+            _ if membership.is_removed(MemberId(id)) => return None,
+            _ => sleep(PAUSE).await,
+        }
+    }
+}
+
+/// Returns the first request for another witness.
+async fn serve(
+    node: &impl RaftInbox,
+    mut object: WitnessObject,
+    health: &watch::Sender<WitnessHealth>,
+    first: WitnessRequest,
+    requests: &mut mpsc::UnboundedReceiver<WitnessRequest>,
+) -> Option<WitnessRequest> {
+    let mut next = first;
+    while next.witness == first.witness {
+        // Waits for the claim instead of failing, because an idle member would not ask again for a while.
+        let _ = health
+            .subscribe()
+            .wait_for(|it| it.claim == Some(Ok(())))
+            .await;
+        object.expect_serial(health.borrow().serial);
+        let outcome = object.execute(next.request).await;
+        update(health, |it| {
+            it.request = Some(outcome.clone().map(drop));
+            if let Ok(Some(record)) = outcome {
+                it.serial = it.serial.max(record.serial);
+            }
+        });
+        respond(
+            node,
+            next.witness,
+            outcome
+                .ok()
+                .flatten()
+                .map_or(StoreResponse::Unknown, StoreResponse::Stored),
+        )
+        .await;
+        next = requests.recv().await?;
+    }
+    Some(next)
+}
+
+/// Returns when the witness has been removed.
+async fn keep_claim(
+    node: &impl RaftInbox,
+    object: &WitnessObject,
+    health: &watch::Sender<WitnessHealth>,
+) {
+    let id = health.borrow().id;
+    let renewing = async {
+        loop {
+            match renew(node, object, health).await {
+                Ok(serial) => {
+                    sleep(CLAIM_RETRY).await;
+                    let mut changes = health.subscribe();
+                    let _ = timeout(
+                        CLAIM_INTERVAL - CLAIM_RETRY,
+                        changes.wait_for(|it| it.serial > serial),
+                    )
+                    .await;
+                }
+                Err(delay) => sleep(delay).await,
+            }
+        }
+    };
+    let removal = async {
+        while node
+            .view()
+            .membership
+            .witness()
+            .is_some_and(|it| it.id == id)
+        {
+            sleep(CLAIM_RETRY).await;
+        }
+    };
+    tokio::select! {
+        () = renewing => {}
+        () = removal => {}
+    }
+}
+
+/// Returns the serial number in the new token, or the delay until the next attempt.
+async fn renew(
+    node: &impl RaftInbox,
+    object: &WitnessObject,
+    health: &watch::Sender<WitnessHealth>,
+) -> Result<u64, Duration> {
+    let (own, membership) = (node.identity().member_id, node.view().membership.clone());
+    let claim_of = |member| Claim::new(node.settings(), member, object);
+    let others = membership
+        .voters()
+        .map(|it| MemberId(it.id))
+        .filter(|it| *it != own);
+    let (claim, others) = (claim_of(own), others.map(claim_of).collect::<Vec<_>>());
+    let (verified, serials) = tokio::join!(
+        claim.verify(),
+        try_join_all(others.iter().map(Claim::serial))
+    );
+    let renewed = match verified.and_then(|it| Ok((it, serials?))) {
+        Ok((verified, serials)) => {
+            let serial = serials
+                .into_iter()
+                .fold(verified.serial().max(health.borrow().serial), u64::max);
+            update(health, |it| (it.claim, it.serial) = (Some(Ok(())), serial));
+            claim.renew(verified, serial).await
+        }
+        Err(ClaimError::Lost(text)) => {
+            update(health, |it| it.claim = Some(Err(text)));
+            return Err(LOST_CLAIM_RETRY);
+        }
+        Err(ClaimError::Unavailable(text)) if health.borrow().claim != Some(Ok(())) => {
+            update(health, |it| it.claim = Some(Err(text)));
+            return Err(CLAIM_RETRY);
+        }
+        Err(ClaimError::Unavailable(text)) => Err(text),
+    };
+    update(health, |it| it.renewal_error = renewed.clone().err());
+    renewed.map_err(|_| CLAIM_RETRY)
+}
+
+/// Logs when the witness becomes usable or unusable.
+fn update(health: &watch::Sender<WitnessHealth>, change: impl FnOnce(&mut WitnessHealth)) {
+    health.send_modify(|health| {
+        let before = health.of(health.id).map(|it| it.is_ok());
+        change(health);
+        match health.of(health.id) {
+            Some(Ok(())) if before != Some(true) => tracing::info!("the witness is available"),
+            Some(Err(error)) if before != Some(false) => tracing::warn!(
+                error,
+                "the witness is unavailable: the cluster tolerates no failure"
+            ),
+            _ => {}
+        }
+    });
+}
+
+async fn respond(node: &impl RaftInbox, id: u64, response: StoreResponse) {
+    while let Err(SendError::Full(_)) = node.raft().try_send(RaftInput::Witness(id, response)) {
+        sleep(PAUSE).await;
+    }
+}

@@ -1,0 +1,35 @@
+//! The interface to the object store of a witness, which the server implements.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+
+/// Identifies one write of an object.
+pub type ObjectVersion = [Option<String>; 2];
+
+/// Small objects with conditional writes. Errors say what to do, and have no secrets.
+#[async_trait]
+pub trait WitnessStore: Send + Sync {
+    /// `None`: there is no such object.
+    async fn get(
+        &self,
+        location: &str,
+        name: &str,
+    ) -> Result<Option<(Bytes, ObjectVersion)>, String>;
+    /// Replaces this version, or else creates the object. `None`: the condition does not hold, perhaps because of an earlier attempt.
+    async fn put(
+        &self,
+        location: &str,
+        name: &str,
+        content: Bytes,
+        replaced: Option<ObjectVersion>,
+    ) -> Result<Option<ObjectVersion>, String>;
+}
+
+#[derive(Clone, Default)]
+pub struct WitnessSettings {
+    pub store: Option<Arc<dyn WitnessStore>>,
+    /// Where the leader creates a witness if the cluster has none.
+    pub location: Option<String>,
+}

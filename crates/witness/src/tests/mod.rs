@@ -1,0 +1,169 @@
+//! The model check.
+//!
+//! `make witness-model` uses the larger bounds of ADR 46.
+
+mod cluster;
+mod model;
+
+use stateright::{Checker, HasDiscoveries, Model};
+
+use self::cluster::{A, B, C, W};
+use self::model::{Bounds, Check, Step};
+use etcd_base::fault::Fault;
+
+const REPLACEMENT: &[u8] = &[A | B | W, A | W, A | C | W];
+
+fn check(configurations: &'static [u8], quick: Bounds, full: Bounds) {
+    let is_full = std::env::var_os("WITNESS_MODEL_FULL").is_some();
+    let bounds = if is_full { full } else { quick };
+    let model = Check {
+        configurations,
+        bounds,
+        fault: None,
+    };
+    let checker = model.checker().finish_when(HasDiscoveries::AnyFailures);
+    let checker = checker.spawn_dfs().join();
+    println!(
+        "{configurations:?}, {bounds:?}: {} states",
+        checker.unique_state_count()
+    );
+    checker.assert_properties();
+}
+
+const fn bounds(terms: u8, writes: u8, swaps: u8) -> Bounds {
+    Bounds {
+        terms,
+        writes,
+        swaps,
+    }
+}
+
+#[test]
+fn the_rules_hold_for_two_members() {
+    check(&[A | B | W], bounds(2, 0, 3), bounds(3, 1, 3));
+}
+
+#[test]
+fn the_rules_hold_while_the_witness_is_added() {
+    check(&[A | B, A | B | W], bounds(2, 0, 3), bounds(3, 1, 2));
+}
+
+#[test]
+fn the_rules_hold_while_the_witness_is_removed_for_a_third_member() {
+    check(
+        &[A | B | W, A | B, A | B | C],
+        bounds(2, 0, 1),
+        bounds(2, 1, 3),
+    );
+}
+
+#[test]
+fn the_rules_hold_while_a_member_is_replaced() {
+    check(REPLACEMENT, bounds(2, 0, 1), bounds(2, 1, 4));
+}
+
+/// Whether a property holds after these steps, of which those that are not enabled have no effect.
+fn holds_after(steps: &[Step], property: &'static str, fault: Option<Fault>) -> bool {
+    let model = Check {
+        configurations: REPLACEMENT,
+        bounds: bounds(3, 1, 3),
+        fault,
+    };
+    let mut cluster = model.init_states().remove(0);
+    for step in steps {
+        let mut enabled = Vec::new();
+        model.actions(&cluster, &mut enabled);
+        if enabled.contains(step) {
+            cluster = model.next_state(&cluster, *step).unwrap_or(cluster);
+        }
+    }
+    (model.property(property).condition)(&model, &cluster)
+}
+
+/// Each counterexample is within the bounds of the full check, and is replayed because a search takes minutes.
+#[test]
+fn each_planted_fault_violates_a_property() {
+    use Step::*;
+    let elected = [Campaign(0), RequestVote(0, 1)];
+    let healthy = &[&elected[..], &[Sync(0), Replicate(0, 1)]].concat()[..];
+    let send = |at| vec![AskStore(at, true); 2];
+    let swap = |at| [send(at), vec![ContinueSwap(at); 2]].concat();
+    let win = |at| [vec![Campaign(at)], swap(at)].concat();
+    let commit = |at| vec![Write(at), Sync(at), AcknowledgeForWitness(at)];
+    let lost = "no committed entry is lost";
+    let cases: [(_, _, &[&[Step]]); 8] = [
+        (
+            Fault::EngageBeforeRemoval,
+            "a member continues after the other is removed",
+            &[
+                healthy,
+                &[Reconfigure(0, A | W), Replicate(0, 1), Restart(0)],
+                &win(1),
+                &[Sync(1)],
+                &swap(1),
+                &[AcknowledgeForWitness(1)],
+            ],
+        ),
+        (
+            Fault::AcknowledgeBeforeSwap,
+            "no lease is cut short",
+            &[healthy, &send(0), &win(1)],
+        ),
+        (
+            Fault::AcknowledgeBeforeSwap,
+            "no stale read",
+            &[healthy, &send(0), &win(1), &[Sync(1)], &swap(1), &commit(1)],
+        ),
+        (
+            Fault::AcknowledgeUnsynced,
+            lost,
+            &[
+                healthy,
+                &[Write(0), Replicate(0, 1)],
+                &swap(0),
+                &[AcknowledgeForWitness(0), Restart(0)],
+                &win(0),
+            ],
+        ),
+        (
+            Fault::AcknowledgeDuringRelease,
+            lost,
+            &[
+                healthy,
+                &swap(0),
+                &[AskStore(0, false), ContinueSwap(0)],
+                &commit(0),
+                &win(1),
+            ],
+        ),
+        (
+            Fault::VoteClearsHolder,
+            lost,
+            &[
+                healthy,
+                &swap(0),
+                &commit(0),
+                &win(0),
+                &[Campaign(1)],
+                &win(1),
+            ],
+        ),
+        (
+            Fault::EngageInEarlierTerm,
+            lost,
+            &[&elected, &[Replicate(0, 1)], &swap(0), &commit(0), &win(1)],
+        ),
+        (
+            Fault::ForgetUnknownSwap,
+            "writes resume after any single failure",
+            &[healthy, &send(0), &[ContinueSwap(0), TimeOut(0, false)]],
+        ),
+    ];
+    for (fault, property, steps) in cases {
+        assert!(holds_after(&steps.concat(), property, None), "{fault:?}");
+        assert!(
+            !holds_after(&steps.concat(), property, Some(fault)),
+            "{fault:?} does not violate {property:?}"
+        );
+    }
+}

@@ -1,0 +1,138 @@
+//! The witness's object store client, and its part of the status line and the metrics.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use tokio::sync::Mutex;
+
+use etcd_archive::storage::ConditionalBucket;
+use etcd_config::Config;
+use etcd_member::node::{NodeHandle, ObjectVersion, WitnessSettings, WitnessState, WitnessStore};
+use etcd_pki::{PkiStore, names};
+use etcd_platform::metrics::Metrics;
+use etcd_platform::systemd::{Finding, Urgency};
+
+pub(super) fn settings(config: &Config) -> WitnessSettings {
+    let shared = || PkiStore::below(&etcd_config::host_root()).path(names::WITNESS_CREDENTIALS);
+    let client = StoreClient {
+        credentials: config
+            .witness_credentials_file
+            .clone()
+            .unwrap_or_else(shared),
+        opened: Mutex::default(),
+    };
+    WitnessSettings {
+        store: Some(Arc::new(client)),
+        location: config.witness.clone(),
+    }
+}
+
+/// A location, and the content of the credentials file.
+type ClientInputs = (String, Vec<u8>);
+
+struct StoreClient {
+    credentials: PathBuf,
+    opened: Mutex<Option<(ClientInputs, Arc<ConditionalBucket>)>>,
+}
+
+impl StoreClient {
+    /// Reads the credentials each time, so that new ones need no restart.
+    async fn bucket(&self, location: &str) -> Result<Arc<ConditionalBucket>, String> {
+        let path = self.credentials.display();
+        let content = tokio::fs::read(&self.credentials).await.map_err(|error| {
+            format!(
+                "cannot read the credentials in {path}: {error}; see ETCD_WITNESS_CREDENTIALS_FILE"
+            )
+        })?;
+        let (inputs, mut opened) = ((location.to_owned(), content), self.opened.lock().await);
+        if let Some((_, bucket)) = opened.as_ref().filter(|(known, _)| *known == inputs) {
+            return Ok(bucket.clone());
+        }
+        let variables = etcd_config::credential_variables(&inputs.1)
+            .map_err(|reason| format!("read {path}: {reason}"))?;
+        let location = location.to_owned();
+        // It loads the system's CAs.
+        let bucket =
+            tokio::task::spawn_blocking(move || ConditionalBucket::open(&location, &variables))
+                .await;
+        let bucket = Arc::new(
+            bucket
+                .map_err(|error| error.to_string())?
+                .map_err(|reason| format!("{reason} (the credentials are in {path})"))?,
+        );
+        *opened = Some((inputs, bucket.clone()));
+        Ok(bucket)
+    }
+}
+
+#[async_trait]
+impl WitnessStore for StoreClient {
+    async fn get(
+        &self,
+        location: &str,
+        name: &str,
+    ) -> Result<Option<(Bytes, ObjectVersion)>, String> {
+        self.bucket(location).await?.get(name).await
+    }
+
+    async fn put(
+        &self,
+        location: &str,
+        name: &str,
+        content: Bytes,
+        replaced: Option<ObjectVersion>,
+    ) -> Result<Option<ObjectVersion>, String> {
+        self.bucket(location)
+            .await?
+            .put(name, content, replaced)
+            .await
+    }
+}
+
+pub(super) fn label(state: WitnessState) -> &'static str {
+    match state.health {
+        _ if state.is_single_copy => "SINGLE COPY",
+        Some(Ok(())) => "witness ok",
+        Some(Err(_)) => "witness UNAVAILABLE",
+        None => "witness unknown",
+    }
+}
+
+/// Why the witness does not help this member.
+pub(super) fn finding(node: &NodeHandle) -> Option<Finding> {
+    let state = node.witness()?;
+    let text = match (state.health, state.rejected) {
+        (Some(Err(error)), _) => format!("the witness is unavailable: {error}"),
+        (_, Some(reason)) => {
+            format!("{reason}: start the other member, or repair the network to it")
+        }
+        _ => return None,
+    };
+    Some(Finding {
+        urgency: Urgency::Misdirected,
+        text,
+    })
+}
+
+pub(super) fn gather(node: &NodeHandle, metrics: &Metrics) {
+    let states = node.witness().map(|state| {
+        [
+            Some(if state.health == Some(Ok(())) {
+                "available"
+            } else {
+                "unavailable"
+            }),
+            state.is_single_copy.then_some("single_copy"),
+            state.rejected.map(|_| "vote_rejected"),
+        ]
+    });
+    metrics.witness_state.set_ones(
+        states
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|it| vec![it.to_owned()]),
+    );
+}

@@ -1,0 +1,294 @@
+//! Two members and a witness: the store, the operator's changes, and what must hold after a single failure.
+
+use std::collections::BTreeMap;
+
+use etcd_base::fault::Fault;
+use etcd_core::raft::WitnessRequest;
+use etcd_witness::{EntryId, Record, StoreRequest, StoreResponse, witness_id};
+
+use super::{Event, Summary, World};
+use crate::random::{MILLISECOND, Micros, Random, SECOND};
+use crate::request::{MemberChange, members};
+use crate::swarm::{FaultKind, Implementation, Swarm};
+
+/// After this time, a member gives up on a request.
+const STORE_TIMEOUT: Micros = 2 * SECOND;
+/// Each way. The targets assume a round trip of 50 ms.
+const STORE_LATENCY: Micros = 25 * MILLISECOND;
+/// Time until writes resume after a death notice, and after silence, with the slowest of clocks.
+const FAILOVER_MAX: [Micros; 2] = [500 * MILLISECOND, 2 * SECOND];
+/// Time in which a cluster whose members are up becomes redundant.
+const RECOVERY_MAX: Micros = 20 * SECOND;
+
+/// The object store.
+#[derive(Default)]
+pub(super) struct Bucket {
+    records: BTreeMap<u64, Record>,
+    /// The member that cannot reach it, or all with 0, and until when.
+    outage: (u64, Micros),
+    /// How often a request or its response is lost, or a request is delayed beyond its timeout; 0: never.
+    fails_one_in: u64,
+}
+
+impl Bucket {
+    pub(super) fn heal(&mut self) {
+        (self.outage, self.fails_one_in) = ((0, 0), 0);
+    }
+}
+
+impl World {
+    /// Random faults, then a single failure of the healed cluster.
+    pub(crate) fn with_witness(
+        seed: u64,
+        fault: Option<Fault>,
+        is_verbose: bool,
+    ) -> Result<Summary, String> {
+        let mut random = Random::new(seed);
+        let mut swarm = Swarm::draw(&mut random);
+        (swarm.voters, swarm.other, swarm.has_witness) = (2, Implementation::Current, true);
+        swarm
+            .faults
+            .extend([FaultKind::StoreOutage, FaultKind::Split]);
+        if fault.is_some() {
+            use FaultKind::{Crash, CrashWriting, IsolateLeader, StallDisk, StoreOutage};
+            swarm.faults = vec![
+                Crash,
+                CrashWriting,
+                IsolateLeader,
+                IsolateLeader,
+                StallDisk,
+                StoreOutage,
+            ];
+            swarm.fault_every_max = 2 * SECOND;
+        }
+        let fails_one_in = random.pick(&[0, 20, 4]).unwrap_or(0);
+        let mut world = Self::of(swarm, random, is_verbose, seed);
+        world.bucket.fails_one_in = fails_one_in;
+        world.after(0, SECOND, Event::CompletePair);
+        let mut summary = world.run()?;
+        let leader = world.await_redundancy()?;
+        let victim = if world.random.one_in(2) {
+            leader
+        } else {
+            world.partner_of(leader)
+        };
+        // Without pre-votes, there are no polls, and an election takes its whole timeout.
+        world.fail_for_good(victim, false, 2 * FAILOVER_MAX[1])?;
+        summary.engagements = world.summary.engagements;
+        Ok(summary)
+    }
+
+    /// Each member in turn crashes, loses power, or is cut off from the other, under load. No write fails.
+    pub(crate) fn pair_fails(seed: u64) -> Result<(), String> {
+        let swarm = Swarm {
+            voters: 2,
+            clients: 3,
+            has_witness: true,
+            ..Swarm::calm()
+        };
+        let (mut world, _) = Self::calm(swarm, seed, false)?;
+        world.complete_pair();
+        for round in 0..6 {
+            let leader = world.await_redundancy()?;
+            let victim = [leader, world.partner_of(leader)][round % 2];
+            match round / 2 {
+                0 => world.fail_for_good(victim, true, FAILOVER_MAX[0])?,
+                1 => world.fail_for_good(victim, false, FAILOVER_MAX[1])?,
+                _ => {
+                    world.net.split(&[1], &[2], victim == leader);
+                    world.expect_commit(leader, FAILOVER_MAX[1])?;
+                    world.net.mend();
+                }
+            }
+            world.members.values_mut().for_each(|it| it.is_gone = false);
+            world.start(victim);
+        }
+        let leader = world.await_redundancy()?;
+        let before = (world.status(leader).term, world.summary.engagements);
+        world.bucket.outage = (0, Micros::MAX);
+        world.run_until(world.now + 15 * SECOND, |_| false)?;
+        world.expect_commit(leader, 100 * MILLISECOND)?;
+        match (
+            world.failed_writes,
+            before == (world.status(leader).term, world.summary.engagements),
+        ) {
+            (0, true) => Ok(()),
+            (failed, _) => Err(format!(
+                "{failed} writes failed, or an outage of the store had an effect"
+            )),
+        }
+    }
+
+    fn partner_of(&self, leader: u64) -> u64 {
+        let voters = self
+            .status(leader)
+            .progress
+            .into_iter()
+            .filter(|it| !it.is_learner);
+        voters.map(|it| it.id).find(|id| *id != leader).unwrap_or(0)
+    }
+
+    /// Returns the leader of two members that both know the witness, once it reports two copies.
+    fn await_redundancy(&mut self) -> Result<u64, String> {
+        let is_redundant = |world: &Self| {
+            let Some((id, core)) = world.leader().and_then(|id| Some((id, world.core(id)?))) else {
+                return false;
+            };
+            let partner = world.core(world.partner_of(id));
+            core.has_applied_own_term()
+                && core.witness_status().is_some_and(|it| !it.is_single_copy)
+                && world.status(id).applied == core.last_index()
+                && partner.is_some_and(|it| {
+                    (it.conf_state(), it.soft_state().term)
+                        == (core.conf_state(), core.soft_state().term)
+                        && it.status().applied == core.last_index()
+                })
+        };
+        // Clients would rarely let the follower have applied everything.
+        self.members.values_mut().for_each(|it| it.is_closed = true);
+        self.run_until(self.now + SECOND, |_| false)?;
+        let is_reached = self.run_until(self.now + RECOVERY_MAX, is_redundant)?;
+        self.members
+            .values_mut()
+            .for_each(|it| it.is_closed = false);
+        let leader = self.leader().filter(|_| is_reached);
+        leader.ok_or_else(|| format!("no redundancy: {}", self.describe()))
+    }
+
+    fn fail_for_good(
+        &mut self,
+        victim: u64,
+        has_notice: bool,
+        limit: Micros,
+    ) -> Result<(), String> {
+        let leader = self.leader().ok_or("nobody leads")?;
+        let survivor = if victim == leader {
+            self.partner_of(leader)
+        } else {
+            leader
+        };
+        self.crash(victim);
+        self.members
+            .entry(victim)
+            .and_modify(|it| it.is_gone = true);
+        if has_notice {
+            self.report_dead(victim, &[survivor]);
+        }
+        self.expect_commit(survivor, limit)
+    }
+
+    /// A write that is proposed now is committed in time.
+    fn expect_commit(&mut self, at: u64, limit: Micros) -> Result<(), String> {
+        let (index, deadline) = (self.status(at).last_index + 1, self.now + limit);
+        let id = self.next_id();
+        self.propose(at, id, vec![0xff].into(), crate::member::Writer::Nobody);
+        while self.status(at).commit < index {
+            if self.now >= deadline {
+                return Err(format!(
+                    "writes do not resume after a single failure: {}",
+                    self.describe()
+                ));
+            }
+            self.run_until(self.now + 5 * MILLISECOND, |_| false)?;
+        }
+        Ok(())
+    }
+
+    /// The operator's next step toward two voters and a witness.
+    pub(super) fn complete_pair(&mut self) {
+        self.after(SECOND / 2, 2 * SECOND, Event::CompletePair);
+        let Some(leader) = self.leader() else { return };
+        let Some(state) = self.up(leader).map(|up| up.machine.publish()) else {
+            return;
+        };
+        let (voters, learners) = members(&state);
+        let change = match (state.membership.witness(), &voters[..], &learners[..]) {
+            (None, ..) => {
+                MemberChange::AddWitness(witness_id(state.membership.removed_count() as u16))
+            }
+            (_, [_], []) => {
+                self.next_member += 1;
+                MemberChange::AddLearner(self.next_member - 1)
+            }
+            // Whether or not it has caught up.
+            (_, [_], [learner, ..]) => MemberChange::Promote(*learner),
+            _ => return,
+        };
+        self.propose_change(leader, change);
+    }
+
+    /// Removes the witness or a member, for [`Self::complete_pair`] to replace.
+    pub(super) fn break_pair(&mut self, at: u64) {
+        let Some(voters) = self.core(at).map(|core| core.conf_state().voters) else {
+            return;
+        };
+        if let Some(voter) = self.random.pick(&voters).filter(|_| voters.len() == 3) {
+            self.propose_change(at, MemberChange::Remove(voter));
+        }
+    }
+
+    pub(super) fn store_outage(&mut self, victim: u64) {
+        let member = if self.random.one_in(2) { victim } else { 0 };
+        self.bucket.outage = (
+            member,
+            self.now + self.random.between(SECOND / 5, 5 * SECOND),
+        );
+    }
+
+    pub(super) fn ask_store(&mut self, id: u64, request: WitnessRequest) {
+        let (incarnation, (cut_off, until)) = (self.members[&id].incarnation, self.bucket.outage);
+        let is_unreachable = self.now < until && [0, id].contains(&cut_off);
+        if !is_unreachable && !self.random.one_in(self.bucket.fails_one_in) {
+            let arrival = Event::StoreRequest(Some((id, incarnation)), request);
+            return self.after(STORE_LATENCY / 2, STORE_LATENCY, arrival);
+        }
+        let timeout =
+            Event::StoreResponse(id, incarnation, request.witness, StoreResponse::Unknown);
+        self.after(0, STORE_TIMEOUT, timeout);
+        // It still takes effect, before or long after its timeout.
+        if self.random.one_in(2) && !self.is_healed {
+            self.after(0, 3 * STORE_TIMEOUT, Event::StoreRequest(None, request));
+        }
+    }
+
+    pub(super) fn store_executes(
+        &mut self,
+        sender: Option<(u64, u64)>,
+        WitnessRequest { witness, request }: WitnessRequest,
+    ) {
+        let stored = self.bucket.records.entry(witness).or_default();
+        let response = match request {
+            StoreRequest::Read => StoreResponse::Stored(*stored),
+            StoreRequest::Swap(record) if record.serial == stored.serial + 1 => {
+                self.summary.engagements +=
+                    u64::from(record.holder != 0 && record.mark.term == record.term);
+                *stored = record;
+                StoreResponse::Stored(record)
+            }
+            StoreRequest::Swap(_) => StoreResponse::Unknown,
+        };
+        self.note(
+            "store",
+            &[witness],
+            format_args!("{sender:?} {request:?}: {response:?}"),
+        );
+        if let Some((id, incarnation)) = sender {
+            let response = Event::StoreResponse(id, incarnation, witness, response);
+            self.after(STORE_LATENCY / 2, STORE_LATENCY, response);
+        }
+    }
+
+    /// The witnesses that would reject a candidate without this entry, and elect one that has it on disk.
+    pub(super) fn witnesses_of(&self, (index, term): (u64, u64)) -> Vec<u64> {
+        let covers = |record: &Record| {
+            let is_held = record.mark.term == term
+                && self.checks.durable.term_at(record.holder, index) == Some(term);
+            is_held || record.mark >= EntryId { term, index }
+        };
+        let records = self.bucket.records.iter();
+        records
+            .filter(|(_, record)| covers(record))
+            .map(|(id, _)| *id)
+            .collect()
+    }
+}
