@@ -86,12 +86,14 @@ var faults = append([]fault{
 		s.join(m)
 	}},
 	{"extra-member", 1, func(s *step) {
-		s.join(s.spare)
-		if s.random.IntN(2) == 0 {
-			s.transfer(s.spare)
-		}
-		s.sleep(0, 2*time.Second)
-		s.leave(s.spare)
+		s.withoutWitness(func() {
+			s.join(s.spare)
+			if s.random.IntN(2) == 0 {
+				s.transfer(s.spare)
+			}
+			s.sleep(0, 2*time.Second)
+			s.leave(s.spare)
+		})
 	}},
 	{"freeze-disk", 1, func(s *step) { s.freezeDisk(s.victim()) }},
 	{"fill-disk", 1, func(s *step) { s.fillDisk(s.victim()) }},

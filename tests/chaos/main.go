@@ -28,6 +28,7 @@ var (
 	seed         = flag.Uint64("seed", 0, "the seed of the first round; 0 chooses one")
 	faultNames   = flag.String("faults", "", "only these faults, separated by commas")
 	rate         = flag.Int("rate", 10, "operations per second of each client")
+	minio        = flag.String("minio", "", "a MinIO server; with it, each cluster has two members and a witness")
 	logs         = flag.String("logs", os.TempDir(), "where to create the directory for logs and disks")
 )
 
@@ -104,6 +105,12 @@ func planRounds() ([]plan, error) {
 			return nil, err
 		}
 	}
+	if *minio != "" {
+		if *otherServers != "" {
+			return nil, errors.New("other servers do not support a witness")
+		}
+		*sizes, faults = "2", append(faults, witnessFaults...)
+	}
 	selected, err := selectFaults(split(*faultNames))
 	if err != nil {
 		return nil, err
@@ -122,7 +129,11 @@ func planRounds() ([]plan, error) {
 		if err != nil || size < 1 || size > 9 {
 			return nil, fmt.Errorf("-members: %q is not a size from 1 to 9", cycle[i%len(cycle)])
 		}
-		possible := slices.DeleteFunc(slices.Clone(selected), func(f fault) bool { return size < f.membersMin })
+		possible := slices.DeleteFunc(slices.Clone(selected), func(f fault) bool {
+			// A witness lets one of two members be repaired.
+			repairs := *minio != "" && slices.ContainsFunc(damageFaults, func(d fault) bool { return d.name == f.name })
+			return size < f.membersMin && !repairs
+		})
 		if len(possible) > 0 {
 			plans = append(plans, plan{first + uint64(i), size, length / time.Duration(count), possible})
 		}

@@ -27,6 +27,8 @@ type member struct {
 	repairsItself bool
 	// Whether it has the smallest memory budget.
 	hasSmallBudget bool
+	// The path of that file; empty without a witness.
+	witnessCredentials string
 	// The flags that say how it founds or joins the cluster.
 	bootstrap []string
 	process   *exec.Cmd
@@ -65,6 +67,9 @@ func (m *member) start() {
 	process.Env = os.Environ()
 	if m.priority != 0 {
 		process.Env = append(process.Env, fmt.Sprint("ETCD_LEADER_PRIORITY=", m.priority))
+	}
+	if m.witnessCredentials != "" {
+		process.Env = append(process.Env, "ETCD_WITNESS_CREDENTIALS_FILE="+m.witnessCredentials)
 	}
 	if m.hasSmallBudget {
 		process.Env = append(process.Env, fmt.Sprint("ETCD_MEMORY_BUDGET_BYTES=", smallBudget))

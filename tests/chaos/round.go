@@ -23,7 +23,9 @@ type round struct {
 	members  []*member
 	spare    *member
 	watchers []*watcher
-	cleanup  deferred
+	// Only with a witness.
+	store   *store
+	cleanup deferred
 }
 
 // abort is the panic that ends a round early.
@@ -107,6 +109,9 @@ func (r *round) createCluster(directory string) {
 		r.everyone = append(r.everyone, m)
 	}
 	r.members, r.spare = r.everyone[:r.size:r.size], r.everyone[r.size]
+	if *minio != "" {
+		r.createStore(directory)
+	}
 	if random.IntN(3) == 0 {
 		r.members[random.IntN(r.size)].priority = 1
 	}
@@ -125,6 +130,9 @@ func (r *round) createCluster(directory string) {
 
 func (r *round) play() {
 	r.awaitRecovery()
+	if r.store != nil {
+		r.addWitness()
+	}
 	watching, stopWatching := context.WithCancel(r.ctx)
 	load, stopLoad := context.WithCancel(r.ctx)
 	var watchers, clients sync.WaitGroup

@@ -1,0 +1,200 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// The store is on the bridge.
+const storeHost, storePort = subnet + ".1", "9000"
+
+// store is the MinIO server with the witness.
+type store struct {
+	directory string
+	process   *exec.Cmd
+}
+
+var witnessFaults = []fault{
+	{"fail-over", 2, func(s *step) { s.failOver() }},
+	{"restart-survivor", 2, func(s *step) {
+		survivor := s.failOver()
+		survivor.kill()
+		survivor.start()
+		s.awaitWrite(survivor)
+	}},
+	{"lose-survivor", 2, func(s *step) {
+		// The first member returns, but lacks the writes of the second.
+		s.awaitRedundancy()
+		m := s.victim()
+		survivor := s.peers(m)[0]
+		m.kill()
+		s.awaitWrite(survivor)
+		survivor.kill()
+		s.undo.add(survivor.start)
+		m.start()
+	}},
+	{"store-outage", 2, func(s *step) {
+		s.awaitRedundancy()
+		s.disturbStore()
+		s.sleep(0, 2*electionTimeout)
+		s.awaitWrite(s.anyone())
+	}},
+	{"store-and-member", 2, func(s *step) {
+		s.disturbStore()
+		s.disturbMember(s.victim())
+	}},
+	{"store-stutters", 2, func(s *step) {
+		// Requests that have timed out take effect later.
+		m := s.victim()
+		s.cut(m, s.peers(m), drop)
+		for range 3 {
+			must(s.store.process.Process.Signal(syscall.SIGSTOP))
+			sleep(s.ctx, time.Duration(s.random.Int64N(int64(4*electionTimeout))))
+			must(s.store.process.Process.Signal(syscall.SIGCONT))
+			s.sleep(0, 100*time.Millisecond)
+		}
+	}},
+	{"replace-witness", 2, func(s *step) { s.withoutWitness(func() {}) }},
+}
+
+func (r *round) createStore(directory string) {
+	r.store = &store{directory: filepath.Join(directory, "store")}
+	must(os.MkdirAll(filepath.Join(r.store.directory, "bucket"), 0o755))
+	credentials := filepath.Join(directory, "witness.env")
+	must(os.WriteFile(credentials, []byte("AWS_ACCESS_KEY_ID=KEY-ID\nAWS_SECRET_ACCESS_KEY=SECRET-KEY\n"+
+		"AWS_ALLOW_HTTP=true\nAWS_ENDPOINT_URL=http://"+storeHost+":"+storePort+"\n"), 0o600))
+	for _, m := range r.everyone {
+		m.witnessCredentials = credentials
+	}
+	r.store.start()
+	r.cleanup.add(r.store.kill)
+}
+
+func (s *store) start() {
+	s.process = exec.Command(*minio, "server", "--quiet", "--address", storeHost+":"+storePort, s.directory)
+	s.process.Env = []string{
+		"MINIO_ROOT_USER=KEY-ID", "MINIO_ROOT_PASSWORD=SECRET-KEY", "MINIO_BROWSER=off", "MINIO_UPDATE=off",
+		"HOME=" + filepath.Dir(s.directory),
+	}
+	s.process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
+	must(s.process.Start())
+}
+
+func (s *store) kill() {
+	_ = s.process.Process.Kill()
+	_ = s.process.Wait()
+}
+
+// commandWitness does what `etcd cluster witness` does, until it succeeds.
+func (r *round) commandWitness(body string) {
+	r.note("witness: %s", body)
+	r.await(recovery, nil, "the witness command "+body, func(ctx context.Context) error {
+		request, err := http.NewRequestWithContext(ctx, http.MethodPost, r.members[0].peerURL()+"/members/witness", strings.NewReader(body))
+		must(err)
+		reply, err := web.Do(request)
+		if err != nil {
+			return err
+		}
+		defer reply.Body.Close()
+		if text, _ := io.ReadAll(reply.Body); reply.StatusCode != http.StatusOK {
+			return errors.New(string(text))
+		}
+		return nil
+	})
+}
+
+func (r *round) addWitness() { r.commandWitness(`{"add":"s3://bucket/witness"}`) }
+
+// withoutWitness removes the witness, if there is one, for the time of a change.
+func (s *step) withoutWitness(change func()) {
+	if s.store != nil {
+		s.commandWitness(`"remove"`)
+	}
+	change()
+	if s.store != nil {
+		s.addWitness()
+	}
+}
+
+func (s *step) awaitRedundancy() {
+	s.await(recovery, nil, "two copies and a witness", func(ctx context.Context) error {
+		leaders := 0.0
+		for _, m := range s.members {
+			metrics, err := m.metrics(ctx)
+			if metrics[`etcd_witness_state{state="available"}`] == 0 || metrics[`etcd_witness_state{state="single_copy"}`] > 0 {
+				return errors.Join(err, fmt.Errorf("%s is not ready", m))
+			}
+			leaders += metrics["etcd_server_is_leader"]
+		}
+		if leaders != 1 {
+			return errors.New("nobody leads")
+		}
+		return nil
+	})
+	s.awaitRecovery()
+}
+
+func (s *step) awaitWrite(m *member) {
+	began := time.Now()
+	s.await(recovery, nil, "a write at "+m.String()+" during the fault", func(ctx context.Context) error {
+		_, err := m.kv.Put(ctx, &pb.PutRequest{Key: []byte("probe")})
+		return err
+	})
+	s.note("%s accepts a write after %v", m.name, time.Since(began).Round(time.Millisecond))
+}
+
+// failOver checks that the survivor of a single failure continues, and returns it.
+func (s *step) failOver() *member {
+	s.awaitRedundancy()
+	m := s.victim()
+	if s.random.IntN(3) == 0 {
+		s.pause(m)
+	} else {
+		s.stop([]syscall.Signal{syscall.SIGKILL, syscall.SIGTERM}[s.random.IntN(2)], m)
+	}
+	survivor := s.peers(m)[0]
+	s.awaitWrite(survivor)
+	return survivor
+}
+
+func (s *step) disturbMember(m *member) {
+	switch s.random.IntN(3) {
+	case 0:
+		s.pause(m)
+	case 1:
+		s.cut(m, s.peers(m), s.verdict())
+	default:
+		s.stop(syscall.SIGKILL, m)
+	}
+}
+
+func (s *step) disturbStore() {
+	switch s.random.IntN(4) {
+	case 0:
+		s.note("kill the store")
+		s.store.kill()
+		s.undo.add(s.store.start)
+	case 1:
+		s.note("pause the store")
+		must(s.store.process.Process.Signal(syscall.SIGSTOP))
+		s.undo.add(func() { must(s.store.process.Process.Signal(syscall.SIGCONT)) })
+	case 2:
+		s.filter(s.anyone(), "output tcp dport "+storePort+" "+s.verdict())
+	default:
+		// Requests take effect, but half of the responses are delayed or lost.
+		for _, m := range s.members {
+			s.filter(m, "input tcp sport "+storePort+" numgen random mod 100 < 50 drop")
+		}
+	}
+}
