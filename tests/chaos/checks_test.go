@@ -190,3 +190,12 @@ func TestRepairs(t *testing.T) {
 	expect(t, "unnoticed", checkRepairs, with(nil, &damage{member: ours, isCertain: true}), "failed")
 	expect(t, "without damage", checkRepairs, with(wal), "failed")
 }
+
+func TestPadding(t *testing.T) {
+	segment := []byte("\x03\x00\x00\x00\x00\x00\x00\x85abc\x00\x00\x00\x00\x00\x08\x00\x00\x00\x00\x00\x00\x00abcdefgh")
+	for offset := range segment {
+		if expected := 11 <= offset && offset < 16; isPadding(segment, offset) != expected {
+			t.Errorf("offset %d: expected %v", offset, expected)
+		}
+	}
+}

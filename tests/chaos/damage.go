@@ -127,18 +127,31 @@ func (s *step) damageWAL(m *member) {
 		if len(used) > 0 {
 			// The page cache may overwrite damage below it.
 			d.isCertain = chosen == len(segments)-1 && !d.isBelowCache
-			s.spoil(file, used[s.random.IntN(len(used))])
+			if isPadding(file.content, s.spoil(file, used[s.random.IntN(len(used))])) {
+				d.isCertain = false
+			}
 		}
 	})
 }
 
-// spoil zeroes a sector, or flips one of its bits.
-func (s *step) spoil(file *damagedFile, sector int) {
+// spoil zeroes a sector, or flips one of its bits. It returns the offset of the first byte that it has written.
+func (s *step) spoil(file *damagedFile, sector int) int {
 	if s.random.IntN(2) == 0 {
 		file.write(sector, make([]byte, sectorBytes), "zero the sector")
-	} else {
-		file.flip(sector+s.random.IntN(sectorBytes), s.random.IntN(8))
+		return sector
 	}
+	offset := sector + s.random.IntN(sectorBytes)
+	file.flip(offset, s.random.IntN(8))
+	return offset
+}
+
+// isPadding returns whether an offset of a WAL segment is between two records, where nothing is read.
+func isPadding(segment []byte, offset int) bool {
+	end := 0
+	for at := 0; at <= offset && at+8 <= len(segment); at = (end + 7) &^ 7 {
+		end = at + 8 + int(binary.LittleEndian.Uint64(segment[at:])&(1<<56-1))
+	}
+	return offset >= end
 }
 
 // usedSectors returns the offsets of the whole sectors that are not all zeros.
