@@ -14,10 +14,11 @@ use http_body_util::combinators::MapErr;
 use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use std::io::ErrorKind;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -61,11 +62,26 @@ pub(super) struct Peer {
 /// An established connection; clones share it.
 #[derive(Clone)]
 pub(super) struct Connection {
-    sender: http2::SendRequest<RequestBody>,
+    sender: Arc<Sender>,
     pub peer: Arc<Peer>,
     /// Scheme and authority of requests on it.
     pub origin: http::Uri,
     unsent: Arc<AtomicBool>,
+}
+
+/// `None` after the connection has ended.
+type Sender = Mutex<Option<http2::SendRequest<RequestBody>>>;
+
+/// Drops the only sender when the connection ends. A request that is queued at that moment stays in hyper's channel, and its
+/// caller hangs, for as long as a sender exists (hyper issue 4122).
+struct SenderGuard(Weak<Sender>);
+
+impl Drop for SenderGuard {
+    fn drop(&mut self) {
+        if let Some(sender) = self.0.upgrade() {
+            sender.lock().take();
+        }
+    }
 }
 
 /// Completes when the connection ends.
@@ -129,7 +145,10 @@ impl Connection {
             },
             ended = &mut connection => return Err(no_preface(ended, &failure)),
         }
+        let sender = Arc::new(Mutex::new(Some(sender)));
+        let guard = SenderGuard(Arc::downgrade(&sender));
         let driver: Driver = Box::pin(async move {
+            let _guard = guard;
             // The calls on the connection report how it ended.
             let _ = connection.await;
         });
@@ -157,7 +176,7 @@ impl Connection {
 
     /// Whether new calls can be started.
     pub(super) fn is_open(&self) -> bool {
-        !self.sender.is_closed()
+        (self.sender.lock().as_ref()).is_some_and(|sender| !sender.is_closed())
     }
 
     /// A handle for a single call, with its own [`Connection::was_unsent`].
@@ -208,9 +227,14 @@ impl tower::Service<http::Request<Body>> for Connection {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let result = self.sender.try_send_request(request.map(RequestBody::new));
+        let request = request.map(RequestBody::new);
+        let result = (self.sender.lock().as_mut()).map(|sender| sender.try_send_request(request));
         let unsent = Arc::clone(&self.unsent);
         Box::pin(async move {
+            let Some(result) = result else {
+                unsent.store(true, Ordering::Relaxed);
+                return Err(Status::unavailable("the connection is closed"));
+            };
             match result.await {
                 Ok(response) => Ok(response.map(|body| body.map_err(broken as fn(_) -> _))),
                 Err(mut error) => {

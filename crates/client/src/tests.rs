@@ -764,3 +764,37 @@ async fn lock_holders_exclude_each_other() {
     held.unwrap();
     etcd.stop();
 }
+
+/// The race needs a caller that is preempted at the right instruction, so there are more callers than most machines have idle CPUs.
+#[tokio::test]
+async fn a_call_that_starts_while_its_connection_ends_does_not_hang() {
+    use super::connection::{Connection, ConnectionOptions};
+    use tower::Service;
+
+    let endpoint = Endpoint::parse(&Arc::<Script>::default().serve().await);
+    let options = ConnectionOptions {
+        tls: None,
+        proxies: None,
+        keepalive_time: Duration::from_secs(60),
+        keepalive_timeout: Duration::from_secs(60),
+    };
+    for round in 0..200 {
+        let (connection, driver) = Connection::open(&endpoint, &options).await.unwrap();
+        let call_until_closed = |mut connection: Connection| loop {
+            let call = connection.call(Request::new(Body::empty()));
+            if !connection.is_open() {
+                return call;
+            }
+        };
+        let calls = std::thread::scope(|scope| {
+            let callers = [(); 4].map(|()| scope.spawn(|| call_until_closed(connection.clone())));
+            std::thread::sleep(Duration::from_micros(200));
+            drop(driver);
+            callers.map(|caller| caller.join().unwrap())
+        });
+        for call in calls {
+            let ended = tokio::time::timeout(Duration::from_secs(5), call).await;
+            assert!(matches!(ended, Ok(Err(_))), "round {round}");
+        }
+    }
+}
