@@ -77,7 +77,8 @@ install_kubernetes() {
 
 network_up() {
     ip link show "$bridge" &>/dev/null || ip link add "$bridge" type bridge
-    ip link set "$bridge" up
+    # Otherwise the bridge borrows a machine's MAC address, and is unreachable from the others when that one stops.
+    ip link set "$bridge" address 02:00:0a:4d:53:01 up
     ip addr replace "$network.1/24" dev "$bridge"
 }
 
