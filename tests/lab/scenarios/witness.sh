@@ -94,6 +94,13 @@ probe_host() {
     done' >>"$work/probes" 2>/dev/null || :
 }
 
+# A replica has caught up with the primary, on whichever host that is.
+assert_replicating() {
+    local query="SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND replay_lsn IS NOT NULL"
+    until_in m1 "for host in $network.11 $network.12; do psql -h \$host -U postgres -Atqc \"$query\"; done | grep -qx 1" ||
+        fail "PostgreSQL has no replica"
+}
+
 # Patroni on the same two hosts: each loses power in turn, or the link between them is cut.
 scenario_witness_patroni() {
     create_pair
@@ -103,24 +110,28 @@ scenario_witness_patroni() {
     run m1 tar -C /etc/etcd -c clients | run m2 tar -C /etc/etcd -x
     for number in 1 2; do
         install_from_debian m$number "${names[@]}"
+        # Patroni 3.0 exits if etcd is unreachable at its start, and a machine gets its address after it has booted.
+        quietly m$number 'mkdir /etc/systemd/system/patroni@.service.d
+            printf "[Service]\nRestart=on-failure\nRestartSec=3\n" >/etc/systemd/system/patroni@.service.d/restart.conf'
         follow m$number "patroni recipe" "s/--hostip=[0-9.]*/--hostip=$network.1$number/"
         assert_primary m1
     done
-    # The shortest lease that Patroni allows. A former primary must be able to rejoin.
+    # The shortest lease that Patroni allows. A former primary must be able to rejoin, for which it queries the new one.
     quietly m1 'patronictl -c /etc/patroni/*-main.yml edit-config --force -s ttl=20 -s loop_wait=2 -s retry_timeout=5 \
-        -s maximum_lag_on_failover=1073741824 -s postgresql.use_pg_rewind=false -s postgresql.remove_data_directory_on_diverged_timelines=true'
+        -s maximum_lag_on_failover=1073741824 -s postgresql.use_pg_rewind=false -s postgresql.remove_data_directory_on_diverged_timelines=true \
+        -s "postgresql.pg_hba=[local all all peer, host all all all trust, host replication all all trust]"'
     assert_eq "$(sql m1 'CREATE TABLE kept (a int)')" "" "a table"
     : >"$work/probes"
     for number in 1 2; do probe_host $number & done
     for ((round = 0; round < ${LAB_FAILURES:-20}; round++)); do
         assert_redundant
-        until_in m1 'patronictl -c /etc/patroni/*-main.yml list -f json | grep -q "\"Replica\", \"State\": \"\(running\|streaming\)"' ||
-            fail "Patroni has no replica in round $round"
+        assert_replicating
         victim=$((1 + (round / 2 + round / 6) % 2)) survivor=$((3 - victim))
         if ((round % 2 == 0)); then
             power_off m$victim
             quietly m$survivor "etcdctl --command-timeout=20s put round $round"
-            assert_primary m$survivor
+            # Not with patronictl, which in 3.0 fails if the first host that it tries is down.
+            until_in m$survivor 'runuser -u postgres -- psql -c "INSERT INTO kept VALUES (1)"' || fail "no primary in round $round"
             boot m$victim $victim starting
             probe_host $victim &
         else
