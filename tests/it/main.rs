@@ -26,6 +26,7 @@ mod migration;
 mod one_connection;
 mod options;
 mod proxy;
+mod released;
 mod restore;
 mod restore_prefix;
 mod rpc;

@@ -375,3 +375,38 @@ fn the_setting_adds_a_witness_and_a_lost_object_is_not_recreated() {
             .any(|it| it.ends_with(".json"))
     );
 }
+
+#[test]
+fn the_data_and_the_witness_of_d6e76ab_are_continued() {
+    let (mut pair, stored) = (Pair::start(&[]), crate::released::d6e76ab());
+    for (member, name) in pair.members.iter_mut().zip(["m0", "m1"]) {
+        member.kill();
+        std::fs::remove_dir_all(member.data_dir()).unwrap();
+        std::fs::rename(stored.path().join(name), member.data_dir()).unwrap();
+    }
+    for file in stored.path().join("witness").read_dir().unwrap().flatten() {
+        let path = format!("/bucket/witness/{}", file.file_name().display());
+        let object = (0, std::fs::read(file.path()).unwrap());
+        pair.objects.lock().unwrap().stored.insert(path, object);
+    }
+    pair.members[1].start_again();
+    await_log(&pair.members[1], "has been running alone");
+    pair.members[0].restart();
+    let survivor = &pair.members[0];
+    let hash = |json: &str| {
+        serde_json::from_str::<serde_json::Value>(json).unwrap()[0]["HashKV"]["hash"]
+            .as_u64()
+            .unwrap()
+    };
+    let reported = std::fs::read_to_string(stored.path().join("hashkv.json")).unwrap();
+    assert_eq!(
+        hash(&ctl(survivor, "endpoint hashkv -w json").1),
+        hash(&reported)
+    );
+    assert_eq!(
+        ctl(survivor, "user list").1 + &ctl(survivor, "role list").1,
+        "u\nr\n"
+    );
+    assert!(ctl(survivor, "lease list").1.starts_with("found 1 leases"));
+    put(survivor, "new");
+}

@@ -237,3 +237,12 @@ fn one_snapshot_fails_with_the_cause() {
     let rejected = etcdctl(&member, &["snapshot", "archive", to, "--once"]).expect_err("no member");
     assert!(rejected.contains("connection refused"), "{rejected}");
 }
+
+#[test]
+fn an_encrypted_archive_of_d6e76ab_is_restored() {
+    let stored = crate::released::d6e76ab();
+    let archive = format!("--from={}/archive", stored.path().display());
+    let identity = format!("--identity={}/recovery.key", stored.path().display());
+    assert_eq!(keys(&archive, &[&identity]), "b c");
+    assert_eq!(keys(&archive, &[&identity, "--revision=23"]), "a b c");
+}
