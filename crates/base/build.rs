@@ -35,7 +35,40 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .extern_path(".mvccpb.Event", "crate::pb::Event")
         .build_transport(true)
         .compile_fds_with_config(descriptors, prost)?;
+    for message in lenient_messages(&pool).ok_or("the entry's message does not exist")? {
+        use_codec(out.as_ref(), &message)?;
+    }
     Ok(())
+}
+
+/// Edits the generated code, because prost-build would put the attribute before the derive that defines it.
+fn use_codec(out: &Path, message: &str) -> Result<(), Box<dyn std::error::Error>> {
+    let (package, name) = message.split_once('.').ok_or(message)?;
+    let path = out.join(format!("{package}.rs"));
+    let mut source = std::fs::read_to_string(&path)?;
+    let at = source.find(&format!("pub struct {name} ")).ok_or(message)?;
+    source.insert_str(at, "#[prost(prost_path = \"crate::pb::codec\")]\n");
+    Ok(std::fs::write(path, source)?)
+}
+
+/// The messages that use `src/pb/codec.rs`: transactions, and whatever holds strings from log entries.
+fn lenient_messages(pool: &DescriptorPool) -> Option<Vec<String>> {
+    let entry = pool.get_message_by_name("etcdserverpb.InternalRaftRequest")?;
+    let with_strings = entry
+        .fields()
+        .filter_map(|field| field.kind().as_message().cloned())
+        .filter(|message| message.fields().any(|field| field.kind() == Kind::String))
+        .map(|message| message.full_name().to_owned());
+    let others = [
+        "authpb.User",
+        "membershippb.Attributes",
+        "etcdserverpb.AuthRoleListResponse",
+        "etcdserverpb.AuthUserGetResponse",
+        "etcdserverpb.AuthUserListResponse",
+        "etcdserverpb.TxnRequest",
+        "etcdserverpb.TxnResponse",
+    ];
+    Some(with_strings.chain(others.map(str::to_owned)).collect())
 }
 
 /// The methods of all services and the messages they exchange, as constants of the types in `src/pb/schema.rs`.

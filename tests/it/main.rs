@@ -13,6 +13,7 @@ mod console;
 mod diagnostics;
 mod disks;
 mod durability;
+mod entries;
 mod failover;
 mod files;
 mod gateway;

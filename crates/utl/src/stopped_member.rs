@@ -263,7 +263,9 @@ fn replay(store: Store, loaded: &Loaded, entries: &[Entry]) -> Result<(Store, i6
             Err(error)
                 if matches!(
                     error.downcast_ref(),
-                    Some(Fatal(MvccError::Store(StoreError::DamagedRecord { .. })))
+                    Some(Fatal::Storage(MvccError::Store(
+                        StoreError::DamagedRecord { .. }
+                    )))
                 ) =>
             {
                 true

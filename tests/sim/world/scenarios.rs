@@ -6,7 +6,7 @@ use etcd_core::raft::{Config, FETCH_BYTES_MAX};
 use super::{Event, World};
 use crate::member::Writer;
 use crate::random::{MILLISECOND, Random, SECOND};
-use crate::request::{put, read};
+use crate::request::{delete, put, read};
 use crate::swarm::Swarm;
 
 /// What is written while a follower is away.
@@ -50,10 +50,10 @@ impl World {
         let (mut written, mut log_bytes, mut id) = (0, 0, 0);
         while written < WRITTEN_BYTES {
             for _ in 0..16 {
-                let data = vec![0xff; world.random.between(100, 8_000) as usize];
-                written += data.len();
+                let key = vec![0xff; world.random.between(100, 8_000) as usize];
+                written += key.len();
                 id += 1;
-                world.propose(leader, id, data.into(), Writer::Nobody);
+                world.propose(leader, id, delete(id, key.into()), Writer::Nobody);
             }
             world.run_until(world.now + 10 * MILLISECOND, |_| false)?;
             log_bytes = log_bytes.max(world.status(leader).log_bytes);

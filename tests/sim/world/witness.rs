@@ -8,7 +8,7 @@ use etcd_witness::{EntryId, Record, StoreRequest, StoreResponse, witness_id};
 
 use super::{Event, Summary, World};
 use crate::random::{MILLISECOND, Micros, Random, SECOND};
-use crate::request::{MemberChange, members};
+use crate::request::{MemberChange, delete, members};
 use crate::swarm::{FaultKind, Implementation, Swarm};
 
 /// After this time, a member gives up on a request.
@@ -181,7 +181,7 @@ impl World {
     fn expect_commit(&mut self, at: u64, limit: Micros) -> Result<(), String> {
         let (index, deadline) = (self.status(at).last_index + 1, self.now + limit);
         let id = self.next_id();
-        self.propose(at, id, vec![0xff].into(), crate::member::Writer::Nobody);
+        self.propose(at, id, delete(id, "absent".into()), crate::member::Writer::Nobody);
         while self.status(at).commit < index {
             if self.now >= deadline {
                 return Err(format!(

@@ -17,11 +17,13 @@ use etcd_base::pb::etcdserverpb::{
 };
 use etcd_base::pb::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use etcd_base::types::{BoxError, LeaseId, MemberId};
-use etcd_core::machine::ApplyError;
+use etcd_core::machine::{APPLY_LEVEL, ApplyError};
 use etcd_core::membership::{ChangeRejected, MembershipError};
 use etcd_http::listener::Bound;
 use etcd_http::listener::{Audience, Serving, serve_http};
-use etcd_member::node::{DRAIN_PATH, NodeError, REPAIR_PATH, REPORT_PATH, WITNESS_PATH};
+use etcd_member::node::{
+    APPLY_LEVEL_PATH, DRAIN_PATH, NodeError, REPAIR_PATH, REPORT_PATH, WITNESS_PATH,
+};
 use etcd_peer::{Peers, RESTORE_ID};
 use etcd_platform::net::response::{HttpResponse, JSON, error, method_not_allowed, not_found, ok};
 use etcd_platform::tls;
@@ -88,6 +90,7 @@ where
                 let result = done.map_err(|reason| error(StatusCode::CONFLICT, reason))?;
                 ok(HeaderValue::from_static("text/plain"), result)
             }
+            APPLY_LEVEL_PATH => ok(JSON, APPLY_LEVEL.to_string()),
             REPORT_PATH => ok(PROTOBUF, member.report().encode_to_vec()),
             "/downgrade/enabled" => downgrade_enabled(member, &request).await?,
             "/leases" => keep_alive(member, decode(request).await?).await?,

@@ -12,9 +12,11 @@ use super::server::Server;
 use super::status;
 use super::tokens::TokenKind;
 use etcd_base::pb::etcdserverpb::*;
+use etcd_base::pb::names::is_escaped;
 use etcd_core::auth::{Auth, AuthError, Caller, Right};
 use etcd_core::machine::{Command, Response};
 use etcd_http::grpc::Context;
+use etcd_member::node::NodeError;
 use etcd_platform::net::address_text;
 
 /// Number of random letters in a simple token.
@@ -166,6 +168,9 @@ impl Server {
     }
 
     async fn hash_password(&self, context: &Context, password: String) -> Result<String, Status> {
+        if is_escaped(&password) {
+            return Err(NodeError::InvalidUtf8.into());
+        }
         let hash = self.node.passwords().hash(&context.meter, password).await?;
         let hash = hash.map_err(|error| Status::unknown(error.to_string()))?;
         Ok(STANDARD.encode(hash))

@@ -234,7 +234,7 @@ impl Server {
         command: Command,
     ) -> impl Future<Output = Result<Response, NodeError>> + 'a {
         let work = self.node.write_work(&caller, &command);
-        if let Some(permit) = self.node.try_admit(meter, work) {
+        if let Some(permit) = self.node.try_admit(meter, work, &command) {
             return Either::Left(self.node.propose_admitted(permit, caller, command));
         }
         if work > CHEAP_WORK_MAX {

@@ -4,15 +4,19 @@
 //! The server also uses these types internally for commands; there are no parallel structs. Byte fields are
 //! [`bytes::Bytes`], so a decoded request shares the buffer it arrived in.
 
+mod codec;
 mod encoded;
 mod entry_text;
 mod field;
+pub mod lenient;
 mod methods;
+pub mod names;
 mod range_response;
 #[allow(dead_code)] // Some messages are only stored.
 pub mod schema;
 pub mod text;
 
+pub use codec::{TXN_DEPTH_MAX, TXN_TOO_DEEP};
 pub use encoded::{Event, EventFields, EventType, KeyValue, KeyValueFields};
 pub use field::EncodedField;
 pub use range_response::EncodedRangeResponse;

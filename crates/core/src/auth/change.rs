@@ -18,6 +18,7 @@ use etcd_base::pb::etcdserverpb::{
     AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
     AuthUserDeleteRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest,
 };
+use etcd_base::pb::names::{escape, unescape};
 use etcd_storage::store::{Bucket, BucketWrite};
 
 use super::rights::Access;
@@ -36,6 +37,10 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 fn password_hash(encoded: &str) -> Result<Bytes, AuthError> {
     let hash = BASE64.decode(encoded.replace(['\r', '\n'], ""));
     hash.map(Bytes::from).map_err(|_| AuthError::NoPasswordUser)
+}
+
+fn stored(name: &str) -> Bytes {
+    unescape(name).into_owned().into()
 }
 
 impl Auth {
@@ -76,7 +81,7 @@ impl Auth {
             password_hash(&request.hashed_password)?
         };
         let user = authpb::User {
-            name: request.name.clone().into(),
+            name: stored(&request.name),
             password,
             roles: Vec::new(),
             options: Some(options),
@@ -92,7 +97,7 @@ impl Auth {
         }
         let removed = self.users.remove(&request.name);
         removed.ok_or(AuthError::UserNotFound)?;
-        let row = BucketWrite::delete(Bucket::AuthUsers, request.name.clone());
+        let row = BucketWrite::delete(Bucket::AuthUsers, stored(&request.name));
         Ok(self.changed(vec![row]))
     }
 
@@ -116,7 +121,10 @@ impl Auth {
         if request.role != ROOT && !self.roles.contains_key(&request.role) {
             return Err(AuthError::RoleNotFound);
         }
-        let Err(at) = user.roles.binary_search(&request.role) else {
+        let Err(at) = user
+            .roles
+            .binary_search_by_key(&unescape(&request.role), |it| unescape(it))
+        else {
             return Ok(Rows::new());
         };
         user.roles.insert(at, request.role.clone());
@@ -148,7 +156,7 @@ impl Auth {
             return Err(AuthError::RoleExists);
         }
         let role = authpb::Role {
-            name: request.name.clone().into(),
+            name: stored(&request.name),
             key_permission: Vec::new(),
         };
         Ok(self.put_role(&request.name, role))
@@ -161,7 +169,10 @@ impl Auth {
         }
         let removed = self.roles.remove(&request.role);
         removed.ok_or(AuthError::RoleNotFound)?;
-        let mut rows = vec![BucketWrite::delete(Bucket::AuthRoles, request.role.clone())];
+        let mut rows = vec![BucketWrite::delete(
+            Bucket::AuthRoles,
+            stored(&request.role),
+        )];
         let holders = self.users.values().map(|user| &user.record);
         let holders = holders.filter(|user| user.roles.contains(&request.role));
         for mut user in holders.cloned().collect::<Vec<_>>() {
@@ -225,15 +236,14 @@ impl Auth {
     fn put_user(&mut self, record: authpb::User) -> BucketWrite {
         let value = record.encode_to_vec();
         let row = BucketWrite::put(Bucket::AuthUsers, record.name.clone(), value);
-        // Names come from text fields of requests.
-        let name = String::from_utf8_lossy(&record.name).into_owned();
+        let name = escape(record.name.to_vec());
         let user = self.added_up(record);
         self.users.insert(name, Arc::new(user));
         row
     }
 
     fn put_role(&mut self, name: &str, role: authpb::Role) -> Rows {
-        let row = BucketWrite::put(Bucket::AuthRoles, name.to_owned(), role.encode_to_vec());
+        let row = BucketWrite::put(Bucket::AuthRoles, stored(name), role.encode_to_vec());
         self.roles.insert(name.to_owned(), Arc::new(role));
         self.add_up(|user| user.roles.iter().any(|role| role == name));
         self.changed(vec![row])

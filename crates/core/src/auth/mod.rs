@@ -23,14 +23,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use prost::Message;
 
 pub use caller::{Caller, Right};
 pub use explain::explain;
 pub use rights::Access;
 pub use tokens::Tokens;
 
-use etcd_base::pb::authpb;
+use etcd_base::pb::{authpb, lenient, names, schema};
 use etcd_storage::store::Bucket;
 use ranges::Ranges;
 
@@ -121,7 +120,7 @@ impl Default for Auth {
 impl Auth {
     /// Loads a row at startup; call [`Auth::restored`] after the last one. `None` if the row is invalid.
     pub fn restore(&mut self, bucket: Bucket, key: &[u8], value: &Bytes) -> Option<()> {
-        let name = || String::from_utf8(key.to_vec()).ok();
+        let name = || names::escape(key.to_vec());
         match (bucket, key) {
             (Bucket::Auth, ENABLED) => self.is_enabled = value[..] == [1],
             (Bucket::Auth, REVISION) => {
@@ -130,16 +129,16 @@ impl Auth {
             // Rows of newer etcd releases.
             (Bucket::Auth, _) => {}
             (Bucket::AuthUsers, _) => {
-                let record = authpb::User::decode(value.clone()).ok()?;
+                let record = lenient::decode(value, &schema::AUTHPB_USER)?;
                 let user = User {
                     record,
                     ..User::default()
                 };
-                self.users.insert(name()?, Arc::new(user));
+                self.users.insert(name(), Arc::new(user));
             }
             (Bucket::AuthRoles, _) => {
-                let role = authpb::Role::decode(value.clone()).ok()?;
-                self.roles.insert(name()?, Arc::new(role));
+                let role = lenient::decode(value, &schema::AUTHPB_ROLE)?;
+                self.roles.insert(name(), Arc::new(role));
             }
             _ => return None,
         }
@@ -164,12 +163,12 @@ impl Auth {
 
     /// The names of all users, in order.
     pub fn users(&self) -> impl Iterator<Item = &str> {
-        self.users.keys().map(String::as_str)
+        in_byte_order(&self.users)
     }
 
     /// The names of all roles, in order.
     pub fn roles(&self) -> impl Iterator<Item = &str> {
-        self.roles.keys().map(String::as_str)
+        in_byte_order(&self.roles)
     }
 
     /// The roles of a user.
@@ -202,4 +201,10 @@ impl Auth {
             _ => Ok(&user.record.password),
         }
     }
+}
+
+fn in_byte_order<V>(map: &BTreeMap<String, V>) -> impl Iterator<Item = &str> {
+    let mut all: Vec<_> = map.keys().map(String::as_str).collect();
+    all.sort_by_key(|name| names::unescape(name));
+    all.into_iter()
 }

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use prost::Message;
 
+use super::flat_txn::FlatTxn;
+use super::request::MALFORMED;
 use super::{
     Applied, ApplyError, Command, Effect, Fatal, Machine, Request, Response, compaction_mark,
     deterministic,
@@ -16,6 +18,7 @@ use etcd_base::pb::etcdserverpb::{
     LeaseCheckpointRequest, LeaseCheckpointResponse, LeaseGrantRequest, LeaseGrantResponse,
     LeaseRevokeRequest, LeaseRevokeResponse, ResponseHeader,
 };
+use etcd_base::pb::names::to_json_text;
 use etcd_base::pb::raftpb::{ConfChange, Entry, EntryType};
 use etcd_base::types::{LeaseId, MemberId};
 use etcd_storage::store::{Bucket, BucketWrite, Change, StoreError};
@@ -49,18 +52,40 @@ impl Machine {
         let is_first_of_term = entry.term > self.pending.applied_term;
         self.pending.applied_index = entry.index;
         self.pending.applied_term = entry.term;
-        match (entry.entry_type(), request) {
-            (EntryType::EntryNormal, Some(request)) => self.apply_request(request),
-            (EntryType::EntryNormal, None) if entry.data.is_empty() => Ok(Applied {
+        let unknown = |reason: &str| Fatal::UnknownEntry {
+            index: entry.index,
+            reason: reason.to_owned(),
+        };
+        match EntryType::try_from(entry.entry_type) {
+            Ok(EntryType::EntryNormal) if entry.data.is_empty() => Ok(Applied {
                 result: Ok(Response::Done),
                 changes: None,
                 // Later empty entries replace membership changes that raft dropped.
                 effect: is_first_of_term.then_some(Effect::TermStarted(entry.term)),
             }),
-            (EntryType::EntryConfChange, _) => Ok(self.apply_configuration_change(&entry.data)),
-            (EntryType::EntryNormal | EntryType::EntryConfChangeV2, _) => {
-                Ok(rejected(ApplyError::NotServed))
+            Ok(EntryType::EntryNormal) => {
+                let request = request.map_or_else(|| Request::decode(entry), |it| Ok(Some(it)));
+                let Some(mut request) = request.map_err(unknown)? else {
+                    return Ok(rejected(ApplyError::NotServed));
+                };
+                if let Command::Txn(txn) = &mut request.command
+                    && FlatTxn::is_listing(txn)
+                {
+                    let flat = FlatTxn::decode(&entry.data).ok_or_else(|| unknown(MALFORMED))?;
+                    let view = self.mvcc.view();
+                    *txn = flat.resolve(|it| view.hold(it)).map_err(Fatal::Storage)?;
+                }
+                self.apply_request(request)
             }
+            Ok(EntryType::EntryConfChange) => {
+                let decoded = ConfigurationChange::decode(&entry.data);
+                let (_, change) = decoded.map_err(|error| unknown(&error.to_string()))?;
+                Ok(self.apply_configuration_change(&change, &entry.data))
+            }
+            _ => Err(unknown(&format!(
+                "its type {} is unknown",
+                entry.entry_type
+            ))),
         }
     }
 
@@ -74,7 +99,7 @@ impl Machine {
         let outcome = match self.execute(command) {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(error)) => return Ok(rejected(error)),
-            Err(Fatal(MvccError::Store(error @ StoreError::DamagedRecord { .. })))
+            Err(Fatal::Storage(MvccError::Store(error @ StoreError::DamagedRecord { .. })))
                 if self.is_alone() =>
             {
                 return Ok(rejected(ApplyError::Damaged(error.to_string())));
@@ -127,8 +152,8 @@ impl Machine {
                 let published = set.member_attributes.unwrap_or_default();
                 let row = Arc::make_mut(&mut self.membership).set_attributes(
                     MemberId(set.member_id),
-                    &published.name,
-                    &published.client_urls,
+                    &to_json_text(&published.name),
+                    &Vec::from_iter(published.client_urls.iter().map(|it| to_json_text(it))),
                 );
                 self.write(row);
                 Outcome::new(Response::Done, None)
@@ -276,13 +301,9 @@ impl Machine {
         Ok(Outcome::new(Response::Alarm(response), None))
     }
 
-    fn apply_configuration_change(&mut self, data: &[u8]) -> Applied {
-        let decoded = ConfigurationChange::decode(data);
+    fn apply_configuration_change(&mut self, change: &ConfigurationChange, data: &[u8]) -> Applied {
         let raft_change = ConfChange::decode(data).unwrap_or_default();
-        let verdict = decoded.and_then(|(_, change)| {
-            Arc::make_mut(&mut self.membership).apply(&change, self.config.learners_max)
-        });
-        match verdict {
+        match Arc::make_mut(&mut self.membership).apply(change, self.config.learners_max) {
             Ok(rows) => {
                 self.write(rows);
                 let members = self.membership.members().map(|m| m.to_wire()).collect();

@@ -15,6 +15,10 @@
 
 mod admit;
 mod apply;
+#[cfg(test)]
+mod entry_tests;
+mod flat_txn;
+mod portability;
 mod request;
 #[cfg(test)]
 mod tests;
@@ -41,6 +45,7 @@ use etcd_base::types::{LeaseId, Revision};
 use etcd_storage::store::{Bucket, BucketWrite, Change, Checkpoint};
 
 pub use admit::cost_bytes;
+pub use portability::{APPLY_LEVEL, apply_level};
 pub use request::{Command, Request, V2Change};
 
 /// Pages of an empty database in the size model: etcd's meta pages and bucket roots.
@@ -87,7 +92,7 @@ pub enum ApplyError {
     /// A value needed by the request is corrupt on disk. If only the response needed it, the request was applied.
     #[error("{0}")]
     Damaged(String),
-    /// This release does not support the request.
+    /// A request to etcd's v2 store, which has no effect on this state.
     #[error("etcdserver: request is not supported by this release")]
     NotServed,
 }
@@ -107,10 +112,17 @@ pub enum KeySpaceError {
     LeaseNotFound,
 }
 
-/// State can no longer be read or written; the process must stop.
+/// The state can no longer follow from the log; the process must stop.
 #[derive(Debug, thiserror::Error)]
-#[error("stored state cannot be read: {0}")]
-pub struct Fatal(pub MvccError);
+pub enum Fatal {
+    #[error("stored state cannot be read: {0}")]
+    Storage(MvccError),
+    #[error(
+        "committed entry {index} cannot be applied: {reason}. If another member runs a newer version, upgrade this one; \
+         otherwise restore the cluster from a backup that ends before this entry"
+    )]
+    UnknownEntry { index: u64, reason: String },
+}
 
 macro_rules! responses {
     ($($name:ident($message:ident))+) => {
@@ -450,7 +462,7 @@ fn deterministic<T>(result: Result<T, MvccError>) -> Result<Result<T, ApplyError
             | MvccError::Unwanted
             | MvccError::Broken { .. }
             | MvccError::Store(_)),
-        ) => return Err(Fatal(error)),
+        ) => return Err(Fatal::Storage(error)),
     };
     Ok(Err(error.into()))
 }

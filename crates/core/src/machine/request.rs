@@ -5,13 +5,16 @@ use prost::Message;
 use prost::encoding::message;
 use serde::Deserialize;
 
+use super::flat_txn::FlatTxn;
 pub use etcd_base::pb::etcdserverpb::internal_raft_request::Command;
 use etcd_base::pb::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use etcd_base::pb::membershippb::{
     Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest,
 };
 use etcd_base::pb::raftpb::{Entry, EntryType};
+use etcd_base::pb::{lenient, names, schema};
 
+pub(super) const MALFORMED: &str = "its request is malformed";
 /// The number of the header's field in an entry.
 const HEADER: u32 = 100;
 
@@ -28,19 +31,28 @@ impl Request {
     /// does not count for them.
     pub const TIME_BYTES: usize = 8;
 
-    /// Decodes the request of an entry. `None` if it contains none, or one unknown to this release.
+    /// The request of an entry. `None` if it has none or cannot be interpreted; [`Machine::apply`](super::Machine::apply)
+    /// tells the two apart. A transaction that prost cannot decode becomes a flat list of its conditions and operations.
     pub fn of_entry(entry: &Entry) -> Option<Self> {
-        if entry.entry_type() != EntryType::EntryNormal || entry.data.is_empty() {
-            return None;
+        Self::decode(entry).ok().flatten()
+    }
+
+    /// The error says why the entry cannot be interpreted.
+    pub(super) fn decode(entry: &Entry) -> Result<Option<Self>, &'static str> {
+        if entry.entry_type != EntryType::EntryNormal as i32 || entry.data.is_empty() {
+            return Ok(None);
         }
         if let Some(old) = OldRequest::of_entry(entry) {
             return old.into_request();
         }
-        let request = InternalRaftRequest::decode(entry.data.clone()).ok()?;
-        Some(Self {
+        let request = InternalRaftRequest::decode(entry.data.clone()).ok();
+        let request = request
+            .or_else(|| decode_leniently(&entry.data))
+            .ok_or(MALFORMED)?;
+        Ok(Some(Self {
             header: request.header.unwrap_or_else(|| header(request.id)),
-            command: request.command?,
-        })
+            command: request.command.ok_or("its request is of an unknown kind")?,
+        }))
     }
 
     /// The data of its entry, identical to etcd's but for the time.
@@ -56,6 +68,15 @@ impl Request {
         }
         data.into()
     }
+}
+
+fn decode_leniently(data: &[u8]) -> Option<InternalRaftRequest> {
+    let mut request: InternalRaftRequest =
+        lenient::decode(data, &schema::ETCDSERVERPB_INTERNALRAFTREQUEST)?;
+    if let Some(Command::Txn(txn)) = &mut request.command {
+        *txn = FlatTxn::decode(data)?.listing();
+    }
+    Some(request)
 }
 
 /// A change to a key of etcd's v2 API, which has no effect here.
@@ -74,7 +95,7 @@ pub enum V2Change {
 impl V2Change {
     pub fn of_entry(entry: &Entry) -> Option<Self> {
         let old = OldRequest::of_entry(entry)?;
-        let path = old.path.strip_prefix("/1/")?.to_owned();
+        let path = names::escape(old.path.strip_prefix(b"/1/")?.to_vec());
         match old.method.as_str() {
             "PUT" | "POST" => Some(Self::Set {
                 path,
@@ -111,8 +132,8 @@ struct OldRequest {
     id: u64,
     #[prost(string, tag = "2")]
     method: String,
-    #[prost(string, tag = "3")]
-    path: String,
+    #[prost(bytes = "bytes", tag = "3")]
+    path: Bytes,
     #[prost(bytes = "bytes", tag = "4")]
     value: Bytes,
     #[prost(bool, tag = "5")]
@@ -144,17 +165,20 @@ impl OldRequest {
         OLD_METHODS.contains(&old.method.as_str()).then_some(old)
     }
 
-    fn into_request(self) -> Option<Request> {
+    fn into_request(self) -> Result<Option<Request>, &'static str> {
         if self.method != "PUT" {
-            return None;
+            return Ok(None);
         }
-        let command = if self.path == "/0/version" {
-            let ver = String::from_utf8(self.value.into()).ok()?;
+        let path = String::from_utf8_lossy(&self.path);
+        let member = path
+            .strip_prefix("/0/members/")
+            .and_then(|rest| u64::from_str_radix(rest.strip_suffix("/attributes")?, 16).ok());
+        let command = if path == "/0/version" {
+            let ver = String::from_utf8(self.value.into()).map_err(|_| MALFORMED)?;
             Command::ClusterVersionSet(ClusterVersionSetRequest { ver })
-        } else {
-            let id = self.path.strip_prefix("/0/members/")?;
-            let member_id = u64::from_str_radix(id.strip_suffix("/attributes")?, 16).ok()?;
-            let attributes: OldAttributes = serde_json::from_slice(&self.value).ok()?;
+        } else if let Some(member_id) = member {
+            let attributes: OldAttributes =
+                serde_json::from_slice(&self.value).map_err(|_| MALFORMED)?;
             Command::ClusterMemberAttrSet(ClusterMemberAttrSetRequest {
                 member_id,
                 member_attributes: Some(Attributes {
@@ -162,11 +186,13 @@ impl OldRequest {
                     client_urls: attributes.client_urls,
                 }),
             })
+        } else {
+            return Ok(None);
         };
-        Some(Request {
+        Ok(Some(Request {
             header: header(self.id),
             command,
-        })
+        }))
     }
 }
 
@@ -238,7 +264,7 @@ mod tests {
             let request = OldRequest {
                 id: 9,
                 method: method.to_owned(),
-                path: path.to_owned(),
+                path: path.to_owned().into(),
                 value: value.to_owned().into(),
                 ..OldRequest::default()
             };
@@ -285,7 +311,7 @@ mod tests {
             let request = OldRequest {
                 id: 9,
                 method: method.to_owned(),
-                path: path.to_owned(),
+                path: path.to_owned().into(),
                 ..OldRequest::default()
             };
             let entry = Entry {
@@ -296,12 +322,5 @@ mod tests {
         };
         assert!(changes("PUT", "/1/key") && changes("DELETE", "/1/key"));
         assert!(!changes("QGET", "/1/key") && !changes("PUT", "/0/version"));
-    }
-
-    #[test]
-    fn unknown_requests_of_newer_versions_decode_to_none() {
-        // Field 2000 next to a header.
-        assert_eq!(read(&b"\xa2\x06\x02\x08\x07\x82\x7d\x00"[..]), None);
-        assert_eq!(read(&b"\xff\xff\xff"[..]), None);
     }
 }

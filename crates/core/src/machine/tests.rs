@@ -19,13 +19,13 @@ use etcd_base::pb::raftpb::{ConfState, Entry, EntryType};
 use etcd_base::types::Revision;
 use etcd_storage::store::{Bucket, RevisionRow, RevisionSource, RowRef, StoreError, Values};
 
-struct Fixture {
-    machine: Machine,
+pub(super) struct Fixture {
+    pub(super) machine: Machine,
     index: u64,
 }
 
 impl Fixture {
-    fn new(quota_bytes: Option<i64>) -> Self {
+    pub(super) fn new(quota_bytes: Option<i64>) -> Self {
         let config = Config {
             learners_max: 1,
             quota_bytes,
@@ -43,7 +43,7 @@ impl Fixture {
         Self { machine, index: 0 }
     }
 
-    fn entry(&mut self, entry_type: EntryType, data: Bytes) -> super::Applied {
+    pub(super) fn entry(&mut self, entry_type: EntryType, data: Bytes) -> super::Applied {
         self.index += 1;
         let entry = Entry {
             entry_type: entry_type as i32,
@@ -86,12 +86,12 @@ impl Fixture {
     }
 }
 
-fn data(command: Command) -> Bytes {
+pub(super) fn data(command: Command) -> Bytes {
     let header = RequestHeader::default();
     super::Request { header, command }.to_data()
 }
 
-fn put(key: &'static str, value: &[u8], lease: i64) -> PutRequest {
+pub(super) fn put(key: &'static str, value: &[u8], lease: i64) -> PutRequest {
     PutRequest {
         key: Bytes::from_static(key.as_bytes()),
         value: Bytes::copy_from_slice(value),
@@ -260,16 +260,6 @@ fn a_rejected_configuration_change_is_empty_for_raft() {
         panic!()
     };
     assert_eq!(change.node_id, 0);
-}
-
-#[test]
-fn undecodable_entries_are_rejected_deterministically() {
-    let mut fixture = Fixture::new(None);
-    let applied = fixture.entry(EntryType::EntryNormal, Bytes::from_static(b"\xff\xff\xff"));
-    assert_eq!(applied.result, Err(ApplyError::NotServed));
-    let applied = fixture.entry(EntryType::EntryConfChangeV2, Bytes::new());
-    assert_eq!(applied.result, Err(ApplyError::NotServed));
-    assert_eq!(fixture.machine.applied_index(), 2);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use super::read::{ALWAYS, StateReader};
 use super::response::PlannedResponse;
 use super::tree::Tree;
 use etcd_base::pb::KeyValue;
-use etcd_base::pb::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest};
+use etcd_base::pb::etcdserverpb::{Compare, RangeRequest, RangeResponse, TxnRequest};
 use etcd_storage::store::Values;
 
 /// The store as of some revision. Cheap to clone, immutable, and never blocks anyone.
@@ -62,6 +62,11 @@ impl View {
     ) -> Result<PlannedResponse, MvccError> {
         let reader = self.reader();
         StateReader { wanted, ..reader }.txn_response(request)
+    }
+
+    /// Whether all these conditions of a transaction are met.
+    pub(crate) fn hold(&self, compares: &[Compare]) -> Result<bool, MvccError> {
+        super::compare::hold(&self.reader(), compares)
     }
 
     /// A key's pair at a main revision; 0 or less for the current one.

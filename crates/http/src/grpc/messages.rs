@@ -14,6 +14,7 @@ use tonic::Status;
 
 use super::frames::Frames;
 use etcd_accounting::Meter;
+use etcd_base::pb::TXN_TOO_DEEP;
 use etcd_platform::metrics::GrpcMethod;
 
 /// Reads messages from a request body.
@@ -184,8 +185,11 @@ where
 
 /// Why a message cannot be decoded, with the error text of etcd's protobuf library.
 pub(super) fn decode_reason(error: &DecodeError) -> &'static str {
-    // The crate only distinguishes the two by text.
-    if error.to_string().contains("UTF-8") {
+    // The crate only distinguishes them by text.
+    let text = error.to_string();
+    if text.ends_with(TXN_TOO_DEEP) {
+        TXN_TOO_DEEP
+    } else if text.contains("UTF-8") {
         "string field contains invalid UTF-8"
     } else {
         "proto: cannot parse invalid wire-format data"

@@ -16,7 +16,7 @@ use etcd_base::types::LeaseId;
 use etcd_core::admission::KeySet;
 use etcd_core::auth::{Caller, Right};
 use etcd_core::lease::Zones;
-use etcd_core::machine::{ApplyError, Command, KeySpaceError, Published, Response};
+use etcd_core::machine::{ApplyError, Command, KeySpaceError, Published, Response, apply_level};
 use etcd_core::mvcc::{KeyRange, MvccError};
 use etcd_core::quota::{Charges, Exceeded};
 use etcd_storage::store::StoreError;
@@ -50,8 +50,8 @@ impl NodeHandle {
     }
 
     /// Admits a cheap write that does not have to wait.
-    pub fn try_admit(&self, meter: &Meter, work: u64) -> Option<Box<Permit>> {
-        if meter.has_waiting_writes() {
+    pub fn try_admit(&self, meter: &Meter, work: u64, command: &Command) -> Option<Box<Permit>> {
+        if meter.has_waiting_writes() || apply_level(command) > 0 {
             return None;
         }
         self.shared.admission.try_acquire(meter, work)
@@ -71,6 +71,9 @@ impl NodeHandle {
         let _waiting = uncounted
             .map(|bytes| meter.hold_backlog(CALL_BYTES + bytes))
             .transpose()?;
+        if let level @ 1.. = apply_level(command) {
+            Box::pin(self.require_apply_level(level)).await?;
+        }
         let (shared, timeout) = (&self.shared, self.shared.settings.request_timeout());
         let permit = async {
             if let Some(ordered) = ordered.as_ref().filter(|ordered| ordered.is_blocked()) {

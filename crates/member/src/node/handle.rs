@@ -174,6 +174,9 @@ impl NodeHandle {
         let mut header = caller.into_header(id, &self.shared.published.load().auth);
         header.time_milliseconds = Timestamp::now().as_millisecond().unsigned_abs();
         let request = Request { header, command };
+        if !request.is_utf8() {
+            return Err(NodeError::InvalidUtf8);
+        }
         let data = request.to_data();
         let bytes_max = self.shared.settings.request_bytes_max;
         if data.len() > bytes_max.saturating_add(Request::TIME_BYTES) {
@@ -184,7 +187,6 @@ impl NodeHandle {
             id,
             data,
             waiter: Box::new(Waiter {
-                request: Some(request),
                 stages,
                 permit,
                 responder,

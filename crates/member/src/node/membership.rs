@@ -92,7 +92,6 @@ impl NodeHandle {
             id,
             data: change.encode(id),
             waiter: Box::new(Waiter {
-                request: None,
                 stages: None,
                 permit: None,
                 responder,

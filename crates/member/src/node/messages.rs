@@ -11,7 +11,7 @@ use crate::node::proposal_trace::Stages;
 use crate::node::startup::state::Received;
 use etcd_base::pb::raftpb::{ConfChange, ConfState, Entry, Message, Snapshot};
 use etcd_base::types::MemberId;
-use etcd_core::machine::{Machine, Request, Response};
+use etcd_core::machine::{Machine, Response};
 use etcd_core::membership::Membership;
 use etcd_core::mvcc::KvHash;
 use etcd_core::raft::{CoreStatus, Driver, Fetch, Interest, Proposal, Proposer, Write};
@@ -21,8 +21,6 @@ use etcd_storage::wal::{Wal, WalError};
 
 /// A caller waiting until its request is applied.
 pub(crate) struct Waiter {
-    /// The decoded data of the entry, so that the apply thread need not decode it again. `None` for membership changes.
-    pub(crate) request: Option<Request>,
     pub(crate) responder: Responder,
     /// Only if the call is traced.
     pub(crate) stages: Option<Stages>,

@@ -13,6 +13,7 @@
 //! process stops: nothing is retried after an unknown outcome.
 
 mod admission;
+mod apply_level;
 mod backups;
 mod client_writes;
 mod clock;
@@ -46,6 +47,7 @@ mod witness_health;
 mod witness_store;
 
 pub use admission::{CHEAP_WORK_MAX, Permit};
+pub use apply_level::APPLY_LEVEL_PATH;
 pub use backups::{BackupTable, RejectedReport};
 pub use disk_space::SpaceState;
 pub use drain::DRAIN_PATH;

@@ -95,7 +95,10 @@ pub(crate) fn fatal_corruption(
 ) -> Option<Diagnosis> {
     let reason = match (reader.failure(), error.and_then(|it| it.downcast_ref())) {
         (Some(error @ StoreError::Damaged { .. }), _) => error.into(),
-        (_, Some(Fatal(MvccError::Store(StoreError::DamagedRecord { revision, key })))) => {
+        (
+            _,
+            Some(Fatal::Storage(MvccError::Store(StoreError::DamagedRecord { revision, key }))),
+        ) => {
             let cause = format!(
                 "a write depends on the value of key {:?} at revision {}, which is damaged on disk",
                 shown_key(key),

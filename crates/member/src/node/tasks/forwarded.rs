@@ -31,8 +31,8 @@ const RANGED_TAGS: [u8; 2] = [5 << 3 | 2, 6 << 3 | 2];
 pub(crate) struct Write {
     /// A proposal with this write alone.
     message: Message,
-    /// The request and its work, if it is very expensive. Otherwise it only follows such a write.
-    slow: Option<(Request, u64)>,
+    /// The request's ID and work, if it is very expensive. Otherwise it only follows such a write.
+    slow: Option<(u64, u64)>,
     ordered: OrderedWrite,
     _memory: OwnedSemaphorePermit,
 }
@@ -110,7 +110,7 @@ impl Diversion {
                 entries: vec![entry.clone()],
                 ..header.clone()
             },
-            slow: is_slow.then_some((request, work)),
+            slow: is_slow.then_some((request.header.id, work)),
             ordered,
         })
     }
@@ -139,7 +139,7 @@ async fn propose(node: &impl RaftInbox, admission: &Arc<Admission>, write: Write
     {
         return;
     }
-    let Some((request, work)) = write.slow else {
+    let Some((id, work)) = write.slow else {
         let _ = node.raft().try_send(RaftInput::Message(Box::new(message)));
         return;
     };
@@ -152,9 +152,7 @@ async fn propose(node: &impl RaftInbox, admission: &Arc<Admission>, write: Write
         return;
     };
     permit.ordered = Some(Box::new(write.ordered));
-    let id = request.header.id;
     let waiter = Box::new(Waiter {
-        request: Some(request),
         responder: oneshot::channel().0,
         stages: None,
         permit: Some(permit),

@@ -219,11 +219,9 @@ impl Applier {
     fn apply_batch(&mut self, entries: Vec<(Entry, Option<Box<Waiter>>)>) -> Result<(), Fatal> {
         let mut batch = Batch::default();
         batch.responses.reserve(entries.len());
-        for (entry, mut waiter) in entries {
-            let request = match &mut waiter {
-                Some(waiter) => waiter.request.take(),
-                None => Request::of_entry(&entry),
-            };
+        for (entry, waiter) in entries {
+            // Also at the proposer, so that all members apply the same request.
+            let request = Request::of_entry(&entry);
             let is_expensive = request
                 .as_ref()
                 .is_some_and(|request| self.work(&request.command) > SLOW_WORK_MIN);

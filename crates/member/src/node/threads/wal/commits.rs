@@ -90,7 +90,6 @@ mod tests {
             };
             let waiter = Waiter {
                 is_forwarded: false,
-                request: None,
                 stages: None,
                 permit: None,
                 responder,

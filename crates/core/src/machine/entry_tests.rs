@@ -1,0 +1,255 @@
+//! Entries that upstream etcd can commit, however unusual, and entries that nobody can apply.
+
+use bytes::Bytes;
+use prost::Message;
+use prost::encoding::{encode_varint, encoded_len_varint};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use super::tests::{Fixture, data, put};
+use super::{Applied, ApplyError, Command, Fatal, Request, apply_level};
+use crate::auth::{Auth, AuthError};
+use etcd_base::pb::TXN_DEPTH_MAX;
+use etcd_base::pb::etcdserverpb::compare::{CompareResult, TargetUnion};
+use etcd_base::pb::etcdserverpb::request_op::Request as Op;
+use etcd_base::pb::etcdserverpb::{
+    Compare, DeleteRangeRequest, InternalRaftRequest, RangeRequest, RequestOp, TxnRequest,
+};
+use etcd_base::pb::raftpb::{Entry, EntryType};
+
+const USER: &[u8] = b"caf\xe9";
+
+fn field(number: u32, content: impl AsRef<[u8]>) -> Vec<u8> {
+    let mut encoded = Vec::new();
+    prost::encoding::bytes::encode(number, &content.as_ref().to_vec(), &mut encoded);
+    encoded
+}
+
+/// Wraps an encoded transaction in others.
+fn nest(txn: Vec<u8>, levels: usize) -> Vec<u8> {
+    let (mut heads, mut length) = (Vec::new(), txn.len());
+    for tag in [4 << 3 | 2, 2 << 3 | 2].repeat(levels) {
+        let mut head = vec![tag];
+        encode_varint(length as u64, &mut head);
+        length += 1 + encoded_len_varint(length as u64);
+        heads.push(head);
+    }
+    heads.into_iter().rev().flatten().chain(txn).collect()
+}
+
+fn nested_put(levels: usize) -> Vec<u8> {
+    nest(field(2, field(2, field(1, "k"))), levels)
+}
+
+impl Fixture {
+    fn raw(&mut self, data: Vec<u8>) -> Applied {
+        self.entry(EntryType::EntryNormal, data.into())
+    }
+
+    fn as_user(&mut self, name: &[u8], request: Vec<u8>) -> Applied {
+        let latest_revision = vec![3 << 3, 127];
+        let header = field(100, [field(2, name), latest_revision].concat());
+        self.raw([request, header].concat())
+    }
+
+    /// Enables authentication. `USER` may access the keys from `a` to `d`.
+    fn with_users() -> Self {
+        let pair = |one: &[u8], two: &[u8]| [field(1, one), field(2, two)].concat();
+        let permission = [vec![8, 2], field(2, "a"), field(3, "e")].concat();
+        let mut fixture = Self::new(None);
+        for request in [
+            field(1100, field(1, "root")),
+            field(1104, pair(b"root", b"root")),
+            field(1100, field(1, USER)),
+            field(1100, field(1, b"caf\xe8")),
+            field(1200, field(1, "z")),
+            field(1200, field(1, b"r\xff")),
+            field(1203, pair(b"r\xff", &permission)),
+            field(1104, pair(USER, b"z")),
+            field(1104, pair(USER, b"r\xff")),
+            field(1000, ""),
+        ] {
+            fixture.raw(request).result.unwrap();
+        }
+        fixture
+    }
+}
+
+#[test]
+fn transactions_of_any_depth_are_applied() {
+    let mut fixture = Fixture::new(None);
+    for levels in (0..300).chain([5_000, 150_000]) {
+        let txn = nested_put(levels);
+        assert_eq!(TxnRequest::decode(&txn[..]).is_ok(), levels < TXN_DEPTH_MAX);
+        let changes = fixture.raw(field(6, txn)).changes;
+        assert_eq!(changes.map(|it| it.len()), Some(1), "{levels}");
+    }
+}
+
+fn random_txn(random: &mut StdRng, depth: usize) -> TxnRequest {
+    let key = |random: &mut StdRng| {
+        if random.random_ratio(1, 100) {
+            "forbidden"
+        } else {
+            ["a", "b", "c", "d"][random.random_range(0..4)]
+        }
+    };
+    let branch = |random: &mut StdRng| {
+        let ops = (0..random.random_range(0..4)).map(|_| match random.random_range(0..40) {
+            0 => Op::RequestRange(RangeRequest {
+                key: "a".into(),
+                revision: i64::MAX,
+                ..RangeRequest::default()
+            }),
+            1..10 => Op::RequestDeleteRange(DeleteRangeRequest {
+                key: key(random).into(),
+                ..DeleteRangeRequest::default()
+            }),
+            10..28 if depth > 0 => Op::RequestTxn(random_txn(random, depth - 1)),
+            value => Op::RequestPut(put(key(random), &[value], 0)),
+        });
+        ops.map(|op| RequestOp { request: Some(op) }).collect()
+    };
+    TxnRequest {
+        compare: vec![Compare {
+            key: key(random).into(),
+            result: CompareResult::Less as i32,
+            target_union: Some(TargetUnion::Version(random.random_range(1..4))),
+            ..Compare::default()
+        }],
+        success: branch(random),
+        failure: branch(random),
+    }
+}
+
+#[test]
+fn a_flattened_transaction_has_the_effect_of_the_nested_one() {
+    let mut random = StdRng::seed_from_u64(1);
+    let mut fixtures = [
+        (Fixture::with_users(), 0),
+        (Fixture::with_users(), TXN_DEPTH_MAX),
+    ];
+    let (mut written, mut denied, mut failed) = (0, 0, 0);
+    for _ in 0..400 {
+        let txn = random_txn(&mut random, 4);
+        let [nested, flat] = fixtures.each_mut().map(|(fixture, levels)| {
+            let applied = fixture.as_user(USER, field(6, nest(txn.encode_to_vec(), *levels)));
+            (
+                applied.result.err(),
+                applied.changes.map(|it| format!("{it:?}")),
+            )
+        });
+        assert_eq!(nested, flat, "{txn:?}");
+        match nested {
+            (None, changes) => written += usize::from(changes.is_some()),
+            (Some(ApplyError::Auth(_)), _) => denied += 1,
+            (Some(_), _) => failed += 1,
+        }
+    }
+    assert!(
+        written > 100 && denied > 10 && failed > 5,
+        "{written} {denied} {failed}"
+    );
+}
+
+#[test]
+fn names_that_are_not_utf8_keep_their_bytes_order_and_permissions() {
+    let mut fixture = Fixture::with_users();
+    let write = field(4, field(1, "a"));
+    fixture.as_user(USER, write.clone()).result.unwrap();
+    let denied = fixture.as_user(b"caf\xe8", write).result;
+    assert_eq!(denied, Err(AuthError::PermissionDenied.into()));
+
+    let rows = fixture.machine.take_checkpoint().buckets;
+    let stored = rows.iter().rfind(|row| row.key == USER).unwrap();
+    let expected = [
+        field(1, USER),
+        field(3, b"r\xff"),
+        field(3, "z"),
+        field(4, ""),
+    ];
+    assert_eq!(stored.value, Some(expected.concat().into()));
+    let mut restored = Auth::default();
+    for row in &rows {
+        restored
+            .restore(row.bucket, &row.key, row.value.as_ref().unwrap())
+            .unwrap();
+    }
+    assert!(restored.users().eq(fixture.machine.auth().users()));
+    assert_eq!(restored.users().last(), Some("root"));
+
+    let entry = Entry {
+        data: field(1101, field(1, USER)).into(),
+        ..Entry::default()
+    };
+    assert!(!Request::of_entry(&entry).unwrap().is_utf8());
+}
+
+#[test]
+fn unknown_fields_that_go_preserves_are_ignored() {
+    let deep_group = [[15 << 3 | 3].repeat(10_000), [15 << 3 | 4].repeat(10_000)].concat();
+    let mut fixture = Fixture::new(None);
+    for unknown in [
+        &b"\x08\x01"[..],
+        b"\x1a\x01x",
+        b"\x7b\x0a\x01x\x74",
+        b"\x80\x80\x80\x80\x11\x00",
+        b"\x78\xff\xff\xff\xff\xff\xff\xff\xff\xff\x7f",
+        &deep_group,
+    ] {
+        let put = [&field(1, "k"), unknown].concat();
+        for entry in [field(4, &put), field(6, field(2, field(2, &put)))] {
+            assert!(InternalRaftRequest::decode(&entry[..]).is_err());
+            assert_eq!(fixture.raw(entry).changes.unwrap()[0].row.key, "k");
+        }
+    }
+}
+
+#[test]
+fn an_entry_that_cannot_be_interpreted_is_fatal() {
+    let put = data(Command::Put(put("k", b"", 0)));
+    for (entry_type, data) in [
+        (0, Bytes::from_static(b"\xff\xff\xff")),
+        (0, field(2000, "").into()),
+        (0, field(6, nest(vec![0xff], 300)).into()),
+        (1, Bytes::from_static(b"\x10\x09")),
+        (2, Bytes::new()),
+        (3, put),
+    ] {
+        let entry = Entry {
+            entry_type,
+            data,
+            index: 1,
+            ..Entry::default()
+        };
+        let applied = Fixture::new(None)
+            .machine
+            .apply(&entry, Request::of_entry(&entry));
+        assert!(
+            matches!(applied, Err(Fatal::UnknownEntry { index: 1, .. })),
+            "{entry:?}"
+        );
+    }
+}
+
+#[test]
+fn level_1_is_required_exactly_where_earlier_releases_fail_to_decode() {
+    /// Reads the entries below with prost's own recursion limit.
+    #[derive(Clone, PartialEq, Message)]
+    struct Plain {
+        #[prost(message, repeated, tag = "1")]
+        one: Vec<Plain>,
+        #[prost(message, repeated, tag = "2")]
+        two: Vec<Plain>,
+        #[prost(message, repeated, tag = "4")]
+        four: Vec<Plain>,
+    }
+    for innermost in [vec![], field(1, ""), field(2, field(2, ""))] {
+        for levels in 45..55 {
+            let txn = nest(innermost.clone(), levels);
+            let is_skipped = Plain::decode(&field(4, &txn)[..]).is_err();
+            let command = Command::Txn(TxnRequest::decode(&txn[..]).unwrap());
+            assert_eq!(apply_level(&command), u32::from(is_skipped), "{levels}");
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Which members can apply a request. One that some member would apply differently must not be proposed (ADR 47).
+
+use super::{Command, Request};
+use etcd_base::pb::etcdserverpb::TxnRequest;
+use etcd_base::pb::etcdserverpb::request_op::Request::RequestTxn;
+use etcd_base::pb::names::is_escaped;
+
+/// Incremented by each release that corrects the effect of some entries. Releases that do not report it have level 0.
+pub const APPLY_LEVEL: u32 = 1;
+
+/// Level 0 skips entries whose messages are nested deeper.
+const LEVEL_0_DEPTH_MAX: usize = 100;
+
+/// The lowest apply level at which a command has etcd's effect.
+pub fn apply_level(command: &Command) -> u32 {
+    match command {
+        Command::Txn(txn) if message_depth(txn) > LEVEL_0_DEPTH_MAX => 1,
+        _ => 0,
+    }
+}
+
+fn message_depth(txn: &TxnRequest) -> usize {
+    let ops = txn.success.iter().chain(&txn.failure);
+    let depths = ops.map(|op| match &op.request {
+        Some(RequestTxn(nested)) => 1 + message_depth(nested),
+        _ => 2,
+    });
+    1 + depths.max().unwrap_or(txn.compare.len().min(1))
+}
+
+impl Request {
+    /// Whether all strings that a client can choose are UTF-8. etcd 3.7 panics on other entries.
+    pub fn is_utf8(&self) -> bool {
+        let strings: &[&String] = match &self.command {
+            Command::Authenticate(it) => &[&it.name],
+            Command::AuthUserAdd(it) => &[&it.name, &it.password, &it.hashed_password],
+            Command::AuthUserChangePassword(it) => &[&it.name, &it.password, &it.hashed_password],
+            Command::AuthUserDelete(it) => &[&it.name],
+            Command::AuthUserGrantRole(it) => &[&it.user, &it.role],
+            Command::AuthUserRevokeRole(it) => &[&it.name, &it.role],
+            Command::AuthRoleAdd(it) => &[&it.name],
+            Command::AuthRoleDelete(it) => &[&it.role],
+            Command::AuthRoleGrantPermission(it) => &[&it.name],
+            Command::AuthRoleRevokePermission(it) => &[&it.role],
+            _ => &[],
+        };
+        !is_escaped(&self.header.username) && !strings.iter().any(|it| is_escaped(it))
+    }
+}

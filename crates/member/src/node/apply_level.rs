@@ -1,0 +1,61 @@
+//! Keeps entries out of the log that a member of an earlier release would apply differently (ADR 47).
+
+use std::io;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use http::{Request, StatusCode, Uri};
+
+use crate::node::error::NodeError;
+use crate::node::handle::NodeHandle;
+use etcd_base::pb::Renewals;
+use etcd_core::membership::Member;
+
+/// The path on the peer port at which a member reports its apply level.
+pub const APPLY_LEVEL_PATH: &str = "/members/apply-level";
+
+impl NodeHandle {
+    /// Fails unless every member runs upstream etcd, or a release with at least this apply level.
+    pub(crate) async fn require_apply_level(&self, level: u32) -> Result<(), NodeError> {
+        // A member may just have been added.
+        self.read_index().await?;
+        let membership = self.view().membership.clone();
+        let others = membership
+            .members()
+            .filter(|it| it.id != self.identity().member_id.0);
+        let checks = others.map(async |member| {
+            let reason = match self.apply_level_of(member).await {
+                Ok(found) if found >= level => return Ok(()),
+                Ok(_) => "runs one: upgrade it".to_owned(),
+                Err(error) => {
+                    format!("is unreachable ({error}): start it, or remove it from the cluster")
+                }
+            };
+            Err(NodeError::EarlierRelease(format!(
+                "member {:x} {reason}",
+                member.id
+            )))
+        });
+        try_join_all(checks).await.map(drop)
+    }
+
+    /// Upstream etcd defines the correct effect, so it has every level.
+    pub(crate) async fn apply_level_of(&self, member: &Member) -> io::Result<u32> {
+        let get = |path| {
+            let mut request = Request::new(Bytes::new());
+            *request.uri_mut() = Uri::from_static(path);
+            request
+        };
+        let mut response = self.shared.ask(member, &get(APPLY_LEVEL_PATH)).await?;
+        if response.status() == StatusCode::NOT_FOUND {
+            // Every earlier release has this route, for POST.
+            response = self.shared.ask(member, &get(Renewals::PATH)).await?;
+        }
+        match response.status() {
+            StatusCode::OK => Ok(serde_json::from_slice(response.body())?),
+            StatusCode::METHOD_NOT_ALLOWED => Ok(0),
+            StatusCode::NOT_FOUND => Ok(u32::MAX),
+            status => Err(io::Error::other(format!("HTTP status {status}"))),
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Requests whose log entries some members could not apply.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use etcd_base::pb::etcdserverpb::auth_client::AuthClient;
+use etcd_base::pb::etcdserverpb::kv_client::KvClient;
+use etcd_base::pb::etcdserverpb::request_op::Request;
+use etcd_base::pb::etcdserverpb::{AuthRoleAddRequest, PutRequest, RequestOp, TxnRequest};
+use etcd_base::pb::{TXN_DEPTH_MAX, names};
+
+use crate::member::Member;
+
+/// Returns the revision.
+async fn nested_put(member: &Member, depth: usize) -> Result<i64, String> {
+    let wrap = |request| TxnRequest {
+        success: vec![RequestOp {
+            request: Some(request),
+        }],
+        ..TxnRequest::default()
+    };
+    let put = Request::RequestPut(PutRequest {
+        key: "k".into(),
+        ..PutRequest::default()
+    });
+    let txn = (1..depth).fold(wrap(put), |txn, _| wrap(Request::RequestTxn(txn)));
+    let mut client = KvClient::connect(format!("http://{}", member.endpoint))
+        .await
+        .unwrap();
+    let response = client
+        .txn(txn)
+        .await
+        .map_err(|it| it.message().to_owned())?;
+    Ok(response.into_inner().header.unwrap().revision)
+}
+
+#[tokio::test]
+async fn deep_transactions_are_proposed_only_if_every_member_applies_them() {
+    let binaries = [Path::new(env!("CARGO_BIN_EXE_etcd")); 3];
+    // Also formats each request.
+    let flags = ["--max-txn-ops=1000", "--warning-apply-duration=1ns"];
+    let mut members = Member::start_cluster(&binaries, &flags);
+    for (number, depth) in [50, 128, TXN_DEPTH_MAX, 1, 1].into_iter().enumerate() {
+        assert_eq!(
+            nested_put(&members[number % 3], depth).await,
+            Ok(number as i64 + 2)
+        );
+    }
+    let error = nested_put(&members[0], TXN_DEPTH_MAX + 1)
+        .await
+        .unwrap_err();
+    assert!(error.contains("nested more than 256 deep"), "{error}");
+
+    members[2].terminate();
+    assert_eq!(nested_put(&members[0], 49).await, Ok(7));
+    let error = nested_put(&members[0], 50).await.unwrap_err();
+    assert!(error.contains("is unreachable"), "{error}");
+
+    // An earlier release responds to this route with 405, and upstream etcd with 404.
+    let status = Arc::new(AtomicU16::new(405));
+    let (listener, served) = (
+        TcpListener::bind(&members[2].peer_endpoint).unwrap(),
+        status.clone(),
+    );
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let head: String = lines.take_while(|it| !it.is_empty()).collect();
+            let status = if head.contains("/leases/many") {
+                served.load(Ordering::SeqCst)
+            } else {
+                404
+            };
+            let _ = write!(
+                stream,
+                "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"
+            );
+        }
+    });
+    let error = nested_put(&members[0], 50).await.unwrap_err();
+    assert!(error.contains("upgrade it"), "{error}");
+    status.store(404, Ordering::SeqCst);
+    assert_eq!(nested_put(&members[0], 50).await, Ok(8));
+}
+
+#[tokio::test]
+async fn a_name_that_is_not_utf8_is_not_proposed() {
+    let member = Member::start_as_recorded(&[]);
+    let mut client = AuthClient::connect(format!("http://{}", member.endpoint))
+        .await
+        .unwrap();
+    let name = names::escape(b"caf\xe9".to_vec());
+    let status = client
+        .role_add(AuthRoleAddRequest { name })
+        .await
+        .unwrap_err();
+    assert_eq!(
+        status.message(),
+        "grpc: error unmarshalling request: string field contains invalid UTF-8"
+    );
+}
