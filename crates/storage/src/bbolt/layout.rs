@@ -15,6 +15,8 @@ use super::page::{
 
 /// How full a page gets before a new one is started; etcd uses the same factor when it appends.
 const FILL_BYTES: usize = PAGE_BYTES / 10 * 9;
+/// With one element per page, a level would be as wide as the one below it.
+const ELEMENTS_MIN: usize = 2;
 /// A bucket up to this size is stored inline in its parent, as in bbolt.
 const INLINE_BYTES_MAX: usize = PAGE_BYTES / 4;
 /// Bytes buffered by [`Layout::write`].
@@ -105,7 +107,10 @@ impl Layout {
 
 /// A row that exceeds what the format can hold.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("a key of {key_bytes} bytes with a value of {value_bytes} bytes does not fit a bbolt file")]
+#[error(
+    "a key of {key_bytes} bytes with a value of {value_bytes} bytes does not fit a bbolt file: if a user or role \
+     has a name of more than {KEY_BYTES_MAX} bytes, delete it and retry"
+)]
 pub struct RowTooLarge {
     key_bytes: usize,
     value_bytes: usize,
@@ -266,13 +271,8 @@ impl Page {
 
     /// Whether an element with `data_bytes` of key and value belongs on the next page.
     fn is_full_for(&self, data_bytes: usize) -> bool {
-        // At least two elements per page where they fit, then up to the fill factor.
-        let limit = if self.elements.len() < 2 {
-            PAGE_BYTES
-        } else {
-            FILL_BYTES
-        };
-        !self.elements.is_empty() && self.bytes() + ELEMENT_BYTES + data_bytes > limit
+        self.elements.len() >= ELEMENTS_MIN
+            && self.bytes() + ELEMENT_BYTES + data_bytes > FILL_BYTES
     }
 
     fn push_leaf(&mut self, flags: u32, key: &[u8], value: PlannedValue<'_>) {
