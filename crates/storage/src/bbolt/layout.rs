@@ -1,6 +1,6 @@
 //! Writing a file front to back from sorted rows, with its size known in advance.
 //!
-//! The trees are built bottom-up. Only the page being filled is in memory at each level; a full page gets the next
+//! The trees are built bottom-up. Only the last two pages of each level are in memory; a full page gets the next
 //! number and is written out, and its first key and number are added to the level above. The last page left is the
 //! root. Planning runs the same code without output and with sizes instead of values, so the plan always matches the
 //! file, and the meta pages at the front can name a root that is written last.
@@ -174,7 +174,7 @@ impl Builder {
 
     /// Ends the file and returns its layout.
     pub fn end(&mut self) -> Layout {
-        let tree = std::mem::replace(&mut self.root, TreeWriter::new(BUCKET_ELEMENT));
+        let mut tree = std::mem::replace(&mut self.root, TreeWriter::new(BUCKET_ELEMENT));
         Layout {
             root: tree.finish(&mut self.pages),
             pages: self.pages.next,
@@ -300,6 +300,16 @@ impl Page {
         self.data_bytes += key.len();
     }
 
+    /// Moves the elements of the next page to the end of this one.
+    fn append(&mut self, next: &mut Self) {
+        if self.elements.is_empty() {
+            return std::mem::swap(self, next);
+        }
+        self.elements.append(&mut next.elements);
+        self.data.append(&mut next.data);
+        self.data_bytes += std::mem::take(&mut next.data_bytes);
+    }
+
     fn header(&self, id: u64, pages: usize) -> Header {
         Header {
             id,
@@ -335,25 +345,42 @@ impl Page {
 struct TreeWriter {
     /// Flags of leaf elements.
     element_flags: u32,
-    leaf: Page,
-    leaves: u64,
-    /// From the level above the leaves up to the root.
-    branches: Vec<Branch>,
+    /// From the leaves up to the root.
+    levels: Vec<Level>,
 }
 
-struct Branch {
-    page: Page,
-    /// Pages of this level written so far.
+struct Level {
+    /// The page being filled.
+    open: Page,
+    /// Its predecessor, held back until `open` has [`ELEMENTS_MIN`] elements. If the level ends first, they are merged.
+    held: Page,
+    /// Pages of this level written so far, not counting overflow pages.
     written: u64,
+}
+
+impl Level {
+    fn new(flags: u16) -> Self {
+        Self {
+            open: Page::new(flags),
+            held: Page::new(flags),
+            written: 0,
+        }
+    }
+
+    /// The page that takes an element with `data_bytes` of key and value.
+    fn page_for(&mut self, data_bytes: usize) -> &mut Page {
+        if self.open.is_full_for(data_bytes) {
+            std::mem::swap(&mut self.open, &mut self.held);
+        }
+        &mut self.open
+    }
 }
 
 impl TreeWriter {
     fn new(element_flags: u32) -> Self {
         Self {
             element_flags,
-            leaf: Page::new(LEAF),
-            leaves: 0,
-            branches: Vec::new(),
+            levels: vec![Level::new(LEAF)],
         }
     }
 
@@ -370,76 +397,68 @@ impl TreeWriter {
                 value_bytes,
             });
         }
-        if self.leaf.is_full_for(key.len() + value_bytes) {
-            self.end_leaf(pages);
-        }
-        self.leaf.push_leaf(self.element_flags, key, value);
+        let leaf = self.levels[0].page_for(key.len() + value_bytes);
+        leaf.push_leaf(self.element_flags, key, value);
+        self.release(0, pages);
         Ok(())
     }
 
-    fn end_leaf(&mut self, pages: &mut Pages) {
-        let id = pages.emit(&mut self.leaf);
-        self.leaves += 1;
-        let key = std::mem::take(&mut self.leaf.first_key);
-        self.push_child(0, &key, id, pages);
-        self.leaf.first_key = key;
+    /// Writes the held page of a level once its successor is large enough.
+    fn release(&mut self, height: usize, pages: &mut Pages) {
+        let level = &self.levels[height];
+        if !level.held.elements.is_empty() && level.open.elements.len() >= ELEMENTS_MIN {
+            self.write_held(height, pages);
+        }
     }
 
-    fn push_child(&mut self, level: usize, key: &[u8], child: u64, pages: &mut Pages) {
-        if self.branches.len() == level {
-            self.branches.push(Branch {
-                page: Page::new(BRANCH),
-                written: 0,
-            });
+    /// Writes the held page of a level and adds it to the level above.
+    fn write_held(&mut self, height: usize, pages: &mut Pages) {
+        if self.levels.len() == height + 1 {
+            self.levels.push(Level::new(BRANCH));
         }
-        if self.branches[level].page.is_full_for(key.len()) {
-            self.end_branch(level, pages);
-        }
-        self.branches[level].page.push_branch(key, child);
-    }
-
-    fn end_branch(&mut self, level: usize, pages: &mut Pages) {
-        let branch = &mut self.branches[level];
-        let id = pages.emit(&mut branch.page);
-        branch.written += 1;
-        let key = std::mem::take(&mut branch.page.first_key);
-        self.push_child(level + 1, &key, id, pages);
-        self.branches[level].page.first_key = key;
+        let (below, above) = self.levels.split_at_mut(height + 1);
+        let level = &mut below[height];
+        let child = pages.emit(&mut level.held);
+        level.written += 1;
+        let key = &level.held.first_key;
+        above[0].page_for(key.len()).push_branch(key, child);
+        self.release(height + 1, pages);
     }
 
     /// Writes the remaining pages and returns the number of the root.
-    fn finish(mut self, pages: &mut Pages) -> u64 {
-        if self.leaves == 0 || !self.leaf.elements.is_empty() {
-            self.end_leaf(pages);
-        }
-        let mut level = 0;
+    fn finish(&mut self, pages: &mut Pages) -> u64 {
+        let mut height = 0;
         loop {
-            let branch = &self.branches[level];
-            if let ([(_, _, only)], 0) = (branch.page.elements.as_slice(), branch.written) {
-                return *only;
+            let level = &mut self.levels[height];
+            level.held.append(&mut level.open);
+            if level.written == 0 {
+                return pages.emit(&mut level.held);
             }
-            if !branch.page.elements.is_empty() {
-                self.end_branch(level, pages);
-            }
-            level += 1;
+            self.write_held(height, pages);
+            height += 1;
         }
     }
 
     /// Ends this bucket and adds it to the tree of buckets.
     fn finish_into(
-        self,
+        mut self,
         root: &mut Self,
         name: &str,
         pages: &mut Pages,
     ) -> Result<(), RowTooLarge> {
         let mut value = vec![0; BUCKET_BYTES];
-        if self.leaves == 0 && self.leaf.bytes() <= INLINE_BYTES_MAX {
-            let size = PlannedValue::Size(BUCKET_BYTES + self.leaf.bytes());
+        let Level {
+            open,
+            held,
+            written,
+        } = &self.levels[0];
+        if *written == 0 && held.elements.is_empty() && open.bytes() <= INLINE_BYTES_MAX {
+            let size = PlannedValue::Size(BUCKET_BYTES + open.bytes());
             if pages.planning {
                 return root.push(pages, name.as_bytes(), size);
             }
-            value.extend_from_slice(&self.leaf.header(0, 1).encode());
-            self.leaf.write_elements(&mut value);
+            value.extend_from_slice(&open.header(0, 1).encode());
+            open.write_elements(&mut value);
         } else {
             let page = self.finish(pages);
             value[..8].copy_from_slice(&page.to_le_bytes());
