@@ -13,10 +13,12 @@ use super::page::{
     Meta, PAGE_BYTES, VALUE_BYTES_MAX,
 };
 
-/// How full a page gets before a new one is started; etcd uses the same factor when it appends.
-const FILL_BYTES: usize = PAGE_BYTES / 10 * 9;
-/// With one element per page, a level would be as wide as the one below it.
-const ELEMENTS_MIN: usize = 2;
+/// A page grows by overflow pages until at most one part in this many is padding. With headers and branches, that stays
+/// within the 90 % fill that the reported database size assumes, whatever the size of the values.
+const PADDING_DIVISOR: usize = 12;
+/// Fewest elements of a page other than a root. A branch needs two: bbolt panics when it rebalances an only child, and
+/// each level must be narrower than the one below. bbolt never splits up to four, so fewer could need more padding.
+const ELEMENTS_MIN: usize = 4;
 /// A bucket up to this size is stored inline in its parent, as in bbolt.
 const INLINE_BYTES_MAX: usize = PAGE_BYTES / 4;
 /// Bytes buffered by [`Layout::write`].
@@ -271,8 +273,11 @@ impl Page {
 
     /// Whether an element with `data_bytes` of key and value belongs on the next page.
     fn is_full_for(&self, data_bytes: usize) -> bool {
+        let allocated = self.bytes().next_multiple_of(PAGE_BYTES);
+        let padding = allocated - self.bytes();
         self.elements.len() >= ELEMENTS_MIN
-            && self.bytes() + ELEMENT_BYTES + data_bytes > FILL_BYTES
+            && ELEMENT_BYTES + data_bytes > padding
+            && padding <= allocated / PADDING_DIVISOR
     }
 
     fn push_leaf(&mut self, flags: u32, key: &[u8], value: PlannedValue<'_>) {

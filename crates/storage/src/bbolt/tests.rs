@@ -258,12 +258,18 @@ fn a_walk_may_begin_at_any_key() {
 }
 
 #[test]
-fn pages_are_filled_as_etcd_fills_them() {
-    let rows = (0..5_000_u32).map(|number| (number.to_be_bytes().to_vec(), vec![0; 100]));
-    let written = write(&Contents::from([("a".to_owned(), rows.collect())]));
-    let payload = 5_000 * (16 + 4 + 100);
-    let fill = payload * 100 / written.len();
-    assert!((85..92).contains(&fill), "{fill} %");
+fn pages_are_filled_to_90_percent_with_values_of_any_size() {
+    for value_bytes in (0..13_000).step_by(53).chain([50_000, 1_500_000]) {
+        let row_bytes = 16 + 17 + value_bytes;
+        let rows = 100 + 4_000_000 / row_bytes;
+        let mut file = Builder::plan();
+        for _ in 0..rows {
+            file.size(&[1; 17], value_bytes).unwrap();
+        }
+        file.end_bucket("key").unwrap();
+        let fill = rows * row_bytes * 100 / file.end().file_bytes() as usize;
+        assert!(fill >= 90, "{fill} % with values of {value_bytes} bytes");
+    }
 }
 
 #[test]
