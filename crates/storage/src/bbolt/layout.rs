@@ -15,10 +15,10 @@ use super::page::{
 
 /// A page grows by overflow pages until at most one part in this many is padding. With headers and branches, that stays
 /// within the 90 % fill that the reported database size assumes, whatever the size of the values.
-const PADDING_DIVISOR: usize = 12;
+pub(super) const PADDING_DIVISOR: usize = 12;
 /// Fewest elements of a page other than a root. A branch needs two: bbolt panics when it rebalances an only child, and
 /// each level must be narrower than the one below. bbolt never splits up to four, so fewer could need more padding.
-const ELEMENTS_MIN: usize = 4;
+pub(super) const ELEMENTS_MIN: usize = 4;
 /// A bucket up to this size is stored inline in its parent, as in bbolt.
 const INLINE_BYTES_MAX: usize = PAGE_BYTES / 4;
 /// Bytes buffered by [`Layout::write`].
@@ -470,4 +470,18 @@ impl TreeWriter {
         }
         root.push(pages, name.as_bytes(), PlannedValue::Bytes(&value))
     }
+}
+
+/// How many pages a bucket with these key and value sizes has at `height` above the leaves, not counting its root.
+#[cfg(test)]
+pub(super) fn level_width(sizes: &[(usize, usize)], height: usize) -> u64 {
+    let (mut file, key) = (Builder::plan(), [0; KEY_BYTES_MAX]);
+    for (key_bytes, value_bytes) in sizes {
+        file.size(&key[..*key_bytes], *value_bytes).unwrap();
+    }
+    file.bucket.finish(&mut file.pages);
+    file.bucket
+        .levels
+        .get(height)
+        .map_or(0, |level| level.written)
 }

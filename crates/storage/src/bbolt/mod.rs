@@ -11,6 +11,7 @@
 //! - [`Layout`] plans a file, so that its exact size is known before the first byte is sent, and writes it in one pass
 //!   without seeking. It reads a [`RowSource`] twice: first the sizes, then the rows. A [`Builder`] does the same in
 //!   steps, for callers that must not block.
+//! - [`defragmented_bytes`] estimates the size of the same rows in etcd's own, less dense layout.
 //! - [`verify_sha256`] checks the checksum that follows the pages of a snapshot.
 //! - [`write_beside`] writes a file next to the one that it replaces.
 //!
@@ -18,6 +19,7 @@
 
 mod atomic_file;
 mod buckets;
+mod defragmented;
 mod error;
 mod file;
 mod layout;
@@ -30,6 +32,7 @@ mod tests;
 
 pub use atomic_file::{write_beside, write_snapshot_beside};
 pub use buckets::Bucket;
+pub use defragmented::defragmented_bytes;
 pub use error::{BboltError, WriteError};
 pub use file::File;
 pub use layout::{Builder, Layout, RowSource, RowTooLarge, RowVisitor, SizeVisitor};

@@ -9,8 +9,12 @@ use flate2::read::GzDecoder;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use super::page::{Header, LEAF, Meta, PAGE_BYTES};
+use super::page::{Meta, PAGE_BYTES};
 use super::*;
+use invariants::check_structure;
+
+mod go_library;
+mod invariants;
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 type Contents = BTreeMap<String, Rows>;
@@ -67,74 +71,6 @@ fn write(contents: &Contents) -> Vec<u8> {
     layout.write(contents, &mut written).unwrap();
     assert_eq!(written.len() as u64, layout.file_bytes());
     written
-}
-
-/// Checks what bbolt's own check does: every page below the high-water mark is referenced exactly once, keys ascend,
-/// and a child's keys lie within the range its branch gives it.
-fn check_structure(content: &[u8]) {
-    let meta = |id: usize| Meta::decode(&content[id * PAGE_BYTES..]).unwrap();
-    let (first, second) = (meta(0), meta(1));
-    assert_eq!(first.transaction, second.transaction + 1);
-    assert_eq!(
-        Meta {
-            transaction: 0,
-            ..first
-        },
-        Meta {
-            transaction: 0,
-            ..second
-        }
-    );
-    let pages = content.len() / PAGE_BYTES;
-    assert_eq!(first.high_water, pages as u64);
-    let mut reached = vec![false; pages];
-    reached[..2].fill(true);
-    let mut roots = vec![first.root];
-    for (_, Bucket(root)) in file(content).unwrap().buckets().unwrap() {
-        if let super::rows::Root::Page(page) = root {
-            roots.push(page);
-        }
-    }
-    for root in roots {
-        check_tree(content, root, &[], None, &mut reached);
-    }
-    assert!(reached.iter().all(|reached| *reached), "{reached:?}");
-}
-
-fn check_tree(content: &[u8], id: u64, from: &[u8], to: Option<&[u8]>, reached: &mut [bool]) {
-    let page = &content[id as usize * PAGE_BYTES..];
-    let header = Header::decode(page).unwrap();
-    assert_eq!(header.id, id);
-    for page in id..=id + u64::from(header.overflow) {
-        assert!(
-            !std::mem::replace(&mut reached[page as usize], true),
-            "page {page} twice"
-        );
-    }
-    let keys: Vec<&[u8]> = (0..usize::from(header.count))
-        .map(|index| match header.flags {
-            LEAF => super::page::leaf_element(page, index).unwrap().key,
-            _ => super::page::branch_element(page, index).unwrap().0,
-        })
-        .collect();
-    assert!(keys.is_sorted_by(|a, b| a < b));
-    assert!(keys.first().is_none_or(|first| *first >= from));
-    assert!(
-        keys.last()
-            .is_none_or(|last| to.is_none_or(|to| *last < to))
-    );
-    if header.flags != LEAF {
-        for (index, key) in keys.iter().enumerate() {
-            let (_, child) = super::page::branch_element(page, index).unwrap();
-            check_tree(
-                content,
-                child,
-                key,
-                keys.get(index + 1).copied().or(to),
-                reached,
-            );
-        }
-    }
 }
 
 #[test]
