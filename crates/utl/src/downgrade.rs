@@ -25,6 +25,10 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Failure> {
         )
         .display("cluster-version", version));
     }
+    // The quota is not recorded in the data directory, so only the operator can compare.
+    log(Line::warn("upstream etcd can need more space for the same data, and raises NOSPACE if that exceeds its quota")
+        .with("upstream-db-size-bytes", written.upstream_bytes)
+        .with("fix", "make sure that --quota-backend-bytes (default 2 GiB) is well above this size"));
     log(Line::info(
         "converted the data for upstream etcd, which can now be started on this directory",
     )

@@ -19,7 +19,9 @@ use etcd_base::disk::{Disk, RESERVE_FILE, RealDisk, create_dir_all};
 use etcd_base::pb::raftpb::Entry;
 use etcd_core::machine::{Command, Request};
 use etcd_core::membership::{Downgrade, Membership};
-use etcd_storage::bbolt::{RowSource, RowVisitor, SizeVisitor, WriteError, write_beside};
+use etcd_storage::bbolt::{
+    RowSource, RowVisitor, SizeVisitor, WriteError, defragmented_bytes, write_beside,
+};
 use etcd_storage::store::{self, Bucket, Frozen, Loaded, PAGE_CACHE_BYTES, Store, StoreError};
 use etcd_storage::wal::{self, Wal, WalError};
 
@@ -76,6 +78,9 @@ pub struct Written {
     pub former_file: PathBuf,
     /// The version that a cluster of several members still has, if etcd of the target version does not join it.
     pub cluster_version: Option<Version>,
+    /// The size to which compactions and defragmentations by upstream etcd can expand the same data. It can be twice
+    /// the size that this server counts against the quota.
+    pub upstream_bytes: u64,
 }
 
 /// Writes the data of a stopped member for a version of upstream etcd.
@@ -130,6 +135,7 @@ pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Writ
         });
     }
     let database = database?;
+    let upstream_bytes = defragmented_bytes(&state)?;
     let (at_end, members) = ((index, term), membership.to_tree());
     snap_file::write(&*disk, &snap_dir, at_end, conf_state.clone(), members)?;
 
@@ -156,6 +162,7 @@ pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Writ
     Ok(Written {
         former_file,
         cluster_version: newer.filter(|_| membership.members().count() > 1),
+        upstream_bytes,
     })
 }
 
