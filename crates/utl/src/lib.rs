@@ -33,6 +33,7 @@ mod prune;
 mod recovery;
 pub mod restore;
 mod restore_id;
+mod rewrite_advice;
 mod save;
 mod status;
 mod stopped_member;

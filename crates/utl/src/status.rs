@@ -24,6 +24,7 @@ use etcd_storage::bbolt::{BboltError, File, Layout, RowSource as Rows};
 use super::database::{self, Database};
 use super::diagnosis;
 use super::edited::{Edited, KEY_BUCKET};
+use super::rewrite_advice;
 
 pub(super) static COMMAND: Command = Command {
     name: "status",
@@ -60,7 +61,8 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
         let plaintext = keys
             .plaintext(path, scratch.path())
             .map_err(Failure::error)?;
-        return display.show(&verified_status(&plaintext)?);
+        display.show(&verified_status(&plaintext)?)?;
+        return advise_rewrite(path, &plaintext);
     }
     if database::is_native(path)
         && let Database::Native(native) = database::open_file(invocation, path)?
@@ -73,6 +75,13 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
     display.show(&verified_status(path)?)?;
     if let Err(missing) = diagnosis::check(path, true) {
         eprint(format_args!("note: {missing}"));
+    }
+    advise_rewrite(path, path)
+}
+
+fn advise_rewrite(path: &Path, plaintext: &Path) -> Result<(), Failure> {
+    if let Some(warning) = rewrite_advice::warning(path, plaintext).map_err(Failure::error)? {
+        eprint(warning);
     }
     Ok(())
 }

@@ -67,6 +67,8 @@ pub(super) struct Walk<'a> {
     from: Vec<u8>,
     /// Pages read so far, including overflow pages.
     pub(super) pages: u64,
+    /// Whether a branch page read so far has only one child.
+    pub(super) saw_single_child: bool,
 }
 
 #[derive(Debug)]
@@ -91,6 +93,7 @@ impl<'a> Walk<'a> {
             started: false,
             from: Vec::new(),
             pages: 0,
+            saw_single_child: false,
         }
     }
 
@@ -163,6 +166,7 @@ impl<'a> Walk<'a> {
             LEAF if count == 0 && !is_root => "an empty leaf",
             BRANCH | LEAF => {
                 let is_leaf = flags == LEAF;
+                self.saw_single_child |= !is_leaf && count == 1;
                 let next = self.first_element(&content, count, is_leaf);
                 self.path.push(Level {
                     page,

@@ -368,3 +368,14 @@ fn what_is_written_is_read_again() {
         );
     }
 }
+
+#[test]
+fn a_branch_with_one_child_is_read_recognized_and_not_written_again() {
+    let affected = file(&unpack(include_bytes!("testdata/single-child.db.gz"))).unwrap();
+    assert!(affected.has_single_child_branch().unwrap());
+    let read = contents(&affected).unwrap();
+    assert_eq!(read["key"].len(), 335);
+    for sound in [write(&read), unpack(SNAPSHOT), unpack(STOPPED)] {
+        assert!(!file(&sound).unwrap().has_single_child_branch().unwrap());
+    }
+}

@@ -15,6 +15,7 @@ mod source;
 
 pub(crate) use command::COMMAND;
 pub use options::{DataFormat, RestoreOptions, RestorePoint, RestoreResult};
+pub(crate) use other_members::shell_word;
 
 pub use create::restore;
 pub(crate) use create::{NewMember, as_snapshot};

@@ -79,7 +79,7 @@ pub(super) fn print(invocation: &Invocation, restored: &RestoreResult) -> Result
     Ok(())
 }
 
-fn shell_word(word: &str) -> String {
+pub(crate) fn shell_word(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_=:/.,+@%".contains(c);
     if word.chars().all(is_plain) {
         word.to_owned()
