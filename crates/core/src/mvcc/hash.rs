@@ -3,6 +3,10 @@
 //! Like etcd's hash of its `key` bucket, it is the CRC-32C of the word `key` followed by the database key and record of
 //! each revision in historical order. Revisions that a compaction removes must not count, whether or not they have
 //! already been removed: at or below the compact revision, only the latest revision of each existing key counts.
+//!
+//! etcd has one exception: if its set of revisions to keep is empty, all that the last compaction left counts. For
+//! HashKV, that set omits every key with a tombstone at the hashed revision. For a compaction it includes those
+//! tombstones, so the exception never applies.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -10,6 +14,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::MvccError;
+use super::leaf::Found;
 use super::range::KeyRange;
 use super::record::tombstone;
 use super::view::View;
@@ -28,6 +33,9 @@ pub struct KvHash {
     pub compact_revision: i64,
     /// The last revision covered.
     pub revision: i64,
+    /// What releases up to d6e76ab compute for the same data, if that differs, which it can only at a revision that
+    /// deletes all keys. A mismatch with another member is then no evidence of corruption.
+    pub legacy_hash: Option<u32>,
 }
 
 /// A hash being computed.
@@ -36,24 +44,26 @@ pub struct Hashing {
     so_far: KvHash,
     /// The revision at which keys must exist for their compacted revisions to count.
     state: i64,
+    /// The same for [`KvHash::legacy_hash`].
+    legacy_state: i64,
     /// Start of the next step.
     from: i64,
 }
 
 impl Hashing {
-    fn new(view: &View, compact_revision: i64, revision: i64) -> Self {
+    fn new(view: &View, compact_revision: i64, revision: i64, keeps_any: bool) -> Self {
+        let state = |any| if any { revision } else { compact_revision };
+        let (state, legacy_state) = (state(keeps_any), state(view.any_alive(revision, |_| true)));
+        let hash = crc32c::crc32c(b"key");
         Self {
             so_far: KvHash {
-                hash: crc32c::crc32c(b"key"),
+                hash,
                 compact_revision,
                 revision,
+                legacy_hash: (legacy_state != state).then_some(hash),
             },
-            // If no key exists, etcd counts what the compaction left.
-            state: if view.any_alive(revision) {
-                revision
-            } else {
-                compact_revision
-            },
+            state,
+            legacy_state,
             view: view.clone(),
             from: 0,
         }
@@ -70,20 +80,29 @@ impl Hashing {
             ..
         } = self.so_far;
         if self.from <= revision {
-            let mut rows = self.view.values.rows(self.from, revision + 1, ROWS)?;
+            let rows = self.view.values.rows(self.from, revision + 1, ROWS)?;
             if let Some(last) = rows.last() {
                 self.from = last.revision.main + 1;
-                rows.retain(|row| {
-                    row.revision.main > compact_revision
-                        || !row.tombstone && self.view.is_newest(row, self.state)
-                });
-                self.so_far.hash = self.view.append(self.so_far.hash, &rows)?;
+                let append = |hash, state| {
+                    let counted = rows.iter().filter(|row| {
+                        row.revision.main > compact_revision
+                            || !row.tombstone && self.view.is_newest(row, state)
+                    });
+                    self.view.append(hash, &counted.collect::<Vec<_>>())
+                };
+                self.so_far.hash = append(self.so_far.hash, self.state)?;
+                if let Some(hash) = &mut self.so_far.legacy_hash {
+                    *hash = append(*hash, self.legacy_state)?;
+                }
                 return Ok(None);
             }
         }
         if self.view.values.pruned_revision() > compact_revision {
             return Err(MvccError::Stale);
         }
+        self.so_far
+            .legacy_hash
+            .take_if(|hash| *hash == self.so_far.hash);
         Ok(Some(self.so_far))
     }
 
@@ -100,27 +119,48 @@ impl Hashing {
 impl View {
     /// Starts hashing all revisions up to `revision`; 0: all. This reads every record.
     pub fn hash_kv(&self, revision: i64) -> Result<Hashing, MvccError> {
-        match revision {
-            at if at > self.revision => Err(MvccError::FutureRevision),
-            at if at > 0 && at < self.compact_revision => Err(MvccError::Compacted),
-            0 => Ok(Hashing::new(self, self.compact_revision, self.revision)),
-            at => Ok(Hashing::new(self, self.compact_revision, at)),
-        }
+        let at = match revision {
+            at if at > self.revision => return Err(MvccError::FutureRevision),
+            at if at > 0 && at < self.compact_revision => return Err(MvccError::Compacted),
+            0 => self.revision,
+            at => at,
+        };
+        let keeps_any = self.any_alive(at, |found| {
+            found.revision.main < at || !self.has_tombstone(&found.key.to_vec(), at)
+        });
+        Ok(Hashing::new(self, self.compact_revision, at, keeps_any))
     }
 
     /// Starts computing the hash for a compaction at `revision`: of everything up to there, as left by the previous
     /// compaction at `previous`. [`prune`](super::Mvcc::prune) must not run between the compaction and the end of
     /// hashing; if it does, this fails with [`MvccError::Stale`].
     pub fn hash_compaction(&self, previous: i64, revision: i64) -> Result<KvHash, MvccError> {
-        Hashing::new(self, previous, revision).finish()
+        Hashing::new(self, previous, revision, true).finish()
     }
 
-    fn any_alive(&self, revision: i64) -> bool {
+    fn any_alive(&self, revision: i64, matches: impl Fn(Found<'_>) -> bool) -> bool {
         let all = KeyRange::new(&[], &[0]);
-        let walk = self
-            .tree
-            .walk(&all, revision, 0, |_| ControlFlow::Break(()));
+        let walk = self.tree.walk(&all, revision, 0, |found| {
+            if matches(found) {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        });
         walk.is_break()
+    }
+
+    /// Whether a transaction deleted a key, even if it then put it again.
+    fn has_tombstone(&self, key: &[u8], main: i64) -> bool {
+        let mut found = false;
+        self.tree.revisions(key, |revision, is_tombstone| {
+            if revision.main < main {
+                return ControlFlow::Break(());
+            }
+            found |= is_tombstone && revision.main == main;
+            ControlFlow::Continue(())
+        });
+        found
     }
 
     fn is_newest(&self, row: &RevisionRow, revision: i64) -> bool {
@@ -128,7 +168,7 @@ impl View {
         newest.is_some_and(|newest| newest.revision == row.revision)
     }
 
-    fn append(&self, mut hash: u32, rows: &[RevisionRow]) -> Result<u32, MvccError> {
+    fn append(&self, mut hash: u32, rows: &[&RevisionRow]) -> Result<u32, MvccError> {
         let puts = rows.iter().filter(|row| !row.tombstone);
         let revisions: Vec<_> = puts.map(|row| row.revision).collect();
         let mut records = self.values.records(&revisions, false)?.into_iter();
@@ -167,5 +207,25 @@ impl CompactionHashes {
     /// All hashes, oldest first.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = KvHash> + '_ {
         self.0.iter().copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::usage::tests::store;
+
+    #[test]
+    fn a_compaction_at_the_last_deletion_hashes_only_the_tombstone() {
+        let mut mvcc = store(&[("k", 1)]);
+        mvcc.compact(2).unwrap();
+        let mut write = mvcc.write();
+        write.delete_keys(["k"]);
+        write.finish();
+        let plain = mvcc.view().hash_kv(3).unwrap().finish().unwrap();
+        let compaction = mvcc.view().hash_compaction(2, 3).unwrap();
+        let hashed = b"key\0\0\0\0\0\0\0\x03_\0\0\0\0\0\0\0\0t\x0a\x01k";
+        assert_eq!(compaction.hash, crc32c::crc32c(hashed));
+        assert_eq!(compaction.legacy_hash, Some(plain.hash));
+        assert_eq!(plain.legacy_hash, None);
     }
 }

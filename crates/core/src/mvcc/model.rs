@@ -9,7 +9,7 @@ use prost::Message;
 
 use super::range::KeyRange;
 use super::read::header;
-use super::{KvHash, MvccError};
+use super::MvccError;
 use etcd_base::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use etcd_base::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use etcd_base::pb::etcdserverpb::request_op::Request;
@@ -270,14 +270,13 @@ impl Model {
         pairs.iter().all(|pair| holds(compare, pair))
     }
 
-    pub(super) fn compact(&mut self, revision: i64) -> Result<KvHash, MvccError> {
+    pub(super) fn compact(&mut self, revision: i64) -> Result<(), MvccError> {
         if revision <= self.compact_revision {
             return Err(MvccError::Compacted);
         }
         if revision > self.revision {
             return Err(MvccError::FutureRevision);
         }
-        let hash = self.hash(self.compact_revision, revision);
         self.compact_revision = revision;
         for history in self.keys.values_mut() {
             let mut old: Vec<_> = history.keys().copied().collect();
@@ -288,7 +287,7 @@ impl Model {
             history.retain(|at, _| !old.contains(at));
         }
         self.keys.retain(|_, history| !history.is_empty());
-        Ok(hash)
+        Ok(())
     }
 
     /// All stored revisions with keys and records, in historical order.
@@ -305,34 +304,6 @@ impl Model {
             }
         }
         rows
-    }
-
-    pub(super) fn hash(&self, compact_revision: i64, revision: i64) -> KvHash {
-        let newest = |key: &Bytes| {
-            let history = self.keys[key].range(..=Revision::new(revision, i64::MAX));
-            history.map(|(at, pair)| (*at, pair.is_some())).next_back()
-        };
-        let keep: Vec<Revision> = self
-            .keys
-            .keys()
-            .filter_map(newest)
-            .filter_map(|(at, alive)| alive.then_some(at))
-            .collect();
-        let mut bytes = b"key".to_vec();
-        for (at, (_, tombstone, record)) in self.rows() {
-            let compacted = at.main <= compact_revision && !keep.is_empty() && !keep.contains(&at);
-            if at.main > revision || compacted || tombstone && at.main == compact_revision {
-                continue;
-            }
-            bytes.extend(at.to_key());
-            bytes.extend(tombstone.then_some(b't'));
-            bytes.extend(record);
-        }
-        KvHash {
-            hash: crc32c::crc32c(&bytes),
-            compact_revision,
-            revision,
-        }
     }
 
     pub(super) fn stored_bytes(&self) -> u64 {

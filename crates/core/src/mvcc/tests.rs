@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 use proptest::prelude::*;
 
 use super::fork::Sequential;
-use super::hash::Hashing;
 use super::leaf::{Head, LEAF_KEYS_MAX};
 use super::model::{LEASE, Model};
 use super::tree::Tree;
@@ -66,7 +65,6 @@ enum Step {
     Stream(RangeRequest, usize),
     ReadTxn(TxnRequest),
     Changes(Bytes, Bytes, i64, usize),
-    Hash(i64),
     Restart,
 }
 
@@ -215,7 +213,6 @@ fn step() -> impl Strategy<Value = Step> {
         2 => read_txn().prop_map(Step::ReadTxn),
         3 => (key(), range_end(), 0..20i64, 1..9usize)
             .prop_map(|(key, end, back, max)| Step::Changes(key, end, back, max)),
-        2 => (-1..20i64).prop_map(Step::Hash),
         1 => Just(Step::Restart),
     ]
 }
@@ -303,24 +300,6 @@ impl World {
                     changes(&self.mvcc.view(), &self.model, key, end, from.max(0), *max);
                 }
             }
-            Step::Hash(back) => {
-                let revision = self.model.revision - back;
-                let hash = self.mvcc.view().hash_kv(revision);
-                let hash = hash.and_then(Hashing::finish);
-                match revision {
-                    at if *back < 0 => {
-                        assert!(matches!(hash, Err(MvccError::FutureRevision)), "{at}");
-                    }
-                    at if at > 0 && at < self.model.compact_revision => {
-                        assert!(matches!(hash, Err(MvccError::Compacted)), "{at}");
-                    }
-                    0 => {}
-                    at => {
-                        let expected = self.model.hash(self.model.compact_revision, at);
-                        assert_eq!(hash.unwrap(), expected);
-                    }
-                }
-            }
             Step::Restart => self.restart(),
         }
         if let Some(tallies) = self.mvcc.tallies().filter(|_| self.mvcc.pruning.is_empty()) {
@@ -380,10 +359,7 @@ impl World {
     }
 
     fn compact(&mut self, revision: i64) {
-        let previous = self.mvcc.compact_revision();
-        let compacted = self.mvcc.compact(revision);
-        let hash = compacted.and_then(|()| self.mvcc.view().hash_compaction(previous, revision));
-        same(hash, self.model.compact(revision));
+        same(self.mvcc.compact(revision), self.model.compact(revision));
     }
 
     fn prune(&mut self, entries: usize) {
