@@ -5,8 +5,10 @@
 //! is. Each key is identified by a tag that is unique in the leaf over its whole lifetime. After a split, both halves
 //! share the chain, and each looks up only its own tags.
 //!
-//! Invariants: every row in the log is newer than every row in the chain, and the rows of a block are newer than those
-//! of the next. Along the chain, block sizes at least roughly double up to [`BLOCK_ROWS_MAX`], so a row is only moved a
+//! Invariant: the rows of *one key* are newest first, from the end of the log along the chain. There is no order across
+//! keys: a row is added when it is superseded, so the newest block may hold a very old row of a quiet key.
+//!
+//! New blocks are merged so that sizes roughly double along the chain, up to [`BLOCK_ROWS_MAX`]: a row is only moved a
 //! few times, and a lookup visits few blocks.
 
 use std::cmp::Reverse;
@@ -109,7 +111,7 @@ impl Drop for Block {
 
 #[derive(Default)]
 pub(super) struct History {
-    /// In historical order.
+    /// Oldest first for each tag.
     recent: Vec<Row>,
     blocks: Option<Arc<Block>>,
 }
@@ -156,7 +158,7 @@ impl History {
         self.recent.is_empty() && self.blocks.is_none()
     }
 
-    /// Adds the latest row.
+    /// Adds a row that is newer than all others of its key.
     pub(super) fn push(&mut self, row: Row) {
         if self.recent.len() == self.recent.capacity() {
             self.recent.reserve_exact(RECENT_ROWS_SPARE);
@@ -242,28 +244,34 @@ impl History {
         Some(rows)
     }
 
-    /// Filters the rows at or below `revision`. Newer blocks are left unchanged.
+    /// Filters the rows, newest first for each key. Blocks without a row at or below `revision` are left unchanged.
     pub(super) fn filter(&self, revision: i64, mut keep: impl FnMut(Row) -> bool) -> Self {
         let mut recent: Vec<Row> = self.recent.iter().rev().copied().collect();
         recent.retain(|&row| keep(row));
         recent.reverse();
-        let (mut newer, mut kept) = (Vec::new(), Vec::new());
-        for block in self.blocks() {
-            if block.oldest_main > revision {
-                newer.push(block);
-            } else {
-                kept.extend(block.rows.iter().copied().filter(|&row| keep(row)));
+        let chain: Vec<_> = self.blocks().collect();
+        let is_affected = |block: &Block| block.oldest_main <= revision;
+        let mut filtered = Vec::new();
+        // Only adjacent blocks are merged: moving rows past another block would reorder the rows of a key.
+        for run in chain.chunk_by(|one, next| is_affected(one) && is_affected(next)) {
+            if !is_affected(run[0]) {
+                filtered.push(Arc::clone(run[0]));
+                continue;
+            }
+            let rows = run.iter().flat_map(|block| block.rows.iter().copied());
+            let mut kept: Vec<Row> = rows.filter(|&row| keep(row)).collect();
+            kept.sort_by_key(|row| row.tag());
+            if !kept.is_empty() {
+                filtered.push(Block::new(kept, None));
             }
         }
-        kept.sort_by_key(|row| row.tag());
-        let mut blocks = (!kept.is_empty()).then(|| Block::new(kept, None));
-        for block in newer.into_iter().rev() {
-            blocks = Some(Arc::new(Block {
+        let blocks = filtered.iter().rev().fold(None, |next, block| {
+            Some(Arc::new(Block {
                 rows: Arc::clone(&block.rows),
                 oldest_main: block.oldest_main,
-                next: blocks,
-            }));
-        }
+                next,
+            }))
+        });
         Self { recent, blocks }
     }
 
@@ -322,6 +330,23 @@ mod tests {
         let held = history.clone();
         drop(history);
         assert_eq!(held.find(0, i64::MAX).map(Row::main), Some(999_999));
+    }
+
+    #[test]
+    fn a_quiet_key_does_not_reorder_a_busy_one() {
+        for quiet_at in 10..200 {
+            let mut history = History::default();
+            for main in 10..200 {
+                history.push(row(0, main));
+                if main == quiet_at {
+                    history.push(row(1, 2));
+                }
+            }
+            let filtered = history.filter(5, |_| true);
+            for at in 10..200 {
+                assert_eq!(filtered.find(0, at).map(Row::main), Some(at));
+            }
+        }
     }
 
     #[test]
