@@ -175,8 +175,8 @@ impl Replay {
         if view.revision() < known.revision || view.compact_revision() != known.compact_revision {
             return Ok(None);
         }
-        let KvHash { hash, .. } = view.hash_kv(known.revision)?.finish()?;
-        Ok(Some(hash == known.hash))
+        let found = view.hash_kv(known.revision)?.finish()?;
+        Ok(Some(found.matches(known.hash)))
     }
 
     /// The database with the whole state, in the directory given at the beginning, and the snapshot that it was loaded from if no

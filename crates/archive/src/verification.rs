@@ -94,7 +94,7 @@ pub async fn verify(
     let check_latest = |replay: &Replay| -> Result<(), BoxError> {
         let latest = snapshots[0];
         match latest_hash.filter(|_| replay.position().0 == latest.index) {
-            Some(hash) if hash != replay.hash()?.hash => Err(format!(
+            Some(hash) if !replay.hash()?.matches(hash) => Err(format!(
                 "{latest} differs from the state that the log leads to: move it away, or a restore uses it"
             )
             .into()),

@@ -181,7 +181,12 @@ impl World {
     fn expect_commit(&mut self, at: u64, limit: Micros) -> Result<(), String> {
         let (index, deadline) = (self.status(at).last_index + 1, self.now + limit);
         let id = self.next_id();
-        self.propose(at, id, delete(id, "absent".into()), crate::member::Writer::Nobody);
+        self.propose(
+            at,
+            id,
+            delete(id, "absent".into()),
+            crate::member::Writer::Nobody,
+        );
         while self.status(at).commit < index {
             if self.now >= deadline {
                 return Err(format!(

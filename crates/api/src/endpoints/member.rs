@@ -155,6 +155,10 @@ impl ServedMember for NodeHandle {
     async fn hash_kv(&self, revision: i64) -> Result<(KvHash, i64), String> {
         let now = self.view().mvcc.revision();
         match NodeHandle::hash_kv(self, &Meter::default(), revision).await {
+            // The caller may run either release, and would raise a CORRUPT alarm for the other one's hash.
+            Ok(hash) if hash.legacy_hash.is_some() => {
+                Err("releases differ in the hash of a revision that deletes all keys".to_owned())
+            }
             Ok(hash) => Ok((hash, now)),
             Err(NodeError::Read(MvccError::Compacted)) => {
                 Err("mvcc: required revision has been compacted".to_owned())

@@ -137,6 +137,7 @@ impl ServedMember for Fake {
         match revision {
             0 => Ok((
                 KvHash {
+                    legacy_hash: None,
                     hash: 7,
                     compact_revision: 3,
                     revision: 6,

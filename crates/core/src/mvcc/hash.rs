@@ -38,6 +38,13 @@ pub struct KvHash {
     pub legacy_hash: Option<u32>,
 }
 
+impl KvHash {
+    /// Whether a hash that any release has recorded is of the same data.
+    pub fn matches(&self, recorded: u32) -> bool {
+        self.hash == recorded || self.legacy_hash == Some(recorded)
+    }
+}
+
 /// A hash being computed.
 pub struct Hashing {
     view: View,

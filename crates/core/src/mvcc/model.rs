@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message;
 
+use super::MvccError;
 use super::range::KeyRange;
 use super::read::header;
-use super::MvccError;
 use etcd_base::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use etcd_base::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use etcd_base::pb::etcdserverpb::request_op::Request;

@@ -47,7 +47,7 @@ pub(crate) async fn check_before_serving(
         log(&reason);
         Failure::new("start", reason)
     })?;
-    let responses = ask_all(node, ours.revision).await;
+    let responses = ask_all(node, &ours).await;
     let differs = |response: &PeerHash| {
         response.hash.compact_revision == ours.compact_revision && response.hash.hash != ours.hash
     };
@@ -97,7 +97,7 @@ pub(crate) async fn check_periodically(
 
 async fn check_all_data(node: &(impl HashData + QueryPeers + SetAlarms)) -> Result<(), NodeError> {
     let before = node.hash_latest().await?;
-    let responses = ask_all(node, before.revision).await;
+    let responses = ask_all(node, &before).await;
     node.read_index().await?;
     let revision = node.view().mvcc.revision();
     let after = node.hash_latest().await?;
@@ -169,7 +169,7 @@ pub(crate) async fn check_compactions(
         // The latest one that all members know is sufficient.
         for hash in hashes.into_iter().rev() {
             count += 1;
-            let responses = ask_all(&node, hash.revision).await;
+            let responses = ask_all(&node, &hash).await;
             if responses.is_empty() {
                 break;
             }
@@ -246,7 +246,8 @@ fn judge(own: MemberId, ours: &KvHash, responses: &PeerHashes) -> Verdict {
     })
 }
 
-async fn ask_all(node: &impl QueryPeers, revision: i64) -> PeerHashes {
+async fn ask_all(node: &impl QueryPeers, ours: &KvHash) -> PeerHashes {
+    let revision = ours.revision;
     let membership = node.view().membership.clone();
     let own = node.identity().member_id.0;
     let others = membership.members().filter(|member| member.id != own);
@@ -261,7 +262,9 @@ async fn ask_all(node: &impl QueryPeers, revision: i64) -> PeerHashes {
                 "failed hash kv request"
             );
         });
-        (MemberId(member.id), response.ok())
+        // An earlier release has another hash for the same data.
+        let is_comparable = |it: &PeerHash| Some(it.hash.hash) != ours.legacy_hash;
+        (MemberId(member.id), response.ok().filter(is_comparable))
     }))
     .await
 }
@@ -298,6 +301,7 @@ async fn ask(node: &impl QueryPeers, member: &Member, revision: i64) -> Result<P
     Ok(PeerHash {
         hash: KvHash {
             hash: response.hash,
+            legacy_hash: None,
             compact_revision: response.compact_revision,
             revision,
         },
@@ -314,6 +318,7 @@ mod tests {
             hash,
             compact_revision,
             revision: 50,
+            legacy_hash: None,
         }
     }
 
