@@ -48,6 +48,15 @@ pub(super) fn write(config: &Config, target: &Version) {
         drop(end);
         written
     });
+    if let (Ok(written), Some(quota_bytes)) = (&written, config.storage.quota_bytes)
+        && written.upstream_bytes >= quota_bytes
+    {
+        tracing::warn!(
+            "upstream-db-size-bytes" = written.upstream_bytes,
+            fix = "raise --quota-backend-bytes well above this size before you start upstream etcd",
+            "upstream etcd can need more space for this data than the quota allows"
+        );
+    }
     match written {
         Ok(written) => tracing::info!(
             version = text,

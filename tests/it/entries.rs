@@ -87,11 +87,19 @@ async fn deep_transactions_are_proposed_only_if_every_member_applies_them() {
 }
 
 #[tokio::test]
-async fn a_name_that_is_not_utf8_is_not_proposed() {
-    let member = Member::start_as_recorded(&[]);
+async fn names_on_which_etcd_would_panic_are_not_proposed() {
+    let member = Member::start(&[]);
     let mut client = AuthClient::connect(format!("http://{}", member.endpoint))
         .await
         .unwrap();
+    for (length, is_accepted) in [(32_768, true), (32_769, false)] {
+        let added = client
+            .role_add(AuthRoleAddRequest {
+                name: "x".repeat(length),
+            })
+            .await;
+        assert_eq!(added.is_ok(), is_accepted);
+    }
     let name = names::escape(b"caf\xe9".to_vec());
     let status = client
         .role_add(AuthRoleAddRequest { name })

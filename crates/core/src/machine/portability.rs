@@ -4,6 +4,7 @@ use super::{Command, Request};
 use etcd_base::pb::etcdserverpb::TxnRequest;
 use etcd_base::pb::etcdserverpb::request_op::Request::RequestTxn;
 use etcd_base::pb::names::is_escaped;
+use etcd_storage::bbolt::KEY_BYTES_MAX;
 
 /// Incremented by each release that corrects the effect of some entries. Releases that do not report it have level 0.
 pub const APPLY_LEVEL: u32 = 1;
@@ -29,6 +30,15 @@ fn message_depth(txn: &TxnRequest) -> usize {
 }
 
 impl Request {
+    /// Whether a new name fits a bbolt key. Otherwise etcd panics, and no snapshot can be written.
+    pub fn is_storable(&self) -> bool {
+        match &self.command {
+            Command::AuthUserAdd(it) => it.name.len() <= KEY_BYTES_MAX,
+            Command::AuthRoleAdd(it) => it.name.len() <= KEY_BYTES_MAX,
+            _ => true,
+        }
+    }
+
     /// Whether all strings that a client can choose are UTF-8. etcd 3.7 panics on other entries.
     pub fn is_utf8(&self) -> bool {
         let strings: &[&String] = match &self.command {

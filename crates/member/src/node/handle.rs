@@ -179,7 +179,7 @@ impl NodeHandle {
         }
         let data = request.to_data();
         let bytes_max = self.shared.settings.request_bytes_max;
-        if data.len() > bytes_max.saturating_add(Request::TIME_BYTES) {
+        if data.len() > bytes_max.saturating_add(Request::TIME_BYTES) || !request.is_storable() {
             return Err(NodeError::RequestTooLarge);
         }
         let (responder, response) = oneshot::channel();

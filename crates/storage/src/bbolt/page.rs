@@ -26,7 +26,7 @@ pub(super) const META_BYTES: usize = 64;
 pub(super) const NO_FREELIST: u64 = u64::MAX;
 
 /// Longest key in the format.
-pub(super) const KEY_BYTES_MAX: usize = 32_768;
+pub const KEY_BYTES_MAX: usize = 32_768;
 /// Longest value in the format.
 pub(super) const VALUE_BYTES_MAX: usize = i32::MAX as usize - 1;
 
