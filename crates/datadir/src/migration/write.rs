@@ -16,6 +16,7 @@ use semver::Version;
 use super::snap_file;
 use etcd_base::disk::sync_parent;
 use etcd_base::disk::{Disk, RESERVE_FILE, RealDisk, create_dir_all};
+use etcd_base::pb::etcdserverpb::request_op::Request::RequestRange;
 use etcd_base::pb::raftpb::Entry;
 use etcd_core::machine::{Command, Request};
 use etcd_core::membership::{Downgrade, Membership};
@@ -166,13 +167,20 @@ pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Writ
     })
 }
 
-/// Whether a version of etcd would stop at an entry.
+/// Whether a version of etcd would stop at an entry, or replay it with another result.
 fn is_newer(entry: &Entry, target: &Version) -> bool {
     let newer = |version: &str| Version::parse(version).is_ok_and(|version| version > *target);
     match Request::of_entry(entry).map(|request| request.command) {
         Some(Command::ClusterVersionSet(set)) => newer(&set.ver),
         Some(Command::DowngradeInfoSet(set)) => set.enabled,
         Some(Command::DowngradeVersionTest(test)) => newer(&test.ver),
+        // Up to 3.6, a replay drops the ranges of a transaction, even one that has made it fail.
+        Some(Command::Txn(txn)) => {
+            *target < NEWEST
+                && txn.success.iter().chain(&txn.failure).any(
+                    |op| matches!(&op.request, Some(RequestRange(range)) if range.revision != 0),
+                )
+        }
         _ => false,
     }
 }
