@@ -270,8 +270,11 @@ impl Auth {
     /// Increments the revision.
     fn changed(&mut self, mut rows: Rows) -> Rows {
         self.revision += 1;
-        let revision = self.revision.to_be_bytes().to_vec();
-        rows.push(BucketWrite::put(Bucket::Auth, REVISION, revision));
+        rows.push(self.revision_row());
         rows
+    }
+
+    pub(crate) fn revision_row(&self) -> BucketWrite {
+        BucketWrite::put(Bucket::Auth, REVISION, self.revision.to_be_bytes().to_vec())
     }
 }

@@ -416,6 +416,12 @@ impl Machine {
         (pruned.finished, count)
     }
 
+    /// Stores the auth revision, as etcd does at startup. An upstream member would take a snapshot without it for revision 0,
+    /// and stay one behind the others.
+    pub fn store_auth_revision(&mut self) {
+        self.write([self.auth.revision_row()]);
+    }
+
     /// Records that all history below this compact revision has been removed.
     pub fn finish_compaction(&mut self, revision: i64) {
         self.write([compaction_mark("finishedCompactRev", revision)]);

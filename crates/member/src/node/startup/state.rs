@@ -19,7 +19,8 @@ use etcd_core::machine;
 use etcd_datadir::state::{LoadError, State};
 use etcd_platform::metrics;
 use etcd_storage::store::{
-    Checkpoint, Edit, ImportSource, Imported, Importer, Loaded, Reader, Store, StoreError, Values,
+    Bucket, Checkpoint, Edit, ImportSource, Imported, Importer, Loaded, Reader, Store, StoreError,
+    Values,
 };
 use etcd_storage::wal;
 
@@ -35,12 +36,16 @@ pub(crate) fn load_state(
         quota_bytes: settings.quota_bytes,
     };
     let lease_ttl_seconds_min = settings.lease_ttl_seconds_min();
-    State::load(
+    let mut state = State::load(
         (config, lease_ttl_seconds_min),
         (reader, loaded),
         conf_state,
         values,
-    )
+    )?;
+    if loaded.buckets.iter().all(|row| row.bucket != Bucket::Auth) {
+        state.machine.store_auth_revision();
+    }
+    Ok(state)
 }
 
 /// A snapshot from the leader that is not installed yet.
@@ -455,6 +460,15 @@ mod tests {
         let revision = installed.map_err(failed)?.machine.publish().mvcc.revision();
         assert_eq!(revision, 98);
         Ok(())
+    }
+
+    #[test]
+    fn the_first_checkpoint_has_the_auth_revision() {
+        let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
+        let mut opened = open(&disk, &settings(Path::new("/data"))).unwrap();
+        let row = opened.state.machine.take_checkpoint().buckets.remove(0);
+        assert_eq!(row.key, "authRevision");
+        assert_eq!(row.value.unwrap()[..], 1_u64.to_be_bytes());
     }
 
     /// The revision after a restart. The state must match the log.
