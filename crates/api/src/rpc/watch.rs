@@ -72,6 +72,10 @@ impl Server {
         credentials: Credentials,
         create: WatchCreateRequest,
     ) -> Result<WatchCreateRequest, Status> {
+        // The hub rejects it. In etcd, that error precedes those of permissions.
+        if create.start_revision < 0 {
+            return Ok(create);
+        }
         let checked = self.may_watch(&credentials, &create).await;
         self.audit_message(&credentials, &create, checked.as_ref());
         checked.map(|()| create)
