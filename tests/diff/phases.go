@@ -19,9 +19,11 @@ const (
 
 // runPhases runs rounds of bulk writes, each followed by some of the other phases in random order.
 func (r *run) runPhases(operations int) {
-	if r.keys > manyKeys {
+	if r.keys > manyKeys || !r.oneIn(4) {
 		r.step("load")
-		r.write(pick(r.Rand, ascending, shuffled), r.keys, r.txnOpsMax, math.MaxInt, 8)
+		r.write(r.source(ascending, shuffled), r.keys, r.txnOpsMax, math.MaxInt, 8)
+	}
+	if r.keys > manyKeys {
 		r.compact(r.revision - r.between(0, 20))
 		// Every comparison reads all keys, so there is time for only one of each.
 		r.bulkPhase(roundOperations)
@@ -37,7 +39,9 @@ func (r *run) runPhases(operations int) {
 			run   func()
 		}{
 			{true, func() { r.randomPhase(30 + r.IntN(150)) }},
-			{!r.oneIn(4), func() { r.compact(r.retainedRevision()) }},
+			{!r.oneIn(4), func() {
+				r.compact(pick(r.Rand, r.retainedRevision(), r.between(r.compacted+1, (r.compacted+r.revision)/2+1)))
+			}},
 			{r.oneIn(8), r.emptyPhase},
 			{r.oneIn(2) && r.usesAuth, r.authPhase},
 			{r.oneIn(3) && r.usesAlarms, r.alarmPhase},
@@ -65,12 +69,13 @@ func (r *run) bulkPhase(count int) {
 		live.create(&pb.WatchCreateRequest{Key: everything, RangeEnd: everything, PrevKv: true, WatchId: 1})
 	}
 	batch := pick(r.Rand, r.logUniform(1, r.txnOpsMax), r.txnOpsMax)
-	r.write(pick(r.Rand, r.patterns...), count, batch, r.logUniform(50, bulkRequestsMax), pick(r.Rand, 0, 8, 32, 128))
-	r.fill(end - r.reached[sentOperations])
+	keys := r.source(r.patterns...)
+	r.write(keys, count, batch, r.logUniform(50, bulkRequestsMax), pick(r.Rand, 0, 8, 32, 128))
+	r.fill(keys, end-r.reached[sentOperations])
 	if r.usesLargeValues && r.oneIn(2) {
-		size := pick(r.Rand, 256, pageBytes/4, pageBytes/3, pageBytes/2, pageBytes*9/10, pageBytes, pageBytes,
+		size := pick(r.Rand, 256, pageBytes/4, pageBytes/3, pageBytes/2, pageBytes/2, pageBytes*9/10, pageBytes, pageBytes,
 			2*pageBytes, 4*pageBytes, r.logUniform(256, 4*pageBytes), pick(r.Rand, 64<<10, 256<<10))
-		r.write(pick(r.Rand, r.patterns...), min(count, 1+r.IntN(bulkBytesMax/size)), r.txnOpsMax, bulkRequestsMax/3, size)
+		r.write(r.source(r.patterns...), min(count, 1+r.IntN(bulkBytesMax/size)), r.txnOpsMax, bulkRequestsMax/3, size)
 		if size > pageBytes {
 			r.reached[largeValues]++
 		}
@@ -81,9 +86,9 @@ func (r *run) bulkPhase(count int) {
 }
 
 // write makes up to count writes. A transaction ends early when a key repeats too often, since it may write each once.
-func (r *run) write(pattern kind, count, batch, requests, valueBytes int) {
+func (r *run) write(keys source, count, batch, requests, valueBytes int) {
+	pattern, next := keys.pattern, keys.next
 	r.note("%s, %d writes of about %d bytes, %d per transaction", pattern, count, valueBytes, batch)
-	next := r.writes(pattern)
 	batch = min(batch, txnBytesMax/(valueBytes+r.keyPadding+250))
 	repeatsMax := batch
 	if pattern == queue || pattern == ascending || pattern == shuffled {
@@ -116,9 +121,8 @@ func (g *generator) writeOp(index int, deletes bool, valueBytes int) *pb.Request
 }
 
 // fill mixes writes with reads of past revisions, which fill a transaction however few keys there are.
-func (r *run) fill(count int) {
-	pattern := pick(r.Rand, r.patterns...)
-	next := r.writes(pattern)
+func (r *run) fill(keys source, count int) {
+	pattern, next := keys.pattern, keys.next
 	for ; count > 0; count -= r.txnOpsMax {
 		txn, written := &pb.TxnRequest{}, map[int]bool{}
 		for range min(count, r.txnOpsMax) {

@@ -13,6 +13,10 @@ import (
 // This server does not refresh the permissions of leases when it receives a Raft snapshot, but only when it starts.
 const restartsAfterRaftSnapshot = true
 
+// After a crash, a rollback leaves the end of the WAL to etcd. When 3.5 replays a transaction, it ignores the ranges, and
+// so applies one that was rejected because of a range's revision.
+const stopsCleanlyForOld = true
+
 // bringUp starts servers, and waits until all serve requests.
 func (r *run) bringUp(servers ...*server) {
 	for _, s := range servers {
@@ -136,7 +140,11 @@ func (r *run) convertMember() {
 
 func (r *run) convert(s *server, to *implementation) {
 	r.step("conversion of %v in place for %s", s, to.name)
-	r.takeDown(s, pick(r.Rand, syscall.SIGTERM, syscall.SIGTERM, syscall.SIGKILL))
+	signal := pick(r.Rand, syscall.SIGTERM, syscall.SIGTERM, syscall.SIGKILL)
+	if stopsCleanlyForOld && to == r.old {
+		signal = syscall.SIGTERM
+	}
+	r.takeDown(s, signal)
 	kind := migrations
 	if to != r.ours && !r.isSelfTest() {
 		r.etcdutl(r.ours, "migrate", "--data-dir="+s.data, "--to="+to.version)
@@ -150,7 +158,7 @@ func (r *run) convert(s *server, to *implementation) {
 	r.reached[kind]++
 }
 
-// checkDatabaseSize compares a rolled-back database with the reference's, without the free pages of that.
+// checkDatabaseSize compares a rolled-back database with the reference's defragmented one.
 func (r *run) checkDatabaseSize(s *server) {
 	// For the buckets of members and metadata, whose contents differ.
 	const allowance = 4 * pageBytes
@@ -209,7 +217,7 @@ func (r *run) replaceMember() {
 	must(r.target.call(root, &pb.MemberRemoveRequest{ID: id}).err)
 	r.subject.members = r.subject.running()
 	// Raft drops a membership change until the leader has applied the previous one.
-	r.write(uniform, 5, 1, 5, 8)
+	r.write(r.source(uniform), 5, 1, 5, 8)
 	r.sync()
 	s := r.addServer(r.subject, fmt.Sprint("m", len(r.servers)), removed.implementation)
 	s.joins = true
@@ -232,7 +240,7 @@ func (r *run) lagMember() {
 		r.compact(r.retainedRevision())
 	}
 	const entries = snapshotCount + catchUpEntries
-	r.write(pick(r.Rand, r.patterns...), 4*entries, 4, entries, 32)
+	r.write(r.source(r.patterns...), 4*entries, 4, entries, 32)
 	r.step("return of %v", s)
 	r.catchUp(s, s.raftSnapshotsReceived(), catchUpsOfOurs, catchUpsOfEtcd)
 }

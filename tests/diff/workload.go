@@ -53,8 +53,8 @@ func newGenerator(seed int) *generator {
 		usesAuth: g.oneIn(2), usesAlarms: g.oneIn(2), nestsDeeply: g.oneIn(2),
 		usesLargeValues: g.oneIn(2), usesUnknownEnums: g.oneIn(2),
 	}
-	for range 3 {
-		g.patterns = append(g.patterns, pick(g.Rand, uniform, zipf, busyBesideQuiet, queue, ascending, shuffled))
+	for range 1 + g.IntN(3) {
+		g.patterns = append(g.patterns, pick(g.Rand, uniform, zipf, busyBesideQuiet, busyBesideQuiet, queue, ascending, shuffled))
 	}
 	// By number instead of by chance, so that a run's cost is predictable.
 	switch {
@@ -111,7 +111,17 @@ func (g *generator) value(size int) []byte {
 	return []byte(strings.Repeat(unique, size/len(unique)+1)[:size])
 }
 
-// writes returns a source of key indexes, each with whether to delete the key.
+// source yields key indexes in a pattern, each with whether to delete the key.
+type source struct {
+	pattern kind
+	next    func() (int, bool)
+}
+
+func (g *generator) source(patterns ...kind) source {
+	pattern := pick(g.Rand, patterns...)
+	return source{pattern, g.writes(pattern)}
+}
+
 func (g *generator) writes(pattern kind) func() (int, bool) {
 	deleteOneIn := pick(g.Rand, 3, 20, 1000)
 	switch pattern {
@@ -119,7 +129,7 @@ func (g *generator) writes(pattern kind) func() (int, bool) {
 		ranks := rand.NewZipf(g.Rand, 1.05+g.Float64(), 1, uint64(g.keys-1))
 		return func() (int, bool) { return (g.busy + int(ranks.Uint64())) % g.keys, g.oneIn(deleteOneIn) }
 	case busyBesideQuiet:
-		busyKeys, quietOneIn := g.logUniform(1, 30), g.logUniform(3, 100)
+		busyKeys, quietOneIn := g.logUniform(1, 30), g.logUniform(10, 100_000)
 		return func() (int, bool) {
 			if g.oneIn(quietOneIn) {
 				return (g.busy + g.IntN(100)) % g.keys, g.oneIn(deleteOneIn)
