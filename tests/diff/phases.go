@@ -39,7 +39,8 @@ func (r *run) runPhases(operations int) {
 			run   func()
 		}{
 			{true, func() { r.randomPhase(30 + r.IntN(150)) }},
-			{!r.oneIn(4), func() {
+			{r.oneIn(5), r.retentionPhase},
+			{r.oneIn(2), func() {
 				r.compact(pick(r.Rand, r.retainedRevision(), r.between(r.compacted+1, (r.compacted+r.revision)/2+1)))
 			}},
 			{r.oneIn(8), r.emptyPhase},
@@ -214,6 +215,17 @@ func (r *run) compact(revision int64) bool {
 	r.checkState()
 	r.checkHistory()
 	return true
+}
+
+// retentionPhase alternates small transactions with compactions that lag far behind, like automatic ones.
+func (r *run) retentionPhase() {
+	r.compact(r.revision)
+	keys := r.source(pick(r.Rand, r.patterns...), zipf, busyBesideQuiet)
+	for range 2 + r.IntN(4) {
+		r.step("writes between compactions")
+		r.write(keys, r.logUniform(200, 1000), 24, bulkRequestsMax/4, 8)
+		r.compact(r.between(r.compacted+1, r.compacted+1+(r.revision-r.compacted)/3))
+	}
 }
 
 // emptyPhase deletes all keys and compacts.

@@ -129,10 +129,10 @@ func (g *generator) writes(pattern kind) func() (int, bool) {
 		ranks := rand.NewZipf(g.Rand, 1.05+g.Float64(), 1, uint64(g.keys-1))
 		return func() (int, bool) { return (g.busy + int(ranks.Uint64())) % g.keys, g.oneIn(deleteOneIn) }
 	case busyBesideQuiet:
-		busyKeys, quietOneIn := g.logUniform(1, 30), g.logUniform(10, 100_000)
+		busyKeys, quietOneIn := g.logUniform(1, 30), g.logUniform(100, 3000)
 		return func() (int, bool) {
 			if g.oneIn(quietOneIn) {
-				return (g.busy + g.IntN(100)) % g.keys, g.oneIn(deleteOneIn)
+				return (g.busy + g.IntN(2*busyKeys+20)) % g.keys, g.oneIn(deleteOneIn)
 			}
 			return (g.busy + 2*g.IntN(busyKeys)) % g.keys, false
 		}
