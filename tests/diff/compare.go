@@ -131,7 +131,7 @@ func (r *run) count(user string, request proto.Message, outcome result) {
 	}
 	r.reached[sentRequests]++
 	r.reached[sentOperations] += max(executed, 1)
-	countIf(deepestTxns, deepest == r.txnOpsMax)
+	countIf(deepestTxns, deepest == min(r.txnOpsMax, txnDepthMax))
 	countIf(nestedUnderAlarm, deepest > 1 && r.hasAlarm)
 	countIf(rejectedRequests, outcome.err != nil)
 	countIf(deniedRequests, errors.Is(outcome.err, rpctypes.ErrGRPCPermissionDenied))

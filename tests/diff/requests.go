@@ -16,6 +16,8 @@ const (
 	ttlSeconds = 100_000
 	// Maximum nesting of transactions that branch.
 	branchingDepth = 3
+	// This server rejects deeper nesting whatever --max-txn-ops is (docs/compatibility.md).
+	txnDepthMax = 256
 )
 
 func (g *generator) keyIndex() int {
@@ -170,7 +172,7 @@ func (g *generator) txn() *pb.TxnRequest {
 	return txn
 }
 
-// chain nests one operation in transactions, up to one level more than the servers allow.
+// chain nests one operation in transactions, up to one level more than --max-txn-ops allows.
 func (g *generator) chain() proto.Message {
 	depth := 2 + g.IntN(4)
 	if g.nestsDeeply {
@@ -178,7 +180,7 @@ func (g *generator) chain() proto.Message {
 	}
 	request := pick[proto.Message](g.Rand, g.put(), g.put(), g.get(), g.deleteRange())
 	never := []*pb.Compare{{Key: unusedKey, Result: pb.Compare_GREATER}}
-	for range depth {
+	for range min(depth, txnDepthMax) {
 		if ops := []*pb.RequestOp{asOp(request)}; g.oneIn(8) {
 			request = &pb.TxnRequest{Compare: never, Failure: ops}
 		} else {

@@ -13,7 +13,7 @@ import (
 // This server does not refresh the permissions of leases when it receives a Raft snapshot, but only when it starts.
 const restartsAfterRaftSnapshot = true
 
-// After a crash, a rollback leaves the end of the WAL to etcd. When 3.5 replays a transaction, it ignores the ranges, and
+// After a crash, a rollback leaves the end of the WAL to etcd. When 3.5 or 3.6 replays a transaction, it ignores the ranges, and
 // so applies one that was rejected because of a range's revision.
 const stopsCleanlyForOld = true
 
