@@ -11,6 +11,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// The time that etcd takes to fragment a response is quadratic in the number of events.
+const fragmentedEventsMax = 4096
+
 // watchers are the same watchers on several servers. Each must get the same events in the same order, however they are
 // grouped into responses.
 type watchers struct {
@@ -122,6 +125,9 @@ func (w *watchers) control(request *pb.WatchRequest, hasResponse bool) (response
 }
 
 func (w *watchers) create(watch *pb.WatchCreateRequest) {
+	if watch.StartRevision > 0 && int(w.run.revision-watch.StartRevision)*w.run.txnOpsMax > fragmentedEventsMax {
+		watch.Fragment = false
+	}
 	if !w.control(createRequest(watch), true).Canceled {
 		w.active = append(w.active, watch.WatchId)
 	}
