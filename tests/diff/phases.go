@@ -249,7 +249,7 @@ func (r *run) alarmPhase() {
 	for range 1 + r.IntN(3) {
 		r.send(r.caller(), &pb.AlarmRequest{
 			Action:   pick(r.Rand, pb.AlarmRequest_ACTIVATE, pb.AlarmRequest_ACTIVATE, pb.AlarmRequest_ACTIVATE, pb.AlarmRequest_DEACTIVATE),
-			MemberID: r.Uint64N(3), Alarm: pick(r.Rand, pb.AlarmType_NOSPACE, pb.AlarmType(r.enum(3)), pb.AlarmType(r.enum(3))),
+			MemberID: r.Uint64N(3), Alarm: pick(r.Rand, pb.AlarmType_NOSPACE, pb.AlarmType_CORRUPT, pb.AlarmType(r.enum(3))),
 		})
 	}
 	alarms := responseOf[*pb.AlarmResponse](r.send(root, &pb.AlarmRequest{})).Alarms

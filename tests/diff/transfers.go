@@ -13,10 +13,6 @@ import (
 // This server does not refresh the permissions of leases when it receives a Raft snapshot, but only when it starts.
 const restartsAfterRaftSnapshot = true
 
-// After a crash, a rollback leaves the end of the WAL to etcd. When 3.5 or 3.6 replays a transaction, it ignores the ranges, and
-// so applies one that was rejected because of a range's revision.
-const stopsCleanlyForOld = true
-
 // bringUp starts servers, and waits until all serve requests.
 func (r *run) bringUp(servers ...*server) {
 	for _, s := range servers {
@@ -141,7 +137,8 @@ func (r *run) convertMember() {
 func (r *run) convert(s *server, to *implementation) {
 	r.step("conversion of %v in place for %s", s, to.name)
 	signal := pick(r.Rand, syscall.SIGTERM, syscall.SIGTERM, syscall.SIGKILL)
-	if stopsCleanlyForOld && to == r.old {
+	// After a crash, etcdutl refuses a WAL tail that older versions would replay differently.
+	if to == r.old {
 		signal = syscall.SIGTERM
 	}
 	r.takeDown(s, signal)
