@@ -5,7 +5,10 @@ PREFIX ?= /usr
 DESTDIR ?=
 DATA_DIR ?= default.etcd
 ETCD ?=
+OLD_ETCD ?=
 ETCDCTL ?=
+OPERATIONS ?=
+PARALLEL ?=
 SEEDS ?= 1000
 KILLS ?= 300
 CUTS ?= 10000
@@ -223,9 +226,14 @@ cloud: deps
 	cd tests/load && go test -count=1 -timeout 1h -run TestCloud -etcd $(abspath $(RELEASE)/etcd) \
 		$(if $(ETCD),-other $(abspath $(ETCD)))
 
-## diff       send the same calls to our server and ETCD=path, and compare the responses
+## diff       compare responses and state with ETCD=path; OLD_ETCD=path, SEEDS=number and more in docs/differential-testing.md
 diff: deps
-	$(CARGO) test --quiet --test diff -- --etcd $(ETCD)
+	@packaging/deps load
+	$(if $(PROGRAMS),,$(BUILD_RELEASE) --bin etcd --bin etcdutl)
+	cd tests/diff && CGO_ENABLED=0 go run . -etcd '$(abspath $(ETCD))' -old '$(abspath $(OLD_ETCD))' \
+		-programs $(abspath $(or $(PROGRAMS),$(RELEASE))) -logs $(abspath $(or $(CARGO_TARGET_DIR),target)/diff) \
+		$(if $(filter file,$(origin SEEDS)),,-seeds $(SEEDS)) $(if $(SEED),-seed $(SEED)) \
+		$(if $(OPERATIONS),-operations $(OPERATIONS)) $(if $(PARALLEL),-parallel $(PARALLEL))
 
 ## compat     check this tree, or PROGRAMS=directory, against the compatibility corpus
 compat: deps
