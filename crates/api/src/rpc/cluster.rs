@@ -135,7 +135,7 @@ impl Server {
 fn checked(urls: Vec<String>) -> Result<Vec<String>, Status> {
     let parsed: Result<Vec<_>, _> = urls.iter().map(|url| Url::parse(url)).collect();
     match parsed {
-        Ok(parsed) if !parsed.is_empty() => {
+        Ok(parsed) if !parsed.is_empty() && parsed.iter().all(Url::is_portable) => {
             let mut urls: Vec<_> = parsed.iter().map(Url::to_string).collect();
             urls.sort_unstable();
             Ok(urls)

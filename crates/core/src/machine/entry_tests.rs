@@ -253,3 +253,22 @@ fn level_1_is_required_exactly_where_earlier_releases_fail_to_decode() {
         }
     }
 }
+
+#[test]
+fn keeping_a_deleted_key_is_found_on_every_path_and_no_other() {
+    let delete = field(3, [field(1, "a"), field(2, [0])].concat());
+    let keep = field(2, [field(1, "k"), vec![5 << 3, 1]].concat());
+    for (ops, is_found) in [
+        ([field(2, &delete), field(2, &keep)], true),
+        ([nest(field(3, &delete), 1), nest(field(2, &keep), 2)], true),
+        ([field(2, &keep), field(2, &delete)], false),
+        ([field(2, &delete), field(3, &keep)], false),
+    ] {
+        let command = Command::Txn(TxnRequest::decode(&ops.concat()[..]).unwrap());
+        let request = Request {
+            header: Default::default(),
+            command,
+        };
+        assert_eq!(request.keeps_deleted_key(), is_found, "{request:?}");
+    }
+}

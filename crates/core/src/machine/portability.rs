@@ -1,8 +1,11 @@
 //! Which members can apply a request. One that some member would apply differently must not be proposed (ADR 47).
 
 use super::{Command, Request};
+use crate::mvcc::KeyRange;
 use etcd_base::pb::etcdserverpb::TxnRequest;
-use etcd_base::pb::etcdserverpb::request_op::Request::RequestTxn;
+use etcd_base::pb::etcdserverpb::request_op::Request::{
+    RequestDeleteRange, RequestPut, RequestTxn,
+};
 use etcd_base::pb::names::is_escaped;
 use etcd_storage::bbolt::KEY_BYTES_MAX;
 
@@ -29,7 +32,36 @@ fn message_depth(txn: &TxnRequest) -> usize {
     1 + depths.max().unwrap_or(txn.compare.len().min(1))
 }
 
+/// Adds the deletions that may run to `deleted`, which has those that may have run before.
+fn keeps_deleted_key<'a>(txn: &'a TxnRequest, deleted: &mut Vec<KeyRange<'a>>) -> bool {
+    let (before, mut of_branches) = (deleted.len(), Vec::new());
+    for branch in [&txn.success, &txn.failure] {
+        let is_found = branch.iter().any(|op| match &op.request {
+            Some(RequestDeleteRange(delete)) => {
+                deleted.push(KeyRange::new(&delete.key, &delete.range_end));
+                false
+            }
+            Some(RequestPut(put)) if put.ignore_value || put.ignore_lease => {
+                deleted.iter().any(|range| range.contains(&put.key))
+            }
+            Some(RequestTxn(nested)) => keeps_deleted_key(nested, deleted),
+            _ => false,
+        });
+        if is_found {
+            return true;
+        }
+        of_branches.extend(deleted.drain(before..));
+    }
+    deleted.append(&mut of_branches);
+    false
+}
+
 impl Request {
+    /// Whether it may delete a key and then put it with `ignore_value` or `ignore_lease`. etcd panics on that, also in a replay.
+    pub fn keeps_deleted_key(&self) -> bool {
+        matches!(&self.command, Command::Txn(txn) if keeps_deleted_key(txn, &mut Vec::new()))
+    }
+
     /// Whether a new name fits a bbolt key. Otherwise etcd panics, and no snapshot can be written.
     pub fn is_storable(&self) -> bool {
         match &self.command {

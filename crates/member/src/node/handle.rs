@@ -30,7 +30,9 @@ use etcd_base::pb::inspectpb::{UsageEntry, UsageRequest, UsageResponse};
 use etcd_base::pb::raftpb::Message;
 use etcd_base::types::{LeaseId, MemberId};
 use etcd_core::auth::{Access, AuthError, Caller, Right, Tokens};
-use etcd_core::machine::{ApplyError, Command, Machine, Published, Request, Response};
+use etcd_core::machine::{
+    ApplyError, Command, KeySpaceError, Machine, Published, Request, Response,
+};
 use etcd_core::mvcc::{KvHash, MvccError};
 use etcd_core::raft::Proposal;
 use etcd_peer::Peers;
@@ -176,6 +178,9 @@ impl NodeHandle {
         let request = Request { header, command };
         if !request.is_utf8() {
             return Err(NodeError::InvalidUtf8);
+        }
+        if request.keeps_deleted_key() {
+            return Err(ApplyError::Mvcc(KeySpaceError::KeyNotFound).into());
         }
         let data = request.to_data();
         let bytes_max = self.shared.settings.request_bytes_max;

@@ -5,6 +5,7 @@
 //! with the checks and error texts of Go's `net/url` that operators are likely to meet.
 
 use std::fmt;
+use std::net::Ipv6Addr;
 
 use super::address::{Address, split_host_port};
 use etcd_base::go::quote;
@@ -64,6 +65,29 @@ impl Url {
             }
         }
         Ok(url)
+    }
+
+    /// Whether it also passes Go's remaining checks, which earlier releases did not apply to settings and stored URLs. etcd
+    /// panics on a member with a URL that does not.
+    pub fn is_portable(&self) -> bool {
+        let (rest, fragment) = self.text.split_once('#').unwrap_or((&self.text, ""));
+        let rest = rest.split_once("://").unwrap_or_default().1;
+        let authority = rest.split(['/', '?']).next().unwrap_or_default();
+        let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
+        let is_user = |c: char| c.is_ascii_alphanumeric() || "-._:~!$&'()*+,;=%@".contains(c);
+        let has_valid_brackets = match host.strip_prefix('[').and_then(|it| it.rsplit_once(']')) {
+            Some((literal, _)) => {
+                let (address, zone) = literal.split_once("%25").unwrap_or((literal, "none"));
+                address.parse::<Ipv6Addr>().is_ok() && !zone.is_empty() && !zone.contains('[')
+            }
+            None => !host.contains('['),
+        };
+        // A host may only escape bytes outside of ASCII, and the percent sign.
+        let mut escapes = host.split('%').skip(1);
+        has_valid_brackets
+            && escapes.all(|it| it.starts_with("25") || it >= "8")
+            && user.chars().all(is_user)
+            && check_escapes(user).and(check_escapes(fragment)).is_ok()
     }
 
     pub fn scheme(&self) -> Scheme {
@@ -262,6 +286,31 @@ fn check_escapes(text: &str) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn urls_that_only_go_rejects_are_not_portable() {
+        let is_portable = |text| Url::parse(text).unwrap().is_portable();
+        for text in [
+            "http://h:9",
+            "http://[fe80::1%25eth0]:9",
+            "http://a:b%40@h:9#x",
+            "unix://%ff:9",
+            "unix:///a/[b]",
+        ] {
+            assert!(is_portable(text), "{text}");
+        }
+        for text in [
+            "http://[127.0.0.1]:9",
+            "http://u v@h:9",
+            "http://é@h:9",
+            "http://u%zz@h:9",
+            "http://h:9#%zz",
+            "unix://[s]:9",
+            "unix://%41:9",
+        ] {
+            assert!(!is_portable(text), "{text}");
+        }
+    }
 
     #[test]
     fn texts_are_kept() {
