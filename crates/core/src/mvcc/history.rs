@@ -275,14 +275,21 @@ impl History {
         Self { recent, blocks }
     }
 
-    /// Heap usage including spare capacity; a shared chain counts in full.
-    #[cfg(test)]
-    pub(super) fn heap_bytes(&self) -> usize {
-        let rows: usize = self.blocks().map(|block| block.rows.len()).sum();
-        (self.recent.capacity() + rows) * size_of::<Row>()
+    /// The order of a key's rows across blocks is checked by its leaf.
+    pub(super) fn check_invariants(&self, tag_next: u32) {
+        assert!(self.recent.len() < RECENT_ROWS_MAX);
+        assert!(self.recent.iter().all(|row| row.tag() < tag_next));
+        for block in self.blocks() {
+            let rows = || block.rows.iter();
+            assert!(rows().is_sorted_by_key(|row| (row.tag(), Reverse(row.revision()))));
+            assert_eq!(rows().map(|row| row.main()).min(), Some(block.oldest_main));
+            assert!(
+                rows().all(|row| row.tag() < tag_next),
+                "a new key would inherit rows"
+            );
+        }
     }
 
-    #[cfg(test)]
     pub(super) fn block_count(&self) -> usize {
         self.blocks().count()
     }

@@ -46,7 +46,6 @@ impl<'a> KeyRef<'a> {
         self.to_vec().into()
     }
 
-    #[cfg(test)]
     pub(super) fn compare(self, key: &[u8]) -> Ordering {
         let (head, tail) = key.split_at(self.prefix.len().min(key.len()));
         self.prefix.cmp(head).then_with(|| self.rest.cmp(tail))
@@ -201,10 +200,12 @@ impl Keys {
         right
     }
 
-    /// Heap usage including spare capacity.
-    #[cfg(test)]
-    pub(super) fn heap_bytes(&self) -> usize {
-        self.bytes.capacity() + self.ends.capacity() * size_of::<u32>()
+    pub(super) fn check_invariants(&self) {
+        assert_eq!(self.start(self.len()), self.bytes.len(), "unused bytes");
+        assert!(
+            (1..self.len()).all(|at| self.rest(at - 1) < self.rest(at)),
+            "key order"
+        );
     }
 
     fn start(&self, at: usize) -> usize {

@@ -452,12 +452,29 @@ impl Leaf {
         self.tag_next = self.entries.len() as u32;
     }
 
-    /// Heap usage including spare capacity.
-    #[cfg(test)]
-    pub(super) fn heap_bytes(&self) -> usize {
-        self.keys.heap_bytes()
-            + self.entries.capacity() * size_of::<Entry>()
-            + self.history.heap_bytes()
+    pub(super) fn block_count(&self) -> usize {
+        self.history.block_count()
+    }
+
+    pub(super) fn check_invariants(&self) {
+        self.keys.check_invariants();
+        self.history.check_invariants(self.tag_next);
+        assert_eq!(self.keys.len(), self.len());
+        assert!(self.len() <= LEAF_KEYS_MAX);
+        assert!(
+            tags(&self.entries).is_sorted_by(|a, b| a < b),
+            "duplicate tag"
+        );
+        for entry in &self.entries {
+            assert!(entry.tag() < self.tag_next);
+            let mut newer = entry.head().revision;
+            let _: ControlFlow<()> = self.history.visit(entry.tag(), i64::MAX, |row| {
+                assert!(entry.has_older(), "unreachable history");
+                assert!(row.revision() < newer, "order of a key's history");
+                newer = row.revision();
+                ControlFlow::Continue(())
+            });
+        }
     }
 }
 
@@ -527,5 +544,30 @@ impl Pruning {
         };
         self.changed |= keep != Keep::Yes;
         keep
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renumbering_after_a_split_keeps_each_keys_history() {
+        let head = |main| Head {
+            version: 1,
+            ..Head::tombstone(Revision::new(main, 0), 1)
+        };
+        let mut left = Leaf::default();
+        (0..4).for_each(|at| left.insert(at, &[at as u8], head(at as i64)));
+        (4..100).for_each(|main| left.update(main as usize % 4, head(main)));
+        let mut right = left.split_off(2);
+        right.tag_next = TAGS_MAX;
+        right.insert(2, &[4], head(100));
+        right.check_invariants();
+        assert_eq!(right.tag_next, 3);
+        for main in (0..100).filter(|main| main % 4 >= 2) {
+            let found = right.found(main as usize % 4 - 2, main).unwrap();
+            assert_eq!(found.revision.main, main);
+        }
     }
 }

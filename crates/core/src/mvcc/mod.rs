@@ -27,6 +27,7 @@ mod fork;
 mod growth;
 mod hash;
 mod history;
+mod invariants;
 mod keys;
 mod leaf;
 mod levels;
@@ -55,6 +56,8 @@ mod model;
 mod script;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod workloads;
 
 pub use changes::PastChange;
 pub use check::{
@@ -65,6 +68,8 @@ pub use engine::Mvcc;
 pub use fork::Fork;
 pub use growth::Growth;
 pub use hash::{CompactionHashes, KvHash};
+#[doc(hidden)]
+pub use invariants::Shape;
 pub use levels::Visible;
 pub use load::{CompactMarks, Loader};
 pub use operations::Operations;

@@ -169,7 +169,7 @@ impl goldenscript::Runner for Script {
         if let Some(left) = args.0.first() {
             return Err(format!("unexpected argument {left}").into());
         }
-        self.mvcc.tree.check();
+        self.mvcc.check_invariants();
         Ok(output.unwrap_or_else(|error| format!("{error}\n")))
     }
 }

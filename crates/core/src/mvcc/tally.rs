@@ -51,6 +51,21 @@ impl Tallies {
         self.usage = self.prefixes.iter().map(usage).collect();
     }
 
+    /// Holds only while no compaction is being pruned.
+    pub(super) fn check_invariants(&self, tree: &Tree) {
+        assert!(self.prefixes.is_sorted_by(|a, b| a.0 < b.0));
+        for (at, (prefix, parent)) in self.prefixes.iter().enumerate() {
+            let mut earlier = self.prefixes[..at].iter();
+            assert_eq!(
+                *parent,
+                earlier.rposition(|other| prefix.starts_with(&other.0))
+            );
+        }
+        let mut recounted = self.clone();
+        recounted.recount(tree);
+        assert_eq!(self.usage, recounted.usage);
+    }
+
     /// Accounts for a new revision of a key.
     pub(super) fn follow(&mut self, key: &[u8], head: &Head, previous: Option<&Head>) {
         for at in covering(&self.prefixes, key) {

@@ -1,4 +1,4 @@
-//! Compares the store with the model on random histories, using every kind of read.
+//! Compares every option of every request with the model, on short histories. `workloads` covers long ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -302,14 +302,6 @@ impl World {
             }
             Step::Restart => self.restart(),
         }
-        if let Some(tallies) = self.mvcc.tallies().filter(|_| self.mvcc.pruning.is_empty()) {
-            let sums = TALLIED.map(|prefix| {
-                self.mvcc
-                    .tree
-                    .usage(&KeyRange::new(prefix, &etcd_base::keys::prefix_end(prefix)))
-            });
-            assert_eq!(tallies.usage(), sums);
-        }
         self.check();
     }
 
@@ -422,7 +414,7 @@ impl World {
     }
 
     fn check(&self) {
-        self.mvcc.tree.check();
+        self.mvcc.check_invariants();
         assert_eq!(self.mvcc.revision(), self.model.revision);
         assert_eq!(self.mvcc.compact_revision(), self.model.compact_revision);
         let everything = RangeRequest {
@@ -544,7 +536,7 @@ fn keys_put_in_order_by_several_writers_leave_full_leaves() {
         };
         tree.put(&key.to_be_bytes(), |_| head);
     }
-    tree.check();
+    tree.check_invariants();
     let mut leaves = 0;
     let _: ControlFlow<()> = tree.walk_changed(&KeyRange::new(b"\0", b"\0"), 0, |_, at| {
         leaves += u32::from(at == 0);

@@ -6,8 +6,6 @@
 //!
 //! Inner nodes have a small fan-out, because copying a node costs one reference count update per child.
 
-#[cfg(test)]
-use std::cmp::Ordering;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
@@ -472,63 +470,4 @@ fn walk_changed<'a, B>(
         }
     }
     ControlFlow::Continue(())
-}
-
-#[cfg(test)]
-impl Tree {
-    /// Panics if order, counts or shape are wrong. Returns the heap usage of all leaves.
-    pub(super) fn check(&self) -> usize {
-        let mut bytes = 0;
-        let mut last = None;
-        check(&self.root, None, None, &mut |leaf| {
-            bytes += leaf.heap_bytes() + size_of::<Node>() + 16;
-            for key in leaf.keys().iter() {
-                let key = key.to_vec();
-                assert!(last.as_ref().is_none_or(|last| *last < key), "order");
-                last = Some(key);
-            }
-        });
-        if let Node::Inner(root) = &*self.root.node {
-            assert!(root.children.len() > 1, "a root with one child");
-        }
-        bytes
-    }
-}
-
-#[cfg(test)]
-fn check(
-    child: &Child,
-    low: Option<&[u8]>,
-    high: Option<&[u8]>,
-    visit: &mut impl FnMut(&Leaf),
-) -> usize {
-    let summary = child.node.summary();
-    assert_eq!(child.summary.usage, summary.usage);
-    assert_eq!(child.summary.prunable, summary.prunable);
-    assert!(child.summary.newest >= summary.newest);
-    match &*child.node {
-        Node::Leaf(leaf) => {
-            assert!(leaf.len() <= super::leaf::LEAF_KEYS_MAX);
-            for key in leaf.keys().iter() {
-                assert!(low.is_none_or(|low| key.compare(low) != Ordering::Less));
-                assert!(high.is_none_or(|high| key.compare(high) == Ordering::Less));
-            }
-            visit(leaf);
-            0
-        }
-        Node::Inner(inner) => {
-            assert!((1..=INNER_CHILDREN_MAX).contains(&inner.children.len()));
-            assert_eq!(inner.separators.len() + 1, inner.children.len());
-            let separators: Vec<_> = inner.separators.iter().map(|key| key.to_vec()).collect();
-            let bounds = |at: usize| separators.get(at).map(Vec::as_slice);
-            let heights: Vec<_> = (0..inner.children.len())
-                .map(|at| {
-                    let low = at.checked_sub(1).and_then(bounds).or(low);
-                    check(&inner.children[at], low, bounds(at).or(high), visit)
-                })
-                .collect();
-            assert!(heights.windows(2).all(|pair| pair[0] == pair[1]), "height");
-            heights[0] + 1
-        }
-    }
 }

@@ -120,6 +120,34 @@ impl Hub {
         oldest.map_or(0, |next| self.revision + 1 - next)
     }
 
+    /// For tests: panics unless the index, the streams and the counts agree with the watchers.
+    #[doc(hidden)]
+    pub fn check_invariants(&self) {
+        self.index.check_invariants(&self.watchers);
+        for (at, watcher) in &self.watchers {
+            let (stream, entry) = (
+                &self.streams[watcher.stream as usize],
+                (watcher.next, at as u32),
+            );
+            assert_eq!(stream.watchers[&watcher.watch_id], at as u32);
+            assert_eq!(stream.unsynced.contains(&entry), !watcher.synced);
+            assert_eq!(self.future.contains(&entry), watcher.future);
+        }
+        for (id, stream) in &self.streams {
+            let listed = self.ready.iter().filter(|ready| **ready == id as u32);
+            assert_eq!(listed.count(), usize::from(stream.queued));
+            assert!(
+                stream.queued || stream.blocked || stream.unsynced.is_empty(),
+                "stalled stream"
+            );
+        }
+        let sum =
+            |of: fn(&Stream) -> usize| self.streams.iter().map(|one| of(one.1)).sum::<usize>();
+        assert_eq!(sum(|stream| stream.watchers.len()), self.watchers.len());
+        assert_eq!(sum(|stream| stream.unsynced.len()), self.unsynced);
+        assert_eq!(sum(|stream| stream.future), self.future.len());
+    }
+
     /// Opens a stream without watchers.
     pub fn open(&mut self) -> StreamId {
         StreamId(self.streams.insert(Stream::default()) as u32)

@@ -60,6 +60,21 @@ impl Index {
         }
     }
 
+    pub(super) fn check_invariants(&self, watchers: &Slab<Watcher>) {
+        let mut count = self.ranges.check_invariants(watchers);
+        for head in &self.keys {
+            let range = &watchers[*head as usize].range;
+            assert!(range.is_key());
+            let same = |other: &u32| watchers[*other as usize].range == *range;
+            assert_eq!(
+                self.keys.find(self.hasher.hash_one(range.start()), same),
+                Some(head)
+            );
+            count += ring::check_invariants(watchers, *head);
+        }
+        assert_eq!(count, watchers.len(), "indexed watchers");
+    }
+
     /// Calls `found` with every watcher whose range contains `key`.
     pub(super) fn holding(
         &self,
@@ -122,6 +137,7 @@ mod tests {
                     let at = watchers.insert(Watcher::new(range, 0, 0, &request)) as u32;
                     index.insert(&mut watchers, at);
                 }
+                index.check_invariants(&watchers);
                 for key in &keys {
                     let mut found = Vec::new();
                     index.holding(&watchers, key, |at, _| found.push(at as usize));

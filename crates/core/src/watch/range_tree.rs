@@ -47,6 +47,37 @@ impl RangeTree {
         self.search(watchers, self.root, key, found);
     }
 
+    /// Returns the number of watchers in the tree.
+    pub(super) fn check_invariants(&self, watchers: &Slab<Watcher>) -> usize {
+        let nodes = self.check_below(watchers, self.root, u64::MAX);
+        assert_eq!(nodes.len(), self.nodes.len(), "unreachable node");
+        assert!(nodes.is_sorted_by(|a, b| self.compare(watchers, self.node(*a).head, *b).is_lt()));
+        let ring = |node| ring::check_invariants(watchers, self.node(node).head);
+        nodes.into_iter().map(ring).sum()
+    }
+
+    /// Returns the nodes of a subtree in order.
+    fn check_below(
+        &self,
+        watchers: &Slab<Watcher>,
+        node: Option<u32>,
+        priority_max: u64,
+    ) -> Vec<u32> {
+        let Some(node) = node else { return Vec::new() };
+        let this = self.node(node);
+        assert!(this.priority <= priority_max, "heap order");
+        let below = |child| self.check_below(watchers, child, this.priority);
+        let nodes = this.children.map(below).join(&node);
+        let end = |node| self.range(watchers, node).end();
+        assert!(nodes.contains(&this.furthest));
+        assert!(
+            nodes
+                .iter()
+                .all(|node| compare_ends(end(*node), end(this.furthest)).is_le())
+        );
+        nodes
+    }
+
     fn node(&self, node: u32) -> &RangeNode {
         &self.nodes[node as usize]
     }

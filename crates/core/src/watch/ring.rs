@@ -27,3 +27,15 @@ pub(super) fn leave(watchers: &mut Slab<Watcher>, watcher: u32) -> Option<u32> {
     watchers[next as usize].ring_previous = previous;
     (next != watcher).then_some(next)
 }
+
+/// Returns the number of watchers in the ring.
+pub(super) fn check_invariants(watchers: &Slab<Watcher>, head: u32) -> usize {
+    let (mut at, mut count) = (head, 0);
+    while count == 0 || at != head {
+        let this = &watchers[at as usize];
+        assert_eq!(this.range, watchers[head as usize].range);
+        assert_eq!(watchers[this.ring_next as usize].ring_previous, at);
+        (at, count) = (this.ring_next, count + 1);
+    }
+    count
+}

@@ -183,6 +183,7 @@ impl World {
     }
 
     fn take(&mut self, stream: StreamId, count: usize) {
+        self.hub.check_invariants();
         for _ in 0..count {
             let Some(delivery) = self.queues.queues.entry(stream).or_default().pop_front() else {
                 break;

@@ -318,6 +318,30 @@ impl Values {
         }
     }
 
+    /// For tests: panics if recent changes have a gap, or if the cache's index or size is wrong.
+    #[doc(hidden)]
+    pub fn check_invariants(&self) {
+        let recent = self.recent.read();
+        for (main, batch) in (recent.base..).zip(&recent.batches) {
+            for (sub, change) in (0..).zip(batch.iter()) {
+                assert_eq!(change.row.revision, Revision::new(main, sub));
+            }
+        }
+        for (number, shard) in self.shards.iter().enumerate() {
+            let shard = shard.lock();
+            let (mut bytes, mut indexed) = (0, 0);
+            for (at, cached) in shard.queue.iter().enumerate() {
+                assert_eq!(shard_of(cached.revision), number);
+                let is_indexed = shard.find(cached.revision) == Some(at);
+                assert!(is_indexed || cached.record.is_empty());
+                indexed += usize::from(is_indexed);
+                bytes += cost_bytes(&cached.record);
+            }
+            assert_eq!((shard.bytes, shard.places.len()), (bytes, indexed));
+            assert!(bytes <= self.shard_bytes_max);
+        }
+    }
+
     fn kept_bytes_max(&self) -> usize {
         self.shard_bytes_max * SHARDS / KEPT_PART
     }
