@@ -27,6 +27,8 @@ pub struct Generator {
     prefix: String,
     /// The busy key, or the head of the queue.
     focus: usize,
+    /// Writes of the busy key per write of a quiet one.
+    skew: u32,
 }
 
 fn near(random: &mut StdRng, boundaries: &[usize], max: usize) -> usize {
@@ -53,6 +55,7 @@ impl Generator {
             access: accesses[seed as usize % accesses.len()],
             prefix: "/".repeat(*[0, 1, 20, 120].choose(&mut random).unwrap()),
             focus: 0,
+            skew: 60,
             random,
         }
     }
@@ -71,6 +74,13 @@ impl Generator {
         near(&mut self.random, &ROWS_BOUNDARIES, max)
     }
 
+    /// The length of another burst of the busy key, if there is one.
+    pub fn burst(&mut self) -> Option<usize> {
+        self.skew = *[30, 300, 3000].choose(&mut self.random)?;
+        let is_due = matches!(self.access, Access::BusyBesideQuiet) && !self.one_in(6);
+        is_due.then(|| self.random.random_range(50..400))
+    }
+
     /// A number below `end`, with a probability inversely proportional to it.
     fn zipf(&mut self, end: usize) -> usize {
         ((end + 1) as f64).powf(self.random.random()) as usize - 1
@@ -80,7 +90,7 @@ impl Generator {
         match self.access {
             Access::Uniform => self.random.random_range(0..self.keys),
             Access::Zipf => self.zipf(self.keys),
-            Access::BusyBesideQuiet if self.random.random_ratio(1, 60) => {
+            Access::BusyBesideQuiet if self.random.random_ratio(1, self.skew) => {
                 self.focus + self.zipf(30)
             }
             Access::BusyBesideQuiet => self.focus,

@@ -56,6 +56,12 @@ impl Run {
         };
         for round in 1..=rounds {
             run.grow(rows_max);
+            // Periodic compactions that lag far behind the writes.
+            while let Some(transactions) = run.generator.burst() {
+                run.traffic(transactions);
+                run.compact(run.model.compacted.max(1) + transactions as i64 / 4);
+                run = run.prune();
+            }
             // Mass deletions come late, so that most rounds run at full size.
             let shrinks = round + 2 > rounds || round % 8 == 0;
             if shrinks {
@@ -70,7 +76,12 @@ impl Run {
                 // Tombstones at the compact revision would be kept.
                 run.traffic(3);
             }
-            run.compact(shrinks);
+            let far_below = run.retained_revision().min(run.retained_revision());
+            run.compact(if shrinks {
+                run.model.revision
+            } else {
+                far_below
+            });
             run = run.prune();
             run.verify();
         }
@@ -134,14 +145,8 @@ impl Run {
             .random_range(self.model.compacted.max(1)..=self.model.revision)
     }
 
-    fn compact(&mut self, is_at_head: bool) {
+    fn compact(&mut self, at: i64) {
         self.drain();
-        let far_below = self.retained_revision().min(self.retained_revision());
-        let at = if is_at_head {
-            self.model.revision
-        } else {
-            far_below
-        };
         self.verify_hash(at);
         let previous = self.model.compacted;
         if at > previous {
@@ -151,7 +156,7 @@ impl Run {
             assert_eq!(hash, self.model.hash(at, true), "compaction hash at {at}");
             self.reach(
                 "compaction of no keys",
-                is_at_head && view.live_count() == 0,
+                at == self.model.revision && view.live_count() == 0,
             );
             self.model.compact(at);
         }
