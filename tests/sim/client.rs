@@ -4,7 +4,6 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use etcd_base::types::LeaseId;
-use etcd_core::watch::StreamId;
 
 use crate::random::Micros;
 use crate::request::{Outcome, Seen};
@@ -63,6 +62,6 @@ pub(crate) struct LeaseHolder {
 pub(crate) struct Watcher {
     /// The next revision it must receive.
     pub(crate) next: i64,
-    /// Member, its incarnation, stream.
-    pub(crate) at: Option<(u64, u64, StreamId)>,
+    /// The member that has its stream.
+    pub(crate) at: Option<u64>,
 }

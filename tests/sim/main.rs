@@ -14,8 +14,7 @@
 //! cargo test --test sim -- --witness --seeds 1000    two members and a witness; also with one seed, or --planted
 //! ```
 //!
-//! A member consists of the server's own parts (`member.rs`): raft driver, log, database, state machine, watch hub and
-//! lease clock, on a simulated disk. The world does event by event what the server's threads do around them.
+//! A member is the server's own pipeline on a simulated disk (`member.rs`). The world schedules the steps of its threads.
 //!
 //! A run has two phases. First everything may fail: messages are lost, repeated, delayed and reordered, links break
 //! in one direction, disks stall and tear what was not synced, members crash, freeze, join, leave and lag. Then the
@@ -30,6 +29,7 @@ mod checks;
 mod client;
 mod member;
 mod net;
+mod planted;
 mod random;
 mod request;
 mod swarm;
@@ -45,22 +45,30 @@ use std::sync::{LazyLock, Mutex};
 use clap::Parser;
 use etcd_base::fault::{Fault, plant};
 use libtest_mimic::{Arguments, Failed, Trial};
+use planted::{expectation, faults};
 use world::{Summary, World};
 
 /// Seeds of the smoke set.
 const SMOKE_SEEDS: u64 = 60;
 /// Seeds of leaders that stop.
 const STOPS_SEEDS: [u64; 4] = [1, 2, 3, 4];
-/// Seeds with rare corruption: a compaction after the loss of records in a page (the first two),
-/// and a header of an earlier file.
-const CORRUPTION_SEEDS: [u64; 3] = [155, 183, 3355];
+/// Rare paths that the smoke set must reach, each with the seed at which its search starts.
+const PATHS: [(&str, u64); 7] = [
+    ("compaction_with_lost_records", 1),
+    ("header_of_earlier_file", 1),
+    ("member_change_during_stop", 1),
+    ("member_change_after_snapshot", 1),
+    ("blocked_apply", 1),
+    ("defragmentation", 1),
+    ("orderly_stop", 1),
+];
 /// Seeds of leaders that crash or go silent.
 const FAILOVER_SEEDS: u64 = 4;
 /// Seeds of two members and a witness, with random faults and with single failures.
 const WITNESS_SEEDS: u64 = 12;
 const PAIR_SEEDS: u64 = 2;
-/// Seeds a planted fault may take to be found. The rarest shows in one of 25.
-const PLANTED_SEEDS_MAX: u64 = 200;
+/// Number of seeds that a search for a planted fault or a path may take.
+const SEARCH_SEEDS_MAX: u64 = 500;
 
 /// The sum over all seeds that passed: shows what the runs covered.
 static TOTAL: LazyLock<Mutex<Summary>> = LazyLock::new(Mutex::default);
@@ -101,9 +109,8 @@ fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>, std::num::ParseIntErro
 }
 
 fn parse_fault(name: &str) -> Result<Fault, String> {
-    let mut faults = Fault::ALL.into_iter().chain(Fault::OF_WITNESS);
-    let fault = faults.find(|fault| format!("{fault:?}") == name);
-    fault.ok_or_else(|| format!("expected one of {:?}", Fault::ALL))
+    let fault = faults().find(|fault| format!("{fault:?}") == name);
+    fault.ok_or_else(|| format!("expected one of {:?}", Vec::from_iter(faults())))
 }
 
 fn main() -> ExitCode {
@@ -125,7 +132,7 @@ fn main() -> ExitCode {
         let faults = match fault {
             Some(fault) => vec![fault],
             None if options.witness => Fault::OF_WITNESS.to_vec(),
-            None => Fault::ALL.to_vec(),
+            None => faults().collect(),
         };
         faults.into_iter().map(planted).collect()
     } else if let Some(seed) = options.stops {
@@ -134,14 +141,15 @@ fn main() -> ExitCode {
         vec![away()]
     } else {
         // The longest first, so that all threads finish at about the same time.
-        (Fault::ALL.into_iter().chain(Fault::OF_WITNESS).map(planted))
+        faults()
+            .map(planted)
             .chain([away(), twice(7), every_copy_corrupt()])
             .chain(STOPS_SEEDS.map(|seed| stops(seed, false)))
             .chain((1..=FAILOVER_SEEDS).map(failovers))
             .chain((1..=SMOKE_SEEDS).map(|seed| random_failures(seed, false)))
             .chain((1..=WITNESS_SEEDS).map(|seed| random_failures(seed, true)))
             .chain((1..=PAIR_SEEDS).map(pair_fails))
-            .chain(CORRUPTION_SEEDS.map(|seed| random_failures(seed, false)))
+            .chain(PATHS.map(reaches))
             .collect()
     };
     let print_panic = std::panic::take_hook();
@@ -151,17 +159,17 @@ fn main() -> ExitCode {
         }
     }));
     let conclusion = libtest_mimic::run(&options.harness, trials);
-    let total = *TOTAL.lock().expect("total");
+    let total = TOTAL.lock().expect("total");
     if total.events > 0 {
         eprintln!("sim: {total:?}");
     }
     conclusion.exit_code()
 }
 
-/// One run; a panic counts as a violation.
+/// One run of the scenario for a fault, with or without that fault. A panic counts as a violation.
 fn run(
     seed: u64,
-    fault: Option<Fault>,
+    (scenario, fault): (Option<Fault>, Option<Fault>),
     has_witness: bool,
     is_verbose: bool,
 ) -> Result<Summary, String> {
@@ -169,16 +177,16 @@ fn run(
     EXPECTS_PANIC.set(fault.is_some() && !is_verbose);
     let run = AssertUnwindSafe(|| {
         if has_witness {
-            World::with_witness(seed, fault, is_verbose)
+            World::with_witness(seed, scenario, is_verbose)
         } else {
-            World::new(seed, fault, is_verbose).run()
+            World::new(seed, scenario, is_verbose).run()
         }
     });
     let outcome = catch_unwind(run);
     // The next trial reuses this thread.
     plant(None);
     EXPECTS_PANIC.set(false);
-    outcome.unwrap_or_else(|_| Err("panic".to_owned()))
+    outcome.unwrap_or_else(|panic| Err(format!("panic: {:?}", panic.downcast_ref::<String>())))
 }
 
 fn random_failures(seed: u64, has_witness: bool) -> Trial {
@@ -188,7 +196,7 @@ fn random_failures(seed: u64, has_witness: bool) -> Trial {
         ("seed", "")
     };
     Trial::test(format!("{name}_{seed}"), move || {
-        let summary = run(seed, None, has_witness, false).map_err(|violation| {
+        let summary = run(seed, (None, None), has_witness, false).map_err(|violation| {
             format!("{violation}\n    replay: cargo test --test sim -- {flag}{seed}")
         })?;
         TOTAL.lock().expect("total").add(&summary);
@@ -198,14 +206,17 @@ fn random_failures(seed: u64, has_witness: bool) -> Trial {
 
 fn replay(seed: u64, fault: Option<Fault>, has_witness: bool) -> Trial {
     Trial::test(format!("seed_{seed}"), move || {
-        println!("seed {seed}: {:?}", run(seed, fault, has_witness, true)?);
+        println!(
+            "seed {seed}: {:?}",
+            run(seed, (fault, fault), has_witness, true)?
+        );
         Ok(())
     })
 }
 
 fn twice(seed: u64) -> Trial {
     Trial::test("same_seed_same_trace", move || {
-        let trace = || run(seed, None, false, false).map(|summary| summary.trace);
+        let trace = || run(seed, (None, None), false, false).map(|summary| summary.trace);
         assert_eq!(trace()?, trace()?, "seed {seed}");
         Ok(())
     })
@@ -241,24 +252,45 @@ fn pair_fails(seed: u64) -> Trial {
     })
 }
 
-/// Every planted fault is found, or the checks are blind. A release build has no planted faults.
+/// A seed reaches this path, and it passes like those before it.
+fn reaches((path, first): (&'static str, u64)) -> Trial {
+    Trial::test(format!("reaches_{path}"), move || {
+        for seed in first..first + SEARCH_SEEDS_MAX {
+            let summary =
+                run(seed, (None, None), false, false).map_err(|it| format!("seed {seed}: {it}"))?;
+            if summary.paths.contains_key(path) {
+                println!("sim: {path}: seed {seed}");
+                return Ok(());
+            }
+        }
+        Err("not reached".into())
+    })
+}
+
+/// The expected checker finds a planted fault, and the same run passes without it. A release build has no planted faults.
 fn planted(fault: Fault) -> Trial {
     let trial = Trial::test(format!("planted_{fault:?}"), move || {
-        let has_witness = Fault::OF_WITNESS.contains(&fault);
-        let find = |seed: u64| Some((seed, run(seed, Some(fault), has_witness, false).err()?));
-        // Few seeds show these faults, so the search starts at one that is known to.
-        let first = match fault {
-            Fault::LoseSnapshotReport => 74,
-            Fault::FailEarly | Fault::VoteClearsHolder => 16,
-            Fault::KeepConflicts => 13,
-            Fault::StaleMembers => 12,
-            Fault::ShortLeaseExtension => 9,
-            _ => 1,
+        let (checker, first) = expectation(fault);
+        let run = |seed, planted| {
+            run(
+                seed,
+                (Some(fault), planted),
+                Fault::OF_WITNESS.contains(&fault),
+                false,
+            )
         };
-        let mut seeds = (first..=PLANTED_SEEDS_MAX).chain(1..first);
-        let (seed, violation) = seeds.find_map(find).ok_or("not found")?;
-        println!("sim: planted {fault:?}: seed {seed}: {violation}");
-        Ok(())
+        for seed in first..first + SEARCH_SEEDS_MAX {
+            let Err(violation) = run(seed, Some(fault)) else {
+                continue;
+            };
+            println!("sim: planted {fault:?}: seed {seed}: {violation:.200}");
+            if violation.contains(checker) {
+                run(seed, None)
+                    .map_err(|it| format!("seed {seed} also fails without the fault: {it}"))?;
+                return Ok(());
+            }
+        }
+        Err(format!("no seed reports {checker:?}").into())
     });
     trial.with_ignored_flag(!cfg!(debug_assertions))
 }

@@ -1,40 +1,41 @@
-//! One member: everything the server consists of, except its threads, its clock and its network.
-//!
-//! Each thread of the server is something under way here: a group of writes (`wal`), a batch of entries (`apply`), a
-//! checkpoint (`checkpoint`). They complete by events of the world, so that anything may happen in between.
+//! One member: the server's pipeline on a simulated disk and clock, and the calls that wait for it.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::error::Error;
-use std::io::Cursor;
+use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::rc::Weak;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use etcd_base::disk::{self, Disk, SimulatedDisk};
-use etcd_base::fault::{Fault, is_planted};
-use etcd_base::types::{LeaseId, MemberId};
-use etcd_core::lease::Expiry;
-use etcd_core::machine::Machine;
-use etcd_core::raft::eraftpb::{Entry, Snapshot};
-use etcd_core::raft::{Config, Driver, Interest, Proposer, Restored, Write};
-use etcd_core::watch::{Delivery, Hub, Outbox, StreamId};
-use etcd_member::node::{self, Bootstrap, CorruptionChecks, Logins, Received, Settings};
-use etcd_platform::net::HttpOptions;
-use etcd_storage::bbolt;
-use etcd_storage::store::{
-    self, Change, Checkpoint, ImportSource, STREAM_MAGIC, Store, StreamReader, StreamWriter, Values,
+use etcd_base::types::{BoxError, LeaseId, MemberId};
+use etcd_core::machine::{Published, Response};
+use etcd_core::raft::Restored;
+use etcd_core::raft::eraftpb::{Message, Snapshot};
+use etcd_member::node::simulation::{Limits, Pipeline, Thread, snapshot_of};
+use etcd_member::node::{
+    self, Bootstrap, CorruptionChecks, Logins, NodeError, Settings, WatchStream,
 };
-use etcd_storage::wal::{self, Wal};
+use etcd_platform::net::HttpOptions;
+use futures_util::future::LocalBoxFuture;
+use tokio::runtime::Runtime;
 
-use crate::random::{MILLISECOND, Micros, Random};
+use crate::random::{Micros, Random};
 use crate::request::member;
 use crate::swarm::Swarm;
 
+/// The start of virtual time.
+pub(crate) static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
+/// Never runs. The server's transport, which stays unused, needs its handle.
+static RUNTIME: LazyLock<Runtime> = LazyLock::new(etcd_member::test_support::runtime);
+
+thread_local! {
+    /// The time of the world that runs on this thread.
+    pub(crate) static NOW: Cell<Micros> = const { Cell::new(0) };
+}
+
 /// One raft tick, as members are configured.
 const HEARTBEAT: Duration = Duration::from_millis(100);
-/// Deliveries that wait for a watcher before the hub finds no room.
-const DELIVERIES_MAX: usize = 3;
 /// Calls of a disk until the one that fails: some more than a start makes.
 const CALLS_MAX: u64 = 300;
 
@@ -50,19 +51,6 @@ pub(crate) enum Writer {
     Nobody,
 }
 
-impl Proposer for Writer {
-    fn interest(&self) -> Interest {
-        match self {
-            Self::Client(.., connection)
-                if connection.strong_count() == 0 && !is_planted(Fault::RepeatAbandoned) =>
-            {
-                Interest::Abandoned
-            }
-            _ => Interest::Waiting,
-        }
-    }
-}
-
 /// The waiter of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reader {
@@ -72,15 +60,20 @@ pub(crate) enum Reader {
     LeaseHolder(u64, Micros, u64),
 }
 
-/// Committed entries with the callers waiting for them.
-pub(crate) type Committed = Vec<(Entry, Option<Writer>)>;
-
-/// Work for the state machine.
-pub(crate) enum ToApply {
-    Entry(Entry, Option<Writer>),
-    /// The state is replaced by that of a received snapshot.
-    Snapshot(Box<Received>),
+/// The result of a call to a member.
+pub(crate) enum Completion {
+    Write(Writer, Result<Response, NodeError>),
+    Read(Reader, bool),
+    /// A snapshot for this member; `None` if the pipeline was too busy for it.
+    Snapshot(u64, Result<Option<(Snapshot, Bytes)>, BoxError>),
+    Offered(Option<Box<Message>>, Bytes),
+    /// Whether a snapshot was delivered.
+    Received(bool),
+    Defragmented(bool),
 }
+
+/// A call in progress. A client's write is dropped with its connection.
+pub(crate) type Call = (Option<Weak<()>>, LocalBoxFuture<'static, Completion>);
 
 pub(crate) struct Member {
     pub(crate) id: u64,
@@ -92,7 +85,7 @@ pub(crate) struct Member {
     pub(crate) settings: Settings,
     pub(crate) tick_every: Micros,
     pub(crate) frozen_until: Micros,
-    pub(crate) disk_stalled_until: Micros,
+    pub(crate) stalled_until: [Micros; Thread::ALL.len()],
     /// The next write is interrupted.
     pub(crate) is_to_crash_writing: bool,
     /// A call of its disk is going to fail, or has failed.
@@ -103,6 +96,8 @@ pub(crate) struct Member {
     pub(crate) needs_rebuild: bool,
     /// An earlier content of its database, for stale sectors.
     pub(crate) earlier_database: Vec<u8>,
+    /// Whether the file has been replaced since.
+    pub(crate) has_new_database: bool,
     /// Takes no requests of clients, because it is about to stop or has yet to catch up.
     pub(crate) is_closed: bool,
     /// Left the cluster and stopped for good.
@@ -111,65 +106,27 @@ pub(crate) struct Member {
 
 /// What a member has in memory.
 pub(crate) struct Up {
-    pub(crate) driver: Driver<Writer, Reader>,
-    pub(crate) machine: Machine,
-    pub(crate) lease_clock: Expiry,
-    pub(crate) started: Micros,
-    pub(crate) wal: Wal,
-    pub(crate) log_reader: wal::LogReader,
-    pub(crate) store: Store,
-    pub(crate) values: Arc<Values>,
-    pub(crate) to_write: VecDeque<Write>,
-    /// Appended, not synced.
-    pub(crate) writing: Vec<Write>,
-    /// Number of the last synced write. Raft is notified with the next input.
-    pub(crate) persisted: u64,
-    /// What writes that are not synced yet will commit, with their numbers.
-    pub(crate) commits: VecDeque<(u64, Committed)>,
-    pub(crate) to_apply: VecDeque<ToApply>,
-    pub(crate) is_applying: bool,
-    /// The checkpoint being written, with the revision it reaches.
-    pub(crate) checkpoint: Option<(Checkpoint, i64)>,
-    /// Snapshots that raft has yet to send, by recipient and index.
-    pub(crate) snapshots_out: BTreeMap<(u64, u64), Bytes>,
-    /// A snapshot that raft has taken and the log has yet to record.
-    pub(crate) received: Option<Box<Received>>,
-    pub(crate) has_installed_snapshot: bool,
-    pub(crate) hub: Hub,
-    /// Changes not yet published to the hub.
-    pub(crate) changes: VecDeque<Arc<[Change]>>,
-    pub(crate) deliveries: Deliveries,
-}
-
-/// The queues of watch streams.
-#[derive(Default)]
-pub(crate) struct Deliveries(pub(crate) BTreeMap<StreamId, Vec<Delivery>>);
-
-impl Outbox for Deliveries {
-    fn try_send(&mut self, stream: StreamId, delivery: Delivery) -> bool {
-        let queue = self.0.entry(stream).or_default();
-        let has_room = queue.len() < DELIVERIES_MAX;
-        if has_room {
-            queue.push(delivery);
-        }
-        has_room
-    }
-
-    fn send(&mut self, stream: StreamId, response: Delivery) {
-        self.0.entry(stream).or_default().push(response);
-    }
+    pub(crate) pipeline: Pipeline,
+    /// For each thread: from when it is runnable, and when it takes that step.
+    pub(crate) scheduled: [Option<(Micros, Micros)>; Thread::ALL.len()],
+    pub(crate) calls: Vec<Call>,
+    /// By watcher.
+    pub(crate) streams: BTreeMap<u64, WatchStream>,
+    /// The logins that this process has applied, by index.
+    pub(crate) tokens: Vec<(u64, String)>,
 }
 
 impl Up {
-    /// What the raft thread does before it takes an input.
-    pub(crate) fn poll_progress(&mut self) {
-        self.driver.core.persisted(self.persisted);
+    pub(crate) fn view(&self) -> Arc<Published> {
+        self.pipeline.node.view()
     }
 
-    pub(crate) fn commit(&mut self, committed: Committed) {
-        let entries = committed.into_iter();
-        self.to_apply
-            .extend(entries.map(|(entry, writer)| ToApply::Entry(entry, writer)));
+    /// A snapshot of the last checkpoint; `None` if the database is closed.
+    pub(crate) fn snapshot(&self, is_native: bool) -> Result<Option<Bytes>, BoxError> {
+        let store = self.pipeline.store();
+        store
+            .map(|it| Ok(snapshot_of(&it.frozen()?, is_native)?.1))
+            .transpose()
     }
 }
 
@@ -207,8 +164,8 @@ impl Member {
             election_timeout: 10 * HEARTBEAT,
             pre_vote: swarm.pre_vote,
             leader_priority: swarm.priority(id),
-            snapshot_entries: 0,
-            snapshot_files_max: 0,
+            snapshot_entries: swarm.checkpoint_every,
+            snapshot_files_max: 2,
             catch_up_entries: Some(swarm.catch_up_entries),
             wal_segment_bytes: swarm.wal_segment_bytes,
             wal_segments_max: 1,
@@ -240,7 +197,8 @@ impl Member {
             settings,
             tick_every: 0,
             frozen_until: 0,
-            disk_stalled_until: 0,
+            stalled_until: Default::default(),
+            has_new_database: false,
             is_to_crash_writing: false,
             has_failing_disk: false,
             has_bad_disk: id <= swarm.bad_disks,
@@ -253,53 +211,26 @@ impl Member {
     }
 
     /// Starts from the disk; returns what raft started from.
-    pub(crate) fn start(
-        &mut self,
-        swarm: &Swarm,
-        seed: u64,
-        now: Micros,
-    ) -> Result<Restored, String> {
+    pub(crate) fn start(&mut self, swarm: &Swarm, seed: u64) -> Result<Restored, String> {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let opened = node::open(&disk, &self.settings).map_err(|error| error.to_string())?;
-        let config = Config {
-            pre_vote: swarm.pre_vote,
-            priority: self.settings.leader_priority,
-            log_bytes_max: swarm.log_bytes_max,
-            catch_up_entries: swarm.catch_up_entries,
-            catch_up_bytes: swarm.catch_up_bytes,
-            lag_bytes_max: swarm.lag_bytes_max,
-            message_bytes_max: swarm.message_bytes_max,
-            inflight_messages_max: swarm.inflight_messages_max,
-            committed_bytes_max: 500,
-            ..Config::new(self.id, seed)
-        };
-        let driver = Driver::new(config, opened.restored.clone());
-        let machine = opened.state.machine;
-        let revision = machine.publish().mvcc.revision();
+        if opened.is_corrected {
+            return Err("the stored configuration differs from the membership".to_owned());
+        }
+        let mut limits = Limits::new(&self.settings, MemberId(self.id), seed);
+        swarm.lower(&mut limits);
+        limits.tick = Duration::from_micros(self.tick_every);
+        let (restored, _context) = (opened.restored.clone(), RUNTIME.enter());
+        let now = || *EPOCH + Duration::from_micros(NOW.get());
+        let pipeline = Pipeline::start(opened, self.settings.clone(), limits, disk, now);
         self.up = Some(Up {
-            driver: driver.map_err(|error| error.to_string())?,
-            lease_clock: Expiry::of(machine.leases()),
-            machine,
-            started: now,
-            wal: opened.wal,
-            log_reader: wal::LogReader::new(disk, &self.settings.wal_dir),
-            store: opened.store,
-            values: opened.values,
-            to_write: VecDeque::new(),
-            writing: Vec::new(),
-            persisted: 0,
-            commits: VecDeque::new(),
-            to_apply: VecDeque::new(),
-            is_applying: false,
-            checkpoint: None,
-            snapshots_out: BTreeMap::new(),
-            received: None,
-            has_installed_snapshot: false,
-            hub: Hub::new(revision),
-            changes: VecDeque::new(),
-            deliveries: Deliveries::default(),
+            pipeline: pipeline.map_err(|error| error.to_string())?,
+            scheduled: Default::default(),
+            calls: Vec::new(),
+            streams: BTreeMap::new(),
+            tokens: Vec::new(),
         });
-        Ok(opened.restored)
+        Ok(restored)
     }
 
     /// Crashes: memory is lost, and `seed` decides which unsynced data survives.
@@ -309,7 +240,7 @@ impl Member {
         self.disk.crash(seed);
         self.incarnation += 1;
         self.frozen_until = 0;
-        self.disk_stalled_until = 0;
+        self.stalled_until.fill(0);
         self.is_to_crash_writing = false;
         self.has_failing_disk = false;
     }
@@ -324,75 +255,6 @@ impl Member {
         if let Some(fault) = random.pick(&faults) {
             self.disk.fail_after(random.between(0, CALLS_MAX), fault);
             self.has_failing_disk = true;
-        }
-    }
-
-    /// Builds a database from a received snapshot, before raft steps its message.
-    pub(crate) fn receive(&self, snapshot: &Snapshot, body: &Bytes) -> Result<Received, String> {
-        let up = self.up.as_ref().ok_or("it is down")?;
-        let file;
-        let source = if body.starts_with(&STREAM_MAGIC) {
-            ImportSource::Stream(
-                StreamReader::open(Cursor::new(body.clone())).map_err(|error| error.to_string())?,
-            )
-        } else {
-            file = bbolt::File::from_bytes("snapshot", body.clone())
-                .map_err(|error| error.to_string())?;
-            ImportSource::File(&file)
-        };
-        let importer = up.store.importer();
-        Received::import(&importer, source, snapshot, &self.settings, &up.values)
-            .map_err(|error| error.to_string())
-    }
-}
-
-impl Up {
-    /// Whether a received snapshot is not installed yet. Only one at a time is taken.
-    pub(crate) fn is_receiving(&self) -> bool {
-        let is_snapshot = |work: &ToApply| matches!(work, ToApply::Snapshot(_));
-        self.received.is_some() || self.to_apply.iter().any(is_snapshot)
-    }
-
-    /// Replaces the state by that of a received snapshot, which the log has a record of.
-    pub(crate) fn install(&mut self, received: Received) -> Result<(), store::StoreError> {
-        let state = received.install(&mut self.store, &self.values)?;
-        self.machine = state.machine;
-        self.lease_clock = Expiry::of(self.machine.leases());
-        self.checkpoint = None;
-        self.changes.clear();
-        Ok(())
-    }
-
-    /// The time on this member's own clock, which begins when it starts.
-    pub(crate) fn milliseconds(&self, now: Micros) -> u64 {
-        (now - self.started) / MILLISECOND
-    }
-
-    /// The current state as a database file, and the checkpoint that it equals.
-    pub(crate) fn snapshot(
-        &mut self,
-        is_native: bool,
-    ) -> Result<(Checkpoint, Bytes), Box<dyn Error>> {
-        if let Some((before, _)) = self.checkpoint.take() {
-            self.store.write(&before)?;
-        }
-        let checkpoint = self.machine.take_checkpoint();
-        self.store.write(&checkpoint)?;
-        let frozen = self.store.frozen()?;
-        let mut snapshot = store::Snapshot::default();
-        let mut stream = StreamWriter::default();
-        while !is_native && snapshot.plan(&frozen)?.is_none() {}
-        let mut body = Vec::new();
-        loop {
-            let piece = if is_native {
-                stream.write(&frozen)?
-            } else {
-                snapshot.write(&frozen)?
-            };
-            if piece.is_empty() {
-                return Ok((checkpoint, body.into()));
-            }
-            body.extend(piece);
         }
     }
 }

@@ -7,6 +7,7 @@ use etcd_base::pb::etcdserverpb::{
     RangeRequest, RequestHeader,
 };
 use etcd_base::types::LeaseId;
+use etcd_core::auth::ROOT;
 use etcd_core::lease::checkpoint_request;
 use etcd_core::machine::{Command, Published, Request};
 use etcd_core::membership::Member;
@@ -30,9 +31,11 @@ pub(crate) struct Seen {
     pub(crate) value: Option<Bytes>,
 }
 
-fn encode(id: u64, command: Command) -> Bytes {
+pub(crate) fn encode(id: u64, command: Command) -> Bytes {
     let header = RequestHeader {
         id,
+        username: ROOT.to_owned(),
+        auth_revision: u64::MAX,
         ..RequestHeader::default()
     };
     Request { header, command }.to_data()

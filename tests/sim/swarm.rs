@@ -1,6 +1,9 @@
 //! Random faults, drawn for every run. Deliberate bugs are in `etcd_base::fault`.
 
+use std::time::Duration;
+
 use etcd_core::raft::{Config, FETCH_BYTES_MAX};
+use etcd_member::node::simulation::Limits;
 
 use crate::net::Quality;
 use crate::random::{MILLISECOND, Micros, Random, SECOND};
@@ -20,6 +23,14 @@ pub(crate) enum FaultKind {
     Clog,
     Freeze,
     StallDisk,
+    /// Any one thread does not run for seconds.
+    StallThread,
+    /// `apply` or `checkpoint` stalls, and the member is partitioned for a part of that time.
+    Lag,
+    /// An orderly stop, as by SIGTERM.
+    Stop,
+    Defragment,
+    ChangeUsers,
     FailDisk,
     Transfer,
     ChangeMembers,
@@ -77,6 +88,10 @@ pub(crate) struct Swarm {
     pub(crate) message_bytes_max: u64,
     pub(crate) inflight_messages_max: usize,
     pub(crate) fetch_bytes_max: usize,
+    /// Upper bounds for the capacities of queues and batches, in the order of [`Swarm::lower`].
+    pub(crate) capacities: [usize; 8],
+    /// Whether a database shrinks for any gain.
+    pub(crate) shrinks: bool,
 }
 
 impl Swarm {
@@ -111,7 +126,48 @@ impl Swarm {
             message_bytes_max: limits.message_bytes_max,
             inflight_messages_max: limits.inflight_messages_max,
             fetch_bytes_max: FETCH_BYTES_MAX,
+            capacities: [usize::MAX; 8],
+            shrinks: false,
         }
+    }
+
+    pub(crate) fn lower(&self, limits: &mut Limits) {
+        let raft = &mut limits.raft;
+        raft.log_bytes_max = self.log_bytes_max;
+        raft.catch_up_bytes = self.catch_up_bytes;
+        raft.lag_bytes_max = self.lag_bytes_max;
+        raft.message_bytes_max = self.message_bytes_max;
+        raft.inflight_messages_max = self.inflight_messages_max;
+        raft.committed_bytes_max = 500;
+        limits.fetch_bytes = self.fetch_bytes_max;
+        limits.prune_keys = 5;
+        limits.retry = Duration::from_millis(20);
+        if self.shrinks {
+            limits.shrink_gain_bytes = 0;
+        }
+        let capacities = [
+            &mut limits.raft_inputs,
+            &mut limits.wal_inputs,
+            &mut limits.apply_inputs,
+            &mut limits.fetch_inputs,
+            &mut limits.batch_entries,
+            &mut limits.not_durable_bytes,
+            &mut limits.watch.revisions,
+            &mut limits.watch.deliveries,
+        ];
+        for (capacity, bound) in capacities.into_iter().zip(self.capacities) {
+            *capacity = bound.min(*capacity);
+        }
+    }
+
+    /// Lets members lag, stop and get snapshots while the membership and the users change.
+    pub(crate) fn stress_pipeline(&mut self) {
+        use FaultKind::{ChangeMembers, ChangeUsers, Crash, Lag, Stop};
+        self.faults = vec![Lag, Lag, Stop, Crash];
+        self.faults.extend([ChangeMembers, ChangeUsers].repeat(4));
+        (self.fault_every_max, self.checkpoint_every) = (SECOND, 20);
+        (self.catch_up_entries, self.catch_up_bytes) = (0, 0);
+        (self.voters, self.wal_segment_bytes) = (5, 2 << 10);
     }
 
     /// Gives a minority bad disks. Other changes of members could make that a majority.
@@ -151,6 +207,9 @@ impl Swarm {
             FaultKind::Clog,
             FaultKind::Freeze,
             FaultKind::StallDisk,
+            FaultKind::StallThread,
+            FaultKind::Stop,
+            FaultKind::Defragment,
             FaultKind::FailDisk,
             FaultKind::Transfer,
             FaultKind::ChangeMembers,
@@ -205,6 +264,8 @@ impl Swarm {
             message_bytes_max: some(random, &[0, 200, 1 << 20]),
             inflight_messages_max: some(random, &[1, 4, 256]) as usize,
             fetch_bytes_max: some(random, &[1, 1_000, 20_000]) as usize,
+            capacities: std::array::from_fn(|_| some(random, &[1, 3, u64::MAX]) as usize),
+            shrinks: random.one_in(8),
         }
     }
 }

@@ -2,28 +2,34 @@
 
 mod clients;
 mod corruption;
-mod drive;
 mod fault;
 mod implementations;
 mod leases;
+mod observe;
 mod scenarios;
+mod schedule;
+mod transport;
+mod users;
 mod watchers;
 mod witness;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use etcd_base::fault::Fault;
+use etcd_base::types::MemberId;
 use etcd_core::raft::eraftpb::Message;
-use etcd_core::raft::{Fetch, Role, WitnessRequest};
+use etcd_core::raft::{Role, WitnessRequest};
+use etcd_member::node::simulation::{Notice, Thread};
+use etcd_peer::Receiver as _;
 use etcd_witness::StoreResponse;
 
 use crate::checks::Checks;
 use crate::client::{Client, LeaseHolder, Operation, Watcher};
-use crate::member::Member;
+use crate::member::{Member, NOW};
 use crate::net::Net;
 use crate::random::{MILLISECOND, Micros, Random, SECOND};
 use crate::request::{MemberChange, hash, members};
@@ -41,11 +47,11 @@ const OPERATIONS_AFTER_HEAL: u64 = 2;
 enum Event {
     Tick(u64, u64),
     Deliver(Box<Message>, Option<SnapshotBody>),
-    Synced(u64, u64),
-    Apply(u64, u64),
-    CheckpointDone(u64, u64),
-    Fetched(u64, u64, Fetch),
-    OfferSnapshot(u64, u64, u64),
+    /// With the time for which it was scheduled.
+    Step(u64, u64, Thread, Micros),
+    MakeSnapshot(u64, u64, u64),
+    /// A member is partitioned from all others for this long.
+    Isolate(u64, Micros),
     ReportSnapshot {
         sender: u64,
         incarnation: u64,
@@ -54,6 +60,7 @@ enum Event {
     },
     Start(u64),
     Crash(u64, u64),
+    Stop(u64, u64),
     /// A death notice about a peer, sent to one incarnation of a member.
     DeathNotice(u64, u64, u64),
     /// A member stops after its removal by the entry at this index.
@@ -110,7 +117,7 @@ impl Ord for Due {
 }
 
 /// What a clean run did.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Summary {
     pub(crate) events: u64,
     pub(crate) operations: u64,
@@ -129,6 +136,8 @@ pub(crate) struct Summary {
     pub(crate) rebuilds: u64,
     pub(crate) replacements: u64,
     pub(crate) engagements: u64,
+    /// How often each rare path was reached.
+    pub(crate) paths: BTreeMap<&'static str, u64>,
     /// The hash of the trace, equal for equal runs.
     pub(crate) trace: u64,
 }
@@ -151,6 +160,9 @@ impl Summary {
         self.rebuilds += other.rebuilds;
         self.replacements += other.replacements;
         self.engagements += other.engagements;
+        for (path, count) in &other.paths {
+            *self.paths.entry(path).or_default() += count;
+        }
         self.trace ^= other.trace;
     }
 }
@@ -173,6 +185,10 @@ pub(crate) struct World {
     /// The new ID of each member that is being replaced.
     replacements: BTreeMap<u64, u64>,
     replicas: Arc<corruption::Replicas>,
+    /// The sender and its incarnation, for each member that is receiving a snapshot. It takes one at a time.
+    receiving: BTreeMap<u64, (u64, u64)>,
+    /// Their indexes.
+    password_changes: BTreeSet<u64>,
     next_operation: u64,
     /// Operations without a result.
     given_up: u64,
@@ -197,9 +213,11 @@ pub(crate) struct World {
 }
 
 impl World {
+    /// Some faults get a scenario in which they show more often. It does not depend on whether the fault is planted.
     pub(crate) fn new(seed: u64, fault: Option<Fault>, is_verbose: bool) -> Self {
         let mut random = Random::new(seed);
         let mut swarm = Swarm::draw(&mut random);
+        let drawn = swarm.faults.clone();
         if let Some(Fault::SkipReadQuorum | Fault::TwoAreQuorum) = fault {
             // These only show while two members believe that they lead, which is rare otherwise.
             swarm.faults = vec![FaultKind::IsolateLeader];
@@ -242,6 +260,7 @@ impl World {
             Some(Fault::IgnoreSyncMarker | Fault::KeepIdAfterLogCorruption) => {
                 swarm.add_corruption(&[CorruptLog; 5])
             }
+            _ if seed % 4 == 1 && swarm.faults == drawn => swarm.stress_pipeline(),
             _ => {}
         }
         Self::of(swarm, random, is_verbose, seed)
@@ -251,6 +270,7 @@ impl World {
         let members = (1..=swarm.voters)
             .map(|id| (id, Member::new(id, swarm.voters, &swarm)))
             .collect();
+        NOW.set(0);
         let watcher = || Watcher { next: 2, at: None };
         let mut trace = Trace::new(is_verbose);
         trace.note(0, "swarm", &[seed], format_args!("{swarm:?}"));
@@ -274,6 +294,8 @@ impl World {
             next_member: swarm.voters + 1,
             swarm,
             members,
+            receiving: BTreeMap::new(),
+            password_changes: BTreeSet::new(),
             next_operation: 0,
             given_up: 0,
             failed_writes: 0,
@@ -320,7 +342,7 @@ impl World {
         self.checks.linearizable.check()?;
         self.summary.operations = self.checks.linearizable.count().0 as u64;
         self.summary.trace = self.trace.hash();
-        Ok(self.summary)
+        Ok(self.summary.clone())
     }
 
     /// Handles events until a deadline or until a condition holds; returns which.
@@ -331,6 +353,7 @@ impl World {
                 break;
             }
             self.now = due.0;
+            NOW.set(self.now);
             self.summary.events += 1;
             self.handle(due.2);
             self.checks.verdict()?;
@@ -339,6 +362,7 @@ impl World {
             }
         }
         self.now = end;
+        NOW.set(end);
         Ok(false)
     }
 
@@ -347,15 +371,13 @@ impl World {
             Event::Deliver(message, _) => (message.to, None),
             Event::Request { member, .. } => (*member, None),
             Event::Tick(id, incarnation)
-            | Event::Synced(id, incarnation)
-            | Event::Apply(id, incarnation)
-            | Event::CheckpointDone(id, incarnation)
-            | Event::Fetched(id, incarnation, _)
+            | Event::Step(id, incarnation, ..)
             | Event::Crash(id, incarnation)
+            | Event::Stop(id, incarnation)
             | Event::Scrub(id, incarnation)
             | Event::StoreResponse(id, incarnation, ..)
             | Event::DeathNotice(id, incarnation, _)
-            | Event::OfferSnapshot(id, incarnation, _)
+            | Event::MakeSnapshot(id, incarnation, _)
             | Event::ReportSnapshot {
                 sender: id,
                 incarnation,
@@ -376,24 +398,23 @@ impl World {
         match event {
             Event::Tick(id, _) => self.tick(id),
             Event::Deliver(message, body) => self.deliver(*message, body),
-            Event::Synced(id, _) => self.synced(id),
-            Event::Apply(id, _) => self.apply(id),
-            Event::CheckpointDone(id, _) => self.checkpoint_done(id),
-            Event::Fetched(id, _, fetch) => self.fetched(id, &fetch),
-            Event::OfferSnapshot(id, _, to) => self.offer_snapshot(id, to),
+            Event::Step(id, _, thread, time) => self.step(id, thread, time),
+            Event::MakeSnapshot(id, _, to) => self.make_snapshot(id, to),
+            Event::Isolate(id, time) => self.isolate(id, time),
             Event::ReportSnapshot {
                 sender,
                 to,
                 is_delivered,
                 ..
-            } => self.with(sender, |up| {
-                up.driver.core.report_snapshot(to, is_delivered)
-            }),
+            } => self.notify(sender, Notice::SnapshotSent(to, is_delivered)),
             Event::Start(id) => self.start(id),
+            Event::Stop(id, _) => self.notify(id, Notice::Stop),
             Event::Crash(id, _) => self.crash(id),
             Event::DeathNotice(id, ..)
                 if self.swarm.implementation(id) == Implementation::Upstream => {}
-            Event::DeathNotice(id, _, dead) => self.with(id, |up| up.driver.core.report_dead(dead)),
+            Event::DeathNotice(id, _, dead) => {
+                self.with(id, |up| up.pipeline.inbox().dead(MemberId(dead)))
+            }
             Event::Leave(id, index) => self.leave(id, index),
             Event::ClientCalls(id) => self.client_calls(id),
             Event::Request {
@@ -412,7 +433,7 @@ impl World {
             Event::TailRepair => self.net.mend(),
             Event::StoreRequest(sender, request) => self.store_executes(sender, request),
             Event::StoreResponse(id, _, witness, response) => {
-                self.with(id, |up| up.driver.core.witness_responded(witness, response))
+                self.notify(id, Notice::Witness(witness, response))
             }
             Event::CompletePair => self.complete_pair(),
         }
@@ -433,6 +454,10 @@ impl World {
         self.trace.note(self.now, what, facts, text);
     }
 
+    fn reach(&mut self, path: &'static str) {
+        *self.summary.paths.entry(path).or_default() += 1;
+    }
+
     /// Ends all faults.
     fn heal(&mut self) {
         self.note("heal", &[], format_args!("{}", self.describe()));
@@ -448,7 +473,7 @@ impl World {
                 continue;
             };
             member.frozen_until = 0;
-            member.disk_stalled_until = 0;
+            member.stalled_until.fill(0);
             if member.has_failing_disk {
                 self.crash(id);
             } else if member.up.is_none() {
@@ -481,26 +506,30 @@ impl World {
         else {
             return false;
         };
-        let state = led.machine.publish();
+        let state = led.view();
         let is_told = |watcher: &Watcher| watcher.next > state.mvcc.revision();
-        if state.applied_index != led.driver.core.last_index()
+        if state.applied_index != self.status(leader).last_index
             || !self.watchers.values().all(is_told)
-            || led.machine.leases().iter().next().is_some()
+            || led.pipeline.node.leases().next().is_some()
         {
             return false;
         }
         let (voters, learners) = members(&state);
         let others = voters.into_iter().chain(learners).map(|id| {
             let up = self.members.get(&id)?.up.as_ref()?;
-            Some(up.machine.publish())
+            up.pipeline.core().map(|_| up.view())
         });
         let others: Option<Vec<_>> = others.collect();
         let Some(others) = others else { return false };
         let is_as_far = others
             .iter()
             .all(|other| other.applied_index == state.applied_index);
-        let expected = hash(&state);
-        is_as_far && expected.is_some() && others.iter().all(|other| hash(other) == expected)
+        is_as_far
+            && hash(&state).is_some_and(|expected| {
+                others.iter().all(|other| {
+                    hash(other) == Some(expected) && other.membership == state.membership
+                })
+            })
     }
 
     fn describe(&self) -> String {
@@ -512,7 +541,7 @@ impl World {
                 text.push_str(&format!("[{id}: {state}] "));
                 continue;
             };
-            let (status, state) = (up.driver.core.status(), up.machine.publish());
+            let (status, state) = (self.status(id), up.view());
             let (voters, learners) = members(&state);
             text.push_str(&format!(
                 "[{id}: {:?} term {} leader {} commit {} last {} persisted {}, applied {}, revision {}, \
@@ -525,7 +554,7 @@ impl World {
                 status.persisted,
                 state.applied_index,
                 state.mvcc.revision(),
-                up.machine.leases().iter().count(),
+                up.pipeline.node.leases().count(),
             ));
         }
         let waiting = self.clients.iter().filter(|(_, client)| {

@@ -95,12 +95,7 @@ impl Replay {
             learners_max: usize::MAX,
             quota_bytes: None,
         };
-        let state = State::load(
-            (config, LEASE_TTL_SECONDS_MIN),
-            (&reader, loaded),
-            loaded.conf_state.clone(),
-            &values,
-        )?;
+        let state = State::load((config, LEASE_TTL_SECONDS_MIN), (&reader, loaded), &values)?;
         let mut replay = Self {
             machine: state.machine,
             values,

@@ -35,8 +35,20 @@ pub enum Fault {
     KeepConflicts,
     /// The last change before a checkpoint is missing from it.
     StaleCheckpoint,
-    /// Checkpoints keep the configuration that the member started with.
+    /// A checkpoint during shutdown keeps the configuration that raft last had.
     StaleMembers,
+    /// Raft adopts the membership of an entry that precedes its latest snapshot.
+    ConfigureAfterSnapshot,
+    /// Committed entries overtake those that wait for room in the apply queue.
+    OvertakeBacklog,
+    /// The record of an older checkpoint follows that of a snapshot in the WAL, and hides it.
+    OutdatedCheckpointRecord,
+    /// A snapshot does not update the learner role.
+    StaleRole,
+    /// The permissions of leases miss the first entry after a snapshot.
+    StaleLeaseZones,
+    /// A snapshot invalidates all tokens.
+    SnapshotEndsTokens,
     /// A leader never learns whether a snapshot arrived.
     LoseSnapshotReport,
     /// A new leader expires leases by the deadlines it noted as a follower.
@@ -108,6 +120,16 @@ impl Fault {
         Self::IgnoreSyncMarker,
         Self::KeepIdAfterLogCorruption,
         Self::RebuildDropsLog,
+    ];
+
+    /// Those of the stages and queues of a member.
+    pub const OF_PIPELINE: [Self; 6] = [
+        Self::ConfigureAfterSnapshot,
+        Self::OvertakeBacklog,
+        Self::OutdatedCheckpointRecord,
+        Self::StaleRole,
+        Self::StaleLeaseZones,
+        Self::SnapshotEndsTokens,
     ];
 
     /// Those that the simulation of a witness must find, besides its model check.

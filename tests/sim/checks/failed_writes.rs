@@ -38,7 +38,8 @@ impl FailedWrites {
         self.abandoned.insert(request, term);
     }
 
-    pub(crate) fn fails(&mut self, request: u64, now: Micros, committed: u64) {
+    /// Returns whether it has failed before the timeout.
+    pub(crate) fn fails(&mut self, request: u64, now: Micros, committed: u64) -> bool {
         if self
             .proposed
             .remove(&request)
@@ -46,6 +47,7 @@ impl FailedWrites {
         {
             self.failed.insert(request, committed);
         }
+        self.failed.contains_key(&request)
     }
 
     pub(crate) fn applies(&self, request: u64, index: u64, term: u64) -> Verdict {

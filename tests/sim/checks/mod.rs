@@ -2,6 +2,7 @@
 //! description of any violation; [`Checks`] keeps the first.
 
 mod committed;
+mod configuration;
 mod durable;
 mod failed_writes;
 mod leader_completeness;
@@ -21,6 +22,7 @@ pub(crate) type Verdict = Result<(), String>;
 #[derive(Default)]
 pub(crate) struct Checks {
     pub(crate) committed: committed::Committed,
+    pub(crate) configuration: configuration::Configuration,
     pub(crate) failed_writes: failed_writes::FailedWrites,
     pub(crate) leader_completeness: leader_completeness::LeaderCompleteness,
     pub(crate) leases: leases::Leases,

@@ -2,13 +2,16 @@
 
 use std::rc::Rc;
 
-use etcd_core::raft::{RequestRejected, Role};
+use etcd_core::machine::Response;
+use etcd_core::raft::Role;
+use etcd_member::node::NodeError;
+use etcd_member::node::simulation::Thread;
 
 use super::{Event, OPERATIONS_AFTER_HEAL, World};
 use crate::client::{ClientResponse, Kind, Operation};
-use crate::member::{Member, Reader, Writer};
+use crate::member::{Completion, Member, Reader, Writer};
 use crate::random::{MILLISECOND, SECOND};
-use crate::request::{compact, delete, put, read};
+use crate::request::{Outcome, compact, delete, put, read};
 use crate::swarm::Implementation;
 
 /// Few keys, so that operations conflict.
@@ -96,12 +99,12 @@ impl World {
         );
     }
 
-    /// As `NodeHandle::read_index`: a sole voter needs no confirmation.
     pub(super) fn ask_to_read(&mut self, at: u64, reader: Reader) {
-        match self.core(at) {
-            Some(core) if core.is_sole_leader() => self.let_read(at, reader, true),
-            _ => self.with(at, |up| up.driver.read(reader)),
-        }
+        let Some(up) = self.up(at) else { return };
+        let node = up.pipeline.node.clone();
+        self.call(at, async move {
+            Completion::Read(reader, node.read_index().await.is_ok())
+        });
     }
 
     /// Releases or rejects a reader.
@@ -110,7 +113,7 @@ impl World {
         let Some(up) = self.up(id) else { return };
         match reader {
             Reader::Client(client, operation, key) if may_read => {
-                let seen = read(&up.machine.publish(), &key);
+                let seen = read(&up.view(), &key);
                 if let Some(seen) = self.unless_failed(id, "reads a key", seen) {
                     self.client_hears(client, operation, ClientResponse::Read(seen));
                 }
@@ -126,30 +129,63 @@ impl World {
         }
     }
 
+    pub(super) fn written(
+        &mut self,
+        at: u64,
+        writer: Writer,
+        response: Result<Response, NodeError>,
+    ) {
+        match (writer, response) {
+            (Writer::Client(client, operation, _), Ok(response)) => {
+                let (header, has_changed) = match response {
+                    Response::Put(put) => (put.header, true),
+                    Response::DeleteRange(delete) => (delete.header, delete.deleted > 0),
+                    other => panic!("{other:?}"),
+                };
+                let revision = header.unwrap().revision;
+                self.client_hears(
+                    client,
+                    operation,
+                    ClientResponse::Wrote(Outcome {
+                        revision,
+                        has_changed,
+                    }),
+                );
+            }
+            (Writer::LeaseHolder(holder, called), Ok(_)) => self.has_lease(holder, called),
+            (Writer::Renewal(lease, until), Ok(_)) => self.promise(lease, until, true),
+            // The outcome is unknown, as after a crash.
+            (_, Err(NodeError::Stopped)) | (Writer::Nobody, _) => {}
+            (writer, Err(reason)) => self.reject(at, writer, &reason),
+        }
+    }
+
     /// A write is rejected without an entry. If it never takes effect, its client sends it again.
-    pub(super) fn reject(&mut self, at: u64, writer: Writer, reason: RequestRejected) {
+    fn reject(&mut self, at: u64, writer: Writer, reason: &NodeError) {
         let Writer::Client(client, id, connection) = writer else {
             return;
         };
         self.failed_writes += u64::from(connection.strong_count() > 0);
         let committed = self.checks.committed.newest().map_or(0, |(index, _)| index);
-        self.checks.failed_writes.fails(id, self.now, committed);
-        let may_be_hidden = self.up(at).is_some_and(|up| up.has_installed_snapshot);
-        let is_of_leader_change = reason == RequestRejected::LeaderChanged
-            || (reason == RequestRejected::LeaderFailed && !may_be_hidden);
+        let is_early = self.checks.failed_writes.fails(id, self.now, committed);
+        let may_be_hidden = self
+            .up(at)
+            .is_some_and(|up| up.pipeline.snapshot_index() > 0);
+        let is_of_leader_change = matches!(reason, NodeError::LeaderChanged)
+            || (matches!(reason, NodeError::TimeoutLeaderFailed) && is_early && !may_be_hidden);
         if is_of_leader_change
             && connection.strong_count() > 0
             && self.swarm.other == Implementation::Current
         {
             self.checks.judge(|_| {
                 Err(format!(
-                    "a leader change fails request {id} at {at}: {reason:?}"
+                    "failed writes: a leader change fails request {id} at {at}: {reason:?}"
                 ))
             });
         }
         let is_void = !matches!(
             reason,
-            RequestRejected::LeaderFailed | RequestRejected::TimedOut
+            NodeError::Timeout | NodeError::TimeoutLeaderFailed | NodeError::TimeoutConnectionLost
         );
         let waits_for = self.clients[&client].waits_for.clone();
         match (
@@ -160,7 +196,7 @@ impl World {
                 self.summary.repeated_writes += 1;
                 self.after(
                     10,
-                    MILLISECOND,
+                    20 * MILLISECOND,
                     Event::Request {
                         member,
                         client,
@@ -207,12 +243,16 @@ impl World {
             return;
         };
         client.connection = Rc::default();
-        if self.swarm.other == Implementation::Current
-            && let Some(at) = self.checks.failed_writes.origin(operation_id)
-            && self.up(at).is_some()
-        {
-            let term = self.status(at).term;
-            self.checks.failed_writes.abandons(operation_id, term);
+        if let Some(at) = self.checks.failed_writes.origin(operation_id) {
+            self.poll_calls(at);
+            // A write that is still in raft's queue has not been proposed in any term.
+            let is_taken = self
+                .up(at)
+                .is_some_and(|up| !up.pipeline.has_input(Thread::Raft));
+            if self.swarm.other == Implementation::Current && is_taken && self.core(at).is_some() {
+                let term = self.status(at).term;
+                self.checks.failed_writes.abandons(operation_id, term);
+            }
         }
         self.note(
             "give up",
@@ -244,7 +284,7 @@ impl World {
         let Some(at) = self.somebody() else { return };
         let kept = self.random.between(0, 100) as i64;
         let Some(up) = self.up(at) else { return };
-        let revision = up.machine.publish().mvcc.revision() - kept;
+        let revision = up.view().mvcc.revision() - kept;
         if revision > 0 {
             let id = self.next_id();
             self.propose(at, id, compact(id, revision), Writer::Nobody);

@@ -73,9 +73,10 @@ impl World {
         if self.swarm.bad_disks == 0 {
             return;
         }
-        let served = (up.values.clone(), up.store.reader());
+        let store = up.pipeline.store().unwrap();
+        let served = (up.pipeline.node.values().clone(), store.reader());
         self.replicas.members.lock().unwrap().insert(id, served);
-        up.store
+        store
             .corruption()
             .set_handler(Arc::new(Fetcher(id, Arc::downgrade(&self.replicas))));
         if member.has_bad_disk {
@@ -129,8 +130,17 @@ impl World {
             return;
         };
         let earlier = std::mem::replace(&mut member.earlier_database, content.clone());
+        let is_of_other_file =
+            std::mem::take(&mut member.has_new_database) && earlier.len() >= SECTOR;
         if deletes {
             return self.delete(id, &[path]);
+        }
+        if is_of_other_file && content.len() >= SECTOR && self.random.one_in(4) {
+            member
+                .disk
+                .put(&path, &[&earlier[..SECTOR], &content[SECTOR..]].concat())
+                .unwrap();
+            return self.reach("header_of_earlier_file");
         }
         // Mostly values: all else is a small part of a real database.
         let is_value = |at: &usize| content[*at..].starts_with(b"\x2a") && content[*at - 2] == 0x20;
@@ -150,6 +160,10 @@ impl World {
         };
         if let Some(at) = at {
             self.spoil(id, &path, at, &earlier);
+        }
+        // Without both headers, only the link `state.redb` identifies the file, and simulated disks have no links.
+        if !store::is_native(&self.members[&id].disk, &path) {
+            self.delete(id, &[path]);
         }
     }
 
@@ -243,22 +257,25 @@ impl World {
         let Some(up) = self.members.get_mut(&id).and_then(|it| it.up.as_mut()) else {
             return;
         };
+        let Some((wal, store)) = up.pipeline.files() else {
+            return;
+        };
         let mut retired = 0;
         let mut scrub = || -> Result<(), Box<dyn std::error::Error>> {
-            let mut log = up.wal.scrub()?;
+            let mut log = wal.scrub()?;
             while !log.is_finished() {
                 match log.step()? {
-                    Some(corrupt) if up.wal.retire(Some((&corrupt, ".damaged")))? => retired += 1,
-                    Some(_) => up.wal.rotate()?,
+                    Some(corrupt) if wal.retire(Some((&corrupt, ".damaged")))? => retired += 1,
+                    Some(_) => wal.rotate()?,
                     None => {}
                 }
             }
-            let (view, mut tree) = (up.store.scrub_view()?, TreeScrub::default());
+            let (view, mut tree) = (store.scrub_view()?, TreeScrub::default());
             while !tree.step(&view)? {}
             Ok(())
         };
         let scrubbed = scrub();
-        self.summary.repaired_values += up.store.corruption().take_repaired().len() as u64;
+        self.summary.repaired_values += store.corruption().take_repaired().len() as u64;
         self.summary.retired_segments += retired;
         let again = Event::Scrub(id, self.members[&id].incarnation);
         self.after(SECOND, 3 * SECOND, again);
@@ -269,11 +286,14 @@ impl World {
     /// Compares what a snapshot of a member would have with what was written.
     pub(super) fn check_records(&mut self, id: u64) {
         let up = self.members.get(&id).and_then(|it| it.up.as_ref());
-        let Some(up) = up.filter(|_| self.swarm.bad_disks > 0) else {
+        let Some(store) = up
+            .and_then(|up| up.pipeline.store())
+            .filter(|_| self.swarm.bad_disks > 0)
+        else {
             return;
         };
         let mut verdict = Ok(());
-        let read = up.store.frozen().and_then(|frozen| {
+        let read = store.frozen().and_then(|frozen| {
             frozen.rows("key", &mut |key, record| {
                 verdict = verdict
                     .clone()
@@ -321,11 +341,11 @@ impl World {
         let others = self
             .members
             .values()
-            .filter(|it| it.id != id && it.up.is_some());
+            .filter(|it| it.id != id && self.core(it.id).is_some());
         let others: Vec<_> = others.map(|it| it.id).collect();
         let source = self.random.pick(&others)?;
         let made = self.up(source)?.snapshot(true);
-        let (_, body) = self.unless_failed(source, "makes a snapshot", made)?;
+        let body = self.unless_failed(source, "makes a snapshot", made)??;
         let snapshot = StreamReader::open(Cursor::new(body)).unwrap();
         (snapshot.applied.0 > 0).then(|| (snapshot, self.status(source).term))
     }
@@ -361,7 +381,7 @@ impl World {
         for (old, new) in self.replacements.clone() {
             let Some(leader) = self.leader() else { break };
             let status = self.status(leader);
-            let (voters, learners) = members(&self.up(leader).unwrap().machine.publish());
+            let (voters, learners) = members(&self.up(leader).unwrap().view());
             let has_caught_up = status
                 .progress
                 .iter()

@@ -1,11 +1,12 @@
 //! Random faults and membership changes.
 
 use etcd_base::types::MemberId;
-use etcd_core::raft::{Proposal, Role};
+use etcd_core::raft::Role;
+use etcd_member::node::simulation::{Notice, Thread};
 
 use super::{Event, World};
-use crate::member::{Member, Writer};
-use crate::random::{MILLISECOND, SECOND};
+use crate::member::{Completion, Member, Writer};
+use crate::random::{MILLISECOND, Micros, SECOND};
 use crate::request::{MemberChange, members};
 use crate::swarm::FaultKind;
 
@@ -70,12 +71,32 @@ impl World {
                     member.frozen_until = until;
                 }
             }
-            FaultKind::StallDisk => {
-                let until = self.now + self.random.between(SECOND / 2, 5 * SECOND);
-                if let Some(member) = self.members.get_mut(&victim) {
-                    member.disk_stalled_until = until;
-                }
+            FaultKind::StallDisk => self.stall(victim, &[Thread::Wal], 5 * SECOND),
+            FaultKind::StallThread => self.stall(victim, &Thread::ALL, 8 * SECOND),
+            FaultKind::Lag => {
+                self.stall(
+                    victim,
+                    &[Thread::Apply, Thread::Apply, Thread::Checkpoint],
+                    12 * SECOND,
+                );
+                let time = self.random.between(SECOND, 4 * SECOND);
+                self.after(0, 3 * SECOND, Event::Isolate(victim, time));
             }
+            FaultKind::Stop => {
+                self.notify(victim, Notice::Leave);
+                self.after(
+                    0,
+                    SECOND / 5,
+                    Event::Stop(victim, self.members[&victim].incarnation),
+                );
+            }
+            FaultKind::Defragment => {
+                let node = self.up(victim).unwrap().pipeline.node.clone();
+                self.call(victim, async move {
+                    Completion::Defragmented(node.defragment().await.is_ok())
+                });
+            }
+            FaultKind::ChangeUsers => self.change_users(victim),
             FaultKind::FailDisk => {
                 if let Some(member) = self.members.get_mut(&victim) {
                     member.fail_disk(&mut self.random);
@@ -85,7 +106,7 @@ impl World {
                 let Some(to) = self.random.pick(&up) else {
                     return;
                 };
-                self.with(victim, |up| up.driver.core.transfer_leader(to));
+                self.notify(victim, Notice::TransferLeader(to));
             }
             FaultKind::StoreOutage => self.store_outage(victim),
             FaultKind::ChangeMembers if self.swarm.has_witness => self.break_pair(victim),
@@ -104,9 +125,47 @@ impl World {
         self.replicas.remove(id);
         member.crash(self.random.number());
         self.note("crash", &[id], format_args!("{id}"));
+        self.restart_later(id);
+    }
+
+    /// Ends the process after an orderly stop. Sometimes the power fails afterwards.
+    pub(super) fn exit(&mut self, id: u64) {
+        self.reach("orderly_stop");
+        self.note("exit", &[id], format_args!("{id}"));
+        if self.random.one_in(2) {
+            return self.crash(id);
+        }
+        self.replicas.remove(id);
+        let member = self.members.get_mut(&id).unwrap();
+        (member.up, member.incarnation) = (None, member.incarnation + 1);
+        self.restart_later(id);
+    }
+
+    fn restart_later(&mut self, id: u64) {
+        self.end_receiving(id, false);
         self.checks.failed_writes.crashes(id);
         self.summary.crashes += 1;
         self.after(10 * MILLISECOND, 3 * SECOND, Event::Start(id));
+    }
+
+    /// Stalls one of these threads.
+    fn stall(&mut self, id: u64, threads: &[Thread], time_max: Micros) {
+        let thread = self.random.pick(threads).unwrap();
+        let until = self.now + self.random.between(SECOND / 2, time_max);
+        self.note(
+            "stall",
+            &[id, until],
+            format_args!("{thread:?} of {id} until {until}"),
+        );
+        self.members.get_mut(&id).unwrap().stalled_until[thread as usize] = until;
+    }
+
+    pub(super) fn isolate(&mut self, id: u64, time: Micros) {
+        if !self.is_healed {
+            self.net
+                .split(&[id], &Vec::from_iter(self.members.keys().copied()), false);
+            self.at(self.now + time, Event::TailRepair);
+        }
     }
 
     /// Sends death notices, repeated for a while as the transport does.
@@ -161,10 +220,10 @@ impl World {
     pub(super) fn leave(&mut self, id: u64, index: u64) {
         let knows = |member: &Member| {
             member.up.as_ref().is_some_and(|up| {
-                let membership = up.machine.publish().membership;
+                let membership = up.view().membership.clone();
                 let stays = !membership.is_removed(MemberId(member.id));
                 let commit = self.checks.durable.commit(member.id);
-                let known = commit.max(up.store.applied_index());
+                let known = commit.max(up.pipeline.node.status().checkpoint_index);
                 stays && membership.is_removed(MemberId(id)) && index <= known
             })
         };
@@ -187,7 +246,7 @@ impl World {
         let Some(leader) = self.leader() else { return };
         let status = self.status(leader);
         let Some(up) = self.up(leader) else { return };
-        let (voters, learners) = members(&up.machine.publish());
+        let (voters, learners) = members(&up.view());
         let at = if self.random.one_in(4) {
             somebody
         } else {
@@ -224,13 +283,6 @@ impl World {
         let id = self.next_id();
         let data = change.encode(id);
         self.member_changes.insert(data.clone(), change);
-        self.with(at, |up| {
-            up.driver.propose_conf_change(Proposal {
-                id,
-                data,
-                waiter: Writer::Nobody,
-                only_in_term: None,
-            });
-        });
+        self.propose(at, id, data, Writer::Nobody);
     }
 }

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use etcd_base::types::LeaseId;
-use etcd_core::raft::{Proposal, Role};
+use etcd_core::raft::Role;
+use etcd_member::node;
 
 use super::{Event, World};
 use crate::member::{Reader, Writer};
@@ -10,9 +11,6 @@ use crate::random::{MILLISECOND, Micros, SECOND};
 use crate::request::{checkpoint, grant, put, revoke};
 use crate::swarm::Implementation;
 
-/// A tick as members are configured, and the election timeout.
-const TICK_MILLISECONDS: u64 = 100;
-const ELECTION_MILLISECONDS: u64 = 1_000;
 /// A revocation is proposed again after this time, in milliseconds.
 const REVOKE_RETRY: u64 = 7_000;
 
@@ -75,18 +73,18 @@ impl World {
 
     /// As `NodeHandle::keep_alive`.
     pub(super) fn renew(&mut self, id: u64, holder: u64, called: Micros, is_confirmed: bool) {
-        let (now, lease) = (
-            self.now,
-            self.lease_holders.get(&holder).and_then(|it| it.lease),
-        );
+        let lease = self.lease_holders.get(&holder).and_then(|it| it.lease);
         let (Some(lease), Some(up)) = (lease, self.up(id)) else {
             return;
         };
-        let Some(ttl_seconds) = up.lease_clock.renew(lease, up.milliseconds(now)) else {
+        let Some(ttl_seconds) = up.pipeline.with_lease_clock(|it, now| it.renew(lease, now)) else {
             return;
         };
         let until = called + ttl_seconds as u64 * SECOND;
-        if up.lease_clock.has_checkpoint(lease) {
+        if up
+            .pipeline
+            .with_lease_clock(|it, _| it.has_checkpoint(lease))
+        {
             let cleared = |request| checkpoint(request, &[(lease, 0)]);
             self.propose_as_leader(id, cleared, Writer::Renewal(lease, until));
         } else {
@@ -101,25 +99,19 @@ impl World {
             .judge(|checks| checks.leases.lives(lease, until, is_confirmed));
     }
 
-    /// What a new leader adds to every lease, in milliseconds.
-    pub(super) fn lease_extension(&self, id: u64) -> u64 {
-        let core = self
-            .core(id)
-            .filter(|_| self.swarm.implementation(id) == Implementation::Current);
-        ELECTION_MILLISECONDS
-            + TICK_MILLISECONDS * core.map_or(0, |core| core.extra_lease_ticks() as u64)
-    }
-
     /// The lease clock: proposes to revoke what has expired, and checkpoints.
     pub(super) fn tick_leases(&mut self, id: u64) {
-        let now = self.now;
         let is_checkpoint_due = self.swarm.lease_checkpoints && self.random.one_in(10);
         let Some(up) = self.up(id) else { return };
-        let milliseconds = up.milliseconds(now);
-        let leads = up.driver.core.soft_state().role == Role::Leader;
-        let expired = up.lease_clock.tick(milliseconds, leads, REVOKE_RETRY);
-        if is_checkpoint_due && up.lease_clock.is_leading() {
-            let remaining = up.lease_clock.begin_checkpoint(milliseconds, 0);
+        let leads = up.pipeline.node.status().role == node::Role::Leader;
+        let (expired, remaining) = up.pipeline.with_lease_clock(|clock, now| {
+            let expired = clock.tick(now, leads, REVOKE_RETRY);
+            (
+                expired,
+                (is_checkpoint_due && clock.is_leading()).then(|| clock.begin_checkpoint(now, 0)),
+            )
+        });
+        if let Some(remaining) = remaining {
             self.propose_as_leader(
                 id,
                 |request| checkpoint(request, &remaining),
@@ -143,14 +135,8 @@ impl World {
         waiter: Writer,
     ) -> u64 {
         let request = self.next_id();
-        self.with(id, |up| {
-            up.driver.propose(Proposal {
-                id: request,
-                data: data(request),
-                waiter,
-                only_in_term: Some(up.machine.publish().applied_term),
-            });
-        });
+        let term = self.up(id).map(|up| up.view().applied_term);
+        self.propose_in(term, id, request, data(request), waiter);
         request
     }
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use etcd_core::raft::{Config, FETCH_BYTES_MAX};
+use etcd_member::node::simulation::Notice;
 
 use super::{Event, World};
 use crate::member::Writer;
@@ -98,13 +99,13 @@ impl World {
             world.run_until(world.now + SECOND, |_| false)?;
             let leader = world.leader().ok_or("nobody leads")?;
             (world.given_up, world.longest_wait) = (0, 0);
-            world.with(leader, |up| up.driver.core.leave());
+            world.notify(leader, Notice::Leave);
             while [0, leader].contains(&world.status(leader).leader) {
                 world.run_until(world.now + MILLISECOND, |_| false)?;
             }
             world.set_closed(leader, true);
             world.run_until(world.now + DRAIN, |_| false)?;
-            world.crash(leader);
+            world.notify(leader, Notice::Stop);
             world.run_until(world.now + RESTART_MAX + TIMEOUT, |_| false)?;
             world.set_closed(leader, false);
             let (failed, wait) = (world.given_up, world.longest_wait / MILLISECOND);
@@ -180,22 +181,16 @@ impl World {
             put(id, key.clone(), value.clone(), 0),
             Writer::Nobody,
         );
-        world.run_until(world.now + SECOND, |_| false)?;
+        // Until the next checkpoint.
+        world.run_until(world.now + 6 * SECOND, |_| false)?;
         for id in 1..=3 {
-            world
-                .up(id)
-                .ok_or("it is down")?
-                .snapshot(true)
-                .map_err(|error| error.to_string())?;
             world.crash(id);
             world.corrupt_value(id, &value);
         }
         world.run_until(world.now + 2 * RESTART_MAX, |_| false)?;
         for id in 1..=3 {
             let up = world.up(id).ok_or("it is down")?;
-            let read = read(&up.machine.publish(), &key)
-                .err()
-                .map(|error| error.to_string());
+            let read = read(&up.view(), &key).err().map(|error| error.to_string());
             let [native, bbolt] =
                 [true, false].map(|it| up.snapshot(it).err().map(|error| error.to_string()));
             if let Some(other) = [read, native, bbolt]

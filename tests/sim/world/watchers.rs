@@ -1,4 +1,6 @@
-//! Watchers, and the thread that notifies them.
+//! Watchers of all keys.
+
+use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use etcd_base::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
@@ -21,33 +23,39 @@ impl World {
         let Some(watcher) = self.watchers.get_mut(&id) else {
             return;
         };
-        let Some((at, incarnation, stream)) = watcher.at else {
+        let Some(at) = watcher.at else {
             return self.watch(id);
         };
-        let member = self.members.get_mut(&at);
-        let member = member.filter(|member| member.incarnation == incarnation);
-        let Some(up) = member.and_then(|member| member.up.as_mut()) else {
+        let up = self
+            .members
+            .get_mut(&at)
+            .and_then(|member| member.up.as_mut());
+        let Some(mut stream) = up.and_then(|up| up.streams.remove(&id)) else {
             watcher.at = None;
             return;
         };
-        let deliveries = up.deliveries.0.remove(&stream).unwrap_or_default();
+        let mut deliveries = Vec::new();
+        while let Poll::Ready(Some(delivery)) =
+            stream.poll_next(&mut Context::from_waker(Waker::noop()))
+        {
+            deliveries.push(delivery);
+        }
         let has_ended = |delivery: &Delivery| {
             matches!(
                 delivery,
                 Delivery::Compacted { .. } | Delivery::Damaged { .. }
             )
         };
-        if moves || deliveries.iter().any(has_ended) {
-            up.hub.close(stream);
-            watcher.at = None;
-        } else {
-            up.hub.drained(stream, &mut up.deliveries);
-            up.hub.progress(stream, &mut up.deliveries);
-        }
+        let stream = Some(stream).filter(|_| !moves && !deliveries.iter().any(has_ended));
+        self.with(at, |up| {
+            if let Some(stream) = stream {
+                stream.progress();
+                up.streams.insert(id, stream);
+            }
+        });
         for delivery in deliveries {
             self.watcher_hears(id, &delivery);
         }
-        self.tell_hub(at);
     }
 
     /// A watcher asks some member for everything from the next revision on.
@@ -58,16 +66,16 @@ impl World {
             return;
         };
         let Some(up) = member.up.as_mut() else { return };
-        let stream = up.hub.open();
+        let stream = up.pipeline.node.watches().open(&Default::default());
         let all_keys = WatchCreateRequest {
             key: Bytes::from_static(b"\0"),
             range_end: Bytes::from_static(b"\0"),
             start_revision: watcher.next,
             ..WatchCreateRequest::default()
         };
-        up.hub.create(stream, &all_keys, &mut up.deliveries);
-        watcher.at = Some((at, member.incarnation, stream));
-        self.tell_hub(at);
+        stream.create(all_keys);
+        watcher.at = Some(at);
+        self.with(at, |up| up.streams.extend([(id, stream)]));
     }
 
     fn watcher_hears(&mut self, id: u64, delivery: &Delivery) {
@@ -124,25 +132,5 @@ impl World {
                     .judge(|checks| checks.linearizable.is_next(next, &heard));
             }
         }
-    }
-
-    /// Publishes changes to the hub, though not always all, and lets watchers catch up.
-    pub(super) fn tell_hub(&mut self, id: u64) {
-        let loses_one = self.random.one_in(10);
-        let Some(up) = self.up(id) else { return };
-        let state = up.machine.publish().mvcc;
-        // Changes that did not fit into the hub's inbox: it reads them from history.
-        if loses_one {
-            up.changes.pop_back();
-        }
-        let mut outcome = Ok(());
-        for changes in up.changes.drain(..) {
-            outcome = outcome.and(up.hub.notify(&changes, &state, &mut up.deliveries));
-        }
-        up.hub.skip_to(state.revision());
-        if up.hub.is_behind() {
-            outcome = outcome.and(up.hub.catch_up(&state, &mut up.deliveries));
-        }
-        self.unless_failed(id, "tells its watchers", outcome);
     }
 }

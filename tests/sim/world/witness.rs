@@ -203,7 +203,7 @@ impl World {
     pub(super) fn complete_pair(&mut self) {
         self.after(SECOND / 2, 2 * SECOND, Event::CompletePair);
         let Some(leader) = self.leader() else { return };
-        let Some(state) = self.up(leader).map(|up| up.machine.publish()) else {
+        let Some(state) = self.up(leader).map(|up| up.view()) else {
             return;
         };
         let (voters, learners) = members(&state);

@@ -88,4 +88,4 @@ pub mod health {
     include!(concat!(env!("OUT_DIR"), "/grpc.health.v1.rs"));
 }
 
-pub use raft_proto::eraftpb as raftpb;
+pub use raft_proto::{conf_state_eq, eraftpb as raftpb};

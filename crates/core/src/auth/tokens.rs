@@ -8,6 +8,9 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 
+use super::Auth;
+use etcd_base::fault::{Fault, is_planted};
+
 /// Limit per user. The oldest token is dropped for a new one.
 const TOKENS_PER_USER_MAX: usize = if cfg!(test) { 1_000 } else { 100_000 };
 /// Expired tokens are not cleaned up below this number.
@@ -75,6 +78,18 @@ impl Tokens {
                 for token in self.of_user.remove(user).into_iter().flatten() {
                     self.known.remove(&token);
                 }
+            }
+        }
+    }
+
+    /// Follows a snapshot: removes the tokens of the users whose deletion or new password it shows, or all if it disables
+    /// authentication.
+    pub fn skip(&mut self, before: &Auth, after: &Auth) {
+        for user in before.users() {
+            if before.password_hash(user) != after.password_hash(user)
+                || is_planted(Fault::SnapshotEndsTokens)
+            {
+                self.end(Some(user));
             }
         }
     }

@@ -49,7 +49,14 @@ type Executed = Result<Result<Outcome, ApplyError>, Fatal>;
 impl Machine {
     /// Applies the next entry. `request` is the result of [`Request::of_entry`].
     pub fn apply(&mut self, entry: &Entry, request: Option<Request>) -> Result<Applied, Fatal> {
-        let is_first_of_term = entry.term > self.pending.applied_term;
+        let (index, term) = (self.pending.applied_index, self.pending.applied_term);
+        if entry.index != index + 1 || entry.term < term {
+            return Err(Fatal::Invariant(format!(
+                "entry {} of term {} follows entry {index} of term {term}",
+                entry.index, entry.term
+            )));
+        }
+        let is_first_of_term = entry.term > term;
         self.pending.applied_index = entry.index;
         self.pending.applied_term = entry.term;
         let unknown = |reason: &str| Fatal::UnknownEntry {
@@ -323,7 +330,7 @@ impl Machine {
 
     /// Whether this is the only member.
     fn is_alone(&self) -> bool {
-        let members = &self.pending.conf_state;
+        let members = self.membership.conf_state();
         members.voters.len() + members.learners.len() <= 1
     }
 

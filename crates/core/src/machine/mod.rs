@@ -122,6 +122,10 @@ pub enum Fatal {
          otherwise restore the cluster from a backup that ends before this entry"
     )]
     UnknownEntry { index: u64, reason: String },
+    #[error(
+        "invariant violated: {0}. The member stops so that it does not diverge: restart it, and report this as a bug"
+    )]
+    Invariant(String),
 }
 
 macro_rules! responses {
@@ -203,7 +207,7 @@ pub enum Effect {
         /// The previous compact revision; -1 if there was none.
         previous: i64,
     },
-    /// A configuration change was accepted or rejected. Raft must apply this change, which is empty if it was rejected.
+    /// A configuration change was accepted or rejected. It is empty if it was rejected.
     ConfigurationDecided(ConfChange),
     ClusterVersionChanged {
         /// The previous version; `None` if this is the first.
@@ -246,7 +250,7 @@ impl Effect {
 }
 
 /// The result of applying one entry.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Applied {
     pub result: Result<Response, ApplyError>,
     /// Changed keys, for watchers.
@@ -313,12 +317,10 @@ impl Machine {
         membership: Membership,
         auth: Auth,
         applied: (u64, u64),
-        conf_state: ConfState,
     ) -> Self {
         let pending = Checkpoint {
             applied_index: applied.0,
             applied_term: applied.1,
-            conf_state,
             ..Checkpoint::default()
         };
         let mut machine = Self {
@@ -390,22 +392,19 @@ impl Machine {
         let next = Checkpoint {
             applied_index: self.pending.applied_index,
             applied_term: self.pending.applied_term,
-            conf_state: self.pending.conf_state.clone(),
             ..Checkpoint::default()
         };
         let mut taken = std::mem::replace(&mut self.pending, next);
+        taken.conf_state = self.membership.conf_state();
         if is_planted(Fault::StaleCheckpoint) {
             self.pending.changes.extend(taken.changes.pop());
         }
         taken
     }
 
-    /// Sets voters and learners after a configuration change, as raft sees them.
-    pub fn set_conf_state(&mut self, conf_state: ConfState) {
-        if !is_planted(Fault::StaleMembers) {
-            self.pending.conf_state = conf_state;
-        }
-    }
+    /// Earlier releases exported this. Checkpoints derive the configuration from the membership.
+    #[doc(hidden)]
+    pub fn set_conf_state(&mut self, _: ConfState) {}
 
     /// Removes the compacted history of up to `entries_max` keys. Returns the compact revision if this completes it,
     /// and the number of removed revisions.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{ApplyError, Command, Config, Effect, KeySpaceError, Machine, Response};
+use super::{ApplyError, Command, Config, Effect, Fatal, KeySpaceError, Machine, Response};
 use crate::alarm::Alarms;
 use crate::auth::Auth;
 use crate::lease::{LeaseError, Table};
@@ -15,7 +15,7 @@ use etcd_base::pb::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest,
     LeaseRevokeRequest, PutRequest, RangeRequest, RequestHeader, RequestOp, TxnRequest,
 };
-use etcd_base::pb::raftpb::{ConfState, Entry, EntryType};
+use etcd_base::pb::raftpb::{Entry, EntryType};
 use etcd_base::types::Revision;
 use etcd_storage::store::{Bucket, RevisionRow, RevisionSource, RowRef, StoreError, Values};
 
@@ -38,7 +38,6 @@ impl Fixture {
             Membership::default(),
             Auth::default(),
             (0, 0),
-            ConfState::default(),
         );
         Self { machine, index: 0 }
     }
@@ -347,10 +346,11 @@ fn a_corrupt_value_fails_only_requests_that_depend_on_it() {
     assert!(applied.result.is_ok(), "{:?}", applied.result);
 
     // If other members can read the value, this one must not decide differently.
-    fixture.machine.set_conf_state(ConfState {
-        voters: vec![1, 2, 3],
-        ..Default::default()
+    let members = (1..=3).map(|id| Member {
+        id,
+        ..Member::default()
     });
+    fixture.machine.membership = std::sync::Arc::new(members.collect());
     let values = Values::new(Some(std::sync::Arc::new(CorruptSource)), 9, 0);
     let mut loader = Loader::default();
     loader.push(RowRef {
@@ -364,12 +364,32 @@ fn a_corrupt_value_fails_only_requests_that_depend_on_it() {
     });
     fixture.machine.mvcc = loader.finish(CompactMarks::default(), values).unwrap();
     let entry = Entry {
-        index: 100,
+        index: fixture.index + 1,
+        term: 2,
         data: data(lost(false, true)),
         ..Default::default()
     };
     let request = super::Request::of_entry(&entry);
-    assert!(fixture.machine.apply(&entry, request).is_err());
+    let applied = fixture.machine.apply(&entry, request);
+    assert!(matches!(applied, Err(Fatal::Storage(_))));
+}
+
+#[test]
+fn entries_must_be_consecutive_with_terms_that_never_decrease() {
+    let mut fixture = Fixture::new(None);
+    fixture.put("a", b"", 0);
+    for (index, term) in [(1, 2), (3, 2), (2, 1)] {
+        let entry = Entry {
+            index,
+            term,
+            ..Entry::default()
+        };
+        let applied = fixture.machine.apply(&entry, None);
+        assert!(
+            matches!(applied, Err(Fatal::Invariant(_))),
+            "{index} {term}"
+        );
+    }
 }
 
 fn value_is(key: &'static str, value: &'static [u8]) -> Compare {

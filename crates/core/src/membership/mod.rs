@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use etcd_base::pb::etcdserverpb;
+use etcd_base::pb::raftpb::ConfState;
 use etcd_base::types::MemberId;
 use etcd_storage::store::{Bucket, BucketWrite};
 use etcd_witness::is_witness;
@@ -154,6 +155,18 @@ impl Membership {
     /// The voter that is an object in a store (ADR 46).
     pub fn witness(&self) -> Option<&Member> {
         self.witness.as_ref()
+    }
+
+    /// Raft's configuration, sorted by ID.
+    pub fn conf_state(&self) -> ConfState {
+        let mut voters: Vec<_> = self.voters().chain(&self.witness).map(|it| it.id).collect();
+        voters.sort_unstable();
+        let learners = self.members().filter(|it| it.is_learner);
+        ConfState {
+            voters,
+            learners: learners.map(|it| it.id).collect(),
+            ..ConfState::default()
+        }
     }
 
     pub fn has_room_for_voter(&self) -> bool {

@@ -1,6 +1,7 @@
 //! [`Core`]: one member of a raft group, with inputs and outputs. See the parent module for the rules.
 
 mod catch_up;
+mod configuration;
 mod failover;
 mod invariants;
 mod preference;
@@ -68,6 +69,8 @@ pub struct Core {
     released: Vec<Message>,
     /// See `Output::install`.
     install: Option<u64>,
+    /// Index of the latest snapshot that `raft` has restored, with its configuration.
+    snapshot_index: u64,
     /// Number of the latest `Ready`.
     newest: u64,
     /// The term on disk.
@@ -148,6 +151,7 @@ impl Core {
             held: VecDeque::new(),
             released: Vec::new(),
             install: None,
+            snapshot_index: 0,
             newest: 0,
             persisted_term: hard_state.term,
             written: on_disk,
@@ -268,6 +272,9 @@ impl Core {
         });
         self.node.raft.check_quorum = true;
         if kind == MessageType::MsgSnapshot {
+            if let Some(restored) = self.node.snap() {
+                self.snapshot_index = restored.get_metadata().index;
+            }
             self.find_witness();
         }
         if is_notice {

@@ -48,8 +48,8 @@ pub struct Actions<W, R> {
     /// Replace the state machine by the received snapshot that ends at this index, then call [`Driver::applied`]. From
     /// now on, a restart finds the snapshot in the log.
     pub install: Option<u64>,
-    /// Committed as soon as `write` is on disk, because there is no other member. Apply them then like `committed`, before
-    /// all that is returned later.
+    /// Always empty. Earlier releases exported it.
+    #[doc(hidden)]
     pub committed_by_write: Vec<(Entry, Option<W>)>,
     /// Afterwards apply these in order, each with its waiting caller, then call [`Driver::applied`].
     pub committed: Vec<(Entry, Option<W>)>,
@@ -112,8 +112,6 @@ pub struct Driver<W, R> {
     tickets: u64,
     /// Index of the last committed entry.
     committed: u64,
-    /// Index of the last entry returned to be applied.
-    delivered: u64,
     applied: u64,
     /// Whether entries committed before the start are still being applied.
     is_starting: bool,
@@ -149,7 +147,6 @@ impl<W: Proposer, R> Driver<W, R> {
             confirmed: Vec::new(),
             tickets: 0,
             committed,
-            delivered: applied.saturating_sub(u64::from(is_planted(Fault::ApplyTwice))),
             applied,
             is_starting: true,
             rejected: Vec::new(),
@@ -361,18 +358,11 @@ impl<W: Proposer, R> Driver<W, R> {
             self.propose_again(term.unwrap_or(0));
         }
         let committed = self.deliver(output.committed);
-        let by_write = output.write.as_ref().map(|write| &write.entries[..]);
-        let committed_by_write = match by_write {
-            Some(entries) if self.core.commits_alone(self.delivered, entries) => {
-                self.deliver(entries.to_vec())
-            }
-            _ => Vec::new(),
-        };
         Some(Actions {
             messages: output.messages,
             write: output.write,
             install: output.install,
-            committed_by_write,
+            committed_by_write: Vec::new(),
             committed,
             refused: std::mem::take(&mut self.rejected),
             readers: std::mem::take(&mut self.readers),
@@ -384,12 +374,8 @@ impl<W: Proposer, R> Driver<W, R> {
         })
     }
 
-    /// Finds the callers of entries, without those that were returned before.
-    fn deliver(&mut self, mut entries: Vec<Entry>) -> Vec<(Entry, Option<W>)> {
-        entries.retain(|entry| entry.index > self.delivered);
-        if let Some(last) = entries.last() {
-            self.delivered = last.index;
-        }
+    /// Finds the callers of entries.
+    fn deliver(&mut self, entries: Vec<Entry>) -> Vec<(Entry, Option<W>)> {
         let take = |entry| {
             let waiter = self.pending.take(&entry);
             (entry, waiter)

@@ -18,6 +18,7 @@
 
 mod members;
 mod read;
+mod received;
 mod rejection;
 pub mod snap_file;
 mod summary;
@@ -25,6 +26,7 @@ mod v2_keys;
 mod write;
 
 pub use read::{Found, UpstreamMember, lock, read};
+pub use received::member_corrections;
 pub use rejection::Rejection;
 pub use summary::{StoredMember, summarize};
 pub use write::{FIRST_NOTED, NEWEST, OLDEST, write};

@@ -109,7 +109,12 @@ fn decode(content: Bytes, index: u64, term: u64) -> Option<SnapFile> {
     if (metadata.index, metadata.term) != (index, term) {
         return None;
     }
-    let store: Store = serde_json::from_slice(&snapshot.data).ok()?;
+    decode_tree(&snapshot.data)
+}
+
+/// Decodes the data of a raft snapshot.
+pub(super) fn decode_tree(data: &[u8]) -> Option<SnapFile> {
+    let store: Store = serde_json::from_slice(data).ok()?;
     let Stores { own, users } = store.root.children?;
     let members = own.child("members").and_then(|node| node.children.as_ref());
     let removed = own

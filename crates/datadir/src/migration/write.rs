@@ -16,6 +16,7 @@ use semver::Version;
 use super::snap_file;
 use etcd_base::disk::sync_parent;
 use etcd_base::disk::{Disk, RESERVE_FILE, RealDisk, create_dir_all};
+use etcd_base::pb::conf_state_eq;
 use etcd_base::pb::etcdserverpb::request_op::Request::RequestRange;
 use etcd_base::pb::raftpb::Entry;
 use etcd_core::machine::{Command, Request};
@@ -56,6 +57,10 @@ pub enum ExportError {
         "the cluster has a witness, which etcd does not support: start the members, run etcd cluster witness remove, and retry"
     )]
     Witness,
+    #[error(
+        "an earlier release has stored a wrong raft configuration: start and stop this member once, which corrects it"
+    )]
+    Configuration,
     #[error("the list of members cannot be read")]
     Members,
     #[error(
@@ -94,7 +99,6 @@ pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Writ
     }
     let (store, loaded) = Store::open(disk.clone(), member_dir, PAGE_CACHE_BYTES)?;
     let (index, term) = (loaded.applied_index, loaded.applied_term);
-    let conf_state = loaded.conf_state.clone();
     if index == 0 {
         return Err(ExportError::NothingApplied);
     }
@@ -111,6 +115,10 @@ pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Writ
     let mut membership = membership(&loaded)?;
     if membership.witness().is_some() {
         return Err(ExportError::Witness);
+    }
+    let conf_state = membership.conf_state();
+    if !conf_state_eq(&conf_state, &loaded.conf_state) {
+        return Err(ExportError::Configuration);
     }
     let version = membership
         .version()

@@ -7,7 +7,6 @@ pub use error::LoadError;
 
 use std::sync::Arc;
 
-use etcd_base::pb::raftpb::ConfState;
 use etcd_core::alarm::Alarms;
 use etcd_core::auth::Auth;
 use etcd_core::lease::Table;
@@ -29,7 +28,6 @@ impl State {
     pub fn load(
         (config, lease_ttl_seconds_min): (machine::Config, i64),
         (reader, loaded): (&Reader, &Loaded),
-        conf_state: ConfState,
         values: &Arc<Values>,
     ) -> Result<Self, LoadError> {
         let finished = loaded.finished_compact;
@@ -76,7 +74,6 @@ impl State {
                 membership,
                 auth.restored(),
                 applied,
-                conf_state,
             ),
             unfinished_compaction: (scheduled > finished).then_some(scheduled).flatten(),
         })

@@ -5,16 +5,24 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 #[derive(Clone, Copy)]
-pub(crate) struct Clock(Instant);
+pub(crate) struct Clock {
+    started: Instant,
+    source: fn() -> Instant,
+}
 
 impl Clock {
-    pub(crate) fn start() -> Self {
-        Self(Instant::now())
+    pub(crate) fn start(source: fn() -> Instant) -> Self {
+        let started = source();
+        Self { started, source }
+    }
+
+    pub(crate) fn now(self) -> Instant {
+        (self.source)()
     }
 
     /// Milliseconds since the member started.
     pub(crate) fn now_milliseconds(self) -> u64 {
-        self.0.elapsed().as_millis() as u64
+        (self.now() - self.started).as_millis() as u64
     }
 }
 

@@ -527,7 +527,27 @@ impl NodeHandle {
         message: Message,
         database: impl Into<ImportSource<'a>>,
     ) -> Result<(), StartError> {
+        let (input, response) = self.import_snapshot(message, database.into())?;
+        // If the raft thread has ended, there is no response.
+        let _ = self.shared.raft.send(input);
+        let rejected = response.blocking_recv();
+        if let Some(received) = rejected.map_err(|_| failed(NodeError::Stopped))? {
+            received.discard();
+        }
+        Ok(())
+    }
+
+    /// Returns the input for raft, and the receiver of the snapshot if raft does not need it.
+    pub(crate) fn import_snapshot(
+        &self,
+        mut message: Message,
+        database: ImportSource<'_>,
+    ) -> Result<(RaftInput, oneshot::Receiver<Option<Box<Received>>>), StartError> {
         let shared = &self.shared;
+        // The import would overwrite a file that the WAL may depend on.
+        if self.is_installing_snapshot() {
+            return Err(failed("the previous snapshot is not installed yet"));
+        }
         let received = Received::import(
             &shared.importer,
             database,
@@ -535,19 +555,22 @@ impl NodeHandle {
             &shared.settings,
             &shared.values,
         )?;
+        // A leader of an earlier release may have sent a wrong one.
+        message
+            .mut_snapshot()
+            .mut_metadata()
+            .set_conf_state(received.conf_state());
         let (rejected, response) = oneshot::channel();
         let input = RaftInput::Snapshot {
             message: Box::new(message),
             received: Box::new(received),
             rejected,
         };
-        // If the raft thread has ended, there is no response.
-        let _ = shared.raft.send(input);
-        let rejected = response.blocking_recv();
-        if let Some(received) = rejected.map_err(|_| failed(NodeError::Stopped))? {
-            received.discard();
-        }
-        Ok(())
+        Ok((input, response))
+    }
+
+    pub(crate) fn is_installing_snapshot(&self) -> bool {
+        self.shared.raft_status.snapshot_index() > self.shared.published.applied_index()
     }
 
     pub(crate) fn send(&self, input: RaftInput) -> Result<(), NodeError> {

@@ -9,11 +9,10 @@ use crate::node::admission::Permit;
 use crate::node::error::NodeError;
 use crate::node::proposal_trace::Stages;
 use crate::node::startup::state::Received;
-use etcd_base::pb::raftpb::{ConfChange, ConfState, Entry, Message, Snapshot};
+use etcd_base::pb::raftpb::{ConfState, Entry, Message, Snapshot};
 use etcd_base::types::MemberId;
 use etcd_core::machine::{Machine, Response};
 use etcd_core::membership::Membership;
-use etcd_core::mvcc::KvHash;
 use etcd_core::raft::{CoreStatus, Driver, Fetch, Interest, Proposal, Proposer, Write};
 use etcd_datadir::state::State;
 use etcd_storage::store::{Checkpoint, Frozen, Retained, Store};
@@ -76,11 +75,6 @@ pub(crate) enum RaftInput {
     ConfirmLeader(ReadResponder),
     /// Report the state of raft; on the leader with the progress of all members.
     Status(oneshot::Sender<CoreStatus>),
-    /// A configuration change was accepted, or rejected (the empty change).
-    Configure {
-        change: ConfChange,
-        responder: flume::Sender<Option<ConfState>>,
-    },
     /// A checkpoint is durable and should be recorded in the log.
     Checkpointed {
         index: u64,
@@ -161,11 +155,8 @@ pub(crate) enum ApplyInput {
     Checkpoint(AfterCheckpoint),
     /// Run a query on the applied state.
     Ask(Box<dyn FnOnce(&Machine) + Send>),
-    /// The history below a compact revision has been hashed and can be removed.
-    Prune {
-        revision: i64,
-        hash: Option<KvHash>,
-    },
+    /// A compaction's hash is ready.
+    Wake,
     /// Replace the state by a received snapshot.
     Install(Box<Received>),
     /// No more input follows.

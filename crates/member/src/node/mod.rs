@@ -21,6 +21,7 @@ mod disk_space;
 mod drain;
 mod error;
 mod handle;
+mod host;
 mod leases;
 mod membership;
 mod messages;
@@ -35,6 +36,8 @@ mod request_id;
 mod responses;
 mod settings;
 mod shared;
+#[cfg(any(test, feature = "test-support"))]
+pub mod simulation;
 mod startup;
 mod tasks;
 #[cfg(test)]

@@ -3,9 +3,12 @@
 //! An ordinary channel keeps its messages when the receiver is gone, and a caller that waits for a response to one of them
 //! hangs. Here, dropping the receiver drops all remaining and later messages, so no caller waits for a thread that has ended.
 
-use std::ops::Deref;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use etcd_base::fault::{Fault, is_planted};
 
 /// A queue with room for `limit` messages.
 pub(crate) fn queue<T>(limit: usize) -> (Sender<T>, Receiver<T>) {
@@ -20,6 +23,7 @@ pub(crate) fn queue<T>(limit: usize) -> (Sender<T>, Receiver<T>) {
     };
     let receiver = Receiver {
         queue: receiver,
+        first: None,
         end,
     };
     (sender, receiver)
@@ -87,10 +91,14 @@ impl<T> Sender<T> {
         self.queue.is_full()
     }
 
+    pub(crate) fn has_ended(&self) -> bool {
+        self.end.reached.load(Ordering::Acquire)
+    }
+
     /// Must be checked after queueing a message: either the receiver ends later and drops it, or its end is visible
     /// here. The queue's lock orders the two.
     fn not_ended(&self) -> Result<(), Ended> {
-        if self.end.reached.load(Ordering::Acquire) {
+        if self.has_ended() {
             self.end.empty();
             return Err(Ended);
         }
@@ -98,24 +106,95 @@ impl<T> Sender<T> {
     }
 }
 
+/// A sender that neither blocks nor drops: it keeps what the queue has no room for, in order. Its owner bounds that.
+pub(crate) struct Outbox<T> {
+    sender: Sender<T>,
+    backlog: VecDeque<T>,
+}
+
+impl<T> Outbox<T> {
+    pub(crate) fn new(sender: Sender<T>) -> Self {
+        let backlog = VecDeque::new();
+        Self { sender, backlog }
+    }
+
+    pub(crate) fn send(&mut self, message: T) {
+        self.backlog.push_back(message);
+        self.flush();
+    }
+
+    /// Returns whether nothing is left.
+    pub(crate) fn flush(&mut self) -> bool {
+        while let Some(message) = self.backlog.pop_front() {
+            if let Err(SendError::Full(message)) = self.sender.try_send(message) {
+                self.backlog.push_front(message);
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Drops the backlog, and sends a final message instead.
+    pub(crate) fn finish(&mut self, last: T) {
+        self.backlog.clear();
+        self.send(last);
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.sender.is_full()
+    }
+
+    /// [`Fault::OvertakeBacklog`]; otherwise nothing.
+    pub(crate) fn reorder_if_planted(&mut self) {
+        if is_planted(Fault::OvertakeBacklog) && !self.backlog.is_empty() {
+            self.backlog.rotate_right(1);
+        }
+    }
+}
+
 /// The receiving side; dropping it ends the queue.
 pub(crate) struct Receiver<T> {
     queue: flume::Receiver<T>,
+    /// The message that ended a wait.
+    first: Option<T>,
     end: Arc<End<T>>,
 }
 
-impl<T> Deref for Receiver<T> {
-    type Target = flume::Receiver<T>;
+impl<T> Receiver<T> {
+    /// The next message, without waiting.
+    pub(crate) fn take(&mut self) -> Option<T> {
+        self.first.take().or_else(|| self.queue.try_recv().ok())
+    }
 
-    fn deref(&self) -> &Self::Target {
-        &self.queue
+    /// Blocks until there is a message, all senders are gone, or the deadline has passed.
+    pub(crate) fn wait(&mut self, deadline: Option<Instant>) {
+        self.first = self.first.take().or_else(|| match deadline {
+            Some(deadline) => self.queue.recv_deadline(deadline).ok(),
+            None => self.queue.recv().ok(),
+        });
+    }
+
+    /// Whether [`Receiver::wait`] would return at once.
+    #[cfg(any(test, feature = "test-support"))]
+    pub(crate) fn is_ready(&self) -> bool {
+        self.first.is_some() || !self.queue.is_empty() || self.queue.is_disconnected()
+    }
+
+    /// Whether all senders are gone, and all messages taken.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.queue.is_disconnected() && self.queue.is_empty() && self.first.is_none()
+    }
+
+    /// Drops all remaining and later messages.
+    pub(crate) fn close(&self) {
+        self.end.reached.store(true, Ordering::Release);
+        self.end.empty();
     }
 }
 
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
-        self.end.reached.store(true, Ordering::Release);
-        self.end.empty();
+        self.close();
     }
 }
 
@@ -139,28 +218,40 @@ mod tests {
 
     #[test]
     fn a_full_queue_returns_the_message() {
-        let (sender, receiver) = queue(1);
+        let (sender, mut receiver) = queue(1);
         sender.try_send(1).unwrap();
         assert!(sender.is_full());
         assert!(matches!(sender.try_send(2), Err(SendError::Full(2))));
-        assert_eq!(receiver.recv(), Ok(1));
-        assert_eq!(receiver.try_recv(), Err(flume::TryRecvError::Empty));
+        assert_eq!(receiver.take(), Some(1));
+        assert_eq!(receiver.take(), None);
+    }
+
+    #[test]
+    fn an_outbox_keeps_the_order() {
+        let (sender, mut receiver) = queue(1);
+        let mut outbox = Outbox::new(sender);
+        outbox.send(1);
+        outbox.send(2);
+        assert_eq!(receiver.take(), Some(1));
+        outbox.send(3);
+        assert_eq!((outbox.flush(), receiver.take()), (false, Some(2)));
+        assert_eq!((outbox.flush(), receiver.take()), (true, Some(3)));
     }
 
     #[test]
     fn a_receiver_sees_the_end_of_the_last_sender() {
-        let (sender, receiver) = queue(1);
+        let (sender, mut receiver) = queue(1);
         sender.send(1).unwrap();
         drop(sender.clone());
         drop(sender);
-        assert_eq!(receiver.recv(), Ok(1));
-        assert_eq!(receiver.recv(), Err(flume::RecvError::Disconnected));
+        assert_eq!(receiver.take(), Some(1));
+        assert!(receiver.is_exhausted());
     }
 
     #[test]
     fn sending_while_the_receiver_is_dropped_never_hangs() {
         for _ in 0..200 {
-            let (sender, receiver) = queue(2);
+            let (sender, mut receiver) = queue(2);
             let senders: Vec<_> = (0..4)
                 .map(|_| {
                     let sender = sender.clone();
@@ -173,7 +264,7 @@ mod tests {
                     })
                 })
                 .collect();
-            receiver.recv().unwrap();
+            receiver.wait(None);
             drop(receiver);
             for sender in senders {
                 let outcome = sender.join().unwrap();

@@ -64,6 +64,14 @@ impl Drop for ResponseSender {
 }
 
 impl Waiting {
+    fn respond(&self) {
+        let batch = std::mem::take(&mut *self.responses.lock());
+        for (responder, response) in batch {
+            // The caller may have gone.
+            let _ = responder.send(response);
+        }
+    }
+
     fn wake(&self) {
         // It can only fail if the counter is full, and then the task wakes anyway.
         let _ = self.event.write(1);
@@ -71,6 +79,11 @@ impl Waiting {
 }
 
 impl ResponseReceiver {
+    #[cfg(any(test, feature = "test-support"))]
+    pub(crate) fn deliver_now(&self) {
+        self.0.respond();
+    }
+
     /// Delivers responses to their callers until the sender is gone. A single task that wakes all others from within the
     /// runtime is cheaper than waking each from the apply thread, and all callers become ready before the connections they
     /// belong to.
@@ -78,18 +91,11 @@ impl ResponseReceiver {
         // SAFETY: the descriptor is that of `event`, which is never replaced and lives as long as `Waiting`.
         let waiting = unsafe { AsyncFd::register_with_interest(self.0, Interest::READABLE) };
         let waiting = waiting.expect("the runtime can wait for descriptors");
-        let Waiting {
-            responses, ended, ..
-        } = &**waiting.get_ref();
         while let Ok(mut ready) = waiting.readable().await {
             // The next responses wake the task again. The counter need not be read: tokio is notified of each change.
             ready.clear_ready();
-            let is_last = ended.load(Ordering::Acquire);
-            let batch = std::mem::take(&mut *responses.lock());
-            for (responder, response) in batch {
-                // The caller may have gone.
-                let _ = responder.send(response);
-            }
+            let is_last = waiting.get_ref().ended.load(Ordering::Acquire);
+            waiting.get_ref().respond();
             if is_last {
                 return;
             }

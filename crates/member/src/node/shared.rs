@@ -12,6 +12,7 @@ use crate::node::backups::Backups;
 use crate::node::clock::{Clock, Timed};
 use crate::node::disk_space::DiskSpace;
 use crate::node::error::NodeError;
+use crate::node::host::{Host, Limits};
 use crate::node::messages::RaftInput;
 use crate::node::passwords::Passwords;
 use crate::node::queue::Sender;
@@ -55,6 +56,8 @@ pub struct Status {
 pub(crate) struct Shared {
     pub(crate) identity: Identity,
     pub(crate) settings: Settings,
+    pub(crate) limits: Limits,
+    pub(crate) host: Arc<dyn Host>,
     pub(crate) clock: Clock,
     pub(crate) request_ids: RequestIds,
     pub(crate) values: Arc<Values>,
@@ -104,8 +107,7 @@ impl Shared {
             role: self.raft_status.role(),
             leader: self.raft_status.leader(),
             term: self.published.term(),
-            // A member without others may apply entries before raft learns that they are committed.
-            commit_index: self.raft_status.commit_index().max(applied_index),
+            commit_index: self.raft_status.commit_index(),
             applied_index,
             checkpoint_index: self.checkpoint_status.index(),
         }

@@ -18,10 +18,14 @@ use etcd_core::watch::Delivery;
 use etcd_platform::metrics;
 use etcd_storage::store::Change;
 
-/// Maximum number of main revisions queued for the hub; it reads further ones from history.
-const REVISIONS_QUEUED_MAX: usize = 4096;
-/// Maximum number of deliveries in a stream's queue.
-const DELIVERIES_QUEUED_MAX: usize = 128;
+#[derive(Clone, Copy, Debug)]
+pub struct WatchLimits {
+    /// Main revisions queued for the hub; it reads further ones from history.
+    pub revisions: usize,
+    /// Deliveries in a stream's queue.
+    pub deliveries: usize,
+}
+
 /// Maximum size of a stream's queue, unless it is a single delivery.
 const BYTES_QUEUED_MAX: usize = 4 << 20;
 
@@ -58,6 +62,7 @@ pub(crate) enum Request {
 pub(crate) struct Inbox {
     state: Mutex<InboxState>,
     ready: Condvar,
+    limits: WatchLimits,
 }
 
 struct InboxState {
@@ -71,7 +76,7 @@ struct InboxState {
 
 impl Inbox {
     /// The inbox for a store at `revision`.
-    pub(crate) fn new(revision: i64) -> Self {
+    pub(crate) fn new(revision: i64, limits: WatchLimits) -> Self {
         let state = InboxState {
             inputs: Vec::new(),
             revisions: 0,
@@ -82,6 +87,7 @@ impl Inbox {
         Self {
             state: Mutex::new(state),
             ready: Condvar::new(),
+            limits,
         }
     }
 
@@ -115,7 +121,7 @@ impl Inbox {
         };
         self.push(|state| {
             state.revision = revision;
-            if !state.watched || state.revisions >= REVISIONS_QUEUED_MAX {
+            if !state.watched || state.revisions >= self.limits.revisions {
                 return None;
             }
             state.revisions += 1;
@@ -138,17 +144,29 @@ impl Inbox {
         self.push(|_| Some(Input::Stop));
     }
 
-    /// Moves all input to `inputs` and returns the store's revision at that time. Waits for input if `wait` is set. If
-    /// `watched` is false and there is no input, records that changes are not needed.
-    pub(crate) fn take(&self, inputs: &mut Vec<Input>, wait: bool, watched: bool) -> i64 {
+    /// Records that changes are not needed, unless a request for a watcher may be queued.
+    pub(crate) fn unwatch(&self) {
         let mut state = self.state.lock();
-        if state.inputs.is_empty() && !watched {
-            state.watched = false;
-        }
-        while state.inputs.is_empty() && wait {
+        state.watched &= !state.inputs.is_empty();
+    }
+
+    /// Blocks until there is input.
+    pub(crate) fn wait(&self) {
+        let mut state = self.state.lock();
+        while state.inputs.is_empty() {
             state.waiting = true;
             self.ready.wait(&mut state);
         }
+    }
+
+    #[cfg(any(test, feature = "test-support"))]
+    pub(crate) fn is_ready(&self) -> bool {
+        !self.state.lock().inputs.is_empty()
+    }
+
+    /// Moves all input to `inputs` and returns the store's revision at that time.
+    pub(crate) fn take(&self, inputs: &mut Vec<Input>) -> i64 {
+        let mut state = self.state.lock();
         state.revisions = 0;
         std::mem::swap(&mut state.inputs, inputs);
         state.revision
@@ -159,6 +177,7 @@ impl Inbox {
 pub(crate) struct Queue {
     /// The stream's ID, set by the hub with its first request.
     id: AtomicU32,
+    deliveries_max: usize,
     pub(crate) meter: Meter,
     /// Sends [`Request::Retract`].
     pub(crate) retract: Reclaimer,
@@ -200,7 +219,8 @@ struct QueueState {
 }
 
 impl Queue {
-    pub(crate) fn new(meter: Meter, inbox: Weak<Inbox>) -> Arc<Self> {
+    pub(crate) fn new(meter: Meter, inbox: &Arc<Inbox>) -> Arc<Self> {
+        let (deliveries_max, inbox) = (inbox.limits.deliveries, Arc::downgrade(inbox));
         Arc::new_cyclic(|queue: &Weak<Self>| {
             let queue = queue.clone();
             let retract = move || {
@@ -210,6 +230,7 @@ impl Queue {
             };
             Self {
                 meter,
+                deliveries_max,
                 retract: Arc::new(retract),
                 id: AtomicU32::new(u32::MAX),
                 state: Mutex::default(),
@@ -294,7 +315,7 @@ impl Queue {
     pub(crate) fn try_push(&self, delivery: Delivery) -> bool {
         let mut state = self.state.lock();
         let bytes = delivery.bytes();
-        let full = state.deliveries.len() >= DELIVERIES_QUEUED_MAX
+        let full = state.deliveries.len() >= self.deliveries_max
             || state.bytes > 0 && state.bytes + bytes > BYTES_QUEUED_MAX;
         if full {
             state.rejected = true;

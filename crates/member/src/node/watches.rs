@@ -18,10 +18,7 @@ pub struct Watches(pub(crate) Arc<Inbox>);
 
 impl Watches {
     pub fn open(&self, client: &Meter) -> WatchStream {
-        let (inbox, queue) = (
-            self.0.clone(),
-            Queue::new(client.clone(), Arc::downgrade(&self.0)),
-        );
+        let (inbox, queue) = (self.0.clone(), Queue::new(client.clone(), &self.0));
         inbox.request(&queue, Request::Open);
         WatchStream {
             inbox,

@@ -12,6 +12,7 @@ use super::segment::{self, Name, Segment, open_all};
 use super::segment_reader::SegmentReader;
 use super::{Metadata, WalSnapshot};
 use etcd_base::disk::{Access, Disk};
+use etcd_base::fault::{Fault, is_planted};
 use etcd_base::pb::raftpb::{Entry, HardState};
 
 /// The contents of a log after a snapshot.
@@ -115,14 +116,22 @@ pub fn newest_snapshot(
             dir: dir.to_owned(),
         });
     }
+    let (mut newest, mut index_max) = (None, applied);
     for name in segment::contiguous(&names).iter().rev() {
         let marks = marks_of(disk, dir, *name, names.last() == Some(name))?.snapshots;
-        let marks = marks.into_iter().filter(|mark| mark.index <= applied);
-        if let Some(newest) = marks.max_by_key(|mark| mark.index) {
-            return Ok(Some(newest));
+        let marks = marks.into_iter().filter(|mark| mark.index <= index_max);
+        newest = marks.chain(newest).max_by_key(|mark| mark.index);
+        // Earlier releases could record an old checkpoint after a newer snapshot, so an earlier segment may have a later record.
+        // The log can only be read from one that precedes this segment.
+        index_max = index_max.min(name.first_index.saturating_sub(1));
+        let is_final = |mark: &WalSnapshot| {
+            mark.index >= index_max || is_planted(Fault::OutdatedCheckpointRecord)
+        };
+        if newest.as_ref().is_some_and(is_final) {
+            break;
         }
     }
-    Ok(None)
+    Ok(newest)
 }
 
 /// The latest of [`valid_snapshots`]. Corruption of older segments does not affect it.

@@ -17,7 +17,8 @@ impl Core {
     }
 
     /// Whether these entries, which follow `delivered`, are committed once they are on this member's disk, whatever
-    /// happens until then. Behind earlier writes they have time to be committed the usual way, in larger batches.
+    /// happens until then. Unused, but earlier releases exported it.
+    #[doc(hidden)]
     #[must_use]
     pub fn commits_alone(&self, delivered: u64, entries: &[Entry]) -> bool {
         self.outstanding.len() <= 1

@@ -40,9 +40,11 @@ fn run(driver: &mut Alone) -> (usize, Vec<u64>) {
         if let Some(write) = actions.write {
             (writes, last_write) = (writes + 1, write.number);
         }
-        committed.extend(callers(actions.committed_by_write));
     }
     driver.core.persisted(last_write);
+    if writes > 0 {
+        committed.extend(run(driver).1);
+    }
     (writes, committed)
 }
 
@@ -69,7 +71,6 @@ fn a_slow_log_rejects_nothing_and_batches_waiting_proposals() {
         while let Some(actions) = driver.take_actions() {
             assert_eq!((actions.committed.len(), actions.refused.len()), (0, 0));
             writes.extend(actions.write);
-            committed.extend(callers(actions.committed_by_write));
         }
     }
     assert_eq!(writes.len(), WRITES_MAX);
@@ -84,38 +85,6 @@ fn a_slow_log_rejects_nothing_and_batches_waiting_proposals() {
         committed.iter().copied().eq(0..3_000),
         "in order and exactly once"
     );
-}
-
-#[test]
-fn a_sole_member_commits_with_its_write_except_around_configuration_changes() {
-    let mut driver = alone();
-    // By the write itself, and once that is reported as durable.
-    let mut commits = |change: bool| {
-        if change {
-            let data = ConfChange::default().encode_to_vec().into();
-            driver.propose_conf_change(Proposal {
-                id: 8,
-                data,
-                waiter: 8,
-                only_in_term: None,
-            });
-        }
-        propose(&mut driver, 1);
-        let actions = driver.take_actions().expect("a write");
-        let by_write: Vec<_> = callers(actions.committed_by_write).collect();
-        let number = actions.write.expect("a write").number;
-        driver.core.persisted(number);
-        let later = run(&mut driver).1;
-        assert_eq!(driver.committed(), driver.core.last_index());
-        (by_write, later)
-    };
-    assert_eq!(commits(false), (vec![1], vec![]));
-    assert_eq!(commits(true), (vec![], vec![8, 1]));
-    assert_eq!(commits(false), (vec![], vec![1]), "not applied yet");
-    driver.applied(driver.core.last_index());
-    propose(&mut driver, 2);
-    let actions = driver.take_actions().expect("a write");
-    assert_eq!(callers(actions.committed_by_write).next(), Some(2));
 }
 
 #[test]

@@ -219,7 +219,6 @@ mod tests {
         let opened = begin(&disk, Some(Bootstrap::new_cluster(MemberId(2), all))).unwrap();
         assert_eq!(opened.identity.member_id, MemberId(2));
         let restored = &opened.restored;
-        assert_eq!(restored.conf_state.voters, [1, 2, 3]);
         let state = HardState {
             term: 1,
             vote: 0,
@@ -232,7 +231,6 @@ mod tests {
         drop(opened);
         assert!(is_begun(&disk));
         let again = begin(&disk, None).unwrap();
-        assert_eq!(again.restored.conf_state.voters, [1, 2, 3]);
         assert_eq!(again.known_members, everybody);
     }
 
@@ -370,7 +368,7 @@ mod tests {
             }
             let checkpoint = opened.state.machine.take_checkpoint();
             opened.store.write(&checkpoint).unwrap();
-            let voters = &opened.restored.conf_state;
+            let voters = &checkpoint.conf_state;
             opened.wal.append_snapshot(3, 1, voters).unwrap();
             drop(opened);
             if lost.ends_with("db") {

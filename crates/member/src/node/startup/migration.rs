@@ -106,12 +106,7 @@ fn convert(
     // What cannot be served must not replace anything.
     let (reader, loaded) = (imported.reader(), imported.loaded());
     let values = Values::new(Some(Arc::new(reader.clone())), loaded.current_revision(), 0);
-    let state = load_state(
-        settings,
-        (&reader, loaded),
-        loaded.conf_state.clone(),
-        &values,
-    );
+    let state = load_state(settings, (&reader, loaded), &values);
     if let Err(error) = state.map(drop) {
         drop((values, reader));
         imported.discard();

@@ -6,5 +6,6 @@ pub(crate) mod foreign_data;
 pub(crate) mod lines;
 pub(crate) mod migration;
 pub(crate) mod open;
+pub(crate) mod pipeline;
 pub(crate) mod start;
 pub(crate) mod state;

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use crate::node::clock::Clock;
 use crate::node::error::{Diagnosis, StartError, failed};
 use crate::node::settings::{Identity, Settings};
 use crate::node::startup::bootstrap::{
@@ -20,6 +21,7 @@ use crate::node::startup::migration::{migrate, reject_without_log};
 use crate::node::startup::state::{finish_install, load_state};
 use crate::node::threads::defragmentation::Defragmentation;
 use etcd_base::disk::{Disk, REBUILD, create_dir_all};
+use etcd_base::pb::conf_state_eq;
 use etcd_base::types::RestoreId;
 use etcd_core::membership::Membership;
 use etcd_core::raft::{CoreError, Restored};
@@ -46,6 +48,8 @@ pub struct Opened {
     pub known_members: Membership,
     /// Index of the last snapshot record in the log.
     pub snapshot_index: u64,
+    /// Whether the stored configuration differed from the membership.
+    pub is_corrected: bool,
 }
 
 /// Opens the data directory, or creates it for a new member.
@@ -86,7 +90,7 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
             (recovered.hard_state, recovered.entries) = bootstrap.write(&mut wal)?;
         }
     }
-    let (store, loaded) = match found {
+    let (mut store, loaded) = match found {
         Some(found) => found,
         None => {
             let cache_bytes = settings.page_cache_bytes_max;
@@ -100,13 +104,7 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
     tracing::info!("bootstrapping cluster");
     tracing::info!("bootstrapping storage");
     tracing::info!("bootstrapping raft");
-    let mut conf_state = loaded.conf_state.clone();
-    let mut known_members = Membership::default();
-    if loaded.applied_index == 0 {
-        // Initial members are voters before their entries are applied; otherwise these entries could never commit.
-        known_members = initial_members(&recovered.entries);
-        conf_state.voters = known_members.members().map(|member| member.id).collect();
-    }
+    let mut known_members = initial_members(&recovered.entries);
     let reader = store.reader();
     let values = Values::new(
         Some(Arc::new(reader.clone())),
@@ -114,10 +112,16 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
         settings.value_cache_bytes_max,
     );
     let from = (&reader, &loaded);
-    let state = load_state(settings, from, conf_state.clone(), &values)?;
+    let mut state = load_state(settings, from, &values)?;
     let published = state.machine.publish();
     if published.membership.is_removed(metadata.node_id) {
         return Err(removed(metadata.node_id));
+    }
+    let conf_state = published.membership.conf_state();
+    let is_corrected = !conf_state_eq(&conf_state, &loaded.conf_state) && loaded.applied_index > 0;
+    if is_corrected {
+        lines::configuration_corrected(&loaded.conf_state, &conf_state);
+        store.write(&state.machine.take_checkpoint())?;
     }
     if settings.force_new_cluster && newcomer.is_none() {
         let membership = (loaded.applied_index, (*published.membership).clone());
@@ -155,6 +159,7 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
         restored,
         known_members,
         snapshot_index: at.index,
+        is_corrected,
     })
 }
 
@@ -227,7 +232,7 @@ fn defragment(store: &mut Store, threshold_bytes: u64) -> Result<(), StoreError>
         );
         return Ok(());
     }
-    let defragmentation = Defragmentation::begin(store, Vec::new());
+    let defragmentation = Defragmentation::begin(Clock::start(Instant::now), store, Vec::new());
     let outcome = loop {
         match store.defragment_step()? {
             Defragmented::Partly => {}

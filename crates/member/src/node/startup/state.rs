@@ -16,6 +16,7 @@ use crate::node::settings::Settings;
 use etcd_base::disk::Disk;
 use etcd_base::pb::raftpb::{ConfState, Snapshot};
 use etcd_core::machine;
+use etcd_datadir::migration::member_corrections;
 use etcd_datadir::state::{LoadError, State};
 use etcd_platform::metrics;
 use etcd_storage::store::{
@@ -28,7 +29,6 @@ use etcd_storage::wal;
 pub(crate) fn load_state(
     settings: &Settings,
     (reader, loaded): (&Reader, &Loaded),
-    conf_state: ConfState,
     values: &Arc<Values>,
 ) -> Result<State, LoadError> {
     let config = machine::Config {
@@ -36,12 +36,7 @@ pub(crate) fn load_state(
         quota_bytes: settings.quota_bytes,
     };
     let lease_ttl_seconds_min = settings.lease_ttl_seconds_min();
-    let mut state = State::load(
-        (config, lease_ttl_seconds_min),
-        (reader, loaded),
-        conf_state,
-        values,
-    )?;
+    let mut state = State::load((config, lease_ttl_seconds_min), (reader, loaded), values)?;
     if loaded.buckets.iter().all(|row| row.bucket != Bucket::Auth) {
         state.machine.store_auth_revision();
     }
@@ -73,11 +68,16 @@ impl Received {
                 metadata.index
             )));
         }
+        let buckets = match &source {
+            ImportSource::File(file) => member_corrections(file, snapshot).map_err(failed)?,
+            ImportSource::Stream(_) => Vec::new(),
+        };
         let edit = Edit {
             then: Some(Checkpoint {
                 applied_index: metadata.index,
                 applied_term: metadata.term,
                 conf_state: metadata.get_conf_state().clone(),
+                buckets,
                 ..Checkpoint::default()
             }),
             ..Edit::default()
@@ -87,8 +87,7 @@ impl Received {
             .snap_db_fsync
             .observe_duration(imported.disk_use().sync);
         let loaded = (&imported.reader(), imported.loaded());
-        let conf_state = loaded.1.conf_state.clone();
-        match load_state(settings, loaded, conf_state, values) {
+        match load_state(settings, loaded, values) {
             Ok(state) => Ok(Self { imported, state }),
             Err(error) => {
                 imported.discard();
@@ -105,7 +104,7 @@ impl Received {
 
     /// Raft's configuration as of that entry.
     pub fn conf_state(&self) -> ConfState {
-        self.imported.loaded().conf_state.clone()
+        self.state.machine.publish().membership.conf_state()
     }
 
     /// Removes it, if raft does not need it.
@@ -183,7 +182,7 @@ mod tests {
     use etcd_base::types::{LeaseId, MemberId};
     use etcd_core::auth::Caller;
     use etcd_core::machine::{Command, Response};
-    use etcd_core::membership::{Member, member_id};
+    use etcd_core::membership::{ConfigurationChange, Member, member_id};
     use etcd_core::mvcc::{MvccError, View};
     use etcd_core::raft::Config;
     use etcd_core::watch::Delivery;
@@ -215,10 +214,10 @@ mod tests {
         let prepared = snapshot_sender::prepare(&leader.handle, is_native);
         let prepared = prepared.await.unwrap();
         let shared = &follower.handle.shared;
-        let members = &shared.settings.bootstrap.as_ref().unwrap().members;
-        let voters: Vec<_> = members.iter().map(|member| member.id).collect();
-        let to = shared.identity.member_id.0;
-        let from = voters.iter().copied().find(|id| *id != to).unwrap();
+        let (from, to) = (
+            leader.handle.identity().member_id.0,
+            shared.identity.member_id.0,
+        );
         shared.raft_status.pretend_leader(from);
         let metadata = prepared.snapshot.get_metadata();
         let message = Message {
@@ -226,7 +225,8 @@ mod tests {
             to,
             from,
             term: 100,
-            snapshot: Some(snapshot(metadata.index, metadata.term, voters)),
+            // Earlier releases can send a wrong configuration. The membership counts.
+            snapshot: Some(snapshot(metadata.index, metadata.term, vec![from])),
             ..Message::default()
         };
         (message, Box::pin(prepared.into_stream()))
@@ -330,7 +330,7 @@ mod tests {
     fn a_snapshot_replaces_the_state_while_the_member_serves() {
         let directories = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
         let member = |name: &str| {
-            let peer_urls = vec![format!("http://{name}:2380")];
+            let peer_urls = vec![format!("http://127.0.0.1:{}", name.len())];
             Member {
                 id: member_id(&peer_urls, "etcd-cluster").0,
                 name: name.to_owned(),
@@ -340,6 +340,10 @@ mod tests {
         };
         // Without the other member it never leads.
         let (two, three) = (member("two"), member("three"));
+        let learner = Member {
+            is_learner: true,
+            ..two.clone()
+        };
         let follower_settings = Settings {
             name: "two".to_owned(),
             bootstrap: Some(Bootstrap::new_cluster(MemberId(two.id), vec![two, three])),
@@ -350,6 +354,8 @@ mod tests {
             let mut leader = start(settings(directories[0].path())).unwrap();
             leader.spawn_tasks();
             leader.ready().await.unwrap();
+            let added = leader.handle.change_members(ConfigurationChange::Add(learner));
+ added.await.unwrap();
             let mut follower = start(follower_settings.clone()).unwrap();
             follower.spawn_tasks();
 
@@ -365,7 +371,7 @@ mod tests {
             let old_hash = old_frozen.get().unwrap().hash().unwrap();
             assert_eq!(value(&old.mvcc, "key").unwrap().as_deref(), Some("1"));
             assert_eq!(follower.handle.leases().collect::<Vec<_>>(), [LeaseId(7)]);
-            assert_eq!(old.membership.members().count(), 1);
+            assert_eq!(old.membership.members().count(), 2);
 
             // Watchers receive the events between two snapshots.
             let mut stream = follower.handle.watches().open(&Default::default());
@@ -412,6 +418,7 @@ mod tests {
             assert_eq!(value(&old.mvcc, "other").unwrap().as_deref(), Some("1"));
             assert_eq!(old_frozen.get().unwrap().hash().unwrap(), old_hash);
 
+            assert_eq!(follower.handle.status().role, crate::node::Role::Learner);
             let expected = follower.handle.view();
             for running in [leader, follower] {
                 tokio::task::spawn_blocking(move || running.stop())
@@ -425,9 +432,31 @@ mod tests {
         let _entered = runtime.enter();
         let restarted = start(follower_settings).unwrap();
         let found = restarted.handle.view();
+        assert_eq!(restarted.handle.status().role, crate::node::Role::Learner);
         assert_eq!((found.applied_index, found.mvcc.revision()), expected);
         assert_eq!(value(&found.mvcc, "key").unwrap().as_deref(), Some("5"));
         restarted.stop();
+    }
+
+    #[test]
+    fn a_wrong_stored_configuration_is_corrected_once() {
+        let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
+        let reopen = || open(&disk, &settings(Path::new("/data"))).unwrap();
+        let mut opened = reopen();
+        opened
+            .state
+            .machine
+            .apply(&opened.restored.entries[0], None)
+            .unwrap();
+        let mut checkpoint = opened.state.machine.take_checkpoint();
+        let voters = std::mem::replace(&mut checkpoint.conf_state.voters, vec![7]);
+        opened.store.write(&checkpoint).unwrap();
+        drop(opened);
+        for is_corrected in [true, false] {
+            let opened = reopen();
+            assert_eq!(opened.is_corrected, is_corrected);
+            assert_eq!(opened.restored.conf_state.voters, voters);
+        }
     }
 
     /// Receives and installs a snapshot of etcd. Sets `is_marked` once the log has recorded it.

@@ -12,6 +12,7 @@ use futures_util::{Stream, StreamExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinError;
 
+use crate::node::shared::Status;
 use crate::node::tasks::capabilities::InstallSnapshots;
 use etcd_base::disk::{Access, Disk, RealDisk, open_file};
 use etcd_base::pb::raftpb::Message;
@@ -42,17 +43,20 @@ pub(crate) async fn run(node: impl InstallSnapshots, mut incoming: mpsc::Receive
     }
 }
 
+pub(crate) fn is_needed(status: Status, message: &Message) -> Result<bool, SnapshotRejected> {
+    if message.from != status.leader {
+        let reason = "the sender is not the leader that this member follows";
+        return Err(SnapshotRejected::Rejected(reason.to_owned()));
+    }
+    Ok(message.get_snapshot().get_metadata().index > status.commit_index)
+}
+
 pub(crate) async fn receive(
     node: &impl InstallSnapshots,
     message: Message,
     database: SnapshotBody,
 ) -> Result<(), SnapshotRejected> {
-    let status = node.status();
-    if message.from != status.leader {
-        let reason = "the sender is not the leader that this member follows";
-        return Err(SnapshotRejected::Rejected(reason.to_owned()));
-    }
-    if message.get_snapshot().get_metadata().index <= status.commit_index {
+    if !is_needed(node.status(), &message)? {
         // The leader learns from the next append how far this member is.
         return Ok(());
     }

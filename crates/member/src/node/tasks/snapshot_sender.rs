@@ -190,7 +190,7 @@ pub(crate) async fn prepare(
 }
 
 /// The raft snapshot that belongs to a state.
-fn describe(frozen: &Frozen) -> Result<Snapshot, BoxError> {
+pub(crate) fn describe(frozen: &Frozen) -> Result<Snapshot, BoxError> {
     let mut membership = Membership::default();
     for bucket in [Bucket::Members, Bucket::MembersRemoved, Bucket::Cluster] {
         frozen.rows(bucket.name(), &mut |key, value| {
@@ -199,7 +199,7 @@ fn describe(frozen: &Frozen) -> Result<Snapshot, BoxError> {
         })??;
     }
     let metadata = SnapshotMetadata {
-        conf_state: Some(frozen.conf_state()?),
+        conf_state: Some(membership.conf_state()),
         index: frozen.applied_index(),
         term: frozen.applied_term(),
     };

@@ -1,4 +1,4 @@
-//! The `checkpoint` thread: makes applied state durable, and performs operations that need it to be.
+//! The `checkpoint` stage: makes applied state durable, and performs operations that need it to be.
 
 pub(crate) mod status;
 
@@ -7,17 +7,17 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
-use flume::TryRecvError;
 
 use crate::node::error::NodeError;
 use crate::node::messages::{
     AfterCheckpoint, CheckpointInput, CheckpointTask, DefragmentResponder, RaftInput,
 };
-use crate::node::queue::{Receiver, Sender, queue};
+use crate::node::queue::{Outbox, Receiver};
 use crate::node::shared::Shared;
 use crate::node::startup::state::Received;
 use crate::node::threads::defragmentation::Defragmentation;
 use crate::node::threads::shrink::ShrinkPolicy;
+use crate::node::threads::stage::{Next, Stage, Stepped};
 use etcd_base::disk::Disk;
 use etcd_base::failpoint;
 use etcd_base::pb::raftpb::ConfState;
@@ -28,16 +28,15 @@ use etcd_datadir::state::State;
 use etcd_platform::metrics;
 use etcd_storage::store::{Checkpoint, DEFRAGMENT_STEP_BYTES, Defragmented, Store, StoreError};
 
-/// Maximum number of checkpoints waiting to be written.
-const TASKS_MAX: usize = 1;
 /// Interval of snapshot records in bytes of log; limits how much log a restart reads in addition to entries not yet
 /// checkpointed.
 const UNMARKED_LOG_BYTES_MAX: usize = 16 << 20;
 
-pub(crate) struct CheckpointLoop {
+pub(crate) struct CheckpointStage {
     disk: Arc<dyn Disk>,
-    store: Store,
-    tasks: Receiver<CheckpointInput>,
+    pub(crate) store: Store,
+    pub(crate) inputs: Receiver<CheckpointInput>,
+    raft: Outbox<RaftInput>,
     shared: Arc<Shared>,
     /// Size of the entries since the last snapshot record.
     unmarked_log_bytes: usize,
@@ -48,57 +47,69 @@ pub(crate) struct CheckpointLoop {
     shrink: ShrinkPolicy,
 }
 
-impl CheckpointLoop {
+impl Stage for CheckpointStage {
+    /// Stops after `apply`, whose last checkpoint is durable then.
+    fn step(&mut self) -> Stepped {
+        if !self.raft.flush() {
+            return Ok(Next::Retry);
+        }
+        match self.inputs.take() {
+            Some(CheckpointInput::Write(task)) => self.write(task)?,
+            Some(CheckpointInput::Install {
+                received,
+                responder,
+                then,
+            }) => {
+                let state = self.install(*received)?;
+                let _ = responder.send(state);
+                self.follow_up(then);
+            }
+            None if self.inputs.is_exhausted() => return Ok(Next::Stopped),
+            // It proceeds in steps between checkpoints, so that it does not delay them.
+            None if self.defragmentation.is_some() => self.defragment_step()?,
+            None => return Ok(Next::Input(None)),
+        }
+        Ok(Next::Now)
+    }
+
+    fn close(self) -> Result<(), BoxError> {
+        Ok(self.store.close()?)
+    }
+
+    fn wait(&mut self, deadline: Option<Instant>) {
+        self.inputs.wait(deadline);
+    }
+}
+
+impl CheckpointStage {
     pub(crate) fn new(
         disk: Arc<dyn Disk>,
         store: Store,
+        inputs: Receiver<CheckpointInput>,
         shared: Arc<Shared>,
-    ) -> (Self, Sender<CheckpointInput>) {
-        let (sender, tasks) = queue(TASKS_MAX);
+    ) -> Self {
         let this = Self {
             disk,
             store,
-            tasks,
-            shrink: ShrinkPolicy::new(shared.settings.wal_segment_bytes, Instant::now()),
+            inputs,
+            raft: Outbox::new(shared.raft.clone()),
+            shrink: ShrinkPolicy::new(
+                shared.settings.wal_segment_bytes,
+                shared.limits.shrink_gain_bytes,
+                shared.clock.now(),
+            ),
             shared,
             unmarked_log_bytes: 0,
             defragmentation: None,
             next_defragmentation: Vec::new(),
         };
-        (this, sender)
-    }
-
-    /// Runs until all senders are gone; then the last checkpoint is durable.
-    pub(crate) fn run(mut self) -> Result<(), BoxError> {
-        self.measure();
-        loop {
-            // Defragmentation proceeds in steps between checkpoints, so that it does not delay them.
-            let task = if self.defragmentation.is_none() {
-                self.tasks.recv().map_err(|_| TryRecvError::Disconnected)
-            } else {
-                self.tasks.try_recv()
-            };
-            match task {
-                Ok(CheckpointInput::Write(task)) => self.write(task)?,
-                Ok(CheckpointInput::Install {
-                    received,
-                    responder,
-                    then,
-                }) => {
-                    let state = self.install(*received)?;
-                    let _ = responder.send(state);
-                    self.follow_up(then);
-                }
-                Err(TryRecvError::Empty) => self.defragment_step()?,
-                Err(TryRecvError::Disconnected) => break,
-            }
-        }
-        Ok(self.store.close()?)
+        this.measure();
+        this
     }
 
     fn write(&mut self, task: CheckpointTask) -> Result<(), StoreError> {
         let (checkpoint, log_bytes) = (task.checkpoint, task.log_bytes);
-        let written = self.step(|store| store.write(&checkpoint))?;
+        let written = self.watched(|store| store.write(&checkpoint))?;
         let metrics = metrics::global();
         // Alerts take this for the speed of the disk. In etcd, hardly any other time passes during a commit.
         metrics.backend_commit.observe_duration(written.commit);
@@ -146,7 +157,7 @@ impl CheckpointLoop {
     fn install(&mut self, received: Received) -> Result<State, StoreError> {
         let shared = self.shared.clone();
         let (at, conf_state) = (received.applied(), received.conf_state());
-        let state = self.step(|store| received.install(store, &shared.values))?;
+        let state = self.watched(|store| received.install(store, &shared.values))?;
         failpoint::hit("raftAfterWALRelease");
         // Views of the old state now keep an entire file on the disk.
         let size = self.store.size()?;
@@ -178,13 +189,17 @@ impl CheckpointLoop {
         }
         self.begin_requested_defragmentation();
         let size = self.store.size().unwrap_or_default();
-        if self.defragmentation.is_none() && self.shrink.is_due(size, Instant::now()) {
+        if self.defragmentation.is_none() && self.shrink.is_due(size, self.shared.clock.now()) {
             match self.admit_defragmentation() {
                 Ok(()) => {
-                    self.defragmentation = Some(Defragmentation::begin(&self.store, Vec::new()))
+                    self.defragmentation = Some(Defragmentation::begin(
+                        self.shared.clock,
+                        &self.store,
+                        Vec::new(),
+                    ))
                 }
                 Err(error) => {
-                    self.shrink.failed(Instant::now());
+                    self.shrink.failed(self.shared.clock.now());
                     tracing::warn!(path = %self.store.path().display(), %error, "failed to shrink the database file; its free space will be reused");
                 }
             }
@@ -202,7 +217,11 @@ impl CheckpointLoop {
         // An automatic one is restarted.
         self.store.abandon_defragmentation();
         let callers = std::mem::take(&mut self.next_defragmentation);
-        self.defragmentation = Some(Defragmentation::begin(&self.store, callers));
+        self.defragmentation = Some(Defragmentation::begin(
+            self.shared.clock,
+            &self.store,
+            callers,
+        ));
         if let Err(error) = self.admit_defragmentation() {
             self.end_defragmentation(Err(error));
         }
@@ -216,7 +235,7 @@ impl CheckpointLoop {
     }
 
     /// Runs a database operation and signals the watchdog, as the apply thread may be waiting for it.
-    fn step<R>(
+    fn watched<R>(
         &mut self,
         work: impl FnOnce(&mut Store) -> Result<R, StoreError>,
     ) -> Result<R, StoreError> {
@@ -237,7 +256,7 @@ impl CheckpointLoop {
 
     fn defragment_step(&mut self) -> Result<(), StoreError> {
         let stepped = match self.shrink.admit_step(self.store.free_bytes()) {
-            Ok(()) => self.step(Store::defragment_step)?,
+            Ok(()) => self.watched(Store::defragment_step)?,
             Err(error) => {
                 self.store.abandon_defragmentation();
                 Defragmented::Aborted(error)
@@ -263,8 +282,8 @@ impl CheckpointLoop {
             let is_copied = outcome.is_ok();
             let took = defragmentation.end(&self.store, outcome);
             match self.store.size() {
-                Ok(size) if is_copied => self.shrink.copied(size, took, Instant::now()),
-                _ => self.shrink.failed(Instant::now()),
+                Ok(size) if is_copied => self.shrink.copied(size, took, self.shared.clock.now()),
+                _ => self.shrink.failed(self.shared.clock.now()),
             }
         }
     }
@@ -299,7 +318,8 @@ impl CheckpointLoop {
             term,
             conf_state: checkpoint.conf_state,
         };
-        if self.shared.raft.send(mark).is_err() {
+        self.raft.send(mark);
+        if self.shared.raft.has_ended() {
             return;
         }
         self.unmarked_log_bytes = 0;

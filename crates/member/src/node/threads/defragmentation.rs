@@ -2,12 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use crate::node::clock::Clock;
 use crate::node::messages::DefragmentResponder;
 use etcd_platform::logging::{GoDuration, HumanBytes};
 use etcd_platform::metrics;
 use etcd_storage::store::{Size, Store, StoreError};
 
 pub(crate) struct Defragmentation {
+    clock: Clock,
     began: Instant,
     before: Size,
     callers: Vec<DefragmentResponder>,
@@ -15,7 +17,7 @@ pub(crate) struct Defragmentation {
 
 impl Defragmentation {
     /// Starts a defragmentation; `store` is in the state before it.
-    pub(crate) fn begin(store: &Store, callers: Vec<DefragmentResponder>) -> Self {
+    pub(crate) fn begin(clock: Clock, store: &Store, callers: Vec<DefragmentResponder>) -> Self {
         metrics::global().defrag_inflight.set(1);
         let before = store.size().unwrap_or_default();
         let (size, in_use) = (before.allocated_bytes, before.in_use_bytes);
@@ -28,7 +30,8 @@ impl Defragmentation {
             "defragmenting"
         );
         Self {
-            began: Instant::now(),
+            clock,
+            began: clock.now(),
             before,
             callers,
         }
@@ -41,7 +44,7 @@ impl Defragmentation {
 
     /// Ends the defragmentation; `store` is in the state after it. Returns how long it took.
     pub(crate) fn end(self, store: &Store, outcome: Result<(), StoreError>) -> Duration {
-        let took = self.began.elapsed();
+        let took = self.clock.now() - self.began;
         metrics::global().defrag_inflight.set(0);
         match &outcome {
             Ok(()) => self.log_success(store, took),

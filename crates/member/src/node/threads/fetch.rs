@@ -1,31 +1,62 @@
-//! The `fetch` thread: reads old entries from the log files for members that lag behind.
+//! The `fetch` stage: reads old entries from the log files for members that lag behind.
+
+use std::sync::Arc;
+use std::time::Instant;
 
 use crate::node::messages::RaftInput;
-use crate::node::queue::{Receiver, Sender};
-use crate::node::repair::state::Repairs;
-use etcd_core::raft::{FETCH_BYTES_MAX, Fetch};
+use crate::node::queue::{Outbox, Receiver};
+use crate::node::shared::Shared;
+use crate::node::threads::stage::{Next, Stage, Stepped};
+use etcd_core::raft::Fetch;
 use etcd_storage::wal::LogReader;
 
-/// Runs until the raft thread ends.
-pub(crate) fn run(
-    mut log: LogReader,
-    fetches: &Receiver<Fetch>,
-    raft: &Sender<RaftInput>,
-    repairs: &Repairs,
-) {
-    while let Ok(fetch) = fetches.recv() {
+pub(crate) struct FetchStage {
+    log: LogReader,
+    pub(crate) inputs: Receiver<Fetch>,
+    raft: Outbox<RaftInput>,
+    shared: Arc<Shared>,
+}
+
+impl FetchStage {
+    pub(crate) fn new(log: LogReader, inputs: Receiver<Fetch>, shared: Arc<Shared>) -> Self {
+        let raft = Outbox::new(shared.raft.clone());
+        Self {
+            log,
+            inputs,
+            raft,
+            shared,
+        }
+    }
+}
+
+impl Stage for FetchStage {
+    fn step(&mut self) -> Stepped {
+        if self.shared.raft.has_ended() {
+            return Ok(Next::Stopped);
+        }
+        if !self.raft.flush() {
+            return Ok(Next::Retry);
+        }
+        let Some(fetch) = self.inputs.take() else {
+            return Ok(Next::Input(None));
+        };
         let Fetch { first, last, term } = fetch;
-        let entries = log.read(first, last, term, FETCH_BYTES_MAX);
+        let entries = self
+            .log
+            .read(first, last, term, self.shared.limits.fetch_bytes);
         // Without these entries the member gets a snapshot.
         let entries = entries.unwrap_or_else(|error| {
             tracing::warn!(%error, first, last, "failed to read entries for a lagging member");
             if error.is_corruption() {
-                repairs.suspect_log(0);
+                self.shared.repairs.suspect_log(0);
             }
             Vec::new()
         });
-        if raft.send(RaftInput::Fetched(fetch, entries)).is_err() {
-            return;
-        }
+        self.raft.send(RaftInput::Fetched(fetch, entries));
+        Ok(Next::Now)
+    }
+
+    fn wait(&mut self, deadline: Option<Instant>) {
+        self.inputs.wait(deadline);
     }
 }

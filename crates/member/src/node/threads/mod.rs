@@ -1,4 +1,4 @@
-//! The threads of a member, one file each, and the work that they do in steps.
+//! The stages of a member's pipeline. In the server, each has a thread.
 
 pub(crate) mod apply;
 pub(crate) mod checkpoint;
@@ -7,5 +7,6 @@ pub(crate) mod fetch;
 pub(crate) mod heartbeats;
 pub(crate) mod raft;
 mod shrink;
+pub(crate) mod stage;
 pub(crate) mod wal;
 pub(crate) mod watch;

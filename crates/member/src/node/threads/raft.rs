@@ -1,22 +1,19 @@
-//! The `raft` thread: adds a clock and channels to `raft::Driver`. It does no I/O and only waits for its inbox and the
+//! The `raft` stage: adds a clock and queues to `raft::Driver`. It does no I/O and only waits for its inbox and the
 //! next tick.
 
 mod held_writes;
 mod slow_reads;
 pub(crate) mod status;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use flume::RecvTimeoutError;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::node::error::{Failure, NodeError};
+use crate::node::error::NodeError;
 use crate::node::messages::{ApplyInput, RaftDriver, RaftInput, ReadResponder, Waiter, WalTask};
-use crate::node::queue::{Receiver, SendError, Sender};
-use crate::node::settings::Settings;
+use crate::node::queue::{Outbox, Receiver, Sender};
 use crate::node::shared::Shared;
 use crate::node::startup::lines;
 use crate::node::startup::state::Received;
@@ -24,33 +21,35 @@ use crate::node::threads::heartbeats::Heartbeats;
 use crate::node::threads::raft::held_writes::HeldWrites;
 use crate::node::threads::raft::slow_reads::SlowReads;
 use crate::node::threads::raft::status::Role;
-use crate::node::threads::wal::commits::Commits;
+use crate::node::threads::stage::{Next, Stage, Stepped};
 use etcd_base::failpoint;
+use etcd_base::fault::{Fault, is_planted};
 use etcd_base::pb::raftpb::{Message, MessageType};
 use etcd_base::types::{BoxError, MemberId};
+use etcd_core::machine::Fatal;
+use etcd_core::membership::Membership;
 use etcd_core::raft::{
-    Actions, Config, Fetch, LineKind, LineLevel, LogLine, Rejected, RequestRejected, Restored,
-    SoftState, WitnessStatus,
+    Actions, Fetch, LineKind, LineLevel, LogLine, Rejected, RequestRejected, SoftState,
+    WitnessStatus,
 };
 use etcd_platform::metrics;
 
 /// Maximum number of inputs processed before collecting raft's actions.
 const INPUTS_PER_ROUND_MAX: usize = 512;
 
-pub(crate) struct RaftLoop {
-    driver: RaftDriver,
-    fetches: Sender<Fetch>,
-    inbox: Receiver<RaftInput>,
-    wal: Sender<WalTask>,
-    apply: Sender<ApplyInput>,
+pub(crate) struct RaftStage {
+    pub(crate) driver: RaftDriver,
+    pub(crate) inputs: Receiver<RaftInput>,
+    fetches: Outbox<Fetch>,
+    wal: Outbox<WalTask>,
+    /// The only way of committed entries and snapshots to the state machine.
+    apply: Outbox<ApplyInput>,
     shared: Arc<Shared>,
-    commits: Arc<Commits>,
-    /// Writes for which the `wal` thread had no room.
-    wal_backlog: VecDeque<WalTask>,
-    apply_backlog: VecDeque<ApplyInput>,
+    next_tick: Instant,
+    /// The applied membership that raft was last given.
+    membership: Arc<Membership>,
     /// A snapshot that raft has accepted, until the log has recorded it.
     received: Option<Box<Received>>,
-    fetch_backlog: VecDeque<Fetch>,
     /// Members that need a snapshot, for the task that creates it.
     snapshots_wanted: mpsc::UnboundedSender<u64>,
     /// Members for which raft is about to return a snapshot message.
@@ -63,118 +62,106 @@ pub(crate) struct RaftLoop {
     witness: Option<WitnessStatus>,
 }
 
-/// Raft with this member's settings, as of the state on its disk.
-pub(crate) fn driver(
-    settings: &Settings,
-    id: MemberId,
-    seed: u64,
-    restored: Restored,
-) -> Result<RaftDriver, Failure> {
-    let mut config = Config::new(id.0, seed);
-    config.election_ticks = settings.election_ticks();
-    config.pre_vote = settings.pre_vote;
-    config.priority = settings.leader_priority;
-    if let Some(entries) = settings.catch_up_entries {
-        config.catch_up_entries = entries;
-        config.catch_up_bytes = 0;
+impl Stage for RaftStage {
+    fn step(&mut self) -> Stepped {
+        if self.shared.raft.has_ended() {
+            let is_flushed = self.wal.flush() & self.apply.flush();
+            return Ok(if is_flushed {
+                Next::Stopped
+            } else {
+                Next::Retry
+            });
+        }
+        if !self.drain()? {
+            // Nothing in the backlogs has been acknowledged, or else a restart finds it in the WAL.
+            self.inputs.close();
+            self.wal.finish(WalTask::Stop);
+            self.apply.finish(ApplyInput::Stop);
+            return Ok(Next::Now);
+        }
+        let now = self.shared.clock.now();
+        self.tick(now);
+        if self
+            .held_writes
+            .as_ref()
+            .is_some_and(|held| held.is_over(now))
+        {
+            self.release_writes()?;
+        }
+        self.act()?;
+        self.shared
+            .raft_status
+            .rounds
+            .fetch_add(1, Ordering::Relaxed);
+        Ok(Next::Input(Some(self.next_tick)))
     }
-    let request_ticks =
-        settings.request_timeout().as_millis() / settings.heartbeat_interval.as_millis().max(1);
-    config.request_ticks = request_ticks as u64 + 1;
-    RaftDriver::new(config, restored).map_err(|error| Failure::new("raft", error))
+
+    fn wait(&mut self, deadline: Option<Instant>) {
+        self.inputs.wait(deadline);
+    }
 }
 
-impl RaftLoop {
+impl RaftStage {
     pub(crate) fn new(
         driver: RaftDriver,
-        inbox: Receiver<RaftInput>,
-        (wal, commits): (Sender<WalTask>, Arc<Commits>),
+        inputs: Receiver<RaftInput>,
+        wal: Sender<WalTask>,
         apply: Sender<ApplyInput>,
         fetches: Sender<Fetch>,
         snapshots_wanted: mpsc::UnboundedSender<u64>,
         shared: Arc<Shared>,
     ) -> Self {
-        Self {
+        let membership = shared.published.load().membership.clone();
+        let mut this = Self {
             driver,
-            fetches,
-            inbox,
-            wal,
-            apply,
-            commits,
+            inputs,
+            fetches: Outbox::new(fetches),
+            wal: Outbox::new(wal),
+            apply: Outbox::new(apply),
+            next_tick: shared.clock.now() + shared.limits.tick,
+            membership,
             shared,
-            wal_backlog: VecDeque::new(),
-            apply_backlog: VecDeque::new(),
             received: None,
-            fetch_backlog: VecDeque::new(),
             snapshots_wanted,
             offered: Vec::new(),
             heartbeats: Heartbeats::default(),
             slow_reads: SlowReads::default(),
             held_writes: None,
             witness: None,
+        };
+        this.publish_leadership(this.driver.core.soft_state());
+        this
+    }
+
+    fn tick(&mut self, now: Instant) {
+        let tick = self.shared.limits.tick;
+        // If the whole process was paused (a suspended machine), count one tick rather than starting an election.
+        if now > self.next_tick + 3 * tick {
+            self.next_tick = now;
+        }
+        while self.next_tick <= now {
+            if let Some((request, ticks)) = self.driver.unconfirmed_reads() {
+                // Includes the tick that follows, which may be the reader's last.
+                let waited = tick * (ticks as u32 + 1);
+                let timeout = self.shared.settings.request_timeout();
+                self.slow_reads.observe(request, waited, timeout, now);
+            }
+            self.driver
+                .core
+                .report_connectivity(self.shared.host.connectivity());
+            self.driver.tick();
+            self.next_tick += tick;
         }
     }
 
-    /// Runs until told to stop.
-    pub(crate) fn run(mut self) -> Result<(), BoxError> {
-        let tick = self.shared.settings.heartbeat_interval;
-        let mut next_tick = Instant::now() + tick;
-        self.act();
-        loop {
-            let go_on = match self.inbox.recv_deadline(next_tick) {
-                Ok(input) => self.drain(input)?,
-                Err(error) => error == RecvTimeoutError::Timeout,
-            };
-            if !go_on {
-                break;
-            }
-            let now = Instant::now();
-            // If the whole process was paused (a suspended machine), count one tick rather than starting an election.
-            if now > next_tick + 3 * tick {
-                next_tick = now;
-            }
-            while next_tick <= now {
-                if let Some((request, ticks)) = self.driver.unconfirmed_reads() {
-                    // Includes the tick that follows, which may be the reader's last.
-                    let waited = tick * (ticks as u32 + 1);
-                    let timeout = self.shared.settings.request_timeout();
-                    self.slow_reads.observe(request, waited, timeout, now);
-                }
-                self.driver
-                    .core
-                    .report_connectivity(self.shared.peers.connectivity());
-                self.driver.tick();
-                next_tick += tick;
-                for late in self.commits.expire(now) {
-                    let _ = late.send(Err(self.shared.timeout()));
-                }
-            }
-            if self
-                .held_writes
-                .as_ref()
-                .is_some_and(|held| held.is_over(now))
-            {
-                self.release_writes()?;
-            }
-            self.act();
-            self.shared
-                .raft_status
-                .rounds
-                .fetch_add(1, Ordering::Relaxed);
-        }
-        // Dropped first, since the apply thread may be waiting for a response from here while its queue is full.
-        drop(self.inbox);
-        let _ = self.wal.send(WalTask::Stop);
-        let _ = self.apply.send(ApplyInput::Stop);
-        Ok(())
-    }
-
-    fn drain(&mut self, first: RaftInput) -> Result<bool, Rejected> {
+    /// Passes queued inputs to raft; false if no more follow.
+    fn drain(&mut self) -> Result<bool, BoxError> {
         // The number of unapplied entries decides whether more are accepted.
-        self.poll_progress();
-        let mut next = Some(first);
-        let mut count = 0;
-        while let Some(mut input) = next.take() {
+        self.poll_progress()?;
+        for _ in 0..INPUTS_PER_ROUND_MAX {
+            let Some(mut input) = self.inputs.take() else {
+                break;
+            };
             if let RaftInput::Propose(proposal) = &input
                 && let Some(stages) = &proposal.waiter.stages
             {
@@ -195,20 +182,15 @@ impl RaftLoop {
                 RaftInput::Read(responder) => self.driver.read(responder),
                 RaftInput::ConfirmLeader(responder) => self.driver.confirm_leader(responder),
                 RaftInput::Status(responder) => {
+                    // The caller may just have seen a membership change.
+                    self.poll_progress()?;
                     let _ = responder.send(self.driver.core.status());
-                }
-                RaftInput::Configure { change, responder } => {
-                    let conf_state = self.driver.core.apply_conf_change(&change).ok();
-                    // This member may have become a voter.
-                    self.publish_leadership(self.driver.core.soft_state());
-                    self.publish_sole_leader();
-                    let _ = responder.send(conf_state);
                 }
                 RaftInput::Checkpointed {
                     index,
                     term,
                     conf_state,
-                } => self.wal_backlog.push_back(WalTask::Snapshot {
+                } => self.wal.send(WalTask::Snapshot {
                     index,
                     term,
                     conf_state,
@@ -224,10 +206,14 @@ impl RaftLoop {
                     let mut received = Some(received);
                     if self.driver.core.takes_snapshot(index) {
                         self.received = received.take();
+                        self.shared
+                            .raft_status
+                            .snapshot_index
+                            .store(index, Ordering::Release);
                     }
                     let _ = rejected.send(received);
                 }
-                RaftInput::Message(message) => self.step(*message)?,
+                RaftInput::Message(message) => self.receive(*message)?,
                 RaftInput::Unreachable(member) => self.driver.report_unreachable(member.0),
                 RaftInput::Dead(member) => self.driver.core.report_dead(member.0),
                 RaftInput::Witness(id, response) => {
@@ -255,10 +241,6 @@ impl RaftLoop {
                 }
                 RaftInput::Stop => return Ok(false),
             }
-            count += 1;
-            if count < INPUTS_PER_ROUND_MAX {
-                next = self.inbox.try_recv().ok();
-            }
         }
         Ok(true)
     }
@@ -272,12 +254,13 @@ impl RaftLoop {
         }
         held.messages
             .into_iter()
-            .try_for_each(|message| self.step(message))
+            .try_for_each(|message| self.receive(message))
     }
 
-    fn step(&mut self, message: Message) -> Result<(), Rejected> {
+    fn receive(&mut self, message: Message) -> Result<(), Rejected> {
         let from = MemberId(message.from);
-        match self.driver.step(message) {
+        let stepped = self.driver.step(message);
+        match stepped.inspect_err(|error| self.shared.host.rejected(error)) {
             Ok(()) => Ok(()),
             Err(error @ Rejected::LostData { .. }) => Err(error),
             Err(error) if error.is_malformed() => {
@@ -295,38 +278,54 @@ impl RaftLoop {
     }
 
     /// Passes on the progress of the other threads and performs raft's actions.
-    fn act(&mut self) {
+    fn act(&mut self) -> Result<(), Fatal> {
         loop {
-            let applied = self.poll_progress();
+            let applied = self.poll_progress()?;
             while let Some(actions) = self.driver.take_actions() {
                 self.perform(actions);
             }
             // It also depends on what has been applied, which alone causes no actions.
             self.publish_sole_leader();
             self.publish_witness();
-            flush_to(&self.wal, &mut self.wal_backlog);
-            flush_to(&self.apply, &mut self.apply_backlog);
-            flush_to(&self.fetches, &mut self.fetch_backlog);
-            let waits = self.driver.awaits_applied() || !self.apply_backlog.is_empty();
+            self.wal.flush();
+            self.fetches.flush();
+            let waits = !self.apply.flush() || self.driver.awaits_applied();
             let status = &self.shared.raft_status;
             status.awaits_apply.store(waits, Ordering::SeqCst);
             // The apply thread may have advanced before it could see the flag.
             if !waits || self.shared.published.is_still_at(applied) {
-                return;
+                return Ok(());
             }
         }
     }
 
     /// Reads the progress of the other threads; returns the last applied index.
-    fn poll_progress(&mut self) -> u64 {
-        let persisted = self.shared.wal_status.persisted();
-        self.driver.core.persisted(persisted);
-        let applied = self.shared.published.applied_index();
+    fn poll_progress(&mut self) -> Result<u64, Fatal> {
+        let state = self.shared.published.load();
+        let applied = state.applied_index;
+        if !Arc::ptr_eq(&state.membership, &self.membership) {
+            self.membership = state.membership.clone();
+            let before = self.driver.core.is_learner();
+            let configured = self
+                .driver
+                .core
+                .configure(applied, &self.membership.conf_state());
+            configured.map_err(|error| Fatal::Invariant(error.to_string()))?;
+            if before != self.driver.core.is_learner() || !is_planted(Fault::StaleRole) {
+                self.publish_leadership(self.driver.core.soft_state());
+            }
+            // Before a new member gets any entry.
+            self.publish_sole_leader();
+        }
+        self.driver
+            .core
+            .persisted(self.shared.wal_status.persisted());
         self.driver.applied(applied);
-        applied
+        Ok(applied)
     }
 
     fn perform(&mut self, mut actions: Actions<Box<Waiter>, ReadResponder>) {
+        self.shared.host.acting(&actions);
         if let Some(state) = actions.state {
             self.publish_leadership(state);
         }
@@ -334,15 +333,15 @@ impl RaftLoop {
         commit_index.store(self.driver.committed(), Ordering::Release);
         if actions.install.is_some() {
             failpoint::hit("raftBeforeApplySnap");
-            let received = self.received.take().map(ApplyInput::Install);
-            self.apply_backlog.extend(received);
+            if let Some(received) = self.received.take() {
+                self.apply.send(ApplyInput::Install(received));
+            }
             failpoint::hit("raftAfterApplySnap");
         }
         if !actions.committed.is_empty() {
-            self.apply_backlog
-                .push_back(ApplyInput::Entries(actions.committed));
             // Clients wait for these, so they come before the messages that tell other members of them.
-            flush_to(&self.apply, &mut self.apply_backlog);
+            self.apply.send(ApplyInput::Entries(actions.committed));
+            self.apply.reorder_if_planted();
         }
         if self.driver.core.soft_state().role == etcd_core::raft::Role::Leader {
             failpoint::hit("raftBeforeLeaderSend");
@@ -353,9 +352,11 @@ impl RaftLoop {
         if !actions.messages.is_empty() {
             let interval = self.shared.settings.heartbeat_interval;
             self.heartbeats.sending(&actions.messages, interval);
-            self.shared.peers.send(actions.messages);
+            self.shared.host.send(actions.messages);
         }
-        self.fetch_backlog.extend(actions.fetches);
+        for fetch in actions.fetches {
+            self.fetches.send(fetch);
+        }
         if let Some(request) = actions.witness {
             let _ = self.shared.witness_requests.send(request);
         }
@@ -365,12 +366,7 @@ impl RaftLoop {
         // Here as in etcd, which also saves if there is nothing new.
         failpoint::hit("raftBeforeSave");
         if let Some(write) = actions.write {
-            if !actions.committed_by_write.is_empty() {
-                let deadline = Instant::now() + self.shared.settings.request_timeout();
-                self.commits
-                    .put(write.number, actions.committed_by_write, deadline);
-            }
-            self.wal_backlog.push_back(WalTask::Write(write));
+            self.wal.send(WalTask::Write(write));
         }
         for (waiter, rejected) in actions.refused {
             let error = match rejected {
@@ -483,38 +479,5 @@ impl From<RequestRejected> for NodeError {
             RequestRejected::LeaderFailed => Self::TimeoutLeaderFailed,
             RequestRejected::TimedOut => Self::Timeout,
         }
-    }
-}
-
-fn flush_to<T>(sender: &Sender<T>, backlog: &mut VecDeque<T>) {
-    while let Some(item) = backlog.pop_front() {
-        match sender.try_send(item) {
-            Ok(()) => {}
-            Err(SendError::Full(item)) => return backlog.push_front(item),
-            Err(SendError::Ended) => return,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::node::queue::queue;
-
-    #[test]
-    fn overflow_of_a_full_queue_keeps_its_order() {
-        let (sender, receiver) = queue(2);
-        let mut backlog = VecDeque::from([1, 2, 3, 4]);
-        flush_to(&sender, &mut backlog);
-        assert_eq!(backlog, [3, 4]);
-        assert_eq!(receiver.recv(), Ok(1));
-        // Another sender takes the room.
-        sender.send(10).unwrap();
-        flush_to(&sender, &mut backlog);
-        assert_eq!(backlog, [3, 4]);
-        let taken: Vec<_> = receiver.drain().collect();
-        flush_to(&sender, &mut backlog);
-        assert_eq!((taken, backlog.len()), (vec![2, 10], 0));
-        assert_eq!(receiver.drain().collect::<Vec<_>>(), [3, 4]);
     }
 }

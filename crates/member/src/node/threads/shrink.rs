@@ -6,8 +6,6 @@ use std::time::{Duration, Instant};
 
 use etcd_storage::store::{Size, StoreError};
 
-/// Minimum unused space in the file that triggers an automatic defragmentation.
-const GAIN_BYTES_MIN: u64 = 64 << 20;
 /// The pause after a copy, as a multiple of its duration.
 const PAUSES: u32 = 9;
 /// The pause after a failure.
@@ -23,6 +21,7 @@ pub(super) struct ShrinkPolicy {
     /// Disk space that a copy leaves for the log and for checkpoints.
     reserve_bytes: u64,
     wal_segment_bytes: u64,
+    gain_bytes_min: u64,
     /// Size of a fresh file per byte of content, as of the last copy. It depends on how records fit into pages.
     overhead: f64,
     not_before: Instant,
@@ -30,10 +29,11 @@ pub(super) struct ShrinkPolicy {
 
 impl ShrinkPolicy {
     /// The log allocates a whole segment at once.
-    pub(super) fn new(wal_segment_bytes: u64, now: Instant) -> Self {
+    pub(super) fn new(wal_segment_bytes: u64, gain_bytes_min: u64, now: Instant) -> Self {
         Self {
             reserve_bytes: 2 * wal_segment_bytes,
             wal_segment_bytes,
+            gain_bytes_min,
             overhead: 1.0,
             not_before: now,
         }
@@ -51,7 +51,7 @@ impl ShrinkPolicy {
 
     /// Whether a copy would free more than half of the file, and much.
     pub(super) fn is_due(&self, size: Size, now: Instant) -> bool {
-        let worthwhile = 2 * self.copy_bytes(size) as u64 + GAIN_BYTES_MIN;
+        let worthwhile = 2 * self.copy_bytes(size) as u64 + self.gain_bytes_min;
         now >= self.not_before && size.allocated_bytes > worthwhile
     }
 
@@ -104,6 +104,7 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
+    const GAIN_BYTES_MIN: u64 = 64 << 20;
     const SEGMENT_BYTES: u64 = 64 * MIB;
 
     /// A member on a volume of any size, whose fresh file has any overhead, while the log allocates segments.
@@ -120,7 +121,7 @@ mod tests {
             };
             let free_bytes = random.random_range(0..3_000) * MIB;
             let mut now = Instant::now();
-            let mut policy = ShrinkPolicy::new(SEGMENT_BYTES, now);
+            let mut policy = ShrinkPolicy::new(SEGMENT_BYTES, GAIN_BYTES_MIN, now);
             let (mut copies, mut attempts) = (0, 0);
             for _ in 0..100 {
                 now += RETRY_INTERVAL;

@@ -1,21 +1,23 @@
-//! The thread of the watch hub. It receives changes from `apply` and requests from streams, and puts deliveries into
+//! The stage of the watch hub. It receives changes from `apply` and requests from streams, and puts deliveries into
 //! the streams' queues.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::node::shared::Shared;
+use crate::node::threads::stage::{Next, Stage, Stepped};
 use crate::node::watch_inbox::{Input, Queue, Request};
-use etcd_base::types::BoxError;
 use etcd_core::watch::{Delivery, Hub, Outbox, StreamId};
 use etcd_platform::metrics;
 
 /// Interval for measuring the lag of watchers.
 const LAG_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(crate) struct WatchLoop {
+pub(crate) struct WatchStage {
     hub: Hub,
     shared: Arc<Shared>,
+    /// Empty between steps; keeps its capacity.
+    inputs: Vec<Input>,
     outboxes: Outboxes,
     lag_measured: Instant,
 }
@@ -42,55 +44,67 @@ impl Outbox for Outboxes {
     }
 }
 
-impl WatchLoop {
+impl Stage for WatchStage {
+    /// When it stops, all streams end.
+    fn step(&mut self) -> Stepped {
+        let failed = |error: etcd_core::mvcc::MvccError| format!("history cannot be read: {error}");
+        let mut inputs = std::mem::take(&mut self.inputs);
+        let revision = self.shared.watches.0.take(&mut inputs);
+        for input in inputs.drain(..) {
+            match input {
+                Input::Changes(changes) => {
+                    let published = self.shared.published.load();
+                    let told = self
+                        .hub
+                        .notify(&changes, &published.mvcc, &mut self.outboxes);
+                    told.map_err(failed)?;
+                }
+                Input::Request {
+                    stream,
+                    revision,
+                    request,
+                } => {
+                    self.hub.skip_to(revision);
+                    self.serve(&stream, request);
+                }
+                Input::Stop => {
+                    let queues = self.outboxes.0.iter().flatten();
+                    queues.for_each(|queue| queue.close());
+                    return Ok(Next::Stopped);
+                }
+            }
+        }
+        self.hub.skip_to(revision);
+        if self.hub.is_behind() {
+            let published = self.shared.published.load();
+            let step = self.hub.catch_up(&published.mvcc, &mut self.outboxes);
+            step.map_err(failed)?;
+        }
+        self.measure();
+        self.inputs = inputs;
+        if self.hub.counts().watchers == 0 {
+            self.shared.watches.0.unwatch();
+        }
+        Ok(if self.hub.is_behind() {
+            Next::Now
+        } else {
+            Next::Input(None)
+        })
+    }
+
+    fn wait(&mut self, _: Option<Instant>) {
+        self.shared.watches.0.wait();
+    }
+}
+
+impl WatchStage {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         Self {
             hub: Hub::new(shared.published.load().mvcc.revision()),
             shared,
+            inputs: Vec::new(),
             outboxes: Outboxes::default(),
             lag_measured: Instant::now(),
-        }
-    }
-
-    /// Runs until told to stop; then all streams end.
-    pub(crate) fn run(mut self) -> Result<(), BoxError> {
-        let failed = |error: etcd_core::mvcc::MvccError| format!("history cannot be read: {error}");
-        let mut inputs = Vec::new();
-        loop {
-            let (wait, watched) = (!self.hub.is_behind(), self.hub.counts().watchers > 0);
-            let inbox = &self.shared.watches.0;
-            let revision = inbox.take(&mut inputs, wait, watched);
-            for input in inputs.drain(..) {
-                match input {
-                    Input::Changes(changes) => {
-                        let published = self.shared.published.load();
-                        let told = self
-                            .hub
-                            .notify(&changes, &published.mvcc, &mut self.outboxes);
-                        told.map_err(failed)?;
-                    }
-                    Input::Request {
-                        stream,
-                        revision,
-                        request,
-                    } => {
-                        self.hub.skip_to(revision);
-                        self.serve(&stream, request);
-                    }
-                    Input::Stop => {
-                        let queues = self.outboxes.0.iter().flatten();
-                        queues.for_each(|queue| queue.close());
-                        return Ok(());
-                    }
-                }
-            }
-            self.hub.skip_to(revision);
-            if self.hub.is_behind() {
-                let published = self.shared.published.load();
-                let step = self.hub.catch_up(&published.mvcc, &mut self.outboxes);
-                step.map_err(failed)?;
-            }
-            self.measure();
         }
     }
 

@@ -108,17 +108,6 @@ fn start_on(disk: Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartErr
         let request = Request::of_entry(entry);
         opened.state.machine.apply(entry, request).unwrap();
     }
-    let membership = opened.state.machine.publish().membership;
-    let ids = |is_learner| {
-        let members = membership.members();
-        let some = members.filter(move |member| member.is_learner == is_learner);
-        some.map(|member| member.id).collect()
-    };
-    opened.state.machine.set_conf_state(ConfState {
-        voters: ids(false),
-        learners: ids(true),
-        ..ConfState::default()
-    });
     opened.restored.entries = entries;
     Ok(opened)
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::node::messages::{AfterCheckpoint, ApplyInput};
 use crate::node::queue::Sender;
@@ -15,9 +16,6 @@ use etcd_core::mvcc::{KvHash, View};
 use etcd_platform::logging::{GoDuration, HumanBytes};
 use etcd_platform::metrics;
 use etcd_storage::store::Retained;
-
-/// Added to the niceness of background threads.
-const NICE: libc::c_int = 10;
 
 /// Compactions in the order of acceptance; one is processed at a time.
 pub(crate) struct Compactions {
@@ -40,7 +38,9 @@ struct Job {
 
 struct Running {
     job: Job,
-    hash: Option<Option<KvHash>>,
+    /// Pruning starts when this has ended, with or without a hash.
+    hashing: Option<oneshot::Receiver<KvHash>>,
+    hash: Option<KvHash>,
     /// Set once the checkpoint thread has been asked to retain the history.
     retaining: Option<oneshot::Receiver<Arc<Retained>>>,
     is_retained: bool,
@@ -86,7 +86,7 @@ impl Compactions {
         None
     }
 
-    /// Drops all compactions, because the state was replaced. Returns what waited for them.
+    /// Drops all compactions, because the state is being replaced. Returns what waited for them.
     pub(crate) fn clear(&mut self) -> Vec<AfterCheckpoint> {
         let running = self.running.take().map(|running| running.job);
         let jobs = running.into_iter().chain(self.queue.drain(..));
@@ -102,13 +102,15 @@ impl Compactions {
             return;
         };
         let (revision, previous) = (job.revision, job.previous);
+        let (responder, hashing) = oneshot::channel();
         self.running = Some(Running {
             job,
+            hashing: Some(hashing),
             hash: None,
             retaining: None,
             is_retained: false,
-            began: Instant::now(),
-            last_step: Instant::now(),
+            began: self.shared.clock.now(),
+            last_step: self.shared.clock.now(),
             removed: 0,
             pause_max: Duration::ZERO,
         });
@@ -116,41 +118,36 @@ impl Compactions {
             tracing::info!(
                 "previous compaction was interrupted, skip storing compaction hash value"
             );
-            return self.hashed(revision, None);
+            return;
         };
         let view = machine.publish().mvcc;
         let apply = self.apply.clone();
         // Hashing reads all history up to the compact revision; pruning starts when it is done.
-        let hashing = std::thread::Builder::new().name("compact-hash".to_owned());
-        let spawned = hashing.spawn(move || {
-            lower_thread_priority();
-            let hash = hash(view, revision, previous);
-            let _ = apply.send(ApplyInput::Prune { revision, hash });
-        });
-        if let Err(error) = spawned {
+        let job = move || {
+            let _ = hash(view, revision, previous).map(|hash| responder.send(hash));
+            // If the queue is full, the stage is awake anyway.
+            let _ = apply.try_send(ApplyInput::Wake);
+        };
+        if let Err(error) = self.shared.host.spawn("compact-hash", true, Box::new(job)) {
             tracing::warn!(%error, "compaction continues without a hash");
-            self.hashed(revision, None);
-        }
-    }
-
-    /// Records that the history of the current compaction has been hashed.
-    pub(crate) fn hashed(&mut self, revision: i64, hash: Option<KvHash>) {
-        if let Some(running) = &mut self.running {
-            if running.job.revision == revision {
-                running.hash = Some(hash);
-            }
         }
     }
 
     /// When the next step of pruning is due, if there is one.
-    pub(crate) fn next_step(&self) -> Option<Instant> {
+    pub(crate) fn next_step(&mut self) -> Option<Instant> {
+        let running = self.running.as_mut()?;
+        match running.hashing.as_mut().map(oneshot::Receiver::try_recv) {
+            Some(Err(TryRecvError::Empty)) => return None,
+            Some(hash) => (running.hashing, running.hash) = (None, hash.ok()),
+            None => {}
+        }
         // Responses still being sent may need what it removes.
         let held_up = |running: &Running| {
             let revision = running.job.revision;
             self.shared.read_pool.holds_up(revision, running.began)
         };
         let running = self.running.as_ref()?;
-        let ready = running.hash.is_some() && (running.is_retained || !held_up(running));
+        let ready = running.is_retained || !held_up(running);
         let pause = if self.is_urgent() {
             Duration::ZERO
         } else {
@@ -200,7 +197,7 @@ impl Compactions {
         if let Some(running) = &mut self.running {
             running.removed += removed;
             running.pause_max = running.pause_max.max(took);
-            running.last_step = Instant::now();
+            running.last_step = self.shared.clock.now();
         }
     }
 
@@ -209,12 +206,12 @@ impl Compactions {
         let Some(running) = self.running.take() else {
             return Vec::new();
         };
-        let hash = running.hash.flatten();
+        let hash = running.hash;
         if let Some(hash) = hash {
             let hashes = &self.shared.published.compaction_hashes;
             hashes.lock().push(hash);
         }
-        let took = running.began.elapsed();
+        let took = self.shared.clock.now() - running.began;
         let metrics = metrics::global();
         metrics.compaction_total.observe(milliseconds(took));
         metrics
@@ -242,13 +239,6 @@ impl Compactions {
 
 fn milliseconds(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1000.0
-}
-
-/// Lowers the priority of the calling thread, whose work is long-running and not urgent.
-fn lower_thread_priority() {
-    // SAFETY: a system call without pointers. On Linux it applies to the calling thread. A sandbox may refuse it, and then
-    // the work has the same priority as all other.
-    unsafe { libc::nice(NICE) };
 }
 
 /// Drops the view before the caller reports the hash, because the member may stop and release its database then.
@@ -304,20 +294,6 @@ mod tests {
     async fn stop(running: Running) {
         let stopped = tokio::task::spawn_blocking(move || running.stop());
         stopped.await.unwrap();
-    }
-
-    #[test]
-    fn background_threads_have_lower_priority() {
-        let niceness = || -> i32 {
-            use procfs::FromRead;
-            let stat = procfs::process::Stat::from_file("/proc/thread-self/stat");
-            stat.unwrap().nice as i32
-        };
-        let background = std::thread::spawn(move || {
-            lower_thread_priority();
-            niceness()
-        });
-        assert_eq!(background.join().unwrap(), (niceness() + NICE).min(19));
     }
 
     #[test]

@@ -43,7 +43,7 @@ impl ApplyStatus {
     /// Whether nothing was applied after this index. If one thread requests a wake-up and then calls this, while the other
     /// publishes and then checks for requests, at least one sees the other's write.
     pub(crate) fn is_still_at(&self, index: u64) -> bool {
-        self.applied_index.load(Ordering::SeqCst) == index
+        self.applied_index.load(Ordering::SeqCst) <= index
     }
 
     /// Term of the last applied entry.

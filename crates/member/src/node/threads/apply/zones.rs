@@ -8,7 +8,7 @@ use etcd_core::auth::Auth;
 use etcd_core::lease::Zones;
 use etcd_core::machine::{Applied, Effect, Machine};
 
-pub(crate) fn lease_zones(machine: &Machine) -> Option<Zones> {
+pub(super) fn lease_zones(machine: &Machine) -> Option<Zones> {
     let auth = machine.auth();
     auth.is_enabled()
         .then(|| Zones::of(machine.leases(), auth.clone()))

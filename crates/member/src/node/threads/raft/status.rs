@@ -27,6 +27,7 @@ pub(crate) struct RaftStatus {
     pub(super) led_since: AtomicU64,
     pub(super) leader_changed: watch::Sender<u64>,
     pub(super) commit_index: AtomicU64,
+    pub(super) snapshot_index: AtomicU64,
     pub(super) sole_leader: AtomicBool,
     pub(super) awaits_apply: AtomicBool,
     pub(super) rounds: AtomicU64,
@@ -78,6 +79,11 @@ impl RaftStatus {
     /// Index of the last entry known to be committed.
     pub(crate) fn commit_index(&self) -> u64 {
         self.commit_index.load(Ordering::Acquire)
+    }
+
+    /// Index of the latest snapshot that raft has accepted.
+    pub(crate) fn snapshot_index(&self) -> u64 {
+        self.snapshot_index.load(Ordering::Acquire)
     }
 
     /// Whether this member is the only one and has applied an entry of the term it leads. Every acknowledged write is

@@ -1,0 +1,74 @@
+//! The membership in a snapshot from an upstream leader.
+//!
+//! Up to etcd 3.5, the v2 store in the snapshot's message is authoritative, and the members in the database can be stale. Raft's
+//! configuration is derived from the latter here, so they are corrected during the import.
+
+use super::snap_file::decode_tree;
+use etcd_base::pb::conf_state_eq;
+use etcd_base::pb::raftpb::Snapshot;
+use etcd_base::types::MemberId;
+use etcd_core::membership::{Member, Membership};
+use etcd_storage::bbolt::{BboltError, File};
+use etcd_storage::store::{Bucket, BucketWrite};
+
+/// The rows to write if the v2 store and the leader's configuration agree, and the database does not.
+pub fn member_corrections(
+    file: &File,
+    snapshot: &Snapshot,
+) -> Result<Vec<BucketWrite>, BboltError> {
+    let mut stored = Membership::default();
+    if let Some(bucket) = file.find_bucket(Bucket::Members.name())? {
+        let mut rows = file.rows(&bucket);
+        while let Some((key, value)) = rows.next()? {
+            // Loading the state reports an invalid row.
+            stored.restore(Bucket::Members, key, value);
+        }
+    }
+    Ok(corrections(&stored, snapshot))
+}
+
+fn corrections(stored: &Membership, snapshot: &Snapshot) -> Vec<BucketWrite> {
+    let agrees =
+        |it: &Membership| conf_state_eq(&it.conf_state(), snapshot.get_metadata().get_conf_state());
+    let listed = Membership::from_iter(decode_tree(&snapshot.data).unwrap_or_default().members);
+    if agrees(stored) || !agrees(&listed) {
+        return Vec::new();
+    }
+    let ids = stored.members().map(|it| MemberId(it.id));
+    ids.filter(|id| listed.member(*id).is_none())
+        .map(|id| BucketWrite::delete(Bucket::Members, id.to_string()))
+        .chain(listed.members().map(Member::row))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_database_yields_only_to_both_other_sources() {
+        let of = |ids: [u64; 2]| {
+            Membership::from_iter(ids.map(|id| Member {
+                id,
+                ..Member::default()
+            }))
+        };
+        let rows = |tree, configuration| {
+            let mut snapshot = Snapshot {
+                data: of(tree).to_tree(),
+                ..Snapshot::default()
+            };
+            snapshot
+                .mut_metadata()
+                .set_conf_state(of(configuration).conf_state());
+            let rows = corrections(&of([1, 2]), &snapshot).into_iter();
+            Vec::from_iter(rows.map(|row| (row.key[0], row.value.is_some())))
+        };
+        assert_eq!(
+            rows([1, 3], [1, 3]),
+            [(b'2', false), (b'1', true), (b'3', true)]
+        );
+        assert_eq!(rows([1, 2], [1, 3]), []);
+        assert_eq!(rows([1, 3], [1, 2]), []);
+    }
+}

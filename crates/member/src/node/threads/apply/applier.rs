@@ -1,0 +1,461 @@
+//! The state machine with everything that a member derives from it.
+//!
+//! [`Applier::new`] is the only place that builds derived state. Startup calls it, and so does a snapshot, which replaces the
+//! whole value.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use tokio::sync::mpsc;
+
+use super::compaction::Compactions;
+use super::meter::ApplyMeter;
+use super::zones;
+use crate::node::admission::{Permit, SLOW_WORK_MIN};
+use crate::node::error::NodeError;
+use crate::node::messages::{
+    AfterCheckpoint, ApplyInput, CheckpointTask, Committed, Responses, Waiter,
+};
+use crate::node::queue::Sender;
+use crate::node::responses::ResponseSender;
+use crate::node::shared::Shared;
+use etcd_base::failpoint;
+use etcd_base::fault::{Fault, is_planted};
+use etcd_base::pb::raftpb::Entry;
+use etcd_base::types::LeaseId;
+use etcd_core::auth::Auth;
+use etcd_core::lease::Expiry;
+use etcd_core::machine::{
+    Applied, ApplyError, Command, Effect, Fatal, KeySpaceError, Machine, Published, Request,
+    Response,
+};
+use etcd_datadir::state::State;
+use etcd_platform::metrics;
+use etcd_storage::store::Change;
+
+/// Number of changes that makes a checkpoint due.
+const CHECKPOINT_CHANGES_MAX: usize = 5_000;
+/// Size of changes that makes a checkpoint due.
+const CHECKPOINT_BYTES_MAX: usize = 4 << 20;
+/// Size of changes at which expensive writes wait for the next checkpoint, so that the apply thread does not have to.
+const BACKPRESSURE_BYTES: usize = CHECKPOINT_BYTES_MAX;
+/// Maximum time until applied entries are checkpointed.
+const CHECKPOINT_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// Where the results of entries go.
+pub(crate) struct Outputs {
+    pub(crate) effects: mpsc::UnboundedSender<Effect>,
+    pub(crate) responses: ResponseSender,
+    /// The stage's own queue.
+    pub(crate) apply: Sender<ApplyInput>,
+}
+
+pub(crate) struct Applier {
+    pub(crate) machine: Machine,
+    pub(super) outputs: Arc<Outputs>,
+    /// Effects to be sent once the published state shows them.
+    unpublished_effects: Vec<Effect>,
+    shared: Arc<Shared>,
+    pub(super) compactions: Compactions,
+    checkpoint: CheckpointDue,
+    meter: ApplyMeter,
+    /// The users and roles that the zones of leases are for.
+    auth: Arc<Auth>,
+}
+
+/// The results of entries that are published together.
+#[derive(Default)]
+struct Batch {
+    responses: Responses,
+    changes: Vec<Arc<[Change]>>,
+    #[expect(clippy::vec_box, reason = "they arrive boxed")]
+    permits: Vec<Box<Permit>>,
+    log_bytes: usize,
+}
+
+/// When the next checkpoint is due, and who is waiting for it.
+struct CheckpointDue {
+    last: Instant,
+    bytes: usize,
+    applied_index: u64,
+    /// Index of the last snapshot of raft.
+    snapshot_index: u64,
+    then: Vec<AfterCheckpoint>,
+    /// Released when the checkpoint is submitted.
+    permits: Vec<Permit>,
+}
+
+impl CheckpointDue {
+    fn new(applied_index: u64, snapshot_index: u64, now: Instant) -> Self {
+        Self {
+            last: now,
+            bytes: 0,
+            applied_index,
+            snapshot_index,
+            then: Vec::new(),
+            permits: Vec::new(),
+        }
+    }
+}
+
+impl Applier {
+    /// Derives everything from a state, and publishes it. `snapshot_index`: the WAL's last snapshot record.
+    pub(super) fn new(
+        state: State,
+        snapshot_index: u64,
+        outputs: Arc<Outputs>,
+        shared: Arc<Shared>,
+    ) -> Result<Self, Fatal> {
+        let (machine, former_auth) = (state.machine, shared.published.load().auth.clone());
+        // Built before the locks are taken, since keep-alives need them.
+        let (leases, zones) = (Expiry::of(machine.leases()), zones::lease_zones(&machine));
+        shared.leases.with(|known, _| *known = leases);
+        *shared.lease_zones.write() = zones;
+        shared.clients.forget_leases();
+        shared
+            .tokens
+            .with(|tokens, _| tokens.skip(&former_auth, machine.auth()));
+        shared.host.set_members(&machine.publish().membership);
+        let mut this = Self {
+            auth: if is_planted(Fault::StaleLeaseZones) {
+                former_auth
+            } else {
+                machine.auth().clone()
+            },
+            checkpoint: CheckpointDue::new(
+                machine.applied_index(),
+                snapshot_index,
+                shared.clock.now(),
+            ),
+            machine,
+            unpublished_effects: Vec::new(),
+            compactions: Compactions::new(outputs.apply.clone(), shared.clone()),
+            meter: ApplyMeter::new(shared.settings.warning_apply_duration),
+            outputs,
+            shared,
+        };
+        this.publish()?;
+        this.shared.watches.0.skip_to(this.machine.revision());
+        if let Some(revision) = state.unfinished_compaction {
+            tracing::info!(
+                "scheduled-compact-revision" = revision,
+                "resume scheduled compaction"
+            );
+            this.compactions.schedule(revision, None, &mut this.machine);
+        }
+        Ok(this)
+    }
+
+    /// Gives up this state for a snapshot. Returns what waits for a checkpoint: the newer state is as good for that.
+    pub(super) fn abandon(&mut self) -> Vec<AfterCheckpoint> {
+        metrics::global()
+            .checkpoint_lag_bytes
+            .add(-(self.checkpoint.bytes as i64));
+        std::mem::take(&mut self.checkpoint.then)
+    }
+
+    /// The checkpoint covers everything applied by the time it is submitted.
+    pub(super) fn after_checkpoint(&mut self, then: AfterCheckpoint) {
+        self.checkpoint.then.push(then);
+    }
+
+    pub(super) fn apply_batch(&mut self, entries: Committed) -> Result<(), Fatal> {
+        let mut batch = Batch::default();
+        batch.responses.reserve(entries.len());
+        for (entry, waiter) in entries {
+            // Also at the proposer, so that all members apply the same request.
+            let request = Request::of_entry(&entry);
+            let is_expensive = request
+                .as_ref()
+                .is_some_and(|request| self.work(&request.command) > SLOW_WORK_MIN);
+            if is_expensive {
+                // Earlier entries are acknowledged first.
+                self.finish(std::mem::take(&mut batch))?;
+                self.shared
+                    .published
+                    .is_at_expensive_entry
+                    .store(true, Ordering::Relaxed);
+            }
+            self.apply_entry(&entry, request, waiter, &mut batch)?;
+            if is_expensive {
+                self.shared
+                    .published
+                    .is_at_expensive_entry
+                    .store(false, Ordering::Relaxed);
+                // A batch of them may take longer than the watchdog waits.
+                self.shared.published.rounds.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+        self.finish(batch)
+    }
+
+    fn work(&self, command: &Command) -> u64 {
+        match command {
+            Command::LeaseRevoke(revoke) => self
+                .machine
+                .leases()
+                .get(LeaseId(revoke.id))
+                .map_or(0, |lease| lease.keys.len() as u64),
+            Command::Txn(_) | Command::DeleteRange(_) => self.shared.published.load().work(command),
+            _ => 0,
+        }
+    }
+
+    fn apply_entry(
+        &mut self,
+        entry: &Entry,
+        request: Option<Request>,
+        waiter: Option<Box<Waiter>>,
+        batch: &mut Batch,
+    ) -> Result<(), Fatal> {
+        let (responder, stages, permit) = match waiter {
+            Some(waiter) => (Some(waiter.responder), waiter.stages, waiter.permit),
+            None => (None, None, None),
+        };
+        if let Some(stages) = &stages {
+            stages.applying(entry.index, &self.shared.wal_status.syncs);
+        }
+        batch.log_bytes += entry.data.len();
+        if request.is_some() {
+            failpoint::hit("beforeApplyOneEntryNormal");
+        }
+        let measured = request
+            .as_ref()
+            .map(|request| ApplyMeter::begin(&request.command));
+        let is_physical = request
+            .as_ref()
+            .is_some_and(|request| is_physical(&request.command));
+        let applied = self.machine.apply(entry, request)?;
+        self.shared
+            .host
+            .applied(entry, &applied, self.machine.revision());
+        let took = measured.map(|measured| self.meter.end(&measured, entry, &applied.result));
+        zones::follow(
+            &self.shared.lease_zones,
+            &mut self.auth,
+            &self.machine,
+            &applied,
+        );
+        self.perform(&applied);
+        if let Some(permit) = permit {
+            permit.meter.used(took.unwrap_or_default());
+            batch.permits.push(permit);
+        }
+        if let Some(stages) = stages {
+            stages.applied();
+        }
+        batch.changes.extend(applied.changes);
+        if let Some(responder) = responder {
+            if let Ok(Response::Deferred(deferred)) = &applied.result {
+                self.shared.read_pool.keep_for(deferred);
+            }
+            let waits = is_physical && is_compacted(&applied.result);
+            let response = applied.result.map_err(NodeError::from);
+            if waits {
+                self.after_compactions(AfterCheckpoint::Respond(responder, Box::new(response)))
+            } else {
+                batch.responses.push((responder, response))
+            }
+        }
+        Ok(())
+    }
+
+    /// Publishes the state, and then sends events and responses.
+    fn finish(&mut self, batch: Batch) -> Result<(), Fatal> {
+        self.meter.count(self.machine.operations());
+        self.checkpoint.bytes += batch.log_bytes;
+        metrics::global()
+            .checkpoint_lag_bytes
+            .add(batch.log_bytes as i64);
+        failpoint::hit("beforeWritebackBuf");
+        self.publish()?;
+        failpoint::hit("afterWritebackBuf");
+        // Between the two, so that neither a quota check nor the caller's next write counts an entry twice or not at all.
+        let is_behind = self.checkpoint.bytes >= BACKPRESSURE_BYTES;
+        for mut permit in batch.permits {
+            permit.settle();
+            if is_behind && permit.is_expensive() {
+                self.checkpoint.permits.push(*permit);
+            }
+        }
+        for changes in batch.changes {
+            self.shared.watches.0.notify(changes);
+        }
+        if !batch.responses.is_empty() {
+            self.outputs.responses.send(batch.responses);
+        }
+        Ok(())
+    }
+
+    /// Does something once the compactions accepted so far have ended, and the result is durable.
+    pub(super) fn after_compactions(&mut self, then: AfterCheckpoint) {
+        let then = self.compactions.hold(then);
+        self.checkpoint.then.extend(then);
+    }
+
+    /// Performs the follow-up work of an entry.
+    fn perform(&mut self, applied: &Applied) {
+        let Some(effect) = &applied.effect else {
+            return;
+        };
+        let led_term = self.shared.raft_status.led_term();
+        let extension = self.shared.raft_status.lease_extension_milliseconds();
+        let follow = |leases: &mut _, now| effect.set_clock(leases, now, led_term, extension);
+        self.shared.leases.with(follow);
+        let tokens = &self.shared.tokens;
+        match effect {
+            Effect::LeaseGranted { ttl_seconds, .. } => {
+                metrics::global().lease_granted.inc();
+                metrics::global().lease_ttl.observe(*ttl_seconds as f64);
+            }
+            Effect::LeaseRevoked(_) => metrics::global().lease_revoked.inc(),
+            Effect::CompactionScheduled { revision, previous } => {
+                return self
+                    .compactions
+                    .schedule(*revision, Some(*previous), &mut self.machine);
+            }
+            Effect::ConfigurationDecided(_) => {
+                failpoint::hit("beforeApplyOneConfChange");
+                // Before raft sees the change, so that its messages to a new member can be delivered.
+                self.shared
+                    .host
+                    .set_members(&self.machine.publish().membership);
+            }
+            Effect::LoggedIn { user, token } => {
+                tokens.with(|tokens, now| tokens.add(token, user, now));
+            }
+            Effect::TokensEnded(user) => tokens.with(|tokens, _| tokens.end(user.as_deref())),
+            _ => {}
+        }
+        self.unpublished_effects.push(effect.clone());
+    }
+
+    /// Every response, event and checkpoint follows a publication, and so these checks.
+    fn publish(&mut self) -> Result<(), Fatal> {
+        let published = self.machine.publish();
+        let (applied_index, term) = (published.applied_index, published.applied_term);
+        let status = &self.shared.published;
+        let (former, committed) = (status.load(), self.shared.raft_status.commit_index());
+        let position = |it: &Published| {
+            [
+                it.applied_index,
+                it.applied_term,
+                it.mvcc.revision().unsigned_abs(),
+            ]
+        };
+        let (before, after) = (position(&former), position(&published));
+        if applied_index > committed
+            || after
+                .iter()
+                .zip(&before)
+                .any(|(after, before)| after < before)
+        {
+            return Err(Fatal::Invariant(format!(
+                "index, term and revision went from {before:?} to {after:?}, with {committed} committed"
+            )));
+        }
+        let changes_members = !Arc::ptr_eq(&former.membership, &published.membership);
+        drop(former);
+        status.state.store(Arc::new(published));
+        status.term.store(term, Ordering::Release);
+        status.applied_index.store(applied_index, Ordering::SeqCst);
+        if changes_members || self.shared.raft_status.awaits_apply() {
+            self.shared.wake_raft();
+        }
+        for effect in self.unpublished_effects.drain(..) {
+            let _ = self.outputs.effects.send(effect);
+        }
+        Ok(())
+    }
+
+    pub(super) fn prune(&mut self) -> Result<(), Fatal> {
+        let began = Instant::now();
+        failpoint::hit("compactBeforeCommitBatch");
+        let (finished, removed) = self.machine.prune(self.shared.limits.prune_keys);
+        failpoint::hit("compactAfterCommitBatch");
+        self.compactions.slice(removed, began.elapsed());
+        let Some(revision) = finished else {
+            return Ok(());
+        };
+        failpoint::hit("compactBeforeSetFinishedCompact");
+        self.machine.finish_compaction(revision);
+        failpoint::hit("compactAfterSetFinishedCompact");
+        self.machine.refresh_size();
+        self.publish()?;
+        let then = self.compactions.finished(revision);
+        self.checkpoint.then.extend(then);
+        self.compactions.retry(&mut self.machine);
+        Ok(())
+    }
+
+    pub(super) fn timer(&mut self) {
+        let before = self.shared.published.load().size_bytes;
+        self.machine.refresh_size();
+        self.compactions.retry(&mut self.machine);
+        self.checkpoint
+            .then
+            .extend(self.compactions.retain_for_readers());
+        let published = self.machine.publish();
+        if published.size_bytes != before {
+            self.shared.published.state.store(Arc::new(published));
+        }
+    }
+
+    pub(super) fn is_checkpoint_due(&self, now: Instant) -> bool {
+        let entries = (self.machine.applied_index()).saturating_sub(self.checkpoint.applied_index);
+        let applied = entries > 0;
+        let pending = self.machine.pending_changes();
+        pending >= CHECKPOINT_CHANGES_MAX
+            || self.is_snapshot_due()
+            || self.checkpoint.bytes >= CHECKPOINT_BYTES_MAX
+            || !self.checkpoint.then.is_empty()
+            || (applied || pending > 0) && now - self.checkpoint.last >= CHECKPOINT_AGE_MAX
+    }
+
+    fn is_snapshot_due(&self) -> bool {
+        let entries = self.machine.applied_index() - self.checkpoint.snapshot_index;
+        entries > self.shared.settings.snapshot_entries
+    }
+
+    /// Size of the entries since the last checkpoint was taken.
+    pub(super) fn log_bytes(&self) -> usize {
+        self.checkpoint.bytes
+    }
+
+    pub(super) fn take_checkpoint(&mut self) -> CheckpointTask {
+        let published = self.shared.published.load();
+        let former_index = self.checkpoint.snapshot_index;
+        let snapshot = self.is_snapshot_due().then_some(former_index);
+        let checkpoint = self.machine.take_checkpoint();
+        let snapshot_index = match &snapshot {
+            Some(_) => checkpoint.applied_index,
+            None => former_index,
+        };
+        let next = CheckpointDue::new(
+            checkpoint.applied_index,
+            snapshot_index,
+            self.shared.clock.now(),
+        );
+        let due = std::mem::replace(&mut self.checkpoint, next);
+        CheckpointTask {
+            checkpoint,
+            revision: published.mvcc.revision(),
+            log_bytes: due.bytes,
+            snapshot,
+            membership: published.membership.clone(),
+            then: due.then,
+        }
+    }
+}
+
+/// Whether the caller waits until the history has been removed.
+fn is_physical(command: &Command) -> bool {
+    matches!(command, Command::Compaction(compaction) if compaction.physical)
+}
+
+/// Whether the history is being removed, be it because of an earlier request.
+fn is_compacted(result: &Result<Response, ApplyError>) -> bool {
+    let earlier = ApplyError::Mvcc(KeySpaceError::Compacted);
+    result.as_ref().err().is_none_or(|error| *error == earlier)
+}
