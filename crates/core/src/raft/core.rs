@@ -12,7 +12,6 @@ mod witness;
 
 use std::collections::{BTreeSet, VecDeque};
 
-use ::raft::{RawNode, Ready};
 use bytes::Bytes;
 use etcd_witness::is_witness;
 use raft_proto::eraftpb::{
@@ -25,6 +24,7 @@ use super::config::Config;
 use super::lines::{LineKind, LineLevel, Lines};
 use super::links::{Connectivity, Links};
 use super::log::Log;
+use super::node::Node;
 use super::output::{Output, Role, SoftState, Write};
 use super::priorities::Preference;
 use super::reads::{self, Reads};
@@ -55,7 +55,7 @@ struct Held {
 /// See the module `raft`.
 pub struct Core {
     config: Config,
-    node: RawNode<Log>,
+    node: Node,
     lines: Lines,
     reads: Reads,
     failover: Failover,
@@ -108,17 +108,11 @@ impl Core {
             hard_state: on_disk,
         } = restored;
         let is_repeated = is_planted(Fault::ApplyTwice) && applied > snapshot.0;
-        let raft_config = config.to_raft(applied - u64::from(is_repeated));
-        raft_config
-            .validate()
-            .map_err(|error| CoreError::Config(error.to_string()))?;
-
+        let delivered = applied - u64::from(is_repeated);
         let lines = Lines::new(config.id);
         lines.configuration(&conf_state);
         let log = Log::new((hard_state.clone(), conf_state.clone()), snapshot, &entries);
-        let node = RawNode::new(&raft_config, log, &lines.logger())
-            .map_err(|error| CoreError::Raft(error.to_string()))?;
-        let raft_log = &node.raft.raft_log;
+        let node = Node::new(&config, delivered, log, &lines)?;
         let members: Vec<_> = conf_state
             .voters
             .iter()
@@ -134,8 +128,8 @@ impl Core {
                 hard_state.term,
                 hard_state.commit,
                 applied,
-                raft_log.last_index(),
-                raft_log.last_term(),
+                node.last_index(),
+                node.last_term(),
             ),
         );
         let mut core = Self {
@@ -175,15 +169,16 @@ impl Core {
 
     /// Signals that one heartbeat interval has passed.
     pub fn tick(&mut self) {
-        let is_leader = self.node.raft.state == Role::Leader;
+        let is_leader = self.node.role() == Role::Leader;
         if is_leader || self.can_campaign() {
-            let raft = &self.node.raft;
-            let is_due = raft.election_elapsed + 1 >= raft.randomized_election_timeout();
-            self.campaigns += u64::from(!is_leader && is_due && raft.promotable());
+            let node = &self.node;
+            let is_due = node.election_elapsed() + 1 >= node.election_timeout();
+            self.campaigns += u64::from(!is_leader && is_due && node.is_promotable());
             self.node.tick();
-        } else if self.node.raft.state == Role::Follower {
+        } else if self.node.role() == Role::Follower {
             // Time continues, so that a campaign can start with the first tick after the disk has recovered.
-            self.node.raft.election_elapsed += 1;
+            self.node
+                .set_election_elapsed(self.node.election_elapsed() + 1);
         }
         // A candidate's time starts when its requests are sent, which is after its write.
         let view = self.read_view();
@@ -217,7 +212,7 @@ impl Core {
     }
 
     fn step_unchecked(&mut self, mut message: Message, priority: i64) -> Result<(), Rejected> {
-        let is_leader = self.node.raft.state == Role::Leader;
+        let is_leader = self.node.role() == Role::Leader;
         let kind = message.get_msg_type();
         if is_leader && kind == MessageType::MsgReadIndex && message.from == self.config.id {
             // Sent as a follower and forwarded back to this member, which now leads and has already requeued the round.
@@ -239,7 +234,7 @@ impl Core {
                 return Err(Rejected::Proposal(ProposalRejected::Transferring));
             }
         }
-        if is_heartbeat_or_response(kind) && self.node.raft.prs().get(message.from).is_some() {
+        if is_heartbeat_or_response(kind) && self.node.is_member(message.from) {
             self.links
                 .report(message.from, std::mem::take(&mut message.undialable));
         }
@@ -253,33 +248,29 @@ impl Core {
         let from = message.from;
         if is_leader
             && is_response_to_leader(kind)
-            && message.term == self.node.raft.term
-            && self.node.raft.prs().get(from).is_some()
+            && message.term == self.node.term()
+            && self.node.is_member(from)
         {
             self.preference.heard(message.term, from, priority);
         }
-        // With `check_quorum`, `raft` ignores requests for votes within an election timeout of the leader's last message.
         let is_vote = matches!(
             kind,
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
         );
-        self.node.raft.check_quorum = !(is_vote && self.has_lost_leader());
         let is_notice = self.is_commit_notice(&message);
-        let result = self.node.step(message).map_err(|error| match error {
-            ::raft::Error::StepPeerNotFound => Rejected::NotMember(from),
-            ::raft::Error::ProposalDropped => Rejected::Proposal(ProposalRejected::TooLarge),
-            error => Rejected::Raft(error.to_string()),
-        });
-        self.node.raft.check_quorum = true;
+        let result = if is_vote && self.has_lost_leader() {
+            self.node.step_without_lease(message)
+        } else {
+            self.node.step(message)
+        };
         if kind == MessageType::MsgSnapshot {
-            if let Some(restored) = self.node.snap() {
-                self.snapshot_index = restored.get_metadata().index;
+            if let Some(index) = self.node.restored_snapshot() {
+                self.snapshot_index = index;
             }
             self.find_witness();
         }
         if is_notice {
-            let messages = &mut self.node.raft.msgs;
-            messages.pop_if(|last| is_acknowledgement(last));
+            self.node.retract_if(is_acknowledgement);
         }
         self.settle_election_timeout();
         result
@@ -287,9 +278,8 @@ impl Core {
 
     /// Whether this leader and another member are a quorum, and no membership change is in progress.
     fn is_quorum_with(&self, other: u64) -> bool {
-        let raft = &self.node.raft;
-        let both = [raft.id, other].into_iter().collect();
-        (raft.prs().has_quorum(&both) && !raft.has_pending_conf())
+        let node = &self.node;
+        (node.is_quorum([node.id(), other]) && !node.has_pending_conf())
             || is_planted(Fault::TwoAreQuorum)
     }
 
@@ -302,17 +292,16 @@ impl Core {
         message.get_msg_type() == MessageType::MsgAppend
             && message.entries.is_empty()
             && message.term == term
-            && term == self.node.raft.term
+            && term == self.node.term()
             && message.index <= index
-            && message.commit.min(message.index) > self.node.raft.raft_log.committed
+            && message.commit.min(message.index) > self.node.committed()
     }
 
     /// Whether the snapshot at `index`, which was just stepped, replaces log and state. Otherwise this member already
     /// has its contents.
     #[must_use]
     pub fn takes_snapshot(&self, index: u64) -> bool {
-        let taken = self.node.snap();
-        taken.is_some_and(|snapshot| snapshot.get_metadata().index == index)
+        self.node.restored_snapshot() == Some(index)
     }
 
     /// Whether a proposal would currently be accepted or forwarded.
@@ -320,11 +309,11 @@ impl Core {
     /// # Errors
     /// The reason if not.
     pub fn can_propose(&self) -> Result<(), ProposalRejected> {
-        let raft = &self.node.raft;
-        match raft.state {
-            Role::Leader if raft.lead_transferee.is_some() => Err(ProposalRejected::Transferring),
+        let node = &self.node;
+        match node.role() {
+            Role::Leader if node.transferee().is_some() => Err(ProposalRejected::Transferring),
             Role::Leader => Ok(()),
-            Role::Follower if raft.leader_id != 0 && !self.suspects(self.soft_state()) => Ok(()),
+            Role::Follower if node.leader() != 0 && !self.suspects(self.soft_state()) => Ok(()),
             _ => Err(ProposalRejected::NoLeader),
         }
     }
@@ -332,8 +321,8 @@ impl Core {
     /// Whether another member's proposal would be accepted or forwarded now. `raft` replaces a membership change by an
     /// empty entry while the previous one has not been applied.
     pub(super) fn can_take(&self, proposal: &Message) -> bool {
-        let raft = &self.node.raft;
-        let is_pending = raft.state == Role::Leader && raft.has_pending_conf();
+        let node = &self.node;
+        let is_pending = node.role() == Role::Leader && node.has_pending_conf();
         let must_wait = is_pending && proposal.entries.iter().any(is_conf_change);
         self.can_propose().is_ok() && !must_wait && !self.is_stranding(proposal)
     }
@@ -349,7 +338,7 @@ impl Core {
     /// Starts a leadership transfer if another member's proposal removes this leader. The next
     /// leader then takes the proposal. Otherwise there would be no leader for an election timeout.
     pub(super) fn transfer_before_removal(&mut self, proposal: &Message) {
-        let own = self.node.raft.id;
+        let own = self.node.id();
         let removes_leader = proposal.entries.iter().any(|entry| {
             let change = is_conf_change(entry).then(|| conf_change::decode(&entry.data));
             matches!(change, Some(Ok(change)) if conf_change::removes(&change, own))
@@ -382,8 +371,8 @@ impl Core {
     pub fn propose_conf_change(&mut self, payload: Bytes) -> Result<(), ProposalRejected> {
         conf_change::decode(&payload).map_err(|_| ProposalRejected::Malformed)?;
         self.can_propose()?;
-        let raft = &self.node.raft;
-        if raft.state == Role::Leader && raft.has_pending_conf() {
+        let node = &self.node;
+        if node.role() == Role::Leader && node.has_pending_conf() {
             return Err(ProposalRejected::PendingConfChange);
         }
         if self.would_strand_partner(&payload) {
@@ -406,11 +395,11 @@ impl Core {
             ..Message::default()
         };
         message.set_msg_type(MessageType::MsgPropose);
-        if self.node.raft.state == Role::Follower && self.binds_proposals() {
+        if self.node.role() == Role::Follower && self.binds_proposals() {
             // `raft` cannot send a proposal that has a term.
-            let raft = &mut self.node.raft;
-            (message.to, message.term) = (raft.leader_id, raft.term);
-            raft.msgs.push(message);
+            let node = &mut self.node;
+            (message.to, message.term) = (node.leader(), node.term());
+            node.send([message]);
             return Ok(());
         }
         // Other reasons for which `raft` drops proposals were excluded above.
@@ -443,7 +432,7 @@ impl Core {
         } else {
             number
         };
-        self.node.on_persist_ready(settled);
+        self.node.on_persisted(settled);
         let due = self.held.iter().take_while(|held| held.after <= number);
         let due = self.held.drain(..due.count());
         self.released.extend(due.flat_map(|held| held.messages));
@@ -475,16 +464,15 @@ impl Core {
             .map_err(|error| ConfChangeRejected::Contradiction(error.to_string()))?;
         self.lines.configuration(&conf_state);
         self.find_witness();
-        self.shared_commit = self.node.raft.raft_log.committed;
-        self.snapshots_asked
-            .retain(|&id| self.node.raft.prs().get(id).is_some());
-        let raft = &mut self.node.raft;
-        if !raft.promotable() && raft.state != Role::Follower {
+        self.shared_commit = self.node.committed();
+        self.snapshots_asked.retain(|&id| self.node.is_member(id));
+        let node = &mut self.node;
+        if !node.is_promotable() && node.role() != Role::Follower {
             // `raft` would continue to lead and panic at the next commit because it has no progress of its own. Notify
             // the others of this commit, then step down.
-            raft.ping();
-            let term = raft.term;
-            raft.become_follower(term, 0);
+            node.send_heartbeats();
+            let term = node.term();
+            node.step_down(term);
             self.settle_election_timeout();
         }
         Ok(conf_state)
@@ -499,7 +487,7 @@ impl Core {
 
     /// Moves leadership to another member: the best one if this member leads, otherwise this one if it is fit to lead.
     pub fn request_leadership_transfer(&mut self) {
-        if self.node.raft.state == Role::Leader {
+        if self.node.role() == Role::Leader {
             self.transfer_to_any();
         } else if self.is_fit_to_lead() {
             self.node.transfer_leader(self.config.id);
@@ -515,10 +503,10 @@ impl Core {
 
     /// Skips most of an election timeout unless there is a leader. Members that start together need not wait for one.
     pub fn fast_forward_election(&mut self) {
-        let raft = &mut self.node.raft;
-        if raft.state == Role::Follower && raft.leader_id == 0 {
+        let node = &mut self.node;
+        if node.role() == Role::Follower && node.leader() == 0 {
             let passed = self.config.election_ticks.saturating_sub(2);
-            raft.election_elapsed = raft.election_elapsed.max(passed);
+            node.set_election_elapsed(node.election_elapsed().max(passed));
         }
     }
 
@@ -531,8 +519,8 @@ impl Core {
     /// Whether this member is a learner.
     #[must_use]
     pub fn is_learner(&self) -> bool {
-        let raft = &self.node.raft;
-        raft.prs().conf().learners().contains(&raft.id)
+        let node = &self.node;
+        node.is_learner(node.id())
     }
 
     /// Reports that a message to this member could not be sent.
@@ -553,12 +541,12 @@ impl Core {
 
     /// Campaigns immediately if there is no other voter: a single-member cluster need not wait for a timeout.
     pub fn lead_if_alone(&mut self) {
-        if !self.node.raft.promotable() || !self.node.raft.prs().is_singleton() {
+        if !self.node.is_promotable() || !self.node.has_single_voter() {
             return;
         }
         self.lines.leads_alone();
         for _ in 0..2 * self.config.election_ticks {
-            if self.node.raft.state != Role::Leader {
+            if self.node.role() != Role::Leader {
                 self.tick();
             }
         }
@@ -568,8 +556,8 @@ impl Core {
     /// before its term, including by itself before a restart.
     #[must_use]
     pub fn has_applied_own_term(&self) -> bool {
-        let raft = &self.node.raft;
-        raft.state == Role::Leader && self.term_at(raft.raft_log.applied) == Some(raft.term)
+        let node = &self.node;
+        node.role() == Role::Leader && self.term_at(node.applied()) == Some(node.term())
     }
 
     /// Whether [`Core::take_output`] would return anything.
@@ -582,7 +570,7 @@ impl Core {
             || self.arbitration.as_ref().is_some_and(|it| it.may_send())
             || self.reads.has_ready()
             || self.reads.can_open(&view)
-            || self.node.store().has_requests()
+            || self.node.log().has_requests()
             || !self.lines.is_empty()
     }
 
@@ -611,22 +599,22 @@ impl Core {
             ..response
         }));
         output.state = self.announce();
-        for id in self.node.mut_store().take_snapshots_wanted() {
+        for id in self.node.log_mut().take_snapshots_wanted() {
             if !is_witness(id) && self.snapshots_asked.insert(id) {
                 output.snapshots_wanted.push(id);
             }
         }
-        if self.node.mut_store().take_entries_wanted() {
+        if self.node.log_mut().take_entries_wanted() {
             output.fetches = self.fetches();
         }
-        let raft = &mut self.node.raft;
-        let applied = raft.raft_log.applied;
+        let node = &mut self.node;
+        let applied = node.applied();
         // A single member has no followers.
-        let log_bytes_max = match raft.prs().iter().len() {
+        let log_bytes_max = match node.members().len() {
             0 | 1 => 0,
             _ => self.config.log_bytes_max,
         };
-        raft.mut_store().trim(applied, log_bytes_max);
+        node.log_mut().trim(applied, log_bytes_max);
         output.lines = self.lines.take();
         if cfg!(debug_assertions) {
             self.assert_invariants(&output);
@@ -637,68 +625,59 @@ impl Core {
     /// Index of the last entry.
     #[must_use]
     pub fn last_index(&self) -> u64 {
-        self.node.raft.raft_log.last_index()
+        self.node.last_index()
     }
 
     /// The current term, role and leader.
     #[must_use]
     pub fn soft_state(&self) -> SoftState {
-        let raft = &self.node.raft;
+        let node = &self.node;
         SoftState {
-            term: raft.term,
-            role: raft.state,
-            leader: raft.leader_id,
+            term: node.term(),
+            role: node.role(),
+            leader: node.leader(),
         }
     }
 
     /// The current term, vote and commit index, to be written last in an orderly shutdown.
     #[must_use]
     pub fn hard_state(&self) -> HardState {
-        self.node.raft.hard_state()
+        self.node.hard_state()
     }
 
     /// The members as of the last applied change, sorted by ID.
     #[must_use]
     pub fn conf_state(&self) -> ConfState {
-        let mut conf_state = self.node.raft.prs().conf().to_conf_state();
-        conf_state.voters.sort_unstable();
-        conf_state.learners.sort_unstable();
-        conf_state
+        self.node.conf_state()
     }
 
     /// The term of an entry in the log, or of the one before the first.
     #[must_use]
     pub fn term_at(&self, index: u64) -> Option<u64> {
-        self.node.store().term_at(index)
+        self.node.log().term_at(index)
     }
 
     fn take_ready(&mut self, output: &mut Output) {
-        let mut ready = self.node.ready();
-        self.newest = ready.number();
-        output.committed = ready.take_committed_entries();
+        let ready = self.node.take_ready();
+        let (number, snapshot, entries) = (ready.number, ready.snapshot, ready.entries);
+        self.newest = number;
+        output.committed = ready.committed;
         let view = self.read_view();
-        for state in ready.take_read_states() {
+        for state in ready.reads {
             self.reads.confirm(&state.request_ctx, state.index, &view);
         }
-        let mut late = self.sort_messages(&mut ready, output);
-        let entries = ready.take_entries();
-        let snapshot = (!ready.snapshot().is_empty()).then(|| ready.snapshot().clone());
-        let log = self.node.mut_store();
+        let mut late = self.sort_messages(ready.messages, output);
         if let Some(snapshot) = &snapshot {
-            let metadata = snapshot.get_metadata();
-            log.restore(metadata.index, metadata.term);
-            self.lines.configuration(metadata.get_conf_state());
+            self.lines
+                .configuration(snapshot.get_metadata().get_conf_state());
         }
-        log.append(&entries);
         // A changed commit index alone is not worth a write, unless it commits a configuration change: if the members
         // that saw it committed forgot that, they would need the removed members to learn it again.
         let commits_members = output.committed.iter().any(is_conf_change);
-        let must_write = ready.must_sync() || commits_members;
-        let number = ready.number();
-        self.node.advance_append_async(ready);
+        let must_write = ready.must_sync || commits_members;
 
         if must_write {
-            let mut hard_state = self.node.raft.hard_state();
+            let mut hard_state = self.node.hard_state();
             let has_changed = hard_state != self.written;
             if cfg!(debug_assertions) {
                 self.assert_hard_state_advances(&hard_state);
@@ -727,7 +706,7 @@ impl Core {
             });
         }
         let Some(write) = self.outstanding.back() else {
-            self.node.on_persist_ready(number);
+            self.node.on_persisted(number);
             output.messages.extend(late);
             return;
         };
@@ -740,11 +719,10 @@ impl Core {
     }
 
     /// Puts messages that may be sent immediately into the output and returns those that depend on the disk.
-    fn sort_messages(&mut self, ready: &mut Ready, output: &mut Output) -> Vec<Message> {
+    fn sort_messages(&mut self, messages: Vec<Message>, output: &mut Output) -> Vec<Message> {
         let mut late = Vec::new();
         // `raft` distinguishes the two kinds by role; what each message promises is a more precise criterion.
-        let messages = [ready.take_messages(), ready.take_persisted_messages()];
-        for mut message in messages.into_iter().flatten() {
+        for mut message in messages {
             // Those for a witness that has just been removed.
             if is_witness(message.to) || !self.add_features(&mut message) {
                 continue;
@@ -788,53 +766,53 @@ impl Core {
     /// Whether this member could win an election without causing a panic in `raft`: everything it has promised or will
     /// promise is on disk, and the log reaches back to the applied index.
     fn can_campaign(&self) -> bool {
-        let log = &self.node.raft.raft_log;
+        let node = &self.node;
         self.outstanding.is_empty()
-            && log.persisted == log.last_index()
-            && log.applied + 1 >= log.first_index()
+            && node.persisted() == node.last_index()
+            && node.applied() + 1 >= node.first_index()
     }
 
     fn settle_applied(&mut self) {
-        let log = &self.node.raft.raft_log;
-        let applied = self.applied.min(log.committed).min(log.persisted);
-        if applied > log.applied {
+        let node = &self.node;
+        let applied = self.applied.min(node.committed()).min(node.persisted());
+        if applied > node.applied() {
             self.node.advance_apply_to(applied);
         }
     }
 
     /// `raft` picks a random timeout whenever its role changes; replace it before it is used.
     fn settle_election_timeout(&mut self) {
-        let (config, raft) = (&self.config, &self.node.raft);
-        let mut ticks = config.election_timeout_ticks(raft.term, self.campaigns);
-        if config.pre_vote && raft.leader_id != 0 {
+        let (config, node) = (&self.config, &self.node);
+        let mut ticks = config.election_timeout_ticks(node.term(), self.campaigns);
+        if config.pre_vote && node.leader() != 0 {
             let earliest = config.election_ticks + HEAD_START_TICKS;
             ticks = ticks.max(earliest.min(2 * config.election_ticks - 1));
         }
-        self.node.raft.set_randomized_election_timeout(ticks);
+        self.node.set_election_timeout(ticks);
     }
 
     fn read_view(&self) -> reads::View {
-        let raft = &self.node.raft;
-        let is_leader = raft.state == Role::Leader;
+        let node = &self.node;
+        let is_leader = node.role() == Role::Leader;
         reads::View {
-            term: raft.term,
-            leader: raft.leader_id,
+            term: node.term(),
+            leader: node.leader(),
             is_leader,
-            committed_in_term: is_leader && raft.commit_to_current_term(),
-            is_single_voter: raft.prs().is_singleton() || is_planted(Fault::SkipReadQuorum),
-            committed: raft.raft_log.committed,
-            last_index: raft.raft_log.last_index(),
+            committed_in_term: is_leader && node.has_committed_in_term(),
+            is_single_voter: node.has_single_voter() || is_planted(Fault::SkipReadQuorum),
+            committed: node.committed(),
+            last_index: node.last_index(),
         }
     }
 
     fn validation_view(&self) -> validate::View {
-        let raft = &self.node.raft;
+        let node = &self.node;
         validate::View {
-            id: raft.id,
-            role: raft.state,
-            term: raft.term,
-            leader: raft.leader_id,
-            last_index: raft.raft_log.last_index(),
+            id: node.id(),
+            role: node.role(),
+            term: node.term(),
+            leader: node.leader(),
+            last_index: node.last_index(),
             can_campaign: self.can_campaign(),
         }
     }

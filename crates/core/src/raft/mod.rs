@@ -1,4 +1,4 @@
-//! Consensus. This is the only module that uses the `raft` crate.
+//! Consensus. This is the only module that uses the `raft` crate, through the adapter in `node.rs`.
 //!
 //! [`Core`] is one member of a raft group as a plain value. Inputs are method calls (a tick, a message from a peer,
 //! proposals, "this write is on disk", "this entry is applied"); all resulting work is returned by
@@ -56,6 +56,7 @@ mod driver;
 mod lines;
 mod links;
 mod log;
+mod node;
 mod output;
 mod pending;
 mod priorities;

@@ -1,9 +1,9 @@
 //! Followers that are behind: which part of the log is kept for them, reading it from disk, and snapshots.
 
-use ::raft::SnapshotStatus;
 use raft_proto::eraftpb::{Entry, Snapshot};
 
 use super::Core;
+use crate::raft::node::Progress;
 use crate::raft::output::{Fetch, ProgressState, Role};
 use etcd_base::fault::{Fault, is_planted};
 
@@ -13,12 +13,7 @@ impl Core {
         if is_planted(Fault::LoseSnapshotReport) {
             return;
         }
-        let status = if is_delivered {
-            SnapshotStatus::Finish
-        } else {
-            SnapshotStatus::Failure
-        };
-        self.node.report_snapshot(id, status);
+        self.node.report_snapshot(id, is_delivered);
     }
 
     /// Responds to `Output::snapshots_wanted` with a snapshot at an applied index for member `to`, or with none if it
@@ -29,52 +24,40 @@ impl Core {
         let Some(snapshot) = snapshot else {
             return false;
         };
-        let raft = &mut self.node.raft;
+        let node = &mut self.node;
         let metadata = snapshot.get_metadata();
-        let fits = metadata.index + 1 >= raft.store().first_index()
-            && metadata.index <= raft.raft_log.applied
-            && raft.store().term_at(metadata.index) == Some(metadata.term);
-        if raft.state != Role::Leader || !fits {
-            return false;
-        }
-        let Some(progress) = raft.mut_prs().get_mut(to) else {
-            return false;
-        };
-        if progress.state == ProgressState::Snapshot {
-            return false;
-        }
-        progress.resume();
-        raft.mut_store().offer(to, snapshot);
-        raft.send_append(to);
-        raft.mut_store().withdraw()
+        let fits = metadata.index + 1 >= node.log().first_index()
+            && metadata.index <= node.applied()
+            && node.log().term_at(metadata.index) == Some(metadata.term);
+        node.role() == Role::Leader && fits && node.send_snapshot(to, snapshot)
     }
 
     /// Records a durable checkpoint at `index`. Returns the index after which other members still need the log;
     /// everything up to it may be removed from disk.
     pub fn checkpointed(&mut self, index: u64) -> u64 {
-        let log = self.node.store();
-        let is_behind = |(id, progress): (&u64, &::raft::Progress)| {
+        let log = self.node.log();
+        let is_behind = |(id, progress): (u64, Progress)| {
             let received = match progress.state {
-                _ if *id == self.config.id => return None,
+                _ if id == self.config.id => return None,
                 ProgressState::Snapshot => return Some(progress.pending_snapshot),
                 // Includes a snapshot that it has not acknowledged yet.
-                ProgressState::Probe => progress.next_idx - 1,
+                ProgressState::Probe => progress.next - 1,
                 ProgressState::Replicate => progress.matched,
             };
             let is_served = self.config.catch_up_bytes > 0 || received > progress.matched;
             (progress.recent_active && is_served).then_some(received)
         };
-        let members = self.node.raft.prs().iter();
+        let members = self.node.members();
         let mut kept_behind = index
             .saturating_sub(self.config.catch_up_entries)
-            .min(self.node.raft.raft_log.applied);
+            .min(self.node.applied());
         if members.len() > 1 {
             kept_behind = kept_behind.min(log.newest(self.config.catch_up_bytes));
         }
         if let Some(lagging) = members.filter_map(is_behind).min() {
             kept_behind = kept_behind.min(lagging.max(log.newest(self.config.lag_bytes_max)));
         }
-        self.node.mut_store().compact(kept_behind);
+        self.node.log_mut().compact(kept_behind);
         kept_behind
     }
 
@@ -84,33 +67,33 @@ impl Core {
         self.fetching.remove(&fetch.first);
         let Some(last) = entries.last().map(|entry| entry.index) else {
             // Followers that need them get a snapshot.
-            return self.node.mut_store().compact(fetch.last);
+            return self.node.log_mut().compact(fetch.last);
         };
-        let raft = &mut self.node.raft;
-        if raft.state != Role::Leader {
+        let node = &mut self.node;
+        if node.role() != Role::Leader {
             return;
         }
-        raft.mut_store().set_fetched(entries);
-        for id in raft.prs().iter().map(|(&id, _)| id).collect::<Vec<_>>() {
+        node.log_mut().set_fetched(entries);
+        for id in node.members().map(|(id, _)| id).collect::<Vec<_>>() {
             let mut sent = fetch.first - 1;
-            while let Some(progress) = raft.prs().get(id)
-                && (sent + 1..=last).contains(&progress.next_idx)
-                && !progress.is_paused()
-                && id != raft.id
+            while let Some(progress) = node.progress(id)
+                && (sent + 1..=last).contains(&progress.next)
+                && !progress.is_paused
+                && id != node.id()
             {
-                sent = progress.next_idx;
-                raft.send_append(id);
+                sent = progress.next;
+                node.send_append(id);
             }
         }
-        raft.mut_store().set_fetched(Vec::new());
+        node.log_mut().set_fetched(Vec::new());
     }
 
     /// The ranges that followers need next and that are not in memory.
     pub(super) fn fetches(&mut self) -> Vec<Fetch> {
-        let raft = &self.node.raft;
-        let waiting = raft.prs().iter().map(|(_, progress)| progress);
-        let waiting = waiting.filter(|progress| !progress.is_paused());
-        let needed = waiting.filter_map(|progress| raft.store().fetch(progress.next_idx));
+        let node = &self.node;
+        let waiting = node.members().map(|(_, progress)| progress);
+        let waiting = waiting.filter(|progress| !progress.is_paused);
+        let needed = waiting.filter_map(|progress| node.log().fetch(progress.next));
         let fetching = &mut self.fetching;
         needed
             .filter(|fetch| fetching.insert(fetch.first))

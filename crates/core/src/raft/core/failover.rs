@@ -25,7 +25,7 @@ impl Core {
         self.report_unreachable(id);
         self.failover.deaths.insert(id, 0);
         self.witness_hears_of_death(id);
-        if id == self.node.raft.leader_id
+        if id == self.node.leader()
             && let Some(suspicion) = self.suspect()
         {
             suspicion.is_dead = true;
@@ -62,7 +62,7 @@ impl Core {
             *ticks += 1;
             *ticks <= election_ticks
         });
-        if self.node.raft.election_elapsed >= self.config.lag_ticks() {
+        if self.node.election_elapsed() >= self.config.lag_ticks() {
             self.suspect();
         }
         if let Some(suspicion) = &mut self.failover.suspicion {
@@ -76,7 +76,7 @@ impl Core {
     }
 
     pub(super) fn has_lost_leader(&self) -> bool {
-        let raft = &self.node.raft;
+        let node = &self.node;
         let Some(suspicion) = &self.failover.suspicion else {
             return false;
         };
@@ -85,26 +85,20 @@ impl Core {
         }
         // If the others seemed dead as well, the fault is more likely in a proxy or firewall that they share.
         let is_alive = |id: &u64| !self.failover.deaths.contains_key(id);
-        let alive = || {
-            raft.prs()
-                .iter()
-                .map(|(id, _)| *id)
-                .filter(is_alive)
-                .collect()
-        };
-        raft.election_elapsed >= self.config.election_ticks
-            || (suspicion.is_dead && raft.prs().has_quorum(&alive()))
+        let alive = node.members().map(|(id, _)| id).filter(is_alive);
+        node.election_elapsed() >= self.config.election_ticks
+            || (suspicion.is_dead && node.is_quorum(alive))
     }
 
     fn can_poll(&self) -> bool {
-        self.node.raft.promotable() && self.can_campaign() && !self.is_leaving
+        self.node.is_promotable() && self.can_campaign() && !self.is_leaving
     }
 
     fn rank(&self) -> Rank {
-        let log = &self.node.raft.raft_log;
+        let node = &self.node;
         Rank {
-            log_term: log.last_term(),
-            index: log.last_index(),
+            log_term: node.last_term(),
+            index: node.last_index(),
             priority: self.advertised_priority(),
             id: Reverse(self.config.id),
         }
@@ -115,20 +109,16 @@ impl Core {
         if !self.has_lost_leader() || !self.can_poll() {
             return;
         }
-        let (rank, raft) = (self.rank(), &mut self.node.raft);
+        let (rank, node) = (self.rank(), &mut self.node);
         let suspicion = self.failover.suspicion.as_mut();
         let Some(suspicion) = suspicion.filter(|it| it.supported.is_none()) else {
             return;
         };
-        let agreed = suspicion
-            .grants
-            .keys()
-            .copied()
-            .chain([self.config.id])
-            .collect();
-        if raft.prs().has_quorum(&agreed) {
+        let agreed = suspicion.grants.keys().copied().chain([self.config.id]);
+        if node.is_quorum(agreed) {
             let grants = std::mem::take(&mut suspicion.grants);
-            return self.campaign(grants.into_values());
+            node.campaign(grants.into_values());
+            return self.settle_election_timeout();
         }
         if std::mem::replace(&mut suspicion.is_poll_current, true) {
             return;
@@ -145,10 +135,9 @@ impl Core {
             );
             self.lines.push(LineLevel::Info, LineKind::General, text);
         }
-        let mut voters = raft.prs().conf().to_conf_state().voters;
+        let mut voters = node.conf_state().voters;
         voters.retain(|id| ![self.config.id, suspicion.leader].contains(id));
-        voters.sort_unstable();
-        raft.msgs.extend(voters.into_iter().map(|to| Message {
+        node.send(voters.into_iter().map(|to| Message {
             msg_type: MessageType::MsgRequestPreVote as i32,
             from: self.config.id,
             to,
@@ -157,20 +146,6 @@ impl Core {
             index: rank.index,
             ..Message::default()
         }));
-    }
-
-    /// Takes `raft` through the pre-vote round that the poll has already won. It does not campaign
-    /// while a membership change is committed but not applied.
-    fn campaign(&mut self, grants: impl Iterator<Item = Message>) {
-        let queued = self.node.raft.msgs.len();
-        let _ = self.node.campaign();
-        if self.node.raft.state == Role::PreCandidate {
-            self.node.raft.msgs.truncate(queued);
-            for grant in grants {
-                let _ = self.node.step(grant);
-            }
-        }
-        self.settle_election_timeout();
     }
 
     /// Looks at a message before `raft` does. Returns whether `raft` should get it.
@@ -193,7 +168,7 @@ impl Core {
                 if is_of_next_term && !message.reject && self.has_lost_leader() =>
             {
                 if let Some(suspicion) = &mut self.failover.suspicion
-                    && self.node.raft.prs().get(message.from).is_some()
+                    && self.node.is_member(message.from)
                 {
                     suspicion.grants.insert(message.from, message.clone());
                 }
@@ -206,19 +181,19 @@ impl Core {
 
     /// If two candidates of one term split the vote, the better one tries again after [`SUPPORT_TICKS`] instead of a timeout.
     pub(super) fn break_tie(&mut self, message: &Message) {
-        let raft = &self.node.raft;
+        let node = &self.node;
         if !self.config.pre_vote
-            || raft.state != Role::Candidate
-            || message.term != raft.term
+            || node.role() != Role::Candidate
+            || message.term != node.term()
             || message.get_msg_type() != MessageType::MsgRequestVote
         {
             return;
         }
         let own = self.rank();
         if own > Rank::of(message, own.priority) {
-            let raft = &mut self.node.raft;
-            let elapsed = raft.randomized_election_timeout() - SUPPORT_TICKS;
-            raft.election_elapsed = raft.election_elapsed.max(elapsed);
+            let node = &mut self.node;
+            let elapsed = node.election_timeout() - SUPPORT_TICKS;
+            node.set_election_elapsed(node.election_elapsed().max(elapsed));
         }
     }
 

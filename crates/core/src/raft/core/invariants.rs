@@ -25,7 +25,7 @@ impl Core {
         }
         if let Some(last) = output.committed.last() {
             assert!(
-                last.index <= self.node.raft.raft_log.committed,
+                last.index <= self.node.committed(),
                 "uncommitted entry {} is delivered",
                 last.index
             );
@@ -43,39 +43,39 @@ impl Core {
     }
 
     fn assert_log_indexes(&self) {
-        let (raft, log) = (&self.node.raft, &self.node.raft.raft_log);
+        let node = &self.node;
         assert!(
-            log.applied <= log.committed,
+            node.applied() <= node.committed(),
             "applied {} > committed {}",
-            log.applied,
-            log.committed
+            node.applied(),
+            node.committed()
         );
         assert!(
-            log.committed <= log.last_index(),
+            node.committed() <= node.last_index(),
             "committed {} > last {}",
-            log.committed,
-            log.last_index()
+            node.committed(),
+            node.last_index()
         );
         assert!(
-            log.persisted <= log.last_index(),
+            node.persisted() <= node.last_index(),
             "persisted {} > last {}",
-            log.persisted,
-            log.last_index()
+            node.persisted(),
+            node.last_index()
         );
         assert!(
-            self.persisted_term <= raft.term,
+            self.persisted_term <= node.term(),
             "term {} is behind the disk's",
-            raft.term
+            node.term()
         );
-        if raft.state == Role::Leader {
+        if node.role() == Role::Leader {
             assert_eq!(
-                (raft.leader_id, raft.vote),
-                (raft.id, raft.id),
+                (node.leader(), node.vote()),
+                (node.id(), node.id()),
                 "a leader has voted for itself"
             );
             assert_eq!(
-                log.last_term(),
-                raft.term,
+                node.last_term(),
+                node.term(),
                 "a leader's log ends in its term"
             );
         }

@@ -61,21 +61,21 @@ impl Core {
     }
 
     pub(super) fn tick_preference(&mut self) {
-        let (raft, preference) = (&self.node.raft, &mut self.preference);
+        let (node, preference) = (&self.node, &mut self.preference);
         let lag_ticks = self.config.lag_ticks();
-        preference.commits.push_back(raft.raft_log.committed);
+        preference.commits.push_back(node.committed());
         if preference.commits.len() > lag_ticks {
             preference.commits.pop_front();
         }
-        if raft.leader_id != 0 {
+        if node.leader() != 0 {
             preference.tenure.1 += 1;
             if preference.tenure.1 == STABLE_ELECTIONS * self.config.election_ticks {
-                preference.strikes.remove(&raft.leader_id);
+                preference.strikes.remove(&node.leader());
             }
         }
         preference.unfit_ticks = preference.unfit_ticks.saturating_sub(1);
-        preference.enter(raft.term);
-        let progress = |id: &u64| raft.prs().get(*id);
+        preference.enter(node.term());
+        let progress = |id: &u64| node.progress(*id);
         preference.strikes.retain(|id, _| progress(id).is_some());
         let commit = preference.commits.front().copied().unwrap_or(0);
         preference.followers.retain(|id, follower| {
@@ -85,14 +85,14 @@ impl Core {
                 && progress(id)
                     .is_some_and(|it| it.state == ProgressState::Replicate && it.matched >= commit);
             follower.healthy_ticks = (follower.healthy_ticks + 1) * usize::from(is_healthy);
-            raft.state == Role::Leader && progress(id).is_some()
+            node.role() == Role::Leader && progress(id).is_some()
         });
         self.transfer_to_preferred();
     }
 
     fn transfer_to_preferred(&mut self) {
-        let (raft, preference) = (&self.node.raft, &mut self.preference);
-        if raft.state != Role::Leader || raft.lead_transferee.is_some() || raft.has_pending_conf() {
+        let (node, preference) = (&self.node, &mut self.preference);
+        if node.role() != Role::Leader || node.transferee().is_some() || node.has_pending_conf() {
             return;
         }
         let (own, election_ticks) = (self.config.priority, self.config.election_ticks);
@@ -100,7 +100,7 @@ impl Core {
         let mut best = None;
         for (&id, follower) in &preference.followers {
             let (priority, healthy_ticks) = (follower.priority, follower.healthy_ticks);
-            if priority <= own || !raft.prs().conf().voters().contains(id) {
+            if priority <= own || !node.is_voter(id) {
                 continue;
             }
             let probation = preference.probation(id);
@@ -110,7 +110,7 @@ impl Core {
                 log(format!(
                     "{:x} with leader priority {own} prefers {id:x} with priority {priority}, \
                      once that has been healthy for {probation} election timeouts",
-                    raft.id
+                    node.id()
                 ));
             }
         }
@@ -119,7 +119,7 @@ impl Core {
         };
         log(format!(
             "{:x} with leader priority {own} is transferring leadership to {id:x} with priority {priority}",
-            raft.id
+            node.id()
         ));
         preference.followers.remove(&id);
         preference.strike(id);
@@ -129,28 +129,26 @@ impl Core {
 
     /// Transfers leadership to the voter that is connected and caught up, then has the highest priority, then the longest log.
     pub(super) fn transfer_to_any(&mut self) {
-        let (raft, preference) = (&self.node.raft, &self.preference);
-        if raft.state != Role::Leader || raft.lead_transferee.is_some() {
+        let (node, preference) = (&self.node, &self.preference);
+        if node.role() != Role::Leader || node.transferee().is_some() {
             return;
         }
-        let is_voter = |id: &u64| {
-            *id != raft.id && !is_witness(*id) && !raft.prs().conf().learners().contains(id)
-        };
-        let voters = raft.prs().iter().filter(|(id, _)| is_voter(id));
+        let is_voter = |id: &u64| *id != node.id() && !is_witness(*id) && !node.is_learner(*id);
+        let voters = node.members().filter(|(id, _)| is_voter(id));
         let active = voters.filter(|(_, progress)| progress.recent_active);
         let next = active.max_by_key(|(id, progress)| {
             // A member that stopped a moment ago still counts as active.
             let is_connected = progress.state == ProgressState::Replicate;
             let is_caught_up = preference.is_caught_up(progress.matched);
             let priority = match preference.followers.get(id) {
-                _ if !self.links.is_dialable(**id) => UNFIT,
+                _ if !self.links.is_dialable(*id) => UNFIT,
                 Some(follower) if follower.silent_ticks > self.config.lag_ticks() => UNFIT,
                 Some(follower) => follower.priority,
                 None => 0,
             };
-            (is_connected, is_caught_up, priority, progress.matched, **id)
+            (is_connected, is_caught_up, priority, progress.matched, *id)
         });
-        if let Some((&id, _)) = next {
+        if let Some((id, _)) = next {
             self.node.transfer_leader(id);
         }
     }

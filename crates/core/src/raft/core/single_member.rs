@@ -12,8 +12,8 @@ impl Core {
     pub fn is_sole_leader(&self) -> bool {
         self.has_applied_own_term()
             && self.applied >= self.shared_commit
-            && self.node.raft.promotable()
-            && self.node.raft.prs().iter().len() == 1
+            && self.node.is_promotable()
+            && self.node.members().len() == 1
     }
 
     /// Whether these entries, which follow `delivered`, are committed once they are on this member's disk, whatever
@@ -23,7 +23,7 @@ impl Core {
     pub fn commits_alone(&self, delivered: u64, entries: &[Entry]) -> bool {
         self.outstanding.len() <= 1
             && self.is_sole_leader()
-            && !self.node.raft.has_pending_conf()
+            && !self.node.has_pending_conf()
             && entries
                 .first()
                 .is_some_and(|first| first.index == delivered + 1)

@@ -17,13 +17,13 @@ impl Core {
     /// Whether the leader appends a proposal with a term in that term or never.
     #[must_use]
     pub fn binds_proposals(&self) -> bool {
-        self.succession.term == self.node.raft.term && self.succession.features & CURRENT != 0
+        self.succession.term == self.node.term() && self.succession.features & CURRENT != 0
     }
 
     /// Whether a proposal is bound to a term that this member does not lead.
     pub(in crate::raft) fn is_void(&self, proposal: &Message) -> bool {
-        let raft = &self.node.raft;
-        proposal.term != 0 && (raft.state, raft.term) != (Role::Leader, proposal.term)
+        let node = &self.node;
+        proposal.term != 0 && (node.role(), node.term()) != (Role::Leader, proposal.term)
     }
 
     /// The ticks that this leader must add to every lease for its predecessors' unconfirmed renewals, besides the
@@ -44,7 +44,7 @@ impl Core {
         let succession = &mut self.succession;
         let is_current = message.features & CURRENT != 0;
         match message.get_msg_type() {
-            _ if message.term < self.node.raft.term => {}
+            _ if message.term < self.node.term() => {}
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot => {
                 succession.follow(message.term, message.features);
                 succession.reserved_ticks = if succession.is_settled() {
@@ -55,7 +55,7 @@ impl Core {
             }
             MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse if is_current => {
                 if let Some(unsettled) = &mut succession.unsettled
-                    && self.node.raft.prs().get(message.from).is_some()
+                    && self.node.is_member(message.from)
                 {
                     unsettled.current_followers.insert(message.from);
                 }
@@ -70,14 +70,14 @@ impl Core {
 
     /// Called before a leader's first messages are sent.
     pub(super) fn observe_own_election(&mut self) {
-        let (raft, succession) = (&self.node.raft, &mut self.succession);
-        if raft.state != Role::Leader || raft.term == succession.term {
+        let (node, succession) = (&self.node, &mut self.succession);
+        if node.role() != Role::Leader || node.term() == succession.term {
             return;
         }
-        if succession.is_settled() || raft.prs().is_singleton() {
-            succession.follow(raft.term, CURRENT | SETTLED);
+        if succession.is_settled() || node.has_single_voter() {
+            succession.follow(node.term(), CURRENT | SETTLED);
         } else {
-            succession.follow(raft.term, CURRENT);
+            succession.follow(node.term(), CURRENT);
             succession.unsettled = Some(Unsettled::default());
         }
     }
@@ -94,7 +94,7 @@ impl Core {
             if let Some(to) = unsettled
                 .postponed
                 .take()
-                .filter(|_| self.node.raft.state == Role::Leader)
+                .filter(|_| self.node.role() == Role::Leader)
             {
                 self.node.transfer_leader(to);
             }
@@ -119,7 +119,7 @@ impl Core {
                 {
                     unsettled.postponed = Some(message.to);
                     // Writes need not wait meanwhile.
-                    self.node.raft.abort_leader_transfer();
+                    self.node.abort_leader_transfer();
                     return false;
                 }
             }

@@ -1,7 +1,6 @@
 //! Speaks for a witness (ADR 46). `raft` sees an ordinary voter, whose responses this member supplies as far as its
 //! [`WitnessProxy`](etcd_witness::WitnessProxy) permits. Without a witness, `Core::arbitration` is `None` and nothing here runs.
 
-use ::raft::GetEntriesContext;
 use etcd_witness::{EntryId, MemberView, Standing, StoreResponse, VoteRejected, is_witness};
 use raft_proto::eraftpb::{Message, MessageType};
 
@@ -9,7 +8,7 @@ use super::{Core, is_conf_change};
 use crate::raft::arbitration::{Arbitration, WitnessRequest, WitnessStatus};
 use crate::raft::conf_change;
 use crate::raft::lines::{LineKind, LineLevel};
-use crate::raft::output::{ProgressState, Role};
+use crate::raft::output::Role;
 use crate::raft::validate::NUMBER_MAX;
 
 /// A candidate that the other member has not responded to by then asks the witness.
@@ -34,7 +33,7 @@ impl Core {
         state.proxy.respond(response, &view);
         (state.has_failed, state.has_read) = (response == StoreResponse::Unknown, true);
         if let Some(term) = state.proxy.later_term(&view) {
-            self.node.raft.become_follower(term, 0);
+            self.node.step_down(term);
             return self.settle_election_timeout();
         }
         if state.proxy.is_engaged() && !was_engaged {
@@ -69,21 +68,21 @@ impl Core {
 
     #[must_use]
     pub fn witness_status(&self) -> Option<WitnessStatus> {
-        let (state, raft) = (self.arbitration.as_ref()?, &self.node.raft);
-        let partner = self.partner().and_then(|id| raft.prs().get(id));
+        let (state, node) = (self.arbitration.as_ref()?, &self.node);
+        let partner = self.partner().and_then(|id| node.progress(id));
         let is_redundant = partner.is_some_and(|it| state.proxy.is_redundant(it.matched));
         Some(WitnessStatus {
             id: state.id,
-            is_single_copy: raft.state == Role::Leader && (state.is_alone || !is_redundant),
+            is_single_copy: node.role() == Role::Leader && (state.is_alone || !is_redundant),
             rejected: state
                 .rejected
-                .filter(|_| raft.leader_id == 0 || self.has_lost_leader()),
+                .filter(|_| node.leader() == 0 || self.has_lost_leader()),
         })
     }
 
     /// Follows the configuration.
     pub(super) fn find_witness(&mut self) {
-        let mut ids = self.node.raft.prs().iter().map(|(id, _)| *id);
+        let mut ids = self.node.members().map(|(id, _)| id);
         let found = ids.find(|id| is_witness(*id));
         if found != self.arbitration.as_ref().map(|it| it.id) {
             self.arbitration = found.map(|id| {
@@ -98,29 +97,27 @@ impl Core {
 
     /// The other voting member.
     fn partner(&self) -> Option<u64> {
-        let voters = self.node.raft.prs().conf().voters().ids();
-        voters
-            .iter()
-            .find(|id| *id != self.config.id && !is_witness(*id))
+        let mut ids = self.node.members().map(|(id, _)| id);
+        ids.find(|id| self.node.is_voter(*id) && *id != self.config.id && !is_witness(*id))
     }
 
     fn witness_view(&self) -> Option<MemberView> {
-        let (state, raft) = (self.arbitration.as_ref()?, &self.node.raft);
-        let index = raft.raft_log.persisted;
+        let (state, node) = (self.arbitration.as_ref()?, &self.node);
+        let index = node.persisted();
         let durable = EntryId {
-            term: raft.raft_log.term(index).unwrap_or(0),
+            term: node.term_at(index),
             index,
         };
-        let (standing, is_alone) = match raft.state {
-            Role::Candidate if self.persisted_term == raft.term => {
+        let (standing, is_alone) = match node.role() {
+            Role::Candidate if self.persisted_term == node.term() => {
                 let is_alone =
-                    state.pre_vote_granted == raft.term || raft.election_elapsed >= VOTE_TICKS;
+                    state.pre_vote_granted == node.term() || node.election_elapsed() >= VOTE_TICKS;
                 (Standing::Candidate, is_alone)
             }
             // A leader that stops must not block its successor.
             Role::Leader => {
-                let may_engage = durable.term == raft.term && !self.is_leaving;
-                let is_alone = state.term == raft.term && state.is_alone;
+                let may_engage = durable.term == node.term() && !self.is_leaving;
+                let is_alone = state.term == node.term() && state.is_alone;
                 (
                     Standing::Leader,
                     is_alone && (may_engage || state.proxy.is_engaged()),
@@ -129,14 +126,12 @@ impl Core {
             _ => (Standing::Follower, false),
         };
         Some(MemberView {
-            id: raft.id,
-            term: raft.term,
+            id: node.id(),
+            term: node.term(),
             standing,
             durable,
             is_alone,
-            is_being_removed: state
-                .removal
-                .is_some_and(|index| index > raft.raft_log.applied),
+            is_being_removed: state.removal.is_some_and(|index| index > node.applied()),
         })
     }
 
@@ -145,7 +140,7 @@ impl Core {
             msg_type: kind as i32,
             from: witness,
             to: self.config.id,
-            term: self.node.raft.term,
+            term: self.node.term(),
             ..Message::default()
         }
     }
@@ -156,14 +151,8 @@ impl Core {
             return;
         };
         self.begin_leading_with_witness();
-        let raft = &mut self.node.raft;
-        // In this state, `raft` sends it no entries and no snapshot, and retains no log for it.
-        if let Some(progress) = raft.mut_prs().get_mut(witness)
-            && progress.state != ProgressState::Snapshot
-        {
-            progress.become_snapshot(u64::MAX);
-        }
-        let messages: Vec<_> = raft.msgs.extract_if(.., |it| it.to == witness).collect();
+        self.node.stop_replication(witness);
+        let messages = self.node.take_messages_to(witness);
         let (Some(view), Some(state)) = (self.witness_view(), &mut self.arbitration) else {
             return;
         };
@@ -182,11 +171,11 @@ impl Core {
                 .next_request(&view)
                 .or_else(|| wants_read.then(|| state.proxy.probe())?);
         }
-        let raft = &self.node.raft;
-        let Some(index) = state.proxy.acknowledges(raft.raft_log.last_index(), &view) else {
+        let node = &self.node;
+        let Some(index) = state.proxy.acknowledges(node.last_index(), &view) else {
             return;
         };
-        let is_new = raft.prs().get(witness).is_some_and(|it| it.matched < index);
+        let is_new = node.progress(witness).is_some_and(|it| it.matched < index);
         let acknowledgement = Message {
             index,
             ..self.of_witness(witness, MessageType::MsgAppendResponse)
@@ -214,34 +203,33 @@ impl Core {
     }
 
     fn begin_leading_with_witness(&mut self) {
-        let raft = &self.node.raft;
-        let Some(state) = self.arbitration.as_mut().filter(|it| it.term != raft.term) else {
+        let node = &self.node;
+        let Some(state) = self
+            .arbitration
+            .as_mut()
+            .filter(|it| it.term != node.term())
+        else {
             return;
         };
         // The record of an earlier term is not used.
-        state.has_read &= std::mem::replace(&mut state.read_term, raft.term) == raft.term;
-        if raft.state != Role::Leader {
+        state.has_read &= std::mem::replace(&mut state.read_term, node.term()) == node.term();
+        if node.role() != Role::Leader {
             return;
         }
-        let log = &raft.raft_log;
-        let unapplied = log.entries(log.applied + 1, None, GetEntriesContext::empty(false));
+        let unapplied = node.unapplied_entries();
         let is_removal =
-            |data| conf_change::decode(data).is_ok_and(|it| conf_change::removes(&it, raft.id));
+            |data| conf_change::decode(data).is_ok_and(|it| conf_change::removes(&it, node.id()));
         state.removal = match &unapplied {
-            Ok(entries) => entries
+            Some(entries) => entries
                 .iter()
                 .rfind(|it| is_conf_change(it) && is_removal(&it.data))
                 .map(|it| it.index),
             // Nothing is known until they are applied.
-            Err(_) => Some(log.last_index() - 1),
+            None => Some(node.last_index() - 1),
         };
-        (state.term, state.is_alone, state.rejected) = (raft.term, state.proxy.has_vote(), None);
-        state.durable = [log.persisted].into();
-        state.is_alone |= self
-            .failover
-            .deaths
-            .keys()
-            .any(|id| raft.prs().conf().voters().contains(*id));
+        (state.term, state.is_alone, state.rejected) = (node.term(), state.proxy.has_vote(), None);
+        state.durable = [node.persisted()].into();
+        state.is_alone |= self.failover.deaths.keys().any(|id| node.is_voter(*id));
     }
 
     /// A death notice makes this leader engage at once.
@@ -257,27 +245,27 @@ impl Core {
     /// cut off asks for the witness's vote. A follower that responds but does not acknowledge gets a whole timeout.
     pub(super) fn tick_witness(&mut self) {
         let partner = self.arbitration.as_ref().and_then(|_| self.partner());
-        let (raft, Some(state)) = (&self.node.raft, &mut self.arbitration) else {
+        let (node, Some(state)) = (&self.node, &mut self.arbitration) else {
             return;
         };
         (state.has_failed, state.has_read) = (false, false);
         state.idle_ticks += 1;
-        if raft.state != Role::Leader || state.term != raft.term {
+        if node.role() != Role::Leader || state.term != node.term() {
             return;
         }
         let (lag_ticks, election_ticks) = (self.config.lag_ticks(), self.config.election_ticks);
-        state.durable.push_back(raft.raft_log.persisted);
+        state.durable.push_back(node.persisted());
         if state.durable.len() > election_ticks + 1 {
             state.durable.pop_front();
         }
-        let Some((id, progress)) = partner.and_then(|id| Some((id, raft.prs().get(id)?))) else {
+        let Some((id, progress)) = partner.and_then(|id| Some((id, node.progress(id)?))) else {
             state.is_alone = true;
             return;
         };
         let age = state.durable.len() - 1;
         let heard = self.preference.followers.get(&id).map(|it| it.silent_ticks);
         // A transfer by priority resets what is known about its target.
-        let heard = heard.or(raft.lead_transferee.filter(|_| !state.is_alone).map(|_| 0));
+        let heard = heard.or(node.transferee().filter(|_| !state.is_alone).map(|_| 0));
         let lacks = |ticks: usize| progress.matched < state.durable[age.saturating_sub(ticks)];
         let was_alone = state.is_alone;
         state.is_alone = if was_alone {
@@ -288,7 +276,8 @@ impl Core {
         if was_alone && !state.is_alone && state.proxy.is_engaged() {
             let text = format!(
                 "{:x} releases the witness at term {}: {id:x} has caught up",
-                raft.id, raft.term
+                node.id(),
+                node.term()
             );
             self.lines.push(LineLevel::Info, LineKind::General, text);
         }
@@ -298,7 +287,7 @@ impl Core {
     /// remaining member lacks entries.
     pub(super) fn would_strand_partner(&self, change: &bytes::Bytes) -> bool {
         self.arbitration.is_some()
-            && self.node.raft.state == Role::Leader
+            && self.node.role() == Role::Leader
             && conf_change::decode(change).is_ok_and(|it| conf_change::removes(&it, self.config.id))
     }
 }
