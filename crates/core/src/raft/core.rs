@@ -863,3 +863,6 @@ fn can_send(message: &Message, persisted_term: u64) -> bool {
         _ => false,
     }
 }
+
+#[cfg(test)]
+mod tests;

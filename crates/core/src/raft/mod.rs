@@ -69,6 +69,8 @@ mod suspicion;
 mod validate;
 
 #[cfg(test)]
+mod fixtures;
+#[cfg(test)]
 mod fuzz;
 #[cfg(test)]
 mod scripts;

@@ -376,3 +376,6 @@ impl Node {
         self.raw.on_persist_ready(number);
     }
 }
+
+#[cfg(test)]
+mod tests;

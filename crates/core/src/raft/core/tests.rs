@@ -1,0 +1,94 @@
+//! A single core with scripted peers.
+
+use raft_proto::eraftpb::MessageType::*;
+
+use super::*;
+use crate::raft::fixtures::{append, members, message, snapshot};
+
+fn start(conf_state: ConfState, config: Config) -> Core {
+    Core::new(
+        config,
+        Restored {
+            conf_state,
+            ..Restored::default()
+        },
+    )
+    .expect("a sound state")
+}
+
+fn follower() -> Core {
+    start(members(&[1, 2, 3], &[]), Config::new(1, 1))
+}
+
+/// Leads term 2. Member 2 has acknowledged entry 1.
+fn leader() -> Core {
+    let mut core = follower();
+    exchange(&mut core, message(MsgHeartbeat, 1));
+    exchange(&mut core, message(MsgTimeoutNow, 1));
+    exchange(&mut core, message(MsgRequestVoteResponse, 2));
+    exchange(&mut core, acknowledgement(1));
+    core
+}
+
+fn acknowledgement(index: u64) -> Message {
+    Message {
+        index,
+        ..message(MsgAppendResponse, 2)
+    }
+}
+
+/// Completes all writes, and returns the messages to member 2.
+fn sync(core: &mut Core) -> Vec<Message> {
+    let mut messages = Vec::new();
+    loop {
+        core.persisted(u64::MAX);
+        if !core.has_output() {
+            messages.retain(|it: &Message| it.to == 2);
+            return messages;
+        }
+        let output = core.take_output();
+        messages.extend(output.messages);
+        messages.extend(output.write.into_iter().flat_map(|it| it.messages));
+    }
+}
+
+fn exchange(core: &mut Core, message: Message) -> Vec<Message> {
+    core.step(message).expect("a sound message");
+    sync(core)
+}
+
+#[test]
+fn configure_makes_several_changes_at_once() {
+    let mut core = follower();
+    for target in [
+        members(&[1, 4], &[5, 6]),
+        members(&[5], &[1]),
+        members(&[7], &[]),
+        members(&[7], &[]),
+    ] {
+        assert_eq!(core.configure(0, &target), Ok(()));
+        assert_eq!(core.conf_state(), target);
+    }
+    assert!(core.configure(0, &members(&[], &[1])).is_err());
+}
+
+#[test]
+fn configure_ignores_what_precedes_a_restored_snapshot() {
+    let (mut core, restored, alone) = (follower(), members(&[1, 2, 4], &[]), members(&[1], &[]));
+    core.step(snapshot(1, (9, 1), restored.clone()))
+        .expect("a sound snapshot");
+    // Before the snapshot is written, and after.
+    for (index, expected) in [(7, &restored), (8, &restored), (9, &alone)] {
+        assert_eq!(core.configure(index, &alone), Ok(()));
+        assert_eq!(core.conf_state(), *expected);
+        sync(&mut core);
+    }
+}
+
+#[test]
+fn configure_makes_a_removed_leader_announce_the_commit_and_step_down() {
+    let mut core = leader();
+    assert_eq!(core.configure(1, &members(&[2, 3], &[])), Ok(()));
+    assert_eq!(core.soft_state().role, Role::Follower);
+    assert_eq!(sync(&mut core)[0].commit, 1);
+}
