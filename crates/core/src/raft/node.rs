@@ -54,6 +54,8 @@ pub(super) struct Ready {
 /// See the module documentation.
 pub(super) struct Node {
     raw: RawNode<Log>,
+    /// The unpersisted writes that replace entries: their numbers, and the first index that each changes.
+    overwrites: Vec<(u64, u64)>,
 }
 
 impl Node {
@@ -69,7 +71,10 @@ impl Node {
             .map_err(|error| CoreError::Config(error.to_string()))?;
         let raw = RawNode::new(&config, log, &lines.logger())
             .map_err(|error| CoreError::Raft(error.to_string()))?;
-        Ok(Self { raw })
+        Ok(Self {
+            raw,
+            overwrites: Vec::new(),
+        })
     }
 
     pub(super) fn id(&self) -> u64 {
@@ -362,6 +367,14 @@ impl Node {
             reads,
             messages,
         };
+        let first = self
+            .restored_snapshot()
+            .or(ready.entries.first().map(|it| it.index));
+        if let Some(first) =
+            first.filter(|it| ready.snapshot.is_some() || *it <= self.log().last_index())
+        {
+            self.overwrites.push((ready.number, first));
+        }
         if let Some(snapshot) = &ready.snapshot {
             let metadata = snapshot.get_metadata();
             self.log_mut().restore(metadata.index, metadata.term);
@@ -374,6 +387,12 @@ impl Node {
     /// Confirms that every [`Ready`] up to this number is on disk.
     pub(super) fn on_persisted(&mut self, number: u64) {
         self.raw.on_persist_ready(number);
+        // `raft` only compares index and term, which also match if an entry was replaced and then brought back.
+        self.overwrites.retain(|(write, _)| *write > number);
+        let log = &mut self.raw.raft.raft_log;
+        for (_, first) in &self.overwrites {
+            log.persisted = log.persisted.min(first - 1);
+        }
     }
 }
 

@@ -92,3 +92,23 @@ fn configure_makes_a_removed_leader_announce_the_commit_and_step_down() {
     assert_eq!(core.soft_state().role, Role::Follower);
     assert_eq!(sync(&mut core)[0].commit, 1);
 }
+
+/// Steps a message while the disk is stalled.
+fn step(core: &mut Core, message: Message) -> Output {
+    core.step(message).expect("a sound message");
+    core.take_output()
+}
+
+#[test]
+fn an_entry_is_not_persisted_while_a_write_that_replaces_it_is_outstanding() {
+    let mut core = follower();
+    // The third leader brings back the entry of the first.
+    let writes = [(1, 1, 0), (2, 2, 0), (3, 1, 2)].map(|(term, of_entry, commit)| {
+        let output = step(&mut core, append(term, (0, 0), &[1, of_entry], commit));
+        output.write.expect("a new entry").number
+    });
+    for (number, persisted) in writes.into_iter().zip([1, 1, 2]) {
+        core.persisted(number);
+        assert_eq!(core.status().persisted, persisted);
+    }
+}
