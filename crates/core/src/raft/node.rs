@@ -2,6 +2,8 @@
 //!
 //! Many of them are public but undocumented. `node/tests.rs` has a test for each assumption about them.
 
+mod replication;
+
 use ::raft::{GetEntriesContext, RawNode, ReadState, SnapshotStatus};
 use raft_proto::eraftpb::{ConfChange, ConfState, Entry, HardState, Message, Snapshot};
 
@@ -56,6 +58,8 @@ pub(super) struct Node {
     raw: RawNode<Log>,
     /// The unpersisted writes that replace entries: their numbers, and the first index that each changes.
     overwrites: Vec<(u64, u64)>,
+    /// The paused followers that got another append since the last tick.
+    retried: Vec<u64>,
 }
 
 impl Node {
@@ -74,6 +78,7 @@ impl Node {
         Ok(Self {
             raw,
             overwrites: Vec::new(),
+            retried: Vec::new(),
         })
     }
 
@@ -235,6 +240,7 @@ impl Node {
     }
 
     pub(super) fn tick(&mut self) {
+        self.retried.clear();
         self.raw.tick();
     }
 
@@ -296,7 +302,7 @@ impl Node {
     /// Processes a validated message.
     pub(super) fn step(&mut self, message: Message) -> Result<(), Rejected> {
         let from = message.from;
-        self.raw.step(message).map_err(|error| match error {
+        self.step_corrected(message).map_err(|error| match error {
             ::raft::Error::StepPeerNotFound => Rejected::NotMember(from),
             ::raft::Error::ProposalDropped => Rejected::Proposal(ProposalRejected::TooLarge),
             error => Rejected::Raft(error.to_string()),

@@ -112,3 +112,35 @@ fn an_entry_is_not_persisted_while_a_write_that_replaces_it_is_outstanding() {
         assert_eq!(core.status().persisted, persisted);
     }
 }
+
+fn propose(core: &mut Core, count: usize) {
+    core.propose(vec![Bytes::from_static(b"x"); count])
+        .expect("leads");
+    sync(core);
+}
+
+#[test]
+fn read_rounds_repeat_a_probe_once_per_tick() {
+    let mut core = leader();
+    core.report_unreachable(2);
+    propose(&mut core, 1);
+    for _ in 0..2 {
+        core.tick();
+        sync(&mut core);
+        let mut probes = 0;
+        for ticket in 0..20 {
+            core.read_index(ticket);
+            let context = sync(&mut core).remove(0).context;
+            let output = step(
+                &mut core,
+                Message {
+                    context,
+                    ..message(MsgHeartbeatResponse, 2)
+                },
+            );
+            assert_eq!(output.reads[0].tickets, [ticket]);
+            probes += output.messages.len();
+        }
+        assert_eq!(probes, 1);
+    }
+}

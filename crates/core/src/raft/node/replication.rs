@@ -1,0 +1,47 @@
+//! Corrections to how a leader of the `raft` crate handles its followers' responses.
+
+use raft_proto::eraftpb::{Message, MessageType};
+
+use super::{Node, Progress};
+use crate::raft::output::{ProgressState, Role};
+
+impl Node {
+    pub(super) fn step_corrected(&mut self, message: Message) -> ::raft::Result<()> {
+        let is_current = self.role() == Role::Leader && message.term == self.term();
+        let Some(progress) = self.progress(message.from).filter(|_| is_current) else {
+            return self.raw.step(message);
+        };
+        match message.get_msg_type() {
+            MessageType::MsgHeartbeatResponse if progress.is_paused => {
+                self.retry_once_per_tick(message, progress)
+            }
+            _ => self.raw.step(message),
+        }
+    }
+
+    fn update(&mut self, id: u64, change: impl FnOnce(&mut ::raft::Progress)) {
+        if let Some(progress) = self.raw.raft.mut_prs().get_mut(id) {
+            change(progress);
+        }
+    }
+
+    /// `raft` sends a paused follower a full append for every heartbeat response, and each read round causes one.
+    fn retry_once_per_tick(&mut self, response: Message, before: Progress) -> ::raft::Result<()> {
+        let from = response.from;
+        if before.state == ProgressState::Snapshot {
+            return self.raw.step(response);
+        }
+        if !self.retried.contains(&from) {
+            self.retried.push(from);
+            return self.raw.step(response);
+        }
+        // The only state that a heartbeat response does not resume.
+        self.update(from, |it| it.state = ProgressState::Snapshot);
+        let result = self.raw.step(response);
+        self.update(from, |it| {
+            it.state = before.state;
+            it.paused = before.state == ProgressState::Probe;
+        });
+        result
+    }
+}
