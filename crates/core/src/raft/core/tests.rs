@@ -144,3 +144,17 @@ fn read_rounds_repeat_a_probe_once_per_tick() {
         assert_eq!(probes, 1);
     }
 }
+
+#[test]
+fn an_idle_follower_returns_from_probe() {
+    let mut core = leader();
+    core.report_unreachable(2);
+    let probes = exchange(&mut core, message(MsgHeartbeatResponse, 2));
+    assert_eq!(probes.len(), 1);
+    exchange(&mut core, acknowledgement(probes[0].index));
+    assert_eq!(
+        core.status().progress[1].state,
+        crate::raft::output::ProgressState::Replicate
+    );
+    assert_eq!(exchange(&mut core, message(MsgHeartbeatResponse, 2)), []);
+}

@@ -11,7 +11,22 @@ impl Node {
         let Some(progress) = self.progress(message.from).filter(|_| is_current) else {
             return self.raw.step(message);
         };
+        // `raft` only leaves this state with the next entry. Until then the follower would count as disconnected.
+        let is_idle_probe =
+            progress.state == ProgressState::Probe && progress.matched == self.last_index();
         match message.get_msg_type() {
+            MessageType::MsgHeartbeatResponse if is_idle_probe => {
+                let from = message.from;
+                self.raw.step(message)?;
+                self.send_append(from);
+                Ok(())
+            }
+            MessageType::MsgAppendResponse
+                if is_idle_probe && !message.reject && message.index == progress.matched =>
+            {
+                self.update(message.from, ::raft::Progress::become_replicate);
+                self.raw.step(message)
+            }
             MessageType::MsgHeartbeatResponse if progress.is_paused => {
                 self.retry_once_per_tick(message, progress)
             }
