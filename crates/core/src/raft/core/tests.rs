@@ -158,3 +158,21 @@ fn an_idle_follower_returns_from_probe() {
     );
     assert_eq!(exchange(&mut core, message(MsgHeartbeatResponse, 2)), []);
 }
+
+#[test]
+fn a_reordered_rejection_does_not_probe_below_the_match_index() {
+    let mut core = leader();
+    propose(&mut core, 4);
+    exchange(&mut core, acknowledgement(4));
+    core.report_unreachable(2);
+    exchange(
+        &mut core,
+        Message {
+            reject: true,
+            reject_hint: 1,
+            log_term: 2,
+            ..acknowledgement(4)
+        },
+    );
+    assert_eq!(core.status().progress[1].next, 5);
+}

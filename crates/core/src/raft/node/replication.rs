@@ -30,6 +30,9 @@ impl Node {
             MessageType::MsgHeartbeatResponse if progress.is_paused => {
                 self.retry_once_per_tick(message, progress)
             }
+            MessageType::MsgAppendResponse if message.reject => {
+                self.step_rejection(message, progress.matched)
+            }
             _ => self.raw.step(message),
         }
     }
@@ -38,6 +41,18 @@ impl Node {
         if let Some(progress) = self.raw.raft.mut_prs().get_mut(id) {
             change(progress);
         }
+    }
+
+    /// After a delayed rejection `raft` probes below the match index, which can cost a snapshot.
+    fn step_rejection(&mut self, mut rejection: Message, matched: u64) -> ::raft::Result<()> {
+        if rejection.index <= matched {
+            self.update(rejection.from, |it| it.recent_active = true);
+            return Ok(());
+        }
+        if rejection.reject_hint < matched {
+            (rejection.reject_hint, rejection.log_term) = (matched, 0);
+        }
+        self.raw.step(rejection)
     }
 
     /// `raft` sends a paused follower a full append for every heartbeat response, and each read round causes one.
