@@ -813,6 +813,7 @@ impl Core {
             term: node.term(),
             leader: node.leader(),
             last_index: node.last_index(),
+            committed: (node.committed(), node.term_at(node.committed())),
             can_campaign: self.can_campaign(),
         }
     }

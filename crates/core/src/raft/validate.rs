@@ -99,6 +99,8 @@ pub(super) struct View {
     pub(super) term: u64,
     pub(super) leader: u64,
     pub(super) last_index: u64,
+    /// Index and term of the last committed entry.
+    pub(super) committed: (u64, u64),
     pub(super) can_campaign: bool,
 }
 
@@ -111,7 +113,7 @@ pub(super) fn validate(message: &mut Message, view: &View) -> Result<(), Rejecte
         MessageType::MsgReadIndex => check_read_index(message),
         MessageType::MsgAppend => check_append(message),
         MessageType::MsgHeartbeat => check_heartbeat(message, view),
-        MessageType::MsgSnapshot => check_snapshot(message),
+        MessageType::MsgSnapshot => check_snapshot(message, view),
         MessageType::MsgAppendResponse => check_append_response(message, view),
         // Panic: winning an election with entries not yet on disk.
         MessageType::MsgTimeoutNow if !view.can_campaign => Err(Rejected::NotReadyToLead),
@@ -273,7 +275,7 @@ fn check_heartbeat(message: &Message, view: &View) -> Result<(), Rejected> {
     Ok(())
 }
 
-fn check_snapshot(message: &Message) -> Result<(), Rejected> {
+fn check_snapshot(message: &Message, view: &View) -> Result<(), Rejected> {
     let rejected = |reason: &str| Err(Rejected::Snapshot(reason.to_owned()));
     let metadata = message.get_snapshot().get_metadata();
     // Panic: "invalid restore". An index of 0 means that there is no snapshot.
@@ -282,6 +284,13 @@ fn check_snapshot(message: &Message) -> Result<(), Rejected> {
     }
     if metadata.term == 0 || metadata.term > message.term {
         return rejected("term out of range");
+    }
+    // Panic: the terms of committed entries would decrease or change.
+    let (index, term) = view.committed;
+    if (metadata.index > index && metadata.term < term)
+        || (metadata.index == index && metadata.term != term)
+    {
+        return rejected("term contradicts a committed entry");
     }
     let members = metadata.get_conf_state();
     if members.voters.is_empty() {
@@ -315,6 +324,7 @@ mod tests {
         term: 5,
         leader: 2,
         last_index: 10,
+        committed: (0, 0),
         can_campaign: true,
     };
 

@@ -176,3 +176,19 @@ fn a_reordered_rejection_does_not_probe_below_the_match_index() {
     );
     assert_eq!(core.status().progress[1].next, 5);
 }
+
+#[test]
+fn a_snapshot_that_contradicts_committed_terms_is_rejected() {
+    let mut core = follower();
+    exchange(&mut core, append(3, (0, 0), &[1, 2], 2));
+    for (last, is_sound) in [
+        ((9, 1), false),
+        ((2, 3), false),
+        ((1, 1), true),
+        ((2, 2), true),
+        ((9, 2), true),
+    ] {
+        let outcome = core.step(snapshot(3, last, core.conf_state()));
+        assert_eq!(outcome.is_ok(), is_sound, "{last:?}");
+    }
+}
