@@ -91,6 +91,7 @@ pub struct Core {
     /// First entries of the ranges being read from disk.
     fetching: BTreeSet<u64>,
     announced: SoftState,
+    watermarks: invariants::Watermarks,
 }
 
 impl Core {
@@ -139,6 +140,10 @@ impl Core {
             succession: Succession::default(),
             links: Links::default(),
             arbitration: None,
+            watermarks: invariants::Watermarks {
+                hard_state: hard_state.clone(),
+                delivered: (delivered, node.term_at(delivered)),
+            },
             node,
             lines,
             outstanding: VecDeque::new(),
@@ -616,9 +621,7 @@ impl Core {
         };
         node.log_mut().trim(applied, log_bytes_max);
         output.lines = self.lines.take();
-        if cfg!(debug_assertions) {
-            self.assert_invariants(&output);
-        }
+        self.assert_invariants(&output);
         output
     }
 
@@ -679,9 +682,6 @@ impl Core {
         if must_write {
             let mut hard_state = self.node.hard_state();
             let has_changed = hard_state != self.written;
-            if cfg!(debug_assertions) {
-                self.assert_hard_state_advances(&hard_state);
-            }
             self.written.clone_from(&hard_state);
             self.outstanding.push_back(Outstanding {
                 number,

@@ -1,4 +1,4 @@
-//! Feeds random bytes and random messages to members in every role. None may cause a panic.
+//! Feeds random bytes and random messages to members in every role. None may cause a panic or violate an invariant.
 //!
 //! Messages are generated close to the member's current state (terms and indices just below, at and above its own,
 //! contexts that it has sent), because others are rejected by their first field. Between messages, the driver's inputs
@@ -250,8 +250,9 @@ impl Member {
         let index = self.around(&indexes);
         let log_term = match self.core.term_at(index) {
             Some(term) if !self.one_in(4) => term,
-            _ => self.around(&[status.term]),
+            _ => self.around(&[status.term, status.term, 1]),
         };
+        let entry_term = self.pick(&[log_term, log_term.max(status.term), term]);
         let snapshot = (kind == 7 || self.one_in(20)).then(|| {
             let mut snapshot = Snapshot::default();
             let conf_state = ConfState {
@@ -275,7 +276,7 @@ impl Member {
             term,
             log_term,
             index,
-            entries: self.entries(index, log_term.max(status.term)),
+            entries: self.entries(index, entry_term),
             commit: self.around(&indexes),
             commit_term: self.around(&[status.term]),
             snapshot,

@@ -1,53 +1,85 @@
-//! The invariants of a [`Core`], asserted for every output in debug builds, and so in the simulation and the fuzzer.
+//! The invariants of a [`Core`], asserted for every output in all builds. The cost is linear in the size of the output.
 
-use raft_proto::eraftpb::{HardState, Message, MessageType};
+use raft_proto::eraftpb::{Entry, HardState, Message, MessageType};
 
 use super::Core;
 use crate::raft::output::{Output, Role};
 use etcd_base::fault::{Fault, is_planted};
 
+/// What earlier outputs have established.
+pub(super) struct Watermarks {
+    pub(super) hard_state: HardState,
+    /// Index and term of the latest entry or snapshot for the state machine.
+    pub(super) delivered: (u64, u64),
+}
+
 impl Core {
-    pub(super) fn assert_invariants(&self, output: &Output) {
+    pub(super) fn assert_invariants(&mut self, output: &Output) {
         self.assert_log_indexes();
+        self.assert_hard_state_advances();
         self.assert_writes_are_ordered();
+        self.assert_entries_are_consecutive(output);
         // The simulation's own checks must find this fault.
         if !is_planted(Fault::SendBeforeSync) {
             for message in output.messages.iter().filter(|it| is_promise(it)) {
                 assert!(
                     message.term <= self.persisted_term,
-                    "sent before term {} is durable: {message:?}",
+                    "{:?} sent before term {} is durable",
+                    message.get_msg_type(),
                     message.term
                 );
             }
         }
-        for pair in output.committed.windows(2) {
-            assert_eq!(pair[0].index + 1, pair[1].index, "gap in committed entries");
+    }
+
+    fn assert_entries_are_consecutive(&mut self, output: &Output) {
+        let (mut index, mut term) = self.watermarks.delivered;
+        if let Some(install) = output.install {
+            assert!(install > index, "snapshot {install} follows entry {index}");
+            (index, term) = (install, term.max(self.node.term_at(install)));
         }
-        if let Some(last) = output.committed.last() {
+        for entry in &output.committed {
+            assert_follows("committed", entry, (index, term));
+            (index, term) = (entry.index, entry.term);
+        }
+        assert!(
+            index <= self.node.committed(),
+            "uncommitted entry {index} is delivered"
+        );
+        self.watermarks.delivered = (index, term);
+        if let Some(write) = &output.write
+            && let Some(first) = write.entries.first()
+        {
             assert!(
-                last.index <= self.node.committed(),
-                "uncommitted entry {} is delivered",
-                last.index
+                first.index > index,
+                "delivered entry {} is replaced",
+                first.index
             );
+            let mut previous = (first.index - 1, self.node.term_at(first.index - 1));
+            for entry in &write.entries {
+                assert_follows("written", entry, previous);
+                previous = (entry.index, entry.term);
+            }
         }
     }
 
     /// Term and commit index never decrease, and a member votes once per term.
-    pub(super) fn assert_hard_state_advances(&self, next: &HardState) {
-        let written = &self.written;
-        let keeps_vote = written.term < next.term || written.vote == 0 || written.vote == next.vote;
+    fn assert_hard_state_advances(&mut self) {
+        let next = self.node.hard_state();
+        let last = std::mem::replace(&mut self.watermarks.hard_state, next.clone());
+        let keeps_vote = last.term < next.term || last.vote == 0 || last.vote == next.vote;
         assert!(
-            written.term <= next.term && written.commit <= next.commit && keeps_vote,
-            "{next:?} follows {written:?}"
+            last.term <= next.term && last.commit <= next.commit && keeps_vote,
+            "{next:?} follows {last:?}"
         );
     }
 
     fn assert_log_indexes(&self) {
         let node = &self.node;
         assert!(
-            node.applied() <= node.committed(),
+            self.applied <= node.committed(),
             "applied {} > committed {}",
-            node.applied(),
+            self.applied,
             node.committed()
         );
         assert!(
@@ -82,22 +114,33 @@ impl Core {
     }
 
     fn assert_writes_are_ordered(&self) {
+        // An output adds at most one.
+        let newest = self.outstanding.iter().rev().take(2);
         assert!(
-            self.outstanding
-                .iter()
-                .is_sorted_by(|a, b| a.number < b.number && a.term <= b.term),
+            newest.is_sorted_by(|b, a| a.number < b.number && a.term <= b.term),
             "writes are out of order"
         );
-        for held in &self.held {
+        if let Some(held) = self.held.front() {
             assert!(
                 self.outstanding
-                    .iter()
-                    .any(|write| write.number == held.after),
+                    .front()
+                    .is_some_and(|write| write.number <= held.after),
                 "messages wait for write {}, which is done",
                 held.after
             );
         }
     }
+}
+
+fn assert_follows(kind: &str, entry: &Entry, (index, term): (u64, u64)) {
+    // The simulation's own checks must find this fault.
+    let is_term_ordered = entry.term >= term || is_planted(Fault::KeepConflicts);
+    assert!(
+        entry.index == index + 1 && is_term_ordered,
+        "{kind} entry {} of term {} follows {index} of term {term}",
+        entry.index,
+        entry.term
+    );
 }
 
 /// Whether the receiver relies on the sender never returning to an earlier term.

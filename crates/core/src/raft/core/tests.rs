@@ -192,3 +192,23 @@ fn a_snapshot_that_contradicts_committed_terms_is_rejected() {
         assert_eq!(outcome.is_ok(), is_sound, "{last:?}");
     }
 }
+
+#[test]
+#[should_panic(expected = "applied 1 > committed 0")]
+fn applying_an_uncommitted_entry_stops_the_member() {
+    let mut core = follower();
+    exchange(&mut core, append(1, (0, 0), &[1], 0));
+    core.applied(1);
+    core.take_output();
+}
+
+#[test]
+#[should_panic(expected = "committed entry 2 of term 1 follows 0")]
+fn a_gap_between_outputs_stops_the_member() {
+    let mut core = follower();
+    exchange(&mut core, append(1, (0, 0), &[1, 1], 0));
+    core.step(append(1, (2, 1), &[], 1))
+        .expect("a sound message");
+    core.node.take_ready();
+    exchange(&mut core, append(1, (2, 1), &[], 2));
+}
