@@ -35,6 +35,9 @@ use super::suspicion::{Failover, HEAD_START_TICKS};
 use super::validate::{self, Rejected};
 use etcd_base::fault::{Fault, is_planted};
 
+/// Maximum number of [`Held`] messages. The oldest are dropped, as the network might do.
+const HELD_MESSAGES_MAX: usize = 1024;
+
 /// A write not yet confirmed by the disk.
 struct Outstanding {
     number: u64,
@@ -46,10 +49,10 @@ struct Outstanding {
     snapshot: Option<u64>,
 }
 
-/// Messages that depend on a write but are not part of it.
+/// A message that depends on a write but is not part of it.
 struct Held {
     after: u64,
-    messages: Vec<Message>,
+    message: Message,
 }
 
 /// See the module `raft`.
@@ -71,8 +74,6 @@ pub struct Core {
     install: Option<u64>,
     /// Index of the latest snapshot that `raft` has restored, with its configuration.
     snapshot_index: u64,
-    /// Number of the latest `Ready`.
-    newest: u64,
     /// The term on disk.
     persisted_term: u64,
     /// The hard state of the latest write.
@@ -151,7 +152,6 @@ impl Core {
             released: Vec::new(),
             install: None,
             snapshot_index: 0,
-            newest: 0,
             persisted_term: hard_state.term,
             written: on_disk,
             acknowledged: (0, 0),
@@ -433,14 +433,14 @@ impl Core {
         }
         // Later outputs without a write do not depend on the disk.
         let settled = if self.outstanding.is_empty() {
-            self.newest
+            u64::MAX
         } else {
             number
         };
         self.node.on_persisted(settled);
         let due = self.held.iter().take_while(|held| held.after <= number);
         let due = self.held.drain(..due.count());
-        self.released.extend(due.flat_map(|held| held.messages));
+        self.released.extend(due.map(|held| held.message));
         self.settle_applied();
         self.poll();
     }
@@ -663,7 +663,6 @@ impl Core {
     fn take_ready(&mut self, output: &mut Output) {
         let ready = self.node.take_ready();
         let (number, snapshot, entries) = (ready.number, ready.snapshot, ready.entries);
-        self.newest = number;
         output.committed = ready.committed;
         let view = self.read_view();
         for state in ready.reads {
@@ -710,10 +709,16 @@ impl Core {
             output.messages.extend(late);
             return;
         };
-        if !late.is_empty() {
+        for message in late {
+            // The loss of a snapshot would have to be reported.
+            if self.held.len() >= HELD_MESSAGES_MAX
+                && let Some(oldest) = self.held.iter().position(|it| !is_snapshot(&it.message))
+            {
+                self.held.remove(oldest);
+            }
             self.held.push_back(Held {
                 after: write.number,
-                messages: late,
+                message,
             });
         }
     }

@@ -56,6 +56,10 @@ pub(super) struct Ready {
 /// See the module documentation.
 pub(super) struct Node {
     raw: RawNode<Log>,
+    /// Number of the latest [`Ready`].
+    newest: u64,
+    /// Whether that is not reported as persisted yet.
+    is_writing: bool,
     /// The unpersisted writes that replace entries: their numbers, and the first index that each changes.
     overwrites: Vec<(u64, u64)>,
     /// The paused followers that got another append since the last tick.
@@ -77,6 +81,8 @@ impl Node {
             .map_err(|error| CoreError::Raft(error.to_string()))?;
         Ok(Self {
             raw,
+            newest: 0,
+            is_writing: false,
             overwrites: Vec::new(),
             retried: Vec::new(),
         })
@@ -363,7 +369,17 @@ impl Node {
     pub(super) fn take_ready(&mut self) -> Ready {
         let messages = std::mem::take(&mut self.raw.raft.msgs);
         let reads = std::mem::take(&mut self.raw.raft.read_states);
+        // `raft` keeps a record of each of its own until the disk has caught up.
+        if self.is_writing && !self.raw.has_ready() {
+            return Ready {
+                number: self.newest,
+                reads,
+                messages,
+                ..Ready::default()
+            };
+        }
         let mut raw = self.raw.ready();
+        (self.newest, self.is_writing) = (raw.number(), true);
         let ready = Ready {
             number: raw.number(),
             must_sync: raw.must_sync(),
@@ -393,6 +409,7 @@ impl Node {
     /// Confirms that every [`Ready`] up to this number is on disk.
     pub(super) fn on_persisted(&mut self, number: u64) {
         self.raw.on_persist_ready(number);
+        self.is_writing = number < self.newest;
         // `raft` only compares index and term, which also match if an entry was replaced and then brought back.
         self.overwrites.retain(|(write, _)| *write > number);
         let log = &mut self.raw.raft.raft_log;

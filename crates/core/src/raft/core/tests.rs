@@ -212,3 +212,19 @@ fn a_gap_between_outputs_stops_the_member() {
     core.node.take_ready();
     exchange(&mut core, append(1, (2, 1), &[], 2));
 }
+
+#[test]
+fn a_stalled_disk_accumulates_a_bounded_number_of_responses() {
+    let mut core = follower();
+    step(&mut core, append(1, (0, 0), &[1], 0));
+    let newest = core.node.take_ready().number;
+    for _ in 0..3000 {
+        step(&mut core, append(1, (1, 1), &[], 0));
+    }
+    assert_eq!(
+        core.node.take_ready().number,
+        newest,
+        "`raft` keeps a record for each number"
+    );
+    assert_eq!(sync(&mut core).len(), HELD_MESSAGES_MAX);
+}
