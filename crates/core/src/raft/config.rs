@@ -1,5 +1,7 @@
 //! Settings of a [`Core`](super::Core): identity, timing in ticks, limits.
 
+const BACKLOG_BYTES_MAX: u64 = 256 << 20;
+
 /// Identity, timing and limits of one member. [`Config::new`] sets etcd's defaults.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -25,6 +27,9 @@ pub struct Config {
     pub inflight_messages_max: usize,
     /// Maximum size of uncommitted payloads on the leader before it rejects proposals.
     pub uncommitted_bytes_max: u64,
+    /// Size of the entries that wait for the disk or the state machine, above which a member accepts no further ones.
+    /// Any value permits progress.
+    pub backlog_bytes_max: u64,
     /// Maximum size of committed entries per output, unless it is a single entry.
     pub committed_bytes_max: u64,
     /// Maximum size of applied entries kept in memory for followers that keep up; older ones are read from disk.
@@ -54,6 +59,7 @@ impl Config {
             message_bytes_max: 1 << 20,
             inflight_messages_max: 512,
             uncommitted_bytes_max: 256 << 20,
+            backlog_bytes_max: BACKLOG_BYTES_MAX,
             committed_bytes_max: 8 << 20,
             log_bytes_max: 16 << 20,
             catch_up_entries: 5000,

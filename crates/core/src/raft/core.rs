@@ -1,5 +1,6 @@
 //! [`Core`]: one member of a raft group, with inputs and outputs. See the parent module for the rules.
 
+mod backpressure;
 mod catch_up;
 mod configuration;
 mod failover;
@@ -19,6 +20,7 @@ use raft_proto::eraftpb::{
 };
 
 use super::arbitration::Arbitration;
+use super::backlog::Backlog;
 use super::conf_change::{self, ConfChangeRejected};
 use super::config::Config;
 use super::lines::{LineKind, LineLevel, Lines};
@@ -69,6 +71,8 @@ pub struct Core {
     arbitration: Option<Box<Arbitration>>,
     outstanding: VecDeque<Outstanding>,
     held: VecDeque<Held>,
+    backlog: Backlog,
+    deferred: Option<Box<backpressure::Deferred>>,
     released: Vec<Message>,
     /// See `Output::install`.
     install: Option<u64>,
@@ -149,6 +153,8 @@ impl Core {
             lines,
             outstanding: VecDeque::new(),
             held: VecDeque::new(),
+            backlog: Backlog::new(&entries, applied),
+            deferred: None,
             released: Vec::new(),
             install: None,
             snapshot_index: 0,
@@ -235,6 +241,9 @@ impl Core {
             }
             message.term = 0;
             self.can_propose().map_err(Rejected::Proposal)?;
+            if self.is_backlogged_leader() {
+                return Err(Rejected::Proposal(ProposalRejected::TooLarge));
+            }
             if self.is_stranding(&message) {
                 return Err(Rejected::Proposal(ProposalRejected::Transferring));
             }
@@ -265,6 +274,8 @@ impl Core {
         let is_notice = self.is_commit_notice(&message);
         let result = if is_vote && self.has_lost_leader() {
             self.node.step_without_lease(message)
+        } else if self.must_defer(&message) {
+            self.defer(message)
         } else {
             self.node.step(message)
         };
@@ -438,6 +449,7 @@ impl Core {
             number
         };
         self.node.on_persisted(settled);
+        self.backlog.unpersisted.release_through(number);
         let due = self.held.iter().take_while(|held| held.after <= number);
         let due = self.held.drain(..due.count());
         self.released.extend(due.map(|held| held.message));
@@ -448,6 +460,7 @@ impl Core {
     /// Confirms that the state machine has applied entries up to and including this index.
     pub fn applied(&mut self, index: u64) {
         self.applied = self.applied.max(index);
+        self.backlog.unapplied.release_through(index);
         self.settle_applied();
     }
 
@@ -572,6 +585,7 @@ impl Core {
         self.node.has_ready()
             || !self.released.is_empty()
             || self.install.is_some()
+            || self.can_resume()
             || self.arbitration.as_ref().is_some_and(|it| it.may_send())
             || self.reads.has_ready()
             || self.reads.can_open(&view)
@@ -581,6 +595,7 @@ impl Core {
 
     /// Collects the work caused by inputs since the last call.
     pub fn take_output(&mut self) -> Output {
+        self.resume_appends();
         self.observe_own_election();
         self.open_reads();
         self.speak_for_witness();
@@ -592,6 +607,9 @@ impl Core {
         };
         if self.node.has_ready() {
             self.take_ready(&mut output);
+        }
+        if let Some(write) = &output.write {
+            self.backlog.add(write);
         }
         let view = self.read_view();
         self.reads.settle(&view);

@@ -34,8 +34,8 @@ const WRITES_MAX: usize = 256;
 /// Maximum number of entries between commit and apply, and of proposals waiting for the log; as in etcd, further ones
 /// are rejected.
 const APPLY_GAP_MAX: u64 = 5000;
-/// Maximum size of other members' proposals that wait for a leader. Further ones are dropped, and their callers time
-/// out.
+/// Maximum size of other members' proposals that wait for a leader or its backlog. Further ones are dropped, and their
+/// callers time out.
 const FORWARDED_BYTES_MAX: usize = 64 << 20;
 
 /// Work for the owner of the driver. Every part may be empty.
@@ -101,8 +101,11 @@ pub struct Driver<W, R> {
     pending: Pending<W>,
     /// Other members' proposals that the log cannot accept yet, each with its deadline. Their origins repeat them only
     /// in a later term, if at all.
-    forwarded: Vec<(u64, Message)>,
+    forwarded: VecDeque<(u64, Message)>,
     forwarded_bytes: usize,
+    /// Whether the latest proposal was another member's. One append of this member may then exceed the backlog, so that it
+    /// does not starve.
+    is_own_turn: bool,
     /// Readers without a ticket.
     new_readers: Readers<R>,
     /// Readers waiting for a read index, by ticket.
@@ -140,7 +143,8 @@ impl<W: Proposer, R> Driver<W, R> {
             is_leader_unreachable: false,
             is_stalled: false,
             pending: Pending::new(),
-            forwarded: Vec::new(),
+            forwarded: VecDeque::new(),
+            is_own_turn: false,
             forwarded_bytes: 0,
             new_readers: Vec::new(),
             awaiting_read_index: Vec::new(),
@@ -159,11 +163,16 @@ impl<W: Proposer, R> Driver<W, R> {
         self.now += 1;
         self.core.tick();
         self.pending.expire(self.now, &mut self.rejected);
+        let reason = if self.core.is_backlogged_leader() {
+            RequestRejected::TooMany
+        } else {
+            RequestRejected::NoLeader
+        };
         for waiting in [&mut self.proposals, &mut self.changes] {
             while waiting.front().is_some_and(|it| it.deadline <= self.now) {
                 let late = waiting.pop_front();
                 self.rejected
-                    .extend(late.map(|late| (late.proposal.waiter, RequestRejected::NoLeader)));
+                    .extend(late.map(|late| (late.proposal.waiter, reason)));
             }
         }
         self.expire_readers();
@@ -185,15 +194,17 @@ impl<W: Proposer, R> Driver<W, R> {
             self.core.transfer_before_removal(&message);
         }
         let is_early = is_proposal
-            && !self.core.can_take(&message)
+            && (!self.core.can_take(&message) || self.core.is_backlogged_leader())
             && self.forwarded_bytes < FORWARDED_BYTES_MAX;
         if !is_early {
             self.is_leader_unreachable &= message.from != self.state.leader;
-            return self.core.step(message);
+            self.core.step(message)?;
+            self.is_own_turn |= is_proposal;
+            return Ok(());
         }
         self.forwarded_bytes += bytes(&message);
         let deadline = self.now + self.timeout_ticks;
-        self.forwarded.push((deadline, message));
+        self.forwarded.push_back((deadline, message));
         Ok(())
     }
 
@@ -210,15 +221,20 @@ impl<W: Proposer, R> Driver<W, R> {
         if self.forwarded.is_empty() || !self.has_leader() {
             return;
         }
-        self.forwarded_bytes = 0;
-        for (deadline, message) in std::mem::take(&mut self.forwarded) {
+        let mut early = Vec::new();
+        while !self.core.is_backlogged_leader()
+            && let Some((deadline, message)) = self.forwarded.pop_front()
+        {
             if self.core.can_take(&message) {
+                self.forwarded_bytes -= bytes(&message);
                 // Malformed and void ones are dropped.
-                let _ = self.core.step(message);
+                self.is_own_turn |= self.core.step(message).is_ok();
             } else {
-                self.forwarded_bytes += bytes(&message);
-                self.forwarded.push((deadline, message));
+                early.push((deadline, message));
             }
+        }
+        for waiting in early.into_iter().rev() {
+            self.forwarded.push_front(waiting);
         }
     }
 
@@ -316,7 +332,11 @@ impl<W: Proposer, R> Driver<W, R> {
         let begins_to_lead =
             self.core.soft_state().role == Role::Leader && !self.core.has_applied_own_term();
         let has_changes = !self.changes.is_empty() || !self.forwarded.is_empty();
-        self.is_starting || begins_to_lead || has_changes || !self.confirmed.is_empty()
+        self.is_starting
+            || begins_to_lead
+            || has_changes
+            || !self.confirmed.is_empty()
+            || self.core.is_backlogged()
     }
 
     /// Returns the work caused by inputs since the last call. Call it until it returns `None`.
@@ -456,10 +476,12 @@ impl<W: Proposer, R> Driver<W, R> {
 
     /// Appends all waiting proposals at once, which takes a single write and one message per follower.
     fn append(&mut self) {
-        let has_room = self.core.writes_in_flight() < WRITES_MAX;
+        let has_room = self.core.writes_in_flight() < WRITES_MAX
+            && (self.is_own_turn || !self.core.is_backlogged_leader());
         if self.proposals.is_empty() || !has_room || !self.can_propose() {
             return;
         }
+        self.is_own_turn = false;
         let mut bytes = 0;
         let fits = |accepted: &&Accepted<W>| {
             let is_first = bytes == 0;
@@ -557,6 +579,8 @@ fn bytes(proposal: &Message) -> usize {
     size_of::<Message>() + proposal.entries.iter().map(entry).sum::<usize>()
 }
 
+#[cfg(test)]
+mod backpressure_tests;
 #[cfg(test)]
 mod failover_tests;
 #[cfg(test)]

@@ -29,7 +29,7 @@ use super::output::Fetch;
 use etcd_base::fault::{Fault, is_planted};
 
 /// Memory used by an entry besides its payload.
-const ENTRY_OVERHEAD_BYTES: u64 = 128;
+pub(super) const ENTRY_OVERHEAD_BYTES: u64 = 128;
 /// Granularity of [`Log::newest`].
 const MILESTONE_BYTES: u64 = 1 << 20;
 
@@ -254,7 +254,7 @@ impl Log {
     }
 }
 
-fn entry_bytes(entry: &Entry) -> u64 {
+pub(super) fn entry_bytes(entry: &Entry) -> u64 {
     entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES
 }
 

@@ -37,6 +37,7 @@
 //!   [`Rejected`] says why a message was rejected.
 //! * No vote, acknowledgement or message of a new leader is sent before the write it depends on is synced. Heartbeat
 //!   responses and forwarded requests do not wait for the disk.
+//! * What waits for the disk or the state machine is bounded (`core/backpressure.rs`), so the owner may queue it.
 //! * A proposal with a term is appended in that term or never, and is not forwarded (ADR 40).
 //! * No campaign starts while a write is in progress: the crate would panic on winning, and a member whose disk hangs
 //!   should not lead.
@@ -49,6 +50,7 @@
 //! priorities (they reject votes; see `core/preference.rs`), `request_snapshot`.
 
 mod arbitration;
+mod backlog;
 mod conf_change;
 mod config;
 mod core;

@@ -9,7 +9,7 @@ use raft_proto::eraftpb::{ConfChange, ConfState, Entry, HardState, Message, Snap
 
 use super::config::Config;
 use super::lines::Lines;
-use super::log::Log;
+use super::log::{ENTRY_OVERHEAD_BYTES, Log};
 use super::output::{ProgressState, Role};
 use super::rejected::ProposalRejected;
 use super::restore::CoreError;
@@ -183,6 +183,12 @@ impl Node {
             .raft_log
             .entries(self.applied() + 1, None, context)
             .ok()
+    }
+
+    /// Approximate memory used by the entries of the next [`Ready`].
+    pub(super) fn unstable_bytes(&self) -> u64 {
+        let unstable = &self.raw.raft.raft_log.unstable;
+        unstable.entries_size as u64 + unstable.entries.len() as u64 * ENTRY_OVERHEAD_BYTES
     }
 
     /// The index of the snapshot in the next [`Ready`].

@@ -9,7 +9,7 @@ pub enum ProposalRejected {
     /// Leadership is being transferred; wait for the new leader.
     #[error("leadership is being transferred")]
     Transferring,
-    /// The limit [`Config::uncommitted_bytes_max`](super::Config::uncommitted_bytes_max) has been reached.
+    /// The limit [`Config::uncommitted_bytes_max`](super::Config::uncommitted_bytes_max) has been reached, or the backlog is full.
     #[error("too many uncommitted bytes")]
     TooLarge,
     /// An earlier configuration change, or the first entry of this term, has not been applied yet.

@@ -228,3 +228,60 @@ fn a_stalled_disk_accumulates_a_bounded_number_of_responses() {
     );
     assert_eq!(sync(&mut core).len(), HELD_MESSAGES_MAX);
 }
+
+fn with_backlog(conf_state: ConfState, backlog_bytes_max: u64) -> Core {
+    start(
+        conf_state,
+        Config {
+            backlog_bytes_max,
+            ..Config::new(1, 1)
+        },
+    )
+}
+
+#[test]
+fn a_backlogged_learner_resumes_before_it_runs_out_of_entries() {
+    let mut core = with_backlog(members(&[2], &[1]), 11_000);
+    for index in 0..100 {
+        core.step(append(1, (index, index.min(1)), &[1], 100))
+            .expect("a sound message");
+    }
+    assert_eq!((sync(&mut core).len(), core.last_index()), (10, 10));
+    core.applied(5);
+    assert_eq!(sync(&mut core), []);
+    core.tick();
+    core.applied(6);
+    let responses: Vec<_> = sync(&mut core)
+        .iter()
+        .map(|it| (it.index, it.reject))
+        .collect();
+    assert_eq!(responses, [(11, false), (100, true)]);
+    assert_eq!(core.node.election_elapsed(), 1);
+}
+
+#[test]
+fn a_backlog_of_uncommitted_entries_can_be_extended_and_replaced() {
+    let mut core = with_backlog(members(&[1, 2, 3], &[]), 0);
+    step(&mut core, append(1, (0, 0), &[1; 5], 0));
+    step(&mut core, append(2, (5, 1), &[2], 0));
+    assert_eq!(core.last_index(), 5);
+    assert_eq!(sync(&mut core)[0].index, 6);
+    exchange(&mut core, append(3, (1, 1), &[3], 2));
+    assert_eq!((core.term_at(2), core.status().commit), (Some(3), 2));
+}
+
+#[test]
+fn a_backlogged_follower_votes_and_forgets_the_appends_of_the_old_leader() {
+    let mut core = with_backlog(members(&[1, 2, 3], &[]), 0);
+    exchange(&mut core, append(1, (0, 0), &[1], 1));
+    exchange(&mut core, append(1, (1, 1), &[1], 1));
+    let request = Message {
+        index: 1,
+        log_term: 1,
+        context: Bytes::from_static(b"CampaignTransfer"),
+        ..message(MsgRequestVote, 2)
+    };
+    assert!(!exchange(&mut core, request)[0].reject);
+    core.applied(1);
+    assert_eq!((sync(&mut core), core.last_index()), (Vec::new(), 1));
+}

@@ -20,6 +20,9 @@ pub(super) struct Trio {
     pub(super) upstream: Option<u64>,
     /// The member whose writes do not complete.
     pub(super) stalled: Option<u64>,
+    unsynced: Vec<Write>,
+    /// The member that reports no entries as applied.
+    pub(super) lagging: Option<u64>,
 }
 
 impl Trio {
@@ -40,6 +43,10 @@ impl Trio {
     }
 
     pub(super) fn with_priorities(priorities: [i64; 3]) -> Self {
+        Self::with_config(|config| config.priority = priorities[config.id as usize - 1])
+    }
+
+    pub(super) fn with_config(adjust: impl Fn(&mut Config)) -> Self {
         let conf_state = ConfState {
             voters: vec![1, 2, 3],
             ..ConfState::default()
@@ -49,10 +56,8 @@ impl Trio {
             ..Restored::default()
         };
         let member = |id: u64| {
-            let config = Config {
-                priority: priorities[id as usize - 1],
-                ..Config::new(id, 1)
-            };
+            let mut config = Config::new(id, 1);
+            adjust(&mut config);
             let driver = Driver::new(config, restored()).expect("a sound state");
             (id, driver)
         };
@@ -63,6 +68,8 @@ impl Trio {
             partitioned: Vec::new(),
             upstream: None,
             stalled: None,
+            unsynced: Vec::new(),
+            lagging: None,
         };
         trio.at(1).core.fast_forward_election();
         for _ in 0..12 {
@@ -122,7 +129,7 @@ impl Trio {
         let (mut messages, mut responded) = (Vec::new(), Vec::new());
         let mut rejected = Vec::new();
         let is_stalled = self.stalled == Some(id);
-        let member = self.at(id);
+        let member = self.members.get_mut(&id).expect("a member");
         while let Some(actions) = member.take_actions() {
             rejected.extend(actions.refused);
             messages.extend(actions.messages);
@@ -140,9 +147,13 @@ impl Trio {
                         .apply_conf_change(&change)
                         .expect("a sound change");
                 }
-                member.applied(entry.index);
+                if self.lagging != Some(id) {
+                    member.applied(entry.index);
+                }
             }
-            if let Some(write) = actions.write.filter(|_| !is_stalled) {
+            if is_stalled {
+                self.unsynced.extend(actions.write);
+            } else if let Some(write) = actions.write {
                 member.core.persisted(write.number);
                 messages.extend(write.messages);
             }
@@ -173,6 +184,21 @@ impl Trio {
                 );
             }
         }
+    }
+
+    /// Completes the work of the stalled and the lagging member.
+    pub(super) fn recover(&mut self) {
+        if let Some(id) = self.stalled.take() {
+            for write in std::mem::take(&mut self.unsynced) {
+                self.at(id).core.persisted(write.number);
+                self.deliver(write.messages);
+            }
+        }
+        if let Some(id) = self.lagging.take() {
+            let member = self.at(id);
+            member.applied(member.committed());
+        }
+        self.settle();
     }
 
     /// Ticks all members.

@@ -205,3 +205,12 @@ fn a_removed_leader_does_not_step_down_by_itself() {
     node.step_down(2);
     assert_eq!((node.role(), node.vote()), (Role::Follower, 1));
 }
+
+#[test]
+fn unstable_bytes_cover_the_payloads_until_the_next_ready() {
+    let mut node = follower();
+    step(&mut node, append(1, (1, 1), &[1, 1], 0));
+    assert!((2256..2400).contains(&node.unstable_bytes()));
+    node.take_ready();
+    assert_eq!(node.unstable_bytes(), 0);
+}

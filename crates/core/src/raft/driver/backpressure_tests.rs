@@ -1,0 +1,77 @@
+//! A member whose disk or state machine stalls under load.
+
+use super::RequestRejected;
+use super::trio::Trio;
+
+/// Stalls one member in each way, and makes 100 writes through member 2.
+fn overloaded(id: u64) -> [Trio; 4] {
+    [(0, true), (0, false), (2000, true), (2000, false)].map(|(bytes, is_disk)| {
+        let mut trio = Trio::with_config(|config| config.backlog_bytes_max = bytes);
+        (trio.stalled, trio.lagging) = (is_disk.then_some(id), (!is_disk).then_some(id));
+        for write in 1..=100 {
+            trio.propose(2, write, None);
+            trio.settle();
+        }
+        let member = trio.at(id);
+        assert!(
+            member.core.last_index() <= 2 + bytes / 128,
+            "{}",
+            member.core.last_index()
+        );
+        assert!(member.core.writes_in_flight() <= 2);
+        assert!(member.awaits_applied());
+        trio
+    })
+}
+
+#[test]
+fn a_stalled_follower_confirms_reads_and_catches_up_without_a_tick() {
+    for is_probed in [false, true] {
+        for mut trio in overloaded(3) {
+            if is_probed {
+                trio.at(1).report_unreachable(3);
+            }
+            trio.partitioned = vec![2];
+            trio.pass(25);
+            trio.at(1).read(101);
+            trio.settle();
+            assert_eq!(trio.responded.len(), 101);
+            trio.recover();
+            assert_eq!(trio.at(3).committed(), 101);
+            assert!(!trio.at(3).awaits_applied());
+        }
+    }
+}
+
+#[test]
+fn a_stalled_leader_keeps_forwarded_proposals_in_order() {
+    for mut trio in overloaded(1) {
+        trio.recover();
+        assert_eq!(trio.responded, Vec::from_iter(1..=100));
+    }
+}
+
+#[test]
+fn forwarded_proposals_do_not_starve_those_of_the_leader() {
+    for mut trio in overloaded(1) {
+        for write in 101..=103 {
+            trio.propose(1, write, None);
+            trio.settle();
+        }
+        trio.recover();
+        let position = trio.responded.iter().position(|it| *it == 103);
+        assert!(position.is_some_and(|it| it < 50), "{position:?}");
+    }
+}
+
+#[test]
+fn a_proposal_that_finds_no_room_in_time_is_one_too_many() {
+    let mut trio = Trio::with_config(|config| config.backlog_bytes_max = 0);
+    trio.lagging = Some(1);
+    for write in 1..=2 {
+        trio.propose(1, write, None);
+        trio.settle();
+    }
+    trio.pass(70);
+    assert_eq!(trio.rejected, [(2, RequestRejected::TooMany)]);
+}
