@@ -1,5 +1,8 @@
 //! A member whose disk or state machine stalls under load.
 
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+
 use super::RequestRejected;
 use super::trio::Trio;
 
@@ -74,4 +77,38 @@ fn a_proposal_that_finds_no_room_in_time_is_one_too_many() {
     }
     trio.pass(70);
     assert_eq!(trio.rejected, [(2, RequestRejected::TooMany)]);
+}
+
+#[test]
+fn members_converge_after_random_stalls_losses_and_elections() {
+    for seed in 0..30 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut trio = Trio::with_config(|config| {
+            config.backlog_bytes_max = seed % 3 * 1500;
+            config.message_bytes_max = 20;
+            config.inflight_messages_max = 1 << (seed % 5);
+        });
+        for write in 1..200 {
+            let id = random.random_range(1..=3);
+            match random.random_range(0..20) {
+                0 => trio.stalled = trio.stalled.or(Some(id)),
+                1 => trio.lagging = trio.lagging.or(Some(id)),
+                2 => trio.partitioned = vec![id],
+                3 => trio.partitioned.clear(),
+                4 => trio.recover(),
+                5 => trio.at(id).report_unreachable(id % 3 + 1),
+                6 => trio.pass(7),
+                _ => trio.propose(id, write, None),
+            }
+            trio.settle();
+        }
+        trio.partitioned.clear();
+        trio.recover();
+        trio.pass(60);
+        trio.propose(1, 200, None);
+        trio.settle();
+        assert_eq!(trio.responded.last(), Some(&200), "seed {seed}");
+        let committed = [1, 2, 3].map(|id| trio.at(id).committed());
+        assert_eq!(committed, [committed[0]; 3], "seed {seed}");
+    }
 }
