@@ -53,7 +53,8 @@ const SMOKE_SEEDS: u64 = 60;
 /// Seeds of leaders that stop.
 const STOPS_SEEDS: [u64; 4] = [1, 2, 3, 4];
 /// Rare paths that the smoke set must reach, each with the seed at which its search starts.
-const PATHS: [(&str, u64); 7] = [
+const PATHS: [(&str, u64); 8] = [
+    ("backpressure", 1),
     ("compaction_with_lost_records", 1),
     ("header_of_earlier_file", 1),
     ("member_change_during_stop", 1),

@@ -44,6 +44,9 @@ impl World {
                 }
             }
         }
+        if thread == Thread::Raft && self.core(id).is_some_and(|it| it.is_backlogged()) {
+            self.reach("backpressure");
+        }
         let verdict = match thread {
             Thread::Raft => self.check_raft(id),
             Thread::Apply => self.check_users(id),
