@@ -10,9 +10,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// This server does not refresh the permissions of leases when it receives a Raft snapshot, but only when it starts.
-const restartsAfterRaftSnapshot = true
-
 // bringUp starts servers, and waits until all serve requests.
 func (r *run) bringUp(servers ...*server) {
 	for _, s := range servers {
@@ -251,11 +248,5 @@ func (r *run) catchUp(s *server, receivedBefore int, ofOurs, ofEtcd kind) {
 		r.reached[ofEtcd]++
 	default:
 		r.reached[ofOurs]++
-	}
-	// Whether or not it received one, which depends on timing, so that a seed's requests do not.
-	if restartsAfterRaftSnapshot && r.usesAuth && s.implementation == r.ours {
-		r.checkState()
-		r.takeDown(s, syscall.SIGTERM)
-		r.bringUp(s)
 	}
 }

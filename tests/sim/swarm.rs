@@ -170,7 +170,7 @@ impl Swarm {
         self.faults.extend([ChangeMembers, ChangeUsers].repeat(4));
         (self.fault_every_max, self.checkpoint_every) = (SECOND, 20);
         (self.catch_up_entries, self.catch_up_bytes) = (0, 0);
-        (self.voters, self.wal_segment_bytes) = (5, 2 << 10);
+        (self.voters, self.wal_segment_bytes) = (5, 1 << 10);
     }
 
     /// Gives a minority bad disks. Other changes of members could make that a majority.

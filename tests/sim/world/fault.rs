@@ -148,6 +148,14 @@ impl World {
         self.after(10 * MILLISECOND, 3 * SECOND, Event::Start(id));
     }
 
+    /// Random stops would rarely hit the moment after a snapshot or a membership change.
+    pub(super) fn sometimes_stop(&mut self, id: u64) {
+        if !self.is_healed && self.swarm.faults.contains(&FaultKind::Stop) && self.random.one_in(10)
+        {
+            self.notify(id, Notice::Stop);
+        }
+    }
+
     /// Stalls one of these threads.
     fn stall(&mut self, id: u64, threads: &[Thread], time_max: Micros) {
         let thread = self.random.pick(threads).unwrap();

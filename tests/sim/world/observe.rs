@@ -25,6 +25,9 @@ impl World {
                 Output::Witness(request) => self.ask_store(id, request),
                 Output::State(state) => self.changed_state(id, state),
                 Output::Committed(entry) => {
+                    if entry.entry_type == EntryType::EntryConfChange as i32 && entry.term > 1 {
+                        self.sometimes_stop(id);
+                    }
                     self.checks.judge(|it| it.committed.commits(id, &entry))
                 }
                 Output::Installing => {
@@ -57,6 +60,7 @@ impl World {
                 };
                 if self.up(id).is_some_and(|up| is_installed(&up.pipeline)) {
                     self.check_records(id);
+                    self.sometimes_stop(id);
                 }
                 Ok(())
             }

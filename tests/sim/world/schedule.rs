@@ -287,6 +287,10 @@ impl World {
             self.reach("blocked_apply");
         }
         self.observe(id, thread, outputs);
+        // A checker may have met the same disk failure first.
+        if self.up(id).is_none() {
+            return;
+        }
         if let Err(error) = outcome {
             self.unless_failed(id, &format!("runs {thread:?}"), Err::<(), _>(error));
             if self.up(id).is_some() {
