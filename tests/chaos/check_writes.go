@@ -2,7 +2,6 @@ package main
 
 import (
 	"cmp"
-	"maps"
 	"slices"
 	"time"
 )
@@ -58,8 +57,8 @@ func checkDurability(h *history) {
 				delete(keys, c.key)
 			}
 		}
-		if !maps.Equal(keys, state.keys) {
-			h.violate(durability, nil, "%s has %v at revision %d, but the events add up to %v", state.member, state.keys, state.revision, keys)
+		if text := differences(state.keys, keys); text != "" {
+			h.violate(durability, nil, "%s at revision %d and the sum of the events differ in %s", state.member, state.revision, text)
 		}
 	}
 }

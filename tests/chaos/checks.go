@@ -12,6 +12,9 @@ const (
 	revisionOrder     = "revision order"
 	durability        = "durability"
 	equalHashes       = "equal hashes"
+	equalState        = "equal state"
+	raftConfiguration = "configuration"
+	orderlyStop       = "orderly stop"
 	clientOrder       = "client order"
 	atMostOnce        = "at most once"
 	lockExclusion     = "lock exclusion"
@@ -36,6 +39,9 @@ var checks = []struct {
 	{revisionOrder, checkRevisionOrder, false},
 	{durability, checkDurability, true},
 	{equalHashes, checkHashes, false},
+	{equalState, checkStates, true},
+	{name: raftConfiguration},
+	{name: orderlyStop},
 	{clientOrder, checkClientOrder, false},
 	{atMostOnce, checkAtMostOnce, false},
 	{lockExclusion, checkLockExclusion, false},

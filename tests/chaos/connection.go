@@ -20,6 +20,7 @@ type connection struct {
 	watches     pb.WatchClient
 	cluster     pb.ClusterClient
 	maintenance pb.MaintenanceClient
+	auth        pb.AuthClient
 }
 
 func connect(address string, options ...grpc.DialOption) *connection {
@@ -33,6 +34,7 @@ func connect(address string, options ...grpc.DialOption) *connection {
 	must(err)
 	return &connection{
 		c, pb.NewKVClient(c), pb.NewLeaseClient(c), pb.NewWatchClient(c), pb.NewClusterClient(c), pb.NewMaintenanceClient(c),
+		pb.NewAuthClient(c),
 	}
 }
 

@@ -14,7 +14,7 @@ type fault struct {
 	inject     func(s *step)
 }
 
-var faults = append([]fault{
+var faults = slices.Concat([]fault{
 	{"drop", 2, func(s *step) { m := s.victim(); s.cut(m, s.peers(m), drop) }},
 	{"reject", 2, func(s *step) { m := s.victim(); s.cut(m, s.peers(m), reject) }},
 	{"drop-incoming", 2, func(s *step) { m := s.victim(); s.filter(m, from(s.peers(m), drop)) }},
@@ -68,7 +68,12 @@ var faults = append([]fault{
 		s.sleep(0, 3*electionTimeout)
 		s.stop(syscall.SIGKILL, peers[0])
 	}},
-	{"terminate", 1, func(s *step) { s.stop(syscall.SIGTERM, s.victim()) }},
+	{"terminate", 1, func(s *step) {
+		m := s.victim()
+		s.undo.add(s.expectIntact(m))
+		s.terminate(m)
+		s.undo.add(m.start)
+	}},
 	{"transfers", 2, func(s *step) {
 		for range 5 {
 			s.transfer(s.anyone())
@@ -98,7 +103,7 @@ var faults = append([]fault{
 	{"freeze-disk", 1, func(s *step) { s.freezeDisk(s.victim()) }},
 	{"fill-disk", 1, func(s *step) { s.fillDisk(s.victim()) }},
 	{"fill-all-disks", 1, (*step).fillAllDisks},
-}, damageFaults...)
+}, lagFaults, damageFaults)
 
 // selectFaults returns the faults with these names, or all if there are none.
 func selectFaults(names []string) (selected []fault, err error) {

@@ -16,6 +16,9 @@ type history struct {
 	leaders     map[uint64][]*member
 	stalls      []stall
 	finalStates []finalState
+	states      map[*member]state
+	// How often a catch-up was interrupted, by its kind.
+	catchUps map[string]int
 	// The members by the hash of their history.
 	hashes   map[uint32][]*member
 	injected map[string]int
@@ -109,7 +112,7 @@ type finalState struct {
 func newHistory() *history {
 	return &history{
 		began: time.Now(), leaders: map[uint64][]*member{}, hashes: map[uint32][]*member{}, injected: map[string]int{},
-		repairs: map[*member][]string{}, commits: map[int64]commit{},
+		repairs: map[*member][]string{}, commits: map[int64]commit{}, catchUps: map[string]int{},
 	}
 }
 

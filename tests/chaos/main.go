@@ -20,16 +20,17 @@ import (
 )
 
 var (
-	server       = flag.String("etcd", "", "the server under test")
-	otherServers = flag.String("other", "", "other servers to mix in, separated by commas")
-	otherMembers = flag.Int("other-members", 0, "how many members run the other servers; 0 lets the seed choose")
-	sizes        = flag.String("members", "3,5,2,3,1", "the cluster sizes of successive rounds")
-	seconds      = flag.Int("seconds", 600, "the length of all rounds together")
-	seed         = flag.Uint64("seed", 0, "the seed of the first round; 0 chooses one")
-	faultNames   = flag.String("faults", "", "only these faults, separated by commas")
-	rate         = flag.Int("rate", 10, "operations per second of each client")
-	minio        = flag.String("minio", "", "a MinIO server; with it, each cluster has two members and a witness")
-	logs         = flag.String("logs", os.TempDir(), "where to create the directory for logs and disks")
+	server        = flag.String("etcd", "", "the server under test")
+	otherServers  = flag.String("other", "", "other servers to mix in, separated by commas")
+	otherMembers  = flag.Int("other-members", 0, "how many members run the other servers; 0 lets the seed choose")
+	lagOnlyTested = flag.Bool("lag-only-tested", false, "aim the slow-* and stop-* faults only at members that run the server under test")
+	sizes         = flag.String("members", "3,5,2,3,1", "the cluster sizes of successive rounds")
+	seconds       = flag.Int("seconds", 600, "the length of all rounds together")
+	seed          = flag.Uint64("seed", 0, "the seed of the first round; 0 chooses one")
+	faultNames    = flag.String("faults", "", "only these faults, separated by commas")
+	rate          = flag.Int("rate", 10, "operations per second of each client")
+	minio         = flag.String("minio", "", "a MinIO server; with it, each cluster has two members and a witness")
+	logs          = flag.String("logs", os.TempDir(), "where to create the directory for logs and disks")
 )
 
 const (
@@ -69,6 +70,9 @@ func run(ctx context.Context) error {
 		return err
 	}
 	fmt.Printf("seed %d, %d rounds, logs in %s\n", plans[0].seed, len(plans), directory)
+	if *lagOnlyTested {
+		fmt.Println("the slow-* and stop-* faults are aimed only at the server under test")
+	}
 	total := newReport()
 	for _, p := range plans {
 		if ctx.Err() == nil {

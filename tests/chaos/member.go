@@ -14,6 +14,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
+// Low, so that a member needs a snapshot after a long fault.
+const snapshotCount, catchUpEntries = 500, 300
+
 // member is a server process with its own network namespace and disk.
 type member struct {
 	name, address, program string
@@ -60,8 +63,8 @@ func (m *member) start() {
 		"--listen-client-urls=" + clientURL, "--advertise-client-urls=" + clientURL,
 		"--listen-peer-urls=" + m.peerURL(), "--initial-advertise-peer-urls=" + m.peerURL(),
 		fmt.Sprint("--election-timeout=", electionTimeout.Milliseconds()),
-		// Low, so that a member needs a snapshot after a long fault.
-		"--snapshot-count=500", "--snapshot-catchup-entries=300",
+		fmt.Sprint("--snapshot-count=", snapshotCount), fmt.Sprint("--snapshot-catchup-entries=", catchUpEntries),
+		fmt.Sprint("--max-txn-ops=", txnOpsMax),
 	}, m.bootstrap...)...)
 	// Servers without these settings ignore the variables, but would refuse the flags.
 	process.Env = os.Environ()

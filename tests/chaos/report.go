@@ -14,7 +14,7 @@ type report struct {
 	failedSeeds []uint64
 	// Violations, and rounds that ended too early, by check.
 	failed, excused, skipped map[string]int
-	injected                 map[string]int
+	injected, catchUps       map[string]int
 	// By kind of damage: how often it was done, and how often a repair followed.
 	damaged, noticed map[string]int
 	// By kind of repair.
@@ -24,7 +24,7 @@ type report struct {
 func newReport() *report {
 	return &report{
 		failed: map[string]int{}, excused: map[string]int{}, skipped: map[string]int{}, injected: map[string]int{},
-		damaged: map[string]int{}, noticed: map[string]int{}, repairs: map[string]int{},
+		damaged: map[string]int{}, noticed: map[string]int{}, repairs: map[string]int{}, catchUps: map[string]int{},
 	}
 }
 
@@ -39,6 +39,9 @@ func (r *report) add(p plan, h *history, directory string) {
 	}
 	for name, count := range h.injected {
 		r.injected[name] += count
+	}
+	for kind, count := range h.catchUps {
+		r.catchUps[kind] += count
 	}
 	for _, d := range h.damages {
 		r.damaged[d.String()]++
@@ -106,6 +109,9 @@ func save[T any](directory, name string, lines []T) {
 
 func (r *report) print() {
 	fmt.Printf("\nfaults: %v\n\n", r.injected)
+	if len(r.catchUps) > 0 {
+		fmt.Printf("stops during catch-up: %v\n\n", r.catchUps)
+	}
 	if len(r.damaged) > 0 {
 		for _, kind := range sortedKeys(r.damaged) {
 			fmt.Printf("%-34s%d of %d noticed\n", kind, r.noticed[kind], r.damaged[kind])

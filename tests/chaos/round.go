@@ -26,6 +26,8 @@ type round struct {
 	// Only with a witness.
 	store   *store
 	cleanup deferred
+	// Whether the keys for slow transactions have been written.
+	hasBallast bool
 }
 
 // abort is the panic that ends a round early.
@@ -150,6 +152,8 @@ func (r *round) play() {
 	r.readHashes()
 	r.awaitWatchers(r.watchers, r.awaitRecovery())
 	r.isComplete = true
+	r.readStates()
+	r.compareConfigurations()
 }
 
 // injectFaults draws without replacement, so that a round has as many different faults as fit.
@@ -220,7 +224,7 @@ func (r *round) restartExited() {
 func (r *round) awaitExpiry() {
 	r.await(expiry, nil, "abandoned leases to expire", func(ctx context.Context) error {
 		reply, err := r.members[0].leases.LeaseLeases(ctx, &pb.LeaseLeasesRequest{})
-		if err == nil && len(reply.Leases) > 0 {
+		if err == nil && slices.ContainsFunc(reply.Leases, func(l *pb.LeaseStatus) bool { return l.ID < 1 || l.ID > lastingLeases }) {
 			return fmt.Errorf("left: %v", reply.Leases)
 		}
 		return err

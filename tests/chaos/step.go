@@ -18,6 +18,8 @@ type step struct {
 	undo   deferred
 	// Set by a fault that is not possible in this cluster.
 	isSkipped bool
+	// A stopped member that membership changes do not wait for.
+	absent *member
 }
 
 func (s *step) perform(f fault) {

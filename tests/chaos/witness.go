@@ -198,3 +198,6 @@ func (s *step) disturbStore() {
 		}
 	}
 }
+
+// isWitness recognises the prefix of a witness's raft ID, "witnes" in ASCII.
+func isWitness(id uint64) bool { return id>>16 == 0x7769_746e_6573 }

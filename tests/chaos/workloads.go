@@ -20,6 +20,7 @@ var workloads = []struct {
 	{2, (*client).useRegisters},
 	{1, (*client).writeInOrder},
 	{2, (*client).holdLocks},
+	{0, (*client).administer},
 }
 
 type client struct {
