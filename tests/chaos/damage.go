@@ -93,9 +93,10 @@ func (s *step) damageDatabase(m *member) {
 
 func (s *step) deleteDatabase(m *member) {
 	// Without such a file, the member cannot rule out that a file system is not mounted.
-	s.await(recovery, []*member{m}, "a .snap file at "+m.String(), func(ctx context.Context) error {
+	// The second proves that the WAL records the first. Until then, the member just replays its whole log, which is no repair.
+	s.await(recovery, []*member{m}, "two .snap files at "+m.String(), func(ctx context.Context) error {
 		for {
-			if snapshots, _ := filepath.Glob(filepath.Join(m.data(), "member/snap/*.snap")); len(snapshots) > 0 {
+			if snapshots, _ := filepath.Glob(filepath.Join(m.data(), "member/snap/*.snap")); len(snapshots) > 1 {
 				return nil
 			}
 			if _, err := m.kv.Put(ctx, &pb.PutRequest{Key: []byte("probe")}); err != nil {
