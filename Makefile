@@ -69,7 +69,7 @@ ETCD_MANUAL ?=
 # yes: also install settings that require systemd 254 or newer.
 SYSTEMD_254 ?= no
 
-.PHONY: help run cluster build release profile test check lint fmt sim witness-model archive-sim crash power-cuts bit-flips watch lock doctor load chaos clients suites robustness fuzz bench cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test deps clean
+.PHONY: help run cluster build release profile test check lint fmt sim workloads witness-model archive-sim crash power-cuts bit-flips watch lock doctor load chaos clients suites robustness fuzz bench cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test deps clean
 
 help:
 	@sed -n 's/^## //p' $(MAKEFILE_LIST)
@@ -114,6 +114,11 @@ witness-model: deps
 ## sim        simulate $(SEEDS) clusters with faults; WITNESS=1: two members and a witness
 sim: deps
 	$(CARGO) test --quiet --test sim -- --quiet --seeds $(SEEDS) $(if $(WITNESS),--witness)
+
+## workloads  compare the store with a model, with up to a million keys; WORKLOAD_SEEDS=number
+workloads: deps
+	$(CARGO) test --package etcd-core $(foreach crate,core storage base,--config profile.dev.package.etcd-$(crate).opt-level=2) \
+		long_workloads -- --ignored --nocapture
 
 ## archive-sim simulate the life cycles of $(SEEDS) archives
 archive-sim: deps
@@ -167,7 +172,7 @@ chaos: deps
 		-seconds $(SECONDS) -logs $(abspath $(LOGS)) $(if $(SEED),-seed $(SEED)) $(if $(RATE),-rate $(RATE)) \
 		$(if $(filter file,$(origin MEMBERS)),,-members $(MEMBERS)) $(if $(FAULTS),-faults $(FAULTS)) \
 		$(if $(OTHER_MEMBERS),-other-members $(OTHER_MEMBERS)) $(if $(ELECTION_TIMEOUT),-election-timeout $(ELECTION_TIMEOUT)) \
-		$(if $(WITNESS),-minio $(MINIO))
+		$(if $(WITNESS),-minio $(MINIO)) $(if $(LAG_ONLY_TESTED),-lag-only-tested)
 
 ## clients    test the server (or ETCD=path) with clients of other languages, old clients, Patroni and Kubernetes;
 ##            CLIENT=name, THROUGH=gateway or grpc-proxy

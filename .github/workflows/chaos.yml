@@ -39,6 +39,7 @@ jobs:
           make -C "$RUNNER_TEMP/release" deps
           cargo install --locked --path "$RUNNER_TEMP/release" --bin etcd --root "$RUNNER_TEMP/other"
           echo "OTHER=$RUNNER_TEMP/other/bin/etcd" >>"$GITHUB_ENV"
+          echo "LAG_ONLY_TESTED=1" >>"$GITHUB_ENV"
       - run: make chaos SECONDS=1200
       - uses: actions/upload-artifact@v4
         if: failure()

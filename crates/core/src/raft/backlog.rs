@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use raft_proto::eraftpb::Entry;
+use raft_proto::eraftpb::{Entry, Message};
 
 use super::log::entry_bytes;
 use super::output::Write;
@@ -77,4 +77,12 @@ impl Backlog {
         }
         self.unpersisted.push(write.number, bytes);
     }
+}
+
+/// The appends that a follower processes when it resumes.
+pub(super) struct Deferred {
+    /// A leader that probes waits for the response to this one.
+    pub(super) first: Message,
+    /// An empty append after the latest entry that was sent. Its rejection makes the leader repeat the dropped ones.
+    pub(super) last: Option<Message>,
 }

@@ -20,14 +20,14 @@ use raft_proto::eraftpb::{
 };
 
 use super::arbitration::Arbitration;
-use super::backlog::Backlog;
+use super::backlog::{Backlog, Deferred};
 use super::conf_change::{self, ConfChangeRejected};
 use super::config::Config;
 use super::lines::{LineKind, LineLevel, Lines};
 use super::links::{Connectivity, Links};
 use super::log::Log;
 use super::node::Node;
-use super::output::{Output, Role, SoftState, Write};
+use super::output::{Output, Role, SoftState, Watermarks, Write};
 use super::priorities::Preference;
 use super::reads::{self, Reads};
 use super::rejected::ProposalRejected;
@@ -72,7 +72,7 @@ pub struct Core {
     outstanding: VecDeque<Outstanding>,
     held: VecDeque<Held>,
     backlog: Backlog,
-    deferred: Option<Box<backpressure::Deferred>>,
+    deferred: Option<Box<Deferred>>,
     released: Vec<Message>,
     /// See `Output::install`.
     install: Option<u64>,
@@ -96,7 +96,7 @@ pub struct Core {
     /// First entries of the ranges being read from disk.
     fetching: BTreeSet<u64>,
     announced: SoftState,
-    watermarks: invariants::Watermarks,
+    watermarks: Watermarks,
 }
 
 impl Core {
@@ -145,7 +145,7 @@ impl Core {
             succession: Succession::default(),
             links: Links::default(),
             arbitration: None,
-            watermarks: invariants::Watermarks {
+            watermarks: Watermarks {
                 hard_state: hard_state.clone(),
                 delivered: (delivered, node.term_at(delivered)),
             },

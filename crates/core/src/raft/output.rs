@@ -120,3 +120,10 @@ pub struct CoreStatus {
     /// The members that report that they cannot dial this one.
     pub failing_to_dial: Vec<u64>,
 }
+
+/// What earlier outputs have established.
+pub(super) struct Watermarks {
+    pub(super) hard_state: HardState,
+    /// Index and term of the latest entry or snapshot for the state machine.
+    pub(super) delivered: (u64, u64),
+}

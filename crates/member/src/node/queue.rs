@@ -107,12 +107,12 @@ impl<T> Sender<T> {
 }
 
 /// A sender that neither blocks nor drops: it keeps what the queue has no room for, in order. Its owner bounds that.
-pub(crate) struct Outbox<T> {
+pub(crate) struct OrderedOutbox<T> {
     sender: Sender<T>,
     backlog: VecDeque<T>,
 }
 
-impl<T> Outbox<T> {
+impl<T> OrderedOutbox<T> {
     pub(crate) fn new(sender: Sender<T>) -> Self {
         let backlog = VecDeque::new();
         Self { sender, backlog }
@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn an_outbox_keeps_the_order() {
         let (sender, mut receiver) = queue(1);
-        let mut outbox = Outbox::new(sender);
+        let mut outbox = OrderedOutbox::new(sender);
         outbox.send(1);
         outbox.send(2);
         assert_eq!(receiver.take(), Some(1));

@@ -15,17 +15,17 @@ use crate::node::handle::NodeHandle;
 pub use crate::node::host::Limits;
 use crate::node::host::{Host, Job};
 use crate::node::messages::{RaftInput, ReadResponder, Waiter};
-use crate::node::queue::Outbox;
+use crate::node::queue::OrderedOutbox;
 use crate::node::settings::Settings;
 use crate::node::startup::open::Opened;
-use crate::node::startup::pipeline::{Channels, Environment, assemble};
+use crate::node::startup::pipeline::{Channels, Surroundings, assemble};
 use crate::node::tasks::snapshot_receiver::is_needed;
 use crate::node::tasks::snapshot_sender::describe;
 use crate::node::threads::apply::ApplyStage;
 use crate::node::threads::checkpoint::CheckpointStage;
 use crate::node::threads::fetch::FetchStage;
 use crate::node::threads::raft::RaftStage;
-use crate::node::threads::stage::{Next, Stage, Stepped};
+use crate::node::threads::stage::{Next, PipelineStage, Stepped};
 use crate::node::threads::wal::WalStage;
 use crate::node::threads::watch::WatchStage;
 use etcd_base::disk::Disk;
@@ -164,7 +164,7 @@ pub struct Pipeline {
     last: [(Next, Instant); Thread::ALL.len()],
     host: Arc<Recorder>,
     channels: Channels,
-    notices: Outbox<RaftInput>,
+    notices: OrderedOutbox<RaftInput>,
 }
 
 impl Pipeline {
@@ -177,14 +177,14 @@ impl Pipeline {
         now: fn() -> Instant,
     ) -> Result<Self, StartError> {
         let host = Arc::new(Recorder::default());
-        let environment = Environment {
+        let surroundings = Surroundings {
             disk,
             clock: Clock::start(now),
             limits,
             cores: 1,
             simulated_host: Some(host.clone()),
         };
-        let (node, stages, channels) = assemble(opened, settings, environment)?;
+        let (node, stages, channels) = assemble(opened, settings, surroundings)?;
         Ok(Self {
             raft: Some(stages.raft),
             wal: Some(stages.wal),
@@ -193,7 +193,7 @@ impl Pipeline {
             watch: Some(stages.watch),
             fetch: Some(stages.fetch),
             last: Thread::ALL.map(|_| (Next::Now, now())),
-            notices: Outbox::new(node.shared.raft.clone()),
+            notices: OrderedOutbox::new(node.shared.raft.clone()),
             node,
             host,
             channels,
@@ -425,8 +425,10 @@ impl Pipeline {
     }
 }
 
-fn step(slot: &mut Option<impl Stage>) -> Stepped {
-    let next = slot.as_mut().map_or(Ok(Next::Stopped), Stage::step)?;
+fn step(slot: &mut Option<impl PipelineStage>) -> Stepped {
+    let next = slot
+        .as_mut()
+        .map_or(Ok(Next::Stopped), PipelineStage::step)?;
     if let Some(stage) = slot.take_if(|_| next == Next::Stopped) {
         stage.close()?;
     }

@@ -7,16 +7,9 @@
 use raft_proto::eraftpb::{Message, MessageType};
 
 use super::Core;
+use crate::raft::backlog::Deferred;
 use crate::raft::output::Role;
 use crate::raft::validate::Rejected;
-
-/// The appends that a follower processes when it resumes.
-pub(super) struct Deferred {
-    /// A leader that probes waits for the response to this one.
-    first: Message,
-    /// An empty append after the latest entry that was sent. Its rejection makes the leader repeat the dropped ones.
-    last: Option<Message>,
-}
 
 impl Core {
     /// Always falls to 0 without any message. Uncommitted entries alone do not count once they are on disk: it may take

@@ -1,17 +1,10 @@
 //! The invariants of a [`Core`], asserted for every output in all builds. The cost is linear in the size of the output.
 
-use raft_proto::eraftpb::{Entry, HardState, Message, MessageType};
+use raft_proto::eraftpb::{Entry, Message, MessageType};
 
 use super::Core;
 use crate::raft::output::{Output, Role};
 use etcd_base::fault::{Fault, is_planted};
-
-/// What earlier outputs have established.
-pub(super) struct Watermarks {
-    pub(super) hard_state: HardState,
-    /// Index and term of the latest entry or snapshot for the state machine.
-    pub(super) delivered: (u64, u64),
-}
 
 impl Core {
     pub(super) fn assert_invariants(&mut self, output: &Output) {

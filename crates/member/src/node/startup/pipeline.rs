@@ -53,7 +53,7 @@ use etcd_storage::wal::LogReader;
 /// Maximum number of checkpoints waiting to be written.
 const CHECKPOINTS_MAX: usize = 1;
 
-pub(crate) struct Environment {
+pub(crate) struct Surroundings {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) clock: Clock,
     pub(crate) limits: Limits,
@@ -88,15 +88,15 @@ pub(crate) struct Channels {
 pub(crate) fn assemble(
     opened: Opened,
     settings: Settings,
-    environment: Environment,
+    surroundings: Surroundings,
 ) -> Result<(NodeHandle, Stages, Channels), StartError> {
-    let Environment {
+    let Surroundings {
         disk,
         clock,
         limits,
         cores,
         simulated_host,
-    } = environment;
+    } = surroundings;
     let (raft_sender, raft_inputs) = queue(limits.raft_inputs);
     let (wal_sender, wal_inputs) = queue(limits.wal_inputs);
     let (apply_sender, apply_inputs) = queue(limits.apply_inputs);

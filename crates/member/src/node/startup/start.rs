@@ -17,7 +17,7 @@ use crate::node::repair::online;
 use crate::node::repair::values::{IS_APPLYING, ValueFetcher};
 use crate::node::settings::Settings;
 use crate::node::shared::Shared;
-use crate::node::startup::pipeline::{Environment, assemble, rejoin_advice};
+use crate::node::startup::pipeline::{Surroundings, assemble, rejoin_advice};
 use crate::node::startup::{first_run, open};
 use crate::node::tasks::{
     background, backup_reports, compaction, corruption, forwarded, full_disk, lease_clock,
@@ -51,14 +51,14 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
     first_run::check(&opened, &settings, &rejoin_advice(&settings))?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let seed = jiff::Timestamp::now().as_millisecond() as u64;
-    let environment = Environment {
+    let surroundings = Surroundings {
         disk,
         clock: Clock::start(Instant::now),
         limits: Limits::new(&settings, opened.identity.member_id, seed),
         cores,
         simulated_host: None,
     };
-    let (node, stages, channels) = assemble(opened, settings, environment)?;
+    let (node, stages, channels) = assemble(opened, settings, surroundings)?;
     let shared = &node.shared;
     let fetcher = ValueFetcher::new(
         &shared.settings,

@@ -15,12 +15,12 @@ use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::node::messages::{AfterCheckpoint, ApplyInput, CheckpointInput};
-use crate::node::queue::{Outbox, Receiver, Sender};
+use crate::node::queue::{OrderedOutbox, Receiver, Sender};
 use crate::node::shared::Shared;
 use crate::node::startup::lines;
 use crate::node::startup::state::Received;
 use crate::node::threads::apply::applier::{Applier, Outputs};
-use crate::node::threads::stage::{Next, Stage, Stepped};
+use crate::node::threads::stage::{Next, PipelineStage, Stepped};
 use etcd_base::failpoint;
 use etcd_base::fault::{Fault, is_planted};
 use etcd_base::pb::raftpb::ConfState;
@@ -35,7 +35,7 @@ pub(crate) struct ApplyStage {
     pub(crate) applier: Applier,
     pub(crate) inputs: Receiver<ApplyInput>,
     /// No input is taken while it has a backlog, which bounds the memory of changes that are not durable.
-    checkpoints: Outbox<CheckpointInput>,
+    checkpoints: OrderedOutbox<CheckpointInput>,
     shared: Arc<Shared>,
     phase: Phase,
     next_timer: Instant,
@@ -50,7 +50,7 @@ enum Phase {
     Stopping,
 }
 
-impl Stage for ApplyStage {
+impl PipelineStage for ApplyStage {
     fn step(&mut self) -> Stepped {
         if !self.checkpoints.flush() {
             return Ok(Next::Retry);
@@ -94,7 +94,7 @@ impl ApplyStage {
         Ok(Self {
             applier: Applier::new(state, snapshot_index, Arc::new(outputs), shared.clone())?,
             inputs,
-            checkpoints: Outbox::new(checkpoints),
+            checkpoints: OrderedOutbox::new(checkpoints),
             phase: Phase::Applying,
             next_timer: shared.clock.now() + TIMER,
             stale_members: None,

@@ -12,12 +12,12 @@ use crate::node::error::NodeError;
 use crate::node::messages::{
     AfterCheckpoint, CheckpointInput, CheckpointTask, DefragmentResponder, RaftInput,
 };
-use crate::node::queue::{Outbox, Receiver};
+use crate::node::queue::{OrderedOutbox, Receiver};
 use crate::node::shared::Shared;
 use crate::node::startup::state::Received;
 use crate::node::threads::defragmentation::Defragmentation;
 use crate::node::threads::shrink::ShrinkPolicy;
-use crate::node::threads::stage::{Next, Stage, Stepped};
+use crate::node::threads::stage::{Next, PipelineStage, Stepped};
 use etcd_base::disk::Disk;
 use etcd_base::failpoint;
 use etcd_base::pb::raftpb::ConfState;
@@ -36,7 +36,7 @@ pub(crate) struct CheckpointStage {
     disk: Arc<dyn Disk>,
     pub(crate) store: Store,
     pub(crate) inputs: Receiver<CheckpointInput>,
-    raft: Outbox<RaftInput>,
+    raft: OrderedOutbox<RaftInput>,
     shared: Arc<Shared>,
     /// Size of the entries since the last snapshot record.
     unmarked_log_bytes: usize,
@@ -47,7 +47,7 @@ pub(crate) struct CheckpointStage {
     shrink: ShrinkPolicy,
 }
 
-impl Stage for CheckpointStage {
+impl PipelineStage for CheckpointStage {
     /// Stops after `apply`, whose last checkpoint is durable then.
     fn step(&mut self) -> Stepped {
         if !self.raft.flush() {
@@ -92,7 +92,7 @@ impl CheckpointStage {
             disk,
             store,
             inputs,
-            raft: Outbox::new(shared.raft.clone()),
+            raft: OrderedOutbox::new(shared.raft.clone()),
             shrink: ShrinkPolicy::new(
                 shared.settings.wal_segment_bytes,
                 shared.limits.shrink_gain_bytes,

@@ -4,22 +4,22 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::node::messages::RaftInput;
-use crate::node::queue::{Outbox, Receiver};
+use crate::node::queue::{OrderedOutbox, Receiver};
 use crate::node::shared::Shared;
-use crate::node::threads::stage::{Next, Stage, Stepped};
+use crate::node::threads::stage::{Next, PipelineStage, Stepped};
 use etcd_core::raft::Fetch;
 use etcd_storage::wal::LogReader;
 
 pub(crate) struct FetchStage {
     log: LogReader,
     pub(crate) inputs: Receiver<Fetch>,
-    raft: Outbox<RaftInput>,
+    raft: OrderedOutbox<RaftInput>,
     shared: Arc<Shared>,
 }
 
 impl FetchStage {
     pub(crate) fn new(log: LogReader, inputs: Receiver<Fetch>, shared: Arc<Shared>) -> Self {
-        let raft = Outbox::new(shared.raft.clone());
+        let raft = OrderedOutbox::new(shared.raft.clone());
         Self {
             log,
             inputs,
@@ -29,7 +29,7 @@ impl FetchStage {
     }
 }
 
-impl Stage for FetchStage {
+impl PipelineStage for FetchStage {
     fn step(&mut self) -> Stepped {
         if self.shared.raft.has_ended() {
             return Ok(Next::Stopped);

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::node::error::NodeError;
 use crate::node::messages::{ApplyInput, RaftDriver, RaftInput, ReadResponder, Waiter, WalTask};
-use crate::node::queue::{Outbox, Receiver, Sender};
+use crate::node::queue::{OrderedOutbox, Receiver, Sender};
 use crate::node::shared::Shared;
 use crate::node::startup::lines;
 use crate::node::startup::state::Received;
@@ -21,7 +21,7 @@ use crate::node::threads::heartbeats::Heartbeats;
 use crate::node::threads::raft::held_writes::HeldWrites;
 use crate::node::threads::raft::slow_reads::SlowReads;
 use crate::node::threads::raft::status::Role;
-use crate::node::threads::stage::{Next, Stage, Stepped};
+use crate::node::threads::stage::{Next, PipelineStage, Stepped};
 use etcd_base::failpoint;
 use etcd_base::fault::{Fault, is_planted};
 use etcd_base::pb::raftpb::{Message, MessageType};
@@ -40,10 +40,10 @@ const INPUTS_PER_ROUND_MAX: usize = 512;
 pub(crate) struct RaftStage {
     pub(crate) driver: RaftDriver,
     pub(crate) inputs: Receiver<RaftInput>,
-    fetches: Outbox<Fetch>,
-    wal: Outbox<WalTask>,
+    fetches: OrderedOutbox<Fetch>,
+    wal: OrderedOutbox<WalTask>,
     /// The only way of committed entries and snapshots to the state machine.
-    apply: Outbox<ApplyInput>,
+    apply: OrderedOutbox<ApplyInput>,
     shared: Arc<Shared>,
     next_tick: Instant,
     /// The applied membership that raft was last given.
@@ -62,7 +62,7 @@ pub(crate) struct RaftStage {
     witness: Option<WitnessStatus>,
 }
 
-impl Stage for RaftStage {
+impl PipelineStage for RaftStage {
     fn step(&mut self) -> Stepped {
         if self.shared.raft.has_ended() {
             let is_flushed = self.wal.flush() & self.apply.flush();
@@ -115,9 +115,9 @@ impl RaftStage {
         let mut this = Self {
             driver,
             inputs,
-            fetches: Outbox::new(fetches),
-            wal: Outbox::new(wal),
-            apply: Outbox::new(apply),
+            fetches: OrderedOutbox::new(fetches),
+            wal: OrderedOutbox::new(wal),
+            apply: OrderedOutbox::new(apply),
             next_tick: shared.clock.now() + shared.limits.tick,
             membership,
             shared,

@@ -1,6 +1,6 @@
 //! A stage of the pipeline is a value with a step function (ADR 48).
 //!
-//! A step never waits for another stage: what does not fit into the next queue stays in an `Outbox`. So the server can give each
+//! A step never waits for another stage: what does not fit into the next queue stays in an `OrderedOutbox`. So the server can give each
 //! stage a thread, and the simulation can run the same steps on one thread, in any order.
 
 use std::time::{Duration, Instant};
@@ -16,14 +16,14 @@ pub(crate) enum Next {
     Input(Option<Instant>),
     /// After the retry interval: it waits for another stage, and takes no input meanwhile.
     Retry,
-    /// Never: [`Stage::close`] follows.
+    /// Never: [`PipelineStage::close`] follows.
     Stopped,
 }
 
 /// An error stops the member.
 pub(crate) type Stepped = Result<Next, BoxError>;
 
-pub(crate) trait Stage: Sized {
+pub(crate) trait PipelineStage: Sized {
     /// May also be called before it is due.
     fn step(&mut self) -> Stepped;
 
@@ -36,7 +36,7 @@ pub(crate) trait Stage: Sized {
 }
 
 /// The whole work of a stage's thread.
-pub(crate) fn run(mut stage: impl Stage, retry: Duration) -> Result<(), BoxError> {
+pub(crate) fn run(mut stage: impl PipelineStage, retry: Duration) -> Result<(), BoxError> {
     loop {
         match stage.step()? {
             Next::Now => {}

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use crate::node::messages::WalTask;
 use crate::node::queue::Receiver;
 use crate::node::shared::Shared;
-use crate::node::threads::stage::{Next, Stage, Stepped};
+use crate::node::threads::stage::{Next, PipelineStage, Stepped};
 use etcd_base::failpoint;
 use etcd_base::fault::{Fault, is_planted};
 use etcd_core::raft::Write;
@@ -37,7 +37,7 @@ pub(crate) struct WalStage {
     is_stopping: bool,
 }
 
-impl Stage for WalStage {
+impl PipelineStage for WalStage {
     /// Appending a group and syncing it are separate steps.
     fn step(&mut self) -> Stepped {
         if !self.group.is_empty() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::node::shared::Shared;
-use crate::node::threads::stage::{Next, Stage, Stepped};
+use crate::node::threads::stage::{Next, PipelineStage, Stepped};
 use crate::node::watch_inbox::{Input, Queue, Request};
 use etcd_core::watch::{Delivery, Hub, Outbox, StreamId};
 use etcd_platform::metrics;
@@ -44,7 +44,7 @@ impl Outbox for Outboxes {
     }
 }
 
-impl Stage for WatchStage {
+impl PipelineStage for WatchStage {
     /// When it stops, all streams end.
     fn step(&mut self) -> Stepped {
         let failed = |error: etcd_core::mvcc::MvccError| format!("history cannot be read: {error}");

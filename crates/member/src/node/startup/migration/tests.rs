@@ -25,7 +25,6 @@ use crate::node::{Settings, StartError};
 use crate::test_support::settings;
 use etcd_base::disk::{Disk, Fault, RealDisk, SimulatedDisk};
 use etcd_base::pb::etcdserverpb::RangeRequest;
-use etcd_base::pb::raftpb::ConfState;
 use etcd_core::machine::Request;
 use etcd_datadir::migration::{self, Found};
 
