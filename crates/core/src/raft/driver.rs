@@ -465,6 +465,8 @@ impl<W: Proposer, R> Driver<W, R> {
         }
         if (state.term, state.leader) != (before.term, before.leader) {
             self.is_leader_unreachable = false;
+            // They may have waited for the disk or the backlog of a deposed leader.
+            self.is_stalled = true;
         }
         let waiting = std::mem::take(&mut self.proposals).into_iter();
         let (kept, late): (_, VecDeque<_>) = waiting.partition(|it| it.proposal.is_allowed(state));
