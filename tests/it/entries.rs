@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
+use std::time::Duration;
 
 use etcd_base::pb::etcdserverpb::auth_client::AuthClient;
 use etcd_base::pb::etcdserverpb::kv_client::KvClient;
@@ -54,8 +55,19 @@ async fn deep_transactions_are_proposed_only_if_every_member_applies_them() {
         .unwrap_err();
     assert!(error.contains("nested more than 256 deep"), "{error}");
 
-    members[2].terminate();
-    assert_eq!(nested_put(&members[0], 49).await, Ok(7));
+    // Its level is remembered, if it was connected for long enough, until the proposer restarts.
+    for attempt in 1.. {
+        members[2].terminate();
+        if nested_put(&members[0], 50).await.is_ok() {
+            break;
+        }
+        assert!(attempt < 5, "the level is not remembered");
+        members[2].restart();
+        tokio::time::sleep(Duration::from_secs(attempt)).await;
+    }
+    members[0].terminate();
+    members[0].restart();
+    assert_eq!(nested_put(&members[0], 49).await, Ok(8));
     let error = nested_put(&members[0], 50).await.unwrap_err();
     assert!(error.contains("is unreachable"), "{error}");
 
@@ -83,7 +95,7 @@ async fn deep_transactions_are_proposed_only_if_every_member_applies_them() {
     let error = nested_put(&members[0], 50).await.unwrap_err();
     assert!(error.contains("upgrade it"), "{error}");
     status.store(404, Ordering::SeqCst);
-    assert_eq!(nested_put(&members[0], 50).await, Ok(8));
+    assert_eq!(nested_put(&members[0], 50).await, Ok(9));
 }
 
 #[tokio::test]

@@ -1,6 +1,8 @@
 //! Keeps entries out of the log that a member of an earlier release would apply differently (ADR 47).
 
+use std::collections::BTreeMap;
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -9,10 +11,40 @@ use http::{Request, StatusCode, Uri};
 use crate::node::error::NodeError;
 use crate::node::handle::NodeHandle;
 use etcd_base::pb::Renewals;
+use etcd_base::types::MemberId;
 use etcd_core::membership::Member;
 
 /// The path on the peer port at which a member reports its apply level.
 pub const APPLY_LEVEL_PATH: &str = "/members/apply-level";
+
+/// Interval at which new peer connections are noticed.
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// Asks each member for its level once per connection, so that it is known while that member is down. Never ends.
+pub(crate) async fn learn(node: NodeHandle) {
+    let mut asked = BTreeMap::new();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let membership = node.view().membership.clone();
+        let is_member = |id: &u64| membership.member(MemberId(*id)).is_some();
+        asked.retain(|id, _| is_member(id));
+        node.shared
+            .apply_levels
+            .lock()
+            .retain(|id, _| is_member(id));
+        for member in membership.members() {
+            if let Some(since) = node.peers().connected_since(MemberId(member.id))
+                && asked.insert(member.id, since) != Some(since)
+            {
+                // It may have restarted with another release. After an error, its level stays unknown.
+                node.shared.apply_levels.lock().remove(&member.id);
+                if let Ok(level) = node.apply_level_of(member).await {
+                    node.shared.apply_levels.lock().insert(member.id, level);
+                }
+            }
+        }
+    }
+}
 
 impl NodeHandle {
     /// Fails unless every member runs upstream etcd, or a release with at least this apply level.
@@ -24,7 +56,15 @@ impl NodeHandle {
             .members()
             .filter(|it| it.id != self.identity().member_id.0);
         let checks = others.map(async |member| {
-            let reason = match self.apply_level_of(member).await {
+            let last = self.shared.apply_levels.lock().get(&member.id).copied();
+            let found = match (last, self.peers().connected_since(MemberId(member.id))) {
+                (Some(last), None) => Ok(last),
+                _ => self
+                    .apply_level_of(member)
+                    .await
+                    .or_else(|error| last.ok_or(error)),
+            };
+            let reason = match found {
                 Ok(found) if found >= level => return Ok(()),
                 Ok(_) => "runs one: upgrade it".to_owned(),
                 Err(error) => {
@@ -40,7 +80,7 @@ impl NodeHandle {
     }
 
     /// Upstream etcd defines the correct effect, so it has every level.
-    pub(crate) async fn apply_level_of(&self, member: &Member) -> io::Result<u32> {
+    async fn apply_level_of(&self, member: &Member) -> io::Result<u32> {
         let get = |path| {
             let mut request = Request::new(Bytes::new());
             *request.uri_mut() = Uri::from_static(path);

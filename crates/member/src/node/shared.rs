@@ -1,10 +1,11 @@
 //! State shared by all parts of a member: its identity, channels to its threads and peers, and the status that threads
 //! publish.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::node::admission::Admission;
@@ -85,6 +86,8 @@ pub(crate) struct Shared {
     pub(crate) clients: Arc<Clients>,
     /// Added and ended by the `apply` thread; every use extends their lifetime.
     pub(crate) tokens: Timed<Tokens>,
+    /// What each other member has last reported.
+    pub(crate) apply_levels: Mutex<BTreeMap<u64, u32>>,
     pub(crate) backups: Backups,
     /// Drain requests. Each gets its response when the in-flight calls have finished.
     pub(crate) drains: mpsc::Sender<oneshot::Sender<()>>,

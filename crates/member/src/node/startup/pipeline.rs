@@ -169,6 +169,7 @@ pub(crate) fn assemble(
         passwords: Passwords::new(settings.logins.bcrypt_cost),
         leases: Timed::new(clock, Expiry::default()),
         lease_zones: None.into(),
+        apply_levels: Default::default(),
         admission: Arc::default(),
         clients: Clients::new(settings.memory_budget_bytes),
         tokens: Timed::new(clock, Tokens::new(token_ttl_milliseconds)),

@@ -24,7 +24,7 @@ use crate::node::tasks::{
     promotion, snapshot_receiver, snapshot_sender, space, versions,
 };
 use crate::node::threads::stage::run;
-use crate::node::witness;
+use crate::node::{apply_level, witness};
 use etcd_base::disk::{Disk, RealDisk, ReserveDisk};
 use etcd_base::types::BoxError;
 use etcd_core::raft::Rejected;
@@ -117,6 +117,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
         )),
         Box::pin(lease_clock::run(node.clone())),
         Box::pin(versions::run(node.clone())),
+        Box::pin(apply_level::learn(node.clone())),
         Box::pin(promotion::run(node.clone())),
         Box::pin(witness::task::run(
             node.clone(),
