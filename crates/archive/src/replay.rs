@@ -91,7 +91,7 @@ impl Replay {
         let revision = loaded.current_revision();
         let values = Values::new(Some(Arc::new(reader.clone())), revision, RECORD_CACHE_BYTES);
         let config = Config {
-            // Members have decided about both, in the log.
+            // A restore replaces the members, and alarms are in the log.
             learners_max: usize::MAX,
             quota_bytes: None,
         };

@@ -169,12 +169,15 @@ impl Machine {
                 let membership = Arc::make_mut(&mut self.membership);
                 let former = membership.version().map(str::to_owned);
                 let row = membership.set_version(set.ver);
-                let stored = membership.storage_version();
-                let stored = stored.filter(|version| *version != FIRST_STORAGE_VERSION);
-                let stored = stored.map(|version| {
-                    BucketWrite::put(Bucket::Meta, "storageVersion", version.to_owned())
-                });
-                self.write(stored.into_iter().chain([row]));
+                let stored = match membership.storage_version() {
+                    None | Some(FIRST_STORAGE_VERSION) => {
+                        BucketWrite::delete(Bucket::Meta, "storageVersion")
+                    }
+                    Some(version) => {
+                        BucketWrite::put(Bucket::Meta, "storageVersion", version.to_owned())
+                    }
+                };
+                self.write([stored, row]);
                 Outcome::new(Response::Done, Effect::ClusterVersionChanged { former })
             }
             Command::DowngradeInfoSet(set) => {

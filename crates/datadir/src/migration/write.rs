@@ -17,10 +17,12 @@ use super::snap_file;
 use etcd_base::disk::sync_parent;
 use etcd_base::disk::{Disk, RESERVE_FILE, RealDisk, create_dir_all};
 use etcd_base::pb::conf_state_eq;
+use etcd_base::pb::etcdserverpb::RequestOp;
 use etcd_base::pb::etcdserverpb::request_op::Request::RequestRange;
-use etcd_base::pb::raftpb::Entry;
+use etcd_base::pb::raftpb::{Entry, EntryType};
+use etcd_core::auth::ROOT;
 use etcd_core::machine::{Command, Request};
-use etcd_core::membership::{Downgrade, Membership};
+use etcd_core::membership::{ConfigurationChange, Downgrade, Membership};
 use etcd_storage::bbolt::{
     RowSource, RowVisitor, SizeVisitor, WriteError, defragmented_bytes, write_beside,
 };
@@ -178,16 +180,24 @@ pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Writ
 /// Whether a version of etcd would stop at an entry, or replay it with another result.
 fn is_newer(entry: &Entry, target: &Version) -> bool {
     let newer = |version: &str| Version::parse(version).is_ok_and(|version| version > *target);
-    match Request::of_entry(entry).map(|request| request.command) {
-        Some(Command::ClusterVersionSet(set)) => newer(&set.ver),
-        Some(Command::DowngradeInfoSet(set)) => set.enabled,
-        Some(Command::DowngradeVersionTest(test)) => newer(&test.ver),
+    if entry.entry_type() == EntryType::EntryConfChange {
+        // 3.5 allows only one learner.
+        let change = ConfigurationChange::decode(&entry.data);
+        return *target == OLDEST
+            && matches!(change, Ok((_, ConfigurationChange::Add(it))) if it.is_learner);
+    }
+    let Some(Request { header, command }) = Request::of_entry(entry) else {
+        return false;
+    };
+    let may_be_denied = !["", ROOT].contains(&&*header.username);
+    let may_fail = |op: &RequestOp| matches!(&op.request, Some(RequestRange(it)) if it.revision != 0 || may_be_denied);
+    match command {
+        Command::ClusterVersionSet(set) => newer(&set.ver),
+        Command::DowngradeInfoSet(set) => set.enabled,
+        Command::DowngradeVersionTest(test) => newer(&test.ver),
         // Up to 3.6, a replay drops the ranges of a transaction, even one that has made it fail.
-        Some(Command::Txn(txn)) => {
-            *target < NEWEST
-                && txn.success.iter().chain(&txn.failure).any(
-                    |op| matches!(&op.request, Some(RequestRange(range)) if range.revision != 0),
-                )
+        Command::Txn(txn) => {
+            *target < NEWEST && txn.success.iter().chain(&txn.failure).any(may_fail)
         }
         _ => false,
     }
@@ -263,6 +273,45 @@ impl RowSource for UpstreamState<'_> {
         match self.changed.get(bucket) {
             None => self.state.rows(bucket, row),
             Some(rows) => Ok(rows.iter().try_for_each(|(key, value)| row(key, value))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use etcd_base::pb::etcdserverpb::{RangeRequest, RequestHeader, TxnRequest};
+
+    #[test]
+    fn older_versions_do_not_replay_a_transaction_that_may_have_failed_on_a_range() {
+        for (user, revision, is_rejected) in [
+            ("", 0, false),
+            (ROOT, 0, false),
+            ("", 5, true),
+            ("ann", 0, true),
+        ] {
+            let request = Some(RequestRange(RangeRequest {
+                revision,
+                ..RangeRequest::default()
+            }));
+            let request = Request {
+                header: RequestHeader {
+                    username: user.to_owned(),
+                    ..RequestHeader::default()
+                },
+                command: Command::Txn(TxnRequest {
+                    failure: vec![RequestOp { request }],
+                    ..TxnRequest::default()
+                }),
+            };
+            let entry = Entry {
+                data: request.to_data(),
+                ..Entry::default()
+            };
+            assert_eq!(
+                [OLDEST, NEWEST].map(|it| is_newer(&entry, &it)),
+                [is_rejected, false]
+            );
         }
     }
 }
