@@ -114,28 +114,33 @@ impl Inbox {
         });
     }
 
-    /// Reports the changes of the next main revision, which must already be published.
-    pub(crate) fn notify(&self, changes: Arc<[Change]>) {
-        let Some(revision) = changes.first().map(|change| change.row.revision.main) else {
-            return;
-        };
+    /// Publishes the state at `revision` and queues the changes that lead to it, as one step: a watch that starts after a
+    /// read must not see an earlier revision. Watchers read from history whatever is not queued, as after a snapshot.
+    pub(crate) fn advance(
+        &self,
+        revision: i64,
+        changes: Vec<Arc<[Change]>>,
+        publish: impl FnOnce(),
+    ) {
         self.push(|state| {
-            state.revision = revision;
-            if !state.watched || state.revisions >= self.limits.revisions {
+            publish();
+            if std::mem::replace(&mut state.revision, revision) == revision || !state.watched {
                 return None;
             }
-            state.revisions += 1;
-            Some(Input::Changes(changes))
-        });
-    }
-
-    /// The state was replaced by one at a later revision, which is already published. Watchers read the missing events
-    /// from history.
-    pub(crate) fn skip_to(&self, revision: i64) {
-        self.push(|state| {
-            state.revision = revision;
-            // Wakes the hub, which then sees the revision.
-            state.watched.then(|| Input::Changes(Arc::default()))
+            let mut queued = changes
+                .into_iter()
+                .take(self.limits.revisions - state.revisions)
+                .map(Input::Changes);
+            state.revisions += queued.len();
+            let last = queued.next_back();
+            state.inputs.extend(queued);
+            // An empty one wakes the hub, which then sees the revision.
+            last.or_else(|| {
+                state
+                    .inputs
+                    .is_empty()
+                    .then(|| Input::Changes(Arc::default()))
+            })
         });
     }
 
@@ -378,5 +383,30 @@ impl QueueState {
 fn wake(waker: Option<Waker>) {
     if let Some(waker) = waker {
         waker.wake();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_after_a_publication_has_its_revision() {
+        let limits = WatchLimits {
+            revisions: 1,
+            deliveries: 1,
+        };
+        let inbox = Arc::new(Inbox::new(1, limits));
+        let stream = Queue::new(Meter::default(), &inbox);
+        std::thread::scope(|scope| {
+            inbox.advance(2, Vec::new(), || {
+                scope.spawn(|| inbox.request(&stream, Request::Progress));
+                // Time for the request to overtake, if it could.
+                std::thread::sleep(std::time::Duration::from_millis(50));
+            });
+        });
+        let mut inputs = Vec::new();
+        inbox.take(&mut inputs);
+        assert!(matches!(inputs[..], [Input::Request { revision: 2, .. }]));
     }
 }

@@ -135,8 +135,7 @@ impl Applier {
             outputs,
             shared,
         };
-        this.publish()?;
-        this.shared.watches.0.skip_to(this.machine.revision());
+        this.publish(Vec::new())?;
         if let Some(revision) = state.unfinished_compaction {
             tracing::info!(
                 "scheduled-compact-revision" = revision,
@@ -261,7 +260,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Publishes the state, and then sends events and responses.
+    /// Publishes the state with its events, and then sends responses.
     fn finish(&mut self, batch: Batch) -> Result<(), Fatal> {
         self.meter.count(self.machine.operations());
         self.checkpoint.bytes += batch.log_bytes;
@@ -269,7 +268,7 @@ impl Applier {
             .checkpoint_lag_bytes
             .add(batch.log_bytes as i64);
         failpoint::hit("beforeWritebackBuf");
-        self.publish()?;
+        self.publish(batch.changes)?;
         failpoint::hit("afterWritebackBuf");
         // Between the two, so that neither a quota check nor the caller's next write counts an entry twice or not at all.
         let is_behind = self.checkpoint.bytes >= BACKPRESSURE_BYTES;
@@ -278,9 +277,6 @@ impl Applier {
             if is_behind && permit.is_expensive() {
                 self.checkpoint.permits.push(*permit);
             }
-        }
-        for changes in batch.changes {
-            self.shared.watches.0.notify(changes);
         }
         if !batch.responses.is_empty() {
             self.outputs.responses.send(batch.responses);
@@ -332,7 +328,7 @@ impl Applier {
     }
 
     /// Every response, event and checkpoint follows a publication, and so these checks.
-    fn publish(&mut self) -> Result<(), Fatal> {
+    fn publish(&mut self, changes: Vec<Arc<[Change]>>) -> Result<(), Fatal> {
         let published = self.machine.publish();
         let (applied_index, term) = (published.applied_index, published.applied_term);
         let status = &self.shared.published;
@@ -356,8 +352,14 @@ impl Applier {
             )));
         }
         let changes_members = !Arc::ptr_eq(&former.membership, &published.membership);
-        drop(former);
-        status.state.store(Arc::new(published));
+        // `former` keeps the old view from being freed while the watchers' lock is held.
+        let published = Arc::new(published);
+        self.shared
+            .watches
+            .0
+            .advance(self.machine.revision(), changes, || {
+                status.state.store(published)
+            });
         status.term.store(term, Ordering::Release);
         status.applied_index.store(applied_index, Ordering::SeqCst);
         if changes_members || self.shared.raft_status.awaits_apply() {
@@ -382,7 +384,7 @@ impl Applier {
         self.machine.finish_compaction(revision);
         failpoint::hit("compactAfterSetFinishedCompact");
         self.machine.refresh_size();
-        self.publish()?;
+        self.publish(Vec::new())?;
         let then = self.compactions.finished(revision);
         self.checkpoint.then.extend(then);
         self.compactions.retry(&mut self.machine);
