@@ -35,8 +35,9 @@ type server struct {
 	// Nil while the server is meant to be down.
 	process *exec.Cmd
 	// Done when the process has exited.
-	alive      context.Context
-	connection *grpc.ClientConn
+	alive         context.Context
+	connection    *grpc.ClientConn
+	hasCheckpoint bool
 }
 
 type cluster struct {

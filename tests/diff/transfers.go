@@ -138,6 +138,10 @@ func (r *run) convert(s *server, to *implementation) {
 	if to == r.old {
 		signal = syscall.SIGTERM
 	}
+	// It also refuses a member that has crashed before its first checkpoint. Hash writes one.
+	if s.implementation == r.ours && signal == syscall.SIGKILL && !s.hasCheckpoint {
+		s.hasCheckpoint = s.call(root, &pb.HashRequest{}).err == nil
+	}
 	r.takeDown(s, signal)
 	kind := migrations
 	if to != r.ours && !r.isSelfTest() {
