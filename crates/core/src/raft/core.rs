@@ -200,8 +200,9 @@ impl Core {
             write.age_ticks += 1;
             write.age_ticks > timeout
         });
-        self.preference.has_stalled |= is_leader && is_disk_hung;
-        if self.is_leaving || is_disk_hung {
+        let is_stalled = self.tick_backlog() || is_disk_hung;
+        self.preference.has_stalled |= is_leader && is_stalled;
+        if self.is_leaving || is_stalled {
             self.transfer_to_any();
         }
         self.links.tick(self.config.lag_ticks());

@@ -79,6 +79,14 @@ struct Reader<R> {
 
 type Readers<R> = Vec<Reader<R>>;
 
+/// Another member's proposal that the log cannot accept yet.
+struct Forwarded {
+    deadline: u64,
+    /// The sequence number of this member's last earlier proposal.
+    after: u64,
+    message: Message,
+}
+
 /// See the module documentation.
 pub struct Driver<W, R> {
     /// Inputs for which the driver has no method go directly to the core.
@@ -96,16 +104,13 @@ pub struct Driver<W, R> {
     state: SoftState,
     /// Whether a message to the leader was lost, and none has come from it since. It would lose proposals, too.
     is_leader_unreachable: bool,
-    /// Whether `proposals` or `changes` have had to wait for a leader.
+    /// Whether `proposals` or `changes` have had to wait for a leader, or for room in the log.
     is_stalled: bool,
     pending: Pending<W>,
-    /// Other members' proposals that the log cannot accept yet, each with its deadline. Their origins repeat them only
-    /// in a later term, if at all.
-    forwarded: VecDeque<(u64, Message)>,
+    /// Their origins repeat them only in a later term, if at all. They and `proposals` enter the log in order of arrival, so
+    /// that a write that has timed out does not overwrite a later one.
+    forwarded: VecDeque<Forwarded>,
     forwarded_bytes: usize,
-    /// Whether the latest proposal was another member's. One append of this member may then exceed the backlog, so that it
-    /// does not starve.
-    is_own_turn: bool,
     /// Readers without a ticket.
     new_readers: Readers<R>,
     /// Readers waiting for a read index, by ticket.
@@ -144,7 +149,6 @@ impl<W: Proposer, R> Driver<W, R> {
             is_stalled: false,
             pending: Pending::new(),
             forwarded: VecDeque::new(),
-            is_own_turn: false,
             forwarded_bytes: 0,
             new_readers: Vec::new(),
             awaiting_read_index: Vec::new(),
@@ -177,8 +181,8 @@ impl<W: Proposer, R> Driver<W, R> {
         }
         self.expire_readers();
         let now = self.now;
-        self.forwarded.retain(|(due, _)| *due > now);
-        self.forwarded_bytes = self.forwarded.iter().map(|(_, late)| bytes(late)).sum();
+        self.forwarded.retain(|it| it.deadline > now);
+        self.forwarded_bytes = self.forwarded.iter().map(|it| bytes(&it.message)).sum();
     }
 
     /// Processes a message from a peer.
@@ -193,19 +197,51 @@ impl<W: Proposer, R> Driver<W, R> {
             self.step_forwarded();
             self.core.transfer_before_removal(&message);
         }
-        let is_early = is_proposal
-            && (!self.core.can_take(&message) || self.core.is_backlogged_leader())
-            && self.forwarded_bytes < FORWARDED_BYTES_MAX;
-        if !is_early {
-            self.is_leader_unreachable &= message.from != self.state.leader;
-            self.core.step(message)?;
-            self.is_own_turn |= is_proposal;
+        let is_queued = is_proposal
+            && (self.core.is_backlogged_leader()
+                || self.next_forwarded().is_some()
+                || self.is_stalled && self.has_own_up_to(self.accepted));
+        let is_early = is_queued || is_proposal && !self.core.can_take(&message);
+        if is_early && self.forwarded_bytes < FORWARDED_BYTES_MAX {
+            self.forwarded_bytes += bytes(&message);
+            self.forwarded.push_back(Forwarded {
+                deadline: self.now + self.timeout_ticks,
+                after: self.accepted,
+                message,
+            });
             return Ok(());
         }
-        self.forwarded_bytes += bytes(&message);
-        let deadline = self.now + self.timeout_ticks;
-        self.forwarded.push_back((deadline, message));
-        Ok(())
+        if is_queued {
+            return Err(Rejected::Proposal(ProposalRejected::TooLarge));
+        }
+        self.is_leader_unreachable &= message.from != self.state.leader;
+        self.core.step(message)
+    }
+
+    /// The oldest forwarded proposal that waits only for its turn in this leader's log.
+    fn next_forwarded(&self) -> Option<&Forwarded> {
+        if self.forwarded.is_empty() || !self.is_appending() {
+            return None;
+        }
+        self.forwarded
+            .iter()
+            .find(|it| self.core.can_take(&it.message))
+    }
+
+    /// Whether this leader's own proposals up to `sequence` still wait for their turn.
+    fn has_own_up_to(&self, sequence: u64) -> bool {
+        self.proposals
+            .front()
+            .is_some_and(|it| it.sequence <= sequence)
+            && self.is_appending()
+    }
+
+    fn is_appending(&self) -> bool {
+        self.core.soft_state().role == Role::Leader && self.can_propose()
+    }
+
+    fn has_room(&self) -> bool {
+        self.core.writes_in_flight() < WRITES_MAX && !self.core.is_backlogged_leader()
     }
 
     fn has_leader(&self) -> bool {
@@ -223,14 +259,18 @@ impl<W: Proposer, R> Driver<W, R> {
         }
         let mut early = Vec::new();
         while !self.core.is_backlogged_leader()
-            && let Some((deadline, message)) = self.forwarded.pop_front()
+            && self
+                .forwarded
+                .front()
+                .is_some_and(|it| !self.has_own_up_to(it.after))
+            && let Some(next) = self.forwarded.pop_front()
         {
-            if self.core.can_take(&message) {
-                self.forwarded_bytes -= bytes(&message);
+            if self.core.can_take(&next.message) {
+                self.forwarded_bytes -= bytes(&next.message);
                 // Malformed and void ones are dropped.
-                self.is_own_turn |= self.core.step(message).is_ok();
+                let _ = self.core.step(next.message);
             } else {
-                early.push((deadline, message));
+                early.push(next);
             }
         }
         for waiting in early.into_iter().rev() {
@@ -429,11 +469,13 @@ impl<W: Proposer, R> Driver<W, R> {
         }
     }
 
-    /// Drops the proposals whose callers have given up during the wait for a leader, as etcd does.
+    /// Drops the proposals whose callers have given up during the wait for a leader or for room, as etcd does.
     fn drop_abandoned(&mut self) {
         let is_idle = self.proposals.is_empty() && self.changes.is_empty();
-        let is_stalled = !is_idle && !self.can_propose();
-        if !std::mem::replace(&mut self.is_stalled, is_stalled) || is_stalled {
+        let is_stalled = !(is_idle || self.can_propose() && self.has_room());
+        let has_waited = std::mem::replace(&mut self.is_stalled, is_stalled);
+        // Configuration changes need no room.
+        if !has_waited || !self.can_propose() || is_stalled && self.changes.is_empty() {
             return;
         }
         for waiting in [&mut self.proposals, &mut self.changes] {
@@ -465,8 +507,6 @@ impl<W: Proposer, R> Driver<W, R> {
         }
         if (state.term, state.leader) != (before.term, before.leader) {
             self.is_leader_unreachable = false;
-            // They may have waited for the disk or the backlog of a deposed leader.
-            self.is_stalled = true;
         }
         let waiting = std::mem::take(&mut self.proposals).into_iter();
         let (kept, late): (_, VecDeque<_>) = waiting.partition(|it| it.proposal.is_allowed(state));
@@ -478,19 +518,20 @@ impl<W: Proposer, R> Driver<W, R> {
 
     /// Appends all waiting proposals at once, which takes a single write and one message per follower.
     fn append(&mut self) {
-        let has_room = self.core.writes_in_flight() < WRITES_MAX
-            && (self.is_own_turn || !self.core.is_backlogged_leader());
-        if self.proposals.is_empty() || !has_room || !self.can_propose() {
+        if self.proposals.is_empty() || !self.has_room() || !self.can_propose() {
             return;
         }
-        self.is_own_turn = false;
+        let last = self.next_forwarded().map_or(u64::MAX, |it| it.after);
         let mut bytes = 0;
         let fits = |accepted: &&Accepted<W>| {
             let is_first = bytes == 0;
             bytes += accepted.proposal.data.len();
-            is_first || bytes <= APPEND_BYTES_MAX
+            accepted.sequence <= last && (is_first || bytes <= APPEND_BYTES_MAX)
         };
         let count = self.proposals.iter().take_while(fits).count();
+        if count == 0 {
+            return;
+        }
         let batch = self.proposals.iter().take(count);
         let payloads = batch.map(|it| it.proposal.data.clone());
         let first_index = self.core.last_index() + 1;

@@ -54,7 +54,10 @@ impl Core {
         if members.len() > 1 {
             kept_behind = kept_behind.min(log.newest(self.config.catch_up_bytes));
         }
-        if let Some(lagging) = members.filter_map(is_behind).min() {
+        // Only a leader updates the progress of others.
+        if let Some(lagging) = members.filter_map(is_behind).min()
+            && self.node.role() == Role::Leader
+        {
             kept_behind = kept_behind.min(lagging.max(log.newest(self.config.lag_bytes_max)));
         }
         self.node.log_mut().compact(kept_behind);

@@ -90,6 +90,21 @@ impl Core {
         self.transfer_to_preferred();
     }
 
+    /// Returns whether this leader's backlog has blocked writes for an election timeout while another voter keeps up. If all
+    /// are overloaded, a transfer gains nothing.
+    pub(super) fn tick_backlog(&mut self) -> bool {
+        let ticks =
+            (self.preference.backlogged_ticks + 1) * usize::from(self.is_backlogged_leader());
+        self.preference.backlogged_ticks = ticks;
+        ticks > self.config.election_ticks
+            && self.preference.followers.iter().any(|(id, it)| {
+                self.node.is_voter(*id)
+                    && !is_witness(*id)
+                    && it.priority != UNFIT
+                    && it.healthy_ticks >= self.config.lag_ticks()
+            })
+    }
+
     fn transfer_to_preferred(&mut self) {
         let (node, preference) = (&self.node, &mut self.preference);
         if node.role() != Role::Leader || node.transferee().is_some() || node.has_pending_conf() {

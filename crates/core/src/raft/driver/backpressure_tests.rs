@@ -1,10 +1,11 @@
 //! A member whose disk or state machine stalls under load.
 
+use raft_proto::eraftpb::ConfChangeType;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::RequestRejected;
-use super::trio::Trio;
+use super::trio::{ABANDONED, Trio};
 
 /// Stalls one member in each way, and makes 100 writes through member 2.
 fn overloaded(id: u64) -> [Trio; 4] {
@@ -55,22 +56,51 @@ fn a_stalled_leader_keeps_forwarded_proposals_in_order() {
 }
 
 #[test]
-fn forwarded_proposals_do_not_starve_those_of_the_leader() {
+fn own_and_forwarded_proposals_wait_in_order_unless_abandoned() {
     for mut trio in overloaded(1) {
-        for write in 101..=103 {
-            trio.propose(1, write, None);
+        trio.propose(1, ABANDONED, None);
+        for write in 101..=120 {
+            trio.propose(1 + write % 3, write, None);
             trio.settle();
         }
         trio.recover();
-        let position = trio.responded.iter().position(|it| *it == 103);
-        assert!(position.is_some_and(|it| it < 50), "{position:?}");
+        trio.logged.sort_unstable();
+        assert_eq!(
+            Vec::from_iter(trio.logged.iter().map(|it| it.1)),
+            Vec::from_iter(1..=120)
+        );
     }
+}
+
+#[test]
+fn a_stalled_leader_transfers_leadership() {
+    for mut trio in overloaded(1) {
+        trio.pass(15);
+        assert!(trio.authority(2).1 > 1);
+        assert_eq!(trio.responded, Vec::from_iter(1..=100));
+    }
+}
+
+#[test]
+fn a_follower_keeps_no_log_for_a_new_member() {
+    let mut trio =
+        Trio::with_config(|config| (config.catch_up_entries, config.catch_up_bytes) = (1, 0));
+    trio.propose_change(1, 1, ConfChangeType::AddLearnerNode as i32, 4);
+    for write in 2..20 {
+        trio.settle();
+        trio.propose(1, write, None);
+    }
+    let index = trio.at(2).committed();
+    assert_eq!(trio.at(2).core.checkpointed(index), index - 1);
 }
 
 #[test]
 fn a_proposal_that_finds_no_room_in_time_is_one_too_many() {
     let mut trio = Trio::with_config(|config| config.backlog_bytes_max = 0);
     trio.lagging = Some(1);
+    // Nobody else is fit to lead.
+    trio.at(2).core.leave();
+    trio.at(3).core.leave();
     for write in 1..=2 {
         trio.propose(1, write, None);
         trio.settle();

@@ -13,6 +13,8 @@ pub(super) struct Trio {
     members: BTreeMap<u64, Driver<u64, u64>>,
     /// Callers whose entries were committed or whose reads were permitted.
     pub(super) responded: Vec<u64>,
+    /// The index and caller of each committed entry.
+    pub(super) logged: Vec<(u64, u64)>,
     pub(super) rejected: Vec<(u64, RequestRejected)>,
     /// Members whose messages are lost, in both directions.
     pub(super) partitioned: Vec<u64>,
@@ -64,6 +66,7 @@ impl Trio {
         let mut trio = Self {
             members: (1..=3).map(member).collect(),
             responded: Vec::new(),
+            logged: Vec::new(),
             rejected: Vec::new(),
             partitioned: Vec::new(),
             upstream: None,
@@ -139,6 +142,7 @@ impl Trio {
             }));
             for (entry, waiter) in actions.committed {
                 responded.extend(waiter);
+                self.logged.extend(waiter.map(|it| (entry.index, it)));
                 if let Ok(change) = ConfChange::decode(entry.data.clone())
                     && entry.entry_type == EntryType::EntryConfChange as i32
                 {
