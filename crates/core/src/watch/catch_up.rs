@@ -97,6 +97,7 @@ impl Hub {
                 },
             ) {
                 self.end(StreamId(id), watch_id);
+                self.streams[id as usize].compacted.insert(watch_id);
             } else {
                 self.streams[id as usize].blocked = true;
             }

@@ -50,6 +50,8 @@ pub struct Hub {
 pub(super) struct Stream {
     watchers: BTreeMap<i64, u32>,
     next_watch_id: i64,
+    /// Watchers that a compaction has ended. As in etcd, their cancellation is still confirmed.
+    pub(super) compacted: BTreeSet<i64>,
     /// Watchers that are behind, by the next revision they need.
     pub(super) unsynced: BTreeSet<(i64, u32)>,
     /// The watcher served in this stream's last catch-up step; the next step starts after it.
@@ -220,7 +222,9 @@ impl Hub {
 
     /// Cancels a watcher and confirms it. An unknown ID has no effect and gets no response.
     pub fn cancel(&mut self, id: StreamId, watch_id: i64, outbox: &mut impl Outbox) {
-        if self.end(id, watch_id) {
+        let stream = self.streams.get_mut(id.0 as usize);
+        let was_compacted = stream.is_some_and(|it| it.compacted.remove(&watch_id));
+        if self.end(id, watch_id) || was_compacted {
             outbox.send(
                 id,
                 Delivery::Canceled {

@@ -130,6 +130,7 @@ struct World {
     streams: Vec<StreamId>,
     /// By stream and watch ID, from the `Created` response on.
     watchers: BTreeMap<(StreamId, i64), Expected>,
+    compacted: BTreeSet<(StreamId, i64)>,
     asked: BTreeMap<StreamId, VecDeque<WatchCreateRequest>>,
 }
 
@@ -143,6 +144,7 @@ impl World {
             queues: Queues::new(limit),
             streams,
             watchers: BTreeMap::new(),
+            compacted: BTreeSet::new(),
             asked: BTreeMap::new(),
         }
     }
@@ -215,8 +217,11 @@ impl World {
                 self.asked.get_mut(&stream).unwrap().pop_front();
             }
             Delivery::Canceled { watch_id, .. } => {
-                let gone = self.watchers.remove(&(stream, watch_id)).expect("known");
-                Self::check(&self.past, &gone, None);
+                let was_compacted = self.compacted.remove(&(stream, watch_id));
+                match self.watchers.remove(&(stream, watch_id)) {
+                    Some(gone) => Self::check(&self.past, &gone, None),
+                    None => assert!(was_compacted),
+                }
             }
             Delivery::Compacted {
                 watch_id,
@@ -229,6 +234,7 @@ impl World {
                 let whole = Self::slice(&self.past, &gone.request, gone.from, compact_revision - 1);
                 assert!(gone.from < compact_revision && gone.heard.len() <= whole.len());
                 self.watchers.remove(&(stream, watch_id));
+                self.compacted.insert((stream, watch_id));
             }
             Delivery::Damaged { .. } => panic!("nothing is damaged"),
             Delivery::Progress { revision } => {

@@ -1,6 +1,6 @@
 //! Watch streams, as services use them: they send requests to the hub, and receive deliveries from a bounded queue.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -25,7 +25,7 @@ impl Watches {
             queue,
             taken: VecDeque::new(),
             reserving: None,
-            watchers: 0,
+            watchers: BTreeSet::new(),
         }
     }
 }
@@ -38,7 +38,7 @@ pub struct WatchStream {
     taken: VecDeque<Delivery>,
     /// Waits for memory for the next delivery.
     reserving: Option<BoxFuture<'static, Reservation>>,
-    watchers: i64,
+    watchers: BTreeSet<i64>,
 }
 
 impl WatchStream {
@@ -94,24 +94,24 @@ impl WatchStream {
             metrics::global().watch_events.add(events as u64);
         }
         match next {
-            Some(Delivery::Created { .. }) => self.add_watchers(1),
+            Some(Delivery::Created { watch_id, .. }) if self.watchers.insert(watch_id) => {
+                self.queue.meter.add_watchers(1)
+            }
+            // A watcher can be canceled after a compaction has ended it.
             Some(
-                Delivery::Canceled { .. } | Delivery::Compacted { .. } | Delivery::Damaged { .. },
-            ) => self.add_watchers(-1),
+                Delivery::Canceled { watch_id, .. }
+                | Delivery::Compacted { watch_id, .. }
+                | Delivery::Damaged { watch_id, .. },
+            ) if self.watchers.remove(&watch_id) => self.queue.meter.add_watchers(-1),
             _ => {}
         }
         Poll::Ready(next)
-    }
-
-    fn add_watchers(&mut self, watchers: i64) {
-        self.watchers += watchers;
-        self.queue.meter.add_watchers(watchers);
     }
 }
 
 impl Drop for WatchStream {
     fn drop(&mut self) {
-        self.add_watchers(-self.watchers);
+        self.queue.meter.add_watchers(-(self.watchers.len() as i64));
         self.inbox.request(&self.queue, Request::Close);
         let taken = self.taken.iter().map(Delivery::events).sum::<usize>();
         metrics::global()
