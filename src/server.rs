@@ -275,8 +275,8 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
             }
         }
     };
-    let older_version = stop(running, &serving, &notifier, config).await?;
-    cause.map_or(Ok(older_version), Err)
+    let older_version = stop(running, &serving, &notifier, config).await;
+    cause.map_or(older_version, Err)
 }
 
 /// Waits for a part of the startup and extends the service manager's timeout as long as `progress` increases, or for up
@@ -328,9 +328,9 @@ async fn stop(
     };
     tokio::join!(drained, tokio::time::sleep(drain));
     let older_version = downgrade::target(&running.handle.view().membership);
-    let stopped = tokio::task::spawn_blocking(move || running.stop()).await;
+    let stopped = tokio::task::spawn_blocking(move || running.try_stop()).await;
     serving.finish_peers().await;
-    stopped.map_err(|error| Stop::Failure(error.to_string()))?;
+    stopped.map_err(|error| Stop::Failure(error.to_string()))??;
     announce::closing(config, "closed etcd server");
     Ok(older_version)
 }

@@ -421,6 +421,15 @@ impl Machine {
         self.write([self.auth.revision_row()]);
     }
 
+    /// Promotes the learners that a stored raft configuration lists as voters, and returns their number. A voter is never
+    /// demoted, so their promotion was committed; etcd 3.5 could leave it out of the database.
+    pub fn complete_promotions(&mut self, voters: &[u64]) -> usize {
+        let rows = Arc::make_mut(&mut self.membership).promote_all(voters);
+        let count = rows.len();
+        self.write(rows);
+        count
+    }
+
     /// Records that all history below this compact revision has been removed.
     pub fn finish_compaction(&mut self, revision: i64) {
         self.write([compaction_mark("finishedCompactRev", revision)]);

@@ -157,6 +157,20 @@ impl Membership {
         self.witness.as_ref()
     }
 
+    /// Promotes those of `voters` that are listed as learners.
+    pub(crate) fn promote_all(&mut self, voters: &[u64]) -> Vec<BucketWrite> {
+        let stale = self
+            .members
+            .values_mut()
+            .filter(|it| it.is_learner && voters.contains(&it.id));
+        stale
+            .map(|member| {
+                (member.is_learner, member.awaits_promotion) = (false, false);
+                member.row()
+            })
+            .collect()
+    }
+
     /// Raft's configuration, sorted by ID.
     pub fn conf_state(&self) -> ConfState {
         let mut voters: Vec<_> = self.voters().chain(&self.witness).map(|it| it.id).collect();

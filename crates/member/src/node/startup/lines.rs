@@ -148,7 +148,7 @@ pub(crate) fn configuration_corrected(stored: &ConfState, correct: &ConfState) {
     tracing::warn!(
         stored = text(stored),
         membership = text(correct),
-        fix = "this member may have diverged: compare it with the others as docs/upgrade.md describes",
+        fix = "a member may have diverged: compare the members as docs/upgrade.md describes",
         "corrected a raft configuration that differed from the membership"
     );
 }

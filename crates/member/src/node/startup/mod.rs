@@ -1,6 +1,7 @@
 //! Startup: turns a data directory into a running member.
 
 pub(crate) mod bootstrap;
+mod configuration;
 pub(crate) mod first_run;
 pub(crate) mod foreign_data;
 pub(crate) mod lines;

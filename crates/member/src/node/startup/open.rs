@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use super::configuration;
 use crate::node::clock::Clock;
 use crate::node::error::{Diagnosis, StartError, failed};
 use crate::node::settings::{Identity, Settings};
@@ -21,7 +22,6 @@ use crate::node::startup::migration::{migrate, reject_without_log};
 use crate::node::startup::state::{finish_install, load_state};
 use crate::node::threads::defragmentation::Defragmentation;
 use etcd_base::disk::{Disk, REBUILD, create_dir_all};
-use etcd_base::pb::conf_state_eq;
 use etcd_base::types::RestoreId;
 use etcd_core::membership::Membership;
 use etcd_core::raft::{CoreError, Restored};
@@ -113,14 +113,22 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
     );
     let from = (&reader, &loaded);
     let mut state = load_state(settings, from, &values)?;
-    let published = state.machine.publish();
-    if published.membership.is_removed(metadata.node_id) {
+    if state
+        .machine
+        .publish()
+        .membership
+        .is_removed(metadata.node_id)
+    {
         return Err(removed(metadata.node_id));
     }
+    if !settings.force_new_cluster {
+        configuration::check_voters(&state.machine, &loaded.conf_state)?;
+    }
+    let is_corrected = loaded.applied_index > 0
+        && configuration::reconcile(&mut state.machine, &loaded.conf_state);
+    let published = state.machine.publish();
     let conf_state = published.membership.conf_state();
-    let is_corrected = !conf_state_eq(&conf_state, &loaded.conf_state) && loaded.applied_index > 0;
     if is_corrected {
-        lines::configuration_corrected(&loaded.conf_state, &conf_state);
         store.write(&state.machine.take_checkpoint())?;
     }
     if settings.force_new_cluster && newcomer.is_none() {

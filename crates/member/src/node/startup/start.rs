@@ -205,6 +205,11 @@ impl Running {
     /// Stops the threads in order: first new input, then the log, then a final checkpoint of what has been applied.
     /// Blocks until all have ended.
     pub fn stop(self) {
+        let _ = self.try_stop();
+    }
+
+    /// Like [`Self::stop`], but reports a failure on the way, such as that of the final checkpoint.
+    pub fn try_stop(mut self) -> Result<(), Failure> {
         let shared = &self.handle.shared;
         let _ = shared.raft.send(RaftInput::Stop);
         shared.peers.stop();
@@ -212,6 +217,8 @@ impl Running {
         for thread in self.threads {
             let _ = thread.join();
         }
+        let mut failures = std::iter::from_fn(|| self.failures.try_recv().ok());
+        failures.find(|it| !it.is_orderly).map_or(Ok(()), Err)
     }
 }
 

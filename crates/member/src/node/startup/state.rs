@@ -11,6 +11,7 @@
 
 use std::sync::Arc;
 
+use super::configuration;
 use crate::node::error::{StartError, failed};
 use crate::node::settings::Settings;
 use etcd_base::disk::Disk;
@@ -87,11 +88,17 @@ impl Received {
             .snap_db_fsync
             .observe_duration(imported.disk_use().sync);
         let loaded = (&imported.reader(), imported.loaded());
-        match load_state(settings, loaded, values) {
+        let load = || {
+            let mut state = load_state(settings, loaded, values)?;
+            configuration::check_voters(&state.machine, metadata.get_conf_state())?;
+            configuration::reconcile(&mut state.machine, metadata.get_conf_state());
+            Ok(state)
+        };
+        match load() {
             Ok(state) => Ok(Self { imported, state }),
             Err(error) => {
                 imported.discard();
-                Err(error.into())
+                Err(error)
             }
         }
     }
@@ -171,6 +178,7 @@ mod tests {
 
     use super::*;
     use crate::node::messages::RaftDriver;
+    use crate::node::startup::open::Opened;
     use crate::node::tasks::{snapshot_receiver, snapshot_sender};
     use crate::node::{Bootstrap, Running, WatchStream, open, start};
     use crate::test_support::{put, runtime, settings};
@@ -413,6 +421,9 @@ mod tests {
                     "{ended:?}"
                 );
             }
+            stream.cancel(1);
+            let canceled = next(&mut stream).await;
+            assert!(matches!(canceled, Delivery::Canceled { watch_id: 1, .. }));
             let stale = value(&old.mvcc, "key");
             assert!(matches!(stale, Err(MvccError::Stale)), "{stale:?}");
             assert_eq!(value(&old.mvcc, "other").unwrap().as_deref(), Some("1"));
@@ -438,25 +449,50 @@ mod tests {
         restarted.stop();
     }
 
-    #[test]
-    fn a_wrong_stored_configuration_is_corrected_once() {
+    /// A single member whose checkpoint was edited.
+    fn stored(edit: fn(&mut Checkpoint, Member)) -> impl Fn() -> Result<Opened, StartError> {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
-        let reopen = || open(&disk, &settings(Path::new("/data"))).unwrap();
-        let mut opened = reopen();
-        opened
-            .state
-            .machine
-            .apply(&opened.restored.entries[0], None)
-            .unwrap();
-        let mut checkpoint = opened.state.machine.take_checkpoint();
-        let voters = std::mem::replace(&mut checkpoint.conf_state.voters, vec![7]);
+        let reopen = move || open(&disk, &settings(Path::new("/data")));
+        let mut opened = reopen().unwrap();
+        let machine = &mut opened.state.machine;
+        machine.apply(&opened.restored.entries[0], None).unwrap();
+        let mut checkpoint = machine.take_checkpoint();
+        edit(
+            &mut checkpoint,
+            Member {
+                id: 7,
+                ..Member::default()
+            },
+        );
         opened.store.write(&checkpoint).unwrap();
-        drop(opened);
-        for is_corrected in [true, false] {
-            let opened = reopen();
-            assert_eq!(opened.is_corrected, is_corrected);
-            assert_eq!(opened.restored.conf_state.voters, voters);
+        reopen
+    }
+
+    #[test]
+    fn a_stale_configuration_or_membership_is_corrected_once() {
+        let stale_configuration = stored(|it, voter| it.buckets.push(voter.row()));
+        let stale_membership = stored(|it, mut voter| {
+            voter.is_learner = true;
+            it.buckets.push(voter.row());
+            it.conf_state.voters.push(voter.id);
+        });
+        for reopen in [stale_configuration, stale_membership] {
+            for is_corrected in [true, false] {
+                let opened = reopen().unwrap();
+                assert_eq!(opened.is_corrected, is_corrected);
+                assert_eq!(
+                    opened.restored.conf_state.voters,
+                    [7, opened.identity.member_id.0]
+                );
+            }
         }
+    }
+
+    #[test]
+    fn a_voter_without_a_row_does_not_shrink_the_quorum() {
+        let reopen = stored(|it, voter| it.conf_state.voters.push(voter.id));
+        let error = reopen().err().unwrap().to_string();
+        assert!(error.contains("member 7 is a voter"), "{error}");
     }
 
     /// Receives and installs a snapshot of etcd. Sets `is_marked` once the log has recorded it.
@@ -468,8 +504,8 @@ mod tests {
         let disk: Arc<dyn Disk> = Arc::new(disk.clone());
         let settings = settings(Path::new("/data"));
         let mut opened = open(&disk, &settings)?;
-        let (importer, own) = (opened.store.importer(), opened.identity.member_id);
-        let snapshot = snapshot(applied_index(file).unwrap(), 5, vec![own.0]);
+        let importer = opened.store.importer();
+        let snapshot = snapshot(applied_index(file).unwrap(), 5, Vec::new());
         let received = Received::import(&importer, file, &snapshot, &settings, &opened.values)?;
         let metadata = snapshot.get_metadata();
         let state = HardState {

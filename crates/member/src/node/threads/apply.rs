@@ -199,7 +199,9 @@ impl ApplyStage {
         failpoint::hit("applyAfterOpenSnapshot");
         let (index, outputs) = (state.machine.applied_index(), self.applier.outputs.clone());
         let waiting = self.applier.compactions.clear();
-        self.applier = Applier::new(state, index, outputs, self.shared.clone())?;
+        let applier = Applier::new(state, index, outputs, self.shared.clone())?;
+        let former = std::mem::replace(&mut self.applier, applier);
+        self.applier.compactions.keep_retained(former.compactions);
         for then in waiting {
             self.applier.after_compactions(then);
         }

@@ -223,7 +223,11 @@ impl RaftStage {
                     self.driver.core.report_snapshot(to.0, is_delivered);
                 }
                 RaftInput::Fetched(fetch, entries) => self.driver.core.fetched(&fetch, entries),
-                RaftInput::TransferLeader(to) => self.driver.core.transfer_leader(to.0),
+                RaftInput::TransferLeader(to) => {
+                    // The target may just have been promoted.
+                    self.poll_progress()?;
+                    self.driver.core.transfer_leader(to.0);
+                }
                 RaftInput::RequestLeadershipTransfer => {
                     self.driver.core.request_leadership_transfer()
                 }

@@ -93,6 +93,11 @@ impl Compactions {
         jobs.flat_map(|job| job.then).collect()
     }
 
+    /// Reads of a replaced state still need what was retained for them.
+    pub(crate) fn keep_retained(&mut self, former: Self) {
+        self.retained = former.retained;
+    }
+
     /// Starts the next compaction if none is running.
     pub(crate) fn retry(&mut self, machine: &mut Machine) {
         if self.running.is_some() {

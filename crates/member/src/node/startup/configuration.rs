@@ -1,0 +1,46 @@
+//! Reconciles the membership with the raft configuration that was stored or sent with it (ADR 48).
+//!
+//! Either can be stale: the configuration by a fault of earlier releases, the membership if it came from etcd 3.5. A member only ever
+//! advances from learner to voter to removed, so the later of its two states is the true one.
+
+use super::lines;
+use crate::node::error::StartError;
+use etcd_base::pb::conf_state_eq;
+use etcd_base::pb::raftpb::ConfState;
+use etcd_base::types::MemberId;
+use etcd_core::machine::Machine;
+
+/// Fails if the membership lacks a voter: without it the quorum would be too small, and its URLs are unknown.
+pub(super) fn check_voters(machine: &Machine, stored: &ConfState) -> Result<(), StartError> {
+    let membership = machine.publish().membership;
+    let listed = membership.conf_state();
+    let is_known = |id: &u64| {
+        listed.voters.contains(id)
+            || listed.learners.contains(id)
+            || membership.is_removed(MemberId(*id))
+    };
+    match stored.voters.iter().find(|id| !is_known(id)) {
+        Some(id) => Err(StartError::Rejected(format!(
+            "member {id:x} is a voter, but is missing from the member list in the database: \
+             replace the member that this database belongs to with etcdctl member replace"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Returns whether the next checkpoint corrects anything.
+pub(super) fn reconcile(machine: &mut Machine, stored: &ConfState) -> bool {
+    let promoted = machine.complete_promotions(&stored.voters);
+    if promoted > 0 {
+        tracing::warn!(
+            members = promoted,
+            "corrected voters that the database listed as learners"
+        );
+    }
+    let derived = machine.publish().membership.conf_state();
+    let differs = !conf_state_eq(&derived, stored);
+    if differs {
+        lines::configuration_corrected(stored, &derived);
+    }
+    differs || promoted > 0
+}
