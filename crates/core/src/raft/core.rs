@@ -344,12 +344,20 @@ impl Core {
         self.can_propose().is_ok() && !must_wait && !self.is_stranding(proposal)
     }
 
+    /// Whether a change removes the leader of a pair, and must be left to its partner. That could not win an election if it missed
+    /// the commit or, with a witness, the entry.
+    fn would_strand_partner(&self, change: &Bytes) -> bool {
+        self.node.role() == Role::Leader
+            && conf_change::decode(change).is_ok_and(|it| conf_change::removes(&it, self.config.id))
+            && (self.arbitration.is_some() || self.conf_state().voters.len() == 2)
+    }
+
     fn is_stranding(&self, proposal: &Message) -> bool {
         let mut changes = proposal
             .entries
             .iter()
             .filter(|entry| is_conf_change(entry));
-        self.arbitration.is_some() && changes.any(|entry| self.would_strand_partner(&entry.data))
+        changes.any(|entry| self.would_strand_partner(&entry.data))
     }
 
     /// Starts a leadership transfer if another member's proposal removes this leader. The next

@@ -282,12 +282,4 @@ impl Core {
             self.lines.push(LineLevel::Info, LineKind::General, text);
         }
     }
-
-    /// Whether a change must be left to the next leader. With the witness, this one could commit its own removal although the
-    /// remaining member lacks entries.
-    pub(super) fn would_strand_partner(&self, change: &bytes::Bytes) -> bool {
-        self.arbitration.is_some()
-            && self.node.role() == Role::Leader
-            && conf_change::decode(change).is_ok_and(|it| conf_change::removes(&it, self.config.id))
-    }
 }
