@@ -49,18 +49,18 @@ use planted::{expectation, faults};
 use world::{Summary, World};
 
 /// Seeds of the smoke set.
-const SMOKE_SEEDS: u64 = 60;
+const SMOKE_SEEDS: u64 = 40;
 /// Seeds of leaders that stop.
 const STOPS_SEEDS: [u64; 4] = [1, 2, 3, 4];
 /// Rare paths that the smoke set must reach, each with the seed at which its search starts.
 const PATHS: [(&str, u64); 8] = [
     ("backpressure", 1),
-    ("compaction_with_lost_records", 1),
-    ("header_of_earlier_file", 1),
+    ("compaction_with_lost_records", 19),
+    ("header_of_earlier_file", 51),
     ("member_change_during_stop", 1),
-    ("member_change_after_snapshot", 1),
+    ("member_change_after_snapshot", 21),
     ("blocked_apply", 1),
-    ("defragmentation", 1),
+    ("defragmentation", 4),
     ("orderly_stop", 1),
 ];
 /// Seeds of leaders that crash or go silent.

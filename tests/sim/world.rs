@@ -260,6 +260,12 @@ impl World {
             Some(Fault::IgnoreSyncMarker | Fault::KeepIdAfterLogCorruption) => {
                 swarm.add_corruption(&[CorruptLog; 5])
             }
+            Some(Fault::StaleLeaseZones) => {
+                // The first entry after a snapshot must attach a key to a lease.
+                swarm.stress_pipeline();
+                (swarm.clients, swarm.lease_holders) = (1, 3);
+                swarm.faults = vec![FaultKind::ChangeUsers, FaultKind::Lag, FaultKind::Crash];
+            }
             _ if seed % 4 == 1 && swarm.faults == drawn => swarm.stress_pipeline(),
             _ => {}
         }
