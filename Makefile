@@ -116,9 +116,10 @@ sim: deps
 	$(CARGO) test --quiet --test sim -- --quiet --seeds $(SEEDS) $(if $(WITNESS),--witness)
 
 ## workloads  compare the store with a model, with up to a million keys; WORKLOAD_SEEDS=number
+workloads: export WORKLOAD_SEEDS ?= 100
 workloads: deps
 	$(CARGO) test --package etcd-core $(foreach crate,core storage base,--config profile.dev.package.etcd-$(crate).opt-level=2) \
-		long_workloads -- --ignored --nocapture
+		workloads_match -- --nocapture
 
 ## archive-sim simulate the life cycles of $(SEEDS) archives
 archive-sim: deps

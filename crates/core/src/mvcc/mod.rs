@@ -57,6 +57,7 @@ mod script;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
+#[path = "../../tests/workloads/mod.rs"]
 mod workloads;
 
 pub use changes::PastChange;

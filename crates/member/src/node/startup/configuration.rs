@@ -3,7 +3,6 @@
 //! Either can be stale: the configuration by a fault of earlier releases, the membership if it came from etcd 3.5. A member only ever
 //! advances from learner to voter to removed, so the later of its two states is the true one.
 
-use super::lines;
 use crate::node::error::StartError;
 use etcd_base::pb::conf_state_eq;
 use etcd_base::pb::raftpb::ConfState;
@@ -40,7 +39,17 @@ pub(super) fn reconcile(machine: &mut Machine, stored: &ConfState) -> bool {
     let derived = machine.publish().membership.conf_state();
     let differs = !conf_state_eq(&derived, stored);
     if differs {
-        lines::configuration_corrected(stored, &derived);
+        log_correction(stored, &derived);
     }
     differs || promoted > 0
+}
+
+fn log_correction(stored: &ConfState, correct: &ConfState) {
+    let text = |it: &ConfState| format!("voters {:x?}, learners {:x?}", it.voters, it.learners);
+    tracing::warn!(
+        stored = text(stored),
+        membership = text(correct),
+        fix = "a member may have diverged: compare the members as docs/upgrade.md describes",
+        "corrected a raft configuration that differed from the membership"
+    );
 }

@@ -11,7 +11,6 @@ use prost::Message;
 use crate::node::settings::Identity;
 use crate::node::shared::Shared;
 use etcd_base::pb::raftpb::ConfChange;
-use etcd_base::pb::raftpb::ConfState;
 use etcd_base::types::MemberId;
 use etcd_core::machine::Published;
 use etcd_core::membership::ConfigurationChange;
@@ -141,14 +140,4 @@ pub(crate) fn configuration(identity: &Identity, change: &ConfChange) {
 /// The cluster version as etcd shows it: `3.7` for `3.7.0`.
 pub(crate) fn minor(version: &str) -> &str {
     version.rsplit_once('.').map_or(version, |(minor, _)| minor)
-}
-
-pub(crate) fn configuration_corrected(stored: &ConfState, correct: &ConfState) {
-    let text = |it: &ConfState| format!("voters {:x?}, learners {:x?}", it.voters, it.learners);
-    tracing::warn!(
-        stored = text(stored),
-        membership = text(correct),
-        fix = "a member may have diverged: compare the members as docs/upgrade.md describes",
-        "corrected a raft configuration that differed from the membership"
-    );
 }

@@ -1,6 +1,6 @@
 //! Seeded workloads on the store, its database and the watch hub, compared with a model.
 //!
-//! This module uses only the public interface, because `tests/workloads.rs` also builds it with the production constants.
+//! This module uses only the public interface, because it is built both as unit tests and with the production constants.
 
 mod generator;
 mod member;
@@ -41,21 +41,25 @@ fn run_seeds(
     );
 }
 
+/// The quick set, unless `make workloads` asks for long ones.
 #[test]
-fn quick_workloads_match_the_model() {
-    run_seeds(0, 12, 101, 1500, 6, 256);
-}
-
-#[test]
-#[ignore = "takes minutes: make workloads"]
-fn long_workloads_match_the_model() {
-    let number =
-        |name, default| std::env::var(name).map_or(default, |text| text.parse().expect(name));
-    let (first, count) = (
-        number("WORKLOAD_FIRST_SEED", 0),
-        number("WORKLOAD_SEEDS", 100),
-    );
-    run_seeds(first, count, 101, 1_000_000, 12, 4096);
+fn workloads_match_the_model() {
+    let number = |name| {
+        std::env::var(name)
+            .ok()
+            .map(|text| text.parse().expect(name))
+    };
+    match number("WORKLOAD_SEEDS") {
+        Some(count) => run_seeds(
+            number("WORKLOAD_FIRST_SEED").unwrap_or(0),
+            count,
+            101,
+            1_000_000,
+            12,
+            4096,
+        ),
+        None => run_seeds(0, 12, 101, 1500, 6, 256),
+    }
 }
 
 /// Earlier releases could keep any older revision of a key, or none, instead of the one at the compact revision.

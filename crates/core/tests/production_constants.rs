@@ -2,5 +2,4 @@
 
 use etcd_core::{mvcc, watch};
 
-#[path = "../src/mvcc/workloads/mod.rs"]
 mod workloads;
