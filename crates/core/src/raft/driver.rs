@@ -183,6 +183,14 @@ impl<W: Proposer, R> Driver<W, R> {
         let now = self.now;
         self.forwarded.retain(|it| it.deadline > now);
         self.forwarded_bytes = self.forwarded.iter().map(|it| bytes(&it.message)).sum();
+        // The first transfer may have failed.
+        if let Some(removal) = self
+            .forwarded
+            .iter()
+            .find(|it| self.core.is_stranding(&it.message))
+        {
+            self.core.transfer_before_removal(&removal.message);
+        }
     }
 
     /// Processes a message from a peer.

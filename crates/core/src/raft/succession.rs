@@ -39,6 +39,12 @@ impl Succession {
         self.features |= features;
     }
 
+    pub(super) fn has_postponed_transfer(&self) -> bool {
+        self.unsettled
+            .as_ref()
+            .is_some_and(|it| it.postponed.is_some())
+    }
+
     pub(super) fn is_settled(&self) -> bool {
         self.features & SETTLED != 0
     }

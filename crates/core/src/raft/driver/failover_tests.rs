@@ -230,6 +230,40 @@ fn another_implementation_succeeds_an_unsettled_leader_no_sooner_than_in_etcd() 
     assert_eq!(trio.authority(2).1, 1);
 }
 
+const REMOVE: i32 = 1;
+
+#[test]
+fn the_removal_of_a_pairs_leader_waits_for_a_postponed_transfer() {
+    let mut trio = Trio::led_by_upstream(3);
+    trio.propose_change(3, 10, REMOVE, 2);
+    trio.settle();
+    trio.partitioned = vec![2];
+    trio.at(3).core.transfer_leader(1);
+    trio.settle();
+    trio.pass(2);
+    trio.propose_change(1, 20, REMOVE, 1);
+    let rounds = std::iter::from_fn(|| trio.at(1).take_actions()).take(100);
+    assert!(rounds.count() < 100, "the driver spins");
+    trio.pass(14);
+    assert_eq!(trio.at(3).core.conf_state().voters, [3]);
+}
+
+#[test]
+fn a_forwarded_removal_of_a_pairs_leader_survives_a_failed_transfer() {
+    let mut trio = Trio::new();
+    trio.pass(12);
+    trio.propose_change(1, 10, REMOVE, 3);
+    trio.settle();
+    trio.partitioned = vec![3];
+    trio.propose_change(2, 20, REMOVE, 1);
+    let proposal = trio.act(2);
+    trio.deliver(proposal);
+    let is_transfer = |it: &Message| it.get_msg_type() == MessageType::MsgTimeoutNow;
+    assert!(trio.act(1).iter().any(is_transfer));
+    trio.pass(15);
+    assert_eq!(trio.authority(2).1, 2);
+}
+
 #[test]
 fn leadership_never_moves_to_a_member_that_a_peer_cannot_dial() {
     let undialable = Connectivity {
