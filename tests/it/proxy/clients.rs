@@ -339,6 +339,8 @@ pub struct Watcher {
     creating: VecDeque<(Watch, Situation)>,
     watches: BTreeMap<i64, Watch>,
     cancelled: Vec<i64>,
+    /// Watchers that a compaction has ended. As in etcd, a cancellation of one is still confirmed.
+    compacted: Vec<i64>,
     /// The revision of the latest response to a progress request.
     progress: i64,
     /// Catching up with large values may take long on a busy machine; only silence is a failure.
@@ -395,6 +397,7 @@ impl Watcher {
             creating: VecDeque::new(),
             watches: BTreeMap::new(),
             cancelled: Vec::new(),
+            compacted: Vec::new(),
             progress: 0,
             last_event: Instant::now(),
         })
@@ -534,8 +537,17 @@ impl Watcher {
             run.require(self.watches.insert(id, watch).is_none(), || {
                 format!("watch ID {id} is in use")
             });
+        } else if response.canceled && !self.watches.contains_key(&id) {
+            let ended = self.compacted.iter().position(|it| *it == id);
+            self.compacted.swap_remove(ended.ok_or_else(stray)?);
+            run.require(self.cancelled.contains(&id), || {
+                format!("a watch was ended twice: {response:?}")
+            });
         } else if response.canceled {
             let watch = self.watches.remove(&id).ok_or_else(stray)?;
+            if response.compact_revision != 0 {
+                self.compacted.push(id);
+            }
             let has_cause = match response.compact_revision {
                 0 => self.cancelled.contains(&id) && response.cancel_reason.is_empty(),
                 compacted => (watch.start..=run.now().compacted).contains(&compacted),
