@@ -1,5 +1,6 @@
 //! A single core with scripted peers.
 
+use bytes::Bytes;
 use raft_proto::eraftpb::MessageType::*;
 
 use super::*;
