@@ -430,7 +430,9 @@ impl RaftStage {
         metrics.is_leader.set(i64::from(role == Role::Leader));
         if status.leader() != state.leader {
             self.heartbeats.reset();
-            metrics.leader_changes.inc();
+            if state.leader != 0 {
+                metrics.leader_changes.inc();
+            }
             let now = self.shared.clock.now_milliseconds();
             status.led_since.store(now.max(1), Ordering::Release);
             status.leader.store(state.leader, Ordering::Release);
