@@ -38,6 +38,13 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
     fn is_downgrading(&self) -> bool;
     /// This member's status report for cluster diagnostics.
     fn report(&self) -> MemberReport;
+    /// The same with nothing but the backups.
+    fn backups_report(&self) -> MemberReport {
+        MemberReport {
+            backups: self.report().backups,
+            ..MemberReport::default()
+        }
+    }
     /// Serves a repair request of a corrupt member.
     fn serve_repair(&self, _: Request<Bytes>) -> impl Future<Output = HttpResponse> + Send {
         async { not_found() }
@@ -122,6 +129,13 @@ impl ServedMember for NodeHandle {
 
     fn report(&self) -> MemberReport {
         NodeHandle::report(self)
+    }
+
+    fn backups_report(&self) -> MemberReport {
+        MemberReport {
+            backups: self.backups().all().to_vec(),
+            ..MemberReport::default()
+        }
     }
 
     async fn serve_repair(&self, request: Request<Bytes>) -> HttpResponse {

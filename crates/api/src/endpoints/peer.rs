@@ -22,7 +22,8 @@ use etcd_core::membership::{ChangeRejected, MembershipError};
 use etcd_http::listener::Bound;
 use etcd_http::listener::{Audience, Serving, serve_http};
 use etcd_member::node::{
-    APPLY_LEVEL_PATH, DRAIN_PATH, NodeError, REPAIR_PATH, REPORT_PATH, WITNESS_PATH,
+    APPLY_LEVEL_PATH, BACKUPS_REPORT_URI, DRAIN_PATH, NodeError, REPAIR_PATH, REPORT_PATH,
+    WITNESS_PATH,
 };
 use etcd_peer::{Peers, RESTORE_ID};
 use etcd_platform::net::response::{HttpResponse, JSON, error, method_not_allowed, not_found, ok};
@@ -91,6 +92,14 @@ where
                 ok(HeaderValue::from_static("text/plain"), result)
             }
             APPLY_LEVEL_PATH => ok(JSON, APPLY_LEVEL.to_string()),
+            REPORT_PATH
+                if request
+                    .uri()
+                    .path_and_query()
+                    .is_some_and(|it| it == BACKUPS_REPORT_URI) =>
+            {
+                ok(PROTOBUF, member.backups_report().encode_to_vec())
+            }
             REPORT_PATH => ok(PROTOBUF, member.report().encode_to_vec()),
             "/downgrade/enabled" => downgrade_enabled(member, &request).await?,
             "/leases" => keep_alive(member, decode(request).await?).await?,

@@ -616,6 +616,21 @@ async fn health_reports_the_cause_of_a_failure() {
 }
 
 #[tokio::test]
+async fn a_poll_for_backups_gets_no_metrics() {
+    use etcd_member::node::{BACKUPS_REPORT_URI, REPORT_PATH};
+
+    let endpoints = peer_endpoints(Fake::default());
+    for (uri, metrics) in [(REPORT_PATH, "m 1\n"), (BACKUPS_REPORT_URI, "")] {
+        let request = Request::get(uri).body(Full::<Bytes>::default()).unwrap();
+        let response = peer::route(&endpoints, request).await;
+        assert_eq!(response.status(), 200);
+        let bytes = response.into_body().collect().await.unwrap().to_bytes();
+        let report: MemberReport = prost::Message::decode(bytes).unwrap();
+        assert_eq!(report.metrics, metrics);
+    }
+}
+
+#[tokio::test]
 async fn peers_renew_leases_and_query_their_ttl() {
     use prost::Message;
 

@@ -67,7 +67,7 @@ pub use repair::offline::{Repairer, diagnose, others_can_repair};
 pub use repair::protocol::REPAIR_PATH;
 pub use repair::rebuild::{Rebuild, set_member_aside};
 pub use repair::state::{RepairKind, RepairRequest, RepairState};
-pub use reports::REPORT_PATH;
+pub use reports::{BACKUPS_REPORT_URI, REPORT_PATH};
 pub use settings::{
     AutoCompaction, AutoRepair, CorruptionChecks, Identity, Logins, MEMORY_BUDGET_BYTES_MIN,
     Settings,

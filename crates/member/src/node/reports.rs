@@ -17,6 +17,8 @@ use etcd_platform::net::ConnectError;
 
 /// Where other members ask for it.
 pub const REPORT_PATH: &str = "/members/report";
+/// Asks only for the backups: the metrics would be most of an idle cluster's traffic. Earlier releases ignore the query.
+pub const BACKUPS_REPORT_URI: &str = "/members/report?backups";
 /// The quota reported if there is none.
 const NO_QUOTA: i64 = -1;
 /// The metrics in a report.
@@ -104,7 +106,7 @@ impl NodeHandle {
             let report = if member.id == own {
                 Ok(self.report())
             } else {
-                tokio::time::timeout(timeout, self.ask_for_report(member))
+                tokio::time::timeout(timeout, self.ask_for_report(member, REPORT_PATH))
                     .await
                     .unwrap_or_else(|_| Err(ConnectError::no_response()))
             };
@@ -116,9 +118,10 @@ impl NodeHandle {
     pub(super) async fn ask_for_report(
         &self,
         member: &Member,
+        uri: &'static str,
     ) -> Result<MemberReport, ConnectError> {
         let mut request = Request::new(Bytes::new());
-        *request.uri_mut() = Uri::from_static(REPORT_PATH);
+        *request.uri_mut() = Uri::from_static(uri);
         let response = self.shared.ask(member, &request).await?;
         match response.status() {
             StatusCode::OK => MemberReport::decode(response.into_body())

@@ -55,7 +55,7 @@ async fn poll(node: &(impl QueryPeers + BackupReports)) {
         .members()
         .filter(|member| node.is_connected(MemberId(member.id)));
     let polls = connected.map(async |member| {
-        let asking = tokio::time::timeout(POLL_TIMEOUT, node.report_of(member));
+        let asking = tokio::time::timeout(POLL_TIMEOUT, node.backups_report_of(member));
         // The transport logs members that are unreachable.
         if let Ok(Ok(report)) = asking.await {
             node.backup_reports()

@@ -20,6 +20,7 @@ use crate::node::reads::frozen_views::FrozenView;
 use crate::node::reads::read_pool::LongRead;
 use crate::node::repair::protocol::RepairClient;
 use crate::node::repair::state::Repairs;
+use crate::node::reports::BACKUPS_REPORT_URI;
 use crate::node::settings::{Identity, Settings};
 use crate::node::shared::Status;
 use crate::node::threads::raft::status::Role;
@@ -91,8 +92,8 @@ capability! {
         fn query(&self, member: &Member, request: &Request<Bytes>) -> impl Future<Output = io::Result<Response<Bytes>>> + Send {
             self.shared.ask(member, request)
         }
-        fn report_of(&self, member: &Member) -> impl Future<Output = Result<MemberReport, ConnectError>> + Send {
-            self.ask_for_report(member)
+        fn backups_report_of(&self, member: &Member) -> impl Future<Output = Result<MemberReport, ConnectError>> + Send {
+            self.ask_for_report(member, BACKUPS_REPORT_URI)
         }
         fn repair_client(&self) -> RepairClient {
             let identity = &self.shared.identity;
