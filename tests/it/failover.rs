@@ -1,6 +1,10 @@
 //! Death notices and leader priority, with real processes.
 
+use std::io::Write;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::http;
@@ -62,6 +66,62 @@ fn the_member_with_the_highest_priority_becomes_the_leader() {
     members[follower].add_flag("--leader-priority=7");
     members[follower].restart();
     wait_for("transfer", || leads(&members[follower]).then_some(()));
+}
+
+/// The usual alert fires at four changes.
+#[test]
+fn losing_the_leader_is_not_counted_as_a_leader_change() {
+    let mut members = start(&["--heartbeat-interval=50", "--election-timeout=500"]);
+    let leader = wait_for("leader", || members.iter().position(leads));
+    let survivor = members.remove((leader + 1) % 3);
+    let metric = |name: &str| {
+        let metrics = http::get(&survivor.endpoint, "/metrics");
+        let value = metrics.lines().find_map(|line| line.strip_prefix(name));
+        value.expect("a metric").trim().to_owned()
+    };
+    let before = metric("etcd_server_leader_changes_seen_total ");
+    // The other follower first, so that there is no election.
+    members.sort_by_key(leads);
+    members.iter_mut().for_each(Member::kill);
+    wait_for("loss", || {
+        (metric("etcd_server_has_leader ") == "0").then_some(())
+    });
+    assert_eq!(metric("etcd_server_leader_changes_seen_total "), before);
+}
+
+#[test]
+fn etcdctl_renews_a_lease_while_its_output_is_blocked() {
+    let member = Member::start(&[]);
+    let etcdctl = |arguments: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_etcdctl"));
+        command.args(["--endpoints", &member.endpoint]);
+        command.args(arguments);
+        command
+    };
+    let granted = etcdctl(&["lease", "grant", "5"]).output().expect("etcdctl");
+    let granted = String::from_utf8_lossy(&granted.stdout);
+    let lease = granted.split(' ').nth(1).expect("an ID");
+    let renewals = || -> u64 {
+        let metrics = http::get(&member.endpoint, "/metrics");
+        let name = "etcd_debugging_lease_renewed_total ";
+        let value = metrics.lines().find_map(|line| line.strip_prefix(name));
+        value.and_then(|it| it.parse().ok()).expect("a metric")
+    };
+    for arguments in [
+        &["lease", "keep-alive", lease][..],
+        &["lock", "--ttl=5", "name"],
+    ] {
+        let (mut full, _unread) = UnixStream::pair().expect("sockets");
+        full.set_nonblocking(true).expect("mode");
+        while full.write(&[0; 4096]).is_ok() {}
+        full.set_nonblocking(false).expect("mode");
+        let before = renewals();
+        let mut holder = etcdctl(arguments);
+        let mut holder = holder.stdout(OwnedFd::from(full)).spawn().expect("etcdctl");
+        wait_for("renewals", || (renewals() >= before + 3).then_some(()));
+        holder.kill().expect("kill");
+        holder.wait().expect("wait");
+    }
 }
 
 /// Support tools count these lines of etcd.

@@ -59,6 +59,8 @@ pub struct Command {
     /// A command that etcd does not have. It must be called by its full name, so that abbreviations that work with
     /// etcd's program stay unambiguous, and is listed only in interactive help.
     pub beyond: bool,
+    /// Its tasks run on a thread of their own, so that they go on while it is blocked on its output.
+    pub has_worker_thread: bool,
 }
 
 pub type Run = fn(Invocation) -> Pin<Box<dyn Future<Output = Result<(), Failure>>>>;
@@ -80,6 +82,7 @@ impl Command {
         choices: &[],
         hidden: false,
         beyond: false,
+        has_worker_thread: false,
     };
 }
 

@@ -61,7 +61,13 @@ impl Program {
             args,
             argv,
         };
-        let runtime = tokio::runtime::Builder::new_current_thread()
+        let mut builder = if command.has_worker_thread {
+            tokio::runtime::Builder::new_multi_thread()
+        } else {
+            tokio::runtime::Builder::new_current_thread()
+        };
+        let runtime = builder
+            .worker_threads(1)
             .enable_all()
             .build()
             .map_err(Failure::error)?;

@@ -3,7 +3,7 @@
 //! The first call starts one task per endpoint, which connects, waits for the connection to end, and reconnects. Calls
 //! use the established connections in turn and wait while there is none. Dropping the balancer stops the tasks.
 
-use super::connection::{CONNECT_TIMEOUT, Connection, ConnectionOptions};
+use super::connection::{CONNECT_TIMEOUT, Connection, ConnectionOptions, Peer};
 use super::endpoint::Endpoint;
 use etcd_platform::net::ConnectError;
 use parking_lot::Mutex;
@@ -93,14 +93,19 @@ impl Balancer {
 
     /// The next established connection; waits until there is one.
     pub(super) async fn next(&self) -> Connection {
-        if let Some(connection) = self.take_turn() {
+        self.next_except(&[]).await
+    }
+
+    /// [`Balancer::next`] without the connections in `busy`.
+    pub(super) async fn next_except(&self, busy: &[Arc<Peer>]) -> Connection {
+        if let Some(connection) = self.take_turn(busy) {
             return connection;
         }
         self.start();
         let mut changes = self.shared.changes.subscribe();
         loop {
             changes.mark_unchanged();
-            if let Some(connection) = self.take_turn() {
+            if let Some(connection) = self.take_turn(busy) {
                 return connection;
             }
             // The sender lives as long as `self`.
@@ -149,7 +154,7 @@ impl Balancer {
         self.shared.last_error.lock().clone()
     }
 
-    fn take_turn(&self) -> Option<Connection> {
+    fn take_turn(&self, busy: &[Arc<Peer>]) -> Option<Connection> {
         let slots = self.shared.slots.lock();
         let first = self.turn.fetch_add(1, Ordering::Relaxed);
         (0..slots.len())
@@ -157,6 +162,7 @@ impl Balancer {
                 let slot = &slots[first.wrapping_add(i) % slots.len()];
                 slot.connection.as_ref()
             })
+            .filter(|connection| !busy.iter().any(|peer| Arc::ptr_eq(peer, &connection.peer)))
             .find(|connection| connection.is_open())
             .cloned()
     }

@@ -4,7 +4,7 @@ use super::balancer::Balancer;
 use super::connection::{Connection, Peer};
 use super::error::{Error, text};
 use super::{Client, Credentials, Deadline};
-use etcd_base::pb::etcdserverpb::AuthenticateRequest;
+use etcd_base::pb::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use etcd_platform::logging::Line;
 use http::uri::PathAndQuery;
 use rand::Rng;
@@ -140,12 +140,24 @@ impl Client {
             let line = Line::warn("no connection yet; still trying");
             self.logger().log(line.display("error", unreachable));
         }
-        let connection = self.inner.balancer.next().await.for_one_call();
+        let connection = self.inner.balancer.next().await;
+        self.streams_at(&connection, method, requests, require_leader)
+            .await
+    }
+
+    /// [`Client::streams`] on this connection, with the current token.
+    pub(super) async fn streams_at<Req: WireMessage, Resp: WireMessage>(
+        &self,
+        connection: &Connection,
+        method: Method,
+        requests: tokio::sync::mpsc::Receiver<Req>,
+        require_leader: bool,
+    ) -> Result<Streaming<Resp>, Status> {
         let requests = tokio_stream::wrappers::ReceiverStream::new(requests);
         let request = self.request(requests, None, require_leader);
         let path = PathAndQuery::from_static(method.path);
         let opened = self
-            .grpc(connection)
+            .grpc(connection.for_one_call())
             .streaming(request, path, ProstCodec::default())
             .await;
         opened.map(tonic::Response::into_inner).map_err(reworded)
@@ -153,30 +165,58 @@ impl Client {
 
     /// Fetches a token if there is a user to authenticate. A server without authentication needs none.
     pub(super) async fn log_in(&self, deadline: Deadline) -> Result<(), Error> {
-        let Credentials::Password { user, password } = &self.inner.config.credentials else {
+        let Some(request) = self.login() else {
             return Ok(());
-        };
-        if user.is_empty() || password.is_empty() {
-            return Ok(());
-        }
-        let request = AuthenticateRequest {
-            name: user.clone(),
-            password: password.clone(),
         };
         let token = match self.authenticate(request, deadline).await {
-            Ok(response) => Some(response.token),
-            Err(error) if error.is(text::AUTH_NOT_ENABLED) => None,
+            Ok(response) => response.token,
+            Err(error) if error.is(text::AUTH_NOT_ENABLED) => String::new(),
             Err(error) => return Err(error),
         };
-        *self.inner.token.lock() = token.filter(|token| !token.is_empty());
+        self.set_token(token);
         Ok(())
+    }
+
+    /// One attempt of [`Client::log_in`] on this connection.
+    pub(super) async fn log_in_at(
+        &self,
+        connection: &Connection,
+        require_leader: bool,
+    ) -> Result<(), Status> {
+        let Some(request) = self.login() else {
+            return Ok(());
+        };
+        let request = self.request(request, None, require_leader);
+        let path = PathAndQuery::from_static("/etcdserverpb.Auth/Authenticate");
+        let codec = ProstCodec::<_, AuthenticateResponse>::default();
+        let mut grpc = self.grpc(connection.for_one_call());
+        let token = match grpc.unary(request, path, codec).await {
+            Ok(response) => response.into_inner().token,
+            Err(status) if status.message() == text::AUTH_NOT_ENABLED => String::new(),
+            Err(status) => return Err(status),
+        };
+        self.set_token(token);
+        Ok(())
+    }
+
+    fn login(&self) -> Option<AuthenticateRequest> {
+        let Credentials::Password { user, password } = &self.inner.config.credentials else {
+            return None;
+        };
+        (!user.is_empty() && !password.is_empty()).then(|| AuthenticateRequest {
+            name: user.clone(),
+            password: password.clone(),
+        })
+    }
+
+    fn set_token(&self, token: String) {
+        *self.inner.token.lock() = Some(token).filter(|token| !token.is_empty());
     }
 
     /// Streams outlive tokens, so each starts with a fresh one.
     async fn token_for_stream(&self, deadline: Deadline) -> Result<(), Status> {
         self.log_in(deadline).await.map_err(|error| {
-            let line = Line::error("getting a token for a stream failed");
-            self.logger().log(line.display("error", &error));
+            self.log_no_stream_token(&error);
             match error {
                 Error::Etcd { code, text } | Error::Rpc { code, text } => Status::new(code, text),
                 Error::DeadlineExceeded => Status::deadline_exceeded(error.to_string()),
@@ -203,6 +243,10 @@ impl Client {
         let calling = async {
             loop {
                 let connection = self.inner.balancer.next().await.for_one_call();
+                if has_passed(deadline) {
+                    // A timeout polls its work first, also in a process that has been suspended for hours.
+                    std::future::pending::<()>().await;
+                }
                 peer = Some(Arc::clone(&connection.peer));
                 let path = PathAndQuery::from_static(method.path);
                 let request = self.request(request.clone(), deadline, false);
@@ -280,7 +324,7 @@ impl Client {
         within(deadline, tokio::time::sleep(pause)).await
     }
 
-    fn needs_new_token(&self, error: &Error) -> bool {
+    pub(super) fn needs_new_token(&self, error: &Error) -> bool {
         if matches!(self.inner.config.credentials, Credentials::Token(_)) {
             return false;
         }
@@ -318,6 +362,11 @@ impl Client {
             .with("target", self.target())
             .display("error", error);
         self.logger().log(line);
+    }
+
+    pub(super) fn log_no_stream_token(&self, error: &Error) {
+        let line = Line::error("getting a token for a stream failed");
+        self.logger().log(line.display("error", error));
     }
 
     fn target(&self) -> String {

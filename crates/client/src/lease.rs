@@ -1,17 +1,27 @@
-//! Keep-alives for leases, over a stream that is reopened when it breaks.
+//! Keep-alives for leases.
+//!
+//! A renewal is a hedged request: while a member does not respond, the next endpoint is asked too, and the stream that
+//! responds first is kept. Earlier attempts go on, so a cluster that is merely slow loses no work (ADR 25).
 
-use super::call::{Method, Repeat, has_passed, is_final};
+use super::call::{Method, Repeat, is_final, within};
+use super::connection::{Connection, Peer};
 use super::error::{Error, text};
 use super::{Client, Deadline};
 use etcd_base::pb::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
-use std::ops::ControlFlow::{self, Break, Continue};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
-use tonic::{Status, Streaming};
+use tokio::time::{Instant, sleep, sleep_until};
+use tonic::{Code, Status, Streaming};
 
-/// Delay before a broken stream is reopened, and between requests without a response.
+/// Longest delay after a stream broke or all endpoints failed; also the hedging delay while the TTL is unknown.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Delay after all endpoints failed a single renewal, whose caller waits.
+const RETRY_PAUSE_ONCE: Duration = Duration::from_millis(10);
+
+/// The TTL divided by the hedging delay. A renewal starts with two thirds of the TTL left, enough for seven endpoints.
+const HEDGES_PER_TTL: u32 = 10;
 
 /// Longest timer that is set; TTLs may be centuries.
 const HORIZON: Duration = Duration::from_secs(3650 * 24 * 3600);
@@ -31,18 +41,21 @@ impl Client {
     /// Keeps a lease alive until the receiver is dropped: sends a request at once, then after every third of the TTL.
     pub fn keep_alive(&self, id: i64) -> KeepAlive {
         let (responses, receiver) = mpsc::channel(RESPONSES_MAX);
-        let first_response_timeout = match self.inner.config.dial_timeout {
-            Duration::ZERO => Duration::from_secs(60),
-            timeout => timeout + Duration::from_secs(1),
-        };
-        let task = Task {
-            client: self.clone(),
-            id,
-            responses,
-            expires: Instant::now() + first_response_timeout,
-            next: Instant::now(),
-        };
-        tokio::spawn(task.run());
+        let mut renewer = Renewer::new(self, id);
+        tokio::spawn(async move {
+            loop {
+                let expires = renewer.expires;
+                let response = tokio::select! {
+                    biased;
+                    () = responses.closed() => return,
+                    response = renewer.next() => response,
+                    () = sleep_until(expires) => None,
+                };
+                let Some(response) = response else { return };
+                // A consumer that does not read misses responses, not renewals.
+                let _ = responses.try_send(response);
+            }
+        });
         receiver
     }
 
@@ -54,104 +67,194 @@ impl Client {
         if deadline.is_none() {
             self.connected().await?;
         }
-        loop {
-            match self.renew(id).await {
-                Ok(response) if response.ttl <= 0 => {
-                    return Err(Error::from_reason(text::LEASE_NOT_FOUND));
-                }
-                Ok(response) => return Ok(response),
-                Err(status) if is_final(&status) => {
-                    return Err(Error::from_status(&status, false));
-                }
-                Err(_) if has_passed(deadline) => return Err(Error::DeadlineExceeded),
-                Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
-            }
+        let mut renewer = Renewer {
+            is_once: true,
+            ..Renewer::new(self, id)
+        };
+        match within(deadline, renewer.renew()).await? {
+            Ok((_, response)) if response.ttl > 0 => Ok(response),
+            Ok(_) => Err(Error::from_reason(text::LEASE_NOT_FOUND)),
+            Err(status) => Err(Error::from_status(&status, false)),
         }
-    }
-
-    async fn renew(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-        let (_requests, mut stream) = self.open_keep_alive(id, false).await?;
-        stream
-            .message()
-            .await?
-            .ok_or_else(|| Status::unavailable("the stream ended"))
-    }
-
-    /// Opens a stream with its first request already queued.
-    async fn open_keep_alive(
-        &self,
-        id: i64,
-        require_leader: bool,
-    ) -> Result<
-        (
-            mpsc::Sender<LeaseKeepAliveRequest>,
-            Streaming<LeaseKeepAliveResponse>,
-        ),
-        Status,
-    > {
-        let (requests, receiver) = mpsc::channel(1);
-        let _ = requests.try_send(LeaseKeepAliveRequest { id });
-        let stream = self.streams(KEEP_ALIVE, receiver, require_leader).await?;
-        Ok((requests, stream))
     }
 }
 
-struct Task {
+/// An open keep-alive call.
+struct Stream {
+    connection: Connection,
+    requests: mpsc::Sender<LeaseKeepAliveRequest>,
+    responses: Streaming<LeaseKeepAliveResponse>,
+}
+
+type Renewed = (Stream, LeaseKeepAliveResponse);
+
+impl Stream {
+    async fn response(mut self) -> Result<Renewed, Status> {
+        let response = self.responses.message().await?;
+        let response = response.ok_or_else(|| Status::unavailable("the stream ended"))?;
+        Ok((self, response))
+    }
+}
+
+/// Renews one lease, for as long as it is polled.
+pub(super) struct Renewer {
     client: Client,
     id: i64,
-    responses: mpsc::Sender<LeaseKeepAliveResponse>,
-    /// When the lease is considered lost.
-    expires: Instant,
-    /// When the next request is due.
-    next: Instant,
+    /// A single renewal waits for a leader, and fails if it is rejected.
+    is_once: bool,
+    /// The stream of the last response.
+    stream: Option<Stream>,
+    /// How long an attempt may take before the next endpoint is asked too.
+    hedging_delay: Duration,
+    /// When the next renewal is due.
+    due: Instant,
+    /// When the lease has to be considered lost.
+    pub(super) expires: Instant,
 }
 
-impl Task {
-    async fn run(mut self) {
-        loop {
-            let opened = tokio::select! {
-                () = self.responses.closed() => return,
-                () = tokio::time::sleep_until(self.expires) => return,
-                opened = self.client.open_keep_alive(self.id, true) => opened,
-            };
-            if let Ok((requests, stream)) = opened {
-                self.next = Instant::now() + RETRY_PAUSE;
-                if self.serve(requests, stream).await.is_break() {
-                    return;
-                }
-            }
-            tokio::time::sleep(RETRY_PAUSE).await;
+impl Renewer {
+    pub(super) fn new(client: &Client, id: i64) -> Self {
+        let first_response_timeout = match client.inner.config.dial_timeout {
+            Duration::ZERO => Duration::from_secs(60),
+            timeout => timeout + Duration::from_secs(1),
+        };
+        Self {
+            client: client.clone(),
+            id,
+            is_once: false,
+            stream: None,
+            hedging_delay: RETRY_PAUSE,
+            due: Instant::now(),
+            expires: Instant::now() + first_response_timeout,
         }
     }
 
-    /// `Break`: the lease is gone, or the receiver was dropped.
-    async fn serve(
-        &mut self,
-        requests: mpsc::Sender<LeaseKeepAliveRequest>,
-        mut stream: Streaming<LeaseKeepAliveResponse>,
-    ) -> ControlFlow<()> {
+    /// For a lease that has just been granted.
+    pub(super) fn granted(client: &Client, id: i64, ttl_seconds: i64) -> Self {
+        let mut renewer = Self::new(client, id);
+        renewer.expires = renewer.expires.max(Instant::now() + duration(ttl_seconds));
+        renewer
+    }
+
+    /// Renews the lease when that is due, however long it takes. `None`: the lease is gone.
+    pub(super) async fn next(&mut self) -> Option<LeaseKeepAliveResponse> {
+        if let Some(stream) = &mut self.stream {
+            let ended = async { while let Ok(Some(_)) = stream.responses.message().await {} };
+            if within(Some(self.due), ended).await.is_ok() {
+                self.stream = None;
+                sleep_until(self.due.min(Instant::now() + RETRY_PAUSE)).await;
+            }
+        }
+        let (stream, response) = self.renew().await.ok()?;
+        if response.ttl <= 0 {
+            return None;
+        }
+        let (now, ttl) = (Instant::now(), duration(response.ttl));
+        self.stream = Some(stream);
+        self.hedging_delay = ttl / HEDGES_PER_TTL;
+        (self.due, self.expires) = (now + ttl / 3, now + ttl);
+        Some(response)
+    }
+
+    /// Returns the first response of any endpoint, with at most one attempt per connection in flight.
+    async fn renew(&mut self) -> Result<Renewed, Status> {
+        let (client, id, is_once) = (&self.client, self.id, self.is_once);
+        let hedging_delay = self.hedging_delay;
+        let balancer = &client.inner.balancer;
+        let attempt = |connection: Connection, stream| async move {
+            let peer = connection.peer.clone();
+            (
+                peer,
+                client.renew_at(connection, stream, id, !is_once).await,
+            )
+        };
+        let mut attempts = FuturesUnordered::new();
+        let mut busy: Vec<Arc<Peer>> = Vec::new();
+        let (mut delay, mut failures) = (Duration::ZERO, 0_usize);
+        if let Some(stream) = self.stream.take() {
+            busy.push(stream.connection.peer.clone());
+            attempts.push(attempt(stream.connection.clone(), Some(stream)));
+            delay = hedging_delay;
+        }
         loop {
+            let next = async {
+                sleep(delay).await;
+                balancer.next_except(&busy).await
+            };
             tokio::select! {
-                () = tokio::time::sleep_until(self.next) => {
-                    self.next = Instant::now() + RETRY_PAUSE;
-                    if requests.send(LeaseKeepAliveRequest { id: self.id }).await.is_err() {
-                        return Continue(());
+                biased;
+                Some((peer, result)) = attempts.next() => {
+                    let Err(status) = result else { return result };
+                    if is_once && is_final(&status) && attempts.is_empty() {
+                        return Err(status);
                     }
+                    busy.retain(|other| !Arc::ptr_eq(other, &peer));
+                    failures += 1;
+                    let others = balancer.endpoints().len().saturating_sub(busy.len());
+                    delay = if !failures.is_multiple_of(others.max(1)) {
+                        Duration::ZERO
+                    } else if is_once {
+                        RETRY_PAUSE_ONCE
+                    } else {
+                        RETRY_PAUSE.min(hedging_delay)
+                    };
                 }
-                () = self.responses.closed() => return Break(()),
-                () = tokio::time::sleep_until(self.expires) => return Break(()),
-                response = stream.message() => match response {
-                    Ok(Some(response)) if response.ttl <= 0 => return Break(()),
-                    Ok(Some(response)) => {
-                        let ttl = Duration::from_secs(response.ttl.unsigned_abs()).min(HORIZON);
-                        self.next = Instant::now() + ttl / 3;
-                        self.expires = Instant::now() + ttl;
-                        // A consumer that does not read misses responses, not renewals.
-                        let _ = self.responses.try_send(response);
-                    }
-                    Ok(None) | Err(_) => return Continue(()),
-                },
+                connection = next => {
+                    busy.push(connection.peer.clone());
+                    attempts.push(attempt(connection, None));
+                    delay = hedging_delay;
+                }
             }
         }
     }
+}
+
+impl Client {
+    /// One attempt at one member. It logs in only if the token is rejected, and at the same member: a login takes a write
+    /// and a password hash, and a failover would make all holders log in at once.
+    async fn renew_at(
+        &self,
+        connection: Connection,
+        stream: Option<Stream>,
+        id: i64,
+        require_leader: bool,
+    ) -> Result<Renewed, Status> {
+        let request = LeaseKeepAliveRequest { id };
+        let on_new_stream = || async {
+            // The server may not respond before it has a request.
+            let (requests, receiver) = mpsc::channel(1);
+            let _ = requests.try_send(request);
+            let opening = self.streams_at(&connection, KEEP_ALIVE, receiver, require_leader);
+            let stream = Stream {
+                responses: opening.await?,
+                connection: connection.clone(),
+                requests,
+            };
+            stream.response().await
+        };
+        let renewed = match stream {
+            Some(stream) => {
+                // A broken stream is noticed when it is read.
+                let _ = stream.requests.try_send(request);
+                stream.response().await
+            }
+            None => on_new_stream().await,
+        };
+        match renewed {
+            Err(status) if self.needs_new_token(&Error::from_status(&status, false)) => {}
+            renewed => return renewed,
+        }
+        if let Err(status) = self.log_in_at(&connection, require_leader).await {
+            // Writing to standard error can block, so not while another attempt may succeed.
+            if status.code() == Code::InvalidArgument {
+                self.log_no_stream_token(&Error::from_status(&status, false));
+            }
+            return Err(status);
+        }
+        on_new_stream().await
+    }
+}
+
+fn duration(ttl_seconds: i64) -> Duration {
+    Duration::from_secs(ttl_seconds.unsigned_abs()).min(HORIZON)
 }

@@ -6,6 +6,7 @@
 use std::io::Write as _;
 
 use etcd_platform::logging::{Level, Line, json_line};
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Logger {
@@ -42,7 +43,12 @@ impl Logger {
     pub fn log(&self, line: Line) {
         if line.level >= self.lowest {
             // If stderr is closed, there is nowhere left to report it.
-            let _ = std::io::stderr().write_all(self.text(line).as_bytes());
+            let write = || drop(std::io::stderr().write_all(self.text(line).as_bytes()));
+            match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+                // A full pipe must not stop the other tasks of this thread, which may renew a lease.
+                Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(write),
+                _ => write(),
+            }
         }
     }
 

@@ -1,5 +1,7 @@
 //! The client against stub servers: retries, choice of endpoint, resumed streams.
 
+mod leases;
+
 use super::call::{Method, Repeat};
 use super::*;
 use etcd_api::test_support::TestMember;
@@ -11,7 +13,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -29,7 +31,11 @@ struct Script {
     failures: parking_lot::Mutex<VecDeque<Status>>,
     calls: AtomicUsize,
     tokens: parking_lot::Mutex<Vec<String>>,
-    logins: AtomicUsize,
+    logins: Arc<AtomicUsize>,
+    /// Renewals are rejected with the tokens of this many first logins.
+    expired_tokens: AtomicUsize,
+    condition: parking_lot::Mutex<leases::Condition>,
+    is_lease_gone: AtomicBool,
     /// Requests received on watch streams.
     watched: parking_lot::Mutex<Vec<pb::watch_request::RequestUnion>>,
     /// Responses of the next watch streams to their first request.
@@ -67,6 +73,10 @@ impl Script {
                     .await
             }
             "/etcdserverpb.KV/Put" => self.unary::<pb::PutRequest, pb::PutResponse>(request).await,
+            "/etcdserverpb.Lease/LeaseGrant" => {
+                self.unary::<pb::LeaseGrantRequest, pb::LeaseGrantResponse>(request)
+                    .await
+            }
             "/etcdserverpb.KV/RangeStream" => range_stream(request).await,
             "/etcdserverpb.Auth/Authenticate" => self.authenticate(request).await,
             "/etcdserverpb.Watch/Watch" => self.watch(request).await,
@@ -97,6 +107,12 @@ impl Script {
     }
 
     async fn authenticate(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
+        if let Err(status) = self
+            .admit(request.headers().contains_key("hasleader"))
+            .await
+        {
+            return status.into_http();
+        }
         let service = tower::service_fn(move |_: tonic::Request<pb::AuthenticateRequest>| {
             let token = format!("token-{}", self.logins.fetch_add(1, Relaxed) + 1);
             let response = pb::AuthenticateResponse {
@@ -142,28 +158,6 @@ impl Script {
                 return;
             }
         }
-    }
-
-    async fn keep_alive(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
-        let script = Arc::clone(&self);
-        let service = tower::service_fn(
-            move |request: tonic::Request<Streaming<pb::LeaseKeepAliveRequest>>| {
-                let script = Arc::clone(&script);
-                let responses = request.into_inner().map(move |request| {
-                    let renewal = script.renewals.fetch_add(1, Relaxed) + 1;
-                    let ttl = if renewal < 3 { 1 } else { 0 };
-                    request.map(|r| pb::LeaseKeepAliveResponse {
-                        id: r.id,
-                        ttl,
-                        ..Default::default()
-                    })
-                });
-                async move { Ok(tonic::Response::new(responses)) }
-            },
-        );
-        tonic::server::Grpc::new(ProstCodec::default())
-            .streaming(service, request)
-            .await
     }
 
     fn fails(&self, statuses: impl IntoIterator<Item = Status>) {
@@ -691,13 +685,16 @@ async fn a_dropped_watcher_is_cancelled_on_the_server() {
 }
 
 #[tokio::test]
-async fn a_lease_is_kept_alive_until_it_is_gone() {
+async fn a_write_is_not_sent_after_its_deadline() {
     let (script, client) = one().await;
-    let mut responses = client.keep_alive(7);
-    assert_eq!(responses.recv().await.unwrap().id, 7);
-    assert!(responses.recv().await.is_some());
-    assert!(responses.recv().await.is_none());
-    assert_eq!(script.renewals.load(Relaxed), 3);
+    client.put(Default::default(), None).await.unwrap();
+    for _ in 0..50 {
+        // Timers are rounded up to milliseconds.
+        let late = client.put(Default::default(), Some(tokio::time::Instant::now()));
+        assert_eq!(late.await, Err(Error::DeadlineExceeded));
+    }
+    client.put(Default::default(), None).await.unwrap();
+    assert_eq!(script.calls.load(Relaxed), 2);
 }
 
 /// Locks taken by this client and by the service that members offer.

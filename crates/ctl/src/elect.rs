@@ -16,6 +16,7 @@ pub(super) static COMMAND: Command = Command {
     short: "Campaigns in an election, or observes it",
     flags: &[Flag::bool("listen", "only observe the election").short('l')],
     run: Some(|invocation| Box::pin(run(invocation))),
+    has_worker_thread: true,
     ..Command::NEW
 };
 

@@ -56,6 +56,7 @@ static KEEP_ALIVE: Command = Command {
     short: "Keeps a lease alive until it is revoked",
     flags: &[Flag::bool("once", "renew the lease once and exit")],
     run: Some(|invocation| Box::pin(keep_alive(invocation))),
+    has_worker_thread: true,
     ..Command::NEW
 };
 

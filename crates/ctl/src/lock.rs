@@ -17,6 +17,7 @@ pub(super) static COMMAND: Command = Command {
     )
     .or("10")],
     run: Some(|invocation| Box::pin(run(invocation))),
+    has_worker_thread: true,
     ..Command::NEW
 };
 
