@@ -16,6 +16,7 @@ use etcd_base::pb::etcdserverpb::{
 };
 
 use self::connection::Connection;
+use super::failover::wait_for;
 use super::http::{exchange, get};
 use super::member::{Member, free_port};
 
@@ -273,6 +274,41 @@ fn a_write_waits_until_the_owner_of_its_key_has_given_it_up() {
     assert!(direct("kv/range", key).contains("kvs"));
     direct("kv/deleterange", note);
     assert!(writer.join().unwrap().1.contains(r#""deleted":"1""#));
+}
+
+#[test]
+fn a_write_whose_client_has_gone_does_not_wait_for_the_cluster() {
+    let mut member = Member::start(&[]);
+    let proxy = start("grpc-proxy", &member.endpoint, &[]);
+    let half_closed_put = |key: &str| {
+        let body = format!(r#"{{"key":"{key}"}}"#);
+        let request = format!(
+            "POST /v3/kv/put HTTP/1.1\r\nHost: {}\r\nContent-Length: {}\r\n\r\n{body}",
+            proxy.address,
+            body.len()
+        );
+        let mut stream = TcpStream::connect(&proxy.address).expect("connect");
+        let timeout = Some(Duration::from_secs(60));
+        stream.set_read_timeout(timeout).expect("timeout");
+        stream.write_all(request.as_bytes()).expect("send");
+        stream.shutdown(std::net::Shutdown::Write).expect("close");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).expect("a response");
+        response
+    };
+    wait_for("put", || {
+        half_closed_put("YQ==").contains("200 OK").then_some(())
+    });
+    member.kill();
+    // The first one may still find the broken connection.
+    wait_for("cancellation", || {
+        half_closed_put("Yg==")
+            .contains("context canceled")
+            .then_some(())
+    });
+    member.restart();
+    let (status, found) = call(&proxy.address, "kv/range", "", r#"{"key":"Yg=="}"#);
+    assert!(status.contains("200") && !found.contains("kvs"), "{found}");
 }
 
 #[test]

@@ -6,6 +6,7 @@
 //! Both read their settings from flags or, as an extension to etcd, from variables such as `ETCD_GATEWAY_LISTEN_ADDR`, so
 //! that systemd units can use an environment file. Both are stateless.
 
+mod abandoned;
 mod commands;
 mod endpoints;
 mod grpc;

@@ -125,14 +125,25 @@ impl Members {
             return;
         };
         loop {
-            match self.register_once(registry, ttl_seconds).await {
+            match Session::start(&self.client, ttl_seconds).await {
                 Ok(session) => {
-                    tracing::info!(
-                        addr = self.advertised,
-                        "lease-ttl" = ttl_seconds,
-                        "registered session with lease"
-                    );
-                    session.lost().await;
+                    let registering = async {
+                        // With the same lease: a put that has failed may still be applied after the next one.
+                        while let Err(error) = self.put_registration(registry, &session).await {
+                            tracing::warn!(%error, "failed to create a session");
+                            tokio::time::sleep(RETRY_PAUSE).await;
+                        }
+                        tracing::info!(
+                            addr = self.advertised,
+                            "lease-ttl" = ttl_seconds,
+                            "registered session with lease"
+                        );
+                        std::future::pending().await
+                    };
+                    tokio::select! {
+                        () = session.lost() => {}
+                        () = registering => {}
+                    }
                     tracing::warn!("session expired; possible network partition or server restart");
                     tracing::warn!("creating a new session to rejoin");
                 }
@@ -142,8 +153,7 @@ impl Members {
         }
     }
 
-    async fn register_once(&self, registry: &[u8], ttl_seconds: i64) -> Result<Session, Error> {
-        let session = Session::start(&self.client, ttl_seconds).await?;
+    async fn put_registration(&self, registry: &[u8], session: &Session) -> Result<(), Error> {
         let metadata = Metadata {
             name: self.host_name.clone(),
         };
@@ -159,8 +169,7 @@ impl Members {
             lease: session.lease(),
             ..Default::default()
         };
-        self.client.put(put, None).await?;
-        Ok(session)
+        self.client.put(put, None).await.map(drop)
     }
 }
 

@@ -34,6 +34,7 @@ use http::{Request, Version};
 use http_body_util::Either;
 use hyper::body::Incoming;
 
+use super::abandoned::unless_abandoned;
 use super::endpoints::discover;
 use super::process::descriptors_max;
 use etcd_base::pb::etcdserverpb::MemberListRequest;
@@ -262,7 +263,14 @@ fn serve(
     let calls = services.clone();
     let json = Arc::new(json_api(Backend {
         message_bytes_max: services.message_bytes_max(),
-        call: Box::new(move |connection, _, request| calls.call(connection.address(), request)),
+        call: Box::new(move |connection, _, request| {
+            let may_be_late = upstream::may_be_late(request.uri().path());
+            let call = calls.call(connection.address(), request);
+            if may_be_late {
+                return call;
+            }
+            Box::pin(unless_abandoned(move || connection.has_input_ended(), call))
+        }),
         calls_max: listen.http2.concurrent_streams_max,
         certificates_name_users: Box::new(|| false),
     }));

@@ -167,6 +167,18 @@ fn is_broken(status: &Status) -> bool {
     status.code() == Code::Unavailable && !status.message().starts_with("etcdserver:")
 }
 
+/// Whether a call does no harm after its client has gone: it reads, or is maintenance that can take long.
+pub(super) fn may_be_late(path: &str) -> bool {
+    REPEATABLE.contains(&path)
+        || matches!(
+            path,
+            "/etcdserverpb.KV/Compact"
+                | "/etcdserverpb.Auth/Authenticate"
+                | "/etcdserverpb.Maintenance/Defragment"
+                | "/etcdserverpb.Maintenance/Hash"
+        )
+}
+
 /// What a client has logged in with.
 pub(super) fn token(headers: &HeaderMap) -> Option<&HeaderValue> {
     headers.get("token").or(headers.get("authorization"))

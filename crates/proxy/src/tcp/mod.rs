@@ -13,11 +13,14 @@ mod relay;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
+use tokio::io::{Interest, Ready};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
+use super::abandoned::HALF_CLOSE_WAIT;
 use super::endpoints::discover;
 use super::process::descriptors_max;
 use endpoints::Endpoints;
@@ -147,15 +150,25 @@ async fn serve(
         };
         let (relay, endpoints) = (relay.clone(), endpoints.clone());
         tokio::spawn(async move {
+            let accepted = Instant::now();
             let Some(endpoint) = connect(&endpoints, retry_delay).await else {
                 return;
             };
+            if accepted.elapsed() > HALF_CLOSE_WAIT && has_input_ended(&client) {
+                return;
+            }
             let join = || relay.join(client.into_std()?, endpoint.into_std()?, place);
             if let Err(error) = join() {
                 tracing::warn!(%error, "failed to forward a connection");
             }
         });
     }
+}
+
+/// Whether a client has closed or half-closed, even if its requests are still unread.
+fn has_input_ended(client: &TcpStream) -> bool {
+    let ready = client.ready(Interest::READABLE).now_or_never();
+    ready.is_some_and(|ready| ready.is_ok_and(Ready::is_read_closed))
 }
 
 /// Connects to an endpoint; `None` if all have failed.
@@ -217,5 +230,30 @@ async fn retry(endpoints: Arc<Endpoints>, interval: Duration) {
                 ),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_close_is_noticed_behind_an_unread_request() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).await;
+        let (mut client, accepted) = (client.unwrap(), listener.accept().await.unwrap().0);
+        client.write_all(b"request").await.unwrap();
+        accepted.readable().await.unwrap();
+        assert!(!has_input_ended(&accepted));
+        drop(client);
+        let noticed = async {
+            while !has_input_ended(&accepted) {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        let noticed = tokio::time::timeout(Duration::from_secs(60), noticed).await;
+        assert!(noticed.is_ok());
     }
 }
