@@ -28,8 +28,12 @@ impl Credentials {
         let token = headers
             .get("token")
             .or_else(|| headers.get("authorization"));
+        // A header is a slice of its connection's read buffer, which a stream would keep in memory.
+        let copy = |token: &HeaderValue| {
+            HeaderValue::from_bytes(token.as_bytes()).unwrap_or_else(|_| token.clone())
+        };
         Self {
-            token: token.cloned(),
+            token: token.map(copy),
             common_name: context.common_name.clone(),
             meter: context.meter.clone(),
         }

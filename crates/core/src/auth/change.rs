@@ -205,7 +205,13 @@ impl Auth {
             }
             _ => {
                 let behind = permissions.partition_point(|known| known.key <= new.key);
-                permissions.insert(behind, new.clone());
+                // Slices would keep their entry in memory, and after a restart its part of the WAL.
+                let copy = authpb::Permission {
+                    perm_type: new.perm_type,
+                    key: Bytes::copy_from_slice(&new.key),
+                    range_end: Bytes::copy_from_slice(&new.range_end),
+                };
+                permissions.insert(behind, copy);
             }
         }
         Ok(self.put_role(&request.name, role))

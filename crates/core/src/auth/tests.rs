@@ -294,3 +294,19 @@ fn random_permissions_match_upstream() {
     assert_eq!(compared, 10_000);
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
+
+#[test]
+fn a_permission_does_not_keep_its_entry_in_memory() {
+    let (mut auth, entry) = (store(&[&[]]), Bytes::from(b"ab".repeat(500)));
+    let request = AuthRoleGrantPermissionRequest {
+        name: "role 0".to_owned(),
+        perm: Some(authpb::Permission {
+            key: entry.slice(..1),
+            range_end: entry.slice(1..2),
+            ..Default::default()
+        }),
+    };
+    auth.grant_permission(&request).unwrap();
+    drop(request);
+    assert!(entry.is_unique());
+}

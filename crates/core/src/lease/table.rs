@@ -67,7 +67,8 @@ impl Table {
     /// etcd: the key never expires.
     pub fn attach(&mut self, id: LeaseId, key: &Bytes) {
         if let Some(lease) = self.leases.get_mut(&id) {
-            lease.keys.insert(key.clone());
+            // The key of a change is a slice of its record, which would stay in memory.
+            lease.keys.insert(Bytes::copy_from_slice(key));
         }
     }
 
@@ -185,6 +186,15 @@ mod tests {
         let mut restored = Table::new(2);
         assert_eq!(restored.restore(&row.value.unwrap()), Some(LeaseId(-7)));
         assert_eq!(restored.get(LeaseId(-7)).unwrap().ttl_seconds, 2);
+    }
+
+    #[test]
+    fn an_attached_key_does_not_keep_its_record_in_memory() {
+        let mut table = Table::new(2);
+        table.grant(LeaseId(1), 10).unwrap();
+        let record = Bytes::from(vec![1; 1000]);
+        table.attach(LeaseId(1), &record.slice(..10));
+        assert!(record.is_unique());
     }
 
     #[test]

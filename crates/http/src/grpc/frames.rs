@@ -84,8 +84,27 @@ impl Frames {
             self.piece.split_to(length)
         } else {
             self.joined.advance(FRAME_HEAD_BYTES);
-            self.joined.split_to(length).freeze()
+            if self.joined.len() == length {
+                // Splitting would keep the buffer for as long as the stream is idle.
+                std::mem::take(&mut self.joined).freeze()
+            } else {
+                self.joined.split_to(length).freeze()
+            }
         };
         Ok(Some((flag, message)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_idle_stream_does_not_keep_its_last_message_in_memory() {
+        let mut frames = Frames::new(1000);
+        frames.add(Bytes::from_static(&[0, 0, 0, 0, 200]));
+        frames.add(vec![0; 200].into());
+        let (_, message) = frames.take().unwrap().unwrap();
+        assert!(message.is_unique());
     }
 }

@@ -27,6 +27,9 @@ const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 /// Maximum size of data passed to HTTP/2 at once; its limit is 2 GiB.
 const FRAME_BYTES_MAX: usize = 1 << 30;
 
+/// A larger buffer is not kept for the next messages, because a stream may be idle for months.
+const REUSED_BYTES_MAX: usize = 4 * 1024;
+
 /// Below this size a copy is cheaper than a separate frame.
 const COPIED_BYTES_MAX: usize = 16 * 1024;
 
@@ -196,7 +199,13 @@ impl Outgoing {
 
     fn take_up_to(&mut self, bytes_max: usize) -> Option<Bytes> {
         let length = self.bytes.len().min(bytes_max);
-        (length > 0).then(|| self.bytes.split_to(length).freeze())
+        if length == 0 {
+            None
+        } else if length == self.bytes.len() && self.bytes.capacity() > REUSED_BYTES_MAX {
+            Some(std::mem::take(&mut self.bytes).freeze())
+        } else {
+            Some(self.bytes.split_to(length).freeze())
+        }
     }
 }
 
@@ -497,5 +506,12 @@ mod tests {
         assert_eq!(trailers["grpc-status"], "8");
         let text = "trying to send message larger than max (5368709120 vs. 2147483647)";
         assert_eq!(trailers["grpc-message"], text);
+    }
+
+    #[test]
+    fn an_idle_stream_does_not_keep_a_large_message_in_memory() {
+        let mut out = out();
+        out.encoded(100_000, |buffer| buffer.put_bytes(0, 100_000));
+        assert!(out.take().unwrap().is_unique());
     }
 }
