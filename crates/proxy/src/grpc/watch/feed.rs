@@ -30,8 +30,9 @@ impl Topic {
     pub(super) fn of(create: &WatchCreateRequest) -> Self {
         let has_filter = |filter: FilterType| create.filters.contains(&(filter as i32));
         Self {
-            key: create.key.clone(),
-            range_end: create.range_end.clone(),
+            // Slices would keep the read buffer of their connection in memory.
+            key: Bytes::copy_from_slice(&create.key),
+            range_end: Bytes::copy_from_slice(&create.range_end),
             no_puts: has_filter(FilterType::Noput),
             no_deletes: has_filter(FilterType::Nodelete),
         }
@@ -115,12 +116,25 @@ impl Feed {
         self.recent_bytes += batch.bytes;
         self.recent.push_back(batch.clone());
         while self.recent_bytes > RECENT_BYTES_MAX
-            && let Some(oldest) = self.recent.pop_front()
+            && let Some(oldest) = self.recent.front()
         {
+            self.forget(oldest.last());
+        }
+        Some(batch)
+    }
+
+    /// Drops the recent batches up to a revision.
+    pub(super) fn forget(&mut self, revision: i64) {
+        let count = self
+            .recent
+            .partition_point(|batch| batch.last() <= revision);
+        for oldest in self.recent.drain(..count) {
             self.recent_bytes -= oldest.bytes;
             self.floor = oldest.last() + 1;
         }
-        Some(batch)
+        if self.recent.capacity() > 4 * self.recent.len() {
+            self.recent.shrink_to_fit();
+        }
     }
 
     /// The recent batches with events from a revision on.
@@ -159,5 +173,16 @@ mod tests {
         assert!(feed.push(first, 0).is_none() && feed.next == 2);
         assert_eq!(feed.push(puts(&[2, 3], 1), 0).unwrap().events(), 3);
         assert_eq!(feed.next, 4);
+    }
+
+    #[test]
+    fn a_topic_does_not_keep_its_request_in_memory() {
+        let received = Bytes::from(vec![1; 1000]);
+        let _topic = Topic::of(&WatchCreateRequest {
+            key: received.slice(..1),
+            range_end: received.slice(1..3),
+            ..Default::default()
+        });
+        assert!(received.is_unique());
     }
 }

@@ -31,6 +31,8 @@ use etcd_platform::metrics;
 
 /// The ID in responses that concern no watcher, or all of them.
 const NO_WATCH_ID: i64 = -1;
+/// Feeds keep an event only until this much has arrived after it, so that memory does not grow with their number.
+const RETAINED_BYTES_MAX: usize = if cfg!(test) { 1_200 } else { 16 << 20 };
 
 #[derive(Default)]
 pub(super) struct Sharing {
@@ -41,6 +43,9 @@ pub(super) struct Sharing {
     topics: HashMap<Topic, TopicFeeds>,
     /// The feeds, by upstream watch ID.
     feeds: HashMap<i64, Feed>,
+    /// The latest batches of all feeds, oldest first. A feed may have dropped them already.
+    retained: VecDeque<Retained>,
+    retained_bytes: usize,
     last_upstream_id: i64,
     /// `None`: not connected.
     upstream: Option<mpsc::UnboundedSender<WatchRequest>>,
@@ -49,6 +54,12 @@ pub(super) struct Sharing {
     progress: ProgressRequests,
     /// The latest state of the cluster that is known.
     header: ResponseHeader,
+}
+
+struct Retained {
+    feed: i64,
+    last_revision: i64,
+    bytes: usize,
 }
 
 struct ClientStream {
@@ -275,10 +286,29 @@ impl Sharing {
                 for watcher in watchers {
                     self.deliver(watcher, &batch);
                 }
+                self.retain(id, &batch);
             }
             self.merge(id);
         }
         Ok(())
+    }
+
+    /// Counts a feed's new batch, and drops the oldest ones of all feeds.
+    fn retain(&mut self, feed: i64, batch: &Batch) {
+        self.retained_bytes += batch.bytes;
+        self.retained.push_back(Retained {
+            feed,
+            last_revision: batch.last(),
+            bytes: batch.bytes,
+        });
+        while self.retained_bytes > RETAINED_BYTES_MAX
+            && let Some(oldest) = self.retained.pop_front()
+        {
+            self.retained_bytes -= oldest.bytes;
+            if let Some(feed) = self.feeds.get_mut(&oldest.feed) {
+                feed.forget(oldest.last_revision);
+            }
+        }
     }
 
     /// Handles the response to the oldest create request.

@@ -299,6 +299,28 @@ fn a_stream_ends_after_a_rollback_but_not_for_a_member_that_lags() {
 }
 
 #[test]
+fn recent_events_do_not_grow_with_the_number_of_watched_keys() {
+    let mut world = World::new(1);
+    for key in 0..100 {
+        let create = WatchCreateRequest {
+            key: vec![key].into(),
+            ..Default::default()
+        };
+        world.sharing.create(world.clients[0].id, &create);
+        world.settle();
+    }
+    for _ in 0..10 {
+        world.revision += 1;
+        world.settle();
+    }
+    let watchers = &world.clients[0].watchers;
+    assert!(watchers.len() == 100 && watchers.values().all(|next| *next == 12));
+    let kept = world.sharing.feeds.values().flat_map(|feed| feed.since(0));
+    let bytes: usize = kept.map(|batch| batch.bytes).sum();
+    assert!((1..=2_000).contains(&bytes), "{bytes}");
+}
+
+#[test]
 fn recent_events_are_not_served_after_their_compaction() {
     let mut world = World::new(2);
     world.create(0, 0);
