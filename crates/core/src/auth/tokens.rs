@@ -3,33 +3,26 @@
 //! A token consists of random letters and the log position of the login, so all members know the same tokens. Each member
 //! keeps track of their use separately.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
-
 use hashbrown::HashMap;
 
 use super::Auth;
 use etcd_base::fault::{Fault, is_planted};
 
-/// Limit per user. The oldest token is dropped for a new one.
-const TOKENS_PER_USER_MAX: usize = if cfg!(test) { 1_000 } else { 100_000 };
-/// Expired tokens are not cleaned up below this number.
-const SWEPT_FROM: usize = 1_000;
+/// How often expired tokens are removed during one time to live.
+const SWEEPS_PER_TTL: u64 = 4;
 
-/// The tokens of all users. Times are milliseconds on the caller's clock.
+/// The tokens of all users. As in etcd, only their expiry limits their number. Times are milliseconds on the caller's clock.
 #[derive(Debug)]
 pub struct Tokens {
     ttl_milliseconds: u64,
-    known: HashMap<Arc<str>, Token>,
-    /// Each user's tokens, oldest first. Some may have expired.
-    of_user: HashMap<String, VecDeque<Arc<str>>>,
-    /// Number of tokens at which expired ones are cleaned up.
-    swept_at: usize,
+    known: HashMap<Box<str>, Token>,
+    /// When expired tokens were last removed.
+    swept_at: u64,
 }
 
 #[derive(Debug)]
 struct Token {
-    user: String,
+    user: Box<str>,
     deadline: u64,
 }
 
@@ -39,69 +32,53 @@ impl Tokens {
         Self {
             ttl_milliseconds,
             known: HashMap::new(),
-            of_user: HashMap::new(),
-            swept_at: SWEPT_FROM,
+            swept_at: 0,
         }
     }
 
     /// Adds a token after a login.
     pub fn add(&mut self, token: &str, user: &str, now: u64) {
-        if self.known.len() >= self.swept_at {
-            self.sweep(now);
-        }
-        let token: Arc<str> = token.into();
-        let deadline = now + self.ttl_milliseconds;
-        let user = user.to_owned();
-        let others = self.of_user.entry(user.clone()).or_default();
-        if others.len() >= TOKENS_PER_USER_MAX {
-            others.pop_front().map(|oldest| self.known.remove(&oldest));
-        }
-        others.push_back(token.clone());
-        self.known.insert(token, Token { user, deadline });
+        self.sweep(now);
+        let (user, deadline) = (user.into(), now.saturating_add(self.ttl_milliseconds));
+        self.known.insert(token.into(), Token { user, deadline });
     }
 
     /// The user of a token, if it is valid. Restarts its time to live.
     pub fn user(&mut self, token: &str, now: u64) -> Option<String> {
+        self.sweep(now);
         let known = self.known.get_mut(token)?;
         if known.deadline <= now {
             return None;
         }
-        known.deadline = now + self.ttl_milliseconds;
-        Some(known.user.clone())
+        known.deadline = now.saturating_add(self.ttl_milliseconds);
+        Some(String::from(&*known.user))
     }
 
     /// Removes the tokens of one user, or all.
     pub fn end(&mut self, user: Option<&str>) {
-        match user {
-            None => *self = Self::new(self.ttl_milliseconds),
-            Some(user) => {
-                for token in self.of_user.remove(user).into_iter().flatten() {
-                    self.known.remove(&token);
-                }
-            }
-        }
+        self.retain(|token| user.is_some_and(|user| *token.user != *user));
     }
 
     /// Follows a snapshot: removes the tokens of the users whose deletion or new password it shows, or all if it disables
     /// authentication.
     pub fn skip(&mut self, before: &Auth, after: &Auth) {
-        for user in before.users() {
-            if before.password_hash(user) != after.password_hash(user)
-                || is_planted(Fault::SnapshotEndsTokens)
-            {
-                self.end(Some(user));
-            }
+        self.retain(|Token { user, .. }| {
+            before.password_hash(user) == after.password_hash(user)
+                && !is_planted(Fault::SnapshotEndsTokens)
+        });
+    }
+
+    /// Removes expired tokens if that is due.
+    fn sweep(&mut self, now: u64) {
+        if now.saturating_sub(self.swept_at) > self.ttl_milliseconds / SWEEPS_PER_TTL {
+            self.swept_at = now;
+            self.retain(|token| token.deadline > now);
         }
     }
 
-    /// Removes expired tokens. The next cleanup is due when the number has doubled.
-    fn sweep(&mut self, now: u64) {
-        self.known.retain(|_, token| token.deadline > now);
-        self.of_user.retain(|_, tokens| {
-            tokens.retain(|token| self.known.contains_key(token));
-            !tokens.is_empty()
-        });
-        self.swept_at = SWEPT_FROM.max(2 * self.known.len());
+    fn retain(&mut self, is_kept: impl Fn(&Token) -> bool) {
+        self.known.retain(|_, token| is_kept(token));
+        self.known.shrink_to(2 * self.known.len());
     }
 
     /// Index of the log entry before the login that created this token. `None` if it has no valid form.
@@ -147,22 +124,14 @@ mod tests {
     }
 
     #[test]
-    fn many_logins_leave_no_more_than_the_limit() {
+    fn logins_displace_no_token_and_expired_ones_free_their_memory() {
         let mut tokens = Tokens::new(100);
-        tokens.add("b.0", "bob", 0);
-        for index in 1..=TOKENS_PER_USER_MAX + 1 {
+        for index in 0..=110_000 {
             tokens.add(&format!("a.{index}"), "ann", 0);
         }
-        assert_eq!(tokens.known.len(), TOKENS_PER_USER_MAX + 1);
-        is_of(&mut tokens, "a.1", None, 0);
-        is_of(&mut tokens, "a.2", Some("ann"), 0);
-        is_of(&mut tokens, "b.0", Some("bob"), 0);
-        // All of them have expired by now.
-        for index in 0..TOKENS_PER_USER_MAX {
-            tokens.add(&format!("c.{index}"), "cid", 1_000);
-        }
-        assert_eq!(tokens.known.len(), TOKENS_PER_USER_MAX);
-        assert_eq!(tokens.of_user.len(), 1);
+        is_of(&mut tokens, "a.0", Some("ann"), 90);
+        is_of(&mut tokens, "a.0", Some("ann"), 180);
+        assert!(tokens.known.capacity() < 10);
     }
 
     #[test]
