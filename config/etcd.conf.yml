@@ -48,7 +48,7 @@
 # Lock the process in RAM so that it is never swapped out; needs LimitMEMLOCK=infinity.
 #memory-mlock: false
 
-# Memory for clients' requests, responses and watch buffers (0: a quarter of the cgroup's limit, or of physical memory).
+# Memory for clients' requests, responses and watch buffers (0: an eighth of the cgroup's limit, or of physical memory).
 #memory-budget-bytes: 0
 
 # Database size in bytes above which writes are refused and an alarm is raised (0: 2 GiB, negative: no quota).

@@ -4,10 +4,9 @@ use std::path::{Path, PathBuf};
 
 use procfs::process::Process;
 
+use etcd_core::admission::Ceiling;
 use etcd_member::node::MEMORY_BUDGET_BYTES_MIN;
 
-/// The rest is for the index, the log, checkpoints and the allocator.
-const SHARE_DIVISOR: u64 = 4;
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 pub(super) fn derive() -> u64 {
@@ -22,7 +21,8 @@ pub(super) fn derive() -> u64 {
         };
         (is_v1 || group.hierarchy == 0).then(|| cgroup_limit(&root, &group.pathname))?
     });
-    (limits.fold(physical, u64::min) / SHARE_DIVISOR).max(MEMORY_BUDGET_BYTES_MIN)
+    let ceiling = Ceiling::of_memory_limit(limits.fold(physical, u64::min));
+    ceiling.budget_bytes().max(MEMORY_BUDGET_BYTES_MIN)
 }
 
 /// The lowest limit of a cgroup and its ancestors. Inside a container only some of them are visible.

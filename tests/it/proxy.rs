@@ -338,7 +338,6 @@ fn shared_watches_prefer_a_member_with_a_leader_but_need_none() {
     }
 }
 
-/// A member serves 128 long reads per connection.
 #[tokio::test]
 async fn unread_streams_of_one_client_do_not_delay_another() {
     let member = Member::start(&[]);

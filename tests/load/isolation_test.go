@@ -140,7 +140,7 @@ func memoryLimit(t *testing.T) []string {
 			return []string{"sh", "-c", `echo $$ > "$0" && exec "$@"`, group + "/cgroup.procs"}
 		}
 	}
-	return []string{"env", fmt.Sprint("ETCD_MEMORY_BUDGET_BYTES=", memoryLimitMiB*mebibyte/4)}
+	return []string{"env", fmt.Sprint("ETCD_MEMORY_BUDGET_BYTES=", memoryLimitMiB*mebibyte/8)}
 }
 
 func restartFromSeed(t *testing.T, members []*member, offence offence) {

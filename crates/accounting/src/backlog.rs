@@ -30,10 +30,10 @@ pub struct BacklogShare {
 }
 
 impl Backlog {
-    pub(super) fn new(budget_bytes: u64) -> Arc<Self> {
+    pub(super) fn new(bytes_max: u64) -> Arc<Self> {
         Arc::new(Self {
             bytes: AtomicU64::new(0),
-            bytes_max: budget_bytes.saturating_add(budget_bytes / 2),
+            bytes_max,
         })
     }
 

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use super::accounts::{Account, Source};
 use super::backlog::BacklogShare;
 use super::connection::Connection;
-use etcd_core::admission::{Budget, Holder, Progress, Purpose, Reclaim, ShareId};
+use etcd_core::admission::{Budget, Ceiling, Holder, Progress, Purpose, Reclaim, ShareId};
 use etcd_platform::logging::RateLimit;
 use etcd_platform::metrics;
 use etcd_platform::net::address_text;
@@ -55,9 +55,9 @@ pub(super) struct Memory {
 pub struct Reservation(pub(super) Option<(Arc<Memory>, ShareId)>);
 
 impl Memory {
-    pub(super) fn new(bytes: u64) -> Self {
+    pub(super) fn new(ceiling: Ceiling) -> Self {
         Self {
-            budget: Mutex::new(Budget::new(bytes)),
+            budget: Mutex::new(Budget::new(ceiling)),
             exhausted_at: AtomicI64::new(0),
             log_limit: RateLimit::default(),
         }

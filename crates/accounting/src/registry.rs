@@ -13,7 +13,7 @@ use super::memory::Memory;
 use super::report;
 use etcd_base::pb::inspectpb::{ClientsResponse, ExpensiveRequest};
 use etcd_base::types::LeaseId;
-use etcd_core::admission::TICK;
+use etcd_core::admission::{Ceiling, TICK};
 use etcd_platform::logging::RateLimit;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -54,11 +54,12 @@ impl Drop for LeaseOwner {
 
 impl Clients {
     pub fn new(memory_budget_bytes: u64) -> Arc<Self> {
+        let ceiling = Ceiling::of_budget(memory_budget_bytes);
         Arc::new(Self {
             accounts: Accounts::default(),
-            memory: Arc::new(Memory::new(memory_budget_bytes)),
+            memory: Arc::new(Memory::new(ceiling)),
             memory_budget_bytes,
-            backlog: Backlog::new(memory_budget_bytes),
+            backlog: Backlog::new(ceiling.backlog_bytes()),
             rejections: RateLimit::default(),
             starts: Mutex::new([Instant::now(); INTERVALS]),
             expensive: Mutex::default(),

@@ -159,11 +159,12 @@ impl Meter {
             .inspect(|_| self.note_response_memory())
     }
 
-    /// Reserves memory for the response of a long read, whose number per connection is limited.
+    /// Reserves memory for the response of a long read. The backlog limits how many calls wait for it.
     pub async fn reserve_response(&self, bytes: u64) -> Result<Reservation, Overloaded> {
         let (reservation, granted) =
             self.reserve(Purpose::Response, bytes, cancel_of_current_task());
         if let Some(granted) = granted {
+            let _waiting = self.hold_backlog(CALL_BYTES)?;
             self.set_request_aside();
             self.await_memory(granted)
                 .await

@@ -59,7 +59,7 @@ pub const OPTIONS: &[Opt] = &[
         .deprecated("--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
     opt("max-wals", Uint, "5", Member, "Write-ahead log files to keep (0: all)."),
     opt("memory-mlock", Bool, "false", Member, "Lock the process in RAM so that it is never swapped out; needs LimitMEMLOCK=infinity."),
-    opt("memory-budget-bytes", Uint64, "0", Member, "Memory for clients' requests, responses and watch buffers (0: a quarter of the cgroup's limit, or of physical memory).").beyond(),
+    opt("memory-budget-bytes", Uint64, "0", Member, "Memory for clients' requests, responses and watch buffers (0: an eighth of the cgroup's limit, or of physical memory).").beyond(),
     opt("quota-backend-bytes", Int64, "0", Member, "Database size in bytes above which writes are refused and an alarm is raised (0: 2 GiB, negative: no quota)."),
     opt("backend-bbolt-freelist-type", Text, "", Member, "Freelist type of the bbolt backend.")
         .effectively("map")

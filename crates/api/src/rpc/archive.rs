@@ -41,7 +41,7 @@ impl Server {
         self.check_stream(context, true)?;
         let caller = self.caller(context).await?;
         let login = Login::new(caller, context, &self.node.view().auth);
-        let read = self.node.begin_read(&context.meter).await?;
+        let read = self.node.begin_streamed_read(&context.meter).await?;
         let first_index = match request.first_index {
             0 => self.node.view().applied_index + 1,
             index => index,

@@ -119,7 +119,9 @@ impl Server {
         let chunks = Chunks {
             server: self.clone(),
             meter: context.meter.clone(),
-            read: None,
+            read: self.node.begin_range(&context.meter),
+            memory: Reservation::default(),
+            last_bytes: 0,
             rest: Some(rest),
             keys: FIRST_CHUNK_KEYS,
             first,
@@ -248,8 +250,11 @@ impl Server {
 struct Chunks {
     server: Arc<Server>,
     meter: Meter,
-    /// Set from the second message on.
-    read: Option<(LongRead, Reservation)>,
+    read: LongRead,
+    /// For the messages that are being sent, from the second one on.
+    memory: Reservation,
+    /// The size of the latest message.
+    last_bytes: usize,
     /// The rest of the range; `None` while a message is being read.
     rest: Option<RangeStream>,
     keys: usize,
@@ -284,26 +289,30 @@ impl Chunks {
     }
 
     async fn read(&mut self) -> Result<Option<RangeResponse>, Status> {
-        let Some(mut rest) = self.rest.take() else {
+        let Some(mut rest) = self.rest.take().filter(|rest| !rest.is_done()) else {
             return Ok(None);
         };
-        let (read, memory) = match self.read.take() {
-            Some(read) => read,
-            None => {
-                let read = self.server.node.begin_read(&self.meter).await?;
-                // One message is being sent while the next is built.
-                let bytes = (self.server.limits.request_bytes_max as u64).saturating_mul(2);
-                (read, self.meter.reserve_response(bytes).await?)
+        // No call waits for memory while it holds some.
+        self.memory = Reservation::default();
+        // One message is being sent while the next is built.
+        let bytes = (self.server.limits.request_bytes_max as u64).saturating_mul(2);
+        let mut memory = self.meter.reserve_response(bytes).await?;
+        let (keys, last_bytes) = (self.keys, self.last_bytes);
+        let step = self.read.step(move |_| {
+            let chunk = rest.next(keys);
+            // Here, because a stream that its client does not read never takes the result.
+            if let Ok(Some(chunk)) = &chunk {
+                memory.shrink_to(2 * last_bytes.max(chunk.encoded_len()) as u64);
             }
-        };
-        let keys = self.keys;
-        let chunk = read.step(move |_| (rest.next(keys), rest));
-        let (chunk, rest) = chunk.await?;
-        (self.read, self.rest) = (Some((read, memory)), Some(rest));
+            (chunk, rest, memory)
+        });
+        let (chunk, rest, memory) = step.await?;
+        (self.rest, self.memory) = (Some(rest), memory);
         chunk.map_err(status::of)
     }
 
     fn adapt(&mut self, bytes: usize) {
+        self.last_bytes = bytes;
         let aim = self.server.limits.request_bytes_max;
         if bytes < aim / 2 {
             self.keys *= 2;

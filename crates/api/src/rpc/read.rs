@@ -285,7 +285,7 @@ impl Server {
         caller: Caller,
     ) -> Result<ReadResponse, Status> {
         request.describe(&context.meter);
-        let mut read = self.node.begin_read(&context.meter).await?;
+        let mut read = self.node.begin_range(&context.meter);
         let memory = request.memory(&self.node.view().mvcc, is_compressed(context));
         let memory = context
             .meter
@@ -355,7 +355,7 @@ impl Server {
     ) -> Result<(LongRead, StartedResponse, Reservation), Status> {
         let (key, range_end) = deferred.first_range();
         meter.describe(key, range_end);
-        let mut read = self.node.begin_read(meter).await?;
+        let mut read = self.node.begin_range(meter);
         read.needs(deferred.oldest());
         let memory = meter
             .reserve_response(deferred.memory(is_buffered) + BUFFERED_BYTES_MAX)

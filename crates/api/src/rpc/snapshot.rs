@@ -30,7 +30,7 @@ impl Server {
     ) -> Result<impl Stream<Item = StreamItem> + Send + use<>, Status> {
         self.check_stream(context, true)?;
         self.caller(context).await?;
-        let read = self.node.begin_read(&context.meter).await?;
+        let read = self.node.begin_streamed_read(&context.meter).await?;
         let view = self.node.freeze(context.remote).await?;
         let mut sending = Sending {
             view,

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use hashbrown::{HashMap, HashSet};
 
+use super::ceiling::Ceiling;
 use super::pool::{Flow, GROUP_FACTOR, Holder, Pool, Purpose};
 use super::stall::{Progress, Stall, streak};
 use etcd_base::fault::{Fault, is_planted};
@@ -74,10 +75,10 @@ pub struct Budget<G, C, T> {
 }
 
 impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
-    pub fn new(total: u64) -> Self {
+    pub fn new(ceiling: Ceiling) -> Self {
         Self {
-            pool: Pool::new(total),
-            overflow: Pool::new(total.saturating_add(total / 2)),
+            pool: Pool::new(ceiling.budget_bytes()),
+            overflow: Pool::new(ceiling.overflow_bytes()),
             shares: BTreeMap::new(),
             waiting: HashMap::new(),
             turns: BTreeMap::new(),

@@ -16,7 +16,6 @@ pub struct Ticket(u64);
 /// `C` identifies clients, and `W` is returned when a request is admitted.
 pub struct Scheduler<C, W> {
     budget: u64,
-    waiting_per_client_max: usize,
     in_flight: u64,
     /// The clients that have requests.
     clients: HashMap<C, Account<W>>,
@@ -39,10 +38,9 @@ impl<W> Account<W> {
 }
 
 impl<C: Clone + Eq + Hash, W> Scheduler<C, W> {
-    pub fn new(budget: u64, waiting_per_client_max: usize) -> Self {
+    pub fn new(budget: u64) -> Self {
         Self {
             budget,
-            waiting_per_client_max,
             in_flight: 0,
             clients: HashMap::new(),
             turns: BTreeMap::new(),
@@ -51,23 +49,17 @@ impl<C: Clone + Eq + Hash, W> Scheduler<C, W> {
         }
     }
 
-    /// Queues a request; `None` if its client has too many waiting. Call [`Scheduler::admit`] afterwards.
-    pub fn submit(&mut self, client: &C, cost: u64, waiter: W) -> Option<Ticket> {
+    /// Queues a request. Its caller limits the memory of waiting ones. Call [`Scheduler::admit`] afterwards.
+    pub fn submit(&mut self, client: &C, cost: u64, waiter: W) -> Ticket {
         self.tickets += 1;
-        let (ticket, now, limit) = (
-            Ticket(self.tickets),
-            self.virtual_time,
-            self.waiting_per_client_max,
-        );
+        let (ticket, now) = (Ticket(self.tickets), self.virtual_time);
         self.change(client, |account| {
             if account.waiting.is_empty() {
                 account.virtual_time = account.virtual_time.max(now);
             }
-            let has_room = account.waiting.len() < limit;
-            has_room
-                .then(|| account.waiting.insert(ticket, (cost, waiter)))
-                .map(|_| ticket)
-        })
+            account.waiting.insert(ticket, (cost, waiter));
+        });
+        ticket
     }
 
     /// The next request that may proceed. Call it until it returns `None`.
@@ -124,7 +116,6 @@ mod tests {
 
     const BUDGET: u64 = 100;
     const COST_MAX: u64 = 150;
-    const WAITING_MAX: usize = 8;
     const CLIENTS: usize = 4;
 
     #[derive(Clone, Debug)]
@@ -225,14 +216,13 @@ mod tests {
             5 => any::<prop::sample::Index>().prop_map(Event::End),
             1 => (0..CLIENTS).prop_map(Event::Disconnect),
         ], 0..120)) {
-            let scheduler = Scheduler::new(BUDGET, WAITING_MAX);
+            let scheduler = Scheduler::new(BUDGET);
             let mut model = Model { scheduler, open: BTreeMap::new(), overtaken: Default::default() };
             for (id, event) in events.into_iter().enumerate() {
                 match event {
                     Event::Submit(client, cost) => {
                         let ticket = model.scheduler.submit(&client, cost, id);
-                        prop_assert_eq!(ticket.is_some(), model.waiting(client).count() < WAITING_MAX);
-                        model.open.extend(ticket.map(|ticket| (id, Open { client, cost, ticket, is_admitted: false })));
+                        model.open.insert(id, Open { client, cost, ticket, is_admitted: false });
                         model.admit_all();
                     }
                     Event::End(index) if !model.open.is_empty() => model.end(*model.open.keys().nth(index.index(model.open.len())).unwrap()),

@@ -32,6 +32,11 @@ impl View {
 }
 
 impl RangeStream {
+    /// Whether the last message has been returned.
+    pub fn is_done(&self) -> bool {
+        self.done
+    }
+
     /// The next message with at most `keys_max` keys; `None` after the last one. As in etcd, only the last message has
     /// header, `more` and `count`.
     ///

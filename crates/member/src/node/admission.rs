@@ -25,8 +25,6 @@ const UNQUEUED_BUDGET: u64 = 1024 * (ENTRY_COST + 1);
 const CHEAP_BUDGET: u64 = 512 * (ENTRY_COST + 1);
 /// The cost in flight of expensive writes: 8,192 keys or 4 MiB, which take tens of milliseconds.
 const EXPENSIVE_BUDGET: u64 = 8192;
-/// Maximum number of waiting writes per client. The memory budget usually limits them first.
-const WAITING_PER_CLIENT_MAX: usize = 65_536;
 
 /// The position of the queue for expensive writes.
 const EXPENSIVE: usize = 1;
@@ -35,7 +33,7 @@ struct Queue(Mutex<Scheduler<Tenant, oneshot::Sender<()>>>);
 
 impl Queue {
     fn new(budget: u64) -> Self {
-        Self(Mutex::new(Scheduler::new(budget, WAITING_PER_CLIENT_MAX)))
+        Self(Mutex::new(Scheduler::new(budget)))
     }
 
     fn change<T>(
@@ -100,8 +98,7 @@ impl Admission {
         Some(self.permit(meter, Share::Unqueued(ENTRY_COST + work)))
     }
 
-    /// Waits for the client's turn. `None`: it has too many requests waiting, it has not been served for `timeout`,
-    /// or the client may have given up meanwhile.
+    /// Waits for the client's turn. `None`: it has not been served for `timeout`, or the client may have given up meanwhile.
     pub(crate) async fn acquire(
         self: &Arc<Self>,
         meter: &Meter,
@@ -112,7 +109,7 @@ impl Admission {
         let queue = if work > CHEAP_WORK_MAX { EXPENSIVE } else { 0 };
         let (admit, mut admitted) = oneshot::channel();
         let ticket = self.queues[queue]
-            .change(|scheduler| scheduler.submit(&tenant, ENTRY_COST + work, admit))?;
+            .change(|scheduler| scheduler.submit(&tenant, ENTRY_COST + work, admit));
         let permit = self.permit(meter, Share::Queued(queue, tenant, ticket));
         if admitted.try_recv().is_err() {
             meter.wait(Limit::Writes, timeout, admitted).await?.ok()?;

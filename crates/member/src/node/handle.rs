@@ -17,7 +17,7 @@ use crate::node::proposal_meter::ProposalMeter;
 use crate::node::proposal_trace::{ProposalTrace, Stages};
 use crate::node::queue::Sender;
 use crate::node::reads::frozen_views::FrozenView;
-use crate::node::reads::read_pool::LongRead;
+use crate::node::reads::read_pool::{Kind, LongRead};
 use crate::node::settings::Identity;
 use crate::node::shared::{Shared, Status};
 use crate::node::startup::state::Received;
@@ -372,7 +372,17 @@ impl NodeHandle {
 
     /// Starts a long read, which runs on threads of its own. Waits while its client has too many.
     pub async fn begin_read(&self, client: &Meter) -> Result<LongRead, NodeError> {
-        self.shared.read_pool.begin(client).await
+        self.shared.read_pool.begin(client, Kind::Call).await
+    }
+
+    /// Like [`NodeHandle::begin_read`], for a read that lasts until its client has received it.
+    pub async fn begin_streamed_read(&self, client: &Meter) -> Result<LongRead, NodeError> {
+        self.shared.read_pool.begin(client, Kind::Stream).await
+    }
+
+    /// Starts a long read whose caller reserves memory for the response, which is its only limit.
+    pub fn begin_range(&self, client: &Meter) -> LongRead {
+        self.shared.read_pool.begin_range(client)
     }
 
     /// The hash of the history up to `revision`; 0: all.

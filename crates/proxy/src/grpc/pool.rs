@@ -1,7 +1,7 @@
 //! A connection pool for streams, whose clients may stop reading.
 //!
-//! Stalled streams exhaust per-connection resources: the flow-control window, and the member's limit on concurrent long
-//! reads. Limiting the streams per connection prevents both.
+//! Stalled streams exhaust per-connection resources: the flow-control window, and a connection's shares of the member's
+//! memory budget and concurrent snapshots. Limiting the streams per connection contains that.
 
 use std::sync::{Arc, Weak};
 
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use etcd_client::Client;
 
-/// Half of a member's limit on long reads.
+/// Half of a member's limit on concurrent snapshots.
 const STREAMS_PER_CONNECTION_MAX: usize = 64;
 
 pub(super) struct Pool {

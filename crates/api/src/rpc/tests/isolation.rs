@@ -342,6 +342,36 @@ fn unread_responses_and_events_stay_within_the_budget_and_resume() {
 }
 
 #[test]
+fn unread_streams_do_not_stop_the_other_reads_of_their_connection() {
+    run(async |world| {
+        world.fill().await;
+        let reads = async {
+            let mut unread = Vec::new();
+            for _ in 0..130 {
+                let range = asked("/etcdserverpb.KV/RangeStream", &prefix("l", "m"));
+                let mut stream = Stream::of(world.send(range).await);
+                for _ in 0..2 {
+                    stream.next::<RangeStreamResponse>().await;
+                }
+                unread.push(stream);
+            }
+            for _ in 0..128 {
+                let snapshot = asked("/etcdserverpb.Maintenance/Snapshot", &SnapshotRequest {});
+                unread.push(Stream::of(world.send(snapshot).await));
+            }
+            let list: RangeResponse = world
+                .call("/etcdserverpb.KV/Range", &prefix("s", "t"))
+                .await;
+            assert_eq!(list.count, 2000);
+            let _: LeaseLeasesResponse = world
+                .call("/etcdserverpb.Lease/LeaseLeases", &LeaseLeasesRequest {})
+                .await;
+        };
+        timeout(HANG, reads).await.expect("no hang");
+    });
+}
+
+#[test]
 fn a_health_check_waits_for_a_hung_apply_thread_but_not_for_an_expensive_entry() {
     run(async |world| {
         let node = &world.running.as_ref().unwrap().handle;

@@ -58,7 +58,7 @@ type Verdict = Result<(), TestCaseError>;
 impl Model {
     fn new() -> Self {
         Self {
-            budget: Budget::new(TOTAL),
+            budget: Budget::new(Ceiling::of_budget(TOTAL)),
             calls: BTreeMap::new(),
             stopped: [None; CONNECTIONS],
             is_slow: [false; CONNECTIONS],
@@ -334,7 +334,7 @@ fn a_stalled_call_is_kept_while_others_can_be_served() {
 #[test]
 fn a_slow_connection_keeps_its_calls_until_it_has_passed_them() {
     let reclaimed_after = |sent_bytes| {
-        let mut budget = Budget::new(64 << 20);
+        let mut budget = Budget::new(Ceiling::of_budget(64 << 20));
         for connection in 0..NEIGHBOURS {
             for _ in 0..4 {
                 budget.request(holder(connection), Purpose::Response, 8 << 20, connection);

@@ -6,8 +6,8 @@
 //! current step. New reads take precedence: listing a few thousand keys does not have to wait for hundreds of
 //! snapshots.
 //!
-//! The number of concurrent reads per client is limited, and further ones wait: a client that requests too much or
-//! receives too slowly only delays itself.
+//! The memory budget limits ranges. Other reads have a number of places per connection and [`Kind`], and further ones
+//! wait: streams that a client does not receive delay no other kind of read.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -24,9 +24,10 @@ use crate::node::reads::run_queue::RunQueue;
 use etcd_accounting::{CALL_BYTES, Connection, Limit, Meter};
 use etcd_core::mvcc::Deferred;
 
-/// Maximum number of concurrent long reads per client, because each that is not received can keep 2 MiB in memory.
+/// Maximum number of concurrent long reads per client and [`Kind`], because a snapshot that is not received can keep 2 MiB
+/// in memory.
 const READS_PER_CLIENT_MAX: usize = 128;
-/// Maximum number of waiting long reads per client; the backlog usually limits them first.
+/// Maximum number of waiting long reads per client and [`Kind`]; the backlog usually limits them first.
 const READS_WAITING_MAX: usize = 65_536;
 /// How long a long read waits while its connection is not served.
 const WAITING_TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,11 +47,22 @@ pub(crate) enum Lane {
     Scans,
 }
 
+/// The reads that share a connection's places.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Kind {
+    /// Ends without waiting for its client, such as a hash.
+    Call,
+    /// Keeps its place until its client has received it, such as a snapshot.
+    Stream,
+}
+
+type Client = (Option<Connection>, Kind);
+
 /// The pool of threads for long reads.
 pub(crate) struct ReadPool {
     /// The run queues, by [`Lane`].
     lanes: [RunQueue; 2],
-    clients: Mutex<HashMap<Option<Connection>, Reads>>,
+    clients: Mutex<HashMap<Client, Reads>>,
     /// Main revisions needed by current reads, and since when.
     needed: Mutex<Slab<(i64, Instant)>>,
     /// Responses to writes whose reads may not have begun yet.
@@ -92,12 +104,27 @@ impl ReadPool {
         deferred.push((response.oldest(), Arc::downgrade(response)));
     }
 
-    /// Starts a long read; waits while its client has too many.
-    pub(crate) async fn begin(self: &Arc<Self>, meter: &Meter) -> Result<LongRead, NodeError> {
-        let client = meter.connection().cloned();
+    /// Starts a long read that takes no place, because its caller reserves its memory.
+    pub(crate) fn begin_range(self: &Arc<Self>, meter: &Meter) -> LongRead {
+        LongRead {
+            pool: self.clone(),
+            meter: meter.clone(),
+            steps: AtomicUsize::new(0),
+            needed: None,
+            place: None,
+        }
+    }
+
+    /// Starts a long read; waits while its client has too many of this kind.
+    pub(crate) async fn begin(
+        self: &Arc<Self>,
+        meter: &Meter,
+        kind: Kind,
+    ) -> Result<LongRead, NodeError> {
+        let client = (meter.connection().cloned(), kind);
         let under_way = {
             let mut clients = self.clients.lock();
-            let reads = clients.entry(client).or_insert_with(|| Reads {
+            let reads = clients.entry(client.clone()).or_insert_with(|| Reads {
                 under_way: Arc::new(Semaphore::new(READS_PER_CLIENT_MAX)),
                 all: 0,
             });
@@ -109,9 +136,7 @@ impl ReadPool {
         };
         let counted = Counted {
             pool: self.clone(),
-            meter: meter.clone(),
-            steps: AtomicUsize::new(0),
-            needed: None,
+            client,
         };
         let place = match under_way.clone().try_acquire_owned() {
             Ok(place) => Ok(place),
@@ -126,10 +151,9 @@ impl ReadPool {
                     .inspect(|_| meter.served())
             }
         };
-        Ok(LongRead {
-            _place: place.map_err(|_| NodeError::Stopped)?,
-            counted,
-        })
+        let mut read = self.begin_range(meter);
+        read.place = Some((place.map_err(|_| NodeError::Stopped)?, counted));
+        Ok(read)
     }
 
     /// Whether a compaction at `revision`, started at `began`, must keep its records for now because a read needs them.
@@ -149,30 +173,36 @@ impl ReadPool {
 
 /// A long read, from start to end.
 pub struct LongRead {
-    // Released before the read is removed from the count.
-    _place: OwnedSemaphorePermit,
-    counted: Counted,
-}
-
-/// A read included in its client's count.
-struct Counted {
     pool: Arc<ReadPool>,
     meter: Meter,
     /// Number of steps so far.
     steps: AtomicUsize,
     needed: Option<usize>,
+    /// The permit is released before the read is removed from the count.
+    place: Option<(OwnedSemaphorePermit, Counted)>,
 }
 
-impl Drop for Counted {
+impl Drop for LongRead {
     fn drop(&mut self) {
         if let Some(needed) = self.needed {
             self.pool.needed.lock().remove(needed);
         }
-        let (mut clients, client) = (self.pool.clients.lock(), self.meter.connection().cloned());
-        if let Some(reads) = clients.get_mut(&client) {
+    }
+}
+
+/// A read included in its client's count.
+struct Counted {
+    pool: Arc<ReadPool>,
+    client: Client,
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        let mut clients = self.pool.clients.lock();
+        if let Some(reads) = clients.get_mut(&self.client) {
             reads.all -= 1;
             if reads.all == 0 {
-                clients.remove(&client);
+                clients.remove(&self.client);
             }
         }
     }
@@ -181,11 +211,11 @@ impl Drop for Counted {
 impl LongRead {
     /// Asks compaction to keep the state at a main revision until the read ends.
     pub fn needs(&mut self, revision: i64) {
-        let mut needed = self.counted.pool.needed.lock();
-        if let Some(before) = self.counted.needed.take() {
+        let mut needed = self.pool.needed.lock();
+        if let Some(before) = self.needed.take() {
             needed.remove(before);
         }
-        self.counted.needed = Some(needed.insert((revision, Instant::now())));
+        self.needed = Some(needed.insert((revision, Instant::now())));
     }
 
     /// Queues a step immediately and returns its result. The step can ask whether it has been cancelled; if it is before its
@@ -212,25 +242,21 @@ impl LongRead {
         S: FnOnce(&dyn Fn() -> bool) -> R + Send + 'static,
     {
         let (responder, response) = oneshot::channel();
-        let meter = self.counted.meter.clone();
+        let meter = self.meter.clone();
         let step = move || {
             if !responder.is_closed() {
                 let result = meter.timed(|| step(&|| !responder.is_closed()));
                 let _ = responder.send(result);
             }
         };
-        let steps = self.counted.steps.fetch_add(1, Ordering::Relaxed);
+        let steps = self.steps.fetch_add(1, Ordering::Relaxed);
         let lane = if work > STEP_WORK_MAX {
             Lane::Scans
         } else {
             Lane::Steps
         };
-        let queue = &self.counted.pool.lanes[lane as usize];
-        queue.push(
-            self.counted.meter.tenant(),
-            Box::new(step),
-            steps < FIRST_STEPS,
-        );
+        let queue = &self.pool.lanes[lane as usize];
+        queue.push(self.meter.tenant(), Box::new(step), steps < FIRST_STEPS);
         async move { response.await.map_err(|_| NodeError::Stopped) }
     }
 
@@ -295,12 +321,12 @@ mod tests {
         let pool = pool(1);
         let mut unread = Vec::new();
         for port in 0..500 {
-            let read = pool.begin(client(port)).await.unwrap();
+            let read = pool.begin(client(port), Kind::Call).await.unwrap();
             let mut results = Box::pin(read.results(|| Some(())));
             assert!(results.next().await.unwrap().is_ok());
             unread.push(results);
         }
-        let read = pool.begin(client(500)).await.unwrap();
+        let read = pool.begin(client(500), Kind::Call).await.unwrap();
         assert_eq!(read.step(|_| 7).await.unwrap(), 7);
     }
 
@@ -310,17 +336,17 @@ mod tests {
         let pool = pool(1);
         let mut reads = Vec::new();
         for _ in 0..READS_PER_CLIENT_MAX {
-            reads.push(pool.begin(greedy).await.unwrap());
+            reads.push(pool.begin(greedy, Kind::Call).await.unwrap());
         }
         let mut waiting: Vec<_> = std::iter::repeat_n(greedy, READS_WAITING_MAX)
-            .map(|client| Box::pin(pool.begin(client)))
+            .map(|client| Box::pin(pool.begin(client, Kind::Call)))
             .collect();
         for one in &mut waiting {
             assert!(one.now_or_never().is_none());
         }
-        let rejected = pool.begin(greedy).await;
+        let rejected = pool.begin(greedy, Kind::Call).await;
         assert!(matches!(rejected, Err(NodeError::TooManyRequests)));
-        drop(pool.begin(client(2)).await.unwrap());
+        drop(pool.begin(client(2), Kind::Call).await.unwrap());
         // Reads that end, and reads cancelled while waiting, make room immediately.
         drop(waiting.pop());
         reads.pop();
@@ -332,7 +358,7 @@ mod tests {
     #[tokio::test]
     async fn a_running_step_sees_its_cancellation_and_a_queued_one_never_starts() {
         let pool = pool(1);
-        let read = pool.begin(client(0)).await.unwrap();
+        let read = pool.begin(client(0), Kind::Call).await.unwrap();
         let (began, begun) = mpsc::channel();
         let (ended, end) = mpsc::channel();
         let running = read.step(move |wanted| {
@@ -354,7 +380,7 @@ mod tests {
     async fn compaction_leaves_what_a_read_needs_for_a_while() {
         let pool = pool(1);
         let now = Instant::now();
-        let mut read = pool.begin(client(0)).await.unwrap();
+        let mut read = pool.begin(client(0), Kind::Call).await.unwrap();
         assert!(!pool.holds_up(8, now));
         read.needs(7);
         assert!(pool.holds_up(8, now));
@@ -369,7 +395,7 @@ mod tests {
     #[tokio::test]
     async fn stopping_the_pool_releases_waiting_reads() {
         let pool = pool(0);
-        let read = pool.begin(client(0)).await.unwrap();
+        let read = pool.begin(client(0), Kind::Call).await.unwrap();
         let waiting = read.step(|_| ());
         pool.stop();
         pool.run(Lane::Steps);
@@ -385,7 +411,10 @@ mod tests {
             let done = done.clone();
             read.step(move |_| done.send(name).unwrap())
         };
-        let (long, new) = (pool.begin(client(0)).await, pool.begin(client(0)).await);
+        let (long, new) = (
+            pool.begin(client(0), Kind::Call).await,
+            pool.begin(client(0), Kind::Call).await,
+        );
         let (long, new) = (long.unwrap(), new.unwrap());
         let steps: Vec<_> = (0..10).map(|_| step(&long, "long")).collect();
         let first = step(&new, "new");
@@ -402,7 +431,10 @@ mod tests {
         let (pool, order) = (Arc::new(ReadPool::new(1)), Arc::new(Mutex::new(Vec::new())));
         let mut reads = Vec::new();
         for port in [1, 1, 1, 2, 3, 2] {
-            let (read, order) = (pool.begin(client(port)).await.unwrap(), order.clone());
+            let (read, order) = (
+                pool.begin(client(port), Kind::Call).await.unwrap(),
+                order.clone(),
+            );
             reads.push(read.step(move |_| order.lock().push(port)));
         }
         while pool.lanes[0].run_one() {}
@@ -417,8 +449,8 @@ mod tests {
             std::thread::spawn(move || pool.run(Lane::Scans));
         }
         let (greedy, other) = (
-            pool.begin(client(1)).await.unwrap(),
-            pool.begin(client(2)).await.unwrap(),
+            pool.begin(client(1), Kind::Call).await.unwrap(),
+            pool.begin(client(2), Kind::Call).await.unwrap(),
         );
         let (release, released) = flume::unbounded::<()>();
         let sorts = [(); 3].map(|()| {
