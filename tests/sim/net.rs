@@ -91,6 +91,10 @@ impl Net {
         }
     }
 
+    pub(crate) fn is_partitioned(&self, id: u64) -> bool {
+        self.cut.iter().any(|(_, to)| *to == id)
+    }
+
     pub(crate) fn clog(&mut self, from: u64, to: u64, until: Micros) {
         self.clogged.insert((from, to), until);
     }

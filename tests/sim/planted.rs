@@ -6,6 +6,7 @@ pub(crate) fn faults() -> impl Iterator<Item = Fault> {
     Fault::ALL
         .into_iter()
         .chain(Fault::OF_PIPELINE)
+        .chain(Fault::OF_RETRIES)
         .chain(Fault::OF_WITNESS)
 }
 
@@ -21,6 +22,7 @@ pub(crate) fn expectation(fault: Fault) -> (&'static str, u64) {
         Fault::ProposeAgain => ("linearizable:", 18),
         Fault::FailEarly => ("failed writes:", 19),
         Fault::RepeatAbandoned => ("failed writes:", 1),
+        Fault::RepeatOutOfContact => ("was out of contact", 1),
         Fault::ShortLeaseExtension => ("leases:", 132),
         Fault::KeepLeaseCheckpoint => ("leases:", 47),
         Fault::ReadTooEarly => ("linearizable:", 1),

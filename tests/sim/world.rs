@@ -192,8 +192,10 @@ pub(crate) struct World {
     next_operation: u64,
     /// Operations without a result.
     given_up: u64,
-    /// Errors that members have sent for writes.
-    failed_writes: u64,
+    /// The member of each error that was sent for a write.
+    failed_writes: Vec<u64>,
+    /// Connections whose clients have given up during a partition, unnoticed by their members.
+    half_open: Vec<std::rc::Rc<()>>,
     /// By member and term: when it last received a message from that term's leader.
     heard: BTreeMap<(u64, u64), Micros>,
     /// By request: the leader that has proposed a lease's revocation.
@@ -231,7 +233,7 @@ impl World {
             (swarm.voters, swarm.lease_holders, swarm.pre_vote) = (3, 3, true);
             swarm.faults = vec![FaultKind::IsolateLeader, FaultKind::Freeze];
         }
-        if fault == Some(Fault::RepeatAbandoned) {
+        if let Some(Fault::RepeatAbandoned | Fault::RepeatOutOfContact) = fault {
             (swarm.other, swarm.voters) = (Implementation::Current, 3);
             swarm.faults = vec![FaultKind::IsolateLeader];
         }
@@ -304,7 +306,8 @@ impl World {
             password_changes: BTreeSet::new(),
             next_operation: 0,
             given_up: 0,
-            failed_writes: 0,
+            failed_writes: Vec::new(),
+            half_open: Vec::new(),
             heard: BTreeMap::new(),
             revokers: BTreeMap::new(),
             has_foreign_transfer: false,

@@ -91,6 +91,8 @@ pub enum Fault {
     KeepStalledMemory,
     /// A user's share of the memory budget applies to each purpose separately.
     SharePerPurpose,
+    /// A write is proposed again by a member that was partitioned or paused.
+    RepeatOutOfContact,
 }
 
 impl Fault {
@@ -131,6 +133,9 @@ impl Fault {
         Self::StaleLeaseZones,
         Self::SnapshotEndsTokens,
     ];
+
+    /// Those of members that cannot know whether their callers still wait.
+    pub const OF_RETRIES: [Self; 1] = [Self::RepeatOutOfContact];
 
     /// Those that the simulation of a witness must find, besides its model check.
     pub const OF_WITNESS: [Self; 4] = [

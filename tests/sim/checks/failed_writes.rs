@@ -1,13 +1,16 @@
 //! A write that has failed before the request timeout is not committed afterwards: its client may have sent the next one.
-//! For the same reason, a write whose client has given up is not proposed in a later term.
+//! For the same reason, a write whose client has given up is not proposed in a later term. A deposed leader, or a member
+//! that was out of contact, cannot know that, and repeats nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Verdict;
 use crate::random::{MILLISECOND, Micros};
 
 /// The request timeout on the fastest clock.
 const TIMEOUT_MIN: Micros = 69 * 80 * MILLISECOND;
+/// The longest failover on the slowest clock.
+const SILENCE_MAX: Micros = 27 * 120 * MILLISECOND;
 
 #[derive(Default)]
 pub(crate) struct FailedWrites {
@@ -17,12 +20,52 @@ pub(crate) struct FailedWrites {
     abandoned: BTreeMap<u64, u64>,
     /// The last committed index when it failed.
     failed: BTreeMap<u64, u64>,
+    /// When its origin last sent it to a leader.
+    sent: BTreeMap<u64, Micros>,
+    /// Those that their origins must not send any more.
+    stale: BTreeSet<u64>,
+    /// When each member has last received a message.
+    heard: BTreeMap<u64, Micros>,
 }
 
 impl FailedWrites {
     pub(crate) fn proposes(&mut self, request: u64, member: u64, now: Micros) {
         self.proposed.insert(request, (member, now));
         self.failed.remove(&request);
+        self.sent.remove(&request);
+        self.stale.remove(&request);
+    }
+
+    /// A leader has appended a request.
+    pub(crate) fn appends(&mut self, request: u64, member: u64) {
+        if self.origin(request) == Some(member) && !self.sent.contains_key(&request) {
+            self.stale.insert(request);
+        }
+    }
+
+    /// A member sends a request that is bound to a term.
+    pub(crate) fn sends(&mut self, request: u64, member: u64, now: Micros) -> Verdict {
+        if self.origin(request) != Some(member) {
+            return Ok(());
+        }
+        self.sent.insert(request, now);
+        if self.stale.contains(&request) {
+            return Err(format!(
+                "failed writes: {member} repeats request {request}, but was out of contact"
+            ));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn hears(&mut self, member: u64, now: Micros) {
+        let before = self.heard.insert(member, now).unwrap_or(0);
+        if now > before + SILENCE_MAX {
+            for (&request, &sent) in &self.sent {
+                if now > sent + SILENCE_MAX && self.origin(request) == Some(member) {
+                    self.stale.insert(request);
+                }
+            }
+        }
     }
 
     pub(crate) fn origin(&self, request: u64) -> Option<u64> {
@@ -38,8 +81,7 @@ impl FailedWrites {
         self.abandoned.insert(request, term);
     }
 
-    /// Returns whether it has failed before the timeout.
-    pub(crate) fn fails(&mut self, request: u64, now: Micros, committed: u64) -> bool {
+    pub(crate) fn fails(&mut self, request: u64, now: Micros, committed: u64) {
         if self
             .proposed
             .remove(&request)
@@ -47,7 +89,6 @@ impl FailedWrites {
         {
             self.failed.insert(request, committed);
         }
-        self.failed.contains_key(&request)
     }
 
     pub(crate) fn applies(&self, request: u64, index: u64, term: u64) -> Verdict {

@@ -165,15 +165,12 @@ impl World {
         let Writer::Client(client, id, connection) = writer else {
             return;
         };
-        self.failed_writes += u64::from(connection.strong_count() > 0);
+        if connection.strong_count() > 0 {
+            self.failed_writes.push(at);
+        }
         let committed = self.checks.committed.newest().map_or(0, |(index, _)| index);
-        let is_early = self.checks.failed_writes.fails(id, self.now, committed);
-        let may_be_hidden = self
-            .up(at)
-            .is_some_and(|up| up.pipeline.snapshot_index() > 0);
-        let is_of_leader_change = matches!(reason, NodeError::LeaderChanged)
-            || (matches!(reason, NodeError::TimeoutLeaderFailed) && is_early && !may_be_hidden);
-        if is_of_leader_change
+        self.checks.failed_writes.fails(id, self.now, committed);
+        if matches!(reason, NodeError::LeaderChanged)
             && connection.strong_count() > 0
             && self.swarm.other == Implementation::Current
         {
@@ -242,8 +239,12 @@ impl World {
         let Some(operation) = waits_for.take_if(|operation| operation.id == operation_id) else {
             return;
         };
-        client.connection = Rc::default();
-        if let Some(at) = self.checks.failed_writes.origin(operation_id) {
+        let connection = std::mem::take(&mut client.connection);
+        let origin = self.checks.failed_writes.origin(operation_id);
+        if origin.is_some_and(|at| self.net.is_partitioned(at)) {
+            self.half_open.push(connection);
+        } else if let Some(at) = origin {
+            drop(connection);
             self.poll_calls(at);
             // A write that is still in raft's queue has not been proposed in any term.
             let is_taken = self

@@ -139,6 +139,12 @@ impl World {
             &[id, write.number],
             format_args!("{id} write {}", write.number),
         );
+        let state = self.core(id).map(|core| core.soft_state());
+        let led_term = state.filter(|it| it.role == Role::Leader).map(|it| it.term);
+        let own = write.entries.iter().filter(|it| Some(it.term) == led_term);
+        for request in own.filter_map(Request::of_entry) {
+            self.checks.failed_writes.appends(request.header.id, id);
+        }
         self.checks.judge(|checks| {
             checks.durable.syncs(id, write);
             if let Some(hard_state) = &write.hard_state {

@@ -119,7 +119,7 @@ impl World {
     }
 
     /// Leaders crash and are partitioned in turn, under load. Each is replaced in time, by a single election; with five
-    /// voters, the vote may split once. No member fails a write.
+    /// voters, the vote may split once. No write fails, except at a deposed leader.
     pub(crate) fn leaders_fail(seed: u64, voters: u64) -> Result<(), String> {
         let swarm = Swarm {
             voters,
@@ -129,10 +129,13 @@ impl World {
         let (mut world, _) = Self::calm(swarm, seed, false)?;
         let all: Vec<u64> = (1..=voters).collect();
         let retries = u64::from(voters > 3);
+        let mut deposed = 0;
         for (round, limit) in (0..FAILOVERS).zip(FAILOVER_MAX.into_iter().cycle()) {
             world.run_until(world.now + RESTART_MAX, |_| false)?;
+            world.check_no_write_failed(deposed)?;
             let leader = world.leader().ok_or("nobody leads")?;
             let (term, began) = (world.status(leader).term, world.now);
+            deposed = leader;
             if round % 2 == 0 {
                 world.crash(leader);
                 world.report_dead(leader, &all);
@@ -157,9 +160,13 @@ impl World {
             }
         }
         world.run_until(world.now + RESTART_MAX + TIMEOUT, |_| false)?;
-        match world.failed_writes {
-            0 => Ok(()),
-            failed => Err(format!("{failed} writes failed")),
+        world.check_no_write_failed(deposed)
+    }
+
+    fn check_no_write_failed(&mut self, except: u64) -> Result<(), String> {
+        match self.failed_writes.drain(..).find(|at| *at != except) {
+            None => Ok(()),
+            Some(at) => Err(format!("a write failed at {at}")),
         }
     }
 

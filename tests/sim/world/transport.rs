@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use etcd_base::types::{BoxError, MemberId};
-use etcd_core::raft::eraftpb::{Message, Snapshot};
+use etcd_core::machine::Request;
+use etcd_core::raft::eraftpb::{Message, MessageType, Snapshot};
 use etcd_member::node::NodeError;
 use etcd_member::node::simulation::snapshot_of;
 use etcd_peer::Receiver as _;
@@ -38,6 +39,9 @@ impl World {
                 message.entries.len(),
             ),
         );
+        if !self.swarm.has_witness {
+            self.checks.failed_writes.hears(to, self.now);
+        }
         let Some(SnapshotBody { bytes, incarnation }) = body else {
             return self.with(to, |up| up.pipeline.inbox().message(message));
         };
@@ -82,7 +86,13 @@ impl World {
         if !self.filter_outgoing(&mut message) {
             return;
         }
+        let is_bound = message.get_msg_type() == MessageType::MsgPropose && message.term != 0;
+        let now = self.now;
         self.checks.judge(|checks| {
+            let bound = message.entries.iter().filter(|_| is_bound);
+            for request in bound.filter_map(Request::of_entry) {
+                (checks.failed_writes).sends(request.header.id, message.from, now)?;
+            }
             checks.one_leader.sends(&message)?;
             checks.durable.votes(&message)?;
             checks.log_matching.sends(&message)

@@ -109,7 +109,7 @@ impl World {
         world.run_until(world.now + 15 * SECOND, |_| false)?;
         world.expect_commit(leader, 100 * MILLISECOND)?;
         match (
-            world.failed_writes,
+            world.failed_writes.len(),
             before == (world.status(leader).term, world.summary.engagements),
         ) {
             (0, true) => Ok(()),

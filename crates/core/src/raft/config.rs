@@ -75,6 +75,12 @@ impl Config {
             .max(self.heartbeat_ticks + 1)
     }
 
+    /// A follower hears of an election within this time after its leader has failed, unless it is partitioned itself.
+    pub(super) fn failover_ticks(&self) -> u64 {
+        let timeouts = if self.pre_vote { 1 } else { 2 };
+        (timeouts * self.election_ticks + self.lag_ticks()) as u64
+    }
+
     pub(super) fn to_raft(&self, applied: u64) -> ::raft::Config {
         ::raft::Config {
             id: self.id,

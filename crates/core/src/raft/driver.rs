@@ -91,9 +91,9 @@ struct Forwarded {
 pub struct Driver<W, R> {
     /// Inputs for which the driver has no method go directly to the core.
     pub core: Core,
-    /// Ticks since the start.
+    /// The current tick, counted from 1.
     now: u64,
-    timeout_ticks: u64,
+    config: Config,
     /// Number of proposals accepted so far.
     accepted: u64,
     /// Proposals not in the log yet, oldest first.
@@ -133,14 +133,13 @@ impl<W: Proposer, R> Driver<W, R> {
     /// # Errors
     /// See [`Core::new`].
     pub fn new(config: Config, restored: Restored) -> Result<Self, CoreError> {
-        let timeout_ticks = config.request_ticks;
         let applied = restored.applied;
-        let core = Core::new(config, restored)?;
+        let core = Core::new(config.clone(), restored)?;
         let committed = core.hard_state().commit.max(applied);
         Ok(Self {
             core,
-            now: 0,
-            timeout_ticks,
+            now: 1,
+            config,
             accepted: 0,
             proposals: VecDeque::new(),
             changes: VecDeque::new(),
@@ -166,6 +165,31 @@ impl<W: Proposer, R> Driver<W, R> {
     pub fn tick(&mut self) {
         self.now += 1;
         self.core.tick();
+        self.expire();
+        // The first transfer may have failed.
+        if let Some(removal) = self
+            .forwarded
+            .iter()
+            .find(|it| self.core.is_stranding(&it.message))
+        {
+            self.core.transfer_before_removal(&removal.message);
+        }
+    }
+
+    /// Signals that this member did not run for so many heartbeat intervals. They count for deadlines, but not for elections:
+    /// the leader's messages may be waiting.
+    pub fn resume_after(&mut self, ticks: u64) {
+        if is_planted(Fault::RepeatOutOfContact) {
+            return;
+        }
+        self.now += ticks;
+        if ticks >= self.config.lag_ticks() as u64 {
+            self.forbid_repetitions();
+        }
+        self.expire();
+    }
+
+    fn expire(&mut self) {
         self.pending.expire(self.now, &mut self.rejected);
         let reason = if self.core.is_backlogged_leader() {
             RequestRejected::TooMany
@@ -183,13 +207,18 @@ impl<W: Proposer, R> Driver<W, R> {
         let now = self.now;
         self.forwarded.retain(|it| it.deadline > now);
         self.forwarded_bytes = self.forwarded.iter().map(|it| bytes(&it.message)).sum();
-        // The first transfer may have failed.
-        if let Some(removal) = self
-            .forwarded
-            .iter()
-            .find(|it| self.core.is_stranding(&it.message))
-        {
-            self.core.transfer_before_removal(&removal.message);
+    }
+
+    fn forbid_repetitions(&mut self) {
+        self.repeat_until(0);
+    }
+
+    /// Moves the time limit for repetitions, of all proposals that have been sent and may still be repeated.
+    fn repeat_until(&mut self, tick: u64) {
+        for sent in self.pending.bound().chain(&mut self.proposals) {
+            if sent.repeat_until.is_some() && !sent.is_stale(self.now) {
+                sent.repeat_until = Some(tick);
+            }
         }
     }
 
@@ -213,7 +242,7 @@ impl<W: Proposer, R> Driver<W, R> {
         if is_early && self.forwarded_bytes < FORWARDED_BYTES_MAX {
             self.forwarded_bytes += bytes(&message);
             self.forwarded.push_back(Forwarded {
-                deadline: self.now + self.timeout_ticks,
+                deadline: self.now + self.config.request_ticks,
                 after: self.accepted,
                 message,
             });
@@ -223,7 +252,14 @@ impl<W: Proposer, R> Driver<W, R> {
             return Err(Rejected::Proposal(ProposalRejected::TooLarge));
         }
         self.is_leader_unreachable &= message.from != self.state.leader;
-        self.core.step(message)
+        let before = self.core.soft_state();
+        let was_suspected = self.core.suspects(before);
+        let outcome = self.core.step(message);
+        if was_suspected && !self.core.suspects(before) {
+            // The leader has not failed, so this member was partitioned from it.
+            self.forbid_repetitions();
+        }
+        outcome
     }
 
     /// The oldest forwarded proposal that waits only for its turn in this leader's log.
@@ -317,7 +353,8 @@ impl<W: Proposer, R> Driver<W, R> {
         self.accepted += 1;
         Some(Accepted {
             sequence: self.accepted,
-            deadline: self.now + self.timeout_ticks,
+            deadline: self.now + self.config.request_ticks,
+            repeat_until: None,
             is_conf_change,
             proposal,
         })
@@ -334,7 +371,7 @@ impl<W: Proposer, R> Driver<W, R> {
     }
 
     fn add_reader(&mut self, waiter: R, needs_state: bool) {
-        let deadline = self.now + self.timeout_ticks;
+        let deadline = self.now + self.config.request_ticks;
         self.new_readers.push(Reader {
             deadline,
             needs_state,
@@ -370,7 +407,7 @@ impl<W: Proposer, R> Driver<W, R> {
         let oldest = asked.chain(self.new_readers.first()).next()?;
         Some((
             self.tickets,
-            self.now + self.timeout_ticks - oldest.deadline,
+            self.now + self.config.request_ticks - oldest.deadline,
         ))
     }
 
@@ -455,7 +492,8 @@ impl<W: Proposer, R> Driver<W, R> {
         entries
     }
 
-    /// Requeues the proposals of earlier terms once the committed log has reached `term` without them (ADR 40).
+    /// Requeues the proposals of earlier terms once the committed log has reached `term` without them (ADR 40). Only a member
+    /// that has stayed in contact knows that their callers still wait, and a deposed leader has not.
     fn propose_again(&mut self, term: u64) {
         for dead in self
             .pending
@@ -463,6 +501,15 @@ impl<W: Proposer, R> Driver<W, R> {
             .into_iter()
             .rev()
         {
+            let is_out_of_contact = dead.repeat_until.is_none() || dead.is_stale(self.now);
+            if is_out_of_contact
+                && dead.proposal.only_in_term.is_none()
+                && !is_planted(Fault::RepeatOutOfContact)
+            {
+                self.rejected
+                    .push((dead.proposal.waiter, RequestRejected::LeaderFailed));
+                continue;
+            }
             // The caller has to check a membership change again: the old leader may be dead.
             let is_repeatable = dead.proposal.only_in_term.is_none()
                 && !dead.is_conf_change
@@ -477,7 +524,8 @@ impl<W: Proposer, R> Driver<W, R> {
         }
     }
 
-    /// Drops the proposals whose callers have given up during the wait for a leader or for room, as etcd does.
+    /// Drops the proposals whose callers have given up during the wait for a leader or for room, as etcd does, and stale
+    /// repetitions.
     fn drop_abandoned(&mut self) {
         let is_idle = self.proposals.is_empty() && self.changes.is_empty();
         let is_stalled = !(is_idle || self.can_propose() && self.has_room());
@@ -487,13 +535,17 @@ impl<W: Proposer, R> Driver<W, R> {
             return;
         }
         for waiting in [&mut self.proposals, &mut self.changes] {
-            let (abandoned, kept) = std::mem::take(waiting)
-                .into_iter()
-                .partition(|it| it.proposal.waiter.interest() == Interest::Abandoned);
-            *waiting = kept;
-            let abandoned = VecDeque::into_iter(abandoned).map(|it| it.proposal.waiter);
-            self.rejected
-                .extend(abandoned.map(|waiter| (waiter, RequestRejected::LeaderChanged)));
+            for it in std::mem::take(waiting) {
+                let reason = if it.proposal.waiter.interest() == Interest::Abandoned {
+                    RequestRejected::LeaderChanged
+                } else if it.is_stale(self.now) && !is_planted(Fault::RepeatOutOfContact) {
+                    RequestRejected::LeaderFailed
+                } else {
+                    waiting.push_back(it);
+                    continue;
+                };
+                self.rejected.push((it.proposal.waiter, reason));
+            }
         }
     }
 
@@ -515,6 +567,10 @@ impl<W: Proposer, R> Driver<W, R> {
         }
         if (state.term, state.leader) != (before.term, before.leader) {
             self.is_leader_unreachable = false;
+        }
+        // With pre-vote, only contact with a quorum starts a term.
+        if state.term != before.term && self.config.pre_vote {
+            self.repeat_until(self.now + self.config.failover_ticks());
         }
         let waiting = std::mem::take(&mut self.proposals).into_iter();
         let (kept, late): (_, VecDeque<_>) = waiting.partition(|it| it.proposal.is_allowed(state));
@@ -571,7 +627,7 @@ impl<W: Proposer, R> Driver<W, R> {
     fn proposed(
         &mut self,
         index: u64,
-        accepted: Accepted<W>,
+        mut accepted: Accepted<W>,
         outcome: Result<(), ProposalRejected>,
     ) {
         let state = self.core.soft_state();
@@ -579,8 +635,10 @@ impl<W: Proposer, R> Driver<W, R> {
             self.rejected
                 .push((accepted.proposal.waiter, RequestRejected::TooMany));
         } else if state.role == Role::Leader {
+            accepted.repeat_until = None;
             self.pending.place((index, state.term), accepted);
         } else {
+            accepted.repeat_until = Some(self.now + self.config.failover_ticks());
             self.pending
                 .forward(state.term, self.core.binds_proposals(), accepted);
         }

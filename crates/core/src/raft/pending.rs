@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use prost::Message;
 use raft_proto::eraftpb::{ConfChange, Entry, EntryType};
 
-use super::proposal::Accepted;
+use super::proposal::{Accepted, Interest, Proposer};
 use super::rejected::RequestRejected;
 use etcd_base::fault::{Fault, is_planted};
 
@@ -35,7 +35,7 @@ pub(super) struct Pending<W> {
     unbound: BTreeMap<u64, (u64, u64, W)>,
 }
 
-impl<W> Pending<W> {
+impl<W: Proposer> Pending<W> {
     pub(super) fn new() -> Self {
         Self {
             term: 0,
@@ -108,6 +108,11 @@ impl<W> Pending<W> {
         }
     }
 
+    /// The proposals that were sent to a leader and are bound to its term.
+    pub(super) fn bound(&mut self) -> impl Iterator<Item = &mut Accepted<W>> {
+        self.bound.values_mut().map(|it| &mut it.accepted)
+    }
+
     /// The committed log has reached this term. Returns the proposals that can never be committed now, oldest first.
     pub(super) fn reach(&mut self, term: u64, rejected: &mut Rejections<W>) -> Vec<Accepted<W>> {
         if is_planted(Fault::FailEarly) {
@@ -138,14 +143,21 @@ impl<W> Pending<W> {
         dead
     }
 
-    /// Rejects proposals whose deadline has passed.
+    /// Rejects proposals whose deadline has passed. A leader's own ones for its term wait for their outcome instead: after a
+    /// timeout, it would revoke a lease a second time, and hit the next holder of that ID.
     pub(super) fn expire(&mut self, now: u64, rejected: &mut Rejections<W>) {
         let late = self
             .placed
             .iter()
             .take_while(|(_, it)| it.deadline <= now)
             .count();
-        let placed = self.placed.drain(..late).map(|(_, it)| it.proposal.waiter);
+        let (kept, placed): (Vec<_>, Vec<_>) = self.placed.drain(..late).partition(|(_, it)| {
+            it.proposal.only_in_term.is_some() && it.proposal.waiter.interest() == Interest::Waiting
+        });
+        for waiting in kept.into_iter().rev() {
+            self.placed.push_front(waiting);
+        }
+        let placed = placed.into_iter().map(|(_, it)| it.proposal.waiter);
         let bound = take_late(&mut self.bound, |it| it.accepted.deadline <= now);
         let unbound = take_late(&mut self.unbound, |(_, deadline, _)| *deadline <= now);
         let late = placed
@@ -221,6 +233,7 @@ mod tests {
         Accepted {
             sequence,
             deadline: 10,
+            repeat_until: None,
             is_conf_change: false,
             proposal: Proposal {
                 id,
@@ -297,6 +310,9 @@ mod tests {
         pending.place((1, 1), accepted(1, 1));
         pending.forward(1, true, accepted(2, 2));
         pending.forward(1, false, accepted(3, 3));
+        let mut revocation = accepted(4, 4);
+        revocation.proposal.only_in_term = Some(1);
+        pending.place((2, 1), revocation);
         pending.expire(9, &mut rejected);
         assert_eq!(rejected, []);
         pending.expire(10, &mut rejected);
@@ -304,5 +320,6 @@ mod tests {
             rejected,
             [1, 2, 3].map(|id| (id, RequestRejected::TimedOut))
         );
+        assert_eq!(pending.take(&entry(2, 1, 4)), Some(4));
     }
 }

@@ -27,7 +27,7 @@ pub trait Proposer {
 /// Determines what happens to a proposal that is delayed by a leader change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Interest {
-    /// It is proposed again if necessary.
+    /// It is proposed again if necessary, as long as this member has stayed in contact.
     Waiting,
     /// The caller has gone, and may have made its next write elsewhere. The proposal is dropped.
     Abandoned,
@@ -48,6 +48,15 @@ pub(super) struct Accepted<W> {
     pub(super) sequence: u64,
     /// The deadline, in ticks.
     pub(super) deadline: u64,
+    /// Once it was sent to a leader: the last tick at which it may be sent again.
+    pub(super) repeat_until: Option<u64>,
     pub(super) is_conf_change: bool,
     pub(super) proposal: Proposal<W>,
+}
+
+impl<W> Accepted<W> {
+    /// Whether this member was out of contact after sending it, so that its caller may have gone unnoticed.
+    pub(super) fn is_stale(&self, now: u64) -> bool {
+        self.repeat_until.is_some_and(|until| until < now)
+    }
 }

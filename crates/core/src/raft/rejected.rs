@@ -28,7 +28,8 @@ pub enum RequestRejected {
     NoLeader,
     /// The proposal did not survive a leader change, and may not be repeated as it is. It never takes effect.
     LeaderChanged,
-    /// The leader changed, and a snapshot hides the result. The write has taken effect, or never will.
+    /// The leader changed, and a snapshot hides the result, or this member was out of contact. The write has taken effect, or
+    /// never will.
     LeaderFailed,
     /// There was no result in time. A write may still take effect.
     TimedOut,

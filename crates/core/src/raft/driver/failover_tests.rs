@@ -102,7 +102,7 @@ fn every_request_completes_with_the_first_commit_of_the_next_leader() {
 }
 
 #[test]
-fn a_deposed_leader_drops_bound_proposals_and_repeats_its_own() {
+fn a_deposed_leader_drops_bound_proposals_and_its_own() {
     let mut trio = Trio::new();
     trio.propose(3, 10, None);
     let late = trio.act(3);
@@ -115,7 +115,49 @@ fn a_deposed_leader_drops_bound_proposals_and_repeats_its_own() {
     trio.deliver(late);
     trio.pass(2);
     assert_eq!(trio.at(2).core.last_index(), last_index);
-    assert_eq!((trio.responded, trio.rejected), (vec![10, 20], vec![]));
+    assert_eq!(trio.responded, [10]);
+    assert_eq!(trio.rejected, [(20, RequestRejected::LeaderFailed)]);
+}
+
+#[test]
+fn a_follower_that_was_out_of_contact_repeats_nothing() {
+    let outages: [fn(&mut Trio); 4] = [
+        |_| {},
+        |trio| trio.at(3).resume_after(5),
+        |trio| {
+            trio.pass(6);
+            trio.partitioned.clear();
+            trio.pass(1);
+        },
+        |trio| trio.pass(16),
+    ];
+    for (number, outage) in outages.into_iter().enumerate() {
+        let mut trio = Trio::new();
+        trio.pass(12);
+        trio.partitioned = vec![3];
+        trio.propose(3, 10, None);
+        trio.settle();
+        outage(&mut trio);
+        trio.at(1).core.transfer_leader(2);
+        trio.settle();
+        trio.partitioned.clear();
+        trio.pass(2);
+        let expected = match number {
+            0 => (vec![10], vec![]),
+            _ => (vec![], vec![(10, RequestRejected::LeaderFailed)]),
+        };
+        assert_eq!((trio.responded, trio.rejected), expected, "{number}");
+    }
+}
+
+#[test]
+fn a_pause_counts_for_deadlines() {
+    let mut trio = Trio::new();
+    kill_leader(&mut trio, &[2]);
+    trio.propose(2, 10, None);
+    trio.at(2).resume_after(70);
+    kill_leader(&mut trio, &[2, 3]);
+    assert_eq!(trio.rejected, [(10, RequestRejected::NoLeader)]);
 }
 
 #[test]
@@ -123,12 +165,11 @@ fn only_writes_that_are_awaited_here_are_repeated() {
     let mut trio = Trio::new();
     trio.partitioned = vec![1];
     for id in [ABANDONED, REMOTE, 10] {
-        trio.propose(1, id, None);
+        trio.propose(2, id, None);
     }
-    trio.propose_change(1, 20, 3, 4);
+    trio.propose_change(2, 20, 3, 4);
+    trio.settle();
     kill_leader(&mut trio, &[2, 3]);
-    trio.partitioned.clear();
-    trio.pass(2);
     trio.rejected.sort_unstable_by_key(|(id, _)| *id);
     assert_eq!(trio.responded, [10]);
     assert_eq!(

@@ -72,6 +72,8 @@ impl PipelineStage for RaftStage {
                 Next::Retry
             });
         }
+        // Before the inputs, whose deadlines must not include the pause.
+        self.notice_pause(self.shared.clock.now());
         if !self.drain()? {
             // Nothing in the backlogs has been acknowledged, or else a restart finds it in the WAL.
             self.inputs.close();
@@ -133,12 +135,19 @@ impl RaftStage {
         this
     }
 
-    fn tick(&mut self, now: Instant) {
+    /// If the whole process was paused (a suspended machine), raft gets one tick rather than starting an election.
+    fn notice_pause(&mut self, now: Instant) {
         let tick = self.shared.limits.tick;
-        // If the whole process was paused (a suspended machine), count one tick rather than starting an election.
         if now > self.next_tick + 3 * tick {
+            let missed = (now - self.next_tick).div_duration_f64(tick);
+            self.driver.resume_after(missed as u64);
             self.next_tick = now;
         }
+    }
+
+    fn tick(&mut self, now: Instant) {
+        let tick = self.shared.limits.tick;
+        self.notice_pause(now);
         while self.next_tick <= now {
             if let Some((request, ticks)) = self.driver.unconfirmed_reads() {
                 // Includes the tick that follows, which may be the reader's last.
