@@ -313,7 +313,9 @@ impl Machine {
 
     fn apply_configuration_change(&mut self, change: &ConfigurationChange, data: &[u8]) -> Applied {
         let raft_change = ConfChange::decode(data).unwrap_or_default();
-        match Arc::make_mut(&mut self.membership).apply(change, self.config.learners_max) {
+        let learners_max =
+            ConfigurationChange::learners_max(data).unwrap_or(self.config.learners_max);
+        match Arc::make_mut(&mut self.membership).apply(change, learners_max) {
             Ok(rows) => {
                 self.write(rows);
                 let members = self.membership.members().map(|m| m.to_wire()).collect();

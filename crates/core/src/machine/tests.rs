@@ -401,3 +401,24 @@ fn value_is(key: &'static str, value: &'static [u8]) -> Compare {
         ..Default::default()
     }
 }
+
+#[test]
+fn the_proposers_limit_decides_on_a_learner() {
+    let mut fixture = Fixture::new(None);
+    for (id, limit, is_added) in [
+        (1, Some(0), false),
+        (2, None, true),
+        (3, None, false),
+        (4, Some(2), true),
+        (5, Some(2), false),
+    ] {
+        let learner = ConfigurationChange::Add(Member {
+            id,
+            is_learner: true,
+            ..Member::default()
+        });
+        let data = learner.encode_with_limit(0, limit);
+        let applied = fixture.entry(EntryType::EntryConfChange, data);
+        assert_eq!(applied.result.is_ok(), is_added, "{id}");
+    }
+}

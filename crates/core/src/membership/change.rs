@@ -66,7 +66,24 @@ struct Context {
     is_promote: bool,
 }
 
+/// The limit that the proposer has added to the context of a new learner. etcd ignores it.
+#[derive(Serialize, Deserialize)]
+struct Limited<T> {
+    #[serde(flatten)]
+    rest: T,
+    #[serde(rename = "maxLearners", skip_serializing_if = "Option::is_none")]
+    learners_max: Option<usize>,
+}
+
 impl ConfigurationChange {
+    /// The limit on learners under which an entry was proposed. It replaces the setting of the member that applies the entry,
+    /// which may differ between members and over time. Entries of etcd and of releases up to d6e76ab have none.
+    pub fn learners_max(data: &[u8]) -> Option<usize> {
+        let context = ConfChange::decode(data).ok()?.context;
+        let limited: Limited<Context> = serde_json::from_slice(&context).ok()?;
+        limited.learners_max
+    }
+
     /// Decodes a configuration change entry: the ID of the request waiting for it, and the change.
     pub fn decode(data: &[u8]) -> Result<(u64, Self), MembershipError> {
         let malformed = |what: String| MembershipError::Malformed(what);
@@ -95,7 +112,15 @@ impl ConfigurationChange {
 
     /// The data of the log entry, exactly as etcd writes it. `request_id` identifies the waiting request; 0 for none.
     pub fn encode(&self, request_id: u64) -> Bytes {
-        let json = |member: &Member| serde_json::to_vec(member).unwrap_or_default();
+        self.encode_with_limit(request_id, None)
+    }
+
+    /// Like [`Self::encode`], with the value for [`Self::learners_max`].
+    pub fn encode_with_limit(&self, request_id: u64, learners_max: Option<usize>) -> Bytes {
+        let json = |rest: &Member| {
+            let learners_max = learners_max.filter(|_| rest.is_learner);
+            serde_json::to_vec(&Limited { rest, learners_max }).unwrap_or_default()
+        };
         let (change_type, node_id, context) = match self {
             Self::Add(member) if member.is_learner => {
                 let kind = ConfChangeType::AddLearnerNode;

@@ -6,14 +6,16 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use raft_proto::eraftpb::ConfChange;
+use raft_proto::eraftpb::{ConfChange, Entry, EntryType};
 
 /// Type of a change that removes a member.
 const REMOVE: i32 = 1;
 /// Type of a change that only updates a member's URLs.
 const UPDATE: i32 = 2;
+/// Type of a change that adds a learner.
+const ADD_LEARNER: i32 = 3;
 /// The highest type used by etcd.
-const KIND_MAX: i32 = 3;
+const KIND_MAX: i32 = ADD_LEARNER;
 
 /// Why a configuration change was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,6 +51,11 @@ pub(super) fn check(change: &ConfChange) -> Result<(), ConfChangeRejected> {
 /// Whether a change removes a member.
 pub(super) fn removes(change: &ConfChange, id: u64) -> bool {
     change.change_type == REMOVE && change.node_id == id
+}
+
+pub(super) fn adds_learner(entry: &Entry) -> bool {
+    entry.entry_type() == EntryType::EntryConfChange
+        && decode(&entry.data).is_ok_and(|change| change.change_type == ADD_LEARNER)
 }
 
 /// Whether raft's configuration changes at all.

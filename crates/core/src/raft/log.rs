@@ -25,6 +25,7 @@ use ::raft::{Error, GetEntriesContext, RaftState, StorageError};
 use prost::Message as _;
 use raft_proto::eraftpb::{ConfState, Entry, HardState, Snapshot};
 
+use super::conf_change::adds_learner;
 use super::output::Fetch;
 use etcd_base::fault::{Fault, is_planted};
 
@@ -45,6 +46,8 @@ pub(super) struct Log {
     milestones: VecDeque<(u64, u64)>,
     /// Total size of all entries.
     written_bytes: u64,
+    /// The highest index at which an entry that adds a learner has been appended.
+    pub(super) learner_added: u64,
     /// Index before the oldest entry in memory.
     floor: u64,
     entries: VecDeque<Entry>,
@@ -77,6 +80,7 @@ impl Log {
             terms: VecDeque::new(),
             milestones: VecDeque::new(),
             written_bytes: 0,
+            learner_added: 0,
             floor: 0,
             entries: VecDeque::new(),
             bytes: 0,
@@ -141,6 +145,9 @@ impl Log {
             let bytes = entry_bytes(entry);
             self.bytes += bytes;
             self.written_bytes += bytes;
+            if adds_learner(entry) {
+                self.learner_added = self.learner_added.max(entry.index);
+            }
             if self
                 .terms
                 .back()

@@ -59,9 +59,11 @@ impl History {
             return;
         };
         let is_returning = matches!(&change, ConfigurationChange::Add(member) if self.removed.contains(&member.id));
+        let learners_max =
+            ConfigurationChange::learners_max(&entry.data).unwrap_or(self.learners_max);
         // etcd rejects the same ones.
         if !is_returning
-            && self.membership.apply(&change, self.learners_max).is_ok()
+            && self.membership.apply(&change, learners_max).is_ok()
             && let ConfigurationChange::Remove(id) = change
         {
             self.removed.insert(id.0);

@@ -90,7 +90,7 @@ impl NodeHandle {
         let (responder, response) = oneshot::channel();
         self.send(RaftInput::ChangeMembers(Proposal {
             id,
-            data: change.encode(id),
+            data: change.encode_with_limit(id, Some(self.shared.settings.learners_max)),
             waiter: Box::new(Waiter {
                 stages: None,
                 permit: None,

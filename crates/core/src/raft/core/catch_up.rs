@@ -52,7 +52,11 @@ impl Core {
             .saturating_sub(self.config.catch_up_entries)
             .min(self.node.applied());
         if members.len() > 1 {
-            kept_behind = kept_behind.min(log.newest(self.config.catch_up_bytes));
+            // Members may judge a new learner by their current `--max-learners`, so its entry is kept no longer than in etcd.
+            let extended = log
+                .newest(self.config.catch_up_bytes)
+                .max(log.learner_added);
+            kept_behind = kept_behind.min(extended);
         }
         // Only a leader updates the progress of others.
         if let Some(lagging) = members.filter_map(is_behind).min()

@@ -286,3 +286,43 @@ fn a_backlogged_follower_votes_and_forgets_the_appends_of_the_old_leader() {
     core.applied(1);
     assert_eq!((sync(&mut core), core.last_index()), (Vec::new(), 1));
 }
+
+#[test]
+fn the_addition_of_a_learner_is_not_kept_for_members_that_were_down() {
+    let learner = crate::membership::ConfigurationChange::Add(crate::membership::Member {
+        id: 4,
+        is_learner: true,
+        ..Default::default()
+    });
+    for (learner_at, expected) in [(0, 0), (3, 3), (9, 8)] {
+        let entries = (1..=10).map(|index| {
+            let mut entry = Entry {
+                index,
+                term: 1,
+                ..Entry::default()
+            };
+            if index == learner_at {
+                entry.set_entry_type(raft_proto::eraftpb::EntryType::EntryConfChange);
+                entry.data = learner.encode(0);
+            }
+            entry
+        });
+        let restored = Restored {
+            conf_state: members(&[1, 2, 3], &[]),
+            hard_state: HardState {
+                term: 1,
+                vote: 0,
+                commit: 10,
+            },
+            entries: entries.collect(),
+            applied: 10,
+            ..Restored::default()
+        };
+        let config = Config {
+            catch_up_entries: 2,
+            ..Config::new(1, 1)
+        };
+        let mut core = Core::new(config, restored).expect("a sound state");
+        assert_eq!(core.checkpointed(10), expected);
+    }
+}

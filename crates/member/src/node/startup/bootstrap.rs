@@ -127,7 +127,8 @@ pub(crate) fn force_new_cluster(
             && let Ok((_, change)) = ConfigurationChange::decode(&entry.data)
         {
             // The state machine rejects the same ones.
-            let _ = membership.apply(&change, learners_max);
+            let recorded = ConfigurationChange::learners_max(&entry.data);
+            let _ = membership.apply(&change, recorded.unwrap_or(learners_max));
         }
     }
     if membership.is_removed(own) {
