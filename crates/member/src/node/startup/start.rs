@@ -203,22 +203,27 @@ impl Running {
     }
 
     /// Stops the threads in order: first new input, then the log, then a final checkpoint of what has been applied.
-    /// Blocks until all have ended.
+    /// Blocks until all have ended, or one has failed.
     pub fn stop(self) {
         let _ = self.try_stop();
     }
 
-    /// Like [`Self::stop`], but reports a failure on the way, such as that of the final checkpoint.
+    /// Like [`Self::stop`], but reports a failure on the way, such as that of the final checkpoint. A failure ends the wait.
     pub fn try_stop(mut self) -> Result<(), Failure> {
         let shared = &self.handle.shared;
         let _ = shared.raft.send(RaftInput::Stop);
         shared.peers.stop();
         shared.read_pool.stop();
+        let mut first_failure = || {
+            let mut failures = std::iter::from_fn(|| self.failures.try_recv().ok());
+            failures.find(|it| !it.is_orderly).map_or(Ok(()), Err)
+        };
+        // Each stage is stopped by one that precedes it here, unless that has failed.
         for thread in self.threads {
             let _ = thread.join();
+            first_failure()?;
         }
-        let mut failures = std::iter::from_fn(|| self.failures.try_recv().ok());
-        failures.find(|it| !it.is_orderly).map_or(Ok(()), Err)
+        Ok(())
     }
 }
 
