@@ -81,7 +81,7 @@ pub struct Joined {
     pub header: ResponseHeader,
     /// Whether the key did not exist before.
     pub is_new: bool,
-    /// Whether the queue was empty.
+    /// Whether the key is the first in the queue.
     is_first: bool,
 }
 
@@ -105,11 +105,24 @@ impl QueuePosition {
         store: &S,
         value: Option<Bytes>,
     ) -> Result<Joined, S::Error> {
+        let (joined, stored) = self.enter(store, value.clone().unwrap_or_default()).await?;
+        if let Some(value) = value.filter(|value| *value != stored) {
+            self.proclaim(store, value).await?;
+        }
+        Ok(joined)
+    }
+
+    /// Creates the key, unless it exists. Also returns its value.
+    pub async fn enter<S: Store>(
+        &mut self,
+        store: &S,
+        value: Bytes,
+    ) -> Result<(Joined, Bytes), S::Error> {
         let own = RangeRequest {
             key: self.key.clone(),
             ..RangeRequest::default()
         };
-        let put = self.put(value.clone().unwrap_or_default());
+        let put = self.put(value.clone());
         // In the same request, so that a caller without read permission cannot join the queue
         // either.
         let first = op(Request::RequestRange(first(&self.prefix)));
@@ -121,19 +134,59 @@ impl QueuePosition {
         let response = store.txn(request).await?;
         let mut found = response.responses.into_iter().map(found);
         let (own, first) = (found.next().flatten(), found.next().flatten());
+        let header = response.header.unwrap_or_default();
+        self.create_revision = own
+            .as_ref()
+            .map_or(header.revision, |own| own.create_revision);
         let joined = Joined {
-            header: response.header.unwrap_or_default(),
+            header,
             is_new: response.succeeded,
             is_first: first.is_some_and(|first| first.key == self.key),
         };
-        self.create_revision = joined.header.revision;
-        if let Some(own) = own {
-            self.create_revision = own.create_revision;
-            if let Some(value) = value.filter(|value| *value != own.value) {
-                self.proclaim(store, value).await?;
-            }
-        }
-        Ok(joined)
+        Ok((joined, own.map_or(value, |own| own.value)))
+    }
+
+    /// Writes the existing key, with a new value or its present one, so that an earlier [`Self::withdrawal`] has no effect.
+    /// `None`: the key is gone.
+    pub async fn claim<S: Store>(
+        &self,
+        store: &S,
+        value: Option<Bytes>,
+    ) -> Result<Option<Joined>, S::Error> {
+        let put = match value {
+            Some(value) => self.put(value),
+            None => PutRequest {
+                key: self.key.clone(),
+                ignore_value: true,
+                ignore_lease: true,
+                ..PutRequest::default()
+            },
+        };
+        let mut request = self.if_taken(Request::RequestPut(put));
+        request
+            .success
+            .push(op(Request::RequestRange(first(&self.prefix))));
+        let response = store.txn(request).await?;
+        let first = response.responses.into_iter().find_map(found);
+        Ok(response.succeeded.then(|| Joined {
+            header: response.header.unwrap_or_default(),
+            is_new: false,
+            is_first: first.is_some_and(|first| first.key == self.key),
+        }))
+    }
+
+    /// The request that leaves the queue unless the key has been written since `joined`, which must have written it.
+    /// `None` if another call with the same lease may have acquired the lock before.
+    pub fn withdrawal(&self, joined: &Joined) -> Option<TxnRequest> {
+        let is_unchanged = Compare {
+            target: CompareTarget::Mod as i32,
+            target_union: Some(TargetUnion::ModRevision(joined.header.revision)),
+            ..self.was_created_at(0)
+        };
+        (joined.is_new || !joined.is_first).then(|| TxnRequest {
+            compare: vec![is_unchanged],
+            ..self.leaving()
+        })
     }
 
     /// Waits until this is first in the queue. Fails as soon as the key is gone.
@@ -142,8 +195,17 @@ impl QueuePosition {
         store: &S,
         joined: &Joined,
     ) -> Result<ResponseHeader, S::Error> {
+        Ok(self.wait(store, joined).await?.0)
+    }
+
+    /// Like [`Self::turn`], and whether the key has been written since `joined`.
+    pub async fn wait<S: Store>(
+        &self,
+        store: &S,
+        joined: &Joined,
+    ) -> Result<(ResponseHeader, bool), S::Error> {
         if joined.is_first {
-            return Ok(joined.header);
+            return Ok((joined.header, false));
         }
         loop {
             let latest = RangeRequest {
@@ -155,16 +217,14 @@ impl QueuePosition {
             };
             let response = store.range(latest).await?;
             let header = response.header.unwrap_or_default();
-            let keys = response.kvs.into_iter().map(|pair| pair.into_fields().key);
-            let (own, before): (Vec<_>, Vec<_>) = keys.partition(|key| *key == self.key);
-            if own.is_empty() {
-                return Err(LockError::Expired.into());
-            }
+            let pairs = response.kvs.into_iter().map(|pair| pair.into_fields());
+            let (own, before): (Vec<_>, Vec<_>) = pairs.partition(|pair| pair.key == self.key);
+            let modified = own.first().ok_or(LockError::Expired)?.mod_revision;
             if before.is_empty() {
-                return Ok(header);
+                return Ok((header, modified > joined.header.revision));
             }
             let watched = own.into_iter().chain(before);
-            let watched = watched.map(|key| watch(key, Bytes::new(), header.revision));
+            let watched = watched.map(|pair| watch(pair.key, Bytes::new(), header.revision));
             let mut events = store.watch(watched.collect()).await?;
             while let Some(response) = events.next().await.transpose()? {
                 if response.events.into_iter().any(is_delete) {

@@ -2,8 +2,11 @@
 //!
 //! They make the same requests as such a library (module `locks`), so all clients exclude each other. A caller is
 //! identified once, when its call begins; its permissions are checked for every request. If it disconnects or its call
-//! fails while it waits, this member deletes the key that it created, with its own privileges: the caller's may have
-//! changed since.
+//! fails while it waits, this member withdraws its key, with its own privileges: the caller's may have changed since.
+//!
+//! Calls with the same lease share a key, and a client may repeat its call at another member while the first one is
+//! partitioned. So each call writes the key, and withdraws it only at the revision of that write. Invariant: when a call
+//! succeeds, the last write is its own or was made to the head of the queue, so no other call can withdraw the key.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,7 +23,7 @@ use super::read::{Read, WORK_INLINE_MAX};
 use super::server::Server;
 use super::status;
 use etcd_base::keys::prefix_end;
-use etcd_base::locks::{self, Observer, QueuePosition, Store};
+use etcd_base::locks::{self, Joined, LockError, Observer, QueuePosition, Store};
 use etcd_base::pb::etcdserverpb::*;
 use etcd_base::pb::v3electionpb::*;
 use etcd_base::pb::v3lockpb::*;
@@ -33,7 +36,7 @@ use etcd_member::node::{Meter, NodeError, WatchStream};
 
 /// TTL of leases granted to callers without one. They are not renewed.
 const LEASE_SECONDS: i64 = 60;
-/// Interval between attempts to delete the key of a departed caller, for example while there is no leader.
+/// Interval between attempts to withdraw a key while the member is overloaded.
 const LEAVE_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Server {
@@ -256,40 +259,83 @@ impl Keys {
         let _waiting = gone.clone().drop_guard();
         // In a task of its own, so that the key can be deleted afterwards, and never while it is being created.
         let won = tokio::spawn(async move {
-            let joined = position.join(&self, value).await?;
+            let joined = self.join(&mut position, value, &gone).await?;
             let turn = tokio::select! {
-                () = gone.cancelled() => Err(Status::cancelled("context canceled")),
+                () = gone.cancelled() => Err(cancelled()),
                 () = self.server.streams_end.cancelled() => Err(status::stopped()),
                 status = leader_lost => Err(status),
-                turn = position.turn(&self, &joined) => turn,
+                turn = position.wait(&self, &joined) => turn,
             };
-            // Another call with the same lease may hold the lock with a key that existed before.
-            if joined.is_new && (turn.is_err() || gone.is_cancelled()) {
-                self.server.leave(&position).await;
+            let (header, is_claimed_by_other) = match turn {
+                Ok(turn) if !gone.is_cancelled() => turn,
+                turn => {
+                    if let Some(withdrawal) = position.withdrawal(&joined) {
+                        self.server.withdraw(withdrawal).await;
+                    }
+                    return Err(turn.err().unwrap_or_else(cancelled));
+                }
+            };
+            if is_claimed_by_other {
+                position
+                    .claim(&self, None)
+                    .await?
+                    .ok_or(LockError::Expired)?;
             }
             Ok(Acquired {
-                header: turn?,
+                header,
                 joined: joined.header,
                 position,
             })
         });
         won.await.unwrap_or_else(|_| Err(status::stopped()))
     }
+
+    /// Creates the queue key, or takes it over from an earlier call.
+    async fn join(
+        &self,
+        position: &mut QueuePosition,
+        value: Option<Bytes>,
+        gone: &CancellationToken,
+    ) -> Result<Joined, Status> {
+        loop {
+            let (joined, _) = position
+                .enter(self, value.clone().unwrap_or_default())
+                .await?;
+            if joined.is_new {
+                return Ok(joined);
+            }
+            // The key may be that of a later call.
+            if gone.is_cancelled() {
+                return Err(cancelled());
+            }
+            if let Some(claimed) = position.claim(self, value.clone()).await? {
+                return Ok(claimed);
+            }
+        }
+    }
+}
+
+fn cancelled() -> Status {
+    Status::cancelled("context canceled")
 }
 
 impl Server {
-    /// Deletes the queue key on behalf of a caller that may no longer be able to.
-    async fn leave(&self, position: &QueuePosition) {
-        let _place = self.lock_limits.leaving.acquire().await;
-        loop {
-            let leaving = Command::Txn(position.leaving());
-            match self.node.propose(Caller::Member, leaving).await {
-                // Users or roles were being changed.
-                Err(NodeError::Apply(ApplyError::Auth(_))) => {}
-                Ok(_) | Err(NodeError::Apply(_) | NodeError::Stopped) => return,
-                Err(_) => tokio::time::sleep(LEAVE_INTERVAL).await,
+    /// Deletes the queue key on behalf of a caller that may no longer be able to. It gives up after the request timeout, as etcd
+    /// does: a client library takes over a key without writing it.
+    async fn withdraw(&self, withdrawal: TxnRequest) {
+        let attempts = async {
+            let _place = self.lock_limits.leaving.acquire().await;
+            loop {
+                let command = Command::Txn(withdrawal.clone());
+                match self.node.propose(Caller::Member, command).await {
+                    // Users or roles were being changed.
+                    Err(NodeError::Apply(ApplyError::Auth(_))) => {}
+                    Err(NodeError::TooManyRequests) => tokio::time::sleep(LEAVE_INTERVAL).await,
+                    _ => return,
+                }
             }
-        }
+        };
+        let _ = tokio::time::timeout(self.node.request_timeout(), attempts).await;
     }
 }
 

@@ -251,6 +251,10 @@ impl NodeHandle {
         &self.shared.peers
     }
 
+    pub fn request_timeout(&self) -> Duration {
+        self.shared.settings.request_timeout()
+    }
+
     /// Transfers leadership to a member. Returns when that member leads.
     pub async fn transfer_leader(&self, to: MemberId) -> Result<(), NodeError> {
         self.send(RaftInput::TransferLeader(to))?;

@@ -113,6 +113,65 @@ fn a_lock_is_granted_in_order_and_skips_cancelled_waiters() {
     });
 }
 
+/// Waits until the store has reached this revision.
+async fn until_revision(world: &TestMember, revision: i64) {
+    let reached = async {
+        while world.services.server.node.view().mvcc.revision() < revision {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+    let reached = tokio::time::timeout(WAIT_MAX, reached).await;
+    reached.unwrap_or_else(|_| panic!("not revision {revision}"));
+}
+
+/// Lease 1 holds the lock, and two calls with lease 2 wait.
+async fn repeated_call(world: &TestMember) -> [Call<LockResponse>; 2] {
+    let nobody = User::anonymous();
+    grant(world, &nobody, 1..=2).await;
+    let held = end(lock(world, &nobody, 1)).await.unwrap();
+    let revision = held.header.unwrap().revision;
+    let first = lock(world, &nobody, 2);
+    until_revision(world, revision + 1).await;
+    let second = lock(world, &nobody, 2);
+    until_revision(world, revision + 2).await;
+    [first, second]
+}
+
+#[test]
+fn an_abandoned_call_leaves_the_key_to_its_repetition() {
+    run(async |world| {
+        let [first, second] = repeated_call(world).await;
+        let node = &world.services.server.node;
+        let applied = node.view().applied_index;
+        first.abort();
+        while node.view().applied_index == applied {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        unlock(world, &User::anonymous(), "l/1").await;
+        assert_eq!(end(second).await.unwrap().key, "l/2");
+    });
+}
+
+#[test]
+fn an_abandoned_repetition_withdraws_the_key() {
+    run(async |world| {
+        let [_first, second] = repeated_call(world).await;
+        second.abort();
+        until_keys(world, 1).await;
+    });
+}
+
+/// Otherwise the repetition could still withdraw the holder's key.
+#[test]
+fn a_winner_takes_its_key_back_from_a_repetition() {
+    run(async |world| {
+        let [first, _second] = repeated_call(world).await;
+        unlock(world, &User::anonymous(), "l/1").await;
+        let won = end(first).await.unwrap().header.unwrap().revision;
+        assert_eq!(world.services.server.node.view().mvcc.revision(), won + 1);
+    });
+}
+
 #[test]
 fn two_thousand_waiters_can_cancel_at_once() {
     run(async |world| {
