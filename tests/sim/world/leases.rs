@@ -12,7 +12,7 @@ use crate::request::{checkpoint, grant, put, revoke};
 use crate::swarm::Implementation;
 
 /// A revocation is proposed again after this time, in milliseconds.
-const REVOKE_RETRY: u64 = 7_000;
+const REVOKE_RETRY: u64 = 3_000;
 
 impl World {
     /// A lease holder requests a lease or sends a keep-alive.

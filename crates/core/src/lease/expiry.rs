@@ -1,7 +1,6 @@
 //! Lease expiry. Only the leader's queue has deadlines.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::BTreeSet;
 
 use hashbrown::HashMap;
 
@@ -16,17 +15,17 @@ pub type Deadline = u64;
 /// Maximum number of leases that expire per tick: a mass expiry takes seconds and leaves room for
 /// other requests.
 const EXPIRED_PER_TICK_MAX: usize = 2000;
-/// After a change of leader, at most this many leases expire per second.
-const REARMED_PER_SECOND_MAX: u64 = 750;
+/// As in etcd, a new leader spreads out the deadlines if there are at least this many leases.
+const SPREAD_LEASES_MIN: usize = 1000;
+/// Of the leases that are spread out, at most this many expire per second.
+const SPREAD_PER_SECOND_MAX: usize = 750;
 
-/// Leases and their deadlines.
-///
-/// A keep-alive only updates the deadline in the map; the queue is corrected when the old deadline is reached. Renewal
-/// is therefore O(1), and each lease has one entry in the queue.
+/// Leases and their deadlines. The time that is passed in must never decrease.
 #[derive(Debug, Default)]
 pub struct Expiry {
     leases: HashMap<LeaseId, Entry>,
-    queue: BinaryHeap<Reverse<(Deadline, LeaseId)>>,
+    /// On the leader, every lease once, under its `due`. Otherwise empty.
+    queue: BTreeSet<(Deadline, LeaseId)>,
     /// Number of grants and renewals so far; orders those of the same millisecond.
     armed: u64,
     /// Whether this member is the leader and tracks expiry.
@@ -43,8 +42,8 @@ struct Entry {
     deadline: Deadline,
     /// Number of the grant or renewal that set the deadline.
     armed: u64,
-    /// Expired and reported to the caller; it remains until its revocation is applied.
-    expired: bool,
+    /// When it is to be revoked: at its deadline, then again at intervals until a revocation is applied.
+    due: Deadline,
 }
 
 impl Expiry {
@@ -65,6 +64,7 @@ impl Expiry {
         remaining_seconds: i64,
         now: Deadline,
     ) {
+        self.revoked(id);
         let deadline = now + milliseconds(ttl_seconds);
         self.armed += 1;
         let entry = Entry {
@@ -73,17 +73,19 @@ impl Expiry {
             checkpoints_pending: 0,
             deadline,
             armed: self.armed,
-            expired: false,
+            due: deadline,
         };
         self.leases.insert(id, entry);
         if self.leading {
-            self.queue.push(Reverse((deadline, id)));
+            self.queue.insert((deadline, id));
         }
     }
 
     /// Removes a revoked lease.
     pub fn revoked(&mut self, id: LeaseId) {
-        self.leases.remove(&id);
+        if let Some(entry) = self.leases.remove(&id) {
+            self.queue.remove(&(entry.due, id));
+        }
     }
 
     /// Applies a lease checkpoint.
@@ -113,7 +115,6 @@ impl Expiry {
     /// large numbers of leases are spread out so that they do not expire all at once.
     pub fn lead(&mut self, now: Deadline, extend_milliseconds: u64) {
         self.leading = true;
-        self.queue.clear();
         let mut deadlines: Vec<_> = self
             .leases
             .iter_mut()
@@ -122,7 +123,6 @@ impl Expiry {
                     0 => entry.ttl_seconds,
                     left => left,
                 };
-                entry.expired = false;
                 entry.checkpoints_pending = 0;
                 if is_planted(Fault::LocalLeaseClock) {
                     return (entry.deadline, *id);
@@ -131,19 +131,18 @@ impl Expiry {
             })
             .collect();
         deadlines.sort_unstable();
-        if deadlines.len() as u64 >= REARMED_PER_SECOND_MAX {
-            let mut free = 0;
-            for (deadline, _) in &mut deadlines {
-                *deadline = (*deadline).max(free);
-                free = *deadline + 1000 / REARMED_PER_SECOND_MAX + 1;
+        if deadlines.len() >= SPREAD_LEASES_MIN {
+            for at in SPREAD_PER_SECOND_MAX..deadlines.len() {
+                let earliest = deadlines[at - SPREAD_PER_SECOND_MAX].0 + 1000;
+                deadlines[at].0 = deadlines[at].0.max(earliest);
             }
         }
-        for (deadline, id) in deadlines {
-            if let Some(entry) = self.leases.get_mut(&id) {
-                entry.deadline = deadline;
+        for (deadline, id) in &deadlines {
+            if let Some(entry) = self.leases.get_mut(id) {
+                (entry.deadline, entry.due) = (*deadline, *deadline);
             }
-            self.queue.push(Reverse((deadline, id)));
         }
+        self.queue = deadlines.into_iter().collect();
     }
 
     pub fn is_leading(&self) -> bool {
@@ -159,12 +158,17 @@ impl Expiry {
     /// Renews a lease. Returns its TTL in seconds; `None` if it does not exist or has expired.
     pub fn renew(&mut self, id: LeaseId, now: Deadline) -> Option<i64> {
         let entry = self.leases.get_mut(&id)?;
-        if entry.expired || now >= entry.deadline {
+        if now >= entry.deadline {
             return None;
         }
         self.armed += 1;
         entry.armed = self.armed;
+        // This may be earlier than the deadline that a new leader has given it.
         entry.deadline = now + milliseconds(entry.ttl_seconds);
+        if self.queue.remove(&(entry.due, id)) {
+            self.queue.insert((entry.deadline, id));
+        }
+        entry.due = entry.deadline;
         Some(entry.ttl_seconds)
     }
 
@@ -172,7 +176,7 @@ impl Expiry {
     pub fn is_expired(&self, id: LeaseId, now: Deadline) -> bool {
         self.leases
             .get(&id)
-            .is_some_and(|entry| entry.expired || now >= entry.deadline)
+            .is_some_and(|entry| now >= entry.deadline)
     }
 
     /// Remaining seconds (truncated; negative if overdue) and granted seconds. Some time has always passed since the
@@ -209,25 +213,16 @@ impl Expiry {
         retry_milliseconds: u64,
     ) -> Vec<LeaseId> {
         let mut expired = Vec::new();
-        while expired.len() < count_max {
-            let Some(Reverse((due, id))) = self.queue.peek().copied() else {
-                break;
-            };
-            if due > now {
-                break;
+        while expired.len() < count_max
+            && let Some(&(due, id)) = self.queue.first()
+            && due <= now
+        {
+            self.queue.pop_first();
+            if let Some(entry) = self.leases.get_mut(&id) {
+                entry.due = now + retry_milliseconds;
+                self.queue.insert((entry.due, id));
+                expired.push(id);
             }
-            self.queue.pop();
-            let Some(entry) = self.leases.get_mut(&id) else {
-                continue;
-            };
-            if entry.deadline > now && !entry.expired {
-                // Renewed since it was queued.
-                self.queue.push(Reverse((entry.deadline, id)));
-                continue;
-            }
-            entry.expired = true;
-            self.queue.push(Reverse((now + retry_milliseconds, id)));
-            expired.push(id);
         }
         expired
     }
@@ -272,7 +267,7 @@ fn milliseconds(seconds: i64) -> u64 {
 mod tests {
     use super::*;
 
-    const RETRY: u64 = 7000;
+    const RETRY: u64 = 3000;
 
     #[test]
     fn a_checkpoint_counts_from_its_proposal_until_it_is_cleared() {
@@ -337,14 +332,17 @@ mod tests {
 
     #[test]
     fn mass_expiry_is_spread_out_after_a_leader_change() {
-        let mut expiry = Expiry::default();
-        for id in 0..3000 {
-            expiry.granted(LeaseId(id), 10, 0, 0);
-        }
-        expiry.lead(0, 0);
-        let first_second = expiry.take_expired(11_000, usize::MAX, RETRY).len() as u64;
-        assert!(first_second <= REARMED_PER_SECOND_MAX, "{first_second}");
-        assert!(first_second > REARMED_PER_SECOND_MAX / 2, "{first_second}");
+        let per_second = |leases| {
+            let mut expiry = Expiry::default();
+            for id in 0..leases {
+                expiry.granted(LeaseId(id), 10, 0, 0);
+            }
+            expiry.lead(0, 0);
+            [10_000, 11_000, 12_000].map(|now| expiry.tick(now, true, RETRY).len())
+        };
+        assert_eq!(per_second(999), [999, 0, 0]);
+        assert_eq!(per_second(1000), [750, 250, 0]);
+        assert_eq!(per_second(2000), [750, 750, 500]);
     }
 
     #[test]

@@ -5,6 +5,8 @@
 //! involving the log.
 
 mod expiry;
+#[cfg(test)]
+mod expiry_tests;
 mod table;
 mod zones;
 

@@ -82,8 +82,11 @@ fn the_lease_clock_waits_for_its_revocations() {
         });
         let granted = futures_util::future::join_all(grants).await;
         assert!(granted.iter().all(Result::is_ok));
-        super::tasks::lease_clock::revoke(node, None, &leases).await;
+        super::tasks::lease_clock::revoke(node, node.status().term, &leases).await;
         assert_eq!(node.leases().count(), 0);
+        // The barrier that follows a timeout.
+        let barrier = node.propose_lease_checkpoint(node.status().term, &[]);
+        barrier.await.unwrap();
         tokio::task::spawn_blocking(move || running.stop())
             .await
             .unwrap();
