@@ -149,6 +149,14 @@ fn upstream_data_is_migrated_served_and_rolled_back() {
     let output = migrate(directory.path(), &["--to=3.5"]);
     assert!(output.status.success(), "{}", text(&output));
     assert!(member.join("snap/db").exists() && !member.join("state.redb").exists());
+    // etcd must replay no earlier segment, where it would revive replaced entries. Both names end with an index.
+    let last_index = |directory: &str, extension: &str| {
+        let files = std::fs::read_dir(member.join(directory)).expect("directory");
+        let names = files.map(|file| file.expect("file").file_name().into_string().expect("name"));
+        let last = names.filter(|name| name.ends_with(extension)).max();
+        last.expect("a file")[17..33].to_owned()
+    };
+    assert_eq!(last_index("wal", ".wal"), last_index("snap", ".snap"));
     if let Some(other) = std::env::var_os("ETCD") {
         let server = Server::start(Path::new(&other), directory.path());
         serves_all(&server);

@@ -1,6 +1,6 @@
 //! Rollback: writes the files from which upstream etcd continues as the same member.
 //!
-//! The log stays: its format is etcd's. It gets a record of a snapshot at the last entry of the database, the same
+//! The log stays: its format is etcd's. It gets a segment that starts with a snapshot at the last entry of the database, the same
 //! state is written in etcd's format, and a `.snap` file names the members for etcd 3.5 and 3.6. The two databases are
 //! swapped last. Until then this server can start from the directory as before, and an interrupted attempt can be
 //! repeated.
@@ -17,17 +17,17 @@ use super::snap_file;
 use etcd_base::disk::sync_parent;
 use etcd_base::disk::{Disk, RESERVE_FILE, RealDisk, create_dir_all};
 use etcd_base::pb::conf_state_eq;
-use etcd_base::pb::etcdserverpb::RequestOp;
+use etcd_base::pb::etcdserverpb::RangeRequest;
 use etcd_base::pb::etcdserverpb::request_op::Request::RequestRange;
 use etcd_base::pb::raftpb::{Entry, EntryType};
-use etcd_core::auth::ROOT;
+use etcd_core::auth::{Access, Auth, Caller, ROOT};
 use etcd_core::machine::{Command, Request};
 use etcd_core::membership::{ConfigurationChange, Downgrade, Membership};
 use etcd_storage::bbolt::{
     RowSource, RowVisitor, SizeVisitor, WriteError, defragmented_bytes, write_beside,
 };
 use etcd_storage::store::{self, Bucket, Frozen, Loaded, PAGE_CACHE_BYTES, Store, StoreError};
-use etcd_storage::wal::{self, Wal, WalError};
+use etcd_storage::wal::{self, Wal, WalError, WalSnapshot};
 
 /// The temporary name of the database written for upstream etcd, which removes files with this
 /// prefix.
@@ -107,9 +107,13 @@ pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Writ
     let at = wal::newest_snapshot(&*disk, wal_dir, index)?;
     let at = at.ok_or(ExportError::LogMissing)?;
     let (mut wal, log_tail) = Wal::open(disk.clone(), wal_dir, &at, wal::Options::default())?;
-    let mut later = log_tail.entries.iter().filter(|entry| entry.index > index);
+    let later = &log_tail.entries[log_tail.entries.partition_point(|it| it.index <= index)..];
+    // Up to 3.6, etcd drops the ranges of all transactions of other members. Those that it has yet to learn are committed are
+    // no different from the ones that follow.
+    let committed = &later[..later.partition_point(|it| it.index <= log_tail.hard_state.commit)];
     if log_tail.snapshots.iter().any(|mark| mark.index > index)
-        || later.any(|entry| is_newer(entry, target))
+        || later.iter().any(|entry| is_newer(entry, target))
+        || *target < NEWEST && may_fail_on_range(committed, &loaded)
     {
         return Err(ExportError::NewerEntries);
     }
@@ -153,11 +157,12 @@ pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Writ
     let mut hard_state = log_tail.hard_state;
     hard_state.commit = hard_state.commit.max(index);
     hard_state.term = hard_state.term.max(term);
-    if at.index < index {
-        wal.append_snapshot(index, term, &conf_state)?;
-    }
-    wal.append(Some(&hard_state), &[])?;
-    wal.sync()?;
+    let at = WalSnapshot {
+        index,
+        term,
+        conf_state: Some(conf_state),
+    };
+    wal.rebase(&at, &hard_state, later)?;
     drop(wal);
     database.install()?;
     store::move_out_of_place(&*disk, member_dir)?;
@@ -186,21 +191,63 @@ fn is_newer(entry: &Entry, target: &Version) -> bool {
         return *target == OLDEST
             && matches!(change, Ok((_, ConfigurationChange::Add(it))) if it.is_learner);
     }
-    let Some(Request { header, command }) = Request::of_entry(entry) else {
-        return false;
-    };
-    let may_be_denied = !["", ROOT].contains(&&*header.username);
-    let may_fail = |op: &RequestOp| matches!(&op.request, Some(RequestRange(it)) if it.revision != 0 || may_be_denied);
-    match command {
-        Command::ClusterVersionSet(set) => newer(&set.ver),
-        Command::DowngradeInfoSet(set) => set.enabled,
-        Command::DowngradeVersionTest(test) => newer(&test.ver),
-        // Up to 3.6, a replay drops the ranges of a transaction, even one that has made it fail.
-        Command::Txn(txn) => {
-            *target < NEWEST && txn.success.iter().chain(&txn.failure).any(may_fail)
-        }
+    match Request::of_entry(entry).map(|request| request.command) {
+        Some(Command::ClusterVersionSet(set)) => newer(&set.ver),
+        Some(Command::DowngradeInfoSet(set)) => set.enabled,
+        Some(Command::DowngradeVersionTest(test)) => newer(&test.ver),
         _ => false,
     }
+}
+
+/// Whether a range may make a transaction fail, among the entries that follow the database. Up to 3.6, a replay drops the
+/// ranges, so that the transaction would succeed.
+fn may_fail_on_range(entries: &[Entry], loaded: &Loaded) -> bool {
+    // `None`: the permissions are not known.
+    let mut auth = auth(loaded);
+    let mut compacted = loaded
+        .scheduled_compact
+        .max(loaded.finished_compact)
+        .unwrap_or(-1);
+    let current = loaded.current_revision();
+    for Request { header, command } in entries.iter().filter_map(Request::of_entry) {
+        match command {
+            Command::Txn(txn) => {
+                let caller = Caller::from(header);
+                let may_fail = |range: &RangeRequest| {
+                    let is_allowed = |auth: &Auth| {
+                        auth.check(&caller, Access::Read, &range.key, &range.range_end).is_ok()
+                    };
+                    // Without a user, the other operations fail as well.
+                    !["", ROOT].contains(&caller.name()) && !auth.as_ref().is_some_and(is_allowed)
+                        || range.revision != 0 && !(compacted..=current).contains(&range.revision)
+                };
+                let mut ops = txn.success.iter().chain(&txn.failure);
+                if ops.any(|op| matches!(&op.request, Some(RequestRange(it)) if may_fail(it))) {
+                    return true;
+                }
+            }
+            Command::Compaction(it) => compacted = compacted.max(it.revision),
+            Command::AuthEnable(_)
+            | Command::AuthUserDelete(_)
+            | Command::AuthUserRevokeRole(_)
+            | Command::AuthRoleDelete(_)
+            // A grant replaces the permission for the same range.
+            | Command::AuthRoleGrantPermission(_)
+            | Command::AuthRoleRevokePermission(_) => auth = None,
+            _ => {}
+        }
+    }
+    false
+}
+
+fn auth(loaded: &Loaded) -> Option<Auth> {
+    let mut auth = Auth::default();
+    for row in &loaded.buckets {
+        if [Bucket::Auth, Bucket::AuthRoles, Bucket::AuthUsers].contains(&row.bucket) {
+            auth.restore(row.bucket, &row.key, &row.value)?;
+        }
+    }
+    Some(auth.restored())
 }
 
 fn membership(loaded: &Loaded) -> Result<Membership, ExportError> {
@@ -280,37 +327,97 @@ impl RowSource for UpstreamState<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use etcd_base::pb::etcdserverpb::{RangeRequest, RequestHeader, TxnRequest};
+    use etcd_base::pb::authpb::{Permission, Role, User};
+    use etcd_base::pb::etcdserverpb::{CompactionRequest, RequestHeader, RequestOp, TxnRequest};
+    use etcd_base::types::Revision;
+    use etcd_storage::store::BucketRow;
+    use prost::Message;
+
+    fn entry(user: &str, command: Command) -> Entry {
+        let header = RequestHeader {
+            username: user.to_owned(),
+            auth_revision: 9,
+            ..RequestHeader::default()
+        };
+        Entry {
+            data: Request { header, command }.to_data(),
+            ..Entry::default()
+        }
+    }
+
+    fn txn(user: &str, key: &'static str, revision: i64) -> Entry {
+        let request = Some(RequestRange(RangeRequest {
+            key: key.into(),
+            revision,
+            ..RangeRequest::default()
+        }));
+        let txn = TxnRequest {
+            failure: vec![RequestOp { request }],
+            ..TxnRequest::default()
+        };
+        entry(user, Command::Txn(txn))
+    }
+
+    /// Has the revisions 5 to 8, and the user `ann`, who may read `a`.
+    fn database() -> Loaded {
+        let user = User {
+            roles: vec!["reader".to_owned()],
+            ..User::default()
+        };
+        let role = Role {
+            key_permission: vec![Permission {
+                key: "a".into(),
+                ..Permission::default()
+            }],
+            ..Role::default()
+        };
+        let rows = [
+            (Bucket::Auth, "authEnabled", vec![1]),
+            (Bucket::AuthRoles, "reader", role.encode_to_vec()),
+            (Bucket::AuthUsers, "ann", user.encode_to_vec()),
+        ];
+        let rows = rows.map(|(bucket, key, value)| BucketRow {
+            bucket,
+            key: key.into(),
+            value: value.into(),
+        });
+        Loaded {
+            buckets: rows.into(),
+            scheduled_compact: Some(5),
+            last_revision: Some(Revision::new(8, 0)),
+            ..Loaded::default()
+        }
+    }
 
     #[test]
-    fn older_versions_do_not_replay_a_transaction_that_may_have_failed_on_a_range() {
-        for (user, revision, is_rejected) in [
-            ("", 0, false),
-            (ROOT, 0, false),
-            ("", 5, true),
-            ("ann", 0, true),
+    fn only_a_range_that_may_be_denied_or_out_of_history_prevents_a_rollback() {
+        let compaction = CompactionRequest {
+            revision: 7,
+            ..CompactionRequest::default()
+        };
+        let compact = entry(ROOT, Command::Compaction(compaction));
+        let revoke = entry(ROOT, Command::AuthUserRevokeRole(Default::default()));
+        for (entries, may_fail) in [
+            (vec![txn("", "b", 0), txn(ROOT, "b", 0)], false),
+            (
+                vec![txn("ann", "a", 0), txn("ann", "a", 5), txn("ann", "a", 8)],
+                false,
+            ),
+            (
+                vec![txn("ann", "a", 6), compact.clone(), revoke.clone()],
+                false,
+            ),
+            (vec![txn("ann", "b", 0)], true),
+            (vec![txn("bob", "a", 0)], true),
+            (vec![txn(ROOT, "a", 4)], true),
+            (vec![txn(ROOT, "a", 9)], true),
+            (vec![compact, txn(ROOT, "a", 6)], true),
+            (vec![revoke, txn("ann", "a", 0)], true),
         ] {
-            let request = Some(RequestRange(RangeRequest {
-                revision,
-                ..RangeRequest::default()
-            }));
-            let request = Request {
-                header: RequestHeader {
-                    username: user.to_owned(),
-                    ..RequestHeader::default()
-                },
-                command: Command::Txn(TxnRequest {
-                    failure: vec![RequestOp { request }],
-                    ..TxnRequest::default()
-                }),
-            };
-            let entry = Entry {
-                data: request.to_data(),
-                ..Entry::default()
-            };
             assert_eq!(
-                [OLDEST, NEWEST].map(|it| is_newer(&entry, &it)),
-                [is_rejected, false]
+                may_fail_on_range(&entries, &database()),
+                may_fail,
+                "{entries:?}"
             );
         }
     }

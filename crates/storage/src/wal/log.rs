@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::error::{WalError, io_error};
 use super::last_block::LastBlock;
+use super::reader::LogReader;
 use super::record::{self, Encoder};
 use super::repair;
 use super::replay::{Keep, Recovered, Replay};
@@ -217,6 +218,45 @@ impl Wal {
         }
     }
 
+    /// Durably starts a segment that has all that a start from the snapshot `at` reads: its record, the `entries` after it and
+    /// the hard state. etcd needs this. It skips entries up to its snapshot without dropping the later ones that they replaced.
+    pub fn rebase(
+        &mut self,
+        at: &WalSnapshot,
+        hard_state: &HardState,
+        entries: &[Entry],
+    ) -> Result<(), WalError> {
+        let indices = entries
+            .iter()
+            .map(|entry| entry.index.checked_sub(at.index));
+        if !indices.eq((1..=entries.len() as u64).map(Some))
+            || !entries.iter().all(record::is_entry)
+            || !record::is_state(hard_state)
+        {
+            let what = format!(
+                "these entries after snapshot {}, with {hard_state:?},",
+                at.index
+            );
+            return Err(WalError::Refused { what });
+        }
+        self.sync()?;
+        // The name of the segment promises readers this entry, too.
+        let mut reader = LogReader::new(self.disk.clone(), &self.dir);
+        let last_applied = reader.read(at.index, at.index, at.term, usize::MAX)?;
+        self.unless_poisoned(|wal| {
+            wal.cut_at(at.index, |encoder| {
+                last_applied.iter().for_each(|entry| encoder.entry(entry));
+                encoder.snapshot(at.index, at.term, at.conf_state.as_ref());
+                entries.iter().for_each(|entry| encoder.entry(entry));
+                encoder.state(hard_state);
+            })
+        })?;
+        self.hard_state.clone_from(hard_state);
+        self.last_index = entries.last().map_or(at.index, |entry| entry.index);
+        self.snapshot_index = self.snapshot_index.max(at.index);
+        Ok(())
+    }
+
     /// Removes the segments up to a corrupt one, which gets this suffix instead. Without one, removes all that the last
     /// snapshot record makes unnecessary. Returns false, having done nothing, while the corrupt one is needed.
     pub fn retire(&mut self, corrupt: Option<(&CorruptSegment, &str)>) -> Result<bool, WalError> {
@@ -414,22 +454,29 @@ impl Wal {
 
     /// Finishes a full segment and starts the next one.
     fn cut(&mut self) -> Result<PathBuf, WalError> {
+        let state = self.hard_state.clone();
+        self.cut_at(self.last_index.saturating_add(1), |encoder| {
+            if state != HardState::default() {
+                encoder.state(&state);
+            }
+        })
+    }
+
+    fn cut_at(
+        &mut self,
+        first_index: u64,
+        head: impl FnOnce(&mut Encoder),
+    ) -> Result<PathBuf, WalError> {
         let tail = self.tail()?;
         let name = Name {
             sequence: tail.name.sequence.saturating_add(1),
-            first_index: self.last_index.saturating_add(1),
+            first_index,
         };
         // Removes the reserved space after the last record, where readers expect the end.
         let truncated = tail.file.set_size(self.offset);
         truncated.map_err(tail_error("truncate", tail, &self.dir))?;
         self.sync_tail()?;
-
-        let state = self.hard_state.clone();
-        self.begin_segment(name, |encoder| {
-            if state != HardState::default() {
-                encoder.state(&state);
-            }
-        })
+        self.begin_segment(name, head)
     }
 
     /// Durably creates a segment with this head, and continues after it.

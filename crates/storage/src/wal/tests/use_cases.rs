@@ -1,7 +1,7 @@
 //! Normal use of a log.
 
 use crate::wal::tests::*;
-use etcd_base::disk::{Access, RealDisk};
+use etcd_base::disk::{Access, RealDisk, read_file};
 
 #[test]
 fn what_was_written_is_read_again() {
@@ -414,4 +414,72 @@ fn the_log_works_on_a_real_disk() {
     wal.sync().unwrap();
     let at = valid_snapshots(&RealDisk, &dir).unwrap().pop().unwrap();
     assert_eq!(read(&RealDisk, &dir, &at).unwrap().entries.len(), 6);
+}
+
+#[test]
+fn after_a_rebase_the_last_segment_is_complete_and_has_no_replaced_entry() {
+    let entries = |term, indices: std::ops::RangeInclusive<u64>| -> Vec<_> {
+        indices.map(|index| entry(term, index, [7; 300])).collect()
+    };
+    for last in [5, 7] {
+        let disk = disk();
+        let mut wal = create(&disk);
+        wal.append(Some(&state(1, 3)), &entries(1, 1..=20)).unwrap();
+        wal.sync().unwrap();
+        wal.append(Some(&state(2, 4)), &entries(2, 4..=last))
+            .unwrap();
+        let at = WalSnapshot {
+            index: 5,
+            term: 2,
+            conf_state: Some(conf_state()),
+        };
+        let later = entries(2, 6..=last);
+        let refused = wal.rebase(&at, &state(2, 5), &entries(2, 7..=7));
+        assert!(matches!(refused, Err(WalError::Refused { .. })));
+        // An interrupted rollback is repeated.
+        for _ in 0..2 {
+            wal.rebase(&at, &state(2, 5), &later).unwrap();
+            drop(wal);
+            assert_eq!(
+                newest_snapshot(&disk, dir(), 5).unwrap().as_ref(),
+                Some(&at)
+            );
+            let recovered;
+            (wal, recovered) = Wal::open(shared(&disk), dir(), &at, SMALL).unwrap();
+            assert_eq!(
+                (recovered.hard_state, &recovered.entries),
+                (state(2, 5), &later)
+            );
+        }
+        // etcd starts at the last segment whose name is not above its snapshot.
+        let name = last_segment(&disk);
+        assert!(name.to_str().unwrap().ends_with("-0000000000000005.wal"));
+        let alone = decode_segment(&read_file(&disk, &name).unwrap().unwrap())
+            .unwrap()
+            .recovered;
+        assert_eq!(alone.entries, entries(2, 5..=last));
+        assert_eq!(alone.snapshots, [at]);
+
+        wal.append(Some(&state(2, last + 1)), &entries(2, last + 1..=last + 1))
+            .unwrap();
+        wal.sync().unwrap();
+        let all = [entries(1, 1..=3), entries(2, 4..=last + 1)].concat();
+        assert_eq!(
+            read(&disk, dir(), &WalSnapshot::default()).unwrap().entries,
+            all
+        );
+        for first in 4..=last {
+            let expected = &all[first as usize - 1..];
+            let mut reader = LogReader::new(shared(&disk), dir());
+            assert_eq!(
+                reader.read(first, last + 1, 2, usize::MAX).unwrap(),
+                expected
+            );
+            let mut tailer = LogTailer::new(shared(&disk), dir(), first);
+            assert_eq!(
+                tailer.read((last + 1, 2), usize::MAX).unwrap().unwrap(),
+                expected
+            );
+        }
+    }
 }
