@@ -258,7 +258,11 @@ fn level_1_is_required_exactly_where_earlier_releases_fail_to_decode() {
 fn keeping_a_deleted_key_is_found_on_every_path_and_no_other() {
     let delete = field(3, [field(1, "a"), field(2, [0])].concat());
     let keep = field(2, [field(1, "k"), vec![5 << 3, 1]].concat());
+    let delete_above = field(3, [field(1, "l"), field(2, [0])].concat());
+    let either = nest([field(2, &delete), field(3, &delete_above)].concat(), 1);
     for (ops, is_found) in [
+        ([field(2, &delete_above), field(2, &keep)], false),
+        ([either, field(2, &keep)], true),
         ([field(2, &delete), field(2, &keep)], true),
         ([nest(field(3, &delete), 1), nest(field(2, &keep), 2)], true),
         ([field(2, &keep), field(2, &delete)], false),
@@ -271,4 +275,31 @@ fn keeping_a_deleted_key_is_found_on_every_path_and_no_other() {
         };
         assert_eq!(request.keeps_deleted_key(), is_found, "{request:?}");
     }
+}
+
+/// Does not end in any reasonable time if each put is compared with each deletion.
+#[test]
+fn a_wide_transaction_is_checked_for_deleted_keys() {
+    const COUNT: u32 = 200_000;
+    let delete = |number: u32| field(2, field(3, field(1, number.to_be_bytes())));
+    let keep = |key: &str| field(2, field(2, [field(1, key), vec![6 << 3, 1]].concat()));
+    let ops = [
+        (0..COUNT).flat_map(delete).collect(),
+        keep("k").repeat(COUNT as usize),
+        keep("missing"),
+    ];
+    let txn = TxnRequest::decode(&ops.concat()[..]).unwrap();
+    let mut mvcc = crate::mvcc::Mvcc::new(etcd_storage::store::Values::new(None, 1, 0));
+    let put = etcd_base::pb::etcdserverpb::PutRequest {
+        key: "k".into(),
+        ..Default::default()
+    };
+    mvcc.put(&put, &|_| true).unwrap();
+    let applied = mvcc.txn(&txn, &|_| true);
+    assert!(matches!(applied, Err(crate::mvcc::MvccError::KeyNotFound)));
+    let request = Request {
+        header: Default::default(),
+        command: Command::Txn(txn),
+    };
+    assert!(!request.keeps_deleted_key());
 }

@@ -1,7 +1,7 @@
 //! Which members can apply a request. One that some member would apply differently must not be proposed (ADR 47).
 
 use super::{Command, Request};
-use crate::mvcc::KeyRange;
+use etcd_base::keys::ALL_KEYS;
 use etcd_base::pb::etcdserverpb::TxnRequest;
 use etcd_base::pb::etcdserverpb::request_op::Request::{
     RequestDeleteRange, RequestPut, RequestTxn,
@@ -32,34 +32,33 @@ fn message_depth(txn: &TxnRequest) -> usize {
     1 + depths.max().unwrap_or(txn.compare.len().min(1))
 }
 
-/// Adds the deletions that may run to `deleted`, which has those that may have run before.
-fn keeps_deleted_key<'a>(txn: &'a TxnRequest, deleted: &mut Vec<KeyRange<'a>>) -> bool {
-    let (before, mut of_branches) = (deleted.len(), Vec::new());
-    for branch in [&txn.success, &txn.failure] {
+/// `deleted_from` is the lowest start of the deletions without an end that may have run; it is updated. Validation has rejected
+/// puts after all other deletions.
+fn keeps_deleted_key<'a>(txn: &'a TxnRequest, deleted_from: &mut Option<&'a [u8]>) -> bool {
+    let before = *deleted_from;
+    [&txn.success, &txn.failure].into_iter().any(|branch| {
+        let mut from = before;
         let is_found = branch.iter().any(|op| match &op.request {
-            Some(RequestDeleteRange(delete)) => {
-                deleted.push(KeyRange::new(&delete.key, &delete.range_end));
+            Some(RequestDeleteRange(delete)) if delete.range_end == ALL_KEYS => {
+                from = from.into_iter().chain([&delete.key[..]]).min();
                 false
             }
             Some(RequestPut(put)) if put.ignore_value || put.ignore_lease => {
-                deleted.iter().any(|range| range.contains(&put.key))
+                from.is_some_and(|from| *from <= put.key[..])
             }
-            Some(RequestTxn(nested)) => keeps_deleted_key(nested, deleted),
+            Some(RequestTxn(nested)) => keeps_deleted_key(nested, &mut from),
             _ => false,
         });
-        if is_found {
-            return true;
-        }
-        of_branches.extend(deleted.drain(before..));
-    }
-    deleted.append(&mut of_branches);
-    false
+        *deleted_from = deleted_from.iter().copied().chain(from).min();
+        is_found
+    })
 }
 
 impl Request {
-    /// Whether it may delete a key and then put it with `ignore_value` or `ignore_lease`. etcd panics on that, also in a replay.
+    /// Whether a request that has passed [`check_txn`](crate::mvcc::check_txn) may delete a key and then put it with `ignore_value`
+    /// or `ignore_lease`. etcd panics on that, also in a replay.
     pub fn keeps_deleted_key(&self) -> bool {
-        matches!(&self.command, Command::Txn(txn) if keeps_deleted_key(txn, &mut Vec::new()))
+        matches!(&self.command, Command::Txn(txn) if keeps_deleted_key(txn, &mut None))
     }
 
     /// Whether a new name fits a bbolt key. Otherwise etcd panics, and no snapshot can be written.

@@ -168,12 +168,12 @@ impl<'a> Effects<'a> {
 
 /// Half-open key intervals, merged where they overlap: starts mapped to ends.
 #[derive(Default)]
-struct Intervals(BTreeMap<Vec<u8>, Vec<u8>>);
+pub(super) struct Intervals(BTreeMap<Vec<u8>, Vec<u8>>);
 
 impl Intervals {
     /// Adds the keys of a delete. As in etcd, deletes without an upper bound are ignored, and so are those whose end is
     /// not above their start.
-    fn add(&mut self, key: &[u8], range_end: &[u8]) {
+    pub(super) fn add(&mut self, key: &[u8], range_end: &[u8]) {
         let end = match range_end {
             [] => [key, &[0]].concat(),
             end => end.to_vec(),
@@ -202,7 +202,7 @@ impl Intervals {
         }
     }
 
-    fn contains(&self, key: &[u8]) -> bool {
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
         let up_to = (Bound::Unbounded, Bound::Included(key));
         let before = self.0.range::<[u8], _>(up_to).next_back();
         before.is_some_and(|(_, end)| key < end.as_slice())

@@ -2,9 +2,10 @@
 //! in the chosen branches are checked.
 
 use super::MvccError;
+use super::check::Intervals;
 use super::compare;
-use super::range::KeyRange;
 use super::read::StateReader;
+use etcd_base::keys::ALL_KEYS;
 use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::response_op::Response;
 use etcd_base::pb::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse};
@@ -84,7 +85,9 @@ pub(super) struct Checks<'a> {
     reader: &'a StateReader<'a>,
     lease_exists: &'a dyn Fn(i64) -> bool,
     /// Ranges deleted by earlier operations.
-    deleted: Vec<KeyRange<'a>>,
+    deleted: Intervals,
+    /// The lowest start of those without an end.
+    deleted_from: Option<&'a [u8]>,
 }
 
 impl<'a> Checks<'a> {
@@ -92,7 +95,8 @@ impl<'a> Checks<'a> {
         Self {
             reader,
             lease_exists,
-            deleted: Vec::new(),
+            deleted: Intervals::default(),
+            deleted_from: None,
         }
     }
 
@@ -107,9 +111,12 @@ impl<'a> Checks<'a> {
                 Some(Request::RequestRange(range)) => check_range(self.reader, range)?,
                 Some(Request::RequestPut(put)) => self.put(put)?,
                 Some(Request::RequestTxn(nested)) => self.txn(nested, steps)?,
+                Some(Request::RequestDeleteRange(delete)) if delete.range_end == ALL_KEYS => {
+                    let starts = self.deleted_from.into_iter().chain([&delete.key[..]]);
+                    self.deleted_from = starts.min();
+                }
                 Some(Request::RequestDeleteRange(delete)) => {
-                    let range = KeyRange::new(&delete.key, &delete.range_end);
-                    self.deleted.push(range);
+                    self.deleted.add(&delete.key, &delete.range_end);
                 }
                 None => {}
             }
@@ -125,7 +132,8 @@ impl<'a> Checks<'a> {
             return Ok(());
         }
         // etcd ignores earlier deletes here, and panics when it reaches the put.
-        let gone = self.deleted.iter().any(|range| range.contains(&put.key));
+        let gone = self.deleted.contains(&put.key)
+            || self.deleted_from.is_some_and(|from| *from <= put.key[..]);
         let at = self.reader.revision;
         match self.reader.tree.get(&put.key, at) {
             Some(found) if !gone => {
