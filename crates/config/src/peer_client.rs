@@ -3,14 +3,19 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use nix::sys::resource::{Resource, getrlimit};
+
 use crate::model::Config;
 use etcd_platform::net::HttpOptions;
 use etcd_platform::tls;
 
 /// Time to connect, in addition to an election timeout.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Idle connections kept per member.
-const IDLE_CONNECTIONS_MAX: usize = 8;
+/// Bounds of the idle connections kept per member. The upper one is etcd's.
+const IDLE_CONNECTIONS_MIN: u64 = 8;
+const IDLE_CONNECTIONS_MAX: u64 = 1024;
+/// A member accepts one peer connection per 16 file descriptors, so idle ones must leave room for those of all others.
+const DESCRIPTORS_PER_IDLE_CONNECTION: u64 = 256;
 
 /// Options for all connections to other members. With `--peer-auto-tls`, the listeners must already have generated the
 /// certificate.
@@ -41,9 +46,16 @@ pub fn peer_http_options(config: &Config) -> Result<HttpOptions, tls::TlsError> 
         tls: Some(tls?),
         dial_timeout: DIAL_TIMEOUT + config.raft.election_timeout,
         pause_max: config.raft.peer_timeout,
-        idle_connections_max: IDLE_CONNECTIONS_MAX,
+        idle_connections_max: idle_connections_max(),
         local_address: local_address(config),
     })
+}
+
+/// Assumes that the other members have the same limit of file descriptors.
+fn idle_connections_max() -> usize {
+    let descriptors = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(_, hard)| hard);
+    let share = descriptors / DESCRIPTORS_PER_IDLE_CONNECTION;
+    share.clamp(IDLE_CONNECTIONS_MIN, IDLE_CONNECTIONS_MAX) as usize
 }
 
 /// The advertised address, if feature gate `SetMemberLocalAddr` demands that connections come from it.

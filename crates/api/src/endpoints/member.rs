@@ -65,6 +65,11 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
         &self,
         leases: &[LeaseId],
     ) -> impl Future<Output = Result<Vec<i64>, String>> + Send;
+    /// Renews the leases that need no log entry for it. Returns their TTLs; 0 for all others.
+    fn keep_live_alive(
+        &self,
+        leases: &[LeaseId],
+    ) -> impl Future<Output = Result<Vec<i64>, String>> + Send;
     /// The remaining time of a lease.
     fn lease_left(
         &self,
@@ -191,6 +196,11 @@ impl ServedMember for NodeHandle {
         NodeHandle::keep_alive(self, leases)
             .await
             .map_err(|error| error.to_string())
+    }
+
+    async fn keep_live_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, String> {
+        let ttls = NodeHandle::keep_live_alive(self, leases).await;
+        ttls.map_err(|error| error.to_string())
     }
 
     async fn lease_left(&self, lease: LeaseId, keys: bool) -> Result<Option<LeaseLeft>, String> {

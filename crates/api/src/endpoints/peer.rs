@@ -22,8 +22,8 @@ use etcd_core::membership::{ChangeRejected, MembershipError};
 use etcd_http::listener::Bound;
 use etcd_http::listener::{Audience, Serving, serve_http};
 use etcd_member::node::{
-    APPLY_LEVEL_PATH, BACKUPS_REPORT_URI, DRAIN_PATH, NodeError, REPAIR_PATH, REPORT_PATH,
-    WITNESS_PATH,
+    APPLY_LEVEL_PATH, BACKUPS_REPORT_URI, DRAIN_PATH, LIVE_LEASES_PATH, NodeError, REPAIR_PATH,
+    REPORT_PATH, WITNESS_PATH,
 };
 use etcd_peer::{Peers, RESTORE_ID};
 use etcd_platform::net::response::{HttpResponse, JSON, error, method_not_allowed, not_found, ok};
@@ -103,7 +103,10 @@ where
             REPORT_PATH => ok(PROTOBUF, member.report().encode_to_vec()),
             "/downgrade/enabled" => downgrade_enabled(member, &request).await?,
             "/leases" => keep_alive(member, decode(request).await?).await?,
-            Renewals::PATH => keep_many_alive(member, decode(request).await?).await?,
+            Renewals::PATH => renewed(member.keep_alive(&decode_leases(request).await?).await)?,
+            LIVE_LEASES_PATH => {
+                renewed(member.keep_live_alive(&decode_leases(request).await?).await)?
+            }
             "/leases/internal" => lease_left(member, decode(request).await?).await?,
             path if path.starts_with("/members/promote/") => promote(member, &request).await?,
             path if path.starts_with("/raft") => endpoints.peers.serve(request).await,
@@ -246,12 +249,16 @@ async fn keep_alive(
     Ok(ok(PROTOBUF, response.encode_to_vec()))
 }
 
-async fn keep_many_alive(
-    member: &impl ServedMember,
-    asked: Renewals,
-) -> Result<HttpResponse, HttpResponse> {
-    let leases: Vec<_> = asked.leases.into_iter().map(LeaseId).collect();
-    let ttls = member.keep_alive(&leases).await.map_err(failed)?;
+async fn decode_leases<B>(request: Request<B>) -> Result<Vec<LeaseId>, HttpResponse>
+where
+    B: http_body::Body<Data = Bytes, Error: Into<BoxError>>,
+{
+    let asked: Renewals = decode(request).await?;
+    Ok(asked.leases.into_iter().map(LeaseId).collect())
+}
+
+fn renewed(ttls: Result<Vec<i64>, String>) -> Result<HttpResponse, HttpResponse> {
+    let ttls = ttls.map_err(failed)?;
     let leases = Vec::new();
     Ok(ok(PROTOBUF, Renewals { leases, ttls }.encode_to_vec()))
 }

@@ -154,6 +154,10 @@ impl ServedMember for Fake {
         Ok(leases.iter().map(ttl).collect())
     }
 
+    async fn keep_live_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, String> {
+        self.keep_alive(leases).await
+    }
+
     async fn lease_left(&self, lease: LeaseId, keys: bool) -> Result<Option<LeaseLeft>, String> {
         let found = || LeaseLeft {
             seconds: 59,
@@ -653,9 +657,11 @@ async fn peers_renew_leases_and_query_their_ttl() {
         leases: vec![5, 6, 5],
         ttls: Vec::new(),
     };
-    let bytes = post(Renewals::PATH, ask.encode_to_vec()).await;
-    let bytes = bytes.into_body().collect().await.unwrap().to_bytes();
-    assert_eq!(Renewals::decode(bytes).unwrap().ttls, [60, 0, 60]);
+    for path in [Renewals::PATH, etcd_member::node::LIVE_LEASES_PATH] {
+        let bytes = post(path, ask.encode_to_vec()).await;
+        let bytes = bytes.into_body().collect().await.unwrap().to_bytes();
+        assert_eq!(Renewals::decode(bytes).unwrap().ttls, [60, 0, 60]);
+    }
 
     let ask = LeaseTimeToLiveRequest { id: 5, keys: true };
     let ask = LeaseInternalRequest {

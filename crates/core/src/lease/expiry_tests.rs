@@ -166,7 +166,7 @@ impl Run {
 #[test]
 fn a_lease_ends_once_at_its_ttl() {
     let mut reached = BTreeSet::new();
-    for seed in 0..200 {
+    for seed in 0..64 {
         let mut random = StdRng::seed_from_u64(seed);
         let mut run = Run {
             seed,

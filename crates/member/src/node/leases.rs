@@ -3,12 +3,15 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, HeaderValue};
-use http::{Method, Request, StatusCode, Uri};
+use http::StatusCode;
 use prost::Message;
+use tokio::sync::oneshot;
 
 use crate::node::error::NodeError;
 use crate::node::handle::NodeHandle;
+use crate::node::messages::Renewal;
+use crate::node::tasks::member_requests::protobuf_request;
+use crate::node::tasks::renewals::LEASES_PER_CALLER_MAX;
 use crate::node::threads::raft::status::Role;
 use etcd_accounting::Meter;
 use etcd_base::pb::Renewals;
@@ -18,7 +21,7 @@ use etcd_base::pb::etcdserverpb::{
 use etcd_base::pb::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use etcd_base::types::LeaseId;
 use etcd_core::auth::Caller;
-use etcd_core::lease::{Lease, checkpoint_request};
+use etcd_core::lease::{Expiry, Lease, checkpoint_request};
 use etcd_core::machine::{Command, Response};
 use etcd_platform::metrics;
 
@@ -49,6 +52,9 @@ impl NodeHandle {
     pub async fn keep_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, NodeError> {
         loop {
             if self.shared.raft_status.role() != Role::Leader {
+                if let Some(ttls) = self.keep_alive_merged(leases).await {
+                    return Ok(ttls);
+                }
                 return Box::pin(self.ask_to_keep_alive(leases)).await;
             }
             let (led_term, term) = (
@@ -91,6 +97,58 @@ impl NodeHandle {
             }
             return Ok(ttls);
         }
+    }
+
+    /// `None` unless all leases were renewed.
+    async fn keep_alive_merged(&self, leases: &[LeaseId]) -> Option<Vec<i64>> {
+        let leases = (leases.len() <= LEASES_PER_CALLER_MAX).then(|| leases.to_vec())?;
+        let (responder, response) = oneshot::channel();
+        self.shared
+            .renewals
+            .try_send(Renewal { leases, responder })
+            .ok()?;
+        response.await.ok()
+    }
+
+    /// On the leader: renews the leases of many callers. So that none delays another, this waits only for a quorum. The
+    /// TTL is 0 for leases that need [`NodeHandle::keep_alive`]: those that are unknown, expired or have a checkpoint.
+    pub async fn keep_live_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, NodeError> {
+        let status = &self.shared.raft_status;
+        let led_term = status.led_term();
+        if status.role() != Role::Leader || self.shared.published.term() != led_term {
+            return Err(NodeError::LeaderChanged);
+        }
+        let renew = |lease, known: &mut Expiry, now| {
+            let ttl = known.renew(lease, now);
+            ttl.filter(|_| !known.has_checkpoint(lease)).unwrap_or(0)
+        };
+        let began = Instant::now();
+        let mut ttls: Vec<_> = self
+            .shared
+            .leases
+            .with(|known, now| leases.iter().map(|id| renew(*id, known, now)).collect());
+        if !status.is_sole_leader() {
+            self.prove_leadership(false).await?;
+        }
+        if status.led_term() != led_term {
+            return Err(NodeError::LeaderChanged);
+        }
+        // The follower has given up by then.
+        if began.elapsed() > self.shared.settings.election_timeout {
+            return Err(NodeError::Timeout);
+        }
+        if began.elapsed() > RENEWAL_AGE_MAX {
+            self.shared.leases.with(|known, now| {
+                for (id, ttl) in leases.iter().zip(&mut ttls) {
+                    if *ttl != 0 && renew(*id, known, now) != *ttl {
+                        *ttl = 0;
+                    }
+                }
+            });
+        }
+        let renewed = ttls.iter().filter(|ttl| **ttl != 0).count();
+        metrics::global().lease_renewed.add(renewed as u64);
+        Ok(ttls)
     }
 
     async fn prove_leadership(&self, needs_state: bool) -> Result<(), NodeError> {
@@ -252,11 +310,7 @@ impl NodeHandle {
         path: &'static str,
         question: &impl Message,
     ) -> Result<Option<A>, NodeError> {
-        let mut request = Request::new(Bytes::from(question.encode_to_vec()));
-        *request.method_mut() = Method::POST;
-        *request.uri_mut() = Uri::from_static(path);
-        let protobuf = HeaderValue::from_static("application/protobuf");
-        request.headers_mut().insert(CONTENT_TYPE, protobuf);
+        let request = protobuf_request(path, question);
         let is_final = |status| matches!(status, StatusCode::OK | StatusCode::NOT_FOUND);
         let response = self.shared.ask_leader(&request, is_final).await?;
         Ok(match response.status() {

@@ -10,13 +10,20 @@ use crate::node::error::NodeError;
 use crate::node::proposal_trace::Stages;
 use crate::node::startup::state::Received;
 use etcd_base::pb::raftpb::{ConfState, Entry, Message, Snapshot};
-use etcd_base::types::MemberId;
+use etcd_base::types::{LeaseId, MemberId};
 use etcd_core::machine::{Machine, Response};
 use etcd_core::membership::Membership;
 use etcd_core::raft::{CoreStatus, Driver, Fetch, Interest, Proposal, Proposer, Write};
 use etcd_datadir::state::State;
 use etcd_storage::store::{Checkpoint, Frozen, Retained, Store};
 use etcd_storage::wal::{Wal, WalError};
+
+/// Keep-alives that a follower may merge with others.
+pub(crate) struct Renewal {
+    pub(crate) leases: Vec<LeaseId>,
+    /// Gets the TTLs if all were renewed. Otherwise it is dropped.
+    pub(crate) responder: oneshot::Sender<Vec<i64>>,
+}
 
 /// A caller waiting until its request is applied.
 pub(crate) struct Waiter {

@@ -79,6 +79,7 @@ pub use startup::start::{Running, start};
 pub use startup::state::Received;
 #[cfg(any(test, feature = "test-support"))]
 pub(crate) use tasks::forwarded::{diversion, run as propose_diverted};
+pub use tasks::renewals::LIVE_LEASES_PATH;
 pub use threads::raft::status::Role;
 pub use watches::WatchStream;
 pub use witness::{CLAIM_INTERVAL, WITNESS_PATH, WitnessCommand, WitnessState};

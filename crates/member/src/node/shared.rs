@@ -14,7 +14,7 @@ use crate::node::clock::{Clock, Timed};
 use crate::node::disk_space::DiskSpace;
 use crate::node::error::NodeError;
 use crate::node::host::{Host, Limits};
-use crate::node::messages::RaftInput;
+use crate::node::messages::{RaftInput, Renewal};
 use crate::node::passwords::Passwords;
 use crate::node::queue::Sender;
 use crate::node::reads::frozen_views::FrozenViews;
@@ -80,6 +80,7 @@ pub(crate) struct Shared {
     pub(crate) passwords: Passwords,
     /// The `apply` thread adds and removes leases; clients renew them, and the lease clock expires them.
     pub(crate) leases: Timed<Expiry>,
+    pub(crate) renewals: mpsc::Sender<Renewal>,
     /// Maintained by the `apply` thread while authentication is enabled.
     pub(crate) lease_zones: RwLock<Option<Zones>>,
     pub(crate) admission: Arc<Admission>,

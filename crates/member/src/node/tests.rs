@@ -82,6 +82,11 @@ fn the_lease_clock_waits_for_its_revocations() {
         });
         let granted = futures_util::future::join_all(grants).await;
         assert!(granted.iter().all(Result::is_ok));
+        // Merged renewals leave out what would wait for the log.
+        let checkpoint = node.propose_lease_checkpoint(node.status().term, &[(LeaseId(2), 30)]);
+        checkpoint.await.unwrap();
+        let ttls = node.keep_live_alive(&[1, 2, 2001].map(LeaseId)).await;
+        assert_eq!(ttls.unwrap(), [60, 0, 0]);
         super::tasks::lease_clock::revoke(node, node.status().term, &leases).await;
         assert_eq!(node.leases().count(), 0);
         // The barrier that follows a timeout.

@@ -66,7 +66,7 @@ impl UpgradeHandler {
 }
 
 /// Whether a request can wait indefinitely, so that the end of its client's input has to cancel it. A half-close cannot
-/// be told from a close, and a client that has gone must not keep a watcher or get a lock.
+/// be told from a close, and a client that has gone must not keep a watcher, get a lock or renew a lease.
 fn is_cancelled_by_eof(path: &str) -> bool {
     let path = percent_decode_str(path).decode_utf8_lossy();
     match path.strip_prefix("/v3/").or(path.strip_prefix("/v3beta/")) {
@@ -77,7 +77,16 @@ fn is_cancelled_by_eof(path: &str) -> bool {
             "election/observe",
         ]
         .contains(&route),
-        None => path.starts_with("/raft/stream/") || path == "/debug/pprof/profile",
+        None => {
+            path.starts_with("/raft/stream/")
+                || [
+                    "/debug/pprof/profile",
+                    "/leases",
+                    "/leases/live",
+                    "/leases/many",
+                ]
+                .contains(&&*path)
+        }
     }
 }
 

@@ -81,6 +81,9 @@ async fn requests_that_can_wait_indefinitely_end_with_their_client() {
         "/v3/election/%63ampaign",
         "/v3/election/observe",
         "/raft/stream/message/1",
+        "/leases",
+        "/leases/live",
+        "/leases/many",
     ] {
         assert_eq!(after_half_close(&post(path, 4)).await, "", "{path}");
     }

@@ -11,7 +11,7 @@ use crate::node::disk_space::DiskSpace;
 use crate::node::error::{Failure, StartError, failed};
 use crate::node::handle::NodeHandle;
 use crate::node::host::{Host, Limits};
-use crate::node::messages::RaftDriver;
+use crate::node::messages::{RaftDriver, Renewal};
 use crate::node::passwords::Passwords;
 use crate::node::queue::queue;
 use crate::node::reads::frozen_views::FrozenViews;
@@ -25,6 +25,7 @@ use crate::node::startup::bootstrap::BOOTSTRAP_TERM;
 use crate::node::startup::open::Opened;
 use crate::node::tasks::forwarded;
 use crate::node::tasks::inbox::Inbox;
+use crate::node::tasks::renewals::RENEWALS_WAITING_MAX;
 use crate::node::tasks::snapshot_receiver::Incoming;
 use crate::node::threads::apply::ApplyStage;
 use crate::node::threads::apply::applier::Outputs;
@@ -80,6 +81,7 @@ pub(crate) struct Channels {
     pub(crate) snapshots_wanted: mpsc::UnboundedReceiver<u64>,
     pub(crate) snapshots_incoming: mpsc::Receiver<Incoming>,
     pub(crate) drains: mpsc::Receiver<oneshot::Sender<()>>,
+    pub(crate) renewals: mpsc::Receiver<Renewal>,
     pub(crate) diverted: mpsc::UnboundedReceiver<forwarded::Write>,
     pub(crate) witness_requests: mpsc::UnboundedReceiver<WitnessRequest>,
     pub(crate) witness_health: watch::Sender<WitnessHealth>,
@@ -109,6 +111,7 @@ pub(crate) fn assemble(
     let (snapshots_incoming_sender, snapshots_incoming) = mpsc::channel(1);
 
     let (drain_sender, drains) = mpsc::channel(1);
+    let (renewal_sender, renewals) = mpsc::channel(RENEWALS_WAITING_MAX);
     let (witness_sender, witness_requests) = mpsc::unbounded_channel();
     let witness_health = watch::Sender::default();
     let identity = opened.identity;
@@ -168,6 +171,7 @@ pub(crate) fn assemble(
         http: HttpClient::new(settings.http.clone()),
         passwords: Passwords::new(settings.logins.bcrypt_cost),
         leases: Timed::new(clock, Expiry::default()),
+        renewals: renewal_sender,
         lease_zones: None.into(),
         apply_levels: Default::default(),
         admission: Arc::default(),
@@ -222,6 +226,7 @@ pub(crate) fn assemble(
         snapshots_wanted,
         snapshots_incoming,
         drains,
+        renewals,
         diverted,
         witness_requests,
         witness_health,

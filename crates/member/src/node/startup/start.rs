@@ -21,7 +21,7 @@ use crate::node::startup::pipeline::{Surroundings, assemble, rejoin_advice};
 use crate::node::startup::{first_run, open};
 use crate::node::tasks::{
     background, backup_reports, compaction, corruption, forwarded, full_disk, lease_clock,
-    promotion, snapshot_receiver, snapshot_sender, space, versions,
+    promotion, renewals, snapshot_receiver, snapshot_sender, space, versions,
 };
 use crate::node::threads::stage::run;
 use crate::node::{apply_level, witness};
@@ -116,6 +116,7 @@ pub fn start(settings: Settings) -> Result<Running, StartError> {
             channels.diverted,
         )),
         Box::pin(lease_clock::run(node.clone())),
+        Box::pin(renewals::run(node.clone(), channels.renewals)),
         Box::pin(versions::run(node.clone())),
         Box::pin(apply_level::learn(node.clone())),
         Box::pin(promotion::run(node.clone())),

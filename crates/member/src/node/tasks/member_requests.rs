@@ -4,7 +4,9 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, Response, StatusCode};
+use http::header::{CONTENT_TYPE, HeaderValue};
+use http::{Method, Request, Response, StatusCode, Uri};
+use prost::Message;
 use tokio::sync::watch;
 
 use crate::node::error::NodeError;
@@ -91,8 +93,17 @@ impl Shared {
     }
 }
 
+pub(crate) fn protobuf_request(path: &'static str, message: &impl Message) -> Request<Bytes> {
+    let mut request = Request::new(Bytes::from(message.encode_to_vec()));
+    *request.method_mut() = Method::POST;
+    *request.uri_mut() = Uri::from_static(path);
+    let protobuf = HeaderValue::from_static("application/protobuf");
+    request.headers_mut().insert(CONTENT_TYPE, protobuf);
+    request
+}
+
 /// The response of a leader; `None` if it is no longer the leader before it responds.
-async fn while_leading<R>(
+pub(super) async fn while_leading<R>(
     leader: u64,
     mut changes: watch::Receiver<u64>,
     asking: impl Future<Output = R>,

@@ -11,6 +11,7 @@ pub(crate) mod inbox;
 pub(crate) mod lease_clock;
 pub(crate) mod member_requests;
 pub(crate) mod promotion;
+pub(crate) mod renewals;
 pub(crate) mod snapshot_receiver;
 pub(crate) mod snapshot_sender;
 pub(crate) mod space;
