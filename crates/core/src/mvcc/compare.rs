@@ -6,14 +6,11 @@ use std::ops::ControlFlow;
 use super::MvccError;
 use super::leaf::{Found, Head};
 use super::range::KeyRange;
-use super::read::{KEYS_TOGETHER, StateReader};
+use super::read::{BATCH_BYTES, KEYS_TOGETHER, StateReader};
 use super::record::fields;
 use etcd_base::pb::etcdserverpb::Compare;
 use etcd_base::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use etcd_base::types::Revision;
-
-/// The size of the records that are read together.
-const BATCH_BYTES: u64 = 1 << 20;
 
 /// Whether all conditions are met.
 pub(super) fn hold(reader: &StateReader<'_>, compares: &[Compare]) -> Result<bool, MvccError> {

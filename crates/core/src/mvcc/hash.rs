@@ -16,6 +16,7 @@ use bytes::Bytes;
 use super::MvccError;
 use super::leaf::Found;
 use super::range::KeyRange;
+use super::read::batches;
 use super::record::tombstone;
 use super::view::View;
 use etcd_storage::store::RevisionRow;
@@ -95,7 +96,9 @@ impl Hashing {
                         row.revision.main > compact_revision
                             || !row.tombstone && self.view.is_newest(row, state)
                     });
-                    self.view.append(hash, &counted.collect::<Vec<_>>())
+                    let counted: Vec<_> = counted.collect();
+                    batches(&counted, |row| row.record_bytes)
+                        .try_fold(hash, |hash, rows| self.view.append(hash, rows))
                 };
                 self.so_far.hash = append(self.so_far.hash, self.state)?;
                 if let Some(hash) = &mut self.so_far.legacy_hash {

@@ -21,6 +21,24 @@ use etcd_storage::store::{Change, Values};
 const CANCEL_CHECK_KEYS: usize = if cfg!(test) { 4 } else { 8192 };
 /// Number of keys processed together; records are read in batches if the index lacks information.
 pub(super) const KEYS_TOGETHER: usize = if cfg!(test) { 3 } else { 1024 };
+/// The size of the records that are read together, not counting the last one.
+pub(super) const BATCH_BYTES: u64 = 1 << 20;
+
+/// Splits a list into parts whose records are read together.
+pub(super) fn batches<T>(
+    items: &[T],
+    record_bytes: impl Fn(&T) -> u32,
+) -> impl Iterator<Item = &[T]> {
+    let mut bytes = 0;
+    items.split_inclusive(move |item| {
+        bytes += u64::from(record_bytes(item));
+        let is_full = bytes >= BATCH_BYTES;
+        if is_full {
+            bytes = 0;
+        }
+        is_full
+    })
+}
 
 /// The state to read: that of a view, or of a write in progress.
 pub(super) struct StateReader<'a> {
@@ -250,7 +268,7 @@ impl<'a> StateReader<'a> {
             }
             more |= first.len() > limit;
             // Keep at most twice the number requested: out of a million keys, only the latest may be wanted.
-            if first.len() / 2 > limit.max(KEYS_TOGETHER) {
+            if first.len() / 2 > limit {
                 order.keep_first(&mut first, limit);
             }
             Ok(())
@@ -278,7 +296,7 @@ impl<'a> StateReader<'a> {
         mut filter_batch: impl FnMut(&mut Vec<Item<'a>>) -> Result<(), MvccError>,
     ) -> Result<(), MvccError> {
         let mut items = Vec::new();
-        let mut place = 0;
+        let (mut place, mut bytes) = (0, 0);
         self.walk(range, at, (skip, take), |found| {
             items.push(Item {
                 stored: StoredPair::new(&found),
@@ -291,10 +309,12 @@ impl<'a> StateReader<'a> {
                 value: Bytes::new(),
             });
             place += 1;
-            match items.len() {
-                KEYS_TOGETHER.. => filter_batch(&mut items),
-                _ => Ok(()),
+            bytes += u64::from(found.record_bytes);
+            if items.len() < KEYS_TOGETHER && bytes < BATCH_BYTES {
+                return Ok(());
             }
+            bytes = 0;
+            filter_batch(&mut items)
         })?;
         filter_batch(&mut items)
     }
@@ -326,14 +346,16 @@ impl<'a> StateReader<'a> {
 
     /// Builds pairs from their records, which contain the lease where the index does not.
     fn without_values(&self, items: &[Item<'_>], at: i64) -> Result<Vec<KeyValue>, MvccError> {
-        let revisions: Vec<_> = items.iter().map(|item| item.stored.revision()).collect();
-        let records = self.records(&revisions, at)?.into_iter().zip(revisions);
-        let pairs = records.map(|(record, revision)| {
-            let mut fields = fields(revision, &record)?;
-            fields.value = Bytes::new();
-            Ok(fields.into())
-        });
-        pairs.collect()
+        let mut pairs = Vec::with_capacity(items.len());
+        for batch in batches(items, |item| item.stored.record_bytes) {
+            let revisions: Vec<_> = batch.iter().map(|item| item.stored.revision()).collect();
+            for (record, revision) in self.records(&revisions, at)?.into_iter().zip(revisions) {
+                let mut fields = fields(revision, &record)?;
+                fields.value = Bytes::new();
+                pairs.push(fields.into());
+            }
+        }
+        Ok(pairs)
     }
 
     /// Calls `visit` with the keys of a range in order, `take` of them after the first `skip`.
@@ -421,6 +443,15 @@ pub(super) fn has_filters(request: &RangeRequest) -> bool {
         || request.max_create_revision != 0
 }
 
+/// Whether sorting or filtering uses metadata that the index may lack.
+pub(super) fn needs_numbers(request: &RangeRequest) -> bool {
+    matches!(
+        request.sort_target(),
+        SortTarget::Version | SortTarget::Create
+    ) || request.min_create_revision != 0
+        || request.max_create_revision != 0
+}
+
 fn passes(request: &RangeRequest, item: &Item<'_>) -> bool {
     let within = |at: i64, min: i64, max: i64| (min == 0 || at >= min) && (max == 0 || at <= max);
     let modified = item.stored.main;
@@ -436,7 +467,6 @@ fn passes(request: &RangeRequest, item: &Item<'_>) -> bool {
 struct Order {
     target: SortTarget,
     descend: bool,
-    /// Whether sorting or filtering uses metadata that the index may lack.
     needs_numbers: bool,
 }
 
@@ -446,9 +476,7 @@ impl Order {
         Self {
             target,
             descend: request.sort_order() == SortOrder::Descend,
-            needs_numbers: matches!(target, SortTarget::Version | SortTarget::Create)
-                || request.min_create_revision != 0
-                || request.max_create_revision != 0,
+            needs_numbers: needs_numbers(request),
         }
     }
 

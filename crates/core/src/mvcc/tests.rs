@@ -25,12 +25,29 @@ const TALLIED: [&[u8]; 5] = [b"a", b"aa", b"aab", b"ab", b"\xff"];
 
 /// An in-memory database.
 #[derive(Default)]
-struct Disk(Mutex<BTreeMap<Revision, (RevisionRow, Bytes)>>);
+struct Disk(
+    Mutex<BTreeMap<Revision, (RevisionRow, Bytes)>>,
+    /// The most bytes that were read at once.
+    Mutex<usize>,
+);
 
 impl RevisionSource for Disk {
     fn record(&self, revision: Revision) -> Result<Option<Bytes>, StoreError> {
         let rows = self.0.lock();
         Ok(rows.get(&revision).map(|(_, record)| record.clone()))
+    }
+
+    fn records(&self, revisions: &[Revision]) -> Result<Vec<Option<Bytes>>, StoreError> {
+        let records = revisions.iter().map(|&one| self.record(one));
+        let records = records.collect::<Result<Vec<_>, _>>()?;
+        let mut most = self.1.lock();
+        *most = records
+            .iter()
+            .flatten()
+            .map(Bytes::len)
+            .sum::<usize>()
+            .max(*most);
+        Ok(records)
     }
 
     fn rows(&self, from: i64, to: i64, limit: usize) -> Result<Vec<RevisionRow>, StoreError> {
@@ -547,4 +564,42 @@ fn keys_put_in_order_by_several_writers_leave_full_leaves() {
         leaves < full * 4 / 3,
         "{leaves} leaves, {full} if all are full"
     );
+}
+
+#[test]
+fn large_values_are_read_one_at_a_time_unless_the_response_has_them() {
+    const VALUE_BYTES: usize = 1 << 20;
+    let disk = Arc::new(Disk::default());
+    let values = Values::new(Some(disk.clone()), 1, 0);
+    let mut mvcc = Mvcc::new(values.clone());
+    for value_bytes in [VALUE_BYTES, 1] {
+        for key in ["a", "b", "c", "d"] {
+            usage::tests::put(&mut mvcc, key, value_bytes);
+        }
+    }
+    for row in values.rows(2, 10, 100).unwrap() {
+        let record = values.record(row.revision).unwrap().unwrap();
+        disk.0.lock().insert(row.revision, (row, record));
+    }
+    values.durable(9);
+    let view = mvcc.view();
+    let check = |what: &str| {
+        let most = std::mem::take(&mut *disk.1.lock());
+        assert_eq!(most / VALUE_BYTES, 1, "{what}");
+    };
+    view.hash_kv(0).unwrap().finish().unwrap();
+    check("hash");
+    use range_request::SortTarget;
+    for target in [SortTarget::Key, SortTarget::Create, SortTarget::Value] {
+        let request = RangeRequest {
+            key: "a".into(),
+            range_end: "e".into(),
+            revision: 5,
+            keys_only: true,
+            sort_target: target as i32,
+            ..Default::default()
+        };
+        assert_eq!(view.reader().range(&request).unwrap().kvs.len(), 4);
+        check(target.as_str_name());
+    }
 }

@@ -174,6 +174,19 @@ impl Tree {
         }
     }
 
+    /// Estimates the keys that a range had at a main revision and their `live_bytes`, which `history_bytes` completes to an upper
+    /// bound. Only the two ends of the range are visited.
+    pub(super) fn usage_at(&self, range: &KeyRange<'_>, main: i64) -> Usage {
+        let mut sum = Usage::default();
+        add_up_at(&self.root.node, range, main, &mut sum);
+        sum
+    }
+
+    /// Number of leaves in a range that changed after a main revision, up to `leaves_max`.
+    pub(super) fn changed_leaves(&self, range: &KeyRange<'_>, main: i64, leaves_max: u64) -> u64 {
+        changed_leaves(&self.root, range, main, leaves_max)
+    }
+
     /// The key at which the running sum of a measure over a range reaches `size`. The time does not
     /// depend on the number of keys passed.
     pub(super) fn reach(
@@ -380,6 +393,48 @@ fn add_up(node: &Node, range: &KeyRange<'_>, of_key: fn(&Leaf, usize) -> Usage, 
                 }
             }
         }
+    }
+}
+
+fn add_up_at(node: &Node, range: &KeyRange<'_>, main: i64, sum: &mut Usage) {
+    let inner = match node {
+        Node::Inner(inner) => inner,
+        Node::Leaf(leaf) => {
+            for found in slots(leaf, range).filter_map(|at| leaf.found(at, main)) {
+                sum.keys += 1;
+                sum.live_bytes += u64::from(found.record_bytes);
+            }
+            return;
+        }
+    };
+    let some = inner.children_of(range);
+    for at in some.clone() {
+        let Child { node, summary } = &inner.children[at];
+        if !is_inside(at, &some, range) {
+            add_up_at(node, range, main, sum);
+            continue;
+        }
+        let usage = summary.usage;
+        sum.keys += usage.keys;
+        sum.live_bytes += usage.live_bytes;
+        if summary.newest > main {
+            // Deleted keys are prunable, so at most as many as `usage.keys` are missed.
+            let deleted = summary.prunable.saturating_sub(usage.keys);
+            let deleted_bytes = usage.history_bytes / usage.changes.max(deleted).max(1) * deleted;
+            sum.keys += deleted;
+            sum.live_bytes += deleted_bytes;
+            sum.history_bytes += usage.history_bytes - deleted_bytes;
+        }
+    }
+}
+
+fn changed_leaves(child: &Child, range: &KeyRange<'_>, main: i64, leaves_max: u64) -> u64 {
+    match &*child.node {
+        _ if child.summary.newest <= main || leaves_max == 0 => 0,
+        Node::Leaf(_) => 1,
+        Node::Inner(inner) => inner.children_of(range).fold(0, |leaves, at| {
+            leaves + changed_leaves(&inner.children[at], range, main, leaves_max - leaves)
+        }),
     }
 }
 

@@ -4,7 +4,7 @@
 
 use super::leaf::LEAF_KEYS_MAX;
 use super::range::KeyRange;
-use super::read::{KEYS_TOGETHER, StateReader, StoredPair, has_filters, limit};
+use super::read::{KEYS_TOGETHER, StateReader, StoredPair, has_filters, limit, needs_numbers};
 use super::view::View;
 use etcd_base::pb::etcdserverpb::compare::CompareTarget;
 use etcd_base::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -12,11 +12,14 @@ use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use etcd_base::pb::inspectpb::Usage;
 
 /// Reading or writing this many bytes takes about as long as visiting a key.
 const BYTES_PER_KEY: u64 = 512;
 /// The memory of a pair that is being sorted, or of one without its value, assuming an ordinary key.
 const ITEM_BYTES: u64 = 192;
+/// Number of changed leaves that an estimate looks for. So many make a read too expensive to run inline.
+const CHANGED_LEAVES_MAX: u64 = 2 * EAGER_WORK_MAX / LEAF_KEYS_MAX as u64;
 /// The cost of the ranges that the apply thread reads for the response to one write.
 pub const EAGER_WORK_MAX: u64 = 1024;
 
@@ -31,30 +34,57 @@ impl StateReader<'_> {
             return 1;
         }
         // If nothing has changed since the requested revision, keys need not be counted individually.
-        let behind = match request.revision {
-            0 => 0,
-            at => self.revision.saturating_sub(at).max(0) as u64,
-        };
-        if request.count_only && behind == 0 {
+        let past = self.past_revision(request);
+        if request.count_only && past.is_none() {
             return 0;
         }
-        let live = self.tree.count(&range, self.revision);
-        let counted = live.min(behind.saturating_mul(LEAF_KEYS_MAX as u64));
+        let usage = self.range_usage(request);
+        // Most revisions change one leaf, but a single one can change all.
+        let leaves = past.map_or(0, |at| match (self.revision - at) as u64 {
+            behind @ CHANGED_LEAVES_MAX.. => behind,
+            behind => behind.max(self.tree.changed_leaves(&range, at, CHANGED_LEAVES_MAX)),
+        });
+        // Keys that were created since are counted, too.
+        let keys = past.map_or(0, |_| {
+            self.tree.count(&range, self.revision).max(usage.keys)
+        });
+        let counted = keys.min(leaves.saturating_mul(LEAF_KEYS_MAX as u64));
         if request.count_only {
             return counted;
         }
         let is_in_order =
             request.sort_target() == SortTarget::Key || request.sort_order() == SortOrder::None;
         let picked = if is_in_order && !has_filters(request) {
-            live.min(limit(request) as u64)
+            usage.keys.min(limit(request) as u64)
         } else {
-            live
+            usage.keys
         };
         let values = match request.sort_target() {
-            SortTarget::Value => bytes_work(self.tree.live_usage(&range).live_bytes),
+            SortTarget::Value => bytes_work(usage.live_bytes + usage.history_bytes),
             _ => 0,
         };
-        counted + picked + values
+        // Only its record has the create revision and the version of an older pair.
+        let numbers = match past {
+            Some(_) if request.keys_only || needs_numbers(request) => {
+                let bytes = usage.live_bytes / usage.keys.max(1) * picked.min(counted);
+                bytes_work(bytes)
+            }
+            _ => 0,
+        };
+        counted + picked + values + numbers
+    }
+
+    /// The requested revision, unless it is the current one or above.
+    fn past_revision(&self, request: &RangeRequest) -> Option<i64> {
+        Some(request.revision).filter(|at| (1..self.revision).contains(at))
+    }
+
+    fn range_usage(&self, request: &RangeRequest) -> Usage {
+        let range = KeyRange::new(&request.key, &request.range_end);
+        match self.past_revision(request) {
+            Some(at) => self.tree.usage_at(&range, at),
+            None => self.tree.live_usage(&range),
+        }
     }
 }
 
@@ -64,15 +94,12 @@ impl View {
         self.reader().range_work(request)
     }
 
-    /// The memory needed to plan the response and, if it `is_buffered` as a whole, for its records. Assumes that the range was
-    /// as large at the requested revision as it is now.
+    /// The memory needed to plan the response and, if it `is_buffered` as a whole, for its records.
     pub fn range_memory(&self, request: &RangeRequest, is_buffered: bool) -> u64 {
         if request.count_only {
             return 0;
         }
-        let usage = self
-            .tree
-            .live_usage(&KeyRange::new(&request.key, &request.range_end));
+        let usage = self.reader().range_usage(request);
         let (limit, record_bytes) = (limit(request) as u64, usage.live_bytes / usage.keys.max(1));
         let sorted_bytes = match request.sort_target() {
             SortTarget::Key if !has_filters(request) => 0,
@@ -217,6 +244,43 @@ mod tests {
         };
         assert_eq!(view.txn_work(&txn), 3000);
         assert_eq!(view.write_txn_work(&txn), 1000 + EAGER_WORK_MAX);
+    }
+
+    #[test]
+    fn a_past_read_costs_no_less_after_its_keys_were_deleted() {
+        let keys: Vec<_> = (0..3000).map(|number| format!("k{number:04}")).collect();
+        let sizes: Vec<_> = keys.iter().map(|key| (key.as_str(), 1024)).collect();
+        let mut mvcc = super::super::usage::tests::store(&sizes);
+        let all = RangeRequest {
+            key: "k".into(),
+            range_end: "l".into(),
+            revision: mvcc.revision(),
+            ..Default::default()
+        };
+        let with = |change: fn(&mut RangeRequest)| {
+            let mut request = all.clone();
+            change(&mut request);
+            request
+        };
+        let first = with(|request| request.limit = 1);
+        let before = mvcc.view();
+        super::super::usage::tests::put(&mut mvcc, "k1000", 1024);
+        assert_eq!(mvcc.view().range_work(&first), LEAF_KEYS_MAX as u64 + 1);
+        let mut write = mvcc.write();
+        write.delete_keys(keys.iter().map(String::as_str));
+        write.finish();
+        let after = mvcc.view();
+        for request in [
+            all.clone(),
+            with(|request| request.keys_only = true),
+            with(|request| request.sort_target = SortTarget::Value as i32),
+        ] {
+            assert!(after.range_work(&request) >= before.range_work(&request));
+            assert!(after.range_memory(&request, true) >= before.range_memory(&request, true));
+        }
+        assert!(after.range_work(&first) > EAGER_WORK_MAX);
+        assert!(after.range_work(&with(|request| request.count_only = true)) > EAGER_WORK_MAX);
+        assert_eq!(after.range_work(&with(|request| request.revision = 0)), 0);
     }
 
     #[test]
