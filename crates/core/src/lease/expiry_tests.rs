@@ -21,7 +21,7 @@ struct Lease {
 }
 
 #[derive(Default)]
-struct Run {
+struct Comparison {
     seed: u64,
     expiry: Expiry,
     model: BTreeMap<LeaseId, Lease>,
@@ -32,7 +32,7 @@ struct Run {
     reached: BTreeSet<&'static str>,
 }
 
-impl Run {
+impl Comparison {
     fn reach(&mut self, path: &'static str, is_reached: bool) {
         self.reached.extend(is_reached.then_some(path));
     }
@@ -168,9 +168,9 @@ fn a_lease_ends_once_at_its_ttl() {
     let mut reached = BTreeSet::new();
     for seed in 0..64 {
         let mut random = StdRng::seed_from_u64(seed);
-        let mut run = Run {
+        let mut run = Comparison {
             seed,
-            ..Run::default()
+            ..Comparison::default()
         };
         (0..600).for_each(|_| run.step(&mut random));
         reached.append(&mut run.reached);
