@@ -17,7 +17,7 @@ use crate::node::proposal_meter::ProposalMeter;
 use crate::node::proposal_trace::{ProposalTrace, Stages};
 use crate::node::queue::Sender;
 use crate::node::reads::frozen_views::FrozenView;
-use crate::node::reads::read_pool::{Kind, LongRead};
+use crate::node::reads::read_pool::{LongRead, ReadKind};
 use crate::node::settings::Identity;
 use crate::node::shared::{Shared, Status};
 use crate::node::startup::state::Received;
@@ -376,12 +376,12 @@ impl NodeHandle {
 
     /// Starts a long read, which runs on threads of its own. Waits while its client has too many.
     pub async fn begin_read(&self, client: &Meter) -> Result<LongRead, NodeError> {
-        self.shared.read_pool.begin(client, Kind::Call).await
+        self.shared.read_pool.begin(client, ReadKind::Call).await
     }
 
     /// Like [`NodeHandle::begin_read`], for a read that lasts until its client has received it.
     pub async fn begin_streamed_read(&self, client: &Meter) -> Result<LongRead, NodeError> {
-        self.shared.read_pool.begin(client, Kind::Stream).await
+        self.shared.read_pool.begin(client, ReadKind::Stream).await
     }
 
     /// Starts a long read whose caller reserves memory for the response, which is its only limit.

@@ -6,7 +6,7 @@
 //! current step. New reads take precedence: listing a few thousand keys does not have to wait for hundreds of
 //! snapshots.
 //!
-//! The memory budget limits ranges. Other reads have a number of places per connection and [`Kind`], and further ones
+//! The memory budget limits ranges. Other reads have a number of places per connection and [`ReadKind`], and further ones
 //! wait: streams that a client does not receive delay no other kind of read.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,10 +24,10 @@ use crate::node::reads::run_queue::RunQueue;
 use etcd_accounting::{CALL_BYTES, Connection, Limit, Meter};
 use etcd_core::mvcc::Deferred;
 
-/// Maximum number of concurrent long reads per client and [`Kind`], because a snapshot that is not received can keep 2 MiB
+/// Maximum number of concurrent long reads per client and [`ReadKind`], because a snapshot that is not received can keep 2 MiB
 /// in memory.
 const READS_PER_CLIENT_MAX: usize = 128;
-/// Maximum number of waiting long reads per client and [`Kind`]; the backlog usually limits them first.
+/// Maximum number of waiting long reads per client and [`ReadKind`]; the backlog usually limits them first.
 const READS_WAITING_MAX: usize = 65_536;
 /// How long a long read waits while its connection is not served.
 const WAITING_TIMEOUT: Duration = Duration::from_secs(60);
@@ -49,20 +49,20 @@ pub(crate) enum Lane {
 
 /// The reads that share a connection's places.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Kind {
+pub(crate) enum ReadKind {
     /// Ends without waiting for its client, such as a hash.
     Call,
     /// Keeps its place until its client has received it, such as a snapshot.
     Stream,
 }
 
-type Client = (Option<Connection>, Kind);
+type PlaceOwner = (Option<Connection>, ReadKind);
 
 /// The pool of threads for long reads.
 pub(crate) struct ReadPool {
     /// The run queues, by [`Lane`].
     lanes: [RunQueue; 2],
-    clients: Mutex<HashMap<Client, Reads>>,
+    clients: Mutex<HashMap<PlaceOwner, Reads>>,
     /// Main revisions needed by current reads, and since when.
     needed: Mutex<Slab<(i64, Instant)>>,
     /// Responses to writes whose reads may not have begun yet.
@@ -119,7 +119,7 @@ impl ReadPool {
     pub(crate) async fn begin(
         self: &Arc<Self>,
         meter: &Meter,
-        kind: Kind,
+        kind: ReadKind,
     ) -> Result<LongRead, NodeError> {
         let client = (meter.connection().cloned(), kind);
         let under_way = {
@@ -193,7 +193,7 @@ impl Drop for LongRead {
 /// A read included in its client's count.
 struct Counted {
     pool: Arc<ReadPool>,
-    client: Client,
+    client: PlaceOwner,
 }
 
 impl Drop for Counted {
@@ -321,12 +321,12 @@ mod tests {
         let pool = pool(1);
         let mut unread = Vec::new();
         for port in 0..500 {
-            let read = pool.begin(client(port), Kind::Call).await.unwrap();
+            let read = pool.begin(client(port), ReadKind::Call).await.unwrap();
             let mut results = Box::pin(read.results(|| Some(())));
             assert!(results.next().await.unwrap().is_ok());
             unread.push(results);
         }
-        let read = pool.begin(client(500), Kind::Call).await.unwrap();
+        let read = pool.begin(client(500), ReadKind::Call).await.unwrap();
         assert_eq!(read.step(|_| 7).await.unwrap(), 7);
     }
 
@@ -336,17 +336,17 @@ mod tests {
         let pool = pool(1);
         let mut reads = Vec::new();
         for _ in 0..READS_PER_CLIENT_MAX {
-            reads.push(pool.begin(greedy, Kind::Call).await.unwrap());
+            reads.push(pool.begin(greedy, ReadKind::Call).await.unwrap());
         }
         let mut waiting: Vec<_> = std::iter::repeat_n(greedy, READS_WAITING_MAX)
-            .map(|client| Box::pin(pool.begin(client, Kind::Call)))
+            .map(|client| Box::pin(pool.begin(client, ReadKind::Call)))
             .collect();
         for one in &mut waiting {
             assert!(one.now_or_never().is_none());
         }
-        let rejected = pool.begin(greedy, Kind::Call).await;
+        let rejected = pool.begin(greedy, ReadKind::Call).await;
         assert!(matches!(rejected, Err(NodeError::TooManyRequests)));
-        drop(pool.begin(client(2), Kind::Call).await.unwrap());
+        drop(pool.begin(client(2), ReadKind::Call).await.unwrap());
         // Reads that end, and reads cancelled while waiting, make room immediately.
         drop(waiting.pop());
         reads.pop();
@@ -358,7 +358,7 @@ mod tests {
     #[tokio::test]
     async fn a_running_step_sees_its_cancellation_and_a_queued_one_never_starts() {
         let pool = pool(1);
-        let read = pool.begin(client(0), Kind::Call).await.unwrap();
+        let read = pool.begin(client(0), ReadKind::Call).await.unwrap();
         let (began, begun) = mpsc::channel();
         let (ended, end) = mpsc::channel();
         let running = read.step(move |wanted| {
@@ -380,7 +380,7 @@ mod tests {
     async fn compaction_leaves_what_a_read_needs_for_a_while() {
         let pool = pool(1);
         let now = Instant::now();
-        let mut read = pool.begin(client(0), Kind::Call).await.unwrap();
+        let mut read = pool.begin(client(0), ReadKind::Call).await.unwrap();
         assert!(!pool.holds_up(8, now));
         read.needs(7);
         assert!(pool.holds_up(8, now));
@@ -395,7 +395,7 @@ mod tests {
     #[tokio::test]
     async fn stopping_the_pool_releases_waiting_reads() {
         let pool = pool(0);
-        let read = pool.begin(client(0), Kind::Call).await.unwrap();
+        let read = pool.begin(client(0), ReadKind::Call).await.unwrap();
         let waiting = read.step(|_| ());
         pool.stop();
         pool.run(Lane::Steps);
@@ -412,8 +412,8 @@ mod tests {
             read.step(move |_| done.send(name).unwrap())
         };
         let (long, new) = (
-            pool.begin(client(0), Kind::Call).await,
-            pool.begin(client(0), Kind::Call).await,
+            pool.begin(client(0), ReadKind::Call).await,
+            pool.begin(client(0), ReadKind::Call).await,
         );
         let (long, new) = (long.unwrap(), new.unwrap());
         let steps: Vec<_> = (0..10).map(|_| step(&long, "long")).collect();
@@ -432,7 +432,7 @@ mod tests {
         let mut reads = Vec::new();
         for port in [1, 1, 1, 2, 3, 2] {
             let (read, order) = (
-                pool.begin(client(port), Kind::Call).await.unwrap(),
+                pool.begin(client(port), ReadKind::Call).await.unwrap(),
                 order.clone(),
             );
             reads.push(read.step(move |_| order.lock().push(port)));
@@ -449,8 +449,8 @@ mod tests {
             std::thread::spawn(move || pool.run(Lane::Scans));
         }
         let (greedy, other) = (
-            pool.begin(client(1), Kind::Call).await.unwrap(),
-            pool.begin(client(2), Kind::Call).await.unwrap(),
+            pool.begin(client(1), ReadKind::Call).await.unwrap(),
+            pool.begin(client(2), ReadKind::Call).await.unwrap(),
         );
         let (release, released) = flume::unbounded::<()>();
         let sorts = [(); 3].map(|()| {
