@@ -7,6 +7,7 @@
 //! Calls with the same lease share a key, and a client may repeat its call at another member while the first one is
 //! partitioned. So each call writes the key, and withdraws it only at the revision of that write. Invariant: when a call
 //! succeeds, the last write is its own or was made to the head of the queue, so no other call can withdraw the key.
+//! That stays true, so the holder's further calls at this member need no write, as in etcd.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -259,7 +260,7 @@ impl Keys {
         let _waiting = gone.clone().drop_guard();
         // In a task of its own, so that the key can be deleted afterwards, and never while it is being created.
         let won = tokio::spawn(async move {
-            let joined = self.join(&mut position, value, &gone).await?;
+            let (created, joined) = self.join(&mut position, value, &gone).await?;
             let turn = tokio::select! {
                 () = gone.cancelled() => Err(cancelled()),
                 () = self.server.streams_end.cancelled() => Err(status::stopped()),
@@ -281,35 +282,42 @@ impl Keys {
                     .await?
                     .ok_or(LockError::Expired)?;
             }
+            self.server.recent_winners.insert(&position);
             Ok(Acquired {
                 header,
-                joined: joined.header,
+                joined: created,
                 position,
             })
         });
         won.await.unwrap_or_else(|_| Err(status::stopped()))
     }
 
-    /// Creates the queue key, or takes it over from an earlier call.
+    /// Creates the queue key, or takes it over from an earlier call. Also returns the header of the first request.
     async fn join(
         &self,
         position: &mut QueuePosition,
         value: Option<Bytes>,
         gone: &CancellationToken,
-    ) -> Result<Joined, Status> {
+    ) -> Result<(ResponseHeader, Joined), Status> {
         loop {
-            let (joined, _) = position
+            let (joined, stored) = position
                 .enter(self, value.clone().unwrap_or_default())
                 .await?;
             if joined.is_new {
-                return Ok(joined);
+                return Ok((joined.header, joined));
             }
             // The key may be that of a later call.
             if gone.is_cancelled() {
                 return Err(cancelled());
             }
+            if self.server.recent_winners.contains(position) {
+                if let Some(value) = value.filter(|value| *value != stored) {
+                    position.proclaim(self, value).await?;
+                }
+                return Ok((joined.header, joined));
+            }
             if let Some(claimed) = position.claim(self, value.clone()).await? {
-                return Ok(claimed);
+                return Ok((joined.header, claimed));
             }
         }
     }

@@ -22,6 +22,7 @@ mod kv;
 mod kv_response;
 mod lease;
 mod lock_limits;
+mod lock_winners;
 mod locks;
 mod login_rounds;
 mod maintenance;

@@ -14,6 +14,7 @@ use tonic::Status;
 use super::audit::{Audit, Audited};
 use super::diagnose::Diagnose;
 use super::lock_limits::LockLimits;
+use super::lock_winners::RecentWinners;
 use super::login_rounds::LoginRounds;
 use super::sampler::Sampler;
 use super::serving::Serving;
@@ -67,6 +68,7 @@ pub(super) struct Server {
     /// Ends streams and calls that would otherwise last as long as their clients.
     pub(super) streams_end: CancellationToken,
     pub(super) lock_limits: LockLimits,
+    pub(super) recent_winners: RecentWinners,
     /// Limits log lines about failed logins by address; Unix sockets count as one.
     pub(super) failed_logins: RateLimit<Option<IpAddr>>,
     pub(super) login_rounds: LoginRounds,
@@ -92,6 +94,7 @@ impl Server {
             serving: Serving::new(),
             streams_end,
             lock_limits: LockLimits::default(),
+            recent_winners: RecentWinners::default(),
             failed_logins: RateLimit::default(),
             login_rounds: LoginRounds::default(),
             sampler: Sampler::default(),
