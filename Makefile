@@ -69,7 +69,7 @@ ETCD_MANUAL ?=
 # yes: also install settings that require systemd 254 or newer.
 SYSTEMD_254 ?= no
 
-.PHONY: help run cluster build release profile test check lint fmt sim workloads witness-model archive-sim crash power-cuts bit-flips watch lock doctor load chaos clients suites robustness fuzz bench cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test deps clean
+.PHONY: help run cluster build release profile test check lint fmt sim workloads witness-model archive-sim crash power-cuts bit-flips watch lock doctor load soak chaos clients suites robustness fuzz bench cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test deps clean
 
 help:
 	@sed -n 's/^## //p' $(MAKEFILE_LIST)
@@ -159,9 +159,18 @@ load: deps
 	@packaging/deps load
 	@packaging/deps minio
 	$(if $(ETCD),,$(BUILD_RELEASE) --bins)
-	cd tests/load && go test -count=1 -v -timeout 3h -run 'Test$(SCENARIO)' . \
+	cd tests/load && go test -count=1 -v -timeout 3h -run 'Test$(SCENARIO)' -skip TestSoak . \
 		-etcd $(abspath $(or $(ETCD),$(RELEASE)/etcd)) -seconds $(SECONDS) \
 		$(if $(PROXY),-proxy $(abspath $(PROXY))) $(if $(OTHER),-other $(abspath $(OTHER)))
+
+## soak       churn clusters of this tree (or PROGRAMS=directory) for an hour or SECONDS; nothing may keep growing
+SAMPLES ?= $(or $(CARGO_TARGET_DIR),target)/soak.tsv
+soak: deps
+	@packaging/deps load
+	$(if $(PROGRAMS),,$(BUILD_RELEASE) --bin etcd)
+	mkdir -p $(dir $(SAMPLES))
+	cd tests/load && go test -count=1 -v -timeout 0 -run 'TestGrowth|TestSoak' . -etcd $(abspath $(or $(PROGRAMS),$(RELEASE))/etcd) \
+		-seconds $(if $(filter file,$(origin SECONDS)),3600,$(SECONDS)) -samples $(abspath $(SAMPLES))
 
 ## chaos      inject faults into clusters of the server (or ETCD=path) for $(SECONDS) s, and check their histories; needs root;
 ##            OTHER=path, SEED=number, MEMBERS=3,5 and more in docs/chaos.md
