@@ -177,12 +177,12 @@ soak: deps
 chaos: deps
 	@packaging/deps chaos
 	$(if $(WITNESS),@packaging/deps minio)
-	$(if $(ETCD),,$(BUILD_RELEASE) --bin etcd)
+	$(if $(ETCD),,$(BUILD_RELEASE) --bin etcd --bin etcdctl)
 	cd tests/chaos && go test . && go run . -etcd $(abspath $(or $(ETCD),$(RELEASE)/etcd)) -other '$(abspath $(OTHER))' \
 		-seconds $(SECONDS) -logs $(abspath $(LOGS)) $(if $(SEED),-seed $(SEED)) $(if $(RATE),-rate $(RATE)) \
 		$(if $(filter file,$(origin MEMBERS)),,-members $(MEMBERS)) $(if $(FAULTS),-faults $(FAULTS)) \
 		$(if $(OTHER_MEMBERS),-other-members $(OTHER_MEMBERS)) $(if $(ELECTION_TIMEOUT),-election-timeout $(ELECTION_TIMEOUT)) \
-		$(if $(WITNESS),-minio $(MINIO)) $(if $(LAG_ONLY_TESTED),-lag-only-tested)
+		$(if $(WITNESS),-minio $(MINIO)) $(if $(LAG_ONLY_TESTED),-lag-only-tested) $(if $(AUTH),-auth $(AUTH)) $(if $(LEASES),-leases $(LEASES))
 
 ## clients    test the server (or ETCD=path) with clients of other languages, old clients, Patroni and Kubernetes;
 ##            CLIENT=name, THROUGH=gateway or grpc-proxy

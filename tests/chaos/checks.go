@@ -18,6 +18,9 @@ const (
 	clientOrder       = "client order"
 	atMostOnce        = "at most once"
 	lockExclusion     = "lock exclusion"
+	oneHolder         = "one holder"
+	abandonedKeys     = "abandoned keys"
+	liveHolders       = "live holders"
 	expiry            = "lease expiry"
 	watchCompleteness = "watch completeness"
 	watchLiveness     = "watch liveness"
@@ -45,7 +48,10 @@ var checks = []struct {
 	{clientOrder, checkClientOrder, false},
 	{atMostOnce, checkAtMostOnce, false},
 	{lockExclusion, checkLockExclusion, false},
-	{name: expiry},
+	{oneHolder, checkQueues, true},
+	{name: abandonedKeys},
+	{liveHolders, checkLiveHolders, true},
+	{expiry, checkLeaseEnds, true},
 	{name: watchCompleteness},
 	{name: watchLiveness},
 	{name: recovery},
@@ -70,6 +76,11 @@ func (h *history) violate(check string, suspects []*member, format string, argum
 	h.lock.Lock()
 	defer h.lock.Unlock()
 	h.violations = append(h.violations, violation{check, fmt.Sprintf(format, arguments...), isExcused})
+}
+
+// excuse records a violation that etcd or an earlier release is known for.
+func (h *history) excuse(check, format string, arguments ...any) {
+	h.violate(check, []*member{{isOther: true}}, format, arguments...)
 }
 
 func sortedKeys[K cmp.Ordered, V any](m map[K]V) []K { return slices.Sorted(maps.Keys(m)) }

@@ -113,7 +113,7 @@ func (r *round) readConfiguration(m *member, listed confState) configuration {
 	r.await(recovery, nil, "a snapshot of "+m.String(), func(ctx context.Context) error { return m.saveSnapshot(ctx, path) })
 	log, err := os.ReadFile(m.log)
 	must(err)
-	c.isUpstream = strings.Contains(string(log), `"go-version":"go`)
+	c.isUpstream = m.isUpstream
 	if c.stored, err = storedConfState(path); err == nil {
 		c.inEffect, err = loggedConfState(string(log), slices.Concat(listed.Voters, listed.Learners))
 	}

@@ -21,6 +21,8 @@ type connection struct {
 	cluster     pb.ClusterClient
 	maintenance pb.MaintenanceClient
 	auth        pb.AuthClient
+	// Forgets the token.
+	logOut func()
 }
 
 func connect(address string, options ...grpc.DialOption) *connection {
@@ -34,7 +36,7 @@ func connect(address string, options ...grpc.DialOption) *connection {
 	must(err)
 	return &connection{
 		c, pb.NewKVClient(c), pb.NewLeaseClient(c), pb.NewWatchClient(c), pb.NewClusterClient(c), pb.NewMaintenanceClient(c),
-		pb.NewAuthClient(c),
+		pb.NewAuthClient(c), func() {},
 	}
 }
 

@@ -35,6 +35,15 @@ var faults = slices.Concat([]fault{
 		s.cut(m, peers[1:], verdict)
 		s.cut(peers[0], peers[1:], verdict)
 	}},
+	{"long-drop", 3, func(s *step) {
+		// A minority, for longer than the TTL of etcdctl's locks.
+		m := s.victim()
+		members := append([]*member{m}, s.peers(m)...)
+		for _, m := range members[:(s.size-1)/2] {
+			s.cut(m, members[(s.size-1)/2:], drop)
+		}
+		sleep(s.ctx, etcdctlLockSeconds*time.Second+2*electionTimeout)
+	}},
 	{"block-peer-port", 2, func(s *step) {
 		m := s.victim()
 		s.filter(m, from(s.peers(m), "tcp dport 2380 "+s.verdict()))
@@ -103,7 +112,9 @@ var faults = slices.Concat([]fault{
 	{"freeze-disk", 1, func(s *step) { s.freezeDisk(s.victim()) }},
 	{"fill-disk", 1, func(s *step) { s.fillDisk(s.victim()) }},
 	{"fill-all-disks", 1, (*step).fillAllDisks},
-}, lagFaults, damageFaults)
+	{"lease-crowd", 2, (*step).leaseCrowd},
+	{"reuse-lease", 1, (*step).reuseLease},
+}, callFaults, lagFaults, damageFaults)
 
 // selectFaults returns the faults with these names, or all if there are none.
 func selectFaults(names []string) (selected []fault, err error) {

@@ -13,8 +13,10 @@ type history struct {
 	began    time.Time
 	everyone []*member
 	// Who led in each term.
-	leaders     map[uint64][]*member
-	stalls      []stall
+	leaders map[uint64][]*member
+	stalls  []stall
+	// When so many leases were due that others might have to wait.
+	crowds      []span
 	finalStates []finalState
 	states      map[*member]state
 	// How often a catch-up was interrupted, by its kind.
@@ -26,12 +28,16 @@ type history struct {
 	// The kinds of all repairs.
 	repairs map[*member][]string
 	// Whether the round reached its end, so that commits has every write that was applied.
-	isComplete bool
+	isComplete        bool
+	isEtcdctlUpstream bool
 
 	// Guards the following while clients run.
 	lock       sync.Mutex
 	operations []operation
 	promises   []promise
+	holds      []hold
+	// The leases with a keep-alive that failed, and may have been served at any time.
+	doubtful map[int64]bool
 	// By revision, as the first watcher received them. Nothing is compacted, and watchers cover all keys.
 	commits    map[int64]commit
 	schedule   []string
@@ -58,7 +64,8 @@ type operation struct {
 	sent, returned time.Duration
 	outcome        outcome
 	failure        string
-	// The response: the revision in its header, and either that it wrote or what it read.
+	// The response: the term and the revision in its header, and either that it wrote or what it read.
+	term     uint64
 	revision int64
 	wrote    bool
 	read     register
@@ -98,6 +105,8 @@ func changeOf(kv *mvccpb.KeyValue, isDeletion bool) change {
 	return change{string(kv.Key), register{string(kv.Value), kv.ModRevision}, kv.Version, kv.Lease, isDeletion}
 }
 
+type span struct{ began, ended time.Duration }
+
 type stall struct {
 	member       *member
 	began, ended time.Duration
@@ -112,7 +121,7 @@ type finalState struct {
 func newHistory() *history {
 	return &history{
 		began: time.Now(), leaders: map[uint64][]*member{}, hashes: map[uint32][]*member{}, injected: map[string]int{},
-		repairs: map[*member][]string{}, commits: map[int64]commit{}, catchUps: map[string]int{},
+		repairs: map[*member][]string{}, commits: map[int64]commit{}, catchUps: map[string]int{}, doubtful: map[int64]bool{},
 	}
 }
 

@@ -18,7 +18,7 @@ const (
 // Roaming clients compete for one lock. The others have their own, so that every member has a holder when a fault begins.
 func (c *client) holdLocks() {
 	for c.pace() {
-		lease, granted := c.grant()
+		lease, granted := c.grant(c.target(), leaseSeconds)
 		key := lockPrefix + "shared"
 		if c.home != nil {
 			key = fmt.Sprint(lockPrefix, c.home.name, "/", lease)
@@ -27,39 +27,39 @@ func (c *client) holdLocks() {
 		// Most give up at the first failure: renewing after a short fault would hide that the lease was about to end early.
 		isPersistent := c.random.IntN(4) == 0
 		for granted && c.now() < end && c.pace() {
-			if ttl, err := c.keepAlive(lease); err == nil && ttl <= 0 || err != nil && !isPersistent {
+			if ttl, err := c.keepAlive(c.target(), lease); err == nil && ttl <= 0 || err != nil && !isPersistent {
 				break
 			}
-			isHeld = isHeld || c.acquire(key, lease)
+			isHeld = isHeld || c.acquire(c.target(), key, lease)
 		}
 	}
 }
 
-func (c *client) grant() (lease int64, granted bool) {
-	m, sent := c.target(), c.now()
-	_, err := call(c.ctx, 2*electionTimeout, func(ctx context.Context) error {
-		reply, err := m.leases.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: leaseSeconds})
+func (r *round) grant(m *member, ttlSeconds int64) (lease int64, granted bool) {
+	sent := r.now()
+	_, err := call(r.ctx, 2*electionTimeout, func(ctx context.Context) error {
+		reply, err := m.leases.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: ttlSeconds})
 		if err == nil {
 			lease = reply.ID
-			c.recordPromise(m, sent, reply.Header, lease, reply.TTL)
+			r.recordPromise(m, sent, reply.Header, lease, reply.TTL)
 		}
 		return err
 	})
 	return lease, err == nil
 }
 
-func (c *client) acquire(key string, lease int64) (isHeld bool) {
-	_, _ = call(c.ctx, electionTimeout/2, func(ctx context.Context) error {
-		reply, err := c.target().kv.Txn(ctx, putIfUnchanged(&pb.PutRequest{Key: []byte(key), Lease: lease}, 0))
+func (r *round) acquire(m *member, key string, lease int64) (isHeld bool) {
+	_, _ = call(r.ctx, electionTimeout/2, func(ctx context.Context) error {
+		reply, err := m.kv.Txn(ctx, putIfUnchanged(&pb.PutRequest{Key: []byte(key), Lease: lease}, 0))
 		isHeld = reply.GetSucceeded()
 		return err
 	})
 	return isHeld
 }
 
-func (c *client) keepAlive(lease int64) (ttlSeconds int64, err error) {
-	m, sent := c.target(), c.now()
-	_, err = call(c.ctx, electionTimeout, func(ctx context.Context) error {
+func (r *round) keepAlive(m *member, lease int64) (ttlSeconds int64, err error) {
+	sent := r.now()
+	_, err = call(r.ctx, electionTimeout, func(ctx context.Context) error {
 		stream, err := m.leases.LeaseKeepAlive(ctx)
 		if err != nil {
 			return err
@@ -72,10 +72,15 @@ func (c *client) keepAlive(lease int64) (ttlSeconds int64, err error) {
 			return err
 		}
 		if ttlSeconds = reply.TTL; ttlSeconds > 0 {
-			c.recordPromise(m, sent, reply.Header, lease, reply.TTL)
+			r.recordPromise(m, sent, reply.Header, lease, reply.TTL)
 		}
 		return nil
 	})
+	if err != nil {
+		r.lock.Lock()
+		defer r.lock.Unlock()
+		r.doubtful[lease] = true
+	}
 	return ttlSeconds, err
 }
 

@@ -29,6 +29,8 @@ var (
 	seed          = flag.Uint64("seed", 0, "the seed of the first round; 0 chooses one")
 	faultNames    = flag.String("faults", "", "only these faults, separated by commas")
 	rate          = flag.Int("rate", 10, "operations per second of each client")
+	authMode      = flag.String("auth", "", "yes or no: whether authentication is enabled; by default, in every second round")
+	idleLeases    = flag.Int64("leases", -1, "the number of idle leases; by default, 100,000 in a quarter of the rounds")
 	minio         = flag.String("minio", "", "a MinIO server; with it, each cluster has two members and a witness")
 	logs          = flag.String("logs", os.TempDir(), "where to create the directory for logs and disks")
 )
@@ -91,10 +93,12 @@ func run(ctx context.Context) error {
 
 // plan is everything that determines a round, except for timing.
 type plan struct {
-	seed   uint64
-	size   int
-	length time.Duration
-	faults []fault
+	seed       uint64
+	size       int
+	length     time.Duration
+	faults     []fault
+	hasAuth    bool
+	idleLeases int64
 }
 
 func planRounds() ([]plan, error) {
@@ -103,6 +107,12 @@ func planRounds() ([]plan, error) {
 	}
 	if electionTimeout < 500*time.Millisecond || electionTimeout > 5*time.Second {
 		return nil, errors.New("need an -election-timeout from 500ms to 5s")
+	}
+	if !slices.Contains([]string{"", "yes", "no"}, *authMode) || *idleLeases > idleLeasesMax {
+		return nil, fmt.Errorf("need -auth yes or no, and at most %d -leases", idleLeasesMax)
+	}
+	if _, err := os.Stat(etcdctl()); err != nil {
+		return nil, fmt.Errorf("need etcdctl beside the server under test: %w", err)
 	}
 	for _, program := range append(split(*otherServers), *server) {
 		if _, err := os.Stat(program); err != nil {
@@ -139,7 +149,13 @@ func planRounds() ([]plan, error) {
 			return size < f.membersMin && !repairs
 		})
 		if len(possible) > 0 {
-			plans = append(plans, plan{first + uint64(i), size, length / time.Duration(count), possible})
+			p := plan{seed: first + uint64(i), size: size, length: length / time.Duration(count), faults: possible, idleLeases: max(0, *idleLeases)}
+			p.hasAuth = *authMode == "yes" || *authMode == "" && p.seed%2 == 0
+			// In turn with and without authentication.
+			if *idleLeases < 0 && (p.seed%8 == 0 || p.seed%8 == 5) {
+				p.idleLeases = idleLeasesDefault
+			}
+			plans = append(plans, p)
 		}
 	}
 	if len(plans) == 0 {

@@ -21,8 +21,10 @@ const snapshotCount, catchUpEntries = 500, 300
 type member struct {
 	name, address, program string
 	// Whether it runs a program other than the one under test.
-	isOther   bool
-	disk, log string
+	isOther bool
+	// Whether it runs etcd, and not a release of this server.
+	isUpstream bool
+	disk, log  string
 	// What is below the file system on the disk.
 	image    *os.File
 	priority int
@@ -64,7 +66,7 @@ func (m *member) start() {
 		"--listen-peer-urls=" + m.peerURL(), "--initial-advertise-peer-urls=" + m.peerURL(),
 		fmt.Sprint("--election-timeout=", electionTimeout.Milliseconds()),
 		fmt.Sprint("--snapshot-count=", snapshotCount), fmt.Sprint("--snapshot-catchup-entries=", catchUpEntries),
-		fmt.Sprint("--max-txn-ops=", txnOpsMax),
+		fmt.Sprint("--max-txn-ops=", txnOpsMax), "--bcrypt-cost=4",
 	}, m.bootstrap...)...)
 	// Servers without these settings ignore the variables, but would refuse the flags.
 	process.Env = os.Environ()

@@ -57,7 +57,7 @@ func (s *step) pauseClients(m *member) {
 	var paused []*watcher
 	for range pausedConnections {
 		own := &member{name: m.name, isOther: m.isOther}
-		own.connection = connect(m.address+":2379", grpc.WithInitialWindowSize(64<<10),
+		own.connection = s.dial(m, grpc.WithInitialWindowSize(64<<10),
 			grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 				conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 				return pausable{conn, &isPaused}, err

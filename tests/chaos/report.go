@@ -56,8 +56,15 @@ func (r *report) add(p plan, h *history, directory string) {
 	for _, o := range h.operations {
 		outcomes[o.outcome]++
 	}
-	fmt.Printf("  operations: %v; %d revisions, %d renewals, %d leaders\n", outcomes, len(h.commits), len(h.promises), len(h.leaders))
-	if h.isComplete && (outcomes[acknowledged] == 0 || len(h.promises) == 0 || len(h.leaders) == 0) {
+	byEtcdctl := 0
+	for _, held := range h.holds {
+		if held.member == nil {
+			byEtcdctl++
+		}
+	}
+	fmt.Printf("  operations: %v; %d revisions, %d renewals, %d leaders; %d holders, of which %d etcdctl\n",
+		outcomes, len(h.commits), len(h.promises), len(h.leaders), len(h.holds), byEtcdctl)
+	if h.isComplete && (outcomes[acknowledged] == 0 || len(h.promises) == 0 || len(h.leaders) == 0 || byEtcdctl == 0 || byEtcdctl == len(h.holds)) {
 		h.violate(harness, nil, "the history is too empty to show anything")
 	}
 	if len(h.violations) == 0 {
@@ -83,6 +90,7 @@ func (r *report) add(p plan, h *history, directory string) {
 	save(directory, "schedule.txt", h.schedule)
 	save(directory, "violations.txt", h.violations)
 	save(directory, "operations.txt", h.operations)
+	save(directory, "holders.txt", h.holds)
 	save(directory, "events.txt", h.changes())
 	fmt.Printf("  logs: %s\n  repeat with the same variables, but SEED=%d MEMBERS=%d SECONDS=%.0f\n",
 		directory, p.seed, p.size, max(1, p.length.Seconds()))

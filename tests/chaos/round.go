@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -28,6 +29,9 @@ type round struct {
 	cleanup deferred
 	// Whether the keys for slow transactions have been written.
 	hasBallast bool
+	// Whether authentication has been enabled.
+	needsLogin atomic.Bool
+	etcdctlLog *os.File
 }
 
 // abort is the panic that ends a round early.
@@ -94,6 +98,8 @@ func (r *round) createCluster(directory string) {
 	} else if len(others) > 0 && r.size > 1 {
 		otherCount = 1 + random.IntN(r.size-1)
 	}
+	r.etcdctlLog, r.isEtcdctlUpstream = checked(os.Create(filepath.Join(directory, "etcdctl.log"))), isUpstream(etcdctl())
+	r.cleanup.add(func() { must(r.etcdctlLog.Close()) })
 	r.createBridge()
 	for i := range r.size + 1 {
 		name := fmt.Sprint("m", i)
@@ -104,9 +110,10 @@ func (r *round) createCluster(directory string) {
 		if i < otherCount || otherCount == r.size {
 			m.program, m.isOther = others[random.IntN(len(others))], true
 		}
+		m.isUpstream = isUpstream(m.program)
 		r.createNetwork(m)
 		r.createDisk(m)
-		m.connection = connect(m.address + ":2379")
+		m.connection = r.dial(m)
 		r.cleanup.add(func() { m.Close(); m.kill() })
 		r.everyone = append(r.everyone, m)
 	}
@@ -122,7 +129,7 @@ func (r *round) createCluster(directory string) {
 		m.hasSmallBudget = hasSmallBudget && !m.isOther
 		m.repairsItself = r.hasDamage() && !m.isOther
 	}
-	fmt.Printf("round with seed %d: %v for %v\n", r.seed, r.members, r.length)
+	fmt.Printf("round with seed %d: %v for %v, authentication %t, %d idle leases\n", r.seed, r.members, r.length, r.hasAuth, r.idleLeases)
 	for _, m := range r.members {
 		r.note("start %s: %s, priority %d, small budget %t", m, m.program, m.priority, m.hasSmallBudget)
 		m.bootstrap = []string{initialCluster(r.members)}
@@ -135,6 +142,10 @@ func (r *round) play() {
 	if r.store != nil {
 		r.addWitness()
 	}
+	if r.hasAuth {
+		r.enableAuth()
+	}
+	r.grantIdleLeases()
 	watching, stopWatching := context.WithCancel(r.ctx)
 	load, stopLoad := context.WithCancel(r.ctx)
 	var watchers, clients sync.WaitGroup
@@ -159,7 +170,7 @@ func (r *round) play() {
 // injectFaults draws without replacement, so that a round has as many different faults as fit.
 func (r *round) injectFaults() {
 	var deck []fault
-	for i := uint64(1); r.now() < r.length || i == 1; i++ {
+	for i, end := uint64(1), r.now()+r.length; r.now() < end || i == 1; i++ {
 		// A generator for each step, so that timing cannot change the choices of later ones.
 		s := &step{round: r, random: rand.New(rand.NewPCG(r.seed, i))}
 		if len(deck) == 0 {
@@ -168,6 +179,10 @@ func (r *round) injectFaults() {
 		drawn := s.random.IntN(len(deck))
 		s.perform(deck[drawn])
 		deck = slices.Delete(deck, drawn, drawn+1)
+		// A member that has restarted may have lost tokens, and would reject what others forward with them.
+		for _, m := range r.everyone {
+			m.logOut()
+		}
 		r.awaitWatchers(r.watchers, r.awaitRecovery())
 	}
 }
@@ -219,16 +234,6 @@ func (r *round) restartExited() {
 		r.note("restart %s after %v", m.name, m.process.ProcessState)
 		m.start()
 	}
-}
-
-func (r *round) awaitExpiry() {
-	r.await(expiry, nil, "abandoned leases to expire", func(ctx context.Context) error {
-		reply, err := r.members[0].leases.LeaseLeases(ctx, &pb.LeaseLeasesRequest{})
-		if err == nil && slices.ContainsFunc(reply.Leases, func(l *pb.LeaseStatus) bool { return l.ID < 1 || l.ID > lastingLeases }) {
-			return fmt.Errorf("left: %v", reply.Leases)
-		}
-		return err
-	})
 }
 
 func (r *round) readFinalStates() {

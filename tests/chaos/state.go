@@ -23,8 +23,13 @@ func (c *client) administer() {
 		m, lease := c.target(), 1+c.random.Int64N(lastingLeases)
 		user, role := fmt.Sprint("user", c.random.IntN(3)), fmt.Sprint("role", c.random.IntN(3))
 		key := fmt.Append(nil, "leased/", c.random.IntN(8))
+		kind := c.random.IntN(18)
+		// With authentication, a change of users or roles fails the writes in flight. Frequent ones would starve them on a busy machine.
+		if c.hasAuth && kind < 10 && c.random.IntN(10) > 0 {
+			continue
+		}
 		_, _ = call(c.ctx, requestTimeout(), func(ctx context.Context) (err error) {
-			switch c.random.IntN(18) {
+			switch kind {
 			case 0, 1:
 				_, err = m.auth.UserAdd(ctx, &pb.AuthUserAddRequest{Name: user, Options: &authpb.UserAddOptions{NoPassword: true}})
 			case 2, 3:
@@ -114,7 +119,13 @@ func (s state) readKeys(ctx context.Context, c *connection) {
 }
 
 func (s state) readLeases(ctx context.Context, c *connection) {
-	for _, lease := range checked(c.leases.LeaseLeases(ctx, &pb.LeaseLeasesRequest{})).Leases {
+	leases := checked(c.leases.LeaseLeases(ctx, &pb.LeaseLeasesRequest{})).Leases
+	s["number of leases"] = fmt.Sprint(len(leases))
+	for _, lease := range leases {
+		// Reading all idle ones would take too long.
+		if isIdle(lease.ID) && lease.ID%1000 != 0 {
+			continue
+		}
 		reply := checked(c.leases.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: lease.ID, Keys: true}))
 		slices.SortFunc(reply.Keys, slices.Compare)
 		s[fmt.Sprintf("lease %x", lease.ID)] = fmt.Sprintf("TTL %d, keys %s", reply.GrantedTTL, reply.Keys)

@@ -68,6 +68,9 @@ func (w *watcher) follow(ctx context.Context) {
 		if err != nil {
 			return
 		}
+		if reply.Canceled && reply.Created && asksForLogin(reply.CancelReason) {
+			return
+		}
 		if reply.Canceled {
 			w.violate(watchCompleteness, []*member{w.member}, "%s canceled a watch: %v", w.member, reply)
 			return

@@ -12,15 +12,21 @@ import (
 
 const registers = 8
 
-// workloads are the kinds of clients. One of each stays with every member, and the roaming ones choose for each request.
+// workloads are the kinds of clients. The roaming ones choose a member for each request.
 var workloads = []struct {
 	roaming int
-	run     func(*client)
+	// Whether one more stays with each member.
+	hasResidents bool
+	run          func(*client)
 }{
-	{2, (*client).useRegisters},
-	{1, (*client).writeInOrder},
-	{2, (*client).holdLocks},
-	{0, (*client).administer},
+	{2, true, (*client).useRegisters},
+	{1, true, (*client).writeInOrder},
+	{2, true, (*client).holdLocks},
+	{0, true, (*client).administer},
+	{6, false, (*client).useServices},
+	{2, false, (*client).useEtcdctl},
+	{4, false, (*client).holdWithEtcdctl},
+	{1, false, (*client).abandonLeases},
 }
 
 type client struct {
@@ -37,7 +43,11 @@ type client struct {
 func (r *round) startClients(load context.Context, running *sync.WaitGroup) {
 	id := 0
 	for _, w := range workloads {
-		for _, home := range append(make([]*member, w.roaming), r.members...) {
+		homes := make([]*member, w.roaming)
+		if w.hasResidents {
+			homes = append(homes, r.members...)
+		}
+		for _, home := range homes {
 			id++
 			c := &client{round: r, load: load, id: id, random: rand.New(rand.NewPCG(^r.seed, uint64(id))), home: home}
 			running.Go(func() { w.run(c) })
@@ -101,13 +111,13 @@ func (o *operation) send(ctx context.Context) (err error) {
 	case put:
 		var reply *pb.PutResponse
 		reply, err = o.member.kv.Put(ctx, write)
-		o.revision, o.wrote = reply.GetHeader().GetRevision(), err == nil
+		o.term, o.revision, o.wrote = reply.GetHeader().GetRaftTerm(), reply.GetHeader().GetRevision(), err == nil
 	case swap:
 		var reply *pb.TxnResponse
 		request := putIfUnchanged(write, o.expected)
 		request.Failure = []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: read}}}
 		reply, err = o.member.kv.Txn(ctx, request)
-		o.revision, o.wrote = reply.GetHeader().GetRevision(), reply.GetSucceeded()
+		o.term, o.revision, o.wrote = reply.GetHeader().GetRaftTerm(), reply.GetHeader().GetRevision(), reply.GetSucceeded()
 		for _, response := range reply.GetResponses() {
 			found = response.GetResponseRange()
 		}
