@@ -52,7 +52,7 @@ pub enum ExportError {
     LogMissing,
     #[error(
         "the log has changes that are not in the database yet and that this version of etcd cannot apply: start this \
-         etcd once, stop it with systemctl stop etcd, and retry"
+         etcd once, stop it with systemctl stop etcd while the cluster has a quorum, and retry"
     )]
     NewerEntries,
     #[error(
@@ -108,14 +108,22 @@ pub fn write(member_dir: &Path, wal_dir: &Path, target: &Version) -> Result<Writ
     let at = at.ok_or(ExportError::LogMissing)?;
     let (mut wal, log_tail) = Wal::open(disk.clone(), wal_dir, &at, wal::Options::default())?;
     let later = &log_tail.entries[log_tail.entries.partition_point(|it| it.index <= index)..];
-    // Up to 3.6, etcd drops the ranges of all transactions of other members. Those that it has yet to learn are committed are
-    // no different from the ones that follow.
-    let committed = &later[..later.partition_point(|it| it.index <= log_tail.hard_state.commit)];
+    if loaded
+        .restore_id
+        .is_some_and(|id| log_tail.metadata.restore_id != Some(id))
+    {
+        return Err(ExportError::LogMissing);
+    }
+    // The commit index on disk lags, so any of these entries may have been applied.
     if log_tail.snapshots.iter().any(|mark| mark.index > index)
         || later.iter().any(|entry| is_newer(entry, target))
-        || *target < NEWEST && may_fail_on_range(committed, &loaded)
+        || *target < NEWEST && may_fail_on_range(later, &loaded)
     {
         return Err(ExportError::NewerEntries);
+    }
+    let last_index = log_tail.entries.last().map_or(at.index, |it| it.index);
+    if index.max(log_tail.hard_state.commit) > last_index {
+        return Err(ExportError::LogMissing);
     }
 
     let mut membership = membership(&loaded)?;
