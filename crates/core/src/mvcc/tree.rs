@@ -424,6 +424,7 @@ fn add_up_at(node: &Node, range: &KeyRange<'_>, main: i64, sum: &mut Usage) {
             sum.keys += deleted;
             sum.live_bytes += deleted_bytes;
             sum.history_bytes += usage.history_bytes - deleted_bytes;
+            sum.changes += usage.changes.saturating_sub(deleted);
         }
     }
 }

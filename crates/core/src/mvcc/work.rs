@@ -66,8 +66,7 @@ impl StateReader<'_> {
         // Only its record has the create revision and the version of an older pair.
         let numbers = match past {
             Some(_) if request.keys_only || needs_numbers(request) => {
-                let bytes = usage.live_bytes / usage.keys.max(1) * picked.min(counted);
-                bytes_work(bytes)
+                bytes_work(record_bytes(&usage) * picked.min(counted))
             }
             _ => 0,
         };
@@ -88,6 +87,12 @@ impl StateReader<'_> {
     }
 }
 
+/// The mean size of the records that a range reads. Those of overwritten keys are among the history.
+fn record_bytes(usage: &Usage) -> u64 {
+    let keys = usage.keys.max(1);
+    (usage.live_bytes / keys).max(usage.history_bytes / usage.changes.max(keys))
+}
+
 impl View {
     /// The work of planning the response to a range request.
     pub fn range_work(&self, request: &RangeRequest) -> u64 {
@@ -100,7 +105,7 @@ impl View {
             return 0;
         }
         let usage = self.reader().range_usage(request);
-        let (limit, record_bytes) = (limit(request) as u64, usage.live_bytes / usage.keys.max(1));
+        let (limit, record_bytes) = (limit(request) as u64, record_bytes(&usage));
         let sorted_bytes = match request.sort_target() {
             SortTarget::Key if !has_filters(request) => 0,
             SortTarget::Value => ITEM_BYTES + record_bytes,
@@ -281,6 +286,34 @@ mod tests {
         assert!(after.range_work(&first) > EAGER_WORK_MAX);
         assert!(after.range_work(&with(|request| request.count_only = true)) > EAGER_WORK_MAX);
         assert_eq!(after.range_work(&with(|request| request.revision = 0)), 0);
+    }
+
+    #[test]
+    fn a_past_read_is_expensive_after_its_large_values_were_overwritten() {
+        let keys: Vec<_> = (0..300).map(|number| format!("k{number:04}")).collect();
+        let size = |at| {
+            if (100..200).contains(&at) {
+                64 << 10
+            } else {
+                1
+            }
+        };
+        let sizes: Vec<_> = (0..)
+            .zip(&keys)
+            .map(|(at, key)| (key.as_str(), size(at)))
+            .collect();
+        let mut mvcc = super::super::usage::tests::store(&sizes);
+        let request = RangeRequest {
+            key: "k".into(),
+            range_end: "l".into(),
+            revision: mvcc.revision(),
+            keys_only: true,
+            ..Default::default()
+        };
+        for key in &keys[100..200] {
+            super::super::usage::tests::put(&mut mvcc, key, 1);
+        }
+        assert!(mvcc.view().range_work(&request) > 4 * EAGER_WORK_MAX);
     }
 
     #[test]
