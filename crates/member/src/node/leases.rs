@@ -91,10 +91,14 @@ impl NodeHandle {
                 }
             }
             let renewed = ttls.iter().filter(|ttl| **ttl != 0).count();
-            metrics::global().lease_renewed.add(renewed as u64);
             if renewed < ttls.len() {
-                Box::pin(self.revoked(leases, &ttls)).await;
+                Box::pin(self.revoked(led_term, leases, &ttls)).await;
+                // The next leader restarts the TTL of a lease that has not been revoked.
+                if self.shared.raft_status.led_term() != led_term {
+                    continue;
+                }
             }
+            metrics::global().lease_renewed.add(renewed as u64);
             return Ok(ttls);
         }
     }
@@ -211,14 +215,14 @@ impl NodeHandle {
         })
     }
 
-    /// Waits until the revocation of expired leases has been applied.
-    async fn revoked(&self, leases: &[LeaseId], ttls: &[i64]) {
+    /// Waits until the revocation of expired leases has been applied, or this member no longer leads in that term.
+    async fn revoked(&self, led_term: u64, leases: &[LeaseId], ttls: &[i64]) {
         for (lease, ttl) in leases.iter().zip(ttls) {
             let is_expired = || {
                 let leases = &self.shared.leases;
                 leases.with(|leases, now| leases.is_expired(*lease, now))
             };
-            while *ttl == 0 && is_expired() {
+            while *ttl == 0 && is_expired() && self.shared.raft_status.led_term() == led_term {
                 tokio::time::sleep(REVOCATION_POLL).await;
             }
         }
