@@ -68,6 +68,7 @@ pub(super) struct Call {
     /// A count of steps, and [`AWAITS_CLIENT`]. Only the call's task writes it.
     progress: AtomicU32,
     has_response_memory: AtomicBool,
+    is_abandoned: AtomicBool,
     /// The share and the size of a large request.
     pub(super) request: OnceLock<(ShareId, u64)>,
     /// The position of a write that has not been received yet.
@@ -156,6 +157,7 @@ impl Meter {
             keys: OnceLock::new(),
             progress: AtomicU32::new(0),
             has_response_memory: AtomicBool::new(false),
+            is_abandoned: AtomicBool::new(false),
             request: OnceLock::new(),
             early_write: Mutex::new(None),
         })))
@@ -183,11 +185,18 @@ impl Meter {
         self.0.as_ref()?.connection.address()
     }
 
-    /// See [`Connection::has_input_ended`].
+    /// Notes that the client has gone, for writes of this call that another task still awaits.
+    pub fn abandon(&self) {
+        if let Some(call) = &self.0 {
+            call.is_abandoned.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// See [`Self::abandon`] and [`Connection::has_input_ended`].
     pub fn may_be_abandoned(&self) -> bool {
-        self.0
-            .as_ref()
-            .is_some_and(|call| call.connection.has_input_ended())
+        self.0.as_ref().is_some_and(|call| {
+            call.is_abandoned.load(Ordering::Relaxed) || call.connection.has_input_ended()
+        })
     }
 
     pub fn connection(&self) -> Option<&Connection> {

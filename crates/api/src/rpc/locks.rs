@@ -192,6 +192,17 @@ struct Keys {
     meter: Meter,
 }
 
+/// Dropped with a call, when its client has cancelled it, has gone, or its deadline has expired.
+struct Waiting(CancellationToken, Meter);
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        // A write that waits for a leader is then dropped. One that has been sent still gets its result.
+        self.1.abandon();
+        self.0.cancel();
+    }
+}
+
 /// A lock or leadership that has been acquired.
 struct Acquired {
     position: QueuePosition,
@@ -255,9 +266,8 @@ impl Keys {
         value: Option<Bytes>,
         leader_lost: impl Future<Output = Status> + Send + 'static,
     ) -> Result<Acquired, Status> {
-        // Dropped with the call, when its client has cancelled it, has gone, or its deadline has expired.
         let gone = CancellationToken::new();
-        let _waiting = gone.clone().drop_guard();
+        let _waiting = Waiting(gone.clone(), self.meter.clone());
         // In a task of its own, so that the key can be deleted afterwards, and never while it is being created.
         let won = tokio::spawn(async move {
             let (created, joined) = self.join(&mut position, value, &gone).await?;
