@@ -269,7 +269,13 @@ fn serve(
             if may_be_late {
                 return call;
             }
-            Box::pin(unless_abandoned(move || connection.has_input_ended(), call))
+            let calls = calls.clone();
+            let has_input_ended = move || connection.has_input_ended();
+            Box::pin(unless_abandoned(
+                has_input_ended,
+                move || calls.is_connected(),
+                call,
+            ))
         }),
         calls_max: listen.http2.concurrent_streams_max,
         certificates_name_users: Box::new(|| false),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt};
 use hashbrown::HashMap;
 use http::{Request, Response};
 use http_body::Body;
@@ -85,6 +85,11 @@ impl Services {
     /// Maximum size of a request message.
     pub(super) fn message_bytes_max(&self) -> usize {
         self.0.upstream.send_bytes_max + REQUEST_OVERHEAD_BYTES
+    }
+
+    /// Whether a unary call would be sent at once.
+    pub(super) fn is_connected(&self) -> bool {
+        self.0.upstream.client.ready().now_or_never().is_some()
     }
 
     /// Handles an HTTP/2 request from `remote` (`None` for a Unix socket).
