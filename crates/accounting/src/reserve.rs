@@ -161,8 +161,25 @@ impl Meter {
 
     /// Reserves memory for the response of a long read. The backlog limits how many calls wait for it.
     pub async fn reserve_response(&self, bytes: u64) -> Result<Reservation, Overloaded> {
-        let (reservation, granted) =
-            self.reserve(Purpose::Response, bytes, cancel_of_current_task());
+        self.reserve_to_send(Purpose::Response, bytes).await
+    }
+
+    pub fn try_reserve_stream(&self, bytes: usize) -> Option<Reservation> {
+        self.try_reserve(Purpose::Stream, bytes, cancel_of_current_task())
+            .inspect(|_| self.note_response_memory())
+    }
+
+    /// Like [`Self::reserve_response`], for messages of a range stream.
+    pub async fn reserve_stream(&self, bytes: u64) -> Result<Reservation, Overloaded> {
+        self.reserve_to_send(Purpose::Stream, bytes).await
+    }
+
+    async fn reserve_to_send(
+        &self,
+        purpose: Purpose,
+        bytes: u64,
+    ) -> Result<Reservation, Overloaded> {
+        let (reservation, granted) = self.reserve(purpose, bytes, cancel_of_current_task());
         if let Some(granted) = granted {
             let _waiting = self.hold_backlog(CALL_BYTES)?;
             self.set_request_aside();

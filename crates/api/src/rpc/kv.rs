@@ -4,11 +4,8 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::Stream;
-use prost::Message;
 use tonic::Status;
 
-use super::audit::Audited;
 use super::kv_response::{DeleteResponsePieces, KvResponse, TxnResponsePieces};
 use super::read::ReadResponse;
 use super::server::Server;
@@ -16,20 +13,15 @@ use super::slow;
 use super::status;
 use etcd_base::pb::etcdserverpb::{
     AlarmType, CompactionRequest, CompactionResponse, DeleteRangeRequest, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest,
+    RangeRequest, TxnRequest,
 };
 use etcd_base::pb::text::Redacted;
 use etcd_core::machine::{Command, Response, cost_bytes};
 use etcd_core::mvcc::{
-    Operations, RangeStream, check_delete, check_put, check_range, check_range_stream, check_txn,
-    is_read_only, is_serializable,
+    Operations, check_delete, check_put, check_range, check_txn, is_read_only, is_serializable,
 };
 use etcd_http::grpc::Context;
-use etcd_member::node::{LongRead, Meter, Reservation};
 use etcd_platform::metrics::{self, Request};
-
-/// Number of keys in the first message of a stream.
-const FIRST_CHUNK_KEYS: usize = 10;
 
 impl Server {
     pub(super) async fn range(
@@ -90,43 +82,6 @@ impl Server {
         if done.txns > 0 {
             metrics::global().txns.add(done.txns);
         }
-    }
-
-    pub(super) async fn range_stream(
-        self: &Arc<Self>,
-        context: &Context,
-        request: RangeRequest,
-    ) -> Result<impl Stream<Item = Result<RangeStreamResponse, Status>> + Send + use<>, Status>
-    {
-        self.check_stream(context, false)?;
-        check_range_stream(&request).map_err(status::of)?;
-        if !request.serializable {
-            self.node.read_index().await?;
-        }
-        let caller = self.caller(context).await?;
-        let began = Instant::now();
-        // The first message is built here, where the range can still be restarted with a newer view.
-        let result = self.read_latest(&request, &caller, |view| {
-            let mut range = view.range_stream(&request)?;
-            Ok((range.next(FIRST_CHUNK_KEYS)?, range))
-        });
-        self.count_reads(&Operations::RANGE);
-        metrics::global()
-            .range_duration
-            .observe(result.is_ok(), began.elapsed().as_secs_f64());
-        let (first, rest) = result?;
-        request.describe(&context.meter);
-        let chunks = Chunks {
-            server: self.clone(),
-            meter: context.meter.clone(),
-            read: self.node.begin_range(&context.meter),
-            memory: Reservation::default(),
-            last_bytes: 0,
-            rest: Some(rest),
-            keys: FIRST_CHUNK_KEYS,
-            first,
-        };
-        Ok(futures_util::stream::unfold(Some(chunks), Chunks::next))
     }
 
     pub(super) async fn put(
@@ -243,81 +198,5 @@ impl Server {
         // The request is rejected even if the alarm cannot be raised.
         self.node.raise_no_space().await;
         Err(status::no_space())
-    }
-}
-
-/// A range being streamed, in messages that start small and grow.
-struct Chunks {
-    server: Arc<Server>,
-    meter: Meter,
-    read: LongRead,
-    /// For the messages that are being sent, from the second one on.
-    memory: Reservation,
-    /// The size of the latest message.
-    last_bytes: usize,
-    /// The rest of the range; `None` while a message is being read.
-    rest: Option<RangeStream>,
-    keys: usize,
-    first: Option<RangeResponse>,
-}
-
-impl Chunks {
-    async fn next(
-        chunks: Option<Self>,
-    ) -> Option<(Result<RangeStreamResponse, Status>, Option<Self>)> {
-        let mut chunks = chunks?;
-        let chunk = match chunks.first.take() {
-            Some(first) => Ok(Some(first)),
-            None => chunks.read().await,
-        };
-        match chunk {
-            Ok(None) => None,
-            Ok(Some(mut response)) => {
-                chunks.adapt(response.encoded_len());
-                if let Some(header) = response.header {
-                    response.header = chunks.server.header_at(header.revision);
-                }
-                Some((
-                    Ok(RangeStreamResponse {
-                        range_response: Some(response),
-                    }),
-                    Some(chunks),
-                ))
-            }
-            Err(status) => Some((Err(status), None)),
-        }
-    }
-
-    async fn read(&mut self) -> Result<Option<RangeResponse>, Status> {
-        let Some(mut rest) = self.rest.take().filter(|rest| !rest.is_done()) else {
-            return Ok(None);
-        };
-        // No call waits for memory while it holds some.
-        self.memory = Reservation::default();
-        // One message is being sent while the next is built.
-        let bytes = (self.server.limits.request_bytes_max as u64).saturating_mul(2);
-        let mut memory = self.meter.reserve_response(bytes).await?;
-        let (keys, last_bytes) = (self.keys, self.last_bytes);
-        let step = self.read.step(move |_| {
-            let chunk = rest.next(keys);
-            // Here, because a stream that its client does not read never takes the result.
-            if let Ok(Some(chunk)) = &chunk {
-                memory.shrink_to(2 * last_bytes.max(chunk.encoded_len()) as u64);
-            }
-            (chunk, rest, memory)
-        });
-        let (chunk, rest, memory) = step.await?;
-        (self.rest, self.memory) = (Some(rest), memory);
-        chunk.map_err(status::of)
-    }
-
-    fn adapt(&mut self, bytes: usize) {
-        self.last_bytes = bytes;
-        let aim = self.server.limits.request_bytes_max;
-        if bytes < aim / 2 {
-            self.keys *= 2;
-        } else if bytes > aim * 2 {
-            self.keys = (self.keys / 2).max(1);
-        }
     }
 }

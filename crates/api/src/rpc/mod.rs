@@ -26,6 +26,7 @@ mod lock_winners;
 mod locks;
 mod login_rounds;
 mod maintenance;
+mod range_stream;
 mod read;
 mod revision_times;
 mod routes;

@@ -336,8 +336,8 @@ impl<G: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Budget<G, C, T> {
                 }
             } else if is_urgent && (may_cancel && is_certain || stall.ticks >= STALL_TICKS_MAX) {
                 share.cancelled = Some(share.ticks);
-                // The waiting requests of a paused process would take the memory again, and stall in turn.
-                let action = if has_waiting && stall.is_paused() {
+                // The waiting requests of a paused process would take the memory from the others again, and stall in turn.
+                let action = if has_waiting && waiting.len() > 1 && stall.is_paused() {
                     Reclaim::Disconnect
                 } else {
                     Reclaim::Cancel

@@ -24,6 +24,8 @@ pub enum Purpose {
     Request,
     Response,
     Events,
+    /// The messages of range streams. A client may leave many unread, and they must not delay its other responses.
+    Stream,
 }
 
 /// The requests of one connection for one purpose. They are granted in order.

@@ -8,6 +8,8 @@ use etcd_base::pb::etcdserverpb::{RangeRequest, RangeResponse};
 /// A range request served in several messages, all at the same revision.
 pub struct RangeStream {
     view: View,
+    /// The store's revision when the stream began.
+    revision: i64,
     /// The remaining request.
     request: RangeRequest,
     /// Number of keys in the messages so far.
@@ -21,6 +23,7 @@ impl View {
         let at = self.reader().at(request.revision)?;
         Ok(RangeStream {
             view: self.clone(),
+            revision: self.revision,
             request: RangeRequest {
                 revision: at,
                 ..request.clone()
@@ -35,6 +38,11 @@ impl RangeStream {
     /// Whether the last message has been returned.
     pub fn is_done(&self) -> bool {
         self.done
+    }
+
+    /// Continues in a later view, at the same revision, so that the earlier view can be freed.
+    pub fn move_to(&mut self, view: &View) {
+        self.view = view.clone();
     }
 
     /// The next message with at most `keys_max` keys; `None` after the last one. As in etcd, only the last message has
@@ -62,7 +70,7 @@ impl RangeStream {
         self.done = !response.more || keys == limit;
         self.advance(&response);
         if self.done {
-            response.header = header(self.view.revision);
+            response.header = header(self.revision);
             response.count = if response.more {
                 self.sent + keys + self.left()?
             } else {

@@ -284,7 +284,12 @@ fn explore(purposes: &'static [Purpose], fault: Option<Fault>) -> Result<(), Str
     verdict.map_err(|error| error.to_string())
 }
 
-const ALL: &[Purpose] = &[Purpose::Request, Purpose::Response, Purpose::Events];
+const ALL: &[Purpose] = &[
+    Purpose::Request,
+    Purpose::Response,
+    Purpose::Events,
+    Purpose::Stream,
+];
 
 #[test]
 fn a_client_that_reads_is_served_whatever_the_others_do() {
@@ -329,6 +334,16 @@ fn a_stalled_call_is_kept_while_others_can_be_served() {
     assert!(model.waits(reader));
     model.tick().unwrap();
     assert!(!model.waits(reader) && calls.iter().all(|id| model.calls.contains_key(id)));
+}
+
+#[test]
+fn unread_streams_do_not_delay_a_response_on_their_connection() {
+    let mut model = Model::new();
+    let streams = [0; 100].map(|connection| model.call(connection, Purpose::Stream, 100));
+    model.stopped[0] = Some(false);
+    let list = model.call(0, Purpose::Response, 100);
+    (0..=OVERDRAFT_TICKS).for_each(|_| model.tick().unwrap());
+    assert!(!model.waits(list) && model.waits(streams[99]));
 }
 
 #[test]
