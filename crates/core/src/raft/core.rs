@@ -524,6 +524,7 @@ impl Core {
                 output.snapshots_wanted.push(id);
             }
         }
+        self.expire_learner_addition();
         if self.node.log_mut().take_entries_wanted() {
             output.fetches = self.fetches();
         }

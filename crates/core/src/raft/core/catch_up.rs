@@ -35,6 +35,28 @@ impl Core {
     /// Records a durable checkpoint at `index`. Returns the index after which other members still need the log;
     /// everything up to it may be removed from disk.
     pub fn checkpointed(&mut self, index: u64) -> u64 {
+        let mut kept_behind = index
+            .saturating_sub(self.config.catch_up_entries)
+            .min(self.node.applied());
+        if self.node.members().len() > 1 {
+            kept_behind = kept_behind.min(self.node.log().newest(self.config.catch_up_bytes));
+        }
+        self.compact_log(kept_behind)
+    }
+
+    /// Members may judge a new learner by their current `--max-learners`, so its entry is served no longer than in etcd.
+    pub(super) fn expire_learner_addition(&mut self) {
+        let log = self.node.log();
+        let expired = (self.node.applied())
+            .saturating_sub(self.config.catch_up_entries)
+            .min(log.learner_added);
+        if expired >= log.first_index() {
+            self.compact_log(expired);
+        }
+    }
+
+    /// Drops the entries up to `kept_behind`, except those that an active member needs. Returns the last one dropped.
+    fn compact_log(&mut self, mut kept_behind: u64) -> u64 {
         let log = self.node.log();
         let is_behind = |(id, progress): (u64, Progress)| {
             let received = match progress.state {
@@ -47,19 +69,8 @@ impl Core {
             let is_served = self.config.catch_up_bytes > 0 || received > progress.matched;
             (progress.recent_active && is_served).then_some(received)
         };
-        let members = self.node.members();
-        let mut kept_behind = index
-            .saturating_sub(self.config.catch_up_entries)
-            .min(self.node.applied());
-        if members.len() > 1 {
-            // Members may judge a new learner by their current `--max-learners`, so its entry is kept no longer than in etcd.
-            let extended = log
-                .newest(self.config.catch_up_bytes)
-                .max(log.learner_added);
-            kept_behind = kept_behind.min(extended);
-        }
         // Only a leader updates the progress of others.
-        if let Some(lagging) = members.filter_map(is_behind).min()
+        if let Some(lagging) = self.node.members().filter_map(is_behind).min()
             && self.node.role() == Role::Leader
         {
             kept_behind = kept_behind.min(lagging.max(log.newest(self.config.lag_bytes_max)));

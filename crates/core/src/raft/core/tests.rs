@@ -323,6 +323,7 @@ fn the_addition_of_a_learner_is_not_kept_for_members_that_were_down() {
             ..Config::new(1, 1)
         };
         let mut core = Core::new(config, restored).expect("a sound state");
-        assert_eq!(core.checkpointed(10), expected);
+        core.take_output();
+        assert_eq!(core.node.log().first_index(), expected + 1);
     }
 }
