@@ -7,6 +7,9 @@ use crate::raft::node::Progress;
 use crate::raft::output::{Fetch, ProgressState, Role};
 use etcd_base::fault::{Fault, is_planted};
 
+/// etcd trims its log at this interval.
+const UPSTREAM_ENTRIES_MIN: u64 = 100;
+
 impl Core {
     /// Reports whether a snapshot message to this member was delivered.
     pub fn report_snapshot(&mut self, id: u64, is_delivered: bool) {
@@ -48,14 +51,15 @@ impl Core {
     pub(super) fn expire_learner_addition(&mut self) {
         let log = self.node.log();
         let expired = (self.node.applied())
-            .saturating_sub(self.config.catch_up_entries)
+            .saturating_sub(self.config.catch_up_entries.max(UPSTREAM_ENTRIES_MIN))
             .min(log.learner_added);
         if expired >= log.first_index() {
             self.compact_log(expired);
         }
     }
 
-    /// Drops the entries up to `kept_behind`, except those that an active member needs. Returns the last one dropped.
+    /// Drops the entries up to `kept_behind`, except those needed by a member that has responded since the last quorum check.
+    /// Returns the last one dropped.
     fn compact_log(&mut self, mut kept_behind: u64) -> u64 {
         let log = self.node.log();
         let is_behind = |(id, progress): (u64, Progress)| {

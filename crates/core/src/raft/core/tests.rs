@@ -294,8 +294,8 @@ fn the_addition_of_a_learner_is_not_kept_for_members_that_were_down() {
         is_learner: true,
         ..Default::default()
     });
-    for (learner_at, expected) in [(0, 0), (3, 3), (9, 8)] {
-        let entries = (1..=10).map(|index| {
+    for (learner_at, expected) in [(0, 0), (3, 3), (19, 10)] {
+        let entries = (1..=110).map(|index| {
             let mut entry = Entry {
                 index,
                 term: 1,
@@ -312,10 +312,10 @@ fn the_addition_of_a_learner_is_not_kept_for_members_that_were_down() {
             hard_state: HardState {
                 term: 1,
                 vote: 0,
-                commit: 10,
+                commit: 110,
             },
             entries: entries.collect(),
-            applied: 10,
+            applied: 110,
             ..Restored::default()
         };
         let config = Config {
