@@ -92,9 +92,9 @@ impl NodeHandle {
             }
             let renewed = ttls.iter().filter(|ttl| **ttl != 0).count();
             if renewed < ttls.len() {
-                Box::pin(self.revoked(led_term, leases, &ttls)).await;
-                // The next leader restarts the TTL of a lease that has not been revoked.
-                if self.shared.raft_status.led_term() != led_term {
+                let has_waited = Box::pin(self.revoked(led_term, leases, &ttls)).await;
+                // The other leases have aged meanwhile. And the next leader restarts the TTL of one that has not been revoked.
+                if has_waited && renewed > 0 || self.shared.raft_status.led_term() != led_term {
                     continue;
                 }
             }
@@ -216,16 +216,20 @@ impl NodeHandle {
     }
 
     /// Waits until the revocation of expired leases has been applied, or this member no longer leads in that term.
-    async fn revoked(&self, led_term: u64, leases: &[LeaseId], ttls: &[i64]) {
+    /// Returns whether it had to wait.
+    async fn revoked(&self, led_term: u64, leases: &[LeaseId], ttls: &[i64]) -> bool {
+        let mut has_waited = false;
         for (lease, ttl) in leases.iter().zip(ttls) {
             let is_expired = || {
                 let leases = &self.shared.leases;
                 leases.with(|leases, now| leases.is_expired(*lease, now))
             };
             while *ttl == 0 && is_expired() && self.shared.raft_status.led_term() == led_term {
+                has_waited = true;
                 tokio::time::sleep(REVOCATION_POLL).await;
             }
         }
+        has_waited
     }
 
     async fn ask_to_keep_alive(&self, leases: &[LeaseId]) -> Result<Vec<i64>, NodeError> {
@@ -241,14 +245,21 @@ impl NodeHandle {
             }
         }
         // An upstream etcd leader renews one at a time.
-        let mut ttls = Vec::with_capacity(leases.len());
-        for lease in leases {
-            let request = LeaseKeepAliveRequest { id: lease.0 };
-            let response: Option<LeaseKeepAliveResponse> =
-                self.ask_leader("/leases", &request).await?;
-            ttls.push(response.map_or(0, |response| response.ttl));
+        let mut ttls = vec![-1; leases.len()];
+        loop {
+            let mut has_waited = false;
+            for (lease, ttl) in leases.iter().zip(&mut ttls).filter(|(_, ttl)| **ttl != 0) {
+                let (request, began) = (LeaseKeepAliveRequest { id: lease.0 }, Instant::now());
+                let response: Option<LeaseKeepAliveResponse> =
+                    self.ask_leader("/leases", &request).await?;
+                *ttl = response.map_or(0, |response| response.ttl);
+                // It waits for the revocation of an expired lease, while those before it age.
+                has_waited |= *ttl == 0 && began.elapsed() > RENEWAL_AGE_MAX;
+            }
+            if !has_waited {
+                return Ok(ttls);
+            }
         }
-        Ok(ttls)
     }
 
     /// The remaining time of a lease; `None` if it does not exist.
