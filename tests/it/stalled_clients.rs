@@ -120,7 +120,7 @@ fn a_stalled_response_is_cancelled_for_a_client_that_reads() {
         };
         let client = |channel| KvClient::new(channel).max_decoding_message_size(usize::MAX);
         let mut stalled = Vec::new();
-        for _ in 0..24 {
+        for _ in 0..48 {
             let stream = client(connect(member).await).range_stream(list()).await;
             stalled.push(stream.expect("a stream").into_inner());
         }

@@ -13,7 +13,7 @@ use super::audit::Audited;
 use super::server::Server;
 use super::status;
 use etcd_base::pb::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
-use etcd_core::mvcc::{Operations, RangeStream, check_range_stream};
+use etcd_core::mvcc::{MvccError, Operations, RangeStream, check_range_stream};
 use etcd_http::grpc::Context;
 use etcd_member::node::{LongRead, Meter, Reservation, UNCOUNTED_BYTES_MAX};
 use etcd_platform::metrics;
@@ -42,7 +42,13 @@ impl Server {
             // The first message is built here, where the range can still be restarted with a newer view.
             let result = self.read_latest(&request, &caller, |view| {
                 let mut range = view.range_stream(&request)?;
-                Ok((range.next(FIRST_CHUNK_KEYS)?, range))
+                // A negative limit asks for one message, which needs its memory and a thread first.
+                let first = if request.limit < 0 {
+                    None
+                } else {
+                    range.next(FIRST_CHUNK_KEYS)?
+                };
+                Ok((first, range))
             });
             let bytes = match &result {
                 Ok((Some(first), _)) if memory.is_none() => first.encoded_len(),
@@ -73,6 +79,11 @@ impl Server {
             read: self.node.begin_range(&context.meter),
             memory: memory.unwrap_or_default(),
             last_bytes: 0,
+            reserved_bytes: match request.limit {
+                ..0 => self.node.view().mvcc.range_memory(&request, true),
+                // One message is being sent while the next is built.
+                _ => (self.limits.request_bytes_max as u64).saturating_mul(2),
+            },
             rest,
             keys: FIRST_CHUNK_KEYS,
             first,
@@ -99,6 +110,8 @@ struct Chunks {
     memory: Reservation,
     /// The size of the latest message.
     last_bytes: usize,
+    /// Reserved before a message is built.
+    reserved_bytes: u64,
     /// The rest of the range; `None` at its end, and while a message is being read.
     rest: Arc<Mutex<Option<RangeStream>>>,
     _renewal: AbortOnDropHandle<()>,
@@ -139,9 +152,7 @@ impl Chunks {
         }
         // No call waits for memory while it holds some.
         self.memory = Reservation::default();
-        // One message is being sent while the next is built.
-        let bytes = (self.server.limits.request_bytes_max as u64).saturating_mul(2);
-        let mut memory = self.meter.reserve_stream(bytes).await?;
+        let mut memory = self.meter.reserve_stream(self.reserved_bytes).await?;
         let (keys, last_bytes, shared) = (self.keys, self.last_bytes, self.rest.clone());
         let step = self.read.step(move |_| {
             let mut rest = shared.lock().take();
@@ -155,7 +166,10 @@ impl Chunks {
         });
         let (chunk, memory) = step.await?;
         self.memory = memory;
-        chunk.map_err(status::of)
+        chunk.map_err(|error| match error {
+            MvccError::Stale => status::of(MvccError::Compacted),
+            error => status::of(error),
+        })
     }
 
     fn adapt(&mut self, bytes: usize) {

@@ -188,7 +188,26 @@ impl<'a> StateReader<'a> {
                 more: false,
             });
         }
-        let count = self.tree.count(&range, at);
+        self.pick_among(request, at, self.tree.count(&range, at))
+    }
+
+    /// Like [`Self::range`], but may stop counting one key after the limit: at a past revision, a count visits every changed leaf.
+    pub(super) fn range_part(&self, request: &RangeRequest) -> Result<RangeResponse, MvccError> {
+        if request.count_only || request.sort_order() == SortOrder::Descend {
+            return self.range(request);
+        }
+        let at = self.at(request.revision)?;
+        let range = KeyRange::new(&request.key, &request.range_end);
+        let mut count = 0;
+        self.walk(&range, at, (0, limit(request).saturating_add(1)), |_| {
+            count += 1;
+            Ok(())
+        })?;
+        self.response(self.pick_among(request, at, count)?, at)
+    }
+
+    fn pick_among(&self, request: &RangeRequest, at: i64, count: u64) -> Result<Picked, MvccError> {
+        let range = KeyRange::new(&request.key, &request.range_end);
         let (pairs, more) = if request.count_only {
             (Pairs::Made(Vec::new()), false)
         } else if !has_filters(request) && request.sort_target() == SortTarget::Key {

@@ -62,10 +62,14 @@ impl RangeStream {
             },
             ..self.request.clone()
         };
-        let mut response = self.view.range(&chunk).map_err(|error| match error {
-            MvccError::Stale if self.sent > 0 => MvccError::Compacted,
-            error => error,
-        })?;
+        let mut response = self
+            .view
+            .reader()
+            .range_part(&chunk)
+            .map_err(|error| match error {
+                MvccError::Stale if self.sent > 0 => MvccError::Compacted,
+                error => error,
+            })?;
         let keys = response.kvs.len() as i64;
         self.done = !response.more || keys == limit;
         self.advance(&response);
