@@ -193,9 +193,9 @@ struct Keys {
 }
 
 /// Dropped with a call, when its client has cancelled it, has gone, or its deadline has expired.
-struct Waiting(CancellationToken, Meter);
+struct AbandonOnDrop(CancellationToken, Meter);
 
-impl Drop for Waiting {
+impl Drop for AbandonOnDrop {
     fn drop(&mut self) {
         // A write that waits for a leader is then dropped. One that has been sent still gets its result.
         self.1.abandon();
@@ -267,7 +267,7 @@ impl Keys {
         leader_lost: impl Future<Output = Status> + Send + 'static,
     ) -> Result<Acquired, Status> {
         let gone = CancellationToken::new();
-        let _waiting = Waiting(gone.clone(), self.meter.clone());
+        let _waiting = AbandonOnDrop(gone.clone(), self.meter.clone());
         // In a task of its own, so that the key can be deleted afterwards, and never while it is being created.
         let won = tokio::spawn(async move {
             let (created, joined) = self.join(&mut position, value, &gone).await?;
