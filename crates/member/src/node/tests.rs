@@ -574,3 +574,29 @@ fn a_full_database_takes_writes_again_after_a_compaction_and_its_file_shrinks() 
             .unwrap();
     });
 }
+
+#[test]
+fn a_lease_that_ends_while_its_batch_waits_for_a_revocation_is_not_confirmed() {
+    let directory = tempfile::tempdir().unwrap();
+    runtime().block_on(async {
+        let mut running = start(settings(directory.path())).unwrap();
+        running.spawn_tasks();
+        running.ready().await.unwrap();
+        let node = running.handle.clone();
+        let batch = [LeaseId(1), LeaseId(2)];
+        // Unknown to the state machine, so that only this test ends them.
+        node.shared.leases.with(|leases, now| {
+            leases.granted(batch[0], 600, 0, now);
+            leases.granted(batch[1], 0, 0, now);
+        });
+        let mut renewal = Box::pin(node.keep_alive(&batch));
+        assert!(futures_util::poll!(&mut renewal).is_pending());
+        node.shared
+            .leases
+            .with(|leases, _| batch.map(|id| leases.revoked(id)));
+        assert_eq!(renewal.await.unwrap(), [0, 0]);
+        tokio::task::spawn_blocking(move || running.stop())
+            .await
+            .unwrap();
+    });
+}
