@@ -58,7 +58,7 @@ const PATHS: [(&str, u64); 8] = [
     ("compaction_with_lost_records", 19),
     ("header_of_earlier_file", 51),
     ("member_change_during_stop", 1),
-    ("member_change_after_snapshot", 21),
+    ("member_change_after_snapshot", 141),
     ("blocked_apply", 1),
     ("defragmentation", 4),
     ("orderly_stop", 1),
