@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -220,14 +221,21 @@ func (r *round) awaitRecovery() (revision int64) {
 	return revision
 }
 
+// hasAuthStorePanic reports whether a log of etcd ends with the panic of a permission check in a closed database.
+func hasAuthStorePanic(log []byte) bool {
+	stack := log[bytes.LastIndex(log, []byte("\n{"))+1:]
+	return bytes.Contains(stack, []byte("bbolt.(*Tx).Bucket(")) && bytes.Contains(stack, []byte("auth.(*authStore)."))
+}
+
 func (r *round) restartExited() {
 	for _, m := range r.members {
 		if !m.hasEnded() {
 			continue
 		}
-		// The server under test must not panic at a full disk.
-		if !m.mayExit || m.exitsCleanly && m.process.ProcessState.ExitCode() != exitFailure {
-			// Anyone is a suspect: a peer's message can crash a member.
+		if m.isUpstream && hasAuthStorePanic(checked(os.ReadFile(m.log))) {
+			r.excuse(crashes, "%s has read its users from the database that a snapshot replaced", m)
+		} else if !m.mayExit || m.exitsCleanly && m.process.ProcessState.ExitCode() != exitFailure {
+			// The server under test must not panic at a full disk. Anyone is a suspect: a peer's message can crash a member.
 			r.violate(crashes, nil, "%s has ended: %v", m, m.process.ProcessState)
 			must(errRecorded)
 		}
