@@ -93,6 +93,8 @@ pub struct Driver<W, R> {
     pub core: Core,
     /// The current tick, counted from 1.
     now: u64,
+    /// The tick of the last message from a leader.
+    leader_heard: u64,
     config: Config,
     /// Number of proposals accepted so far.
     accepted: u64,
@@ -139,6 +141,7 @@ impl<W: Proposer, R> Driver<W, R> {
         Ok(Self {
             core,
             now: 1,
+            leader_heard: 0,
             config,
             accepted: 0,
             proposals: VecDeque::new(),
@@ -254,9 +257,14 @@ impl<W: Proposer, R> Driver<W, R> {
         self.is_leader_unreachable &= message.from != self.state.leader;
         let before = self.core.soft_state();
         let was_suspected = self.core.suspects(before);
+        let was_silent = self.now + 1 >= self.leader_heard + self.config.lag_ticks() as u64;
+        if message.from == before.leader {
+            self.leader_heard = self.now;
+        }
         let outcome = self.core.step(message);
-        if was_suspected && !self.core.suspects(before) {
-            // The leader has not failed, so this member was partitioned from it.
+        // The leader has not failed, so this member was partitioned from it. Without silence, a death notice has only overtaken
+        // the leader's last messages.
+        if was_silent && was_suspected && !self.core.suspects(before) {
             self.forbid_repetitions();
         }
         outcome

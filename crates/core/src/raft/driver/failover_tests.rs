@@ -151,6 +151,22 @@ fn a_follower_that_was_out_of_contact_repeats_nothing() {
 }
 
 #[test]
+fn a_death_notice_that_overtakes_the_last_heartbeat_fails_no_write() {
+    let mut trio = Trio::new();
+    trio.pass(12);
+    trio.at(1).tick();
+    let last = trio.act(1);
+    trio.propose(3, 10, None);
+    let _lost = trio.act(3);
+    trio.at(3).core.report_dead(1);
+    for message in last.into_iter().filter(|it| it.to == 3) {
+        trio.at(3).step(message).expect("a heartbeat");
+    }
+    kill_leader(&mut trio, &[2, 3]);
+    assert_eq!((trio.responded, trio.rejected), (vec![10], vec![]));
+}
+
+#[test]
 fn a_pause_counts_for_deadlines() {
     let mut trio = Trio::new();
     kill_leader(&mut trio, &[2]);
