@@ -139,6 +139,7 @@ capability! {
     /// Accesses the deadlines of leases.
     LeaseDeadlines {
         fn deadlines(&self) -> &Timed<Expiry> { &self.shared.leases }
+        fn led_term(&self) -> u64 { self.shared.raft_status.led_term() }
     }
 }
 

@@ -29,6 +29,10 @@ pub(crate) async fn run(node: impl Propose + LeaseDeadlines) {
         timer.tick().await;
         // Read first, so that the expired leases found below are proposed in this term or not at all.
         let term = node.status().term;
+        // Until a new term's first entry is applied, the deadlines may be those of an earlier one.
+        if node.led_term() > term {
+            continue;
+        }
         let revoked = node.deadlines().with(|leases, now| {
             // Checked with the lock held, because the apply thread starts the clock at the beginning of a term.
             let expired = leases.tick(now, node.is_leader(), REVOKE_RETRY_MILLISECONDS);
