@@ -20,7 +20,8 @@ use etcd_platform::metrics;
 
 /// Number of keys in the first message of a stream.
 const FIRST_CHUNK_KEYS: usize = 10;
-/// A view keeps its version of the index in memory, so a stream that waits gets a new one at this interval.
+/// A view keeps its version of the index in memory, so every stream gets a new one at this interval. A compaction past its
+/// revision then ends it, as in etcd.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(5);
 
 impl Server {
