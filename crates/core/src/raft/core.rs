@@ -45,6 +45,8 @@ struct Outstanding {
     number: u64,
     /// The term that it makes durable.
     term: u64,
+    /// The commit index that it makes durable.
+    commit: u64,
     /// Ticks since all earlier writes were completed.
     age_ticks: usize,
     /// The last entry of the snapshot it contains.
@@ -80,6 +82,10 @@ pub struct Core {
     snapshot_index: u64,
     /// The term on disk.
     persisted_term: u64,
+    /// The commit index on disk.
+    persisted_commit: u64,
+    /// Committed entries that are not delivered yet; see [`Self::take_deliverable`].
+    withheld: VecDeque<Entry>,
     /// The hard state of the latest write.
     written: HardState,
     /// Term and index of the latest entry acknowledged to a leader.
@@ -159,6 +165,8 @@ impl Core {
             install: None,
             snapshot_index: 0,
             persisted_term: hard_state.term,
+            persisted_commit: on_disk.commit,
+            withheld: VecDeque::new(),
             written: on_disk,
             acknowledged: (0, 0),
             applied,
@@ -337,6 +345,7 @@ impl Core {
         }
         for write in self.outstanding.drain(..done) {
             self.persisted_term = write.term;
+            self.persisted_commit = write.commit;
             self.install = write.snapshot.or(self.install);
         }
         // Later outputs without a write do not depend on the disk.
@@ -482,6 +491,7 @@ impl Core {
         self.node.has_ready()
             || !self.released.is_empty()
             || self.install.is_some()
+            || self.withheld.front().is_some_and(|it| self.can_deliver(it))
             || self.can_resume()
             || self.arbitration.as_ref().is_some_and(|it| it.may_send())
             || self.reads.has_ready()
@@ -504,6 +514,8 @@ impl Core {
         };
         if self.node.has_ready() {
             self.take_ready(&mut output);
+        } else {
+            output.committed = self.take_deliverable(Vec::new());
         }
         if let Some(write) = &output.write {
             self.backlog.add(write);
@@ -513,11 +525,16 @@ impl Core {
         output.reads = self.reads.take_ready();
         let (from, term) = (self.config.id, view.term);
         let responses = self.reads.take_responses().into_iter();
-        output.messages.extend(responses.map(|response| Message {
+        let responses = responses.map(|response| Message {
             from,
             term,
             ..response
-        }));
+        });
+        if self.must_hide_commit(&output) {
+            self.send_after_writes(responses.collect(), &mut output);
+        } else {
+            output.messages.extend(responses);
+        }
         output.state = self.announce();
         for id in self.node.log_mut().take_snapshots_wanted() {
             if !is_witness(id) && self.snapshots_asked.insert(id) {
@@ -579,7 +596,13 @@ impl Core {
     fn take_ready(&mut self, output: &mut Output) {
         let ready = self.node.take_ready();
         let (number, snapshot, entries) = (ready.number, ready.snapshot, ready.entries);
-        output.committed = ready.committed;
+        // A changed commit index alone is not worth a write, unless it commits a configuration change: if the members
+        // that saw it committed forgot that, they would need the removed members to learn it again.
+        let commits_members = ready.committed.iter().any(is_conf_change);
+        if snapshot.is_some() {
+            self.withheld.clear();
+        }
+        output.committed = self.take_deliverable(ready.committed);
         let view = self.read_view();
         for state in ready.reads {
             self.reads.confirm(&state.request_ctx, state.index, &view);
@@ -589,10 +612,9 @@ impl Core {
             self.lines
                 .configuration(snapshot.get_metadata().get_conf_state());
         }
-        // A changed commit index alone is not worth a write, unless it commits a configuration change: if the members
-        // that saw it committed forgot that, they would need the removed members to learn it again.
-        let commits_members = output.committed.iter().any(is_conf_change);
-        let must_write = ready.must_sync || commits_members;
+        let must_write = ready.must_sync
+            || commits_members
+            || (self.must_hide_commit(output) && self.written.commit < self.node.committed());
 
         if must_write {
             let mut hard_state = self.node.hard_state();
@@ -601,6 +623,7 @@ impl Core {
             self.outstanding.push_back(Outstanding {
                 number,
                 term: hard_state.term,
+                commit: hard_state.commit,
                 age_ticks: 0,
                 snapshot: snapshot.as_ref().map(|it| it.get_metadata().index),
             });
@@ -620,8 +643,14 @@ impl Core {
                 },
             });
         }
-        let Some(write) = self.outstanding.back() else {
+        if self.outstanding.is_empty() {
             self.node.on_persisted(number);
+        }
+        self.send_after_writes(late, output);
+    }
+
+    fn send_after_writes(&mut self, late: Vec<Message>, output: &mut Output) {
+        let Some(write) = self.outstanding.back() else {
             output.messages.extend(late);
             return;
         };
@@ -642,6 +671,7 @@ impl Core {
     /// Puts messages that may be sent immediately into the output and returns those that depend on the disk.
     fn sort_messages(&mut self, messages: Vec<Message>, output: &mut Output) -> Vec<Message> {
         let mut late = Vec::new();
+        let must_hide_commit = self.must_hide_commit(output);
         // `raft` distinguishes the two kinds by role; what each message promises is a more precise criterion.
         for mut message in messages {
             // Those for a witness that has just been removed.
@@ -658,7 +688,8 @@ impl Core {
             if is_acknowledgement(&message) {
                 self.acknowledged = (message.term, message.index);
             }
-            if can_send(&message, self.persisted_term) || is_planted(Fault::SendBeforeSync) {
+            let is_safe = !must_hide_commit && can_send(&message, self.persisted_term);
+            if is_safe || is_planted(Fault::SendBeforeSync) {
                 output.messages.push(message);
             } else {
                 late.push(message);

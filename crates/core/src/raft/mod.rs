@@ -42,7 +42,7 @@
 //! * No campaign starts while a write is in progress: the crate would panic on winning, and a member whose disk hangs
 //!   should not lead.
 //! * The commit index in the HardState is written together with other changes. It causes a write of its own only if it
-//!   covers a configuration change.
+//!   covers a configuration change, which is applied after that write.
 //!
 //! # Deliberately absent
 //!

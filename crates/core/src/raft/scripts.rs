@@ -40,8 +40,8 @@ macro_rules! scripts {
 }
 
 scripts!(
-    acknowledgements conf_changes elections hung_disk leader_removal leader_transfer learners read_index
-    read_index_changes restart slow_disk snapshots
+    acknowledgements conf_changes elections hung_disk leader_removal leader_transfer learners pair_removal
+    read_index read_index_changes restart slow_disk snapshots
 );
 
 /// A member with its disk and a state machine that only records what it applied.

@@ -1,9 +1,13 @@
 //! Raft's configuration follows the state machine's membership, which is its only source (ADR 48).
+//!
+//! A change takes effect only once a commit index that covers it is durable. A removed member stops for good, so a
+//! member that forgot the commit in a crash could need its vote and never get it.
 
-use raft_proto::eraftpb::{ConfChange, ConfChangeType, ConfState};
+use raft_proto::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry};
 
-use super::Core;
+use super::{Core, is_conf_change};
 use crate::raft::conf_change::ConfChangeRejected;
+use crate::raft::output::{Output, Role};
 use etcd_base::fault::{Fault, is_planted};
 
 impl Core {
@@ -42,5 +46,32 @@ impl Core {
                 "raft has {reached:?} instead of {target:?}"
             ))),
         }
+    }
+
+    pub(super) fn can_deliver(&self, entry: &Entry) -> bool {
+        !is_conf_change(entry) || entry.index <= self.persisted_commit
+    }
+
+    /// The withheld and the newly `committed` entries, up to the first change whose commit is not durable.
+    pub(super) fn take_deliverable(&mut self, committed: Vec<Entry>) -> Vec<Entry> {
+        if self.withheld.is_empty() && committed.iter().all(|it| self.can_deliver(it)) {
+            return committed;
+        }
+        self.withheld.extend(committed);
+        let count = self.withheld.iter().take_while(|it| self.can_deliver(it));
+        self.withheld.drain(..count.count()).collect()
+    }
+
+    /// Whether messages must wait until the commit index is durable, because it may cover a change that this leader of
+    /// two voters has not delivered. The other voter would apply its own removal and stop. With more voters, the rest
+    /// are a quorum, and heartbeats must not wait for the disk.
+    pub(super) fn must_hide_commit(&self, output: &Output) -> bool {
+        let node = &self.node;
+        let delivered = output.committed.last().map(|it| it.index);
+        let delivered = delivered.unwrap_or(self.watermarks.delivered.0);
+        node.role() == Role::Leader
+            && node.has_pending_conf()
+            && node.committed() > delivered.max(self.persisted_commit)
+            && node.members().filter(|(id, _)| node.is_voter(*id)).count() == 2
     }
 }

@@ -33,6 +33,11 @@ impl Core {
         }
         for entry in &output.committed {
             assert_follows("committed", entry, (index, term));
+            assert!(
+                self.can_deliver(entry),
+                "configuration change {} is delivered before its commit is durable",
+                entry.index
+            );
             (index, term) = (entry.index, entry.term);
         }
         assert!(

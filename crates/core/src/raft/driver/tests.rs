@@ -201,6 +201,8 @@ fn a_sole_remaining_leader_applies_shared_commits_before_local_reads() {
         trio.deliver(messages);
     }
     let leader = trio.at(1);
+    let commit = leader.take_actions().and_then(|it| it.write);
+    leader.core.persisted(commit.expect("a write").number);
     let committed = leader.take_actions().expect("entries").committed;
     assert_eq!(committed.len(), 2);
     for (entry, _) in committed {
