@@ -14,8 +14,8 @@ const (
 	root      = "root"
 	userCount = 4
 	roleCount = 8
-	// In a larger role, the effect of granting a permission again depends on Go's unstable sort, and this server differs.
-	rolePermissionsMax = stableSortMax
+	// Go sorts a role in three ways, depending on its size. The last begins at 50 permissions.
+	rolePermissionsMax = 64
 )
 
 func (g *generator) name(prefix string, number int) string {
@@ -65,14 +65,29 @@ func (r *run) permissionRequest(role string) proto.Message {
 	if len(granted) >= rolePermissionsMax || r.oneIn(5) {
 		return &pb.AuthRoleRevokePermissionRequest{Role: role, Key: key, RangeEnd: end}
 	}
+	if len(granted) >= stableSortMax {
+		r.reached[largeRoleGrants]++
+	}
 	return &pb.AuthRoleGrantPermissionRequest{Name: role,
 		Perm: &authpb.Permission{PermType: authpb.Permission_Type(r.enum(3)), Key: key, RangeEnd: end}}
+}
+
+// growRole changes one role many times, since the order of its permissions with equal keys depends on Go's unstable sort.
+func (r *run) growRole() {
+	role := r.name("role", r.IntN(roleCount))
+	r.send(root, &pb.AuthRoleAddRequest{Name: role})
+	for range stableSortMax + r.IntN(3*rolePermissionsMax) {
+		r.send(root, r.permissionRequest(role))
+	}
 }
 
 func (r *run) authPhase() {
 	r.step("users and roles")
 	for range 20 + r.IntN(60) {
 		r.send(root, r.authRequest())
+	}
+	if r.oneIn(2) {
+		r.growRole()
 	}
 	switch {
 	case r.hasAuth && r.oneIn(2):

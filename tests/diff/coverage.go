@@ -43,6 +43,7 @@ var (
 	authDisables       = newKind("auth disabled")
 	longNames          = newKind("role names larger than a page")
 	grantedPermissions = newKind("permissions granted")
+	largeRoleGrants    = newKind("grants to roles of 12 or more permissions")
 	permittedRequests  = newKind("requests of ordinary users permitted")
 	deniedRequests     = newKind("requests denied")
 	noSpaceRejections  = newKind("requests rejected by NOSPACE")

@@ -7,10 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
+use etcd_base::pb::authpb::Permission;
 use etcd_base::pb::etcdserverpb::auth_client::AuthClient;
 use etcd_base::pb::etcdserverpb::kv_client::KvClient;
 use etcd_base::pb::etcdserverpb::request_op::Request;
-use etcd_base::pb::etcdserverpb::{AuthRoleAddRequest, PutRequest, RequestOp, TxnRequest};
+use etcd_base::pb::etcdserverpb::{
+    AuthRoleAddRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest, PutRequest, RequestOp,
+    TxnRequest,
+};
 use etcd_base::pb::{TXN_DEPTH_MAX, names};
 
 use crate::member::Member;
@@ -39,7 +43,7 @@ async fn nested_put(member: &Member, depth: usize) -> Result<i64, String> {
 }
 
 #[tokio::test]
-async fn deep_transactions_are_proposed_only_if_every_member_applies_them() {
+async fn requests_are_proposed_only_if_every_member_applies_them_alike() {
     let binaries = [Path::new(env!("CARGO_BIN_EXE_etcd")); 3];
     // Also formats each request.
     let flags = ["--max-txn-ops=1000", "--warning-apply-duration=1ns"];
@@ -94,8 +98,44 @@ async fn deep_transactions_are_proposed_only_if_every_member_applies_them() {
     });
     let error = nested_put(&members[0], 50).await.unwrap_err();
     assert!(error.contains("upgrade it"), "{error}");
+    // Only a grant after which Go's sort reorders equal keys needs the other members.
+    let mut client = AuthClient::connect(format!("http://{}", members[0].endpoint))
+        .await
+        .unwrap();
+    client
+        .role_add(AuthRoleAddRequest {
+            name: "r".to_owned(),
+        })
+        .await
+        .unwrap();
+    let mut grant = async |key: char, range_end: &'static str| {
+        let perm = Some(Permission {
+            key: key.to_string().into(),
+            range_end: range_end.into(),
+            ..Permission::default()
+        });
+        let name = "r".to_owned();
+        client
+            .role_grant_permission(AuthRoleGrantPermissionRequest { name, perm })
+            .await
+            .map(drop)
+    };
+    for key in ('b'..='n').chain(['a']) {
+        grant(key, "z").await.unwrap();
+    }
+    let error = grant('f', "").await.unwrap_err();
+    assert!(error.message().contains("upgrade it"), "{error}");
+
     status.store(404, Ordering::SeqCst);
     assert_eq!(nested_put(&members[0], 50).await, Ok(9));
+    grant('f', "").await.unwrap();
+    let role = client
+        .role_get(AuthRoleGetRequest {
+            role: "r".to_owned(),
+        })
+        .await
+        .unwrap();
+    assert_eq!(role.into_inner().perm[5].range_end, "");
 }
 
 #[tokio::test]

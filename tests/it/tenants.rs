@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use etcd_base::pb::etcdserverpb::AuthenticateRequest;
+use etcd_base::pb::etcdserverpb::auth_client::AuthClient;
 use serde_json::Value;
 
 use crate::http;
@@ -217,4 +219,56 @@ fn settings_that_would_audit_nothing_are_rejected() {
             .collect();
         fails(run(ETCD, &arguments), problem);
     }
+}
+
+#[tokio::test]
+async fn requests_of_a_deleted_user_are_audited_as_denied() {
+    let directory = tempfile::tempdir().unwrap();
+    let (path, key) = (
+        directory.path().join("audit.log"),
+        directory.path().join("key"),
+    );
+    std::fs::write(&key, "secret").unwrap();
+    let mut member = Member::start(&[
+        &format!("--audit-log={}", path.display()),
+        "--audit-log-events=denied",
+        &format!(
+            "--auth-token=jwt,sign-method=HS256,priv-key={}",
+            key.display()
+        ),
+    ]);
+    for line in [
+        "user add root:r",
+        "user grant-role root root",
+        "user add ann:a",
+        "auth enable",
+    ] {
+        etcdctl(&member, line).unwrap();
+    }
+    let mut client = AuthClient::connect(format!("http://{}", member.endpoint))
+        .await
+        .unwrap();
+    let login = AuthenticateRequest {
+        name: "ann".to_owned(),
+        password: "a".to_owned(),
+    };
+    let token = client.authenticate(login).await.unwrap().into_inner().token;
+    etcdctl(&member, "--user=root:r user delete ann").unwrap();
+    fails(etcdctl(&member, "--user=root:r user get ann"), "not found");
+    for line in ["get k", "put k v", "user list"] {
+        etcdctl(&member, &format!("--auth-jwt-token={token} {line}")).unwrap_err();
+    }
+    assert!(member.terminate().success());
+    let text = std::fs::read_to_string(&path).unwrap();
+    let records = text
+        .lines()
+        .map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let mut records =
+        Vec::from_iter(records.map(|it| format!("{} {}", it["user"], it["operation"])));
+    // The client may repeat a request.
+    records.dedup();
+    assert_eq!(
+        records,
+        [r#""ann" "Range""#, r#""ann" "Put""#, r#""ann" "UserList""#]
+    );
 }

@@ -13,7 +13,7 @@ use super::encryption::Encryption;
 use super::name::LogName;
 use super::position::{Digest, DigestKey, LogPosition, is_anchor};
 use super::storage::{Storage, StorageError};
-use etcd_base::pb::archivepb::{Batch, KnownHash, LogFile};
+use etcd_base::pb::archivepb::{Batch, KnownHash, LogFile, Redaction};
 use etcd_base::pb::raftpb::Entry;
 use etcd_core::machine::{Command, Request};
 
@@ -136,6 +136,7 @@ pub struct DecodedLog {
     pub(super) digest_key: DigestKey,
     /// The digest of the entry before it, not keyed.
     previous: Digest,
+    redactions: Vec<Redaction>,
 }
 
 impl DecodedLog {
@@ -181,6 +182,7 @@ impl DecodedLog {
             covered,
             digest_key,
             previous,
+            redactions: file.redactions,
         };
         let digest = name.proof.map(|proof| proof.digest);
         if digest.is_none() || digest == log.digest_at(name.last_index, None) {
@@ -214,7 +216,9 @@ impl DecodedLog {
             Some(at) => (Digest::default(), &entries[at..]),
             None => (self.name.proof.map(|_| self.previous).or(before)?, entries),
         };
-        let then = |digest: Digest, it: &ArchivedEntry| digest.then(&it.entry, it.request.as_ref());
+        let then = |digest: Digest, it: &ArchivedEntry| {
+            digest.then(&it.entry, it.request.as_ref(), &self.redactions)
+        };
         Some(entries.iter().fold(start, then))
     }
 

@@ -3,14 +3,16 @@
 //! Every request has an ID that no other entry has, in any history. An entry with one is an *anchor*: by raft's log matching
 //! property, two logs that share it are equal up to there. The digest of a position covers the last anchor and the entries after it,
 //! so it identifies the whole history, and is the same for all archivers wherever they started.
+//!
+//! An anchor from which a secret was removed keeps the digest of the original, so digests do not depend on who removed it, if anyone.
 
 use std::fmt;
 
 use aws_lc_rs::hmac;
-use sha2::{Digest as _, Sha256};
 
+use etcd_base::pb::archivepb::Redaction;
 use etcd_base::pb::raftpb::Entry;
-use etcd_core::machine::Request;
+use etcd_core::machine::{Request, entry_digest};
 
 /// Identifies an entry together with all entries before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -18,14 +20,17 @@ pub struct Digest(pub u64);
 
 impl Digest {
     /// The digest of the entry that follows this position.
-    pub(super) fn then(self, entry: &Entry, request: Option<&Request>) -> Self {
-        let before = if is_anchor(request) { 0 } else { self.0 };
-        let kind = entry.entry_type() as u64;
-        let mut hash = Sha256::new();
-        for number in [before, entry.index, entry.term, kind] {
-            hash.update(number.to_be_bytes());
-        }
-        Self::truncating(&hash.chain_update(&entry.data).finalize())
+    pub(super) fn then(
+        self,
+        entry: &Entry,
+        request: Option<&Request>,
+        redactions: &[Redaction],
+    ) -> Self {
+        Self(if is_anchor(request) {
+            redaction_of(entry, redactions).map_or_else(|| entry_digest(0, entry), |it| it.digest)
+        } else {
+            entry_digest(self.0, entry)
+        })
     }
 
     fn truncating(hash: &[u8]) -> Self {
@@ -78,6 +83,11 @@ impl fmt::Debug for DigestKey {
     }
 }
 
+pub(super) fn redaction_of(entry: &Entry, redactions: &[Redaction]) -> Option<Redaction> {
+    let at = redactions.binary_search_by_key(&entry.index, |it| it.index);
+    at.ok().map(|at| redactions[at])
+}
+
 /// Whether no other history can have an entry with this request.
 pub(super) fn is_anchor(request: Option<&Request>) -> bool {
     request.is_some_and(|request| request.header.id != 0)
@@ -100,7 +110,12 @@ impl LogPosition {
         Self { digest, ..self }
     }
 
-    pub(super) fn then(self, entry: &Entry, request: Option<&Request>) -> Self {
+    pub(super) fn then(
+        self,
+        entry: &Entry,
+        request: Option<&Request>,
+        redactions: &[Redaction],
+    ) -> Self {
         Self {
             index: entry.index,
             anchor: if is_anchor(request) {
@@ -108,7 +123,37 @@ impl LogPosition {
             } else {
                 self.anchor
             },
-            digest: self.digest.then(entry, request),
+            digest: self.digest.then(entry, request, redactions),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+    use etcd_base::pb::archivepb::FollowResponse;
+    use etcd_core::machine::redact;
+
+    #[test]
+    fn a_login_keeps_the_digest_that_earlier_releases_have_archived() {
+        let entry = Entry {
+            term: 2,
+            index: 9,
+            data: b"\xa2\x06\x02\x08\x07\xa2\x3f\x06\x0a\x01u\x1a\x01t"[..].into(),
+            ..Entry::default()
+        };
+        let mut response = FollowResponse {
+            entries: vec![entry.encode_to_vec().into()],
+            ..FollowResponse::default()
+        };
+        redact(&mut response);
+        let redacted = Entry::decode(response.entries[0].clone()).unwrap();
+        assert_ne!(redacted, entry);
+        for (entry, redactions) in [(entry, Vec::new()), (redacted, response.redactions)] {
+            let digest = Digest(5).then(&entry, Request::of_entry(&entry).as_ref(), &redactions);
+            assert_eq!(digest.to_string(), "7e06759f79100b61");
         }
     }
 }

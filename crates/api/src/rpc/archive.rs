@@ -21,6 +21,7 @@ use etcd_base::pb::archivepb::{
 };
 use etcd_base::pb::etcdserverpb::ResponseHeader;
 use etcd_core::auth::{Auth, AuthError, Caller, Right};
+use etcd_core::machine::redact;
 use etcd_http::grpc::Context;
 use etcd_member::node::{LongRead, NodeHandle};
 use etcd_storage::wal::LogTailer;
@@ -52,6 +53,7 @@ impl Server {
             restore_id: identity.restore_id.map_or(0, |id| id.0),
             first_index,
             entries: Vec::new(),
+            redactions: Vec::new(),
             origin: identity.origin.map(|origin| Origin {
                 cluster_id: origin.cluster_id.0,
                 restore_id: origin.restore_id.0,
@@ -199,7 +201,7 @@ impl Following {
                 .iter()
                 .map(|entry| Bytes::from(entry.encode_to_vec()));
             let identity = self.node.identity();
-            let response = FollowResponse {
+            let mut response = FollowResponse {
                 header: Some(ResponseHeader {
                     cluster_id: identity.cluster_id.0,
                     member_id: identity.member_id.0,
@@ -210,6 +212,7 @@ impl Following {
                 entries: entries.collect(),
                 ..FollowResponse::default()
             };
+            redact(&mut response);
             return Ok((response, self));
         }
     }

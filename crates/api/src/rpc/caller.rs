@@ -121,7 +121,7 @@ impl Server {
             if result.is_err() && context.right != Right::Nothing {
                 self.identify_early(context);
             }
-            auditing.end(result);
+            auditing.end(result, &self.node.view().auth);
         }
     }
 
@@ -133,7 +133,9 @@ impl Server {
         result: Result<&(), &Status>,
     ) {
         if let Some(audit) = self.audit.get() {
-            audit.begin(&credentials.meter, request).end(result);
+            audit
+                .begin(&credentials.meter, request)
+                .end(result, &self.node.view().auth);
         }
     }
 

@@ -237,7 +237,7 @@ impl Server {
         command: Command,
     ) -> impl Future<Output = Result<Response, NodeError>> + 'a {
         let work = self.node.write_work(&caller, &command);
-        if let Some(permit) = self.node.try_admit(meter, work, &command) {
+        if let Some(permit) = self.node.try_admit(meter, work, &caller, &command) {
             return Either::Left(self.node.propose_admitted(permit, caller, command));
         }
         if work > CHEAP_WORK_MAX {
@@ -245,7 +245,7 @@ impl Server {
         }
         // Boxed, so that writes that do not wait need no memory for the command.
         Either::Right(Box::pin(async move {
-            let (permit, ordered) = self.node.admit(meter, work, &command).await?;
+            let (permit, ordered) = self.node.admit(meter, work, &caller, &command).await?;
             let applied = self.node.propose_admitted(permit, caller, command);
             drop(ordered);
             applied.await

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use crate::clock::{Observed, TOLERANCE_MILLISECONDS, TimeBounds, second_after, second_before};
 use crate::log_file::ArchivedEntry;
 use crate::name::{LogName, LogProof, TimelineId};
-use crate::position::{DigestKey, LogPosition};
-use etcd_base::pb::archivepb::{Batch, FollowResponse, KnownHash, LogFile};
+use crate::position::{DigestKey, LogPosition, redaction_of};
+use etcd_base::pb::archivepb::{Batch, FollowResponse, KnownHash, LogFile, Redaction};
 
 /// Size at which a file is closed early.
 const BYTES_MAX: usize = 16 << 20;
@@ -94,6 +94,7 @@ pub(super) struct Collector {
     floor: i64,
     file_floor: i64,
     batches: Vec<Batch>,
+    redactions: Vec<Redaction>,
     bytes: usize,
     uncertain: Option<TimeBounds>,
     repeated: Option<TimeBounds>,
@@ -115,6 +116,7 @@ impl Collector {
             floor: 0,
             file_floor: 0,
             batches: Vec::new(),
+            redactions: Vec::new(),
             bytes: 0,
             uncertain: None,
             repeated: None,
@@ -213,7 +215,7 @@ impl Collector {
         // The monotonic clock stands still while a machine is suspended.
         let arrived = self.last_barrier.latest_at(arrived).max(now);
         for data in response.entries {
-            self.add_entry(data, arrived)?;
+            self.add_entry(data, &response.redactions, arrived)?;
             visit(self.tip.position);
             self.reach_barriers();
         }
@@ -223,7 +225,12 @@ impl Collector {
         Ok(())
     }
 
-    fn add_entry(&mut self, data: Bytes, arrived: i64) -> Result<(), String> {
+    fn add_entry(
+        &mut self,
+        data: Bytes,
+        redactions: &[Redaction],
+        arrived: i64,
+    ) -> Result<(), String> {
         let next = self.pending.front();
         let latest = next.map_or(arrived, |next| next.observed.bounds.latest);
         let observed = Observed {
@@ -249,7 +256,9 @@ impl Collector {
         // The next entry may have the same millisecond.
         self.tip.covered = self.tip.covered.max(earliest - 1);
         let request = archived.request.as_ref();
-        self.tip.position = self.tip.position.then(&archived.entry, request);
+        self.tip.position = self.tip.position.then(&archived.entry, request, redactions);
+        self.redactions
+            .extend(redaction_of(&archived.entry, redactions));
         self.bytes += data.len();
         match self.batches.last_mut() {
             Some(batch) if Observed::from(&*batch) == observed => batch.entries.push(data),
@@ -290,6 +299,7 @@ impl Collector {
             restore_id: tip.timeline.restore_id.0,
             first_index: name.first_index,
             batches: std::mem::take(&mut self.batches),
+            redactions: std::mem::take(&mut self.redactions),
             hashes: std::mem::take(&mut self.hashes),
             previous_digest: before.position.digest.0,
             floor_milliseconds: std::mem::replace(&mut self.file_floor, self.floor),

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
+use futures_util::{StreamExt, TryStreamExt};
 use prost::Message;
 use tokio::time::{Instant, timeout};
 
@@ -13,7 +13,7 @@ use crate::clock::Observed;
 use crate::position::{Digest, DigestKey, LogPosition};
 use etcd_base::pb::archivepb::FollowResponse;
 use etcd_base::pb::raftpb::Entry;
-use etcd_core::machine::Request;
+use etcd_core::machine::{Request, redact};
 
 /// Longest time without entries that a member is known to have.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -56,23 +56,37 @@ impl Upstream {
         &self,
         first_index: u64,
     ) -> Result<(FollowResponse, Entries), FollowError> {
-        let mut entries = self.source.follow(first_index).await?;
+        // Members of earlier releases send secrets.
+        let redacted = self
+            .source
+            .follow(first_index)
+            .await?
+            .map_ok(|mut response| {
+                redact(&mut response);
+                response
+            });
+        let mut entries = redacted.boxed_local();
         Ok((next(&mut entries).await?, entries))
     }
 
     /// The position after the entries `first..=last`, which the member must have applied. `None` without an anchor among them.
-    async fn read(&self, first: u64, last: u64) -> Result<Option<LogPosition>, FollowError> {
+    ///
+    /// The second one is what an archiver of an earlier release computes, which ignores redactions.
+    async fn read(&self, first: u64, last: u64) -> Result<Option<[LogPosition; 2]>, FollowError> {
         let (_, mut entries) = self.follow(first).await?;
-        let mut position = LogPosition::default();
+        let (mut position, mut earlier) = (LogPosition::default(), LogPosition::default());
         while position.index < last {
-            for data in next(&mut entries).await?.entries {
+            let response = next(&mut entries).await?;
+            for data in response.entries {
                 let entry = Entry::decode(data).map_err(|error| error.to_string())?;
                 if entry.index <= last {
-                    position = position.then(&entry, Request::of_entry(&entry).as_ref());
+                    let request = Request::of_entry(&entry);
+                    position = position.then(&entry, request.as_ref(), &response.redactions);
+                    earlier = earlier.then(&entry, request.as_ref(), &[]);
                 }
             }
         }
-        Ok(Some(position).filter(|position| position.anchor > 0))
+        Ok((position.anchor > 0).then_some([position, earlier]))
     }
 
     /// The position of an applied entry. If the log has no anchor, it gets a digest that matches nothing.
@@ -81,7 +95,7 @@ impl Upstream {
         let distances = (0..8).chain([16, 256, ANCHOR_DISTANCE_MAX]);
         for distance in distances.take_while(|distance| *distance < index) {
             match self.read(index - distance, index).await {
-                Ok(Some(position)) => return Ok(position),
+                Ok(Some([position, _])) => return Ok(position),
                 Ok(None) => {}
                 Err(FollowError::NotInLog) => break,
                 Err(FollowError::Failed(cause)) => return Err(cause),
@@ -107,8 +121,13 @@ impl Upstream {
             return Ok(Overlap::Unknown);
         }
         match self.read(position.anchor, position.index).await {
-            Ok(Some(found)) if found.keyed(key) == position => Ok(Overlap::Proved(found)),
-            Ok(_) => Ok(Overlap::Diverged),
+            Ok(found) => {
+                let same = found
+                    .into_iter()
+                    .flatten()
+                    .find(|it| it.keyed(key) == position);
+                Ok(same.map_or(Overlap::Diverged, Overlap::Proved))
+            }
             Err(FollowError::NotInLog) => Ok(Overlap::Unknown),
             Err(FollowError::Failed(cause)) => Err(cause),
         }

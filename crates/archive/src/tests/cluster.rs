@@ -14,11 +14,15 @@ use tokio::time::{Instant, sleep};
 
 use crate::{ArchivedEntry, Downloaded, Entries, FollowError, Replayed, Source};
 use etcd_base::pb::archivepb::{BarrierResponse, FollowResponse, KnownHash, Origin, ReportRequest};
-use etcd_base::pb::etcdserverpb::{PutRequest, RequestHeader, ResponseHeader};
+use etcd_base::pb::etcdserverpb::{
+    InternalAuthenticateRequest, PutRequest, RequestHeader, ResponseHeader,
+};
 use etcd_base::pb::membershippb::ClusterMemberAttrSetRequest;
 use etcd_base::pb::raftpb::Entry;
 use etcd_base::types::BoxError;
-use etcd_core::machine::{Command, Request};
+use etcd_core::machine::{Command, Request, redact};
+
+const TOKEN: &str = "secret";
 
 pub(super) fn hash(of: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
@@ -92,6 +96,11 @@ impl Replayed for Model {
 
     fn advance(&mut self, archived: ArchivedEntry) -> Result<(), BoxError> {
         assert_eq!(archived.entry.index, self.index + 1);
+        let mut parts = archived.entry.data.windows(TOKEN.len());
+        assert!(
+            !parts.any(|it| it == TOKEN.as_bytes()),
+            "a token is archived"
+        );
         *self = self.then(archived.entry.index, archived.request.as_ref());
         Ok(())
     }
@@ -193,6 +202,13 @@ impl Life {
             ..PutRequest::default()
         };
         self.propose(Command::Put(put), member, id, now);
+        if id.is_multiple_of(2) {
+            let login = InternalAuthenticateRequest {
+                simple_token: TOKEN.to_owned(),
+                ..InternalAuthenticateRequest::default()
+            };
+            self.propose(Command::Authenticate(login), member, !id, now);
+        }
     }
 
     pub(super) fn elect(&mut self, now: i64) {
@@ -250,12 +266,17 @@ impl ModelSource {
             if first_index <= state.index {
                 let life = self.life.borrow();
                 let entries = life.log[first_index as usize - 1..state.index as usize].iter();
-                return Ok(FollowResponse {
+                let mut response = FollowResponse {
                     header: self.header(state),
                     first_index,
                     entries: entries.take(7).map(|it| it.data.clone()).collect(),
                     ..FollowResponse::default()
-                });
+                };
+                // Each restart is an upgrade or a rollback.
+                if (self.run + self.member as u64).is_multiple_of(2) {
+                    redact(&mut response);
+                }
+                return Ok(response);
             }
             sleep(Duration::from_millis(200)).await;
         }
@@ -298,7 +319,7 @@ impl Source for ModelSource {
             restore_id: self.life.borrow().restore_id,
             origin: self.life.borrow().origin,
             first_index,
-            entries: Vec::new(),
+            ..FollowResponse::default()
         };
         let rest = stream::unfold((self.clone(), first_index), async |(this, next)| {
             let response = this.entries(next).await;

@@ -227,6 +227,7 @@ mod tests {
                 username: "bob".into(),
                 auth_revision: 3,
                 time_milliseconds: 1_798_020_930_000,
+                apply_level: 2,
             }),
             command: Some(Command::AuthUserAdd(add)),
             ..Default::default()

@@ -4,7 +4,18 @@
 //! one. etcd's verdict depends on the shape of its interval tree. Therefore the same tree (red-black, ordered by begin, then
 //! end) is built here whenever such a range is checked.
 
-use super::ranges::{Interval, reaches};
+use bytes::Bytes;
+
+use super::ranges::reaches;
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Begin {
+    At(Bytes),
+    AboveAll,
+}
+
+/// An empty end is above all keys. The end may be before the begin.
+type Interval = (Begin, Bytes);
 
 /// An index into [`IntervalTree::nodes`].
 type NodeIndex = usize;
@@ -120,14 +131,14 @@ impl IntervalTree {
         let (begin, interval_end) = &node.interval;
         let [smaller, larger] = node.children;
         let is_before_end = |end: &[u8]| end.is_empty() || key < end;
-        if key < &begin[..] {
-            self.finds(smaller, key, end)
-        } else if is_before_end(interval_end) {
-            true
-        } else {
-            is_before_end(self.last_end(place))
-                && &begin[..] < end
-                && (self.finds(smaller, key, end) || self.finds(larger, key, end))
+        match begin {
+            Begin::At(begin) if &begin[..] <= key => {
+                is_before_end(interval_end)
+                    || is_before_end(self.last_end(place))
+                        && &begin[..] < end
+                        && (self.finds(smaller, key, end) || self.finds(larger, key, end))
+            }
+            _ => self.finds(smaller, key, end),
         }
     }
 }

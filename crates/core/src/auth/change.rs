@@ -11,6 +11,8 @@ use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use bytes::Bytes;
 use prost::Message;
 
+use super::earlier::Rules;
+use super::order::sort_last;
 use super::{Auth, AuthError, ENABLED, REVISION, ROOT, User};
 use etcd_base::pb::authpb;
 use etcd_base::pb::etcdserverpb::{
@@ -187,34 +189,56 @@ impl Auth {
         &mut self,
         request: &AuthRoleGrantPermissionRequest,
     ) -> Result<Rows, AuthError> {
+        self.grant_permission_under(Rules::Etcd, request)
+    }
+
+    pub(crate) fn grant_permission_under(
+        &mut self,
+        rules: Rules,
+        request: &AuthRoleGrantPermissionRequest,
+    ) -> Result<Rows, AuthError> {
+        let role = self.role_after(rules, request)?;
+        Ok(self.put_role(&request.name, role))
+    }
+
+    /// The role that a grant would result in.
+    pub(crate) fn role_after(
+        &self,
+        rules: Rules,
+        request: &AuthRoleGrantPermissionRequest,
+    ) -> Result<authpb::Role, AuthError> {
         let new = request.perm.as_ref();
         let new = new.ok_or(AuthError::PermissionNotGiven)?;
-        let has_keys =
-            new.range_end.is_empty() || new.range_end > new.key || new.range_end[..] == [0];
-        if new.key.is_empty() || !has_keys {
+        if !Rules::Etcd.is_valid(new) {
             return Err(AuthError::InvalidManagement);
         }
         let role = self.roles.get(&request.name);
-        let mut role = authpb::Role::clone(role.ok_or(AuthError::RoleNotFound)?);
-        let permissions = &mut role.key_permission;
+        let role = role.ok_or(AuthError::RoleNotFound)?;
+        // Slices would keep their entry in memory, and after a restart its part of the WAL.
+        let copy = authpb::Permission {
+            perm_type: new.perm_type,
+            key: Bytes::copy_from_slice(&new.key),
+            range_end: Bytes::copy_from_slice(&new.range_end),
+        };
+        let mut permissions = Vec::from_iter(&role.key_permission);
         // As in etcd, only the first permission with this key can be replaced, so duplicates are possible.
         let first = permissions.partition_point(|known| known.key < new.key);
         match permissions.get_mut(first) {
             Some(known) if (&known.key, &known.range_end) == (&new.key, &new.range_end) => {
-                known.perm_type = new.perm_type;
+                *known = &copy;
             }
             _ => {
-                let behind = permissions.partition_point(|known| known.key <= new.key);
-                // Slices would keep their entry in memory, and after a restart its part of the WAL.
-                let copy = authpb::Permission {
-                    perm_type: new.perm_type,
-                    key: Bytes::copy_from_slice(&new.key),
-                    range_end: Bytes::copy_from_slice(&new.range_end),
-                };
-                permissions.insert(behind, copy);
+                permissions.push(&copy);
+                match rules {
+                    Rules::Etcd => sort_last(&mut permissions, |it| &it.key),
+                    Rules::Earlier => permissions.sort_by(|one, other| one.key.cmp(&other.key)),
+                }
             }
         }
-        Ok(self.put_role(&request.name, role))
+        Ok(authpb::Role {
+            name: role.name.clone(),
+            key_permission: permissions.into_iter().cloned().collect(),
+        })
     }
 
     /// Revokes a permission from a role.
@@ -256,9 +280,11 @@ impl Auth {
     }
 
     fn added_up(&self, record: authpb::User) -> User {
+        let is_valid = self.permissions(&record).all(|it| Rules::Etcd.is_valid(it));
         User {
-            readable: self.intervals(&record, Access::Read).collect(),
-            writable: self.intervals(&record, Access::Write).collect(),
+            readable: self.permitted(&record, Access::Read),
+            writable: self.permitted(&record, Access::Write),
+            has_invalid_permission: !is_valid,
             record,
         }
     }

@@ -12,11 +12,13 @@
 mod backward;
 mod caller;
 mod change;
+mod earlier;
 mod explain;
+mod order;
 mod ranges;
 mod rights;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod tokens;
 
 use std::collections::BTreeMap;
@@ -25,6 +27,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use caller::{Caller, Right};
+pub(crate) use earlier::Rules;
 pub use explain::explain;
 pub use rights::Access;
 pub use tokens::Tokens;
@@ -96,6 +99,7 @@ pub struct Auth {
     revision: u64,
     users: BTreeMap<String, Arc<User>>,
     roles: BTreeMap<String, Arc<authpb::Role>>,
+    rules: Rules,
 }
 
 /// A user with the combined permissions of its roles.
@@ -104,6 +108,7 @@ struct User {
     record: authpb::User,
     readable: Ranges,
     writable: Ranges,
+    has_invalid_permission: bool,
 }
 
 impl Default for Auth {
@@ -113,6 +118,7 @@ impl Default for Auth {
             revision: FIRST_REVISION,
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
+            rules: Rules::Etcd,
         }
     }
 }

@@ -2,8 +2,10 @@
 
 use bytes::Bytes;
 
+use super::backward::{self, Begin};
+use super::earlier::Rules;
 use super::ranges::{Interval, Ranges};
-use super::{Auth, AuthError, Caller, ROOT, User, backward};
+use super::{Auth, AuthError, Caller, ROOT, User};
 use etcd_base::pb::authpb;
 use etcd_base::pb::authpb::permission::Type;
 use etcd_base::pb::etcdserverpb::request_op::Request;
@@ -32,8 +34,13 @@ impl User {
     }
 }
 
-/// The keys a permission applies to; `None` if it is for another kind of access.
+/// The keys a permission applies to; `None` if it is invalid or for another kind of access.
 pub(super) fn interval(permission: &authpb::Permission, access: Access) -> Option<Interval> {
+    stated_interval(permission, access).filter(|_| Rules::Etcd.is_valid(permission))
+}
+
+/// Like [`interval`], but also for invalid permissions.
+fn stated_interval(permission: &authpb::Permission, access: Access) -> Option<Interval> {
     match (Type::try_from(permission.perm_type).ok()?, access) {
         (Type::Readwrite, _) | (Type::Read, Access::Read) | (Type::Write, Access::Write) => {}
         _ => return None,
@@ -42,23 +49,42 @@ pub(super) fn interval(permission: &authpb::Permission, access: Access) -> Optio
     let end = match &permission.range_end[..] {
         [] => Bytes::from([&key[..], &[0]].concat()),
         EVERYTHING => Bytes::new(),
-        end if end > &key[..] => permission.range_end.clone(),
-        // Older releases accepted empty ranges.
-        _ => return None,
+        _ => permission.range_end.clone(),
     };
     Some((key, end))
 }
 
 impl Auth {
     /// The permissions of a user's roles, in their order.
-    pub(super) fn intervals(
+    pub(super) fn permissions(
         &self,
         user: &authpb::User,
-        access: Access,
-    ) -> impl Iterator<Item = Interval> {
+    ) -> impl Iterator<Item = &authpb::Permission> {
         let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
-        let permissions = roles.flat_map(|role| &role.key_permission);
-        permissions.filter_map(move |permission| interval(permission, access))
+        roles.flat_map(|role| &role.key_permission)
+    }
+
+    /// The keys that a user's roles permit.
+    pub(super) fn permitted(&self, user: &authpb::User, access: Access) -> Ranges {
+        let valid = self.permissions(user).filter(|it| self.rules.is_valid(it));
+        valid.filter_map(|it| stated_interval(it, access)).collect()
+    }
+
+    /// Checks a range that ends at or before its key. Invalid permissions permit none, but they shape etcd's tree.
+    fn permits_backward(&self, user: &User, access: Access, key: &[u8], end: &[u8]) -> bool {
+        let is_etcd = self.rules == Rules::Etcd;
+        let permissions = self.permissions(&user.record);
+        let intervals = permissions
+            .filter(|it| is_etcd || self.rules.is_valid(it))
+            .filter_map(|it| stated_interval(it, access))
+            .map(|(begin, end)| {
+                if is_etcd && begin.is_empty() {
+                    (Begin::AboveAll, end)
+                } else {
+                    (Begin::At(begin), end)
+                }
+            });
+        backward::covers(intervals, key, end)
     }
 
     /// The keys at which some permission begins or ends, in order, starting with the empty key.
@@ -103,7 +129,7 @@ impl Auth {
                 [] => ranges.contains(key),
                 EVERYTHING => ranges.covers(key, &[]),
                 end if end > key => ranges.covers(key, end),
-                end => backward::covers(self.intervals(&user.record, access), key, end),
+                end => self.permits_backward(user, access, key, end),
             };
         if may {
             Ok(())

@@ -9,7 +9,7 @@ use etcd_base::pb::authpb::permission::Type;
 use etcd_base::pb::etcdserverpb::*;
 use etcd_storage::store::BucketWrite;
 
-fn permission(text: &str) -> authpb::Permission {
+pub(crate) fn permission(text: &str) -> authpb::Permission {
     let (kind, range) = text.split_once(' ').unwrap();
     let (key, range_end) = range.split_once("..").unwrap_or((range, ""));
     let perm_type = Type::from_str_name(&kind.to_uppercase()).unwrap();
@@ -59,7 +59,7 @@ fn store(roles: &[&[&str]]) -> Auth {
     auth
 }
 
-fn user() -> Caller {
+pub(crate) fn user() -> Caller {
     Caller::User {
         name: "u".to_owned(),
         revision: None,
@@ -272,6 +272,32 @@ fn a_denial_names_the_first_key_that_no_role_permits() {
 #[test]
 fn random_permissions_match_upstream() {
     let recording = include_str!("../../../../tests/golden/random_permissions.txt");
+    assert_eq!(compare_verdicts(recording, store), 10_000);
+}
+
+/// Recorded from etcd's interval tree, with permissions that it no longer accepts: empty keys and empty ranges.
+#[test]
+fn invalid_permissions_match_upstream() {
+    let recording = include_str!("../../../../tests/golden/invalid_permissions.txt");
+    assert_eq!(compare_verdicts(recording, loaded), 3_000);
+}
+
+/// Like [`store`], with roles from a database.
+pub(crate) fn loaded(roles: &[&[&str]]) -> Auth {
+    let mut auth = store(&vec![&[][..]; roles.len()]);
+    for (number, permissions) in roles.iter().enumerate() {
+        let role = authpb::Role {
+            name: format!("role {number}").into(),
+            key_permission: permissions.iter().copied().map(permission).collect(),
+        };
+        auth.restore(Bucket::AuthRoles, &role.name, &role.encode_to_vec().into())
+            .unwrap();
+    }
+    auth.restored()
+}
+
+/// Returns their number.
+fn compare_verdicts(recording: &str, store: fn(&[&[&str]]) -> Auth) -> usize {
     let lines: Vec<&str> = recording.lines().collect();
     let (mut wrong, mut compared) = (Vec::new(), 0);
     for [roles, verdicts] in lines.as_chunks().0 {
@@ -291,8 +317,21 @@ fn random_permissions_match_upstream() {
             }
         }
     }
-    assert_eq!(compared, 10_000);
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    compared
+}
+
+/// Recorded from Go 1.26's `sort.Sort`: keys, then their positions in the order of the result. The last lines reach heapsort.
+#[test]
+fn equal_keys_are_ordered_as_by_go() {
+    for line in include_str!("../../../../tests/golden/sort_order.txt").lines() {
+        let (keys, expected) = line.split_once(" | ").unwrap();
+        let [keys, expected] = [keys, expected]
+            .map(|text| Vec::from_iter(text.split(' ').map(|it| it.parse::<usize>().unwrap())));
+        let mut positions = Vec::from_iter(0..keys.len());
+        order::sort_last(&mut positions, |at| keys[at]);
+        assert_eq!(positions, expected, "{keys:?}");
+    }
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Decides whether a request may be applied at all, with etcd's checks in etcd's order.
 
+use super::portability::rules;
 use super::{ApplyError, Command, Machine};
 use etcd_base::pb::etcdserverpb::request_op::Request;
 use etcd_base::pb::etcdserverpb::{AlarmType, PutRequest, RequestHeader, RequestOp, TxnRequest};
@@ -54,7 +55,7 @@ impl Machine {
             return Err(ApplyError::NoSpace);
         }
         if self.auth.is_enabled() {
-            self.check_rights(&header.into(), command)?;
+            self.check_rights(rules(&header), &header.into(), command)?;
         }
         let quota = self.config.quota_bytes.filter(|_| cost_bytes > 0);
         Ok(quota.is_some_and(|quota| self.size_bytes + cost_bytes >= quota))

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use prost::Message;
 
 use super::flat_txn::FlatTxn;
+use super::portability::rules;
 use super::request::MALFORMED;
 use super::{
     Applied, ApplyError, Command, Effect, Fatal, Machine, Request, Response, compaction_mark,
     deterministic,
 };
+use crate::auth::Rules;
 use crate::membership::{ConfigurationChange, Downgrade, FIRST_STORAGE_VERSION};
 use crate::mvcc::{Deferred, MvccError, Outline};
 use etcd_base::pb::etcdserverpb::alarm_request::AlarmAction;
@@ -99,11 +101,12 @@ impl Machine {
     fn apply_request(&mut self, request: Request) -> Result<Applied, Fatal> {
         let Request { header, command } = request;
         self.time_milliseconds = header.time_milliseconds;
+        let rules = rules(&header);
         let over_quota = match self.admit(header, &command) {
             Ok(over_quota) => over_quota,
             Err(error) => return Ok(rejected(error)),
         };
-        let outcome = match self.execute(command) {
+        let outcome = match self.execute(rules, command) {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(error)) => return Ok(rejected(error)),
             Err(Fatal::Storage(MvccError::Store(error @ StoreError::DamagedRecord { .. })))
@@ -130,7 +133,7 @@ impl Machine {
         Ok(applied)
     }
 
-    fn execute(&mut self, command: Command) -> Executed {
+    fn execute(&mut self, rules: Rules, command: Command) -> Executed {
         let leases = &self.leases;
         let exists = |id: i64| leases.get(LeaseId(id)).is_some();
         let outcome = match command {
@@ -190,7 +193,7 @@ impl Machine {
                 Outcome::new(Response::Done, None)
             }
             Command::DowngradeVersionTest(_) => Outcome::new(Response::Done, None),
-            command => return Ok(self.change_users(command)),
+            command => return Ok(self.change_users(rules, command)),
         };
         Ok(Ok(outcome))
     }

@@ -7,13 +7,19 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::tests::{Fixture, data, put};
-use super::{Applied, ApplyError, Command, Fatal, Request, apply_level};
+use super::{
+    APPLY_LEVEL, Applied, ApplyError, Command, Fatal, Request, apply_level, permissions_level,
+    redact,
+};
+use crate::auth::tests::{loaded, permission, user};
 use crate::auth::{Auth, AuthError};
 use etcd_base::pb::TXN_DEPTH_MAX;
+use etcd_base::pb::archivepb::FollowResponse;
 use etcd_base::pb::etcdserverpb::compare::{CompareResult, TargetUnion};
 use etcd_base::pb::etcdserverpb::request_op::Request as Op;
 use etcd_base::pb::etcdserverpb::{
-    Compare, DeleteRangeRequest, InternalRaftRequest, RangeRequest, RequestOp, TxnRequest,
+    AuthRoleGrantPermissionRequest, Compare, DeleteRangeRequest, InternalRaftRequest,
+    LeaseGrantRequest, LeaseRevokeRequest, RangeRequest, RequestHeader, RequestOp, TxnRequest,
 };
 use etcd_base::pb::raftpb::{Entry, EntryType};
 
@@ -302,4 +308,165 @@ fn a_wide_transaction_is_checked_for_deleted_keys() {
         command: Command::Txn(txn),
     };
     assert!(!request.keeps_deleted_key());
+}
+
+/// The time and level in the entries of upstream etcd, this release and earlier ones, and whether they have etcd's effect.
+const PROPOSERS: [((u64, u32), bool); 4] = [
+    ((0, 0), true),
+    ((1, APPLY_LEVEL), true),
+    ((1, 1), false),
+    ((1, 0), false),
+];
+
+impl Fixture {
+    fn with_role(permissions: &[&str]) -> Self {
+        let mut fixture = Self::new(None);
+        fixture.machine.auth = loaded(&[permissions]).into();
+        fixture
+    }
+
+    fn proposed(
+        &mut self,
+        (time_milliseconds, apply_level): (u64, u32),
+        name: &str,
+        command: &Command,
+    ) -> Result<(), ApplyError> {
+        let header = RequestHeader {
+            id: 1,
+            username: name.to_owned(),
+            auth_revision: self.machine.auth.revision(),
+            time_milliseconds,
+            apply_level,
+        };
+        let command = command.clone();
+        self.raw(Request { header, command }.to_data().into())
+            .result
+            .map(drop)
+    }
+}
+
+#[test]
+fn a_permission_with_an_empty_key_permits_only_what_an_earlier_release_has_proposed() {
+    let denied = AuthError::PermissionDenied;
+    let write = |key, lease| Command::Put(put(key, b"", lease));
+    let revoke = Command::LeaseRevoke(LeaseRevokeRequest { id: 7 });
+    for (proposer, is_etcd) in PROPOSERS {
+        let mut fixture = Fixture::with_role(&["readwrite ..m", "readwrite own"]);
+        let grant = Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 });
+        for command in [grant, write("a", 7)] {
+            fixture.proposed(proposer, "root", &command).unwrap();
+        }
+        for (command, by_etcd, by_earlier) in [
+            (write("own", 0), true, true),
+            (write("z", 0), false, false),
+            (write("b", 0), false, true),
+            (write("own", 7), false, true),
+            (revoke.clone(), false, true),
+        ] {
+            let lease = |id| if id == 7 { Err(denied) } else { Ok(()) };
+            let level = permissions_level(&fixture.machine.auth, &user(), &command, &lease);
+            assert_eq!(level == 2, by_etcd != by_earlier, "{command:?}");
+            let is_permitted = if is_etcd { by_etcd } else { by_earlier };
+            let error = fixture.proposed(proposer, "u", &command).err();
+            assert_eq!(
+                error,
+                (!is_permitted).then_some(denied.into()),
+                "{proposer:?} {command:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn only_entries_whose_effect_may_depend_on_the_level_state_it() {
+    let grant = Command::AuthRoleGrantPermission(AuthRoleGrantPermissionRequest::default());
+    let write = Command::Put(put("a", b"", 0));
+    for (role, command, revisions_ahead, expected) in [
+        ("write a..m", &write, 0, false),
+        ("write a..m", &write, 1, true),
+        ("write a..m", &grant, 0, true),
+        ("write ..m", &write, 0, true),
+        ("write m..a", &write, 0, true),
+    ] {
+        let auth = loaded(&[&[role]]);
+        let mut header = user().into_header(1, &auth);
+        header.auth_revision += revisions_ahead;
+        let command = command.clone();
+        assert_eq!(
+            Request { header, command }.depends_on_level(&auth),
+            expected,
+            "{role}"
+        );
+    }
+}
+
+#[test]
+fn a_large_role_is_sorted_as_by_the_proposer_of_the_grant() {
+    let grant = |text: &str| {
+        Command::AuthRoleGrantPermission(AuthRoleGrantPermissionRequest {
+            name: "role 0".to_owned(),
+            perm: Some(permission(text)),
+        })
+    };
+    let mut differences = 0;
+    for key in 'a'..='l' {
+        let prefixes = Vec::from_iter(('a'..='l').map(|it| format!("readwrite {it}..{it}z")));
+        let prefixes = Vec::from_iter(prefixes.iter().map(String::as_str));
+        let command = grant(&format!("read {key}"));
+        let level = permissions_level(&loaded(&[&prefixes]), &user(), &command, &|_| Ok(()));
+        differences += u32::from(level == 2);
+        for (proposer, is_etcd) in PROPOSERS {
+            let mut fixture = Fixture::with_role(&prefixes);
+            fixture.proposed(proposer, "root", &command).unwrap();
+            let role = fixture.machine.auth.role("role 0").unwrap();
+            let first = role.iter().find(|it| it.key == key.to_string()).unwrap();
+            assert_eq!(
+                first.range_end.is_empty(),
+                is_etcd && level == 2,
+                "{proposer:?} {key}"
+            );
+        }
+    }
+    assert!((1..12).contains(&differences), "{differences}");
+}
+
+#[test]
+fn redacted_entries_have_no_secret_and_the_same_effect() {
+    let secret = |number| field(number, "###");
+    let requests = [
+        field(1012, [field(1, USER), secret(3)].concat()),
+        field(1012, [field(1, "root"), secret(2)].concat()),
+        field(
+            1100,
+            [field(1, "new"), secret(2), field(4, "JDJh")].concat(),
+        ),
+        field(1103, [field(1, USER), secret(2), field(3, "JDJi")].concat()),
+        field(1103, [field(1, "root"), field(3, "JDJj")].concat()),
+        field(4, field(1, "k")),
+    ];
+    let header = field(100, [field(2, "root"), vec![3 << 3, 127]].concat());
+    let entries = Vec::from_iter(requests.into_iter().zip(1..).map(|(request, index)| Entry {
+        index,
+        data: [request, header.clone()].concat().into(),
+        ..Entry::default()
+    }));
+    let mut response = FollowResponse {
+        entries: entries.iter().map(|it| it.encode_to_vec().into()).collect(),
+        ..FollowResponse::default()
+    };
+    for _ in 0..2 {
+        redact(&mut response);
+        assert!(response.redactions.iter().map(|it| it.index).eq(1..=4));
+    }
+    let (mut original, mut restored) = (Fixture::with_users(), Fixture::with_users());
+    for (entry, redacted) in entries.into_iter().zip(response.entries) {
+        assert!(!redacted.windows(2).any(|it| it == b"##"), "{redacted:?}");
+        original.raw(entry.data.into()).result.unwrap();
+        restored
+            .raw(Entry::decode(redacted).unwrap().data.into())
+            .result
+            .unwrap();
+    }
+    let [original, restored] = [original, restored].map(|it| format!("{:?}", it.machine.auth));
+    assert_eq!(original, restored);
 }

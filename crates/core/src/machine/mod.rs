@@ -19,7 +19,9 @@ mod apply;
 mod entry_tests;
 mod flat_txn;
 mod portability;
+mod redaction;
 mod request;
+mod rights;
 #[cfg(test)]
 mod tests;
 mod users;
@@ -45,7 +47,8 @@ use etcd_base::types::{LeaseId, Revision};
 use etcd_storage::store::{Bucket, BucketWrite, Change, Checkpoint};
 
 pub use admit::cost_bytes;
-pub use portability::{APPLY_LEVEL, apply_level};
+pub use portability::{APPLY_LEVEL, apply_level, permissions_level};
+pub use redaction::{entry_digest, redact};
 pub use request::{Command, Request, V2Change};
 
 /// Pages of an empty database in the size model: etcd's meta pages and bucket roots.

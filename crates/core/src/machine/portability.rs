@@ -1,25 +1,59 @@
 //! Which members can apply a request. One that some member would apply differently must not be proposed (ADR 47).
 
+use super::rights::check_command;
 use super::{Command, Request};
+use crate::auth::{Auth, AuthError, Caller, Rules};
 use etcd_base::keys::ALL_KEYS;
-use etcd_base::pb::etcdserverpb::TxnRequest;
 use etcd_base::pb::etcdserverpb::request_op::Request::{
     RequestDeleteRange, RequestPut, RequestTxn,
 };
+use etcd_base::pb::etcdserverpb::{RequestHeader, TxnRequest};
 use etcd_base::pb::names::is_escaped;
 use etcd_storage::bbolt::KEY_BYTES_MAX;
 
 /// Incremented by each release that corrects the effect of some entries. Releases that do not report it have level 0.
-pub const APPLY_LEVEL: u32 = 1;
+pub const APPLY_LEVEL: u32 = 2;
+
+/// Lower levels have [`Rules::Earlier`].
+const PERMISSIONS_LEVEL: u32 = 2;
 
 /// Level 0 skips entries whose messages are nested deeper.
 const LEVEL_0_DEPTH_MAX: usize = 100;
 
-/// The lowest apply level at which a command has etcd's effect.
+/// The lowest apply level at which a command is decoded as by etcd.
 pub fn apply_level(command: &Command) -> u32 {
     match command {
         Command::Txn(txn) if message_depth(txn) > LEVEL_0_DEPTH_MAX => 1,
         _ => 0,
+    }
+}
+
+/// The lowest apply level at which a command has etcd's effect with these users and roles. `lease` checks the permissions for a lease.
+pub fn permissions_level(
+    auth: &Auth,
+    caller: &Caller,
+    command: &Command,
+    lease: &dyn Fn(i64) -> Result<(), AuthError>,
+) -> u32 {
+    let differs = match command {
+        Command::AuthRoleGrantPermission(grant) => {
+            auth.role_after(Rules::Etcd, grant) != auth.role_after(Rules::Earlier, grant)
+        }
+        _ => auth.under_earlier_rules(caller).is_some_and(|earlier| {
+            // The earlier rules permit every lease that etcd's do, and may permit any other.
+            check_command(auth, caller, command, lease)
+                != check_command(&earlier, caller, command, &|_| Ok(()))
+        }),
+    };
+    if differs { PERMISSIONS_LEVEL } else { 0 }
+}
+
+/// The rules that an entry's proposer applies. Upstream etcd writes no time, and earlier releases no level.
+pub(super) fn rules(header: &RequestHeader) -> Rules {
+    if header.time_milliseconds != 0 && header.apply_level < PERMISSIONS_LEVEL {
+        Rules::Earlier
+    } else {
+        Rules::Etcd
     }
 }
 
@@ -55,6 +89,14 @@ fn keeps_deleted_key<'a>(txn: &'a TxnRequest, deleted_from: &mut Option<&'a [u8]
 }
 
 impl Request {
+    /// Whether its header needs an apply level. `auth` is the state that the header was made from. A change of it rejects the
+    /// request, unless that is a grant or has a token from a member that is ahead.
+    pub fn depends_on_level(&self, auth: &Auth) -> bool {
+        matches!(self.command, Command::AuthRoleGrantPermission(_))
+            || self.header.auth_revision > auth.revision()
+            || auth.has_invalid_permission(&self.header.username)
+    }
+
     /// Whether a request that has passed [`check_txn`](crate::mvcc::check_txn) may delete a key and then put it with `ignore_value`
     /// or `ignore_lease`. etcd panics on that, also in a replay.
     pub fn keeps_deleted_key(&self) -> bool {

@@ -31,6 +31,15 @@ impl Request {
     /// does not count for them.
     pub const TIME_BYTES: usize = 8;
 
+    /// The size of the header's fields that etcd lacks.
+    pub fn extension_bytes(&self) -> usize {
+        let level = RequestHeader {
+            apply_level: self.header.apply_level,
+            ..RequestHeader::default()
+        };
+        Self::TIME_BYTES + level.encoded_len()
+    }
+
     /// The request of an entry. `None` if it has none or cannot be interpreted; [`Machine::apply`](super::Machine::apply)
     /// tells the two apart. A transaction that prost cannot decode becomes a flat list of its conditions and operations.
     pub fn of_entry(entry: &Entry) -> Option<Self> {
@@ -222,7 +231,7 @@ mod tests {
                 id: 7,
                 username: "root".to_owned(),
                 auth_revision: 3,
-                time_milliseconds: 0,
+                ..RequestHeader::default()
             },
             command: Command::ClusterVersionSet(ClusterVersionSetRequest {
                 ver: "3.7.0".to_owned(),

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use super::apply::Outcome;
+use super::rights::check_command;
 use super::{ApplyError, Command, Effect, Machine, Response};
-use crate::auth::{Access, AuthError, Caller, Right};
+use crate::auth::{Access, Auth, AuthError, Caller, Right, Rules};
 use crate::lease::Lease;
 use etcd_base::pb::etcdserverpb::{
     AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthenticateResponse,
@@ -12,30 +13,34 @@ use etcd_base::pb::etcdserverpb::{
 };
 use etcd_base::types::LeaseId;
 
+fn check_leases<'a>(
+    auth: &Auth,
+    caller: &Caller,
+    access: Access,
+    leases: impl IntoIterator<Item = &'a Lease>,
+) -> Result<(), AuthError> {
+    if auth.check_right(caller, Right::Root).is_ok() {
+        return Ok(());
+    }
+    let mut keys = leases.into_iter().flat_map(|lease| &lease.keys);
+    keys.try_for_each(|key| auth.check(caller, access, key, &[]))
+}
+
 impl Machine {
     /// Checks the caller's permissions for a command.
-    pub(super) fn check_rights(&self, caller: &Caller, command: &Command) -> Result<(), AuthError> {
-        let auth = &self.auth;
-        let lease = |id| self.check_leases(caller, Access::Write, self.leases.get(LeaseId(id)));
-        match command {
-            Command::Put(put) => auth.check_put(caller, put, &lease),
-            Command::DeleteRange(delete) => auth.check_delete(caller, delete),
-            Command::Txn(txn) => auth.check_txn(caller, txn, &lease),
-            Command::Range(range) => auth.check(caller, Access::Read, &range.key, &range.range_end),
-            Command::LeaseRevoke(revoke) => lease(revoke.id),
-            Command::AuthEnable(_)
-            | Command::AuthDisable(_)
-            | Command::AuthUserAdd(_)
-            | Command::AuthUserDelete(_)
-            | Command::AuthUserChangePassword(_)
-            | Command::AuthUserGrantRole(_)
-            | Command::AuthUserRevokeRole(_)
-            | Command::AuthRoleAdd(_)
-            | Command::AuthRoleDelete(_)
-            | Command::AuthRoleGrantPermission(_)
-            | Command::AuthRoleRevokePermission(_) => auth.check_right(caller, Right::Root),
-            _ => Ok(()),
-        }
+    pub(super) fn check_rights(
+        &self,
+        rules: Rules,
+        caller: &Caller,
+        command: &Command,
+    ) -> Result<(), AuthError> {
+        let earlier = match rules {
+            Rules::Etcd => None,
+            Rules::Earlier => self.auth.under_earlier_rules(caller),
+        };
+        let auth = earlier.as_ref().unwrap_or(&self.auth);
+        let lease = |id| check_leases(auth, caller, Access::Write, self.leases.get(LeaseId(id)));
+        check_command(auth, caller, command, &lease)
     }
 
     /// Checks the caller's permissions for all keys attached to these leases.
@@ -45,15 +50,15 @@ impl Machine {
         access: Access,
         leases: impl IntoIterator<Item = &'a Lease>,
     ) -> Result<(), AuthError> {
-        if self.auth.check_right(caller, Right::Root).is_ok() {
-            return Ok(());
-        }
-        let mut keys = leases.into_iter().flat_map(|lease| &lease.keys);
-        keys.try_for_each(|key| self.auth.check(caller, access, key, &[]))
+        check_leases(&self.auth, caller, access, leases)
     }
 
     /// Applies a command about users, roles or passwords.
-    pub(super) fn change_users(&mut self, command: Command) -> Result<Outcome, ApplyError> {
+    pub(super) fn change_users(
+        &mut self,
+        rules: Rules,
+        command: Command,
+    ) -> Result<Outcome, ApplyError> {
         if let Command::Authenticate(login) = &command {
             return self.log_in(login);
         }
@@ -68,7 +73,9 @@ impl Machine {
             Command::AuthUserRevokeRole(request) => auth.revoke_role(request)?,
             Command::AuthRoleAdd(request) => auth.add_role(request)?,
             Command::AuthRoleDelete(request) => auth.delete_role(request)?,
-            Command::AuthRoleGrantPermission(request) => auth.grant_permission(request)?,
+            Command::AuthRoleGrantPermission(request) => {
+                auth.grant_permission_under(rules, request)?
+            }
             Command::AuthRoleRevokePermission(request) => auth.revoke_permission(request)?,
             // Read requests, which etcd writes to the log. Here they are served from the view.
             _ => Vec::new(),

@@ -11,7 +11,9 @@ use http::{Request, StatusCode, Uri};
 use crate::node::error::NodeError;
 use crate::node::handle::NodeHandle;
 use etcd_base::pb::Renewals;
-use etcd_base::types::MemberId;
+use etcd_base::types::{LeaseId, MemberId};
+use etcd_core::auth::{Access, Caller};
+use etcd_core::machine::{Command, apply_level, permissions_level};
 use etcd_core::membership::Member;
 
 /// The path on the peer port at which a member reports its apply level.
@@ -47,6 +49,21 @@ pub(crate) async fn learn(node: NodeHandle) {
 }
 
 impl NodeHandle {
+    /// The lowest apply level at which a command would have etcd's effect now.
+    pub(crate) fn needed_apply_level(&self, caller: &Caller, command: &Command) -> u32 {
+        let lease = |id| {
+            let zones = self.shared.lease_zones.read();
+            let zones = zones.as_ref();
+            zones.map_or(Ok(()), |it| it.check(caller, Access::Write, LeaseId(id)))
+        };
+        apply_level(command).max(permissions_level(
+            &self.view().auth,
+            caller,
+            command,
+            &lease,
+        ))
+    }
+
     /// Fails unless every member runs upstream etcd, or a release with at least this apply level.
     pub(crate) async fn require_apply_level(&self, level: u32) -> Result<(), NodeError> {
         // A member may just have been added.
@@ -58,12 +75,16 @@ impl NodeHandle {
         let checks = others.map(async |member| {
             let last = self.shared.apply_levels.lock().get(&member.id).copied();
             let found = match (last, self.peers().connected_since(MemberId(member.id))) {
-                (Some(last), None) => Ok(last),
+                (Some(last), None) if last >= level => Ok(last),
                 _ => self
                     .apply_level_of(member)
                     .await
                     .or_else(|error| last.ok_or(error)),
             };
+            if let Ok(found) = found {
+                // The entry gets the lowest level that is known.
+                self.shared.apply_levels.lock().insert(member.id, found);
+            }
             let reason = match found {
                 Ok(found) if found >= level => return Ok(()),
                 Ok(_) => "runs one: upgrade it".to_owned(),

@@ -16,7 +16,7 @@ use etcd_base::types::LeaseId;
 use etcd_core::admission::KeySet;
 use etcd_core::auth::{Caller, Right};
 use etcd_core::lease::Zones;
-use etcd_core::machine::{ApplyError, Command, KeySpaceError, Published, Response, apply_level};
+use etcd_core::machine::{ApplyError, Command, KeySpaceError, Published, Response};
 use etcd_core::mvcc::{KeyRange, MvccError};
 use etcd_core::quota::{Charges, Exceeded};
 use etcd_storage::store::StoreError;
@@ -50,8 +50,14 @@ impl NodeHandle {
     }
 
     /// Admits a cheap write that does not have to wait.
-    pub fn try_admit(&self, meter: &Meter, work: u64, command: &Command) -> Option<Box<Permit>> {
-        if meter.has_waiting_writes() || apply_level(command) > 0 {
+    pub fn try_admit(
+        &self,
+        meter: &Meter,
+        work: u64,
+        caller: &Caller,
+        command: &Command,
+    ) -> Option<Box<Permit>> {
+        if meter.has_waiting_writes() || self.needed_apply_level(caller, command) > 0 {
             return None;
         }
         self.shared.admission.try_acquire(meter, work)
@@ -63,6 +69,7 @@ impl NodeHandle {
         &self,
         meter: &Meter,
         work: u64,
+        caller: &Caller,
         command: &Command,
     ) -> Result<(Box<Permit>, Option<OrderedWrite>), NodeError> {
         let ordered = meter.enter_order(KeySet::of(command));
@@ -71,7 +78,7 @@ impl NodeHandle {
         let _waiting = uncounted
             .map(|bytes| meter.hold_backlog(CALL_BYTES + bytes))
             .transpose()?;
-        if let level @ 1.. = apply_level(command) {
+        if let level @ 1.. = self.needed_apply_level(caller, command) {
             Box::pin(self.require_apply_level(level)).await?;
         }
         let (shared, timeout) = (&self.shared, self.shared.settings.request_timeout());
@@ -118,15 +125,16 @@ impl NodeHandle {
     pub fn propose_admitted(
         &self,
         mut permit: Box<Permit>,
-        caller: Caller,
+        mut caller: Caller,
         mut command: Command,
     ) -> impl Future<Output = Result<Response, NodeError>> + Send + use<> {
         let checked = self.check_values(&caller, &command);
-        let guarded =
-            match checked.and_then(|()| self.check_quotas(&mut permit, &caller, &mut command)) {
-                Ok(guarded) => guarded.map(|exceeded| (permit.meter.clone(), exceeded)),
-                Err(error) => return Either::Left(std::future::ready(Err(error))),
-            };
+        let guarded = match checked
+            .and_then(|()| self.check_quotas(&mut permit, &mut caller, &mut command))
+        {
+            Ok(guarded) => guarded.map(|exceeded| (permit.meter.clone(), exceeded)),
+            Err(error) => return Either::Left(std::future::ready(Err(error))),
+        };
         let applied = self.propose_with(None, Some(permit), caller, command);
         Either::Right(applied.map_err(|error| match (error, guarded) {
             (
@@ -178,7 +186,7 @@ impl NodeHandle {
     fn check_quotas(
         &self,
         permit: &mut Permit,
-        caller: &Caller,
+        caller: &mut Caller,
         command: &mut Command,
     ) -> Result<Option<Box<Exceeded>>, NodeError> {
         let published = &self.shared.published;
@@ -191,6 +199,17 @@ impl NodeHandle {
             Command::Txn(txn) => auth.check_txn(caller, txn, any_lease),
             _ => return Ok(None),
         };
+        // A write that every member will deny must not use up a quota meanwhile. With this revision, no later grant can permit it.
+        // Only for a token from a member that is ahead, the verdict is still open.
+        if permitted.is_err() {
+            let revision = match caller {
+                Caller::User { revision, .. } => *revision.get_or_insert(auth.revision()),
+                Caller::Member | Caller::Anonymous => 0,
+            };
+            if revision <= auth.revision() {
+                return Ok(None);
+            }
+        }
         let reserved = {
             let mut ledger = self.shared.admission.ledger.lock();
             // Loaded with the lock held, so that it includes every write whose charges were released.

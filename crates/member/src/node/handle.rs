@@ -173,9 +173,13 @@ impl NodeHandle {
         permit: Option<Box<Permit>>,
     ) -> Result<oneshot::Receiver<Result<Response, NodeError>>, NodeError> {
         let id = self.next_request_id();
-        let mut header = caller.into_header(id, &self.shared.published.load().auth);
+        let view = self.shared.published.load();
+        let mut header = caller.into_header(id, &view.auth);
         header.time_milliseconds = Timestamp::now().as_millisecond().unsigned_abs();
-        let request = Request { header, command };
+        let mut request = Request { header, command };
+        if request.depends_on_level(&view.auth) {
+            request.header.apply_level = self.shared.lowest_apply_level(&view.membership);
+        }
         if !request.is_utf8() {
             return Err(NodeError::InvalidUtf8);
         }
@@ -184,7 +188,9 @@ impl NodeHandle {
         }
         let data = request.to_data();
         let bytes_max = self.shared.settings.request_bytes_max;
-        if data.len() > bytes_max.saturating_add(Request::TIME_BYTES) || !request.is_storable() {
+        if data.len() > bytes_max.saturating_add(request.extension_bytes())
+            || !request.is_storable()
+        {
             return Err(NodeError::RequestTooLarge);
         }
         let (responder, response) = oneshot::channel();

@@ -32,6 +32,8 @@ use etcd_accounting::Clients;
 use etcd_base::types::MemberId;
 use etcd_core::auth::Tokens;
 use etcd_core::lease::{Expiry, Zones};
+use etcd_core::machine::APPLY_LEVEL;
+use etcd_core::membership::Membership;
 use etcd_core::raft::WitnessRequest;
 use etcd_peer::Peers;
 use etcd_platform::net::HttpClient;
@@ -105,6 +107,15 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// The lowest apply level that a member is known to have.
+    pub(crate) fn lowest_apply_level(&self, membership: &Membership) -> u32 {
+        let levels = self.apply_levels.lock();
+        let known = membership
+            .members()
+            .filter_map(|it| levels.get(&it.id).copied());
+        known.fold(APPLY_LEVEL, u32::min)
+    }
+
     pub(crate) fn status(&self) -> Status {
         let applied_index = self.published.applied_index();
         Status {

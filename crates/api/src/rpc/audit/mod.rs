@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 
 use super::status;
 use etcd_base::keys::{ALL_KEYS, prefix_end};
-use etcd_core::auth::AuthError;
+use etcd_core::auth::{Auth, AuthError};
 use etcd_member::node::Meter;
 use etcd_platform::logging::AuditSink;
 use record::Ending;
@@ -103,7 +103,7 @@ impl Audit {
 }
 
 impl Auditing<'_> {
-    pub(super) fn end(&mut self, result: Result<&impl Outcome, &Status>) {
+    pub(super) fn end(&mut self, result: Result<&impl Outcome, &Status>, auth: &Auth) {
         self.has_ended = true;
         match result {
             Ok(response) => {
@@ -118,7 +118,12 @@ impl Auditing<'_> {
                     false,
                 );
             }
-            Err(status) => self.record(&Ending::Failed(status), is_denial(status)),
+            Err(status) => {
+                let user = self.meter.user();
+                let is_user_missing =
+                    auth.is_enabled() && user.is_some_and(|user| auth.user(user).is_err());
+                self.record(&Ending::Failed(status), is_denial(status, is_user_missing));
+            }
         }
     }
 
@@ -144,18 +149,22 @@ impl Drop for Auditing<'_> {
 
 /// Whether a status is an authentication or authorization failure. Matches by text, because the lock services and several of
 /// etcd's errors have no specific code.
-fn is_denial(status: &Status) -> bool {
-    use AuthError::{Failed, InvalidToken, NoPasswordUser, PermissionDenied, UserEmpty};
-    matches!(
-        status.code(),
-        Code::PermissionDenied | Code::Unauthenticated
-    ) || [
+fn is_denial(status: &Status, is_user_missing: bool) -> bool {
+    use AuthError::{
+        Failed, InvalidToken, NoPasswordUser, OldRevision, PermissionDenied, UserEmpty,
+        UserNotFound,
+    };
+    let is = |error| status::of(error).message() == status.message();
+    let denials = [
         PermissionDenied,
         InvalidToken,
+        OldRevision,
         Failed,
         UserEmpty,
         NoPasswordUser,
-    ]
-    .into_iter()
-    .any(|error| status::of(error).message() == status.message())
+    ];
+    matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated)
+        || denials.into_iter().any(is)
+        // Otherwise the error is about a user that the request names.
+        || is_user_missing && is(UserNotFound)
 }

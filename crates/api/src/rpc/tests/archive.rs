@@ -160,3 +160,18 @@ fn the_stream_outlives_its_token() {
         assert_eq!(puts(&stream.next().await), [("k".to_owned(), true)]);
     });
 }
+
+#[test]
+fn no_token_is_streamed() {
+    run(async |world| {
+        let anonymous = User::anonymous();
+        anonymous.add_user(world, "root", &["root"]).await;
+        anonymous.enable(world).await;
+        let mut stream = follow_as(world, &User::log_in(world, "root").await).await;
+        let root = User::log_in(world, "root").await;
+        let (secret, _) = root.headers()[0].1.split_once('.').unwrap();
+        let response: FollowResponse = stream.next().await;
+        assert!(!format!("{response:?}").contains(secret), "{response:?}");
+        assert_eq!(response.redactions.len(), 1);
+    });
+}

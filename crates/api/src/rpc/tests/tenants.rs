@@ -392,3 +392,20 @@ fn root_sees_each_users_requests_watchers_and_leases() {
         assert_eq!(ask(&user).await.1, "7");
     });
 }
+
+#[test]
+fn a_denied_write_reserves_no_quota() {
+    run(async |world| {
+        let (root, user) = root_and(world, "u", &[(Readwrite, "b/", "b0")]).await;
+        set_quota(world, &root, "etcd-quota:1:keys=1:a/").await;
+        let (theirs, own) = (put("a/1", 1), put("a/2", 1));
+        let held = hold_apply_thread(world).await;
+        let mut denied = pin!(user.call(world, "KV/Put", &theirs));
+        let mut permitted = pin!(root.call(world, "KV/Put", &own));
+        assert!(poll!(&mut denied).is_pending());
+        assert!(poll!(&mut permitted).is_pending());
+        drop(held);
+        assert_eq!(denied.await.1, "etcdserver: permission denied");
+        assert_eq!(permitted.await.0, "0");
+    });
+}
