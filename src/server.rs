@@ -174,7 +174,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
         () = signals.stop() => return Ok(None),
     }
     let listeners = Listeners::bind(config, places)?;
-    let resumed = Box::pin(repair::resume(&repairer, &settings));
+    let resumed = Box::pin(repair::resume(&repairer, &settings, &listeners));
     settings.bootstrap = tokio::select! {
         resumed = waiting(&notifier, repair::TIMEOUT, etcd_base::disk::operations, resumed) => resumed?,
         () = signals.stop() => return Ok(None),
@@ -196,7 +196,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
         logging::emit(config.settings.startup_line(true, ""));
         announce::initial_cluster_ignored(config);
     }
-    let opening = Box::pin(repair::start(&repairer, settings, &notifier));
+    let opening = Box::pin(repair::start(&repairer, settings, &listeners, &notifier));
     let mut running = tokio::select! {
         started = waiting(&notifier, Duration::ZERO, etcd_base::disk::operations, opening) => started?,
         // Neither replay nor a repair is affected by an exit in the middle.
@@ -217,7 +217,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     running.spawn_tasks();
     status::register_metrics(&running.handle, config);
     let node = running.handle.clone();
-    let serving = listeners.serve_before_ready(config, &node);
+    let serving = listeners.serve_before_ready(config, &node, token_kind.clone());
     tls_metrics::register(config, serving.tls.clone());
     let applied = || node.status().applied_index;
     let ready = running.ready();

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Stop, overview};
 use etcd_api::endpoints::client::{Endpoints, Traffic, serve_clients, serve_metrics};
-use etcd_api::endpoints::peer::{PeerEndpoints, serve_peers};
+use etcd_api::endpoints::peer::{PeerEndpoints, serve_peers, serve_proofs};
 use etcd_api::rpc;
 use etcd_config::{self as config, Config, Tls};
 use etcd_http::json_api::{Backend, json_api};
@@ -97,14 +97,38 @@ impl Listeners {
         })
     }
 
+    /// Runs a repair, during which the other members can have its requests confirmed.
+    pub(super) async fn during_repair<T>(
+        &self,
+        repair: impl Future<Output = T>,
+    ) -> Result<T, Stop> {
+        let agent = config::host_root().join(etcd_pki::AGENT_SOCKET);
+        let serving = listener::Serving::new(self.connection_limits).with_pki_agent(&agent);
+        for (bound, secure) in &self.peer {
+            let failed = |error| Stop::Failure(format!("cannot serve {}: {error}", bound.local()));
+            let tls = self.peer_tls.clone().filter(|_| *secure);
+            serve_proofs(bound.try_clone().map_err(failed)?, &serving, tls);
+        }
+        let outcome = repair.await;
+        serving.shutdown.finish(Duration::ZERO).await;
+        Ok(outcome)
+    }
+
     /// Serves peers and metrics, which do not need a ready member.
-    pub(super) fn serve_before_ready(self, config: &Config, node: &NodeHandle) -> Serving {
+    pub(super) fn serve_before_ready(
+        self,
+        config: &Config,
+        node: &NodeHandle,
+        token_kind: rpc::TokenKind,
+    ) -> Serving {
         let serving = listener::Serving::new(self.connection_limits);
         let agent = config::host_root().join(etcd_pki::AGENT_SOCKET);
         let peers = serving.apart().with_pki_agent(&agent);
         let endpoints = Arc::new(PeerEndpoints {
             member: node.clone(),
             peers: node.peers().clone(),
+            token_kind,
+            clients_need_certificates: config.clients_need_certificates(),
             server_version: config.cluster.reported_version,
         });
         let peer_addresses = self

@@ -1,7 +1,7 @@
 //! Logs the pitfalls in the settings of a running member, and exports them as a metric.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use etcd_config::diagnostics::pitfalls;
 use etcd_config::{Config, Problem, unread_files_of_this_process};
@@ -10,12 +10,16 @@ use etcd_platform::metrics;
 
 /// Certificates expire and files are replaced, so the check is repeated.
 const INTERVAL: Duration = Duration::from_secs(60);
+/// How soon the check is repeated after authentication has been enabled or disabled.
+const AUTH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(config: Config, node: NodeHandle) {
     let (config, mut known) = (Arc::new(config), Vec::new());
     loop {
         let (config, id) = (config.clone(), node.identity().member_id);
         let membership = node.view().membership.clone();
+        let is_auth_enabled = node.is_auth_enabled();
+        let open_port = pitfalls::unauthenticated_peer_port(&config).filter(|_| is_auth_enabled);
         let check = move || {
             pitfalls::find(
                 &config,
@@ -23,7 +27,9 @@ pub(super) async fn run(config: Config, node: NodeHandle) {
                 &unread_files_of_this_process(),
             )
         };
-        let found = tokio::task::spawn_blocking(check).await.unwrap_or_default();
+        let mut found = tokio::task::spawn_blocking(check).await.unwrap_or_default();
+        let open_port = open_port.filter(|it| !found.contains(it));
+        found.extend(open_port);
         // A problem's text may contain the time.
         let key = |problem: &Problem| (problem.kind, problem.fix.clone());
         for Problem { text, fix, .. } in found.iter().filter(|it| !known.contains(&key(it))) {
@@ -32,6 +38,9 @@ pub(super) async fn run(config: Config, node: NodeHandle) {
         let codes = found.iter().map(|it| vec![it.kind.label().to_owned()]);
         metrics::global().configuration_problems.set_ones(codes);
         known = found.iter().map(key).collect();
-        tokio::time::sleep(INTERVAL).await;
+        let checked = Instant::now();
+        while checked.elapsed() < INTERVAL && node.is_auth_enabled() == is_auth_enabled {
+            tokio::time::sleep(AUTH_INTERVAL).await;
+        }
     }
 }

@@ -4,8 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Stop;
+use super::listeners::Listeners;
+use etcd_base::disk::RealDisk;
 use etcd_config::{Config, InitialCluster};
-use etcd_member::node::{self, Bootstrap, Repairer, Running, Settings, StartError};
+use etcd_member::node::{
+    self, Bootstrap, ProofKey, RepairRequest, Repairer, Running, Settings, StartError,
+};
 use etcd_platform::systemd::Notifier;
 
 /// How long a repair may wait for other members without using the disk.
@@ -23,17 +27,21 @@ pub(super) fn repairer(config: &Config, settings: &Settings, notifier: &Arc<Noti
 pub(super) async fn resume(
     repairer: &Repairer,
     settings: &Settings,
+    listeners: &Listeners,
 ) -> Result<Option<Bootstrap>, Stop> {
-    if settings.force_new_cluster {
+    // Without a repair, connections of other members wait for the node.
+    let request = RepairRequest::load(&RealDisk, &settings.member_dir);
+    if settings.force_new_cluster || matches!(request, Ok(None)) {
         Ok(None)
     } else {
-        Ok(repairer.resume().await?)
+        Ok(listeners.during_repair(repairer.resume()).await??)
     }
 }
 
 pub(super) async fn start(
     repairer: &Repairer,
     mut settings: Settings,
+    listeners: &Listeners,
     notifier: &Notifier,
 ) -> Result<Running, Stop> {
     let attempt = async |settings: Settings| {
@@ -43,11 +51,16 @@ pub(super) async fn start(
     };
     let running = match attempt(settings.clone()).await? {
         Err(StartError::Corrupt(corruption)) if !settings.force_new_cluster => {
-            settings.bootstrap = Box::pin(repairer.repair(corruption)).await?;
-            attempt(settings).await??
+            let repair = Box::pin(repairer.repair(corruption));
+            settings.bootstrap = listeners.during_repair(repair).await??;
+            attempt(settings.clone()).await??
         }
         started => started?,
     };
     repairer.finish()?;
+    // A full disk must not prevent the start.
+    if let Err(error) = ProofKey::own().save(&RealDisk, &settings.member_dir) {
+        tracing::warn!(%error, "failed to save the proof key; etcd cluster needs it unless the members use mutual TLS");
+    }
     Ok(running)
 }

@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 
 use etcd_base::disk::RealDisk;
 use etcd_datadir::migration::summarize;
+use etcd_member::node::RepairRequest;
 use serde_json::Value;
 
 use crate::failover::{leads, start, wait_for};
@@ -210,6 +211,54 @@ fn a_member_with_a_corrupt_log_only_returns_under_a_new_id() {
     assert_ne!(id(member), own);
     assert_intact(member);
     assert_eq!(ctl(member, "member list").unwrap().lines().count(), 3);
+}
+
+/// The other members must have each request confirmed at the peer URL, also before the corrupt member has started.
+#[test]
+fn repairs_work_with_authentication_and_a_plain_peer_port() {
+    let mut members = filled_cluster(&[
+        "--snapshot-count=2",
+        "--bcrypt-cost=4",
+        "--auto-repair=member",
+    ]);
+    let member = &mut members[0];
+    for command in [
+        "user add root:p",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        ctl(member, command).unwrap();
+    }
+    let root = |member: &Member, command: &str| ctl(member, &format!("--user=root:p {command}"));
+    let has_value = |member: &Member| {
+        root(member, "get k")
+            .ok()
+            .filter(|it| it.contains(&precious()))
+    };
+    wait_for("finding", || {
+        let findings = root(member, "doctor -w json").unwrap_or_else(|text| text);
+        findings.find("peer-port-unauthenticated")
+    });
+
+    member.terminate();
+    corrupt_value(&database(member));
+    member.restart();
+    wait_for("value", || has_value(member));
+    wait_for("repair", || member.log().find("repaired disk damage"));
+
+    member.terminate();
+    fs::write(database(member), [7; 100_000]).unwrap();
+    member.restart();
+    assert!(member.log().contains("rebuilt the database from http"));
+    wait_for("value", || has_value(member));
+
+    member.kill();
+    let request = RepairRequest::Manual { replace: true };
+    request.save(&RealDisk, &member_dir(member)).unwrap();
+    member.restart();
+    assert!(member.log().contains("replaced member"));
+    // Only a voter serves this read.
+    wait_for("promotion", || has_value(member));
 }
 
 #[test]

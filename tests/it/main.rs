@@ -30,6 +30,7 @@ mod proxy;
 mod released;
 mod restore;
 mod restore_prefix;
+mod routes;
 mod rpc;
 mod secrets;
 mod setup;

@@ -20,9 +20,9 @@ use super::failover::wait_for;
 use super::http::{exchange, get};
 use super::member::{Member, free_port};
 
-struct Proxy {
+pub struct Proxy {
     child: Child,
-    address: String,
+    pub address: String,
 }
 
 impl Drop for Proxy {
@@ -33,7 +33,7 @@ impl Drop for Proxy {
 }
 
 /// Starts one of the commands, with its endpoint in a variable, and waits until it is ready.
-fn start(command: &str, endpoints: &str, flags: &[&str]) -> Proxy {
+pub fn start(command: &str, endpoints: &str, flags: &[&str]) -> Proxy {
     start_program(
         Path::new(env!("CARGO_BIN_EXE_etcd")),
         command,

@@ -24,6 +24,8 @@ static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
         "v3lockpb/lock.proto",
         "v3electionpb/election.proto",
         "grpc/health/v1/health.proto",
+        "inspectpb/inspection.proto",
+        "archivepb/archive.proto",
     ]
     .map(|file| root.join(file));
     let set = protox::compile(files, [root]).expect("proto files compile");
@@ -37,6 +39,7 @@ pub fn method(name: &str) -> MethodDescriptor {
         "Health" => "grpc.health.v1.Health".to_owned(),
         "Lock" => "v3lockpb.Lock".to_owned(),
         "Election" => "v3electionpb.Election".to_owned(),
+        full if full.contains('.') => full.to_owned(),
         short => format!("etcdserverpb.{short}"),
     };
     let service = POOL

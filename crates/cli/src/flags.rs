@@ -20,6 +20,10 @@ pub struct Flag {
     pub hidden: bool,
     /// Not in etcd: shown only in interactive help.
     pub beyond: bool,
+    /// It has no effect without one of these flags.
+    pub needs: &'static [&'static str],
+    /// With these flags, either it or the other would have no effect.
+    pub excludes: &'static [&'static str],
 }
 
 /// The type of a flag's value.
@@ -72,6 +76,8 @@ impl Flag {
             values: &[],
             hidden: false,
             beyond: false,
+            needs: &[],
+            excludes: &[],
         }
     }
 
@@ -119,6 +125,16 @@ impl Flag {
     /// Marks a flag that etcd does not have.
     pub const fn beyond(mut self) -> Self {
         self.beyond = true;
+        self
+    }
+
+    pub const fn needing(mut self, one_of: &'static [&'static str]) -> Self {
+        self.needs = one_of;
+        self
+    }
+
+    pub const fn excluding(mut self, others: &'static [&'static str]) -> Self {
+        self.excludes = others;
         self
     }
 
@@ -185,6 +201,29 @@ impl Flags {
     /// Whether it was given on the command line or in the environment.
     pub fn is_given(&self, name: &str) -> bool {
         self.given.iter().any(|(flag, _)| flag.name == name)
+    }
+
+    /// Fails if a flag would be ignored. For the command line only: a variable is meant for many commands.
+    pub fn check_combination(&self) -> Result<(), String> {
+        let given = self.given.iter();
+        let changed = given.filter(|(flag, value)| *value != flag.default_value());
+        let changed: Vec<_> = changed.map(|(flag, _)| *flag).collect();
+        let is_changed = |name: &&str| changed.iter().any(|flag| flag.name == *name);
+        for Flag {
+            name,
+            needs,
+            excludes,
+            ..
+        } in &changed
+        {
+            if let Some(other) = excludes.iter().copied().find(is_changed) {
+                return Err(format!("--{name} cannot be combined with --{other}"));
+            }
+            if !needs.is_empty() && !needs.iter().any(is_changed) {
+                return Err(format!("--{name} requires --{}", needs.join(" or --")));
+            }
+        }
+        Ok(())
     }
 
     /// Its value, or its default.

@@ -54,6 +54,7 @@ impl Program {
         if !command.choices.is_empty() {
             check_choice(&path, &args).map_err(|message| self.misused(&path, &message))?;
         }
+        flags.check_combination().map_err(Failure::args)?;
         let invocation = Invocation {
             program: self,
             path,

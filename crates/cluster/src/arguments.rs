@@ -1,4 +1,7 @@
 //! The command lines of `etcd cluster` and `etcd cert`.
+//!
+//! clap waives a `requires` if the required flag conflicts with another that is given. So a flag must repeat the conflicts of
+//! those that it requires; a test checks that.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -269,7 +272,7 @@ pub(super) struct Restore {
     #[arg(long, conflicts_with = "initial_cluster")]
     pub(super) alone: bool,
     /// Only check that this host can read the source, then stop its member: for all hosts but the one that restores first
-    #[arg(long, conflicts_with_all = ["alone", "again", "initial_cluster", "target", "timeline"])]
+    #[arg(long, conflicts_with_all = ["alone", "again", "initial_cluster", "target", "timeline", "bump_revision"])]
     pub(super) prepare: bool,
     /// Restore although the same recovery target has been restored here before
     #[arg(long)]
@@ -282,11 +285,11 @@ pub(super) struct Restore {
         long,
         value_name = "TOKEN",
         requires = "initial_cluster",
-        conflicts_with = "again"
+        conflicts_with_all = ["again", "alone", "prepare"]
     )]
     pub(super) initial_cluster_token: Option<String>,
     /// The snapshot file's checksum, as printed there
-    #[arg(long, value_name = "HEX", requires = "snapshot")]
+    #[arg(long, value_name = "HEX", requires = "snapshot", conflicts_with_all = ["from", "target", "timeline", "accept_earlier"])]
     pub(super) sha256: Option<String>,
     /// Amount by which to raise the revision, as printed there [default: past all archived revisions]
     #[arg(long, value_name = "AMOUNT")]
@@ -313,7 +316,7 @@ pub(super) struct Issue {
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(super) prefix: Vec<String>,
     /// Grant only read access to the prefixes
-    #[arg(long, requires = "prefix")]
+    #[arg(long, requires = "prefix", conflicts_with = "admin")]
     pub(super) read_only: bool,
     /// Grant the root role
     #[arg(long, conflicts_with = "prefix")]
@@ -324,9 +327,9 @@ pub(super) struct Issue {
     /// Directory for the credentials [default: /etc/etcd/clients/NAME]
     #[arg(long, value_name = "DIRECTORY")]
     pub(super) out: Option<PathBuf>,
-    /// Validity of the certificate
-    #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = duration)]
-    pub(super) valid_for: Duration,
+    /// Validity of the certificate [default: 365d]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(super) valid_for: Option<Duration>,
     /// Issue a new certificate although the current one is not due; that one stays valid
     #[arg(long)]
     pub(super) renew: bool,
@@ -351,7 +354,7 @@ pub(super) enum ClientKind {
 #[derive(Args)]
 pub(super) struct Rotate {
     /// Stop accepting the old client CA, after applications have new credentials
-    #[arg(long, conflicts_with_all = ["again", "peer_ca_cert"])]
+    #[arg(long, conflicts_with_all = ["again", "peer_ca_cert", "peer_ca_key", "client_ca_cert", "client_ca_key"])]
     pub(super) finish: bool,
     /// Proceed although applications lose access
     #[arg(long)]
@@ -420,9 +423,84 @@ fn metrics_url(text: &str) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
+    use clap::error::{ContextKind, ContextValue};
+    use clap::{Arg, CommandFactory};
 
     use super::*;
+
+    /// The arguments that are missing, if that is all that is wrong with these.
+    fn missing(command: &mut clap::Command, given: &[&Arg]) -> Option<Vec<String>> {
+        let words = given.iter().map(|arg| {
+            let mut values = ["1h", "1"].into_iter().map(str::to_owned).chain(
+                arg.get_possible_values()
+                    .into_iter()
+                    .map(|it| it.get_name().to_owned()),
+            );
+            let probe = Arg::new("it").value_parser(arg.get_value_parser().clone());
+            let mut probe = clap::Command::new("").arg(probe);
+            let value = values.find(|it| probe.try_get_matches_from_mut(["", it]).is_ok());
+            match (arg.get_long(), arg.get_action().takes_values()) {
+                (Some(name), true) => format!("--{name}={}", value.unwrap()),
+                (Some(name), false) => format!("--{name}"),
+                (None, _) => value.unwrap(),
+            }
+        });
+        match command.try_get_matches_from_mut([String::new()].into_iter().chain(words)) {
+            Ok(_) => Some(Vec::new()),
+            Err(error) if error.kind() != clap::error::ErrorKind::MissingRequiredArgument => None,
+            Err(error) => match error.get(ContextKind::InvalidArg) {
+                Some(ContextValue::Strings(names)) => Some(names.clone()),
+                other => panic!("{other:?}"),
+            },
+        }
+    }
+
+    /// Adds the combinations in which one argument makes another pointless, yet accepted.
+    fn find_waived(command: &clap::Command, waived: &mut Vec<String>) {
+        command
+            .get_subcommands()
+            .for_each(|it| find_waived(it, waived));
+        if command.has_subcommands() {
+            return;
+        }
+        let mut parser = command.clone();
+        parser.build();
+        let built = parser.clone();
+        let args: Vec<_> = built
+            .get_arguments()
+            .filter(|it| it.get_id() != "help")
+            .collect();
+        // The longest chain of requirements is that of the four CA files.
+        for set in (0..1_u32 << args.len()).filter(|set| set.count_ones() <= 4) {
+            let pick = |set: u32| {
+                Vec::from_iter(
+                    (0..args.len())
+                        .filter(|at| (set >> at) & 1 == 1)
+                        .map(|at| args[at]),
+                )
+            };
+            if missing(&mut parser, &pick(set)) != Some(Vec::new()) {
+                continue;
+            }
+            for at in (0..args.len()).filter(|at| (set >> at) & 1 == 1) {
+                let needed = missing(&mut parser, &pick(set ^ (1 << at))).unwrap_or_default();
+                if needed
+                    .iter()
+                    .any(|it| *it != args[at].to_string().replace('[', "<").replace(']', ">"))
+                {
+                    let given: Vec<_> = pick(set).iter().map(ToString::to_string).collect();
+                    waived.push(format!("{} {given:?} lacks {needed:?}", command.get_name()));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn no_flag_waives_what_another_requires() {
+        let mut waived = Vec::new();
+        find_waived(&Command::command(), &mut waived);
+        assert_eq!(waived, [""; 0]);
+    }
 
     #[test]
     fn values_are_normalized_or_rejected() {

@@ -26,14 +26,11 @@ impl Host {
         let stored = data::stored(&config).ok()??;
         let own = stored.membership.member(stored.member_id);
         let own = own.filter(|_| stored.membership.members().count() > 1)?;
-        let (report, _) = PeerPorts::new(self, &config).ok()?.report(own).await.ok()?;
+        let found = PeerPorts::new(self, &config).ok()?.identify(own).await;
         let cluster_id = wal::metadata(&RealDisk, &config.member.wal_dir())
             .ok()?
             .cluster_id;
-        report
-            .status?
-            .header
-            .filter(|it| (it.cluster_id, it.member_id) == (cluster_id.0, own.id))?;
+        found.filter(|it| *it == (cluster_id.0, own.id))?;
         is_stopped().await.map(|()| own.peer_urls.join(","))
     }
 

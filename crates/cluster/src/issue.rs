@@ -31,6 +31,7 @@ const PASSWORD: &str = "password";
 const ENVIRONMENT: &str = "etcd.env";
 /// A new certificate and its key, until they are in the registry. A repeated command continues with them.
 const PENDING: &str = "pending.pem";
+const VALIDITY_SECONDS: u64 = 365 * 86_400;
 
 /// The directory with an application's credentials. Its owner owns the files.
 struct CredentialDirectory(PathBuf);
@@ -98,7 +99,12 @@ pub(super) async fn run(host: &Host, options: Issue) -> Outcome {
     let is_usable = |(_, leaf): &(Pair, Leaf)| !options.renew && !leaf.is_due(now());
     let is_pending = output.text(PENDING)?.is_some();
     let issued = match current.filter(|it| is_usable(it) && !is_pending) {
-        Some(current) => Some(current),
+        Some(current) => {
+            if options.valid_for.is_some() {
+                host.report.note("the current certificate is kept, so --valid-for has no effect: pass --renew for a new one");
+            }
+            Some(current)
+        }
         None => issue(host, &state, &output, &options).await?,
     };
     let is_member = |address: &str| {
@@ -380,7 +386,11 @@ async fn issue(
             );
             known.is_none_or(|it| !it.revoked).then_some(pair)
         });
-        let validity = i64::try_from(options.valid_for.as_secs())?;
+        let validity = i64::try_from(
+            options
+                .valid_for
+                .map_or(VALIDITY_SECONDS, |it| it.as_secs()),
+        )?;
         let pair = pending.map_or_else(|| authority.issue(role, now(), validity), Ok)?;
         let leaf = authority
             .recognize(&pair)

@@ -1,5 +1,6 @@
 //! Requests to the members' peer ports, with this member's own credentials. They work on every cluster, whatever its clients need.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,21 +8,28 @@ use http::{Request, Response, StatusCode};
 use prost::Message;
 
 use super::host::{Host, Outcome};
+use etcd_base::disk::RealDisk;
 use etcd_base::pb::inspectpb::MemberReport;
+use etcd_base::types::MemberId;
 use etcd_config::Config;
 use etcd_config::peer_http_options;
 use etcd_core::membership::Member;
 use etcd_datadir::migration::StoredMember;
 use etcd_doctor::seconds_now;
-use etcd_member::node::{REPORT_PATH, WITNESS_PATH, WitnessCommand};
+use etcd_member::node::{ProofKey, REPORT_PATH, WITNESS_PATH, WitnessCommand};
 use etcd_pki::names;
 use etcd_platform::net::{HttpClient, Url};
+use etcd_storage::wal;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 pub(super) struct PeerPorts {
     http: HttpClient,
+    /// Stands in for a peer certificate while this host's member runs.
+    proof: Option<(ProofKey, MemberId)>,
+    /// Why a member has withheld its report.
+    pub(super) refusal: OnceLock<String>,
     pub(super) timeout: Duration,
 }
 
@@ -35,7 +43,12 @@ impl PeerPorts {
                 [names::PEER_CERT, names::PEER_KEY, names::PEER_CA]
                     .map(|it| Some(host.store.path(it)));
         }
+        // Most clusters need no proof, and the others say so.
+        let key = ProofKey::load(&RealDisk, &config.member.member_dir());
+        let metadata = wal::metadata(&RealDisk, &config.member.wal_dir());
         Ok(Self {
+            proof: key.ok().flatten().zip(metadata.ok().map(|it| it.node_id)),
+            refusal: OnceLock::new(),
             http: HttpClient::new(peer_http_options(&config)?),
             timeout: TIMEOUT,
         })
@@ -78,10 +91,14 @@ impl PeerPorts {
         let request = head.body(body).map_err(|error| error.to_string())?;
         let mut outcome = Err("it has no peer URL".to_owned());
         for url in &member.peer_urls {
+            let mut request = request.clone();
+            if let Some((key, own)) = &self.proof {
+                key.sign(request.headers_mut(), *own, url);
+            }
             let url = Url::parse(url)?;
             outcome = match tokio::time::timeout(
                 self.timeout,
-                Box::pin(self.http.ask(&url, request.clone(), RESPONSE_BYTES_MAX)),
+                Box::pin(self.http.ask(&url, request, RESPONSE_BYTES_MAX)),
             )
             .await
             {
@@ -115,9 +132,29 @@ impl PeerPorts {
             StatusCode::OK => {
                 MemberReport::decode(response.into_body()).map_err(|error| error.to_string())?
             }
+            StatusCode::FORBIDDEN => {
+                let reason = String::from_utf8_lossy(response.body());
+                self.refusal.get_or_init(|| reason.trim().to_owned());
+                MemberReport::default()
+            }
             _ => MemberReport::default(),
         };
         Ok((report, ahead))
+    }
+
+    /// The cluster ID and member ID of what runs at a member's peer URL.
+    pub(super) async fn identify(&self, member: &Member) -> Option<(u64, u64)> {
+        let response = self.get(member, REPORT_PATH).await.ok()?;
+        if response.status() == StatusCode::FORBIDDEN {
+            let id =
+                |name| u64::from_str_radix(response.headers().get(name)?.to_str().ok()?, 16).ok();
+            return id("x-etcd-cluster-id").zip(id("x-server-from"));
+        }
+        let header = MemberReport::decode(response.into_body())
+            .ok()?
+            .status?
+            .header?;
+        Some((header.cluster_id, header.member_id))
     }
 
     /// Fails if this member has been removed, or the cluster was recovered without it.

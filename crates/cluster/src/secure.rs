@@ -30,6 +30,8 @@ use etcd_platform::tls;
 const RESTART_LEASE: i64 = 0x6574_6364_2d74_6c73;
 const RESTART_LEASE_SECONDS: i64 = 10;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+const CAS_WITH_TOKEN: &str =
+    "pass CAs on the first member only: the others get them with the token";
 
 pub(super) async fn run(host: &Host, options: Secure) -> Outcome {
     let token = options.token.read()?;
@@ -47,6 +49,9 @@ pub(super) async fn run(host: &Host, options: Secure) -> Outcome {
         {
             if !others.iter().chain([&own]).all(is_plaintext) {
                 return Err("the token belongs to another cluster than this host's CAs".into());
+            }
+            if supplied.is_some() {
+                return Err(CAS_WITH_TOKEN.into());
             }
             adopt(
                 host,
@@ -73,10 +78,7 @@ pub(super) async fn run(host: &Host, options: Secure) -> Outcome {
             let key = host.host_key()?;
             if let Some(token) = &token {
                 if supplied.is_some() {
-                    return Err(
-                        "pass CAs on the first member only: the others get them with the token"
-                            .into(),
-                    );
+                    return Err(CAS_WITH_TOKEN.into());
                 }
                 let inviter = contact(token, &key, &details).await?;
                 require_same_cluster(&inviter, &own)?;

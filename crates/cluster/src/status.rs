@@ -67,6 +67,11 @@ pub(super) async fn run(host: &Host) -> Outcome {
         host.report
             .note("this host's settings do not have its certificates: run etcd cluster repair");
     }
+    if let Some(reason) = peers.refusal.get() {
+        host.report.note(format!(
+            "members that withhold their status are shown as upstream: {reason}"
+        ));
+    }
     // No client port was contacted.
     let is_relevant =
         |it: &Finding| it.severity != Severity::Notice && it.code != "advertised-unreachable";

@@ -23,6 +23,7 @@ pub enum ProblemKind {
 pub enum Pitfall {
     CertificateRejected,
     PeerPortOpen,
+    PeerPortUnauthenticated,
     PeerScheme,
     SettingsNotRead,
     ClientUrlOnPeerPort,
@@ -30,9 +31,10 @@ pub enum Pitfall {
 }
 
 impl Pitfall {
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::CertificateRejected,
         Self::PeerPortOpen,
+        Self::PeerPortUnauthenticated,
         Self::PeerScheme,
         Self::SettingsNotRead,
         Self::ClientUrlOnPeerPort,
@@ -44,10 +46,22 @@ impl Pitfall {
         match self {
             Self::CertificateRejected => "certificate-rejected",
             Self::PeerPortOpen => "peer-port-open",
+            Self::PeerPortUnauthenticated => "peer-port-unauthenticated",
             Self::PeerScheme => "peer-scheme",
             Self::SettingsNotRead => "settings-not-read",
             Self::ClientUrlOnPeerPort => "client-url-on-peer-port",
             Self::SharedClientUrl => "shared-client-url",
+        }
+    }
+
+    /// What `doctor` advises.
+    pub fn advice(self) -> &'static str {
+        match self {
+            Self::PeerPortUnauthenticated => {
+                "run etcd cluster secure, or set --peer-cert-file, --peer-key-file and --peer-trusted-ca-file and use only https:// \
+                 peer URLs"
+            }
+            _ => "run etcd config check --unit on its host for the details",
         }
     }
 
@@ -59,6 +73,9 @@ impl Pitfall {
             }
             Self::PeerPortOpen => {
                 "its peer port accepts the certificates of applications, which bypasses all permissions"
+            }
+            Self::PeerPortUnauthenticated => {
+                "clients need credentials, but its peer port accepts anyone, which bypasses all permissions"
             }
             Self::PeerScheme => {
                 "its peer TLS settings do not match the peer URLs in the membership"

@@ -59,7 +59,8 @@ pub(super) static COMMAND: Command = Command {
         Flag::bool(
             "once",
             "save one snapshot that is exempt from retention, delete nothing, and exit",
-        ),
+        )
+        .excluding(&["keep-hourly", "keep-daily", "keep-weekly"]),
         Flag::text(
             "identity",
             "age identity file whose last key encrypts the archive (default: $ETCD_BACKUP_IDENTITY_FILE)",

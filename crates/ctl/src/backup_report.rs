@@ -38,7 +38,8 @@ registered again by its next report. Requires the root role.",
         Flag::bool(
             "recovery-key-unverified",
             "the snapshot is encrypted, and no recovery key has been verified: etcdctl doctor warns",
-        ),
+        )
+        .excluding(&["forget"]),
     ],
     beyond: true,
     run: Some(|invocation| Box::pin(run(invocation))),

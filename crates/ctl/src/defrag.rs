@@ -19,7 +19,11 @@ pub(super) static COMMAND: Command = Command {
     name: "defrag",
     group: etcd_cli::groups::MAINTENANCE,
     short: "Defragments the members' databases to release free space",
-    flags: &[Flag::text("data-dir", "deprecated: use `etcdutl defrag --data-dir`").beyond()],
+    flags: &[
+        Flag::text("data-dir", "deprecated: use `etcdutl defrag --data-dir`")
+            .beyond()
+            .excluding(&["cluster"]),
+    ],
     persistent: &[CLUSTER],
     run: Some(|invocation| Box::pin(run(invocation))),
     ..Command::NEW

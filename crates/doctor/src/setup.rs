@@ -73,13 +73,18 @@ fn addresses(members: &[pb::Member]) -> Vec<Finding> {
 }
 
 fn reported(endpoint: &str, metrics: &Metrics) -> Vec<Finding> {
-    let fix = "run etcd config check --unit on its host for the details";
     let codes = metrics.active_labels("etcd_server_configuration_problems", "code");
     let present = Pitfall::ALL
         .into_iter()
         .filter(|it| codes.iter().any(|code| code == it.code()));
-    let problems =
-        present.filter_map(|it| Some(warning(it.code(), endpoint, it.summary()?.to_owned(), fix)));
+    let problems = present.filter_map(|it| {
+        Some(warning(
+            it.code(),
+            endpoint,
+            it.summary()?.to_owned(),
+            it.advice(),
+        ))
+    });
     let usages = metrics.active_labels("etcd_tls_files_rejected", "usage");
     let rejected = usages.iter().map(|usage| {
         let problem = format!(

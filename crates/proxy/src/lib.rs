@@ -13,6 +13,8 @@ mod grpc;
 mod process;
 mod tcp;
 
+pub use grpc::pages::page_patterns;
+
 use etcd_cli::Program;
 use etcd_cli::clap::to_clap;
 

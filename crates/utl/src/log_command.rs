@@ -38,7 +38,7 @@ pub(super) static COMMAND: Command = Command {
     short: "Prints who changed a key, and when, from an archive or a member's WAL",
     flags: &[
         recovery_flags::FROM,
-        recovery_flags::TIMELINE,
+        recovery_flags::TIMELINE.needing(&["from"]),
         IDENTITY,
         ALLOW_UNENCRYPTED,
         Flag::text(

@@ -10,7 +10,7 @@ use semver::Version;
 
 use etcd_base::types::BoxError;
 use etcd_cli::exit::Failure;
-use etcd_cli::{Command, Flag, Invocation};
+use etcd_cli::{Command, Flag, FlagValue, Invocation};
 use etcd_config::COMPATIBLE_VERSION;
 use etcd_ctl::progress;
 use etcd_platform::logging::Line;
@@ -37,18 +37,21 @@ pub(super) static COMMAND: Command = Command {
             "dry-run",
             "check whether this server can migrate an upstream etcd data directory, without changing it",
         )
-        .beyond(),
-        Flag::bool("drop-v2-keys", "with --dry-run: assume that the server runs with this flag").beyond(),
+        .beyond()
+        .excluding(&["to", "force"]),
+        Flag::bool("drop-v2-keys", "with --dry-run: assume that the server runs with this flag").beyond().needing(&["dry-run"]),
         Flag::text(
             "to",
             "convert this server's data for a rollback to upstream etcd: 3.5, 3.6 or 3.7",
         )
-        .beyond(),
+        .beyond()
+        .excluding(&["force"]),
         Flag::text(
             "wal-dir",
             "with --dry-run or --to: WAL directory (default: inside the data directory)",
         )
-        .beyond(),
+        .beyond()
+        .needing(&["dry-run", "to"]),
     ],
     run: Some(|invocation| Box::pin(async move { run(&invocation) })),
     ..Command::NEW
@@ -68,7 +71,7 @@ fn run(invocation: &Invocation) -> Result<(), Failure> {
         ("to", downgrade::run),
     ];
     for (flag, run) in ways {
-        if invocation.flags.is_given(flag) {
+        if invocation.flags.is_given(flag) && invocation.flags.get(flag) != FlagValue::Bool(false) {
             invocation.require_flags(&["data-dir"])?;
             if invocation.flags.is_given("target-version") {
                 let reason = format!("--{flag} cannot be combined with --target-version");

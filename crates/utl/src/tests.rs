@@ -25,6 +25,7 @@ use etcd_storage::store::{Bucket, BucketWrite, Mark, PAGE_CACHE_BYTES, Store, Un
 use etcd_storage::wal::{self, WalSnapshot};
 
 mod archived;
+mod combinations;
 mod rewrite;
 
 const SNAPSHOT: &[u8] = include_bytes!("../../storage/src/bbolt/testdata/snapshot.db.gz");

@@ -20,9 +20,10 @@ scenario_tls() {
     # Each boot sets the modes of keys. The server must not be able to read those of a CA.
     assert_eq "$(sh_in m1 'cd /etc/etcd/pki; touch ca.key my-ca.key; chgrp etcd ca.key; chmod 0640 ca.key; chmod 0600 my-ca.key server.key
         systemd-tmpfiles --create etcd.conf; stat -c %n:%G:%a *.key | xargs; rm ca.key my-ca.key')" \
-        "ca.key:root:600 client.key:etcd:640 my-ca.key:root:600 server.key:etcd:640" "keys"
+        "ca.key:root:600 client.key:etcd:640 my-ca.key:root:600 peer.key:etcd:640 server.key:etcd:640" "keys"
     quietly m1 "$client put a 1"
     ! sh_in m1 "$anonymous --command-timeout=2s get a" &>/dev/null || fail "a client without certificate was served"
+    [[ $(sh_in m1 "$client doctor -w json" 2>&1 || :) != *peer-port* ]] || fail "the recipe leaves the peer port open"
 
     # Each request of this load uses a new connection.
     run m1 cp $pki/ca.crt $pki/both.crt

@@ -18,7 +18,7 @@ use etcd_http::listener::Access;
 use etcd_http::listener::Bound;
 use etcd_http::listener::profiles;
 use etcd_http::listener::scrape_metrics;
-use etcd_http::listener::{Audience, Opened, Serving, serve, serve_http};
+use etcd_http::listener::{Audience, Opened, RouteTable, Serving, serve, serve_http};
 use etcd_http::listener::{Http2Settings, RemoteEnd, run_http2};
 use etcd_http::listener::{Idle, run_http1};
 use etcd_platform::net::response::{Body, HttpResponse, JSON, method_not_allowed, not_found, ok};
@@ -39,6 +39,51 @@ pub struct Endpoints<M> {
     /// Whether to serve `/console/`, to which browsers are redirected.
     pub console: bool,
     pub http2: Http2Settings,
+}
+
+#[derive(Clone, Copy)]
+enum Page {
+    Version,
+    Variables,
+    Profiles,
+    ConsoleFile,
+    Console,
+    Root,
+}
+
+const PAGES: RouteTable<Page> = RouteTable(&[
+    ("/version", Page::Version),
+    ("/debug/vars", Page::Variables),
+    ("/debug/pprof/*", Page::Profiles),
+    ("/console/*", Page::ConsoleFile),
+    ("/console", Page::Console),
+    ("/", Page::Root),
+]);
+
+#[derive(Clone, Copy)]
+enum Monitoring {
+    Metrics,
+    Health,
+    Checks,
+}
+
+const MONITORING: RouteTable<Monitoring> = RouteTable(&[
+    ("/metrics", Monitoring::Metrics),
+    ("/health", Monitoring::Health),
+    ("/livez", Monitoring::Checks),
+    ("/livez/*", Monitoring::Checks),
+    ("/readyz", Monitoring::Checks),
+    ("/readyz/*", Monitoring::Checks),
+]);
+
+/// The paths that a client listener serves besides gRPC and the JSON API.
+pub fn patterns() -> Vec<&'static str> {
+    [PAGES.patterns(), MONITORING.patterns()].concat()
+}
+
+/// The paths that a metrics listener serves.
+pub fn metrics_patterns() -> Vec<&'static str> {
+    MONITORING.patterns()
 }
 
 /// The protocols served by a client listener.
@@ -212,27 +257,28 @@ pub(super) async fn route<M: ServedMember, B>(
     endpoints: &Endpoints<M>,
     request: &Request<B>,
 ) -> HttpResponse {
-    match request.uri().path() {
-        "/version" => version(&endpoints.member, endpoints.server_version, request),
-        "/debug/vars" => debug::vars(&endpoints.member, &endpoints.command_line, request),
-        path if path.starts_with("/debug/pprof/") && endpoints.profiles => {
-            profiles(request.uri()).await
+    match PAGES.find(request.uri().path()) {
+        Some(Page::Version) => version(&endpoints.member, endpoints.server_version, request),
+        Some(Page::Variables) => debug::vars(&endpoints.member, &endpoints.command_line, request),
+        Some(Page::Profiles) if endpoints.profiles => profiles(request.uri()).await,
+        Some(Page::ConsoleFile) if endpoints.console => console::file(request),
+        Some(Page::Console) if endpoints.console => redirect(console::ROOT, None),
+        Some(Page::Root) if endpoints.console && console::is_visit(request) => {
+            redirect(console::ROOT, None)
         }
-        path if path.starts_with(console::ROOT) && endpoints.console => console::file(request),
-        "/console" if endpoints.console => redirect(console::ROOT, None),
-        "/" if endpoints.console && console::is_visit(request) => redirect(console::ROOT, None),
         _ => observe(&endpoints.member, request).await,
     }
 }
 
 /// Routes requests for the endpoints shared by metrics and client listeners.
 async fn observe<M: ServedMember, B>(member: &M, request: &Request<B>) -> HttpResponse {
-    match request.uri().path() {
-        "/metrics" => scrape_metrics(request),
-        "/health" => health::health(member, request).await,
-        _ => health::checks(member, request)
+    match MONITORING.find(request.uri().path()) {
+        Some(Monitoring::Metrics) => scrape_metrics(request),
+        Some(Monitoring::Health) => health::health(member, request).await,
+        Some(Monitoring::Checks) => health::checks(member, request)
             .await
             .unwrap_or_else(not_found),
+        None => not_found(),
     }
 }
 
@@ -244,7 +290,7 @@ pub fn serve_metrics<M: ServedMember>(
     member: M,
 ) {
     tracing::info!(address = bound.local(), "serving metrics");
-    let response = move |request: Request<Incoming>| {
+    let response = move |_: &Arc<RemoteEnd>, request: Request<Incoming>| {
         let member = member.clone();
         async move { observe(&member, &request).await }
     };

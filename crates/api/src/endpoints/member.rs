@@ -1,13 +1,14 @@
 //! The interface between HTTP endpoints and the member.
 
 use bytes::Bytes;
-use http::Request;
+use http::{HeaderMap, HeaderValue, Request};
 use serde_json::Value;
 
+use crate::rpc::{TokenKind, token_user};
 use etcd_base::pb::etcdserverpb::{AlarmMember, AlarmType};
 use etcd_base::pb::inspectpb::MemberReport;
 use etcd_base::types::{BoxError, ClusterId, LeaseId, MemberId};
-use etcd_core::membership::ConfigurationChange;
+use etcd_core::auth::Right;
 use etcd_core::mvcc::{KvHash, MvccError};
 use etcd_member::node::{LeaseLeft, Meter, NodeError, NodeHandle, Role, WitnessCommand};
 use etcd_platform::net::response::{HttpResponse, not_found};
@@ -28,8 +29,20 @@ pub trait ServedMember: Clone + Send + Sync + 'static {
     fn cluster_id(&self) -> ClusterId;
     /// Members sorted by ID, in the format of `/members`.
     fn members(&self) -> Vec<etcd_core::membership::Member>;
-    /// Makes a learner a voting member.
-    fn promote(&self, learner: MemberId) -> impl Future<Output = Result<(), NodeError>> + Send;
+    fn member_id(&self) -> MemberId;
+    /// Whether authentication is enabled, or may be because this member is still joining.
+    fn may_require_login(&self) -> bool;
+    /// Succeeds if the headers prove that a member has sent them.
+    fn verify_sender(&self, headers: &HeaderMap)
+    -> impl Future<Output = Result<(), String>> + Send;
+    /// Whether the user of a token has the root role.
+    fn is_root(&self, kind: &TokenKind, token: &HeaderValue) -> impl Future<Output = bool> + Send;
+    /// Makes a learner a voting member. `token` is passed on to the leader.
+    fn promote(
+        &self,
+        learner: MemberId,
+        token: Option<&HeaderValue>,
+    ) -> impl Future<Output = Result<(), NodeError>> + Send;
     /// Drains this member's clients before its removal.
     fn drain_own_clients(&self) -> impl Future<Output = ()> + Send;
     /// Pauses the writes of other members until the in-flight calls of a member that is being removed have finished.
@@ -115,9 +128,31 @@ impl ServedMember for NodeHandle {
         self.view().membership.members().cloned().collect()
     }
 
-    async fn promote(&self, learner: MemberId) -> Result<(), NodeError> {
-        self.change_members(ConfigurationChange::Promote(learner))
-            .await
+    fn member_id(&self) -> MemberId {
+        self.identity().member_id
+    }
+
+    fn may_require_login(&self) -> bool {
+        let view = self.view();
+        let own = view.membership.member(self.identity().member_id);
+        !own.is_some_and(|it| it.is_published()) || self.is_auth_enabled()
+    }
+
+    async fn verify_sender(&self, headers: &HeaderMap) -> Result<(), String> {
+        NodeHandle::verify_sender(self, headers).await
+    }
+
+    async fn is_root(&self, kind: &TokenKind, token: &HeaderValue) -> bool {
+        let user = token_user(self, kind, token).await.ok().flatten();
+        user.is_some_and(|user| self.view().auth.check_right(&user, Right::Root).is_ok())
+    }
+
+    async fn promote(
+        &self,
+        learner: MemberId,
+        token: Option<&HeaderValue>,
+    ) -> Result<(), NodeError> {
+        self.promote_learner(learner, token).await
     }
 
     async fn drain_own_clients(&self) {

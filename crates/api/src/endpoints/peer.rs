@@ -1,9 +1,12 @@
 //! Endpoints for other members and their tools. `etcd_peer` handles raft traffic, which uses `/raft` and paths below it.
+//!
+//! Once clients need credentials, a caller without a peer certificate gets no more here than from etcd (ADR 50).
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http::header::HeaderValue;
+use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
@@ -11,6 +14,7 @@ use prost::Message;
 
 use super::client::version;
 use super::member::ServedMember;
+use crate::rpc::TokenKind;
 use etcd_base::pb::Renewals;
 use etcd_base::pb::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader,
@@ -20,12 +24,13 @@ use etcd_base::types::{BoxError, LeaseId, MemberId};
 use etcd_core::machine::{APPLY_LEVEL, ApplyError};
 use etcd_core::membership::{ChangeRejected, MembershipError};
 use etcd_http::listener::Bound;
-use etcd_http::listener::{Audience, Serving, serve_http};
+use etcd_http::listener::{Audience, RemoteEnd, RouteTable, Serving, serve_http};
 use etcd_member::node::{
-    APPLY_LEVEL_PATH, BACKUPS_REPORT_URI, DRAIN_PATH, LIVE_LEASES_PATH, NodeError, REPAIR_PATH,
-    REPORT_PATH, WITNESS_PATH,
+    APPLY_LEVEL_PATH, BACKUPS_REPORT_URI, DRAIN_PATH, LIVE_LEASES_PATH, NodeError, PROOF_PATH,
+    ProofKey, REPORT_PATH, WITNESS_PATH,
 };
 use etcd_peer::{Peers, RESTORE_ID};
+use etcd_platform::logging::RateLimit;
 use etcd_platform::net::response::{HttpResponse, JSON, error, method_not_allowed, not_found, ok};
 use etcd_platform::tls;
 
@@ -36,7 +41,80 @@ pub struct PeerEndpoints<M> {
     pub peers: Peers,
     /// The version this server is compatible with, such as `3.7.1`.
     pub server_version: &'static str,
+    pub token_kind: TokenKind,
+    /// Whether clients need a certificate, which protects the data even without authentication.
+    pub clients_need_certificates: bool,
 }
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Route {
+    Version,
+    Members,
+    HashKv,
+    DowngradeEnabled,
+    KeepAlive,
+    KeepManyAlive,
+    KeepLiveAlive,
+    LeaseLeft,
+    Raft,
+    Promote,
+    ApplyLevel,
+    Proof,
+    Report,
+    Drain,
+    Witness,
+    Repair,
+}
+
+/// Who may use a route without a peer certificate.
+#[derive(Clone, Copy)]
+enum Callers {
+    Anyone,
+    /// Only members, if clients need credentials.
+    Members,
+    /// Only members and the root role, if authentication is enabled.
+    MembersAndRoot,
+}
+
+#[rustfmt::skip]
+const ROUTES: RouteTable<(Route, Callers)> = RouteTable(&[
+    // etcd's routes.
+    ("/version", (Route::Version, Callers::Anyone)),
+    ("/members", (Route::Members, Callers::Anyone)),
+    ("/members/hashkv", (Route::HashKv, Callers::Anyone)),
+    ("/members/promote/*", (Route::Promote, Callers::MembersAndRoot)),
+    ("/downgrade/enabled", (Route::DowngradeEnabled, Callers::Anyone)),
+    ("/leases", (Route::KeepAlive, Callers::Anyone)),
+    ("/leases/internal", (Route::LeaseLeft, Callers::Anyone)),
+    ("/raft", (Route::Raft, Callers::Anyone)),
+    ("/raft/probing", (Route::Raft, Callers::Anyone)),
+    ("/raft/snapshot", (Route::Raft, Callers::Anyone)),
+    ("/raft/stream/*", (Route::Raft, Callers::Anyone)),
+    // Variants of those.
+    ("/raft/snapshot/native", (Route::Raft, Callers::Anyone)),
+    (Renewals::PATH, (Route::KeepManyAlive, Callers::Anyone)),
+    (LIVE_LEASES_PATH, (Route::KeepLiveAlive, Callers::Anyone)),
+    (APPLY_LEVEL_PATH, (Route::ApplyLevel, Callers::Anyone)),
+    // Additional routes.
+    (PROOF_PATH, (Route::Proof, Callers::Anyone)),
+    // Six flags, for a member that waits for disk space with its ports closed, and so can prove nothing.
+    ("/members/repair/health", (Route::Repair, Callers::Anyone)),
+    ("/members/repair/record/*", (Route::Repair, Callers::Members)),
+    ("/members/repair/database", (Route::Repair, Callers::Members)),
+    ("/members/repair/replace", (Route::Repair, Callers::Members)),
+    (REPORT_PATH, (Route::Report, Callers::Members)),
+    (DRAIN_PATH, (Route::Drain, Callers::Members)),
+    ("/members/farewell/*", (Route::Drain, Callers::Members)),
+    (WITNESS_PATH, (Route::Witness, Callers::Members)),
+]);
+
+/// The paths that a peer listener serves.
+pub fn patterns() -> Vec<&'static str> {
+    ROUTES.patterns()
+}
+
+/// How long a request that needs no proof waits for the confirmation of one.
+const EARLY_PROOF_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum size of a request body.
 const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -49,72 +127,160 @@ pub fn serve_peers<M: ServedMember>(
     endpoints: Arc<PeerEndpoints<M>>,
 ) {
     tracing::info!(address = bound.local(), "serving peer traffic");
-    let response = move |request: Request<Incoming>| {
-        let endpoints = endpoints.clone();
-        async move { route(&endpoints, request).await }
+    let response = move |remote: &Arc<RemoteEnd>, request: Request<Incoming>| {
+        let (endpoints, remote) = (endpoints.clone(), remote.clone());
+        async move { route(&endpoints, &remote, request).await }
     };
     serve_http(bound, serving, Audience::Peers, tls, response);
 }
 
-/// Routes a request. The error is the response that rejects it.
-pub(super) async fn route<M, B>(endpoints: &PeerEndpoints<M>, request: Request<B>) -> HttpResponse
+/// Serves other members while this one is being repaired, before its node has started: it only confirms its own requests.
+pub fn serve_proofs(bound: Bound, serving: &Serving, tls: Option<Arc<tls::Server>>) {
+    let response = |_: &Arc<RemoteEnd>, request: Request<Incoming>| {
+        std::future::ready(match request.uri().path() {
+            PROOF_PATH => ProofKey::own().confirm(request.headers()),
+            _ => error(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "this member is being repaired",
+            ),
+        })
+    };
+    serve_http(bound, serving, Audience::Peers, tls, response);
+}
+
+pub(super) async fn route<M, B>(
+    endpoints: &PeerEndpoints<M>,
+    remote: &RemoteEnd,
+    request: Request<B>,
+) -> HttpResponse
+where
+    M: ServedMember,
+    B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    let Some((route, callers)) = ROUTES.find(request.uri().path()) else {
+        return not_found();
+    };
+    let (member, headers) = (&endpoints.member, request.headers());
+    // A listener only asks for certificates that it verifies.
+    if remote.common_name.is_none() {
+        if let Err(reason) = authorize(endpoints, callers, headers).await {
+            return forbidden(member, remote, route, &reason);
+        }
+        // The first request of a member that has connected. Its proof must be known before it fetches a value.
+        if route == Route::ApplyLevel {
+            let confirming = authorize(endpoints, Callers::Members, headers);
+            let _ = tokio::time::timeout(EARLY_PROOF_TIMEOUT, confirming).await;
+        }
+    }
+    let response = respond(endpoints, route, request).await;
+    response.unwrap_or_else(|rejection| rejection)
+}
+
+async fn authorize<M: ServedMember>(
+    endpoints: &PeerEndpoints<M>,
+    callers: Callers,
+    headers: &HeaderMap,
+) -> Result<(), String> {
+    let member = &endpoints.member;
+    match callers {
+        Callers::Members if endpoints.clients_need_certificates || member.may_require_login() => {
+            Box::pin(member.verify_sender(headers)).await
+        }
+        Callers::MembersAndRoot if member.may_require_login() => {
+            if let Some(token) = headers.get(AUTHORIZATION)
+                && Box::pin(member.is_root(&endpoints.token_kind, token)).await
+            {
+                return Ok(());
+            }
+            let verified = Box::pin(member.verify_sender(headers)).await;
+            verified.map_err(|reason| {
+                format!("there is no token of the root role (run etcdctl member promote at the leader), and {reason}")
+            })
+        }
+        Callers::Anyone | Callers::Members | Callers::MembersAndRoot => Ok(()),
+    }
+}
+
+fn forbidden(
+    member: &impl ServedMember,
+    remote: &RemoteEnd,
+    route: Route,
+    reason: &str,
+) -> HttpResponse {
+    static LINES: LazyLock<RateLimit<u8>> = LazyLock::new(RateLimit::default);
+    let text = format!("{reason}; or use mutual TLS between the members");
+    // Earlier releases poll for reports all the time, and work without them.
+    if route != Route::Report && LINES.allow(route as u8, Instant::now()).is_some() {
+        tracing::warn!(
+            "remote-addr" = etcd_platform::net::address_text(remote.address()),
+            error = text,
+            "rejected a request on the peer port"
+        );
+    }
+    let mut response = marked(member, error(StatusCode::FORBIDDEN, text));
+    // By these IDs, a cloned host recognizes its original.
+    if let Ok(id) = HeaderValue::try_from(member.member_id().to_string()) {
+        response.headers_mut().insert("x-server-from", id);
+    }
+    response
+}
+
+/// The error is the response that rejects the request.
+async fn respond<M, B>(
+    endpoints: &PeerEndpoints<M>,
+    route: Route,
+    request: Request<B>,
+) -> Result<HttpResponse, HttpResponse>
 where
     M: ServedMember,
     B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
     let member = &endpoints.member;
-    let response: Result<HttpResponse, HttpResponse> = async {
-        Ok(match request.uri().path() {
-            "/version" => version(member, endpoints.server_version, &request),
-            "/members" => {
-                check_method(&request, "GET")?;
-                let mut response = members(member);
-                // Upstream etcd never sends this request.
-                if request.headers().contains_key(RESTORE_ID) {
-                    let restore_id = endpoints.peers.restore_id_header();
-                    response.headers_mut().insert(RESTORE_ID, restore_id);
-                }
-                response
+    Ok(match route {
+        Route::Version => version(member, endpoints.server_version, &request),
+        Route::Members => {
+            check_method(&request, "GET")?;
+            let mut response = members(member);
+            // Upstream etcd never sends this request.
+            if request.headers().contains_key(RESTORE_ID) {
+                let restore_id = endpoints.peers.restore_id_header();
+                response.headers_mut().insert(RESTORE_ID, restore_id);
             }
-            "/members/hashkv" => hash_kv(member, request).await?,
-            path if path.starts_with(DRAIN_PATH) => drain(member, &request).await?,
-            path if path.starts_with(REPAIR_PATH) => {
-                let (head, body) = request.into_parts();
-                let body = read(Request::new(body)).await?;
-                Box::pin(member.serve_repair(Request::from_parts(head, body))).await
-            }
-            WITNESS_PATH => {
-                check_method(&request, "POST")?;
-                check_cluster(member, &request)?;
-                let command = serde_json::from_slice(&read(request).await?).map_err(malformed)?;
-                let done = Box::pin(member.command_witness(command)).await;
-                let result = done.map_err(|reason| error(StatusCode::CONFLICT, reason))?;
-                ok(HeaderValue::from_static("text/plain"), result)
-            }
-            APPLY_LEVEL_PATH => ok(JSON, APPLY_LEVEL.to_string()),
-            REPORT_PATH
-                if request
-                    .uri()
-                    .path_and_query()
-                    .is_some_and(|it| it == BACKUPS_REPORT_URI) =>
-            {
+            response
+        }
+        Route::HashKv => hash_kv(member, request).await?,
+        Route::Drain => drain(member, &request).await?,
+        Route::Repair => {
+            let (head, body) = request.into_parts();
+            let body = read(Request::new(body)).await?;
+            Box::pin(member.serve_repair(Request::from_parts(head, body))).await
+        }
+        Route::Witness => {
+            check_method(&request, "POST")?;
+            check_cluster(member, &request)?;
+            let command = serde_json::from_slice(&read(request).await?).map_err(malformed)?;
+            let done = Box::pin(member.command_witness(command)).await;
+            let result = done.map_err(|reason| error(StatusCode::CONFLICT, reason))?;
+            ok(HeaderValue::from_static("text/plain"), result)
+        }
+        Route::ApplyLevel => ok(JSON, APPLY_LEVEL.to_string()),
+        Route::Proof => ProofKey::own().confirm(request.headers()),
+        Route::Report => match request.uri().path_and_query() {
+            Some(uri) if uri == BACKUPS_REPORT_URI => {
                 ok(PROTOBUF, member.backups_report().encode_to_vec())
             }
-            REPORT_PATH => ok(PROTOBUF, member.report().encode_to_vec()),
-            "/downgrade/enabled" => downgrade_enabled(member, &request).await?,
-            "/leases" => keep_alive(member, decode(request).await?).await?,
-            Renewals::PATH => renewed(member.keep_alive(&decode_leases(request).await?).await)?,
-            LIVE_LEASES_PATH => {
-                renewed(member.keep_live_alive(&decode_leases(request).await?).await)?
-            }
-            "/leases/internal" => lease_left(member, decode(request).await?).await?,
-            path if path.starts_with("/members/promote/") => promote(member, &request).await?,
-            path if path.starts_with("/raft") => endpoints.peers.serve(request).await,
-            _ => not_found(),
-        })
-    }
-    .await;
-    response.unwrap_or_else(|rejection| rejection)
+            _ => ok(PROTOBUF, member.report().encode_to_vec()),
+        },
+        Route::DowngradeEnabled => downgrade_enabled(member, &request).await?,
+        Route::KeepAlive => keep_alive(member, decode(request).await?).await?,
+        Route::KeepManyAlive => renewed(member.keep_alive(&decode_leases(request).await?).await)?,
+        Route::KeepLiveAlive => {
+            renewed(member.keep_live_alive(&decode_leases(request).await?).await)?
+        }
+        Route::LeaseLeft => lease_left(member, decode(request).await?).await?,
+        Route::Promote => promote(member, &request).await?,
+        Route::Raft => endpoints.peers.serve(request).await,
+    })
 }
 
 fn check_method<B>(request: &Request<B>, allowed: &'static str) -> Result<(), HttpResponse> {
@@ -331,7 +497,10 @@ async fn promote<B>(
         let text = format!("member {id} not found in cluster");
         return Ok(marked(member, error(StatusCode::NOT_FOUND, text)));
     };
-    let Err(rejected) = member.promote(learner).await else {
+    let Err(rejected) = member
+        .promote(learner, request.headers().get(AUTHORIZATION))
+        .await
+    else {
         return Ok(members(member));
     };
     tracing::warn!("member-id" = %learner, error = %rejected, "failed to promote a member");

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, Response, Version};
+use http::{HeaderMap, HeaderValue, Request, Response, Version};
 use http_body_util::{BodyExt, Empty, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -21,9 +21,10 @@ use super::client::{Endpoints, Traffic, serve_clients, serve_metrics};
 use super::member::ServedMember;
 use super::peer::{PeerEndpoints, serve_peers};
 use super::*;
+use crate::rpc::TokenKind;
 use etcd_base::pb::etcdserverpb::{AlarmMember, AlarmType};
 use etcd_base::pb::inspectpb::MemberReport;
-use etcd_base::types::{ClusterId, LeaseId, MemberId};
+use etcd_base::types::{BoxError, ClusterId, LeaseId, MemberId};
 use etcd_core::machine::ApplyError;
 use etcd_core::membership::{ChangeRejected, MembershipError};
 use etcd_core::mvcc::KvHash;
@@ -31,7 +32,7 @@ use etcd_http::listener::*;
 use etcd_member::node::LeaseLeft;
 use etcd_member::node::NodeError;
 use etcd_platform::net::Address;
-use etcd_platform::net::response::{JSON, ok, text};
+use etcd_platform::net::response::{HttpResponse, JSON, ok, text};
 use etcd_platform::tls;
 
 /// A member in the state of the recorded one.
@@ -99,7 +100,23 @@ impl ServedMember for Fake {
         }]
     }
 
-    async fn promote(&self, learner: MemberId) -> Result<(), NodeError> {
+    fn member_id(&self) -> MemberId {
+        MemberId(10276657743932975437)
+    }
+
+    fn may_require_login(&self) -> bool {
+        false
+    }
+
+    async fn verify_sender(&self, _: &HeaderMap) -> Result<(), String> {
+        Err("no proof".to_owned())
+    }
+
+    async fn is_root(&self, _: &TokenKind, _: &HeaderValue) -> bool {
+        false
+    }
+
+    async fn promote(&self, learner: MemberId, _: Option<&HeaderValue>) -> Result<(), NodeError> {
         let rejected = match learner.0 {
             10276657743932975437 => MembershipError::NotLearner,
             2 => return Ok(()),
@@ -174,7 +191,17 @@ fn peer_endpoints(member: Fake) -> PeerEndpoints<Fake> {
         member,
         peers,
         server_version: "3.7.1",
+        token_kind: TokenKind::Simple,
+        clients_need_certificates: false,
     }
+}
+
+/// Sends a request without a peer certificate.
+async fn ask_peer<B>(endpoints: &PeerEndpoints<Fake>, request: Request<B>) -> HttpResponse
+where
+    B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    peer::route(endpoints, &RemoteEnd::default(), request).await
 }
 
 const BOTH: Traffic = Traffic {
@@ -626,7 +653,7 @@ async fn a_poll_for_backups_gets_no_metrics() {
     let endpoints = peer_endpoints(Fake::default());
     for (uri, metrics) in [(REPORT_PATH, "m 1\n"), (BACKUPS_REPORT_URI, "")] {
         let request = Request::get(uri).body(Full::<Bytes>::default()).unwrap();
-        let response = peer::route(&endpoints, request).await;
+        let response = ask_peer(&endpoints, request).await;
         assert_eq!(response.status(), 200);
         let bytes = response.into_body().collect().await.unwrap().to_bytes();
         let report: MemberReport = prost::Message::decode(bytes).unwrap();
@@ -645,7 +672,7 @@ async fn peers_renew_leases_and_query_their_ttl() {
     let endpoints = peer_endpoints(Fake::default());
     let post = |path: &str, body: Vec<u8>| {
         let request = Request::post(path).body(Full::<Bytes>::from(body)).unwrap();
-        peer::route(&endpoints, request)
+        ask_peer(&endpoints, request)
     };
     let response = post("/leases", b"\x08\x05".to_vec()).await;
     assert_eq!(response.headers()["content-type"], "application/protobuf");
@@ -697,10 +724,26 @@ async fn promotion_responses_match_upstream() {
     ] {
         let request = Request::post(format!("/members/promote/{id}"));
         let request = request.body(Empty::<Bytes>::new()).unwrap();
-        let response = peer::route(&endpoints, request).await;
+        let response = ask_peer(&endpoints, request).await;
         assert_eq!(response.status(), status, "{id}");
         let body = response.into_body().collect().await.unwrap().to_bytes();
         let body = String::from_utf8(body.to_vec()).unwrap();
         assert!(body.starts_with(text), "{id}: {body}");
+    }
+}
+
+/// Followers that run etcd send neither a token nor a proof then.
+#[tokio::test]
+async fn client_certificates_alone_protect_the_data_but_not_promotions() {
+    let endpoints = PeerEndpoints {
+        clients_need_certificates: true,
+        ..peer_endpoints(Fake::default())
+    };
+    for (path, status) in [
+        ("/members/repair/database", 403),
+        ("/members/promote/2", 200),
+    ] {
+        let request = Request::post(path).body(Empty::<Bytes>::new()).unwrap();
+        assert_eq!(ask_peer(&endpoints, request).await.status(), status);
     }
 }

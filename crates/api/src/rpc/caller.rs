@@ -11,7 +11,7 @@ use super::status;
 use super::tokens::TokenKind;
 use etcd_core::auth::{AuthError, Caller, Right};
 use etcd_http::grpc::Context;
-use etcd_member::node::Meter;
+use etcd_member::node::{Meter, NodeHandle};
 
 /// What identifies a client. The certificate's name comes from the listener, never from headers, which clients control.
 #[derive(Clone)]
@@ -65,7 +65,7 @@ impl Server {
         }
         let caller = match (&credentials.token, &credentials.common_name) {
             (Some(token), _) => {
-                let user = self.token_user(token_text(token)).await?;
+                let user = token_user(&self.node, &self.limits.token_kind, token).await?;
                 let user = user.ok_or(AuthError::InvalidToken).map_err(status::of)?;
                 credentials.meter.identify(user.name());
                 user
@@ -139,24 +139,6 @@ impl Server {
         }
     }
 
-    /// The user of a token; `None` if it is invalid.
-    async fn token_user(&self, token: &str) -> Result<Option<Caller>, Status> {
-        match &self.limits.token_kind {
-            TokenKind::None => Ok(None),
-            TokenKind::Simple => {
-                let user = self.node.token_user(token).await?;
-                Ok(user.map(|name| Caller::User {
-                    name,
-                    revision: None,
-                }))
-            }
-            TokenKind::Jwt(jwt) => Ok(jwt.verify(token).map(|claims| Caller::User {
-                name: claims.username,
-                revision: Some(claims.revision),
-            })),
-        }
-    }
-
     /// Checks an additional right that only some requests of an rpc require.
     pub(super) fn check_right(&self, caller: &Caller, right: Right) -> Result<(), Status> {
         self.node
@@ -164,6 +146,29 @@ impl Server {
             .auth
             .check_right(caller, right)
             .map_err(status::of)
+    }
+}
+
+/// The user of a token; `None` if it is invalid.
+pub(crate) async fn token_user(
+    node: &NodeHandle,
+    kind: &TokenKind,
+    token: &HeaderValue,
+) -> Result<Option<Caller>, Status> {
+    let token = token_text(token);
+    match kind {
+        TokenKind::None => Ok(None),
+        TokenKind::Simple => {
+            let user = node.token_user(token).await?;
+            Ok(user.map(|name| Caller::User {
+                name,
+                revision: None,
+            }))
+        }
+        TokenKind::Jwt(jwt) => Ok(jwt.verify(token).map(|claims| Caller::User {
+            name: claims.username,
+            revision: Some(claims.revision),
+        })),
     }
 }
 

@@ -44,6 +44,7 @@ mod tests;
 use etcd_member::status;
 
 pub use audit::{Audit, AuditFilter};
+pub(crate) use caller::token_user;
 pub use diagnose::Diagnose;
 pub use routes::Services;
 pub use server::Limits;

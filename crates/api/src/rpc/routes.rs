@@ -277,6 +277,11 @@ impl Services {
         }
     }
 
+    /// The paths of all methods.
+    pub fn paths() -> Vec<&'static str> {
+        RPCS.iter().map(|(_, path, ..)| *path).collect()
+    }
+
     /// Sets the callback that runs the cluster diagnostics.
     pub fn set_diagnose(&self, diagnose: Diagnose) {
         // Set only once.

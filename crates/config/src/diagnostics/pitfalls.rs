@@ -142,25 +142,36 @@ fn peer_certificates(config: &Config, peer_urls: &[Url]) -> Vec<Problem> {
     of_server.into_iter().chain(of_client).collect()
 }
 
+/// For a member whose clients need credentials. [`find`] cannot know whether authentication is enabled.
+pub fn unauthenticated_peer_port(config: &Config) -> Option<Problem> {
+    let (url, kind) = (
+        config.unauthenticated_peer_url()?,
+        Pitfall::PeerPortUnauthenticated,
+    );
+    let text = format!(
+        "clients need credentials, but {url} accepts anyone; the peer port bypasses all permissions"
+    );
+    Some(pitfall(kind, text, kind.advice().to_owned()))
+}
+
 fn open_peer_port(config: &Config) -> Option<Problem> {
+    if config.clients_need_certificates()
+        && let Some(problem) = unauthenticated_peer_port(config)
+    {
+        return Some(problem);
+    }
     let options = listener("peer", &config.peer_tls, &config.listen.peer_urls)?;
     let client_ca = config.client_tls.trusted_ca_file.as_ref()?;
-    let problem = match options.trusted_ca_file {
-        None => {
-            "the client port requires a certificate, but the peer port accepts anyone".to_owned()
-        }
-        Some(_)
-            if !options.allowed_common_names.is_empty()
-                || !options.allowed_host_names.is_empty() =>
-        {
-            return None;
-        }
-        Some(_) => format!(
-            "the peer port accepts the certificates of applications, because it trusts their CA ({})",
-            tls::shared_authority(&options, client_ca)?
-        ),
-    };
-    Some(pitfall(Pitfall::PeerPortOpen, format!("{problem}; the peer port bypasses all permissions"), "use a separate CA for --peer-trusted-ca-file, or list the members in --peer-cert-allowed-cn".to_owned()))
+    if !options.allowed_common_names.is_empty() || !options.allowed_host_names.is_empty() {
+        return None;
+    }
+    let text = format!(
+        "the peer port accepts the certificates of applications, because it trusts their CA ({}); the peer port bypasses all \
+         permissions",
+        tls::shared_authority(&options, client_ca)?
+    );
+    let fix = "use a separate CA for --peer-trusted-ca-file, or list the members in --peer-cert-allowed-cn";
+    Some(pitfall(Pitfall::PeerPortOpen, text, fix.to_owned()))
 }
 
 fn client_url_on_peer_port(config: &Config) -> Option<Problem> {
@@ -378,7 +389,11 @@ mod tests {
             ),
             ("--advertise-client-urls=http://x:1", "shared-client-url"),
             (
-                "--listen-peer-urls=http://10.0.0.1:2",
+                "--listen-peer-urls=https://10.0.0.1:2,http://127.0.0.1:3",
+                "peer-port-unauthenticated",
+            ),
+            (
+                "--listen-peer-urls=http://10.0.0.1:2 --trusted-ca-file=",
                 "peer-scheme: the other members connect to https",
             ),
         ] {

@@ -53,6 +53,23 @@ struct Open<'a> {
 }
 
 impl Config {
+    /// Whether a client listener requires certificates.
+    pub fn clients_need_certificates(&self) -> bool {
+        let mut urls = self
+            .listen
+            .client_urls
+            .iter()
+            .chain(&self.listen.client_http_urls);
+        verifies_certificates(&self.client_tls) && urls.any(Url::is_tls)
+    }
+
+    /// The first peer URL at which anyone on the network, or on this host, can connect.
+    pub(crate) fn unauthenticated_peer_url(&self) -> Option<&Url> {
+        let is_protected =
+            |url: &Url| url.is_unix() || (url.is_tls() && verifies_certificates(&self.peer_tls));
+        self.listen.peer_urls.iter().find(|url| !is_protected(url))
+    }
+
     /// What is open although options ask for certificates, for the status line: `NO CLIENT AUTH at http://0.0.0.0:2379:
     /// write https:// in …`.
     pub fn unprotected(&self) -> Option<String> {
@@ -68,6 +85,10 @@ impl Config {
         let fix = open.first()?.fix();
         Some(format!("{}: {fix}", texts.join(", ")))
     }
+}
+
+fn verifies_certificates(tls: &Tls) -> bool {
+    tls.cert_file.is_some() && (tls.client_cert_auth || tls.trusted_ca_file.is_some())
 }
 
 /// A warning about everything that is open.

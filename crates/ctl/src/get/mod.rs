@@ -56,8 +56,23 @@ pub(super) static COMMAND: Command = Command {
             "tree",
             "show all keys, or those that begin with <key>, as a tree with sizes",
         )
-        .beyond(),
-        Flag::bool("decode", "decode JSON and Kubernetes values").beyond(),
+        .beyond()
+        .excluding(&[
+            "decode",
+            "count-only",
+            "print-value-only",
+            "write-out",
+            "hex",
+        ]),
+        Flag::bool("decode", "decode JSON and Kubernetes values")
+            .beyond()
+            .excluding(&[
+                "keys-only",
+                "count-only",
+                "print-value-only",
+                "write-out",
+                "hex",
+            ]),
     ],
     run: Some(|invocation| Box::pin(run(invocation))),
     ..Command::NEW
@@ -65,6 +80,14 @@ pub(super) static COMMAND: Command = Command {
 
 async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let request = request(&invocation.args, &invocation.flags)?;
+    if invocation.flags.bool("tree")
+        && request.limit == 0
+        && (request.sort_order, request.sort_target) != (0, 0)
+    {
+        return Err(Failure::args(
+            "--tree sorts by key: --order and --sort-by only select the keys for --limit",
+        ));
+    }
     let deadline = invocation.deadline();
     let (client, mut display) = invocation.connect().await?;
     let flags = &invocation.flags;

@@ -51,6 +51,7 @@ use etcd_platform::net::response::{Body, HttpResponse, JSON, chunked, error, ok}
 #[cfg(any(test, feature = "fuzz"))]
 pub use fuzz::{read_json, read_websocket};
 use responses::Responses;
+pub use routes::paths;
 use routes::{Routes, routes};
 
 /// The type of the response that was translated; etcd's gateway reports it.

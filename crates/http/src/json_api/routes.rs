@@ -89,6 +89,12 @@ pub(super) fn routes() -> Routes {
     routes.collect()
 }
 
+/// Every path below `/v3/`, with its RPC.
+pub fn paths() -> Vec<(&'static str, &'static str)> {
+    let routes = routes().into_iter();
+    routes.map(|(path, method)| (path, method.path)).collect()
+}
+
 /// `KV/Range` of `/etcdserverpb.KV/Range`.
 fn rpc(path: &str) -> Option<&str> {
     path.split_once('.').map(|(_, rpc)| rpc)

@@ -195,7 +195,7 @@ pub fn serve_http<A, F>(
     tls: Option<Arc<tls::Server>>,
     response: A,
 ) where
-    A: Fn(Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+    A: Fn(&Arc<RemoteEnd>, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
     F: Future<Output = HttpResponse> + Send + 'static,
 {
     let shutdown = serving.shutdown.clone();
@@ -203,6 +203,7 @@ pub fn serve_http<A, F>(
     let run = move |Opened { is_http2, io }, remote: Arc<RemoteEnd>| {
         let (response, shutdown) = (response.clone(), shutdown.clone());
         async move {
+            let response = |request| response(&remote, request);
             if !is_http2 {
                 run_http1(io, Idle::TimesOut, &shutdown, &remote, response).await;
             } else if remote.secure {

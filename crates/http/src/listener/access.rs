@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
-    CONTENT_LENGTH, HOST, HeaderMap, HeaderValue, ORIGIN,
+    CONTENT_LENGTH, HOST, HeaderMap, HeaderValue, ORIGIN, UPGRADE,
 };
 use http::{Method, Request, StatusCode};
 
@@ -65,7 +65,29 @@ impl Access {
             cors.apply(response.headers_mut());
             return Err(response);
         }
+        if !self.admits_websocket(request) {
+            let text = "this origin may not open a WebSocket: add it to --cors";
+            return Err(error(StatusCode::FORBIDDEN, text));
+        }
         Ok(cors)
+    }
+
+    /// Browsers do not apply CORS to WebSockets, so the server must. They always name the origin; other clients name none, or
+    /// the server's own.
+    fn admits_websocket<B>(&self, request: &Request<B>) -> bool {
+        let headers = request.headers();
+        let (Some(origins), Some(origin)) = (&self.origins, headers.get(ORIGIN)) else {
+            return true;
+        };
+        let mut upgrades = headers.get_all(UPGRADE).iter().flat_map(|it| it.to_str());
+        if !upgrades.any(|it| it.to_ascii_lowercase().contains("websocket")) {
+            return true;
+        }
+        let origin = without_default_port(origin.to_str().unwrap_or_default());
+        let is_origin = |other: &str| without_default_port(other).eq_ignore_ascii_case(origin);
+        // A reverse proxy may have terminated TLS.
+        let own = ["http", "https"].map(|scheme| format!("{scheme}://{}", authority(request)));
+        origins.iter().chain(&own).any(|it| is_origin(it))
     }
 
     fn cors(&self, headers: &HeaderMap) -> CorsHeaders {
@@ -98,15 +120,26 @@ fn empty() -> HttpResponse {
     response
 }
 
-/// The host of a request without its port.
-fn host<B>(request: &Request<B>) -> &str {
+/// `--cors` requires a port, while browsers omit the default one.
+fn without_default_port(origin: &str) -> &str {
+    let is_tls = origin.starts_with("https://");
+    let port = if is_tls { ":443" } else { ":80" };
+    origin.strip_suffix(port).unwrap_or(origin)
+}
+
+fn authority<B>(request: &Request<B>) -> &str {
     let header = request.headers().get(HOST);
-    let host = match request.uri().authority() {
+    match request.uri().authority() {
         Some(authority) => authority.as_str(),
         None => header
             .and_then(|value| value.to_str().ok())
             .unwrap_or_default(),
-    };
+    }
+}
+
+/// The host of a request without its port.
+fn host<B>(request: &Request<B>) -> &str {
+    let host = authority(request);
     let without_port = match host.strip_prefix('[') {
         Some(rest) => rest.split(']').next(),
         None if host.matches(':').count() == 1 => host.split(':').next(),
@@ -195,6 +228,30 @@ mod tests {
         assert_eq!(text.len(), 370);
         assert!(text.starts_with("\netcd received") && text.ends_with("(CVE-2018-5702).\n\n"));
         assert!(text.contains("etcd --host-whitelist \"evil.com\"\n"));
+    }
+
+    #[test]
+    fn only_allowed_origins_open_websockets() {
+        let listed = Access::new(&[], &owned(&["https://a.example:443"]));
+        for (origin, status) in [
+            (None, 0),
+            (Some("https://a.example"), 0),
+            (Some("https://a.example:443"), 0),
+            (Some("http://own:2379"), 0),
+            (Some("https://own:2379"), 0),
+            (Some("http://own:2380"), 403),
+            (Some("http://a.example"), 403),
+            (Some("https://a.example:8443"), 403),
+            (Some("https://b.example"), 403),
+            (Some("null"), 403),
+            (Some(""), 403),
+        ] {
+            let mut request = request("GET", "own:2379", origin);
+            let upgrade = HeaderValue::from_static("h2c, WebSocket");
+            request.headers_mut().insert(UPGRADE, upgrade);
+            assert_eq!(outcome(&listed, &request, false).0, status, "{origin:?}");
+            assert_eq!(outcome(&Access::default(), &request, false).0, 0);
+        }
     }
 
     #[test]

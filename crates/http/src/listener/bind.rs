@@ -145,6 +145,15 @@ impl Bound {
         }
     }
 
+    /// Another handle of the same socket, which can be served and dropped while this one keeps the port open.
+    pub fn try_clone(&self) -> io::Result<Self> {
+        let descriptor = self.as_fd().try_clone_to_owned()?;
+        Self::inherited(match self.socket {
+            Listening::Tcp(_) => InheritedListener::Tcp(descriptor.into()),
+            Listening::Unix(_) => InheritedListener::Unix(descriptor.into()),
+        })
+    }
+
     /// Whether it listens on `address` and can be used instead of binding it.
     pub fn is_at(&self, address: &Address) -> bool {
         match (&self.socket, address) {

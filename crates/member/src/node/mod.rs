@@ -26,6 +26,7 @@ mod leases;
 mod membership;
 mod messages;
 mod passwords;
+mod proof;
 mod proposal_meter;
 mod proposal_trace;
 mod queue;
@@ -34,6 +35,7 @@ mod repair;
 mod reports;
 mod request_id;
 mod responses;
+mod senders;
 mod settings;
 mod shared;
 #[cfg(any(test, feature = "test-support"))]
@@ -61,10 +63,10 @@ pub use etcd_accounting::{
 };
 pub use handle::NodeHandle;
 pub use leases::LeaseLeft;
+pub use proof::{PROOF_PATH, ProofKey};
 pub use reads::frozen_views::FrozenView;
 pub use reads::read_pool::LongRead;
 pub use repair::offline::{Repairer, diagnose, others_can_repair};
-pub use repair::protocol::REPAIR_PATH;
 pub use repair::rebuild::{Rebuild, set_member_aside};
 pub use repair::state::{RepairKind, RepairRequest, RepairState};
 pub use reports::{BACKUPS_REPORT_URI, REPORT_PATH};

@@ -16,6 +16,7 @@ use crate::node::error::NodeError;
 use crate::node::host::{Host, Limits};
 use crate::node::messages::{RaftInput, Renewal};
 use crate::node::passwords::Passwords;
+use crate::node::proof::ConfirmedProofs;
 use crate::node::queue::Sender;
 use crate::node::reads::frozen_views::FrozenViews;
 use crate::node::reads::read_pool::ReadPool;
@@ -91,6 +92,7 @@ pub(crate) struct Shared {
     pub(crate) tokens: Timed<Tokens>,
     /// What each other member has last reported.
     pub(crate) apply_levels: Mutex<BTreeMap<u64, u32>>,
+    pub(crate) confirmed_proofs: Mutex<ConfirmedProofs>,
     pub(crate) backups: Backups,
     /// Drain requests. Each gets its response when the in-flight calls have finished.
     pub(crate) drains: mpsc::Sender<oneshot::Sender<()>>,

@@ -1,5 +1,6 @@
 //! Tests with real stores and agents, which listen on loopback in place of the member's relay.
 
+mod callers;
 mod clients;
 mod model;
 

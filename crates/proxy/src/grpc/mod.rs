@@ -15,7 +15,7 @@ mod leasing;
 mod members;
 mod namespace;
 mod ordering;
-mod pages;
+pub(crate) mod pages;
 mod pool;
 mod routes;
 mod services;

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use etcd_base::pb::etcdserverpb::WatchCreateRequest;
 use etcd_client::{Client, text};
-use etcd_http::listener::scrape_metrics;
+use etcd_http::listener::{RouteTable, scrape_metrics};
 use etcd_platform::logging::List;
 use etcd_platform::metrics;
 use etcd_platform::net::response::{self, HttpResponse, error, method_not_allowed, not_found};
@@ -26,6 +26,30 @@ const PAGE_BYTES_MAX: usize = 64 << 20;
 /// The key that health checks read.
 const HEALTH_KEY: &[u8] = b"a";
 
+#[derive(Clone, Copy)]
+enum Page {
+    OfMember,
+    Metrics,
+    ClusterHealth,
+    ProxyHealth,
+    Profiles,
+}
+
+const PAGES: RouteTable<Page> = RouteTable(&[
+    ("/metrics", Page::OfMember),
+    // Clients of the JSON API look at the version first.
+    ("/version", Page::OfMember),
+    ("/health", Page::ClusterHealth),
+    ("/proxy/metrics", Page::Metrics),
+    ("/proxy/health", Page::ProxyHealth),
+    ("/debug/pprof/*", Page::Profiles),
+]);
+
+/// The paths that the gRPC proxy serves besides gRPC and the JSON API.
+pub fn page_patterns() -> Vec<&'static str> {
+    PAGES.patterns()
+}
+
 pub(super) struct Pages {
     /// The client for the cluster.
     pub(super) client: Client,
@@ -38,16 +62,16 @@ pub(super) struct Pages {
 
 impl Pages {
     pub(super) async fn respond<B>(&self, request: &Request<B>) -> HttpResponse {
-        match request.uri().path() {
-            // Clients of the JSON API look at the version first.
-            path @ ("/metrics" | "/version") => self.member_page(path).await,
-            "/proxy/metrics" => scrape_metrics(request),
-            "/health" => health(request, read(&self.client)).await,
-            "/proxy/health" => health(request, read_and_watch(&self.client)).await,
-            path if path.starts_with("/debug/pprof/") && self.profiles => {
+        let path = request.uri().path();
+        match PAGES.find(path) {
+            Some(Page::OfMember) => self.member_page(path).await,
+            Some(Page::Metrics) => scrape_metrics(request),
+            Some(Page::ClusterHealth) => health(request, read(&self.client)).await,
+            Some(Page::ProxyHealth) => health(request, read_and_watch(&self.client)).await,
+            Some(Page::Profiles) if self.profiles => {
                 etcd_http::listener::profiles(request.uri()).await
             }
-            _ => not_found(),
+            Some(Page::Profiles) | None => not_found(),
         }
     }
 

@@ -61,11 +61,11 @@ pub(crate) static COMMAND: Command = Command {
         )
         .beyond(),
         OMIT_DAMAGED,
-        recovery_flags::FROM,
+        recovery_flags::FROM.excluding(&["skip-hash-check"]),
         recovery_flags::AT,
         recovery_flags::REVISION,
         recovery_flags::INDEX,
-        recovery_flags::TIMELINE,
+        recovery_flags::TIMELINE.needing(&["from"]),
         recovery_flags::ACCEPT_EARLIER,
         IDENTITY,
         ALLOW_UNENCRYPTED,

@@ -38,7 +38,7 @@ async fn only_its_own_cluster_can_drain_a_member() {
             .uri(format!("/members/farewell{path}"))
             .header("x-etcd-cluster-id", cluster);
         let request = request.body(Empty::<Bytes>::new()).unwrap();
-        let response = peer::route(&endpoints, request).await;
+        let response = ask_peer(&endpoints, request).await;
         assert_eq!(response.status(), status, "{method} {path} {cluster}");
         assert_eq!(member.alarm.load(Ordering::Relaxed), done);
     }

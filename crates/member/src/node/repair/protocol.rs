@@ -10,12 +10,13 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use serde::{Deserialize, Serialize};
 
+use crate::node::proof::ProofKey;
 use etcd_base::types::{ClusterId, MemberId, RestoreId};
 use etcd_core::membership::Membership;
 use etcd_peer::{RESTORE_ID, restore_id_header};
 use etcd_platform::net::{HttpClient, ResponseBody, Url};
 
-pub const REPAIR_PATH: &str = "/members/repair/";
+pub(crate) const REPAIR_PATH: &str = "/members/repair/";
 /// `record/MAIN/SUB` returns a record, preceded by its CRC32C.
 pub(crate) const RECORD: &str = "record/";
 /// Returns a snapshot in the native format.
@@ -106,6 +107,7 @@ impl RepairClient {
                 .body(Full::new(body.clone()))
                 .map_err(io::Error::other)?;
             request.headers_mut().clone_from(&self.headers);
+            ProofKey::own().sign(request.headers_mut(), self.member_id, url);
             outcome = self
                 .http
                 .send(&Url::parse(url).map_err(io::Error::other)?, request)

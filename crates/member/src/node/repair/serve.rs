@@ -104,6 +104,7 @@ impl NodeHandle {
                 return Err("there is no room for another learner: wait for its promotion, or raise --max-learners".into());
             }
             tracing::warn!("member-id" = %old, "new-member-id" = %new, "replacing a member at its request");
+            self.shared.confirmed_proofs.lock().replaced.insert(old);
             self.change_members(ConfigurationChange::Remove(old))
                 .await?;
         } else if !membership.is_removed(old) {
@@ -120,6 +121,7 @@ impl NodeHandle {
             self.change_members(ConfigurationChange::Add(learner))
                 .await?;
         }
+        self.shared.confirmed_proofs.lock().replaced.remove(&old);
         // They would outlast their member.
         let alarms = self.view().alarms.list(AlarmType::None as i32);
         for alarm in alarms.iter().filter(|alarm| alarm.member_id == old.0) {

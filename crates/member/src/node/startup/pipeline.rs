@@ -174,6 +174,7 @@ pub(crate) fn assemble(
         renewals: renewal_sender,
         lease_zones: None.into(),
         apply_levels: Default::default(),
+        confirmed_proofs: Default::default(),
         admission: Arc::default(),
         clients: Clients::new(settings.memory_budget_bytes),
         tokens: Timed::new(clock, Tokens::new(token_ttl_milliseconds)),

@@ -10,6 +10,7 @@ use prost::Message;
 use tokio::sync::watch;
 
 use crate::node::error::NodeError;
+use crate::node::proof::ProofKey;
 use crate::node::shared::Shared;
 use etcd_base::types::MemberId;
 use etcd_core::membership::Member;
@@ -29,8 +30,10 @@ impl Shared {
     ) -> io::Result<Response<Bytes>> {
         let mut outcome = Err(io::Error::other("it has no peer URL"));
         for url in &member.peer_urls {
+            let mut request = request.clone();
+            ProofKey::own().sign(request.headers_mut(), self.identity.member_id, url);
             let url = Url::parse(url).map_err(io::Error::other)?;
-            let asking = self.http.ask(&url, request.clone(), RESPONSE_BYTES_MAX);
+            let asking = self.http.ask(&url, request, RESPONSE_BYTES_MAX);
             let limit = self.settings.request_timeout();
             outcome = tokio::time::timeout(limit, asking)
                 .await
