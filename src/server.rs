@@ -12,6 +12,7 @@ mod listeners;
 mod memory;
 mod memory_budget;
 mod overview;
+mod peer_check;
 mod pitfall_monitor;
 mod quota_metrics;
 mod quota_warning;
@@ -49,7 +50,7 @@ use etcd_proxy as proxy;
 use exit::Stop;
 use listeners::Listeners;
 
-/// Number of threads for blocking calls: starting and stopping the member, and name resolution. Long reads have their
+/// Number of threads for blocking calls: starting and stopping the member. Long reads and name lookups have their
 /// own threads. A failpoint can delay any number of tasks.
 const BLOCKING_THREADS_MAX: usize = if cfg!(feature = "failpoints") { 512 } else { 4 };
 /// Timeout for draining clients when the process stops. Most take milliseconds.
@@ -181,7 +182,8 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     };
     if !has_begun && settings.bootstrap.is_none() {
         notifier.status("discovering the other members");
-        let http = HttpClient::new(etcd_config::peer_http_options(config)?);
+        settings.http = etcd_config::bootstrap_http_options(config)?;
+        let http = HttpClient::new(settings.http.clone());
         let bootstrap = async {
             let cluster = bootstrap::initial_cluster(config).await?;
             logging::emit(config.settings.startup_line(false, ""));
@@ -196,6 +198,7 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
         logging::emit(config.settings.startup_line(true, ""));
         announce::initial_cluster_ignored(config);
     }
+    let peer_options = settings.http.clone();
     let opening = Box::pin(repair::start(&repairer, settings, &listeners, &notifier));
     let mut running = tokio::select! {
         started = waiting(&notifier, Duration::ZERO, etcd_base::disk::operations, opening) => started?,
@@ -244,7 +247,9 @@ async fn member(config: &Config, audit: &mut Option<Arc<Audit>>) -> Result<Optio
     tracing::info!("notifying init daemon");
     notifier.ready();
     tracing::info!("successfully notified init daemon");
-    tokio::spawn(pitfall_monitor::run(config.clone(), node.clone()));
+    let peer_tls = serving.tls.iter().find(|it| it.usage() == "peer").cloned();
+    let peers = peer_check::PeerCheck::new(config, peer_options, peer_tls);
+    tokio::spawn(pitfall_monitor::run(config.clone(), node.clone(), peers));
     tokio::spawn(line.run(notifier.clone()));
     tokio::spawn(watchdog(notifier.clone(), node.clone()));
     // The error to end with after an orderly stop.

@@ -6,6 +6,8 @@
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
+use futures_util::future::join_all;
+
 use etcd_config::{Config, InitialCluster};
 use etcd_platform::logging::{Line, emit};
 use etcd_platform::net::{Address, Resolver, Url};
@@ -132,10 +134,11 @@ async fn look_up(resolver: &Resolver, query: Query<'_>) -> [Listed; 2] {
             records,
         }
     };
-    [
-        list("etcd-server-ssl", "https").await,
-        list("etcd-server", "http").await,
-    ]
+    tokio::join!(
+        list("etcd-server-ssl", "https"),
+        list("etcd-server", "http")
+    )
+    .into()
 }
 
 /// The addresses that the advertised URLs resolve to.
@@ -174,8 +177,14 @@ async fn records(
     let listed = listed
         .map_err(|reason| format!("error querying DNS SRV records for _{service} {reason}"))?;
     let mut records = Vec::new();
-    for (host, port) in listed {
-        let whose = match places(resolver, &host, port).await {
+    let found = join_all(
+        listed
+            .iter()
+            .map(|(host, port)| places(resolver, host, *port)),
+    )
+    .await;
+    for ((host, port), found) in listed.into_iter().zip(found) {
+        let whose = match found {
             Err(reason) => RecordOwner::Unresolved(reason),
             Ok(places) => match own.iter().find(|(own, _)| places.contains(own)) {
                 Some((place, url)) => RecordOwner::Own(*place, url.clone()),

@@ -151,10 +151,14 @@ mistake(
 })
 }
 
+/// On a thread of its own, which a stop does not wait for.
 async fn blocking<T: Send + 'static>(
     look_up: impl FnOnce() -> Result<T, Mismatch> + Send + 'static,
 ) -> Result<T, Mismatch> {
-    let looked_up = tokio::task::spawn_blocking(look_up).await;
+    let (done, looked_up) = tokio::sync::oneshot::channel();
+    let thread = std::thread::Builder::new().spawn(move || drop(done.send(look_up())));
+    thread.map_err(|error| format!("cannot start a thread: {error}"))?;
+    let looked_up = looked_up.await;
     looked_up.unwrap_or_else(|error| Err(error.to_string().into()))
 }
 

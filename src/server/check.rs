@@ -15,15 +15,16 @@ use std::process::Command;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::{Gid, Group, Uid, User, geteuid, initgroups, setgid, setuid};
 
+use super::peer_check::{PeerCheck, peer_urls};
 use super::{Stop, bootstrap, listeners, memory, settings};
 use etcd_api::rpc::TokenKind;
 use etcd_base::disk::{Access, Disk, RealDisk};
 use etcd_config::diagnostics::contradictions::Expected;
-use etcd_config::diagnostics::pitfalls;
+use etcd_config::diagnostics::{ProblemKind, pitfalls};
 use etcd_config::{self as config, Check, Config, Done, Problem, Unit, exit_code_of};
 use etcd_datadir::migration::summarize;
 use etcd_platform::logging::{self, AuditOutput, Level, Line, LogError, Output};
-use etcd_platform::net::{HttpClient, Url};
+use etcd_platform::net::{HttpClient, HttpOptions, Url};
 
 /// Checks a configuration on this host and reports what it has found.
 pub(super) fn run(mut check: Check) -> Done {
@@ -73,25 +74,30 @@ fn find_problems(check: &Check, config: Config) -> Vec<Problem> {
             let _ = std::env::set_current_dir(directory);
         }
     }
-    let (after_start, host) = (after_start(check, &config), config.clone());
+    let mut peers = Vec::new();
+    let (after_start, host) = (after_start(check, &config, &mut peers), config.clone());
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build();
-    let mut found = match runtime {
-        Ok(runtime) => runtime.block_on(startup_errors(check, config)),
-        Err(error) => vec![Stop::Failure(format!("cannot start the runtime: {error}"))],
+    let (mut found, of_peers) = match runtime {
+        Ok(runtime) => runtime.block_on(startup_errors(check, config, peers)),
+        Err(error) => (
+            vec![Stop::Failure(format!("cannot start the runtime: {error}"))],
+            Vec::new(),
+        ),
     };
     found.dedup();
     let found = found.into_iter().map(|stop| problem(stop.for_host(&host)));
     found
         .chain(warnings.map(Warnings::finish).unwrap_or_default())
         .chain(after_start)
+        .chain(of_peers)
         .collect()
 }
 
-/// What would go wrong once the member has started.
-fn after_start(check: &Check, config: &Config) -> Vec<Problem> {
+/// What would go wrong once the member has started. Adds the URLs of the stored peers to `peers`.
+fn after_start(check: &Check, config: &Config, peers: &mut Vec<Url>) -> Vec<Problem> {
     let mut found = Vec::new();
     let summary = summarize(
         &RealDisk,
@@ -113,6 +119,9 @@ fn after_start(check: &Check, config: &Config) -> Vec<Problem> {
             None,
             pitfalls::REPAIR,
         )];
+    }
+    if let Some((id, membership)) = stored.filter(|_| !config.cluster.force_new) {
+        peers.extend(peer_urls(id, membership));
     }
     found.extend(
         own.filter(|own| !pitfalls::has_lost_tls_settings(config, own))
@@ -137,8 +146,12 @@ fn problem(stop: Stop) -> Problem {
     }
 }
 
-/// Every error that would fail a start.
-async fn startup_errors(check: &Check, mut config: Config) -> Vec<Stop> {
+/// Every error that would fail a start, and the problems with the peers.
+async fn startup_errors(
+    check: &Check,
+    mut config: Config,
+    mut peers: Vec<Url>,
+) -> (Vec<Stop>, Vec<Problem>) {
     let trace = CreatedPaths::of(&config);
     let mut found = Vec::new();
     let mut step = |result: Result<(), Stop>| found.extend(result.err());
@@ -166,7 +179,8 @@ async fn startup_errors(check: &Check, mut config: Config) -> Vec<Stop> {
         None => step(settings::check_data_dir(&config)),
     }
     let has_begun = settings::has_begun(&config);
-    step(settings::node(&config).map(drop));
+    let mut options = None;
+    step(settings::node(&config).map(|node| options = Some(node.http)));
     step(check_audit(check, &config));
     step(
         TokenKind::from_option(&config.auth_token)
@@ -183,25 +197,47 @@ async fn startup_errors(check: &Check, mut config: Config) -> Vec<Stop> {
         // Where self-signed certificates are made.
         config.member.data_dir = scratch.path().to_owned();
     }
-    step(listeners::peer_tls(&config).map(drop));
+    let mut listener = None;
+    step(listeners::peer_tls(&config).map(|tls| listener = tls));
     step(listeners::client_tls(&config).map(drop));
     config.member.data_dir = data_dir;
+    let whole = config.clone();
     leave_out_own(&mut config, check);
     listeners::try_all(&config).into_iter().for_each(&mut step);
 
+    let is_new = matches!(has_begun, Ok(false));
     match has_begun {
         Ok(true) => {}
-        Ok(false) => step(cluster(&config).await),
+        Ok(false) => step(cluster(&config, &mut options, &mut peers).await),
         Err(stop) => step(Err(stop)),
     }
     trace.remove();
-    found
+    let Some(options) = options else {
+        return (found, Vec::new());
+    };
+    let mut of_peers = PeerCheck::new(&whole, options, listener)
+        .problems(&peers)
+        .await;
+    // The other members of a new cluster are not expected to run yet.
+    of_peers.retain(|it| !is_new || it.kind != ProblemKind::Setting);
+    (found, of_peers)
 }
 
-/// Looks for the cluster that the member would bootstrap or join.
-async fn cluster(config: &Config) -> Result<(), Stop> {
-    let http = HttpClient::new(etcd_config::peer_http_options(config)?);
+/// Looks for the cluster that the member would bootstrap or join. Sets how it would connect, and to whom.
+async fn cluster(
+    config: &Config,
+    options: &mut Option<HttpOptions>,
+    peers: &mut Vec<Url>,
+) -> Result<(), Stop> {
+    let http = HttpClient::new(
+        options
+            .insert(etcd_config::bootstrap_http_options(config)?)
+            .clone(),
+    );
     let cluster = bootstrap::initial_cluster(config).await?;
+    let members = cluster.members().iter();
+    let others = members.filter(|(name, _)| *name != config.member.name);
+    *peers = others.flat_map(|(_, urls)| urls).cloned().collect();
     // A discovery service would count this as the member's registration.
     if bootstrap::uses_discovery_service(config) {
         bootstrap::check_cluster(config, &cluster).await?

@@ -29,8 +29,10 @@ pub async fn discover_records(
         };
         Ok::<Vec<_>, String>(records.map(endpoint).collect())
     };
-    let secure = lookup("etcd-client-ssl", "https").await;
-    let plain = lookup("etcd-client", "http").await;
+    let (secure, plain) = tokio::join!(
+        lookup("etcd-client-ssl", "https"),
+        lookup("etcd-client", "http")
+    );
     match (secure, plain) {
         (Err(secure), Err(plain)) => Err(Error::Local(format!(
             "dns lookup errors: {secure} and {plain}"

@@ -72,8 +72,8 @@ pub(super) async fn run(host: &Host, options: Join) -> Outcome {
         }
         None => {
             require_unused(&service.config, stored.as_ref())?;
+            let source = source_address(&token.addresses).await;
             let detect = || {
-                let source = token.addresses.iter().find_map(|it| source_address(it));
                 source
                     .map(|it| it.to_string())
                     .ok_or_else(|| format!("there is no route to {}", token.addresses.join(" or ")))
@@ -211,7 +211,7 @@ async fn preflight(
     own: &HostDetails,
     replace: Option<&str>,
 ) -> Outcome<Inviter> {
-    let listener = listen(&own.peer_address, &token.addresses);
+    let listener = listen(&own.peer_address, &token.addresses).await;
     let inviter = contact(token, key, own).await?;
     let replaced = find_replaced(&inviter.members, own, replace)?;
     if listener.as_ref().is_some_and(|it| it.accept().is_err()) {
@@ -276,7 +276,7 @@ async fn check_client_port(
     own: &HostDetails,
 ) -> Outcome {
     let address = authority_of(&own.client_url);
-    let _listener = listen(address, &token.addresses);
+    let _listener = listen(address, &token.addresses).await;
     let checked = Box::pin(etcd_pki::check(&inviter.address, token, key, address)).await?;
     match checked.callback_error {
         None => Ok(()),

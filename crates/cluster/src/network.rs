@@ -1,13 +1,15 @@
 //! This host's addresses, and whether other members' ports are reachable.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, TcpListener, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 
-use etcd_platform::net::{Url, dial};
+use etcd_platform::net::{Address, Url, dial, resolve};
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interfaces of container and VM networks, which other hosts cannot reach.
@@ -79,9 +81,28 @@ pub(super) fn only_address() -> Result<String, String> {
     }
 }
 
-/// The address from which this host connects to `host:port`. Connecting a UDP socket sends nothing.
-pub(super) fn source_address(remote: &str) -> Option<IpAddr> {
-    remote.to_socket_addrs().ok()?.find_map(|remote| {
+/// Where `host:port` leads.
+async fn places(address: &str) -> Result<Vec<SocketAddr>, String> {
+    match Address::parse(address)? {
+        Address::Tcp(host, port) => resolve(&host, port).await.map_err(|it| it.to_string()),
+        Address::Unix(_) => Ok(Vec::new()),
+    }
+}
+
+/// The address from which this host connects to the first `host:port` that resolves and has a route.
+pub(super) async fn source_address(remotes: &[String]) -> Option<IpAddr> {
+    let mut lookups: FuturesUnordered<_> = remotes.iter().map(|it| places(it)).collect();
+    while let Some(found) = lookups.next().await {
+        if let Some(source) = source_for(found.unwrap_or_default()) {
+            return Some(source);
+        }
+    }
+    None
+}
+
+/// Connecting a UDP socket sends nothing.
+fn source_for(remotes: Vec<SocketAddr>) -> Option<IpAddr> {
+    remotes.into_iter().find_map(|remote| {
         let socket = UdpSocket::bind(if remote.is_ipv4() {
             "0.0.0.0:0"
         } else {
@@ -95,19 +116,17 @@ pub(super) fn source_address(remote: &str) -> Option<IpAddr> {
 
 /// Listens where a member with this `host:port` will, to test connections to it. Behind NAT, that is the address from which
 /// this host connects to `remotes`. `None`: something listens there already.
-pub(super) fn listen(address: &str, remotes: &[String]) -> Option<TcpListener> {
+pub(super) async fn listen(address: &str, remotes: &[String]) -> Option<TcpListener> {
     let (host, port) = address.rsplit_once(':')?;
     let is_literal = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     // Debian resolves the host's own name to a loopback address.
-    let resolved = address
-        .to_socket_addrs()
-        .into_iter()
-        .flatten()
-        .map(|it| it.ip());
-    let mut local = resolved.filter(|it| (is_literal || !it.is_loopback()) && is_local(*it));
-    let ip = local
-        .next()
-        .or_else(|| remotes.iter().find_map(|it| source_address(it)))?;
+    let resolved = places(address).await.unwrap_or_default();
+    let is_usable = |it: &IpAddr| (is_literal || !it.is_loopback()) && is_local(*it);
+    let local = resolved.iter().map(SocketAddr::ip).find(is_usable);
+    let ip = match local {
+        Some(ip) => ip,
+        None => source_address(remotes).await?,
+    };
     let listener = TcpListener::bind((ip, port.parse().ok()?)).ok()?;
     listener.set_nonblocking(true).ok().map(|()| listener)
 }
@@ -117,11 +136,11 @@ pub(super) async fn require_own(address: &str) -> Result<(), String> {
     let reject = |reason: &dyn std::fmt::Display| {
         format!("{address} does not lead to this host ({reason}): correct --address")
     };
-    let mut resolved = address.to_socket_addrs().map_err(|error| reject(&error))?;
-    if resolved.any(|it| is_local(it.ip())) {
+    let resolved = places(address).await.map_err(|error| reject(&error))?;
+    if resolved.iter().any(|it| is_local(it.ip())) {
         return Ok(());
     }
-    let listener = listen(address, &[address.to_owned()]);
+    let listener = listen(address, &[address.to_owned()]).await;
     reach(&[format!("https://{address}")])
         .await
         .map_err(|error| reject(&error))?;

@@ -353,7 +353,7 @@ async fn restore_pki(
          with a token from etcd cluster invite; if not, run etcd cluster leave --force",
     )?)?;
     let key = HostKey::generate()?;
-    let _listener = network::listen(&details.peer_address, &token.addresses);
+    let _listener = network::listen(&details.peer_address, &token.addresses).await;
     let inviter = contact(&token, &key, details).await?;
     let id = data::stored(&host.service_config()?.config)?.map(|it| it.member_id.0);
     if !inviter.members.iter().any(|it| Some(it.id) == id) {

@@ -6,13 +6,13 @@
 //! addresses.
 
 use std::fmt;
-use std::net::ToSocketAddrs;
+use std::io;
 use std::time::{Duration, Instant};
 
 use etcd_base::go::{os_error_text, quote};
 use etcd_core::membership::{Member, member_id};
 use etcd_platform::logging::Line;
-use etcd_platform::net::{Url, url};
+use etcd_platform::net::{Address, Url, resolve_blocking, url};
 
 /// Timeout and interval of name resolution.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -205,7 +205,13 @@ fn resolve(url: &Url, deadline: Instant, log: &dyn Fn(Line)) -> Result<Vec<Strin
     let host = url.authority();
     loop {
         let line = |message| Line::info(message).display("url", url).with("host", host);
-        let found = host.to_socket_addrs().map(Vec::from_iter);
+        let found = match url.address() {
+            Ok(Address::Tcp(name, port)) => {
+                resolve_blocking(&name, port, Instant::now() + RESOLVE_TIMEOUT)
+            }
+            Ok(Address::Unix(_)) => Ok(Vec::new()),
+            Err(reason) => Err(io::Error::other(reason)),
+        };
         let reason = match found.as_deref() {
             Ok([first, ..]) => {
                 log(line("resolved URL Host").with("resolved-addr", first.to_string()));

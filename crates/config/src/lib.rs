@@ -72,7 +72,7 @@ pub use inspect::Check;
 use inspect::Inspected;
 pub use legacy::unusable_predecessor;
 pub use model::{Config, DiscoveryService, DiscoveryUrl, Tls};
-pub use peer_client::peer_http_options;
+pub use peer_client::{bootstrap_http_options, peer_http_options};
 pub use problem::Problem;
 pub use process::{host_root, unread_files_of_this_process};
 pub use sample::Description;

@@ -20,6 +20,21 @@ const DESCRIPTORS_PER_IDLE_CONNECTION: u64 = 256;
 /// Options for all connections to other members. With `--peer-auto-tls`, the listeners must already have generated the
 /// certificate.
 pub fn peer_http_options(config: &Config) -> Result<HttpOptions, tls::TlsError> {
+    http_options(config, None)
+}
+
+/// The options for the run in which a member bootstraps or joins. As in etcd, only then must members that are found in DNS,
+/// and have no CA of their own, have certificates for the domain.
+pub fn bootstrap_http_options(config: &Config) -> Result<HttpOptions, tls::TlsError> {
+    let domain = &config.cluster.discovery_domain;
+    let is_required = !domain.is_empty() && config.peer_tls.trusted_ca_file.is_none();
+    http_options(config, is_required.then(|| domain.clone()))
+}
+
+fn http_options(
+    config: &Config,
+    server_name: Option<String>,
+) -> Result<HttpOptions, tls::TlsError> {
     let options = &config.peer_tls;
     let is_self_signed = options.auto_tls && options.cert_file.is_none();
     let certificate = if is_self_signed {
@@ -34,9 +49,7 @@ pub fn peer_http_options(config: &Config) -> Result<HttpOptions, tls::TlsError> 
     let tls = tls::Client::load(tls::ClientOptions {
         trusted_ca_file: options.trusted_ca_file.clone(),
         certificate,
-        // Without a CA of their own, members found in DNS have certificates for the domain.
-        server_name: Some(config.cluster.discovery_domain.clone())
-            .filter(|domain| !domain.is_empty() && options.trusted_ca_file.is_none()),
+        server_name,
         insecure_skip_verify: is_self_signed,
         allowed_common_names: options.allowed_cns.clone(),
         allowed_host_names: options.allowed_hostnames.clone(),
@@ -102,6 +115,21 @@ mod tests {
             local_address("--feature-gates=SetMemberLocalAddr=false"),
             None
         );
+    }
+
+    #[test]
+    fn the_discovery_domain_is_only_required_by_the_bootstrap() {
+        let config = config_of(&["--discovery-srv=etcd.test"]);
+        let made = rcgen::generate_simple_self_signed(["a.etcd.test".to_owned()]).unwrap();
+        let is_for_host = |options: HttpOptions| {
+            let checked = options
+                .tls
+                .unwrap()
+                .check("a.etcd.test", std::slice::from_ref(made.cert.der()));
+            !matches!(checked, Err(tls::VerificationError::NotForHost(_)))
+        };
+        assert!(!is_for_host(bootstrap_http_options(&config).unwrap()));
+        assert!(is_for_host(peer_http_options(&config).unwrap()));
     }
 
     #[test]

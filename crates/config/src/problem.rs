@@ -24,6 +24,7 @@ pub enum Pitfall {
     CertificateRejected,
     PeerPortOpen,
     PeerPortUnauthenticated,
+    PeerRejected,
     PeerScheme,
     SettingsNotRead,
     ClientUrlOnPeerPort,
@@ -31,10 +32,11 @@ pub enum Pitfall {
 }
 
 impl Pitfall {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::CertificateRejected,
         Self::PeerPortOpen,
         Self::PeerPortUnauthenticated,
+        Self::PeerRejected,
         Self::PeerScheme,
         Self::SettingsNotRead,
         Self::ClientUrlOnPeerPort,
@@ -47,6 +49,7 @@ impl Pitfall {
             Self::CertificateRejected => "certificate-rejected",
             Self::PeerPortOpen => "peer-port-open",
             Self::PeerPortUnauthenticated => "peer-port-unauthenticated",
+            Self::PeerRejected => "peer-rejected",
             Self::PeerScheme => "peer-scheme",
             Self::SettingsNotRead => "settings-not-read",
             Self::ClientUrlOnPeerPort => "client-url-on-peer-port",
@@ -76,6 +79,9 @@ impl Pitfall {
             }
             Self::PeerPortUnauthenticated => {
                 "clients need credentials, but its peer port accepts anyone, which bypasses all permissions"
+            }
+            Self::PeerRejected => {
+                "it rejects the certificate or the names of a running peer, or the peer rejects its own"
             }
             Self::PeerScheme => {
                 "its peer TLS settings do not match the peer URLs in the membership"

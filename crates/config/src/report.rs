@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::exit::{EXIT_CONFIG, EXIT_USAGE};
 use super::options::Opt;
-use crate::problem::Problem;
+use crate::problem::{Pitfall, Problem, ProblemKind};
 
 /// The result of examining a configuration.
 #[derive(Debug)]
@@ -56,6 +56,12 @@ impl Report {
         let warnings = self.problems.len() - errors;
         let verdict = if errors == 0 {
             "a member would start with it"
+        } else if self
+            .problems
+            .iter()
+            .all(|it| !it.is_error || it.kind == ProblemKind::Pitfall(Pitfall::PeerRejected))
+        {
+            "a member would not work with all of its peers"
         } else {
             "a member would not start with it"
         };

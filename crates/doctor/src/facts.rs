@@ -20,6 +20,8 @@ pub struct Facts {
     pub endpoints: Vec<EndpointFacts>,
     /// The members; empty if unknown.
     pub members: Vec<pb::Member>,
+    /// The peer ports that were probed, with their member's ID and their URL.
+    pub peers: Vec<(u64, String, Probe)>,
     /// The raised alarms.
     pub alarms: Vec<pb::AlarmMember>,
     /// The client certificate in use, and its file.

@@ -30,6 +30,7 @@ pub fn judge(
     let facts = Facts {
         endpoints: reports.iter().map(endpoint_facts).collect(),
         members: reports.iter().map(|(member, _)| member.to_wire()).collect(),
+        peers: Vec::new(),
         alarms,
         client_certificate: None,
         largest_prefix: largest.map(named_with_size),

@@ -70,6 +70,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
         validity(certificate, "the client certificate", fix, &mut collector);
     }
     collector.findings.extend(setup::diagnose(facts));
+    collector.findings.extend(super::peers::diagnose(facts));
     alarms(facts, &mut collector);
     only_learners(facts, &mut collector);
     quorum(facts, &mut collector);

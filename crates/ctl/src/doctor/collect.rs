@@ -11,7 +11,9 @@ use etcd_base::pb::inspectpb::{BackupsRequest, SpaceRequest};
 use etcd_cli::exit::Failure;
 use etcd_client::{Client, ClientConfig, Credentials, Deadline, Endpoint, Error, probe};
 use etcd_doctor::prometheus::{Metrics, page};
-use etcd_doctor::{Certificate, EndpointFacts, Facts, named_with_size, seconds_now};
+use etcd_doctor::{
+    Certificate, EndpointFacts, Facts, named_with_size, peers_to_probe, seconds_now,
+};
 use etcd_platform::tls;
 
 /// Timeout for all queries to one endpoint.
@@ -60,6 +62,26 @@ pub(crate) async fn collect(spec: &Spec, timeout: Duration) -> Result<Facts, Fai
         endpoint.advertised_by = found.map(|member| member.id);
     }
     Ok(facts)
+}
+
+/// Verifies the certificates on peer ports with the client's CAs.
+pub(super) async fn probe_peers(spec: &Spec, facts: &mut Facts) -> Result<(), Failure> {
+    let peers = peers_to_probe(facts);
+    if peers.is_empty() {
+        return Ok(());
+    }
+    let ca_file = Some(&spec.tls.cacert).filter(|it| !it.is_empty());
+    let tls = tls::Client::load(tls::ClientOptions {
+        trusted_ca_file: ca_file.map(Into::into),
+        ..Default::default()
+    });
+    let tls = &tls.map_err(Failure::error)?;
+    let probes = peers.into_iter().map(|(id, url)| async move {
+        let found = probe(&Endpoint::parse(&url), Some(tls)).await;
+        (id, url, found)
+    });
+    facts.peers = join_all(probes).await;
+    Ok(())
 }
 
 /// The prefix that uses the most space, with its size; `None` if the member does not report it.

@@ -39,7 +39,8 @@ struct Report {
 async fn run(mut invocation: Invocation) -> Result<(), Failure> {
     let (spec, display) = invocation.spec().await?;
     let timeout = invocation.duration("command-timeout");
-    let facts = collect::collect(&spec, timeout).await?;
+    let mut facts = collect::collect(&spec, timeout).await?;
+    collect::probe_peers(&spec, &mut facts).await?;
     let findings = diagnose(&facts);
     let mut severities = findings.iter().map(|finding| finding.severity);
     let report = Report {

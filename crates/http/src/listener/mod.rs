@@ -41,5 +41,6 @@ pub use http1::{Idle, UpgradeHandler, run_http1};
 pub use profile::profiles;
 pub use requests::serve_requests;
 pub use route_table::RouteTable;
+pub use san::verify_client_address;
 pub use scrape::metrics as scrape_metrics;
 pub use shutdown::Shutdown;

@@ -1,16 +1,22 @@
 //! Verifies that another member connects from the host its certificate was issued for.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use rustls::pki_types::{CertificateDer, ServerName};
 
 use etcd_base::go::quote;
 use etcd_platform::net::Resolver;
 use etcd_platform::tls::Certificate;
 
+/// How long a lookup runs alone. Most certificates match early, so starting all lookups at once would waste queries and sockets.
+const LOOKUP_HEAD_START: Duration = Duration::from_millis(50);
+
 /// Matches the address of a client against the addresses and host names in its certificate. A certificate with neither
 /// is valid everywhere. Error texts are etcd's.
-pub(super) async fn verify_client_address(
+pub async fn verify_client_address(
     certificate: &CertificateDer<'_>,
     client: IpAddr,
 ) -> Result<(), String> {
@@ -57,19 +63,38 @@ async fn resolves_to(resolver: &Resolver, names: &[&str], address: IpAddr) -> Re
             None => found == name,
         })
     };
-    let found = resolver.names(address).await;
-    let mut outcome = found.map(|found| found.iter().any(matches));
-    if outcome == Ok(true) {
-        return outcome;
-    }
-    for name in names.iter().filter(|name| !name.starts_with('*')) {
-        match resolver.addresses(name).await {
-            Ok(found) if found.contains(&address) => return Ok(true),
-            Ok(_) => {}
-            Err(reason) => outcome = Err(reason),
+    let mut hosts = names.to_vec();
+    hosts.retain(|name| !name.starts_with('*'));
+    // The reverse lookup has the number 0.
+    let look_up = |number: usize| {
+        let (host, matches) = (number.checked_sub(1).map(|at| hosts[at]), &matches);
+        async move {
+            let outcome = match host {
+                None => resolver
+                    .names(address)
+                    .await
+                    .map(|found| found.iter().any(matches)),
+                Some(host) => resolver
+                    .addresses(host)
+                    .await
+                    .map(|found| found.contains(&address)),
+            };
+            (number, outcome)
+        }
+    };
+    let (mut waiting, mut running) = (0..=hosts.len(), FuturesUnordered::new());
+    let mut last_failure: Option<(usize, String)> = None;
+    loop {
+        running.extend(waiting.next().map(&look_up));
+        match tokio::time::timeout(LOOKUP_HEAD_START, running.next()).await {
+            Ok(Some((_, Ok(true)))) => return Ok(true),
+            Ok(Some((number, Err(reason)))) => {
+                last_failure = last_failure.max(Some((number, reason)))
+            }
+            Ok(None) => return last_failure.map_or(Ok(false), |(_, reason)| Err(reason)),
+            Ok(Some((_, Ok(false)))) | Err(_) => {}
         }
     }
-    outcome
 }
 
 #[cfg(test)]
@@ -87,6 +112,22 @@ mod tests {
         assert_eq!(verify(&["10.0.0.1", "127.0.0.1"]).await, Ok(()));
         let error = "x509: certificate is valid for 10.0.0.1, not 127.0.0.1";
         assert_eq!(verify(&["10.0.0.1"]).await, Err(error.to_owned()));
+    }
+
+    /// In turn, these lookups would take longer than ten minutes.
+    #[tokio::test]
+    async fn lookups_that_hang_do_not_hold_up_the_one_that_matches() {
+        let (resolver, _) = Resolver::of_zone(
+            "2.2.0.10.in-addr.arpa. HANG\n\
+             gone.ex.test. HANG\n\
+             gone.ex.test.search.test. HANG\n\
+             two.ex.test. A 10.0.2.2",
+        )
+        .await;
+        let names = [&["gone.ex.test"; 30][..], &["two.ex.test"]].concat();
+        let found = resolves_to(&resolver, &names, [10, 0, 2, 2].into());
+        let found = tokio::time::timeout(Duration::from_secs(60), found).await;
+        assert_eq!(found, Ok(Ok(true)));
     }
 
     #[tokio::test]

@@ -7,10 +7,10 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
-use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
+use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{Address, ConnectError, ConnectErrorKind, Stream};
+use super::{Address, ConnectError, ConnectErrorKind, Stream, resolve};
 use etcd_base::go::os_error_text;
 
 /// Inactivity after which the kernel checks whether the other side still exists, and the interval between its nine
@@ -56,8 +56,8 @@ async fn dial_tcp(
         let text = format!("dial tcp: lookup {host}: {reason}");
         io::Error::new(kind, ConnectError::new(ConnectErrorKind::UnknownHost, text))
     };
-    let addresses = match timeout_at(deadline, lookup_host((host, port))).await {
-        Ok(Ok(addresses)) => addresses.collect::<Vec<_>>(),
+    let addresses = match timeout_at(deadline, resolve(host, port)).await {
+        Ok(Ok(addresses)) => addresses,
         Ok(Err(error)) => return Err(failed(kind(&error), &os_error_text(&error))),
         Err(_) => return Err(failed(io::ErrorKind::TimedOut, "i/o timeout")),
     };

@@ -1,24 +1,29 @@
-//! DNS lookups: SRV records, and the addresses and names of hosts.
+//! SRV records, and all addresses and names of hosts. `/etc/hosts` and DNS come first, as in Go (ADR 49).
 
 use std::cmp::Reverse;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::time::Duration;
 
 use hickory_resolver::config::{LookupIpStrategy, ResolveHosts, ResolverConfig, ResolverOpts};
-use hickory_resolver::proto::op::{Query, ResponseCode};
-use hickory_resolver::proto::rr::RecordType;
+use hickory_resolver::proto::op::ResponseCode;
 use hickory_resolver::proto::rr::rdata::{PTR, SRV};
 use hickory_resolver::proto::{ProtoError, ProtoErrorKind};
-use hickory_resolver::{Hosts, Name, ResolveError, TokioResolver};
+use hickory_resolver::{Name, ResolveError, TokioResolver};
 
-use super::resolv_conf;
+use super::hosts_file::HostsFile;
+use super::{resolv_conf, resolve};
 use etcd_base::go::os_error_text;
+
+/// How long NSS is waited for once DNS has failed.
+const NSS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A DNS resolver. Errors have the text of Go's library, such as `lookup x on 10.0.0.1:53: no such host`.
 pub struct Resolver {
     resolver: TokioResolver,
     /// What `/etc/hosts` says comes first.
-    hosts: Arc<Hosts>,
+    hosts: HostsFile,
+    /// Whether NSS is asked for hosts that DNS does not know.
+    asks_nss: bool,
 }
 
 /// The target of an SRV record.
@@ -48,18 +53,22 @@ impl Resolver {
     /// Uses the system's configuration.
     pub fn of_system() -> Result<Self, String> {
         let (config, options) = resolv_conf::of_system();
-        let hosts = Hosts::from_system().unwrap_or_default();
-        Ok(Self::new(config, options, hosts))
+        Ok(Self {
+            asks_nss: true,
+            ..Self::new(config, options, HostsFile::of_system())
+        })
     }
 
-    fn new(config: ResolverConfig, mut options: ResolverOpts, hosts: Hosts) -> Self {
+    fn new(config: ResolverConfig, mut options: ResolverOpts, hosts: HostsFile) -> Self {
         options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
         options.use_hosts_file = ResolveHosts::Never;
         let builder = TokioResolver::builder_with_config(config, Default::default());
-        let mut resolver = builder.with_options(options).build();
-        let hosts = Arc::new(hosts);
-        resolver.set_hosts(hosts.clone());
-        Self { resolver, hosts }
+        let resolver = builder.with_options(options).build();
+        Self {
+            resolver,
+            hosts,
+            asks_nss: false,
+        }
     }
 
     /// Hosts and ports of a service such as `_etcd-client._tcp.example.com`, preferred ones first.
@@ -82,33 +91,46 @@ impl Resolver {
         if let Ok(address) = host.parse() {
             return Ok(vec![address]);
         }
-        let known = self.known_addresses(host);
-        if !known.is_empty() {
-            return Ok(known);
+        let mut found = self.hosts.addresses(host);
+        if found.is_empty() {
+            found = match self.search(host, |name| self.addresses_of(name)).await {
+                Ok(found) => found,
+                Err(reason) => self.addresses_in_nss(host).await.ok_or(reason)?,
+            };
         }
-        let found = self.search(host, |name| self.resolver.lookup_ip(name));
-        let mut found: Vec<_> = found.await?.iter().collect();
         found.sort_by_key(IpAddr::is_ipv6);
         Ok(found)
     }
 
-    /// The addresses in `/etc/hosts`.
-    fn known_addresses(&self, host: &str) -> Vec<IpAddr> {
-        let Ok(name) = Name::from_str_relaxed(host.to_lowercase()) else {
-            return Vec::new();
-        };
-        let families = [RecordType::A, RecordType::AAAA].into_iter();
-        let queries = families.map(|family| Query::query(name.clone(), family));
-        let found = queries.filter_map(|query| self.hosts.lookup_static_host(&query));
-        let addresses = found.flat_map(|found| {
-            let addresses = found.iter().filter_map(|record| record.ip_addr());
-            addresses.collect::<Vec<_>>()
-        });
-        addresses.collect()
+    async fn addresses_of(&self, name: Name) -> Result<Vec<IpAddr>, ResolveError> {
+        match self.hosts.addresses(&name.to_ascii()) {
+            listed if listed.is_empty() => {
+                Ok(self.resolver.lookup_ip(name).await?.iter().collect())
+            }
+            listed => Ok(listed),
+        }
+    }
+
+    async fn addresses_in_nss(&self, host: &str) -> Option<Vec<IpAddr>> {
+        // The C library takes `127.1` and `0x7f000001` for addresses.
+        let is_numeric = host
+            .rsplit('.')
+            .next()?
+            .starts_with(|c: char| c.is_ascii_digit());
+        if !self.asks_nss || is_numeric {
+            return None;
+        }
+        let found = tokio::time::timeout(NSS_TIMEOUT, resolve(host, 0)).await;
+        let found: Vec<_> = found.ok()?.ok()?.iter().map(|it| it.ip()).collect();
+        (!found.is_empty()).then_some(found)
     }
 
     /// The names of the host with this address.
     pub async fn names(&self, address: IpAddr) -> Result<Vec<String>, String> {
+        let listed = self.hosts.names(address);
+        if !listed.is_empty() {
+            return Ok(listed);
+        }
         let found = self.resolver.reverse_lookup(address).await;
         let found = found.map_err(|error| self.failed(&address.to_string(), &error))?;
         let name = |name: &PTR| name.to_string().trim_end_matches('.').to_owned();
@@ -191,7 +213,8 @@ fn is_missing(error: &ResolveError) -> bool {
 #[cfg(any(test, feature = "test-support"))]
 impl Resolver {
     /// Queries a name server that serves these records, one per line: `name SRV priority weight port host`, `name A address`,
-    /// `name AAAA address` or `name PTR host`. For `name FAIL` it fails. The search list is `search.test`. Also returns the
+    /// `name AAAA address` or `name PTR host`. For `name FAIL` it fails, and for `name HANG` it is silent.
+    /// The search list is `search.test`. Also returns the
     /// server's address.
     pub async fn of_zone(zone: &str) -> (Self, std::net::SocketAddr) {
         use hickory_resolver::config::NameServerConfig;
@@ -203,6 +226,13 @@ impl Resolver {
             zone.lines().partition(|line| line.ends_with(" FAIL"));
         let failing = failing.iter().map(|line| line.replace(" FAIL", ""));
         let failing: Vec<_> = failing.collect();
+
+        let (hanging, zone): (Vec<_>, Vec<_>) =
+            zone.into_iter().partition(|line| line.ends_with(" HANG"));
+        let hanging: Vec<_> = hanging
+            .iter()
+            .map(|line| line.replace(" HANG", ""))
+            .collect();
 
         let record = |line: &str| {
             let words: Vec<_> = line.split_whitespace().collect();
@@ -229,6 +259,9 @@ impl Resolver {
                 let (length, from) = socket.recv_from(&mut bytes).await.unwrap();
                 let question = Message::from_vec(&bytes[..length]).unwrap();
                 let query = question.query().unwrap().clone();
+                if hanging.contains(&query.name().to_string()) {
+                    continue;
+                }
                 let mut response = Message::new();
                 for record in &records {
                     if record.name() == query.name() && record.record_type() == query.query_type() {
@@ -255,9 +288,9 @@ impl Resolver {
         let server = NameServerConfig::new(address, Protocol::Udp);
         let search = vec![Name::from_ascii("search.test.").unwrap()];
         let config = ResolverConfig::from_parts(None, search, vec![server]);
-        let mut hosts = Hosts::default();
-        let known = "10.0.9.1 Known\n2001:db8::9 known\n";
-        hosts.read_hosts_conf(known.as_bytes()).unwrap();
+        let hosts = HostsFile::new(
+            b"10.0.9.1 Known\n2001:db8::9 known\n10.0.9.2 short.search.test # f\xfcr",
+        );
         (Self::new(config, ResolverOpts::default(), hosts), address)
     }
 }
@@ -308,6 +341,7 @@ mod tests {
         assert_eq!(of("localhost").await, ["127.0.0.1", "::1"]);
         // `/etc/hosts` comes first.
         assert_eq!(of("known").await, ["10.0.9.1", "2001:db8::9"]);
+        assert_eq!(of("short").await, ["10.0.9.2"]);
     }
 
     #[tokio::test]

@@ -57,7 +57,7 @@ pub struct HttpOptions {
 #[derive(Clone)]
 pub struct HttpClient {
     client: Client<TimeoutConnector<Dialer>, UnsyncBoxBody<Bytes, BoxError>>,
-    proxies: Arc<ForwardProxies>,
+    dialer: Dialer,
 }
 
 impl HttpClient {
@@ -91,13 +91,13 @@ impl HttpClient {
         proxies: ForwardProxies,
         environment: Environment,
     ) -> Self {
-        let proxies = Arc::new(proxies);
         let (pause_max, idle_max) = (options.pause_max, options.idle_connections_max);
-        let mut connector = TimeoutConnector::new(Dialer {
+        let dialer = Dialer {
             options: Arc::new(options),
-            proxies: proxies.clone(),
+            proxies: Arc::new(proxies),
             environment,
-        });
+        };
+        let mut connector = TimeoutConnector::new(dialer.clone());
         connector.set_read_timeout(Some(pause_max));
         connector.set_write_timeout(Some(pause_max));
         connector.set_reset_reader_on_write(true);
@@ -106,7 +106,13 @@ impl HttpClient {
             .pool_idle_timeout(idle_timeout)
             .pool_max_idle_per_host(idle_max)
             .build(connector);
-        Self { client, proxies }
+        Self { client, dialer }
+    }
+
+    /// Opens a connection as for a request, and leaves it to the caller.
+    pub async fn connect(&self, url: &Url) -> io::Result<Stream> {
+        let uri = target(url, &Uri::default()).map_err(io::Error::other)?;
+        self.dialer.open(uri).await
     }
 
     /// Sends a request to the server in `url`. The request's URI consists of a path and an optional query. Dropping the
@@ -125,7 +131,7 @@ impl HttpClient {
             head.headers
                 .insert(HOST, HeaderValue::from_static("localhost"));
         } else if !url.is_tls()
-            && let Some(proxy) = self.proxies.of(&head.uri)
+            && let Some(proxy) = self.dialer.proxies.of(&head.uri)
             && let Some(login) = proxy.login()
         {
             head.headers.insert(PROXY_AUTHORIZATION, login.clone());

@@ -1,7 +1,8 @@
 //! Network access: addresses, connections, and requests to other servers.
 //!
 //! [`Url`] is an address as in etcd's options and member lists, [`Address`] is where it leads, [`dial()`] connects to it,
-//! and [`HttpClient`] sends requests. [`Resolver`] finds services and hosts in DNS. Errors are [`std::io::Error`]s with
+//! and [`HttpClient`] sends requests. [`resolve`] says where a host is, and [`Resolver`] finds all records of a service,
+//! host or address; nothing else looks up names (ADR 49). Errors are [`std::io::Error`]s with
 //! the text of Go's library, which users of etcd search for; timeouts are of kind `TimedOut`.
 //!
 //! Callers set a timeout for every operation. Deliberately absent: listeners (`etcd_http`), gRPC (`etcd_client`), and the
@@ -13,7 +14,9 @@ mod connect_error;
 mod dial;
 mod dns;
 mod forward_proxy;
+mod hosts_file;
 mod http_client;
+mod lookups;
 mod resolv_conf;
 pub mod response;
 mod stream;
@@ -26,6 +29,7 @@ pub use dial::{dial, keep_alive};
 pub use dns::{Resolver, ServiceRecord};
 pub use forward_proxy::ForwardProxies;
 pub use http_client::{HttpClient, HttpOptions, ResponseBody};
+pub use lookups::{resolve, resolve_blocking};
 pub use stream::{Stream, address_text};
 pub use url::Url;
 

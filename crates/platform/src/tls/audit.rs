@@ -127,6 +127,11 @@ pub fn client_rejections(cert_file: &Path, options: &ServerOptions, hosts: &[&st
     found
 }
 
+/// Whether a certificate's extended key usage lets a client present it.
+pub fn is_for_clients(certificate: &[u8]) -> bool {
+    Certificate::parse(certificate).is_ok_and(|it| it.is_for(Purpose::Client))
+}
+
 /// The subject of a CA in `other` whose client certificates a listener with these options accepts as well.
 pub fn shared_authority(options: &ServerOptions, other: &Path) -> Option<String> {
     let algorithms = options

@@ -38,7 +38,7 @@ mod verify;
 #[cfg(test)]
 mod tests;
 
-pub use audit::{Roots, client_rejections, server_rejections, shared_authority};
+pub use audit::{Roots, client_rejections, is_for_clients, server_rejections, shared_authority};
 pub use certificate::Certificate;
 pub use cipher::{Protocol, Version, check_cipher_suite};
 pub use client::{Client, ClientOptions};
@@ -52,6 +52,7 @@ pub use files::read_pair;
 pub use fuzz::verify_chain;
 pub use pem::{certificate, private_key, public_key};
 pub use rehearsal::{Party, handshake, is_issued_by, is_signed_by, verify_without_backtracking};
+pub use rustls::pki_types::CertificateDer;
 pub use self_signed::self_signed;
 pub use server::{Server, ServerOptions};
 pub use verify::common_name;

@@ -8,8 +8,9 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::SingleCertAndKey;
 use tokio::sync::watch;
 
@@ -17,7 +18,7 @@ use super::certificate::{Certificate, Purpose};
 use super::defect::FileError;
 use super::files::{self, Watched};
 use super::verify::{Allowed, ClientVerifier};
-use super::{Protocol, TlsError};
+use super::{Protocol, TlsError, handshake_error_text};
 use crate::logging::message_id;
 use crate::metrics;
 
@@ -65,6 +66,7 @@ pub struct Server {
 
 struct Loaded {
     config: Arc<ServerConfig>,
+    client_verifier: Option<Arc<ClientVerifier>>,
     certificates: Vec<CertificateFact>,
     revoked: HashSet<Vec<u8>>,
     /// Certificates that cannot be read.
@@ -171,6 +173,15 @@ impl Server {
         })
     }
 
+    /// Verifies a client's chain, leaf first, as a handshake would. `None`: clients are not asked for one.
+    pub fn check_client(&self, chain: &[CertificateDer<'_>]) -> Option<Result<(), String>> {
+        let verifier = self.current.load().client_verifier.clone()?;
+        let (own, others) = chain.split_first()?;
+        let verified = verifier.verify_client_cert(own, others, UnixTime::now());
+        let text = |error| handshake_error_text(&std::io::Error::other(error));
+        Some(verified.map(drop).map_err(text))
+    }
+
     /// `client` or `peer`.
     pub fn usage(&self) -> &'static str {
         self.options.usage
@@ -262,6 +273,7 @@ impl Loaded {
             .with_protocol_versions(&versions)
             .map_err(TlsError::Protocol)?;
         let mut revoked = HashSet::new();
+        let mut client_verifier = None;
         let builder = match trusted_ca_file {
             Some(ca_file) => {
                 let trust = files::trust(ca_file, Purpose::Client, &provider, &mut broken)?;
@@ -273,7 +285,8 @@ impl Loaded {
                 }
                 let algorithms = provider.signature_verification_algorithms;
                 let verifier = ClientVerifier::new(trust, revoked.clone(), allowed, algorithms);
-                builder.with_client_cert_verifier(Arc::new(verifier))
+                builder
+                    .with_client_cert_verifier(client_verifier.insert(Arc::new(verifier)).clone())
             }
             None if options.client_cert_auth => return Err(TlsError::NoClientCa),
             None => builder.with_no_client_auth(),
@@ -285,6 +298,7 @@ impl Loaded {
         config.send_tls13_tickets = 0;
         Ok(Self {
             config: Arc::new(config),
+            client_verifier,
             certificates,
             revoked,
             broken,

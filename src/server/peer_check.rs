@@ -1,0 +1,226 @@
+//! Whether this member and the peers that are running accept each other's certificates and names.
+//!
+//! A member that rejects its peers still works while they run upstream etcd and accept it, so without this check a
+//! migration would only fail at its last member. Every verdict is that of the code that handles real connections.
+//!
+//! A peer's client certificate cannot be seen from here. It is taken to be the one on its peer port, unless something
+//! shows that there are two. What is certain is an error; what is not, or could not be verified, is a warning.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use procfs::net::TcpState;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+
+use etcd_base::types::MemberId;
+use etcd_config::Config;
+use etcd_config::diagnostics::{Pitfall, Problem, ProblemKind};
+use etcd_core::membership::Membership;
+use etcd_http::listener::verify_client_address;
+use etcd_platform::net::{ConnectErrorKind, HttpClient, HttpOptions, Stream, Url};
+use etcd_platform::tls::{self, CertificateDer};
+
+/// For each of the three steps with a peer: connecting, its response and its names, and its names with other addresses.
+const PEER_STEP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Further addresses that are connected to the peer port are not tried.
+const SOURCES_MAX: usize = 16;
+const RESPONSE_BYTES_MAX: u64 = 4096;
+
+pub(super) struct PeerCheck {
+    http: HttpClient,
+    /// `None` if the peer port sees no certificates that the check could see.
+    listener: Option<Arc<tls::Server>>,
+    ports: Vec<u16>,
+}
+
+/// The peer URLs of the other members.
+pub(super) fn peer_urls(own: MemberId, membership: &Membership) -> Vec<Url> {
+    let witness = membership.witness().map(|it| it.id);
+    let members = membership.members();
+    let others = members.filter(|it| it.id != own.0 && Some(it.id) != witness);
+    let texts = others.flat_map(|it| &it.peer_urls);
+    texts.flat_map(|text| Url::parse(text)).collect()
+}
+
+fn rejection(is_certain: bool, text: String, fix: &str) -> Problem {
+    Problem {
+        kind: ProblemKind::Pitfall(Pitfall::PeerRejected),
+        is_error: is_certain,
+        text,
+        set_by: None,
+        fix: Some(fix.to_owned()),
+    }
+}
+
+impl PeerCheck {
+    pub(super) fn new(
+        config: &Config,
+        options: HttpOptions,
+        listener: Option<Arc<tls::Server>>,
+    ) -> Self {
+        let urls = config.listen.peer_urls.iter();
+        Self {
+            http: HttpClient::new(options),
+            listener: listener.filter(|_| config.peer_tls.client_cert_file.is_none()),
+            ports: urls
+                .filter_map(|url| url.host_port()?.1.parse().ok())
+                .collect(),
+        }
+    }
+
+    /// Checks all peers at the same time. Peers that do not respond have the kind `Setting`.
+    pub(super) async fn problems(&self, urls: &[Url]) -> Vec<Problem> {
+        let checks: Vec<_> = urls.iter().map(|url| self.check(url)).collect();
+        join_all(checks).await.into_iter().flatten().collect()
+    }
+
+    async fn check(&self, url: &Url) -> Vec<Problem> {
+        let mut stream = match bounded(Box::pin(self.http.connect(url))).await {
+            Ok(stream) => stream,
+            Err(error) => return Vec::from_iter(failed(url, &error)),
+        };
+        if !url.is_tls() {
+            return Vec::new();
+        }
+        let inbound = self.check_as_client(url, &stream);
+        let (inbound, response) = tokio::join!(inbound, bounded(ask_version(url, &mut stream)));
+        let outbound = match response {
+            Ok(()) => None,
+            Err(error) if tls::is_end_of_stream(&error) => Some(rejection(
+                false,
+                format!(
+                    "the peer {url} closes the connection after the handshake, as it does if this member's certificate is not \
+                     valid for the address that it connects from"
+                ),
+                "look for \"rejected connection\" in the peer's log",
+            )),
+            Err(error) => failed(url, &error),
+        };
+        outbound.into_iter().chain(inbound).collect()
+    }
+
+    /// Verifies the peer as the peer port does when the peer connects.
+    fn check_as_client<'a>(
+        &'a self,
+        url: &'a Url,
+        stream: &Stream,
+    ) -> impl Future<Output = Option<Problem>> + use<'a> {
+        let chain = match stream {
+            Stream::Tls(secure) => secure.get_ref().1.peer_certificates().map(<[_]>::to_vec),
+            _ => None,
+        };
+        let address = stream.remote().map(|it| it.ip().to_canonical());
+        async move { self.verify(url, &chain?, address).await }
+    }
+
+    async fn verify(
+        &self,
+        url: &Url,
+        chain: &[CertificateDer<'static>],
+        address: Option<IpAddr>,
+    ) -> Option<Problem> {
+        let listener = self.listener.as_ref()?;
+        let own = chain.first()?;
+        let text = |reason: &str| {
+            format!("this member will reject connections from the peer {url}: {reason}")
+        };
+        if let Err(reason) = listener.check_client(chain)? {
+            let fix = "replace the peer's certificate, unless it connects with another one (--peer-client-cert-file)";
+            return Some(rejection(tls::is_for_clients(own), text(&reason), fix));
+        }
+        let address = address.filter(|_| listener.verifies_client_address())?;
+        let verify = |address| timeout(PEER_STEP_TIMEOUT, verify_client_address(own, address));
+        let (mut is_certain, reason) = match verify(address).await {
+            Ok(verified) => (true, verified.err()?),
+            Err(_) => (
+                false,
+                "the names in its certificate are not resolved in time".to_owned(),
+            ),
+        };
+        // A peer may connect from another address than the one it listens on. Only a running member shows which.
+        let ports = self.ports.clone();
+        let sources = tokio::task::spawn_blocking(move || sources(&ports)).await;
+        match sources.ok().flatten() {
+            None => is_certain = false,
+            Some(sources) if sources.contains(&address) => {}
+            Some(sources) => {
+                let tried: Vec<_> = sources.into_iter().take(SOURCES_MAX).map(verify).collect();
+                let tried = join_all(tried).await;
+                if tried.iter().any(|it| matches!(it, Ok(Ok(())))) {
+                    return None;
+                }
+                is_certain &= tried.iter().all(Result::is_ok);
+            }
+        }
+        let fix = "add the address that the peer connects from to its certificate, or correct this host's DNS or /etc/hosts";
+        Some(rejection(is_certain, text(&reason), fix))
+    }
+}
+
+async fn bounded<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let result = timeout(PEER_STEP_TIMEOUT, step).await;
+    result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+}
+
+/// With TLS 1.3, a peer only rejects a certificate after the handshake.
+async fn ask_version(url: &Url, stream: &mut Stream) -> io::Result<()> {
+    let host = if url.is_unix() {
+        "localhost"
+    } else {
+        url.authority()
+    };
+    let request = format!("GET /version HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    // If this fails, reading says why.
+    let _ = stream.write_all(request.as_bytes()).await;
+    let _ = stream.flush().await;
+    stream.read_u8().await?;
+    // Unread data would reset the connection, which the peer logs.
+    let _ = stream
+        .take(RESPONSE_BYTES_MAX)
+        .read_to_end(&mut Vec::new())
+        .await;
+    Ok(())
+}
+
+/// `None` if the peer is down and has nothing to verify.
+fn failed(url: &Url, error: &io::Error) -> Option<Problem> {
+    let reason = tls::handshake_error_text(error);
+    // The kind of all errors of TLS itself, and of none of the network.
+    if url.is_tls() && error.kind() == io::ErrorKind::InvalidData {
+        let (text, fix) = if reason.starts_with("remote error") {
+            (
+                format!("the peer {url} rejects this member: {reason}"),
+                "correct this member's peer certificate or TLS settings; the peer's log has the reason",
+            )
+        } else {
+            (
+                format!("this member rejects the peer {url}: {reason}"),
+                "replace the peer's certificate, or correct --peer-trusted-ca-file and the allowed names",
+            )
+        };
+        return Some(rejection(true, text, fix));
+    }
+    let is_unknown = ConnectErrorKind::of(error) == ConnectErrorKind::UnknownHost;
+    (url.is_tls() || is_unknown).then(|| Problem {
+        fix: Some("repeat the check when the peer is running and its name resolves".to_owned()),
+        ..Problem::warning(format!("the peer {url} is not verified: {reason}"))
+    })
+}
+
+/// The addresses that are or just were connected to these ports; `None` if nothing listens on them.
+fn sources(ports: &[u16]) -> Option<BTreeSet<IpAddr>> {
+    let tables = [procfs::net::tcp(), procfs::net::tcp6()];
+    let sockets = tables.into_iter().flat_map(Result::unwrap_or_default);
+    let (listening, connected): (Vec<_>, Vec<_>) = sockets
+        .filter(|it| ports.contains(&it.local_address.port()))
+        .partition(|it| it.state == TcpState::Listen);
+    let addresses = connected
+        .iter()
+        .map(|it| it.remote_address.ip().to_canonical());
+    (!listening.is_empty()).then(|| addresses.collect())
+}
