@@ -69,7 +69,7 @@ ETCD_MANUAL ?=
 # yes: also install settings that require systemd 254 or newer.
 SYSTEMD_254 ?= no
 
-.PHONY: help run cluster build release profile test check lint fmt sim workloads witness-model archive-sim crash power-cuts bit-flips watch lock doctor load soak chaos clients suites robustness fuzz bench cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test deps clean
+.PHONY: help run cluster build release profile test check lint fmt sim workloads witness-model archive-sim x509 crash power-cuts bit-flips watch lock doctor load soak chaos clients suites robustness fuzz bench cloud diff compat compat-record reference manual install ci packages dist dist-test lab-test deps clean
 
 help:
 	@sed -n 's/^## //p' $(MAKEFILE_LIST)
@@ -124,6 +124,14 @@ workloads: deps
 ## archive-sim simulate the life cycles of $(SEEDS) archives
 archive-sim: deps
 	ARCHIVE_SEEDS=$(SEEDS) $(CARGO) test --quiet --package etcd-archive --lib life_cycle -- --nocapture
+
+## x509       compare the verdicts on $(CHAINS) generated certificate chains with Go's; SEED=number of the first
+CHAINS ?= 100000
+x509: deps
+	@packaging/deps go
+	PATH="$$PATH:$(abspath $(or $(CARGO_TARGET_DIR),target))/tools/go/bin" CI=true \
+		X509_SEEDS=$(or $(SEED),0)..$$(($(or $(SEED),0) + $(CHAINS))) \
+		$(CARGO) test --quiet --package etcd-platform --lib go_library -- --nocapture
 
 ## crash      kill a member $(KILLS) times under load from 64 writers; nothing may be lost
 crash: deps

@@ -29,10 +29,11 @@ pub enum Pitfall {
     SettingsNotRead,
     ClientUrlOnPeerPort,
     SharedClientUrl,
+    SystemCasTrusted,
 }
 
 impl Pitfall {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::CertificateRejected,
         Self::PeerPortOpen,
         Self::PeerPortUnauthenticated,
@@ -41,6 +42,7 @@ impl Pitfall {
         Self::SettingsNotRead,
         Self::ClientUrlOnPeerPort,
         Self::SharedClientUrl,
+        Self::SystemCasTrusted,
     ];
 
     /// The label in the metric, and the code of `doctor`'s finding.
@@ -54,6 +56,7 @@ impl Pitfall {
             Self::SettingsNotRead => "settings-not-read",
             Self::ClientUrlOnPeerPort => "client-url-on-peer-port",
             Self::SharedClientUrl => "shared-client-url",
+            Self::SystemCasTrusted => "system-cas-trusted",
         }
     }
 
@@ -88,6 +91,9 @@ impl Pitfall {
             }
             Self::SettingsNotRead => {
                 "a file with ETCD_* settings is not an EnvironmentFile of its unit"
+            }
+            Self::SystemCasTrusted => {
+                "it has no CA file, so it accepts client or peer certificates of every CA that its host trusts"
             }
             Self::ClientUrlOnPeerPort | Self::SharedClientUrl => return None,
         })

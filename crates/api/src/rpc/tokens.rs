@@ -100,6 +100,16 @@ methods! {
     HS512: Scheme::Hmac(hmac::HMAC_SHA512);
 }
 
+const JWT_RSA_BITS_MIN: usize = 2048;
+
+fn short_key(option: &str, path: &Path) -> String {
+    format!(
+        "{option} {}: RSA keys for tokens need at least {JWT_RSA_BITS_MIN} bits; create one with openssl genrsa -out NEW_FILE \
+         {JWT_RSA_BITS_MIN}, give it to all members as priv-key, and remove or replace pub-key",
+        path.display()
+    )
+}
+
 /// A key for signing.
 enum Signer {
     Rsa(signature::RsaKeyPair, &'static dyn signature::RsaEncoding),
@@ -117,7 +127,10 @@ impl Signer {
         let found =
             tls::private_key(file).map_err(|defect| format!("priv-key {}", defect.at(path)))?;
         // The library's errors cannot contain a key either.
-        let rejected = |error: KeyRejected| format!("invalid priv-key: {error}");
+        let rejected = |error: KeyRejected| match scheme {
+            Scheme::Rsa(..) if error.description_() == "TooSmall" => short_key("priv-key", path),
+            _ => format!("invalid priv-key: {error}"),
+        };
         match (scheme, &found.item) {
             (Scheme::Rsa(encoding, _), PrivateKeyDer::Pkcs8(der)) => {
                 let pair = signature::RsaKeyPair::from_pkcs8(der.secret_pkcs8_der());
@@ -255,6 +268,11 @@ impl Jwt {
                 let given = tls::public_key(&public);
                 let given =
                     given.map_err(|defect| format!("pub-key {}", defect.at(public_file)))?;
+                let bits =
+                    tls::rsa_key_bits(&given).filter(|_| matches!(method.scheme, Scheme::Rsa(..)));
+                if bits.is_some_and(|bits| bits < JWT_RSA_BITS_MIN) {
+                    return Err(short_key("pub-key", public_file));
+                }
                 if own.is_some_and(|own| own != given) {
                     return Err("auth: public and private keys don't match".to_owned());
                 }
@@ -432,6 +450,19 @@ mod tests {
         let verifying = jwt(&format!("sign-method=RS256,pub-key={public}")).unwrap();
         let token = signing.sign("ann", 7).unwrap();
         assert!(verifying.verify(&token).is_some());
+    }
+
+    #[test]
+    fn a_short_rsa_key_is_rejected_with_a_remedy() {
+        // Has a certificate with a key of 1,024 bits, followed by that key.
+        let all = include_str!("../../../platform/src/tls/testdata/certificates.pem");
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, all.split_once("# rsa1024").unwrap().1).unwrap();
+        for option in ["priv-key", "pub-key"] {
+            let given = format!("{option}={}", file.path().display());
+            let error = jwt(&format!("sign-method=RS512,{given}")).unwrap_err();
+            assert_eq!(error, short_key(option, file.path()));
+        }
     }
 
     #[test]

@@ -46,6 +46,7 @@ pub fn find(
     let mut found = client_certificate(config);
     found.extend(peer_certificates(config, peer_urls));
     found.extend(open_peer_port(config));
+    found.extend(system_cas(config));
     found.extend(client_url_on_peer_port(config));
     found.extend(own.and_then(|own| peer_scheme(config, own)));
     found.extend(tls_peers(config, &others));
@@ -172,6 +173,28 @@ fn open_peer_port(config: &Config) -> Option<Problem> {
     );
     let fix = "use a separate CA for --peer-trusted-ca-file, or list the members in --peer-cert-allowed-cn";
     Some(pitfall(Pitfall::PeerPortOpen, text, fix.to_owned()))
+}
+
+/// Listeners that require certificates but have no CA file.
+fn system_cas(config: &Config) -> Vec<Problem> {
+    let listen = &config.listen;
+    let client_urls = [&listen.client_urls[..], &listen.client_http_urls[..]].concat();
+    let sides = [
+        ("", listener("client", &config.client_tls, &client_urls)),
+        (
+            "peer-",
+            listener("peer", &config.peer_tls, &listen.peer_urls),
+        ),
+    ];
+    let problem = |(prefix, options): (&str, Option<ServerOptions>)| {
+        options.filter(|it| it.client_cert_auth && it.trusted_ca_file.is_none())?;
+        let text = format!(
+            "--{prefix}client-cert-auth without a CA file accepts the certificates of every CA that this host trusts, including public ones"
+        );
+        let fix = format!("set --{prefix}trusted-ca-file to your own CA");
+        Some(pitfall(Pitfall::SystemCasTrusted, text, fix))
+    };
+    sides.into_iter().filter_map(problem).collect()
 }
 
 fn client_url_on_peer_port(config: &Config) -> Option<Problem> {
@@ -370,6 +393,13 @@ mod tests {
             found(&format!("{one_ca} --peer-cert-allowed-hostname=10.0.0.1")),
             [""; 0]
         );
+        // The system does not trust this test's CA.
+        let of_system = found("--peer-trusted-ca-file= --peer-client-cert-auth");
+        assert!(
+            matches!(&of_system[..], [first, second] if first.contains("unknown authority")
+                && second.starts_with("system-cas-trusted: --peer-client-cert-auth")),
+            "{of_system:?}"
+        );
         for (flags, expected) in [
             ("--cert-file=@expired", "is after 2001"),
             ("--cert-file=@client-only", "lacks serverAuth"),
@@ -383,6 +413,10 @@ mod tests {
                 "connects from 10.0.0.1",
             ),
             (one_ca, "peer-port-open"),
+            (
+                "--trusted-ca-file= --client-cert-auth",
+                "system-cas-trusted: --client-cert-auth",
+            ),
             (
                 "--advertise-client-urls=https://10.0.0.1:2",
                 "client-url-on-peer-port",

@@ -23,21 +23,13 @@ pub async fn verify_client_address(
     let client = client.to_canonical();
     let certificate =
         Certificate::parse(certificate).map_err(|reason| format!("x509: {reason}"))?;
-    let Err(mismatch) = certificate.check_host(&ServerName::from(client)) else {
+    if certificate.has_source_address(client) || certificate.hosts().is_empty() {
         return Ok(());
-    };
-    let hosts = certificate.hosts();
-    let names: Vec<_> = hosts
-        .iter()
-        .filter(|host| host.parse::<IpAddr>().is_err())
-        .map(String::as_str)
-        .collect();
+    }
+    let names: Vec<_> = certificate.dns_names().collect();
     if names.is_empty() {
-        return if hosts.is_empty() {
-            Ok(())
-        } else {
-            Err(format!("x509: {mismatch}"))
-        };
+        let checked = certificate.check_host(&ServerName::from(client));
+        return checked.map_err(|mismatch| format!("x509: {mismatch}"));
     }
     let outcome = match Resolver::of_system() {
         Ok(resolver) => resolves_to(&resolver, &names, client).await,
@@ -58,13 +50,14 @@ pub async fn verify_client_address(
 /// Whether DNS knows the address by one of these names. Wildcards match only names found by reverse lookup.
 async fn resolves_to(resolver: &Resolver, names: &[&str], address: IpAddr) -> Result<bool, String> {
     let matches = |found: &String| {
-        names.iter().any(|name| match name.strip_prefix('*') {
-            Some(domain) => found.ends_with(domain),
-            None => found == name,
+        let found = found.to_ascii_lowercase();
+        names.iter().any(|name| match name.strip_prefix("*.") {
+            Some(domain) => found.ends_with(&format!(".{}", domain.to_ascii_lowercase())),
+            None => found.eq_ignore_ascii_case(name),
         })
     };
     let mut hosts = names.to_vec();
-    hosts.retain(|name| !name.starts_with('*'));
+    hosts.retain(|name| !name.starts_with("*."));
     // The reverse lookup has the number 0.
     let look_up = |number: usize| {
         let (host, matches) = (number.checked_sub(1).map(|at| hosts[at]), &matches);
@@ -131,6 +124,16 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn the_client_address_may_be_written_as_a_dns_name() {
+        let mut params = rcgen::CertificateParams::default();
+        params.subject_alt_names = vec![rcgen::SanType::DnsName("127.0.0.1".try_into().unwrap())];
+        let made = params.self_signed(&rcgen::KeyPair::generate().unwrap());
+        let verified =
+            verify_client_address(made.as_ref().unwrap().der(), [127, 0, 0, 1].into()).await;
+        assert_eq!(verified, Ok(()));
+    }
+
+    #[tokio::test]
     async fn names_are_looked_up_in_both_directions() {
         let (resolver, server) = Resolver::of_zone(
             "1.2.0.10.in-addr.arpa. PTR one.ex.test.\n\
@@ -152,6 +155,8 @@ mod tests {
             Ok(true)
         );
         assert_eq!(resolves(&["*.ex.test"], 1).await, Ok(true));
+        assert_eq!(resolves(&["*.EX.test"], 1).await, Ok(true));
+        assert_ne!(resolves(&["*", "*x.test"], 1).await, Ok(true));
         assert_eq!(resolves(&["two.ex.test"], 2).await, Ok(true));
         assert_eq!(resolves(&["other.ex.test"], 1).await, Ok(false));
         let error = format!("lookup 10.0.2.2 on {server}: no such host");

@@ -38,7 +38,11 @@ fn parsed<'a>(chain: &'a [CertificateDer<'_>]) -> Vec<Certificate<'a>> {
 fn trust(roots: Roots<'_>, purpose: Purpose, provider: &CryptoProvider) -> Option<Trust> {
     match roots {
         Roots::File(path) => files::trust(path, purpose, provider, &mut Vec::new()).ok(),
-        Roots::System => Some(files::system_trust(provider, &Environment::Process)),
+        Roots::System => Some(files::system_trust(
+            purpose,
+            provider,
+            &Environment::Process,
+        )),
         Roots::Unknown => None,
     }
 }
@@ -94,11 +98,16 @@ pub fn server_rejections(options: &ServerOptions, hosts: &[&str], roots: Roots<'
 pub fn client_rejections(cert_file: &Path, options: &ServerOptions, hosts: &[&str]) -> Vec<String> {
     let chain = chain_in(cert_file);
     let chain = parsed(&chain);
-    // Without a CA, no certificate is requested.
-    let (Some(own), Some(ca_file)) = (chain.first(), &options.trusted_ca_file) else {
+    let Some(own) = chain.first().filter(|_| options.requires_certificates()) else {
         return Vec::new();
     };
-    let mut found = defects(&chain, Purpose::Client, Roots::File(ca_file), options);
+    let roots = options.trusted_ca_file.as_deref();
+    let mut found = defects(
+        &chain,
+        Purpose::Client,
+        roots.map_or(Roots::System, Roots::File),
+        options,
+    );
     let revoked = options.crl_file.as_deref().map(files::revoked_serials);
     let revoked = revoked.and_then(Result::ok).unwrap_or_default();
     if chain.iter().any(|it| revoked.contains(it.serial)) {
@@ -112,8 +121,7 @@ pub fn client_rejections(cert_file: &Path, options: &ServerOptions, hosts: &[&st
     let listed = own.hosts();
     let is_checkable = !listed.is_empty() && listed.iter().all(|it| is_address(it));
     let sources: Vec<_> = hosts.iter().copied().filter(|it| is_address(it)).collect();
-    let covers =
-        |host: &&str| ServerName::try_from(*host).is_ok_and(|it| own.check_host(&it).is_ok());
+    let covers = |host: &&str| host.parse().is_ok_and(|it| own.has_source_address(it));
     if options.verify_client_address
         && is_checkable
         && !sources.is_empty()

@@ -3,19 +3,14 @@
 //! Strictness follows Go's library: a certificate that works with etcd must work here, whatever RFC 5280 says, and one
 //! that etcd rejects must not.
 
-use rustls::crypto::WebPkiSupportedAlgorithms;
-use x509_parser::asn1_rs::{Oid, Tag, oid};
-use x509_parser::extensions::ParsedExtension;
-use x509_parser::objects::{oid_registry, oid2sn};
-use x509_parser::oid_registry::{
-    OID_X509_EXT_BASIC_CONSTRAINTS, OID_X509_EXT_EXTENDED_KEY_USAGE, OID_X509_EXT_KEY_USAGE,
-    OID_X509_EXT_NAME_CONSTRAINTS, OID_X509_EXT_POLICY_CONSTRAINTS, OID_X509_EXT_POLICY_MAPPINGS,
-    OID_X509_EXT_SUBJECT_ALT_NAME,
-};
-use x509_parser::prelude::{FromDer, X509Certificate, X509Name, X509Version};
+use std::borrow::Cow;
 
-use super::der::{contents, element, elements};
-use super::names::{Constraints, Name};
+use rustls::crypto::WebPkiSupportedAlgorithms;
+use x509_parser::prelude::{FromDer, X509Name};
+
+use super::certificate_der::{Der, INTEGER, SEQUENCE, SET, text};
+use super::extensions::Extensions;
+use super::signature::{Algorithm, PublicKey};
 use super::{Malformed, VerificationError};
 
 /// The purpose for which a certificate is presented.
@@ -25,6 +20,18 @@ pub(super) enum Purpose {
     Client,
     /// Presented by a server to a client.
     Server,
+}
+
+impl Purpose {
+    /// Whether a list of extended key usages includes it.
+    pub(super) fn is_among(self, usages: &[&[u8]]) -> bool {
+        const ANY: &[u8] = &[0x55, 0x1d, 0x25, 0x00];
+        let own: &[u8] = match self {
+            Self::Server => &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x01],
+            Self::Client => &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x02],
+        };
+        usages.contains(&own) || usages.contains(&ANY)
+    }
 }
 
 /// The parts of a certificate that matter for trust.
@@ -44,36 +51,15 @@ pub struct Certificate<'a> {
     pub not_after: i64,
     /// The public key as a `SubjectPublicKeyInfo`.
     pub(super) public_key: &'a [u8],
-    /// Subject alternative names; `None` if the extension is missing.
-    pub(super) names: Option<Vec<Name<'a>>>,
-    /// Constraints on names in the certificates below this one.
-    pub(super) constraints: Option<Constraints<'a>>,
-    /// Distinguishes certificates with the same name.
-    key_id: &'a [u8],
-    issuer_key_id: &'a [u8],
+    /// The same key, parsed.
+    pub(super) key: PublicKey<'a>,
+    pub(super) extensions: Extensions<'a>,
     /// Only version 3 has extensions, which say whether it is a CA certificate.
-    has_extensions: bool,
-    is_authority: Option<bool>,
-    intermediates_max: Option<u32>,
-    may_sign: bool,
-    for_clients: bool,
-    for_servers: bool,
-    has_unknown_critical: bool,
-    needs_policies: bool,
+    is_version_3: bool,
+    common_name: Option<Cow<'a, str>>,
     signed: &'a [u8],
-    signature_algorithm: &'a [u8],
-    signature: &'a [u8],
-}
-
-const SEQUENCE: u8 = 0x30;
-const BIT_STRING: u8 = 0x03;
-
-/// The bytes of a bit string whose length must be a multiple of eight.
-fn whole_bytes(bits: &[u8]) -> Result<&[u8], Malformed> {
-    match bits {
-        [0, bytes @ ..] => Ok(bytes),
-        _ => Err(malformed(())),
-    }
+    signature_algorithm: Algorithm<'a>,
+    signature: Cow<'a, [u8]>,
 }
 
 /// A serial number without leading zero bytes, which only keep it positive.
@@ -82,185 +68,101 @@ pub(super) fn without_zeros(serial: &[u8]) -> &[u8] {
     &serial[zeros..]
 }
 
-fn malformed<E>(_: E) -> Malformed {
-    Malformed("malformed certificate")
-}
-
 fn unfit(text: &str) -> VerificationError {
     VerificationError::Unfit(text.to_owned())
 }
 
-/// Extensions that affect trust, and the error if one of them cannot be parsed: the certificate is then rejected.
-const DECISIVE: [(Oid<'static>, Malformed); 7] = [
-    (
-        OID_X509_EXT_BASIC_CONSTRAINTS,
-        Malformed("invalid basicConstraints"),
-    ),
-    (
-        OID_X509_EXT_EXTENDED_KEY_USAGE,
-        Malformed("invalid extendedKeyUsage"),
-    ),
-    (OID_X509_EXT_KEY_USAGE, Malformed("invalid keyUsage")),
-    (
-        OID_X509_EXT_NAME_CONSTRAINTS,
-        Malformed("invalid nameConstraints"),
-    ),
-    (
-        OID_X509_EXT_POLICY_CONSTRAINTS,
-        Malformed("invalid policyConstraints"),
-    ),
-    (
-        OID_X509_EXT_POLICY_MAPPINGS,
-        Malformed("invalid policyMappings"),
-    ),
-    (
-        OID_X509_EXT_SUBJECT_ALT_NAME,
-        Malformed("invalid subjectAltName"),
-    ),
-];
+/// Validates a distinguished name, and returns its last common name.
+fn read_name(name: &[u8]) -> Option<Option<Cow<'_, str>>> {
+    const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
+    let sets = Der(name).enter(SEQUENCE)?.all(|sets| {
+        sets.enter(SET)?.all(|attributes| {
+            let mut attribute = attributes.enter(SEQUENCE)?;
+            let (kind, (tag, value)) = (attribute.oid()?, attribute.any()?);
+            Some((kind, text(tag, value)?))
+        })
+    })?;
+    let last = sets.into_iter().flatten().rfind(|it| it.0 == COMMON_NAME);
+    Some(last.map(|(_, value)| value))
+}
 
-const ANY_POLICY: Oid<'static> = oid!(2.5.29.32.0);
+/// The version, which is encoded as one less.
+fn read_version(fields: &mut Der<'_>) -> Option<i64> {
+    if !fields.is_at(0xa0) {
+        return Some(1);
+    }
+    let encoded = fields.enter(0xa0)?.number(INTEGER)?;
+    (0..3).contains(&encoded).then(|| encoded + 1)
+}
+
+/// The list of extensions, which follows the unique identifiers of version 2.
+fn extension_list(mut fields: Der<'_>, version: i64) -> Option<Der<'_>> {
+    if version >= 2 {
+        fields.enter_optional(0x81)?;
+        fields.enter_optional(0x82)?;
+    }
+    if version == 3 && fields.is_at(0xa3) {
+        fields.enter(0xa3)?.enter(SEQUENCE)
+    } else {
+        Some(Der(&[]))
+    }
+}
 
 impl<'a> Certificate<'a> {
     /// Parses a certificate.
     pub fn parse(der: &'a [u8]) -> Result<Self, Malformed> {
-        let (_, parsed) = X509Certificate::from_der(der).map_err(malformed)?;
-        // The library ignores tag classes and anything after the parts it looks for.
-        let (SEQUENCE, parts, []) = element(der)? else {
-            return Err(malformed(()));
-        };
-        let (SEQUENCE, _, behind_signed) = element(parts)? else {
-            return Err(malformed(()));
-        };
-        let (SEQUENCE, signature_algorithm, behind) = element(behind_signed)? else {
-            return Err(malformed(()));
-        };
-        let (BIT_STRING, signature, []) = element(behind)? else {
-            return Err(malformed(()));
-        };
-        let tbs = &parsed.tbs_certificate;
-        let serial = parsed.raw_serial();
-        if tbs.signature != parsed.signature_algorithm {
+        let malformed = Malformed("malformed certificate");
+        let mut outer = Der(der);
+        let parts = outer.enter(SEQUENCE).filter(|_| outer.is_empty());
+        let mut parts = parts.ok_or(malformed)?;
+        let signed = parts.whole().ok_or(malformed)?;
+        let mut fields = Der(signed).enter(SEQUENCE).ok_or(malformed)?;
+        let version = read_version(&mut fields).ok_or(Malformed("invalid version"))?;
+        let serial = fields.integer(INTEGER);
+        let serial = serial.ok_or(Malformed("malformed serial number"))?;
+        if serial[0] >= 0x80 {
+            return Err(Malformed("negative serial number"));
+        }
+        let algorithm = fields.take(SEQUENCE).ok_or(malformed)?;
+        if parts.take(SEQUENCE).ok_or(malformed)? != algorithm {
             return Err(Malformed(
                 "inner and outer signature algorithm identifiers don't match",
             ));
         }
-        if tbs.version.0 > X509Version::V3.0 {
-            return Err(Malformed("invalid version"));
-        }
-        if serial.first().is_some_and(|first| first & 0x80 != 0) {
-            return Err(Malformed("negative serial number"));
-        }
-        let mut certificate = Self {
+        let issuer = fields.whole().filter(|name| read_name(name).is_some());
+        let issuer = issuer.ok_or(Malformed("invalid RDNSequence in issuer"))?;
+        let validity = fields.enter(SEQUENCE);
+        let validity = validity.and_then(|mut times| times.time().zip(times.time()));
+        let (not_before, not_after) = validity.ok_or(Malformed("malformed validity"))?;
+        let subject = fields.whole().ok_or(malformed)?;
+        let public_key = fields.whole().ok_or(malformed)?;
+        let extensions =
+            extension_list(fields, version).ok_or(Malformed("malformed extensions"))?;
+        Ok(Self {
             der,
-            subject: tbs.subject.as_raw(),
-            issuer: tbs.issuer.as_raw(),
+            subject,
+            issuer,
             serial: without_zeros(serial),
-            not_before: tbs.validity.not_before.timestamp(),
-            not_after: tbs.validity.not_after.timestamp(),
-            public_key: tbs.subject_pki.raw,
-            names: None,
-            constraints: None,
-            key_id: &[],
-            issuer_key_id: &[],
-            has_extensions: tbs.version == X509Version::V3,
-            is_authority: None,
-            intermediates_max: None,
-            may_sign: true,
-            for_clients: true,
-            for_servers: true,
-            has_unknown_critical: false,
-            needs_policies: false,
-            signed: &parts[..parts.len() - behind_signed.len()],
-            signature_algorithm,
-            signature: whole_bytes(signature)?,
-        };
-        if certificate.has_extensions {
-            certificate.read_extensions(&parsed)?;
-        }
-        Ok(certificate)
-    }
-
-    fn read_extensions(&mut self, parsed: &X509Certificate<'a>) -> Result<(), Malformed> {
-        let known = parsed.extensions_map();
-        known.map_err(|_| Malformed("certificate contains duplicate extension"))?;
-        for extension in parsed.extensions() {
-            let is_critical = extension.critical;
-            match extension.parsed_extension() {
-                ParsedExtension::BasicConstraints(constraints) => {
-                    self.is_authority = Some(constraints.ca);
-                    self.intermediates_max = constraints.path_len_constraint;
-                }
-                ParsedExtension::KeyUsage(usage) => {
-                    self.may_sign = usage.flags == 0 || usage.key_cert_sign();
-                }
-                ParsedExtension::ExtendedKeyUsage(usage) => {
-                    let any = usage.any || contents(extension.value)?.is_empty();
-                    self.for_clients = any || usage.client_auth;
-                    self.for_servers = any || usage.server_auth;
-                }
-                ParsedExtension::SubjectAlternativeName(names) => {
-                    let names = names.general_names.iter();
-                    let names = names.filter_map(|name| Name::read(name).transpose());
-                    let names: Vec<_> = names.collect::<Result<_, _>>()?;
-                    if names.iter().any(Name::is_malformed_address) {
-                        return Err(Malformed("cannot parse IP address"));
-                    }
-                    self.has_unknown_critical |= is_critical && names.is_empty();
-                    self.names = Some(names);
-                }
-                ParsedExtension::NameConstraints(_) => {
-                    let (constraints, are_all_known) = Constraints::read(extension.value)?;
-                    self.has_unknown_critical |= is_critical && !are_all_known;
-                    self.constraints = Some(constraints);
-                }
-                ParsedExtension::PolicyConstraints(constraints) => {
-                    self.needs_policies |= constraints.require_explicit_policy.is_some();
-                }
-                ParsedExtension::PolicyMappings(mappings) => {
-                    self.needs_policies |= mappings.mappings.iter().any(|mapping| {
-                        mapping.issuer_domain_policy == ANY_POLICY
-                            || mapping.subject_domain_policy == ANY_POLICY
-                    });
-                }
-                ParsedExtension::SubjectKeyIdentifier(_)
-                | ParsedExtension::AuthorityKeyIdentifier(_)
-                    if is_critical =>
-                {
-                    return Err(Malformed("key identifier incorrectly marked critical"));
-                }
-                ParsedExtension::SubjectKeyIdentifier(id) => self.key_id = id.0,
-                ParsedExtension::AuthorityKeyIdentifier(id) => {
-                    self.issuer_key_id = id.key_identifier.as_ref().map_or(&[], |id| id.0);
-                }
-                // These do not affect trust.
-                ParsedExtension::CertificatePolicies(_)
-                | ParsedExtension::InhibitAnyPolicy(_)
-                | ParsedExtension::CRLDistributionPoints(_) => {}
-                ParsedExtension::ParseError { .. } => {
-                    let mut decisive = DECISIVE.into_iter();
-                    if let Some((_, error)) = decisive.find(|(oid, _)| *oid == extension.oid) {
-                        return Err(error);
-                    }
-                    self.has_unknown_critical |= is_critical;
-                }
-                _ => self.has_unknown_critical |= is_critical,
-            }
-        }
-        Ok(())
+            not_before,
+            not_after,
+            public_key,
+            key: PublicKey::read(public_key).ok_or(Malformed(
+                "invalid public key, or unsupported elliptic curve",
+            ))?,
+            extensions: Extensions::read(extensions)?,
+            is_version_3: version == 3,
+            common_name: read_name(subject).ok_or(Malformed("invalid RDNSequence in subject"))?,
+            signed,
+            signature_algorithm: Algorithm::read(algorithm).ok_or(malformed)?,
+            signature: parts
+                .aligned_bits()
+                .ok_or(Malformed("malformed signature"))?,
+        })
     }
 
     /// The last common name in the subject.
     pub fn common_name(&self) -> Option<String> {
-        let (_, subject) = X509Name::from_der(self.subject).ok()?;
-        let last = subject.iter_common_name().last()?;
-        let value = last.attr_value();
-        match value.tag() {
-            Tag::BmpString => Some(value.clone().bmpstring().ok()?.string()),
-            // In practice this is Latin-1.
-            Tag::T61String => Some(value.data.iter().copied().map(char::from).collect()),
-            _ => Some(last.as_str().ok()?.to_owned()),
-        }
+        self.common_name.as_deref().map(str::to_owned)
     }
 
     /// The subject as text.
@@ -271,20 +173,12 @@ impl<'a> Certificate<'a> {
 
     /// Whether its extensions permit this purpose.
     pub(super) fn is_for(&self, purpose: Purpose) -> bool {
-        match purpose {
-            Purpose::Client => self.for_clients,
-            Purpose::Server => self.for_servers,
-        }
-    }
-
-    /// Whether it requires policy checks, which are not supported.
-    pub(super) fn needs_policies(&self) -> bool {
-        self.needs_policies
+        self.extensions.purposes.is_empty() || purpose.is_among(&self.extensions.purposes)
     }
 
     /// Checks the certificate by itself, independently of its issuer.
     pub(super) fn check(&self, now: i64) -> Result<(), VerificationError> {
-        if self.has_unknown_critical {
+        if self.extensions.has_unknown_critical {
             return Err(VerificationError::UnhandledCriticalExtension);
         }
         if now < self.not_before {
@@ -307,13 +201,13 @@ impl<'a> Certificate<'a> {
         now: i64,
     ) -> Result<(), VerificationError> {
         self.check(now)?;
-        if !is_trusted && self.is_authority != Some(true) {
+        if !is_trusted && self.extensions.is_authority != Some(true) {
             return Err(unfit(
                 "certificate is not authorized to sign other certificates",
             ));
         }
-        let max = self.intermediates_max.map(|max| max as usize);
-        if max.is_some_and(|max| intermediates > max) {
+        let max = self.extensions.intermediates_max;
+        if max.is_some_and(|max| intermediates as u64 > max) {
             return Err(unfit("too many intermediates for path length constraint"));
         }
         Ok(())
@@ -325,25 +219,19 @@ impl<'a> Certificate<'a> {
         authority: &Certificate<'_>,
         algorithms: &WebPkiSupportedAlgorithms,
     ) -> Result<(), String> {
-        let is_authority = authority.is_authority.unwrap_or(!authority.has_extensions);
-        if !is_authority || !authority.may_sign {
+        let is_authority = authority.extensions.is_authority;
+        if !is_authority.unwrap_or(!authority.is_version_3) || authority.extensions.must_not_sign {
             return Err("parent certificate cannot sign this kind of certificate".to_owned());
         }
-        let fitting = algorithms.all.iter();
-        let fitting = fitting.filter(|one| *one.signature_alg_id() == *self.signature_algorithm);
-        let fitting: Vec<_> = fitting.collect();
-        if fitting.is_empty() {
-            let name = algorithm_name(self.signature_algorithm);
+        let Some(id) = self.signature_algorithm.for_signatures() else {
+            let name = self.signature_algorithm.name();
             return Err(format!(
                 "cannot verify signature: insecure or unknown algorithm {name}"
             ));
-        }
-        let (key_algorithm, key) = authority.key().map_err(|error| error.to_string())?;
-        let is_signed = fitting.iter().any(|one| {
-            *one.public_key_alg_id() == *key_algorithm
-                && one
-                    .verify_signature(key, self.signed, self.signature)
-                    .is_ok()
+        };
+        let is_signed = algorithms.all.iter().any(|one| {
+            one.signature_alg_id() == id
+                && authority.key.has_signed(*one, self.signed, &self.signature)
         });
         if is_signed {
             Ok(())
@@ -352,27 +240,12 @@ impl<'a> Certificate<'a> {
         }
     }
 
-    /// The algorithm and bytes of the public key.
-    pub(super) fn key(&self) -> Result<(&'a [u8], &'a [u8]), Malformed> {
-        match elements(contents(self.public_key)?)?[..] {
-            [algorithm, key] => Ok((algorithm, whole_bytes(key)?)),
-            _ => Err(malformed(())),
-        }
-    }
-
     /// Ranks how well a CA's key identifier matches the issuer's in this certificate; lower is better.
     pub(super) fn distance(&self, authority: &Certificate<'_>) -> u8 {
-        match (self.issuer_key_id, authority.key_id) {
+        match (self.extensions.issuer_key_id, authority.extensions.key_id) {
             (wanted, found) if wanted == found => 0,
             ([], _) | (_, []) => 1,
             _ => 2,
         }
     }
-}
-
-fn algorithm_name(identifier: &[u8]) -> String {
-    let Ok((_, oid)) = Oid::from_der(identifier) else {
-        return String::new();
-    };
-    oid2sn(&oid, oid_registry()).map_or_else(|_| oid.to_id_string(), str::to_owned)
 }

@@ -5,16 +5,20 @@
 //! validity and constraints of trusted certificates. Servers and clients share this module.
 //!
 //! Whatever the order of the certificates and however many share a name, a valid chain is found if there is one within
-//! [`SIGNATURE_CHECKS_MAX`]. Policies are not checked, so chains that require it are rejected.
+//! [`SIGNATURE_CHECKS_MAX`]. `tests/x509` compares the verdicts with Go's.
+
+use std::collections::HashSet;
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::certificate::{Certificate, Purpose};
-use super::{Malformed, VerificationError};
+use super::{Malformed, VerificationError, policy};
 
 /// Maximum number of signatures checked per certificate, so that a maliciously complex set of certificates is rejected.
 const SIGNATURE_CHECKS_MAX: usize = 100;
+pub(super) const TOO_MANY_CHECKS: &str =
+    "signature check attempts limit reached while verifying certificate chain";
 
 /// Trusted certificates.
 #[derive(Debug)]
@@ -38,8 +42,10 @@ impl Trust {
 
     /// Trusts a certificate, if it can be parsed.
     pub(super) fn add(&mut self, der: CertificateDer<'static>) -> Result<(), Malformed> {
-        let subject = Certificate::parse(&der)?.subject.to_vec();
-        self.roots.push(Root { subject, der });
+        if !self.certificates().any(|known| *known == der) {
+            let subject = Certificate::parse(&der)?.subject.to_vec();
+            self.roots.push(Root { subject, der });
+        }
         Ok(())
     }
 
@@ -67,9 +73,11 @@ impl Trust {
         if self.roots.iter().any(|root| *root.der == *end_entity.der) {
             return check_chain(&[end_entity], purpose);
         }
+        // Copies must not use up signature checks.
+        let mut seen = HashSet::new();
         let mut search = Search {
             trust: self,
-            others,
+            others: others.iter().filter(|it| seen.insert(it.der)).collect(),
             purpose,
             now,
             checks: 0,
@@ -77,6 +85,8 @@ impl Trust {
         };
         if search.is_trusted(&mut vec![end_entity]) {
             Ok(())
+        } else if search.checks > SIGNATURE_CHECKS_MAX {
+            Err(VerificationError::Unfit(TOO_MANY_CHECKS.to_owned()))
         } else {
             Err(search
                 .reason
@@ -88,7 +98,7 @@ impl Trust {
 /// A depth-first search for a valid chain.
 struct Search<'a> {
     trust: &'a Trust,
-    others: &'a [Certificate<'a>],
+    others: Vec<&'a Certificate<'a>>,
     purpose: Purpose,
     now: i64,
     checks: usize,
@@ -127,6 +137,7 @@ impl<'a> Search<'a> {
         let others = self
             .others
             .iter()
+            .copied()
             .filter(|other| other.subject == last.issuer);
         let mut others: Vec<_> = others.collect();
         others.sort_by_key(|other| last.distance(other));
@@ -162,16 +173,8 @@ impl<'a> Search<'a> {
         is_trusted: bool,
     ) -> Result<(), VerificationError> {
         self.checks += 1;
-        if self.checks > SIGNATURE_CHECKS_MAX {
-            let text = "signature check attempts limit reached while verifying certificate chain";
-            return Err(VerificationError::Unfit(text.to_owned()));
-        }
-        let is_same = |one: &&Certificate<'_>| {
-            one.subject == authority.subject
-                && one.public_key == authority.public_key
-                && one.names == authority.names
-        };
-        let Some(last) = chain.last().filter(|_| !chain.iter().any(is_same)) else {
+        let may_extend = self.checks <= SIGNATURE_CHECKS_MAX && !is_in_chain(authority, chain);
+        let Some(last) = chain.last().filter(|_| may_extend) else {
             return Err(VerificationError::UnknownAuthority(None));
         };
         last.check_signature(authority, &self.trust.algorithms)
@@ -185,12 +188,26 @@ impl<'a> Search<'a> {
     }
 }
 
+/// Whether a chain has a certificate with the same subject, key and alternative names. As in Go, the search ends at one
+/// that differs in whether it has alternative names at all.
+fn is_in_chain(candidate: &Certificate<'_>, chain: &[&Certificate<'_>]) -> bool {
+    let names = candidate.extensions.encoded_names;
+    (chain.iter())
+        .filter(|it| it.subject == candidate.subject && it.public_key == candidate.public_key)
+        .map(|it| it.extensions.encoded_names)
+        .take_while(|other| other.is_some() == names.is_some())
+        .any(|other| other == names)
+}
+
 /// Checks a complete chain, from the end entity to the trusted certificate.
 fn check_chain(chain: &[&Certificate<'_>], purpose: Purpose) -> Result<(), VerificationError> {
     let unfit = |text: &str| Err(VerificationError::Unfit(text.to_owned()));
-    let below_root = &chain[..chain.len() - 1];
-    if below_root.iter().any(|one| one.needs_policies()) {
-        return unfit("no valid chains built: checking of certificate policies is not supported");
+    if let [end_entity, intermediates @ .., _] = chain {
+        let downwards = intermediates.iter().rev();
+        let downwards = downwards.map(|it| (&it.extensions.policies, it.issuer == it.subject));
+        if !policy::are_met(downwards, &end_entity.extensions.policies) {
+            return unfit("no valid chains built: 1 candidate chains with invalid policies");
+        }
     }
     if !chain.iter().all(|one| one.is_for(purpose)) {
         return unfit("certificate specifies an incompatible key usage");
@@ -198,12 +215,10 @@ fn check_chain(chain: &[&Certificate<'_>], purpose: Purpose) -> Result<(), Verif
     for (level, one) in chain.iter().enumerate() {
         let constraints = chain[level + 1..]
             .iter()
-            .filter_map(|above| above.constraints.as_ref());
+            .filter_map(|above| above.extensions.constraints.as_ref());
         for constraints in constraints {
-            one.names
-                .iter()
-                .flatten()
-                .try_for_each(|name| constraints.check(name))?;
+            let mut names = one.extensions.names.iter();
+            names.try_for_each(|name| constraints.check(name))?;
         }
     }
     Ok(())

@@ -162,7 +162,7 @@ impl Loaded {
         let trust = match &options.trusted_ca_file {
             _ if options.insecure_skip_verify => None,
             Some(path) => Some(files::trust(path, Purpose::Server, &provider, &mut broken)?),
-            None => Some(files::system_trust(&provider, environment)),
+            None => Some(files::system_trust(Purpose::Server, &provider, environment)),
         };
         let verifier = Arc::new(ServerVerifier {
             trust,

@@ -38,11 +38,6 @@ pub enum TlsError {
         cns: Vec<String>,
         hostnames: Vec<String>,
     },
-    /// Client certificates are required, but there is no CA.
-    #[error(
-        "client certificates cannot be verified without a CA: set --trusted-ca-file (or --peer-trusted-ca-file)"
-    )]
-    NoClientCa,
     #[error("unexpected TLS cipher suite {0:?}")]
     UnknownCipherSuite(String),
     /// All listed suites exist, but none is supported by the library.

@@ -170,7 +170,11 @@ pub(super) fn warn(broken: &[FileError]) {
 }
 
 /// Trusts the system's CA certificates, from the files and directories used by Go's library.
-pub(super) fn system_trust(provider: &CryptoProvider, environment: &Environment) -> Trust {
+pub(super) fn system_trust(
+    purpose: Purpose,
+    provider: &CryptoProvider,
+    environment: &Environment,
+) -> Trust {
     const BUNDLES: [&str; 6] = [
         "/etc/ssl/certs/ca-certificates.crt",
         "/etc/pki/tls/certs/ca-bundle.crt",
@@ -185,22 +189,18 @@ pub(super) fn system_trust(provider: &CryptoProvider, environment: &Environment)
         Some(file) => fs::read(file).ok(),
         None => BUNDLES.iter().find_map(|file| fs::read(file).ok()),
     };
-    // The default directories only contain the same certificates as the bundle.
-    let directories = match (variable("SSL_CERT_DIR"), &bundle) {
-        (Some(given), _) => given,
-        (None, Some(_)) => String::new(),
-        (None, None) => DIRECTORIES.to_owned(),
-    };
+    let directories = variable("SSL_CERT_DIR").unwrap_or_else(|| DIRECTORIES.to_owned());
     let entries = directories
         .split(':')
         .filter_map(|path| fs::read_dir(path).ok());
-    let files = entries
-        .flatten()
-        .flatten()
-        .filter_map(|entry| fs::read(entry.path()).ok());
+    // Links within a directory, such as OpenSSL's hashes, only repeat its files. A pipe would block.
+    let is_alias = |path: &Path| fs::read_link(path).is_ok_and(|it| it.iter().count() == 1);
+    let paths = entries.flatten().flatten().map(|entry| entry.path());
+    let paths = paths.filter(|path| !is_alias(path) && path.is_file());
+    let files = paths.filter_map(|path| fs::read(path).ok());
     let mut trust = Trust::new(provider.signature_verification_algorithms);
     for file in bundle.into_iter().chain(files) {
-        let (readable, _) = pem::certificates(&file, Some(Purpose::Server)).unwrap_or_default();
+        let (readable, _) = pem::certificates(&file, Some(purpose)).unwrap_or_default();
         for one in readable {
             // Of those that come with the system, what cannot be read is not missed.
             let _ = trust.add(one.item);

@@ -14,12 +14,10 @@ use rustls::pki_types::{
 
 use super::Protocol;
 use super::certificate::{Certificate, Purpose};
-use super::chain::Trust;
+use super::chain::{TOO_MANY_CHECKS, Trust};
 
 /// In 2030, when the certificates of the corpus are valid.
 const NOW: Duration = Duration::from_secs(1_900_000_000);
-/// With at most this many intermediates and two roots, the search stays within its limit of signature checks.
-const EXHAUSTIVE_INTERMEDIATES_MAX: usize = 3;
 
 #[derive(Debug)]
 struct FixedVerdict {
@@ -58,20 +56,25 @@ static ALGORITHMS: LazyLock<[WebPkiSupportedAlgorithms; 3]> = LazyLock::new(|| {
 
 /// Verifies a chain for a client or a server, and returns whether it is trusted. Panics if the verdicts are inconsistent.
 pub fn verify_chain(roots: &[&[u8]], sent: &[&[u8]], is_server: bool) -> bool {
+    // `None`: the search was cut short.
     let is_trusted = |algorithms, sent: &[&[u8]]| {
         let mut trust = Trust::new(algorithms);
         for root in roots {
             let _ = trust.add(CertificateDer::from(root.to_vec()));
         }
         let chain: Result<Vec<_>, _> = sent.iter().map(|der| Certificate::parse(der)).collect();
-        let Ok(chain) = chain else { return false };
+        let Ok(chain) = chain else { return Some(false) };
         if let Some(end_entity) = chain.first() {
             for host in ["a.example.com", "127.0.0.1", "::1"] {
                 let name = ServerName::try_from(host).expect("a valid name");
                 let _ = end_entity.check_host(&name).map_err(|it| it.to_string());
                 end_entity.has_allowed_name(host);
             }
-            let _ = (end_entity.hosts(), end_entity.common_name());
+            let _ = (
+                end_entity.hosts(),
+                end_entity.common_name(),
+                end_entity.subject(),
+            );
         }
         let purpose = if is_server {
             Purpose::Server
@@ -79,19 +82,27 @@ pub fn verify_chain(roots: &[&[u8]], sent: &[&[u8]], is_server: bool) -> bool {
             Purpose::Client
         };
         let verdict = trust.check(&chain, purpose, UnixTime::since_unix_epoch(NOW));
-        verdict.map_err(|reason| reason.to_string()).is_ok()
+        match verdict.map_err(|reason| reason.to_string()) {
+            Err(reason) if reason == TOO_MANY_CHECKS => None,
+            verdict => Some(verdict.is_ok()),
+        }
     };
     let [real, accepting, rejecting] = ALGORITHMS.map(|algorithms| is_trusted(algorithms, sent));
+    let real = real == Some(true);
     assert!(
-        !rejecting || roots.contains(&sent[0]),
+        rejecting != Some(true) || roots.contains(&sent[0]),
         "trusted without a valid signature"
     );
-    if roots.len() <= 2 && (1..=1 + EXHAUSTIVE_INTERMEDIATES_MAX).contains(&sent.len()) {
+    if let (Some(accepting), [_, ..]) = (accepting, sent) {
         assert!(accepting || !real, "more valid signatures broke the chain");
         let mut reordered = sent.to_vec();
         reordered[1..].reverse();
         let again = is_trusted(ALGORITHMS[1], &reordered);
-        assert_eq!(again, accepting, "the order of intermediates matters");
+        assert_ne!(
+            again,
+            Some(!accepting),
+            "the order of intermediates matters"
+        );
     }
     real
 }

@@ -11,41 +11,45 @@ use super::names::{Name, address};
 impl Certificate<'_> {
     /// Whether it is valid for a host. The common name of the subject is ignored.
     pub fn is_for_host(&self, host: &ServerName<'_>) -> bool {
-        let names = self.names.as_deref().unwrap_or_default();
-        match host {
-            ServerName::DnsName(host) => {
-                let host = host.as_ref().trim_end_matches('.');
-                names
-                    .iter()
-                    .any(|name| matches!(name, Name::Dns(pattern) if matches(pattern, host)))
-            }
-            ServerName::IpAddress(host) => {
-                let host = Some(IpAddr::from(*host));
-                names
-                    .iter()
-                    .any(|name| matches!(name, Name::Address(bytes) if address(bytes) == host))
-            }
-            _ => false,
-        }
+        self.has_allowed_name(&host.to_str())
     }
 
     /// Whether it is valid for an entry of a list of allowed hosts. As in Go, an entry that is no host name, such as
     /// `*.example.com`, only matches the same text in a certificate.
     pub(super) fn has_allowed_name(&self, entry: &str) -> bool {
         let bare = entry.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
-        let address = bare.and_then(|bare| bare.parse::<IpAddr>().ok());
-        match address.map_or_else(|| ServerName::try_from(entry), |it| Ok(it.into())) {
-            Ok(host) => self.is_for_host(&host),
-            Err(_) => self.names.iter().flatten().any(|name| {
-                matches!(name, Name::Dns(name) if !entry.is_empty() && name.eq_ignore_ascii_case(entry))
-            }),
+        match bare.unwrap_or(entry).parse::<IpAddr>() {
+            Ok(wanted) => self.addresses().any(|it| it == wanted.to_canonical()),
+            Err(_) => self.dns_names().any(|pattern| matches(pattern, entry)),
         }
+    }
+
+    /// Whether it lists the address that another member connects from. For that, etcd also accepts a DNS name that
+    /// spells the address.
+    pub fn has_source_address(&self, source: IpAddr) -> bool {
+        let text = source.to_canonical().to_string();
+        self.has_allowed_name(&text) || self.dns_names().any(|name| name == text)
     }
 
     /// The DNS names and IP addresses it is valid for.
     pub fn hosts(&self) -> Vec<String> {
-        let names = self.names.iter().flatten();
+        let names = self.extensions.names.iter();
         names.filter_map(Name::host).collect()
+    }
+
+    /// The DNS names it is valid for.
+    pub fn dns_names(&self) -> impl Iterator<Item = &str> {
+        self.extensions.names.iter().filter_map(|name| match name {
+            Name::Dns(name) => Some(*name),
+            _ => None,
+        })
+    }
+
+    fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.extensions.names.iter().filter_map(|name| match name {
+            Name::Address(bytes) => address(bytes),
+            _ => None,
+        })
     }
 
     /// Checks that it is valid for a host. Errors have the text of Go's library.
@@ -55,7 +59,7 @@ impl Certificate<'_> {
         }
         let wanted = host.to_str();
         let is_address = matches!(host, ServerName::IpAddress(_));
-        let names = self.names.iter().flatten();
+        let names = self.extensions.names.iter();
         let alike = names.filter(|name| matches!(name, Name::Address(_)) == is_address);
         let alike = alike.filter_map(Name::host).collect::<Vec<_>>().join(", ");
         let is_common_name = || {
@@ -64,7 +68,7 @@ impl Certificate<'_> {
         };
         Err(VerificationError::NotForHost(if !alike.is_empty() {
             format!("certificate is valid for {alike}, not {wanted}")
-        } else if self.names.is_none() && is_common_name() {
+        } else if self.extensions.encoded_names.is_none() && is_common_name() {
             "certificate relies on legacy Common Name field, use SANs instead".to_owned()
         } else if is_address {
             format!(
@@ -76,15 +80,27 @@ impl Certificate<'_> {
     }
 }
 
-/// Whether a host matches a name, in which an asterisk can replace the first label.
+/// Whether a host matches a name, in which an asterisk can replace the first label. Unless both are host names, they must
+/// be the same text.
 fn matches(pattern: &str, host: &str) -> bool {
-    match pattern.strip_prefix("*.") {
+    let relative = host.strip_suffix('.').unwrap_or(host);
+    let domain = pattern.strip_prefix("*.");
+    if !is_host_name(relative) || !is_host_name(domain.unwrap_or(pattern)) {
+        return !matches!(host, "" | ".") && pattern.eq_ignore_ascii_case(host);
+    }
+    match domain {
         Some(domain) => {
-            let parent = host.split_once('.').map(|(_, parent)| parent);
+            let parent = relative.split_once('.').map(|(_, parent)| parent);
             parent.is_some_and(|parent| parent.eq_ignore_ascii_case(domain))
         }
-        None => pattern.eq_ignore_ascii_case(host),
+        None => pattern.eq_ignore_ascii_case(relative),
     }
+}
+
+fn is_host_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    let mut labels = name.split('.');
+    labels.all(|it| !it.is_empty() && !it.starts_with('-') && it.bytes().all(is_allowed))
 }
 
 #[cfg(test)]

@@ -12,27 +12,32 @@
 //! Errors start with the texts of Go's library, which people search for, followed by file names. Invariant: nothing
 //! read from a file or a peer causes a panic.
 //!
-//! Deliberately absent: sockets (`etcd_http`), OCSP, and using the system's CAs for client certificates: `--client-cert-auth`
-//! requires an explicit CA.
+//! Deliberately absent: sockets (`etcd_http`) and OCSP.
 
 mod audit;
 mod certificate;
+mod certificate_der;
 mod chain;
 mod cipher;
 mod client;
 mod defect;
 mod der;
+mod ecdsa;
 mod error;
+mod extensions;
 mod files;
-#[cfg(feature = "fuzz")]
+#[cfg(any(test, feature = "fuzz"))]
 mod fuzz;
 mod hosts;
+mod name_syntax;
 mod names;
 mod pem;
+mod policy;
 mod rehearsal;
 mod rsa;
 mod self_signed;
 mod server;
+mod signature;
 mod verify;
 
 #[cfg(test)]
@@ -55,4 +60,5 @@ pub use rehearsal::{Party, handshake, is_issued_by, is_signed_by, verify_without
 pub use rustls::pki_types::CertificateDer;
 pub use self_signed::self_signed;
 pub use server::{Server, ServerOptions};
+pub use signature::rsa_key_bits;
 pub use verify::common_name;

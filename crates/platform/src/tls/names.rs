@@ -5,11 +5,14 @@ use std::fmt;
 use std::mem::discriminant;
 use std::net::IpAddr;
 
-use x509_parser::asn1_rs::{Any, FromDer as _};
-use x509_parser::extensions::GeneralName;
+use super::VerificationError;
+use super::certificate_der::{Der, SEQUENCE};
+use super::name_syntax::{is_domain, split_mailbox, uri_domain, uri_host};
 
-use super::der::{contents, elements};
-use super::{Malformed, VerificationError};
+const EMAIL: u8 = 0x81;
+const DNS: u8 = 0x82;
+pub(super) const URI: u8 = 0x86;
+const ADDRESS: u8 = 0x87;
 
 /// A subject alternative name, or a subtree of names in a constraint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,19 +25,15 @@ pub(super) enum Name<'a> {
 }
 
 impl<'a> Name<'a> {
-    /// Parses a name; `None` if its type is irrelevant for trust.
-    pub(super) fn read(name: &GeneralName<'a>) -> Result<Option<Self>, Malformed> {
-        Ok(match *name {
-            GeneralName::DNSName(name) if name.is_ascii() => Some(Self::Dns(name)),
-            GeneralName::RFC822Name(name) if name.is_ascii() => Some(Self::Email(name)),
-            GeneralName::URI(name) if name.is_ascii() => Some(Self::Uri(name)),
-            GeneralName::IPAddress(bytes) => Some(Self::Address(bytes)),
-            GeneralName::DNSName(_)
-            | GeneralName::RFC822Name(_)
-            | GeneralName::URI(_)
-            | GeneralName::Invalid(..) => {
-                return Err(Malformed("malformed subject alternative name"));
-            }
+    /// Reads a `GeneralName`; `Some(None)` if its type is irrelevant for trust.
+    pub(super) fn read(der: &mut Der<'a>) -> Option<Option<Self>> {
+        let (tag, bytes) = der.any()?;
+        let text = str::from_utf8(bytes).ok().filter(|text| text.is_ascii());
+        Some(match tag {
+            DNS => Some(Self::Dns(text?)),
+            EMAIL => Some(Self::Email(text?)),
+            URI => Some(Self::Uri(text?)),
+            ADDRESS => Some(Self::Address(bytes)),
             _ => None,
         })
     }
@@ -48,9 +47,13 @@ impl<'a> Name<'a> {
         }
     }
 
-    /// Whether it is an address of invalid length.
-    pub(super) fn is_malformed_address(&self) -> bool {
-        matches!(self, Self::Address(bytes) if address(bytes).is_none())
+    /// Whether it may be a subject alternative name. The syntax of the other types only matters under constraints.
+    pub(super) fn is_well_formed(&self) -> bool {
+        match self {
+            Self::Address(bytes) => address(bytes).is_some(),
+            Self::Uri(uri) => uri_host(uri).is_some(),
+            Self::Dns(_) | Self::Email(_) => true,
+        }
     }
 
     /// The part that constraints apply to; for e-mail addresses and URIs, the domain.
@@ -58,49 +61,10 @@ impl<'a> Name<'a> {
         let domain = match *self {
             Self::Dns(name) => Cow::Borrowed(name),
             Self::Email(mailbox) => Cow::Borrowed(split_mailbox(mailbox)?.1),
-            Self::Uri(uri) => match url::Url::parse(uri).ok()?.host()? {
-                url::Host::Domain(domain) => Cow::Owned(domain.to_owned()),
-                _ => return None,
-            },
+            Self::Uri(uri) => Cow::Owned(uri_domain(uri)?),
             Self::Address(_) => return None,
         };
         is_domain(&domain).then_some(domain)
-    }
-
-    /// Whether this subtree contains a name.
-    fn contains(&self, name: &Name<'_>) -> bool {
-        match (*self, *name) {
-            _ if discriminant(self) != discriminant(name) => false,
-            (Self::Address(tree), Name::Address(address)) => {
-                let (network, mask) = tree.split_at(tree.len() / 2);
-                network.len() == address.len()
-                    && (network.iter().zip(mask).zip(address))
-                        .all(|((network, mask), address)| network & mask == address & mask)
-            }
-            (Self::Email(tree), Name::Email(mailbox)) if tree.contains('@') => {
-                match (split_mailbox(tree), split_mailbox(mailbox)) {
-                    (Some((local, domain)), Some((other_local, other_domain))) => {
-                        local == other_local && domain.eq_ignore_ascii_case(other_domain)
-                    }
-                    _ => false,
-                }
-            }
-            (Self::Dns(tree) | Self::Email(tree) | Self::Uri(tree), _) => {
-                name.domain().is_some_and(|domain| is_below(&domain, tree))
-            }
-            _ => false,
-        }
-    }
-
-    /// Whether this excluded subtree may contain a name matched by a wildcard.
-    fn may_contain(&self, wildcard: &Name<'_>) -> bool {
-        let (Self::Dns(tree), Name::Dns(name)) = (*self, *wildcard) else {
-            return false;
-        };
-        let behind_first =
-            |name: &'_ str| name.find('.').map(|dot| name[dot..].to_ascii_lowercase());
-        name.starts_with('*')
-            && behind_first(name).is_some_and(|rest| behind_first(tree) == Some(rest))
     }
 }
 
@@ -115,25 +79,11 @@ impl fmt::Display for Name<'_> {
     }
 }
 
+/// An IPv4-mapped address is returned as IPv4.
 pub(super) fn address(bytes: &[u8]) -> Option<IpAddr> {
     let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
-        .ok()
-}
-
-/// Splits an e-mail address. Quoted local parts are not supported.
-fn split_mailbox(mailbox: &str) -> Option<(&str, &str)> {
-    let (local, domain) = mailbox.split_once('@')?;
-    let is_plain =
-        |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-/=?^_`{|}~.".contains(&byte);
-    (!local.is_empty() && local.bytes().all(is_plain)).then_some((local, domain))
-}
-
-/// Whether a domain has valid syntax; as lenient as Go's library.
-fn is_domain(name: &str) -> bool {
-    let is_label =
-        |label: &str| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_graphic());
-    name.is_empty() || name.split('.').all(is_label)
+    let any = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+    any.ok().map(|address| address.to_canonical())
 }
 
 /// Whether a domain is in a subtree. If that starts with a dot, the domain itself is excluded.
@@ -146,6 +96,70 @@ fn is_below(name: &str, tree: &str) -> bool {
     tree.is_empty() || at_label && end.eq_ignore_ascii_case(tree)
 }
 
+/// Whether a wildcard may stand for the top of a subtree.
+fn may_match(wildcard: &str, tree: &str) -> bool {
+    let behind_first = |name: &str| name.find('.').map(|dot| name[dot..].to_ascii_lowercase());
+    wildcard.starts_with('*')
+        && behind_first(wildcard).is_some_and(|rest| behind_first(tree) == Some(rest))
+}
+
+/// Whether a network, which is an address followed by its mask, contains an address of the same length.
+fn is_in_network(address: &[u8], network: &[u8]) -> bool {
+    fn unmapped(address: &[u8]) -> &[u8] {
+        const MAPPED: &[u8] = &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff];
+        address.strip_prefix(MAPPED).unwrap_or(address)
+    }
+    let (address, base) = (unmapped(address), unmapped(&network[..address.len()]));
+    let mask = &network[network.len() - base.len()..];
+    let mut bytes = base.iter().zip(address).zip(mask);
+    base.len() == address.len() && bytes.all(|((base, byte), mask)| (base ^ byte) & mask == 0)
+}
+
+/// Whether a list of subtrees covers an address. Like Go, this only consults the nearest of the outermost networks, which
+/// makes a difference if the address of a network has bits outside its mask.
+fn covers_address(trees: &[Name<'_>], address: &[u8]) -> bool {
+    let length = address.len();
+    let networks = trees.iter().filter_map(|tree| match *tree {
+        Name::Address(network) if network.len() == 2 * length => Some(network),
+        _ => None,
+    });
+    let mut networks: Vec<_> = networks.collect();
+    networks.sort_unstable();
+    networks.dedup_by(|inner, outer| {
+        let (first, mask) = inner.split_at(length);
+        let last: Vec<_> = first
+            .iter()
+            .zip(mask)
+            .map(|(it, mask)| it | !mask)
+            .collect();
+        is_in_network(first, outer) && is_in_network(&last, outer)
+    });
+    let above = networks.partition_point(|network| network[..length] <= *address);
+    let nearest = networks.get(above.saturating_sub(1));
+    nearest.is_some_and(|network| is_in_network(address, network))
+}
+
+/// Whether a list of subtrees covers a name; `None` if the name is malformed. `in_part`: a wildcard is covered as soon as
+/// one of the names that it stands for is.
+fn covers(trees: &[Name<'_>], name: &Name<'_>, in_part: bool) -> Option<bool> {
+    if let Name::Address(address) = name {
+        return Some(covers_address(trees, address));
+    }
+    let domain = name.domain()?;
+    Some(trees.iter().any(|tree| match (*tree, *name) {
+        (Name::Email(tree), Name::Email(mailbox)) if tree.contains('@') => {
+            let both = split_mailbox(tree).zip(split_mailbox(mailbox));
+            both.is_some_and(|(one, other)| one.0 == other.0 && one.1.eq_ignore_ascii_case(other.1))
+        }
+        (Name::Dns(tree), Name::Dns(_))
+        | (Name::Email(tree), Name::Email(_))
+        | (Name::Uri(tree), Name::Uri(_)) => {
+            is_below(&domain, tree) || in_part && may_match(&domain, tree)
+        }
+        _ => false,
+    }))
+}
+
 /// Constraints on names in the certificates below a CA.
 #[derive(Debug)]
 pub(super) struct Constraints<'a> {
@@ -155,62 +169,42 @@ pub(super) struct Constraints<'a> {
 
 impl<'a> Constraints<'a> {
     /// Parses the extension; also returns whether all of it is supported.
-    pub(super) fn read(value: &'a [u8]) -> Result<(Self, bool), Malformed> {
-        let malformed = || Malformed("invalid NameConstraints extension");
-        let mut lists = [Vec::new(), Vec::new()];
-        let mut unknown = 0;
-        let mut rest = contents(value)?;
-        while let [tag, ..] = *rest {
-            let (behind, trees) = Any::from_der(rest).map_err(|_| malformed())?;
-            rest = behind;
-            // Permitted subtrees are tagged [0], excluded ones [1].
-            let list = lists
-                .get_mut(usize::from(tag ^ 0xa0))
-                .ok_or_else(malformed)?;
-            for tree in elements(trees.data)? {
-                let (_, name) = GeneralName::from_der(tree).map_err(|_| malformed())?;
-                match Name::read(&name)? {
-                    Some(name) if is_tree(&name) => list.push(name),
-                    Some(_) => return Err(malformed()),
-                    None => unknown += 1,
-                }
-            }
-        }
-        let [permitted, excluded] = lists;
-        if permitted.len() + excluded.len() + unknown == 0 {
-            return Err(malformed());
-        }
-        Ok((
-            Self {
-                permitted,
-                excluded,
-            },
-            unknown == 0,
-        ))
+    pub(super) fn read(mut value: Der<'a>) -> Option<(Self, bool)> {
+        let mut fields = value.enter(SEQUENCE)?;
+        let mut read = |tag| {
+            let trees = fields.enter_optional(tag)?;
+            trees.all(|trees| Name::read(&mut trees.enter(SEQUENCE)?))
+        };
+        let (permitted, excluded) = (read(0xa0)?, read(0xa1)?);
+        let all = || permitted.iter().chain(&excluded);
+        let is_valid = value.is_empty()
+            && fields.is_empty()
+            && all().next().is_some()
+            && all().flatten().all(is_tree);
+        let are_all_known = all().all(Option::is_some);
+        let constraints = Self {
+            permitted: permitted.into_iter().flatten().collect(),
+            excluded: excluded.into_iter().flatten().collect(),
+        };
+        is_valid.then_some((constraints, are_all_known))
     }
 
     /// Checks a name in a certificate below the CA.
     pub(super) fn check(&self, name: &Name<'_>) -> Result<(), VerificationError> {
-        let rejected = |why: String| {
-            Err(VerificationError::Unfit(format!(
-                "a root or intermediate certificate is not authorized to sign for this name: {why}"
-            )))
+        let mut permitted = self.permitted.iter();
+        let is_restricted = permitted.any(|tree| discriminant(tree) == discriminant(name));
+        let is_permitted = covers(&self.permitted, name, false);
+        let why = match is_permitted.zip(covers(&self.excluded, name, true)) {
+            None => format!("cannot parse {name}"),
+            Some((false, _)) if is_restricted => {
+                format!("{name} is not permitted by any constraint")
+            }
+            Some((_, true)) => format!("{name} is excluded by a constraint"),
+            Some(_) => return Ok(()),
         };
-        if !matches!(name, Name::Address(_)) && name.domain().is_none() {
-            return rejected(format!("cannot parse {name}"));
-        }
-        let alike = self.permitted.iter();
-        let mut alike = alike
-            .filter(|tree| discriminant(*tree) == discriminant(name))
-            .peekable();
-        if alike.peek().is_some() && !alike.any(|tree| tree.contains(name)) {
-            return rejected(format!("{name} is not permitted by any constraint"));
-        }
-        let mut excluded = self.excluded.iter();
-        match excluded.find(|tree| tree.contains(name) || tree.may_contain(name)) {
-            Some(_) => rejected(format!("{name} is excluded by a constraint")),
-            None => Ok(()),
-        }
+        Err(VerificationError::Unfit(format!(
+            "a root or intermediate certificate is not authorized to sign for this name: {why}"
+        )))
     }
 }
 
@@ -227,7 +221,7 @@ fn is_tree(name: &Name<'_>) -> bool {
         Name::Email(name) if name.contains('@') => split_mailbox(name).is_some(),
         Name::Uri(name) if name.parse::<IpAddr>().is_ok() => false,
         Name::Dns(name) | Name::Email(name) | Name::Uri(name) => {
-            is_domain(name.strip_prefix('.').unwrap_or(name))
+            name != "." && is_domain(name.strip_prefix('.').unwrap_or(name))
         }
     }
 }

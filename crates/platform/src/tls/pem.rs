@@ -92,8 +92,7 @@ pub fn public_key(file: &[u8]) -> Result<Vec<u8>, PemDefect> {
     let (found, defects) = pick(file, |content, der| match content {
         PemContent::Certificate => {
             let certificate = Certificate::parse(&der).map_err(Cause::Certificate)?;
-            let (_, key) = certificate.key().map_err(Cause::Certificate)?;
-            Ok(key.to_vec())
+            Ok(certificate.key.bytes.to_vec())
         }
         PemContent::PublicKey => match SubjectPublicKeyInfo::from_der(&der) {
             Ok((_, info)) => Ok(info.subject_public_key.data.to_vec()),
@@ -287,7 +286,7 @@ fn content(der: &[u8]) -> Result<PemContent, Cause> {
     Ok(match tags[..] {
         [SEQUENCE, OCTET_STRING] => PemContent::EncryptedKey,
         [SEQUENCE, BIT_STRING] | [INTEGER, INTEGER] => PemContent::PublicKey,
-        [SEQUENCE, SEQUENCE, BIT_STRING] => {
+        [SEQUENCE, SEQUENCE, BIT_STRING, ..] => {
             if CertificateRevocationList::from_der(der).is_ok() {
                 PemContent::RevocationList
             } else if X509CertificationRequest::from_der(der).is_ok() {
@@ -305,17 +304,12 @@ fn content(der: &[u8]) -> Result<PemContent, Cause> {
 /// which not to.
 fn excludes(trust_data: &[u8], purpose: Purpose) -> bool {
     const REJECTED: u8 = 0xa0;
-    const ANY: &[u8] = &[0x55, 0x1d, 0x25, 0x00];
-    let own: &[u8] = match purpose {
-        Purpose::Server => &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x01],
-        Purpose::Client => &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x02],
-    };
     let (mut is_listed, mut is_trusted, mut is_rejected) = (false, false, false);
     let mut rest = contents(trust_data).unwrap_or_default();
     while let Ok((tag, list, behind)) = element(rest) {
         rest = behind;
         let purposes = elements(list).unwrap_or_default();
-        let has_own = purposes.iter().any(|one| *one == own || *one == ANY);
+        let has_own = purpose.is_among(&purposes);
         match tag {
             SEQUENCE => (is_listed, is_trusted) = (!purposes.is_empty(), has_own),
             REJECTED => is_rejected = has_own,

@@ -1,8 +1,10 @@
 //! Support for RSA keys shorter than 2048 bits, which old installations still use.
 //!
 //! `aws-lc-rs` rejects them for signing and verification, but AWS-LC itself does not, so this module calls it directly
-//! for these keys only. As in Go, the minimum is 1024 bits.
+//! for these keys only. As in Go, the minimum is 1024 bits. The same goes for verification with keys above 8192 bits,
+//! which only a trusted certificate may have.
 
+use std::ops::RangeInclusive;
 use std::ptr::NonNull;
 use std::sync::{Arc, LazyLock};
 
@@ -17,9 +19,11 @@ use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 use sha2::{Digest, Sha256, Sha384, Sha512};
 
 use super::der::{contents, elements};
+use super::ecdsa::P224_SIGNATURES;
 
-/// Key sizes handled here; the library supports larger ones.
-const BITS: std::ops::Range<u32> = 1024..2048;
+/// Key sizes below and above those that the library supports.
+const SHORT_BITS: RangeInclusive<u32> = 1024..=2047;
+const LONG_BITS: RangeInclusive<u32> = 8193..=16384;
 
 /// Adds support for short keys to a provider.
 pub(super) fn allow_short_keys(provider: &mut CryptoProvider) {
@@ -27,15 +31,22 @@ pub(super) fn allow_short_keys(provider: &mut CryptoProvider) {
     provider.key_provider = &Keys;
 }
 
-/// The library's algorithms, with support for short RSA keys.
+/// The algorithms of Go: the library's with more RSA keys and with P-224, but without ML-DSA.
 static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
-    fn widened(all: Algorithms) -> Algorithms {
-        let all: Vec<_> = all.iter().map(|one| Verification::widening(*one)).collect();
+    fn widened(library: Algorithms) -> Algorithms {
+        let ml_dsa = [alg_id::ML_DSA_44, alg_id::ML_DSA_65, alg_id::ML_DSA_87];
+        let kept = (library.iter()).filter(|one| !ml_dsa.contains(&one.signature_alg_id()));
+        let mut all: Vec<_> = kept.map(|one| Verification::widening(*one)).collect();
+        for p224 in &P224_SIGNATURES {
+            if (all.iter()).any(|one| one.signature_alg_id() == p224.signature_alg_id()) {
+                all.push(p224);
+            }
+        }
         all.leak()
     }
     let library = aws_lc_rs::default_provider().signature_verification_algorithms;
-    let mapping = library.mapping.iter();
-    let mapping: Vec<_> = mapping.map(|(id, all)| (*id, widened(all))).collect();
+    let mapping = library.mapping.iter().map(|(id, all)| (*id, widened(all)));
+    let mapping: Vec<_> = mapping.filter(|(_, all)| !all.is_empty()).collect();
     WebPkiSupportedAlgorithms {
         all: widened(library.all),
         mapping: mapping.leak(),
@@ -106,8 +117,7 @@ impl Verification {
         library: &'static dyn SignatureVerificationAlgorithm,
     ) -> &'static dyn SignatureVerificationAlgorithm {
         let id = library.signature_alg_id();
-        // Some identifiers lack the empty parameters at the end.
-        let method = METHODS.iter().find(|one| one.id.starts_with(&id));
+        let method = METHODS.iter().find(|one| one.id == id);
         match method {
             Some(method) => Box::leak(Box::new(Self { library, method })),
             None => library,
@@ -224,10 +234,11 @@ impl Drop for Key {
 const SALT_AS_LONG_AS_HASH: i32 = -1;
 
 impl Key {
-    /// Parses an `RSAPublicKey`; `None` if it is not a short key.
+    /// Parses an `RSAPublicKey`; `None` if it is neither a short nor a long key.
     fn public(der: &[u8]) -> Option<Self> {
         // SAFETY: pointer and length are those of a slice; the function reads it and returns a new key or null.
-        Self::short(unsafe { aws_lc::RSA_public_key_from_bytes(der.as_ptr(), der.len()) })
+        let key = unsafe { aws_lc::RSA_public_key_from_bytes(der.as_ptr(), der.len()) };
+        Self::of_size(key, &[SHORT_BITS, LONG_BITS])
     }
 
     /// Parses a private key; `None` if it is not a short RSA key.
@@ -242,14 +253,15 @@ impl Key {
             _ => return None,
         };
         // SAFETY: as above.
-        Self::short(unsafe { aws_lc::RSA_private_key_from_bytes(der.as_ptr(), der.len()) })
+        let key = unsafe { aws_lc::RSA_private_key_from_bytes(der.as_ptr(), der.len()) };
+        Self::of_size(key, &[SHORT_BITS])
     }
 
-    fn short(key: *mut aws_lc::RSA) -> Option<Self> {
+    fn of_size(key: *mut aws_lc::RSA, sizes: &[RangeInclusive<u32>]) -> Option<Self> {
         let key = Self(NonNull::new(key)?);
         // SAFETY: the key is valid.
         let bits = unsafe { aws_lc::RSA_bits(key.0.as_ptr()) };
-        BITS.contains(&bits).then_some(key)
+        sizes.iter().any(|it| it.contains(&bits)).then_some(key)
     }
 
     /// The public key as an `RSAPublicKey`.

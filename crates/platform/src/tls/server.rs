@@ -19,6 +19,7 @@ use super::defect::FileError;
 use super::files::{self, Watched};
 use super::verify::{Allowed, ClientVerifier};
 use super::{Protocol, TlsError, handshake_error_text};
+use crate::environment::Environment;
 use crate::logging::message_id;
 use crate::metrics;
 
@@ -31,7 +32,7 @@ pub struct ServerOptions {
     pub key_file: PathBuf,
     /// CAs of clients. Setting this makes client certificates mandatory.
     pub trusted_ca_file: Option<PathBuf>,
-    /// Whether client certificates are mandatory.
+    /// Whether client certificates are mandatory. Without a CA file, the system's CAs verify them.
     pub client_cert_auth: bool,
     /// Certificate revocation list in DER or PEM.
     pub crl_file: Option<PathBuf>,
@@ -42,6 +43,13 @@ pub struct ServerOptions {
     /// Whether a client certificate must be valid for the address the client connects from.
     pub verify_client_address: bool,
     pub protocol: Protocol,
+}
+
+impl ServerOptions {
+    /// Whether clients must present a certificate.
+    pub fn requires_certificates(&self) -> bool {
+        self.client_cert_auth || self.trusted_ca_file.is_some()
+    }
 }
 
 /// Information about a certificate in use.
@@ -56,6 +64,7 @@ pub struct CertificateFact {
 /// A TLS configuration that follows changes of its files.
 pub struct Server {
     options: ServerOptions,
+    environment: Environment,
     files: Watched,
     current: ArcSwap<Loaded>,
     /// Why the files as they are now are not in use.
@@ -82,14 +91,23 @@ const EXPIRY_CHECK_POLLS: u64 = 24 * 3600;
 impl Server {
     /// Loads the files. Fails if a listener could not start with them.
     pub fn load(options: ServerOptions) -> Result<Arc<Self>, TlsError> {
+        Self::load_in(options, Environment::Process)
+    }
+
+    /// `environment` says where the system's CAs are.
+    pub(super) fn load_in(
+        options: ServerOptions,
+        environment: Environment,
+    ) -> Result<Arc<Self>, TlsError> {
         let mut paths = vec![options.cert_file.clone(), options.key_file.clone()];
         paths.extend(options.trusted_ca_file.clone());
         paths.extend(options.crl_file.clone());
         let files = Watched::new(paths);
-        let loaded = Loaded::read(&options)?;
+        let loaded = Loaded::read(&options, &environment)?;
         files::warn(&loaded.broken);
         let server = Self {
             options,
+            environment,
             files,
             revoked: watch::Sender::new(loaded.revoked.clone()),
             current: ArcSwap::from_pointee(loaded),
@@ -121,7 +139,7 @@ impl Server {
         let usage = self.options.usage;
         let count = |result| metrics::global().tls_reloads.with(&[result, usage]).inc();
         let read = || -> Result<_, TlsError> {
-            let loaded = Loaded::read(&self.options)?;
+            let loaded = Loaded::read(&self.options, &self.environment)?;
             files::newly_broken(&loaded.broken, &self.current.load().broken)?;
             Ok(loaded)
         };
@@ -247,7 +265,7 @@ impl Server {
 }
 
 impl Loaded {
-    fn read(options: &ServerOptions) -> Result<Self, TlsError> {
+    fn read(options: &ServerOptions, environment: &Environment) -> Result<Self, TlsError> {
         let ServerOptions {
             cert_file,
             key_file,
@@ -274,22 +292,27 @@ impl Loaded {
             .map_err(TlsError::Protocol)?;
         let mut revoked = HashSet::new();
         let mut client_verifier = None;
-        let builder = match trusted_ca_file {
-            Some(ca_file) => {
-                let trust = files::trust(ca_file, Purpose::Client, &provider, &mut broken)?;
-                certificates.extend(trust.certificates().filter_map(|der| fact(ca_file, der)));
-                let allowed =
-                    Allowed::new(&options.allowed_common_names, &options.allowed_host_names)?;
-                if let Some(path) = &options.crl_file {
-                    revoked = files::revoked_serials(path)?;
+        let builder = if options.requires_certificates() {
+            let trust = match trusted_ca_file {
+                Some(ca_file) => {
+                    let trust = files::trust(ca_file, Purpose::Client, &provider, &mut broken)?;
+                    certificates.extend(trust.certificates().filter_map(|der| fact(ca_file, der)));
+                    trust
                 }
-                let algorithms = provider.signature_verification_algorithms;
-                let verifier = ClientVerifier::new(trust, revoked.clone(), allowed, algorithms);
-                builder
-                    .with_client_cert_verifier(client_verifier.insert(Arc::new(verifier)).clone())
+                None => files::system_trust(Purpose::Client, &provider, environment),
+            };
+            let allowed = Allowed::new(&options.allowed_common_names, &options.allowed_host_names)?;
+            if let Some(path) = &options.crl_file {
+                revoked = files::revoked_serials(path)?;
             }
-            None if options.client_cert_auth => return Err(TlsError::NoClientCa),
-            None => builder.with_no_client_auth(),
+            let algorithms = provider.signature_verification_algorithms;
+            let mut verifier = ClientVerifier::new(trust, revoked.clone(), allowed, algorithms);
+            if trusted_ca_file.is_none() {
+                verifier = verifier.without_hints();
+            }
+            builder.with_client_cert_verifier(client_verifier.insert(Arc::new(verifier)).clone())
+        } else {
+            builder.with_no_client_auth()
         };
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];

@@ -18,6 +18,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 use super::*;
 
 mod chains;
+mod go_library;
 mod variants;
 
 /// A CA that writes PEM files to a directory.
@@ -525,7 +526,7 @@ async fn configured_versions_and_suites_are_enforced() {
 }
 
 #[test]
-fn an_incomplete_key_pair_or_client_auth_without_a_ca_is_rejected() {
+fn an_incomplete_key_pair_is_rejected() {
     let files = Files::new();
     let half = ServerOptions {
         key_file: PathBuf::new(),
@@ -536,17 +537,37 @@ fn an_incomplete_key_pair_or_client_auth_without_a_ca_is_rejected() {
         error.starts_with("KeyFile and CertFile must both be present[key: , cert: "),
         "{error}"
     );
-    let error = Server::load(ServerOptions {
+}
+
+#[tokio::test]
+async fn without_a_ca_file_the_bundle_and_the_directories_of_the_system_are_trusted() {
+    let files = Files::new();
+    fs::create_dir(files.path("store")).unwrap();
+    std::os::unix::fs::symlink("../ca.crt", files.path("store/company.pem")).unwrap();
+    for name in ["bundled", "stranger"] {
+        let authority = Authority::new(name);
+        authority.write_ca(&files.path(&format!("{name}.pem")));
+        authority.write(files.dir.path(), name, "bob", &[], 30);
+    }
+    let variables = [("SSL_CERT_FILE", "bundled.pem"), ("SSL_CERT_DIR", "store")];
+    let variables = variables.map(|(name, file)| (name.into(), files.path(file).into()));
+    let environment = crate::environment::Environment::Given(Arc::new(variables.into()));
+    let options = ServerOptions {
         client_cert_auth: true,
         ..files.options()
-    });
-    assert!(
-        error
-            .err()
-            .unwrap()
-            .to_string()
-            .contains("--trusted-ca-file")
-    );
+    };
+    let server = Server::load_in(options, environment).unwrap();
+    for (name, is_accepted) in [
+        (Some("client"), true),
+        (Some("bundled"), true),
+        (Some("stranger"), false),
+        (None, false),
+    ] {
+        let connected = connect(&server, files.client(name)).await;
+        assert_eq!(connected.is_ok(), is_accepted, "{name:?}");
+    }
+    // The expiry of the system's CAs is not the operator's concern.
+    assert_eq!(server.certificates().len(), 1);
 }
 
 #[tokio::test]

@@ -4,8 +4,9 @@ use std::collections::HashSet;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
-use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::sign::public_key_to_spki;
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved,
     SignatureScheme,
@@ -101,6 +102,12 @@ impl ClientVerifier {
             allowed,
             algorithms,
         }
+    }
+
+    /// Names no CAs to clients, which then present what they have.
+    pub(super) fn without_hints(mut self) -> Self {
+        self.hints.clear();
+        self
     }
 }
 
@@ -202,13 +209,33 @@ impl ServerCertVerifier for ServerVerifier {
     signatures!();
 }
 
+/// Larger keys would let a peer make verification slow.
+const SENT_RSA_BITS_MAX: usize = 8192;
+
+fn unsupported_key() -> VerificationError {
+    let text = "certificate contains an unsupported type of public key: use ECDSA, RSA or Ed25519";
+    VerificationError::Unfit(text.to_owned())
+}
+
 /// Parses all certificates of a peer, its own first.
 fn parse<'a>(
     end_entity: &'a CertificateDer<'_>,
     others: &'a [CertificateDer<'_>],
 ) -> Result<Vec<Certificate<'a>>, VerificationError> {
     let all = std::iter::once(end_entity).chain(others);
-    all.map(|der| Ok(Certificate::parse(der)?)).collect()
+    let all: Vec<_> = all
+        .map(|der| Certificate::parse(der))
+        .collect::<Result<_, _>>()?;
+    if all
+        .iter()
+        .any(|it| it.key.rsa_bits > Some(SENT_RSA_BITS_MAX))
+    {
+        return Err(VerificationError::Unfit(format!(
+            "certificate contains an RSA key larger than {SENT_RSA_BITS_MAX} bits"
+        )));
+    }
+    all[0].key.algorithm.ok_or_else(unsupported_key)?;
+    Ok(all)
 }
 
 /// Verifies that a peer has the private key of its certificate. The library's function requires a certificate that
@@ -220,16 +247,15 @@ fn verify_tls12_signature(
     algorithms: &WebPkiSupportedAlgorithms,
 ) -> Result<HandshakeSignatureValid, Error> {
     let certificate = Certificate::parse(certificate)?;
-    let (key_algorithm, key) = certificate.key()?;
     let mut schemes = algorithms.mapping.iter();
     let (_, fitting) = schemes
         .find(|(scheme, _)| *scheme == signed.scheme)
         .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
-    let is_signed = fitting.iter().any(|one| {
-        *one.public_key_alg_id() == *key_algorithm
-            && one
-                .verify_signature(key, message, signed.signature())
-                .is_ok()
+    let mut fitting = fitting.iter();
+    let is_signed = fitting.any(|one| {
+        certificate
+            .key
+            .has_signed(*one, message, signed.signature())
     });
     if is_signed {
         Ok(HandshakeSignatureValid::assertion())
@@ -244,8 +270,8 @@ fn verify_tls13_signature(
     signed: &DigitallySignedStruct,
     algorithms: &WebPkiSupportedAlgorithms,
 ) -> Result<HandshakeSignatureValid, Error> {
-    let certificate = Certificate::parse(certificate)?;
-    let key = SubjectPublicKeyInfoDer::from(certificate.public_key);
+    let key = Certificate::parse(certificate)?.key;
+    let key = public_key_to_spki(&key.algorithm.ok_or_else(unsupported_key)?, &key.bytes);
     verify_tls13_signature_with_raw_key(message, &key, signed, algorithms)
 }
 

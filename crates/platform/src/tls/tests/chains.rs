@@ -1,19 +1,16 @@
-//! Verifies certificates made by openssl and compares the results with those of Go's library.
+//! Certificates made by openssl, and hostile ones. `go_library` tests the rules of verification.
 
-use std::error::Error;
 use std::fs;
 use std::time::Duration;
 
-use goldenscript::{Command, Context};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::super::certificate::{Certificate, Purpose};
 use super::super::chain::Trust;
-use super::super::verify::{Allowed, ServerVerifier};
 use super::*;
 
-/// In the year 2030, when all certificates are valid except those that should not be.
+/// In the year 2030, when all certificates are valid.
 const NOW: Duration = Duration::from_secs(1_900_000_000);
 
 /// The PEM data that openssl generated under this name.
@@ -27,12 +24,10 @@ fn der(name: &str) -> CertificateDer<'static> {
     CertificateDer::from_pem_slice(pem(name).as_bytes()).unwrap()
 }
 
-fn trust(names: &str) -> Trust {
+fn trust(name: &str) -> Trust {
     let provider = Protocol::default().provider().unwrap();
     let mut trust = Trust::new(provider.signature_verification_algorithms);
-    for name in names.split(',') {
-        trust.add(der(name)).unwrap();
-    }
+    trust.add(der(name)).unwrap();
     trust
 }
 
@@ -47,46 +42,6 @@ fn judge_client(
         Purpose::Client,
         UnixTime::since_unix_epoch(NOW),
     )
-}
-
-struct Judge;
-
-impl goldenscript::Runner for Judge {
-    type Command = Command;
-
-    fn run(&mut self, command: &Command, _: &Context) -> Result<String, Box<dyn Error>> {
-        let mut args = command.consume_args();
-        if command.name == "name" {
-            let name = common_name(&der(args.next_pos().ok_or("no certificate")?));
-            return Ok(format!("{}\n", name.ok_or("no name")?));
-        }
-        let trust = trust(args.next_pos().ok_or("nobody is trusted")?);
-        let host = args.take_key("host").unwrap_or("localhost").to_owned();
-        let names: Vec<&str> = std::iter::from_fn(|| args.next_pos()).collect();
-        let sent: Vec<_> = names.iter().map(|name| der(name)).collect();
-        let judged = match command.name.as_str() {
-            "client" => judge_client(&trust, &sent),
-            _ => {
-                let algorithms = Protocol::default()
-                    .provider()?
-                    .signature_verification_algorithms;
-                let verifier = ServerVerifier {
-                    trust: Some(trust),
-                    allowed: Allowed::Any,
-                    algorithms,
-                };
-                let now = UnixTime::since_unix_epoch(NOW);
-                verifier.check(&ServerName::try_from(host)?, &sent[0], &sent[1..], now)
-            }
-        };
-        let verdict = judged.map_or_else(|error| error.to_string(), |()| "good".to_owned());
-        Ok(format!("{}: {verdict}\n", names[0]))
-    }
-}
-
-#[test]
-fn chain_verification_matches_upstream() {
-    goldenscript::run(&mut Judge, "src/tls/testdata/chains.txt").unwrap();
 }
 
 /// A certificate with any bit flipped is rejected without a panic.
