@@ -1,5 +1,7 @@
 //! Corrupt and full disks, with real processes and files.
 
+mod copies;
+
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::{FileExt, PermissionsExt};

@@ -428,6 +428,21 @@ fn tls_that_is_enabled_by_hand_without_member_update_is_reported() {
 }
 
 #[test]
+fn recover_skips_corruption_that_the_database_has_applied() {
+    let [a, b] = ["a", "b"].map(Host::installed);
+    a.set("ETCD_AUTO_REPAIR=off");
+    b.etcd(&format!("cluster join {}", token(&a.etcd(INIT))));
+    a.etcdctl(&format!("put k {}", disks::precious()));
+    a.etcdctl("put after 1");
+    b.power_off();
+    disks::punch_hole(&a.path("var/lib/etcd/member"));
+    a.rejects("cluster recover", "run systemctl stop etcd, and repeat");
+    a.systemctl("stop etcd.service");
+    a.etcd("cluster recover");
+    assert!(a.etcdctl("get after l --print-value-only") == format!("1\n{}\n", disks::precious()));
+}
+
+#[test]
 fn repair_rebuilds_a_database_and_replaces_a_member() {
     let [a, b, c] = ["a", "b", "c"].map(Host::installed);
     a.set("ETCD_AUTO_REPAIR=off");

@@ -53,7 +53,9 @@ const SMOKE_SEEDS: u64 = 40;
 /// Seeds of leaders that stop.
 const STOPS_SEEDS: [u64; 4] = [1, 2, 3, 4];
 /// Rare paths that the smoke set must reach, each with the seed at which its search starts.
-const PATHS: [(&str, u64); 8] = [
+const PATHS: [(&str, u64); 10] = [
+    ("torn_large_record", 78),
+    ("retired_segment", 47),
     ("backpressure", 1),
     ("compaction_with_lost_records", 19),
     ("header_of_earlier_file", 51),

@@ -42,6 +42,9 @@ pub(crate) enum FaultKind {
     FillDisk,
     /// The witness is unreachable for one member, or for all.
     StoreOutage,
+    /// See `world/wal.rs`.
+    TearRecord,
+    CorruptOpenLog,
 }
 
 /// What a member runs; see `world/implementations.rs`.

@@ -10,6 +10,7 @@ mod scenarios;
 mod schedule;
 mod transport;
 mod users;
+mod wal;
 mod watchers;
 mod witness;
 
@@ -204,6 +205,8 @@ pub(crate) struct World {
     has_foreign_transfer: bool,
     /// The member whose peer port is blocked.
     blocked: Option<u64>,
+    /// The member that crashes while it writes the entry with these bytes.
+    tear: Option<(u64, Bytes)>,
     /// The longest time until an operation returned.
     longest_wait: Micros,
     is_healed: bool,
@@ -271,6 +274,9 @@ impl World {
             _ if seed % 4 == 1 && swarm.faults == drawn => swarm.stress_pipeline(),
             _ => {}
         }
+        if fault.is_none() {
+            wal::add_faults(&mut swarm, seed);
+        }
         Self::of(swarm, random, is_verbose, seed)
     }
 
@@ -312,6 +318,7 @@ impl World {
             revokers: BTreeMap::new(),
             has_foreign_transfer: false,
             blocked: None,
+            tear: None,
             longest_wait: 0,
             is_healed: false,
             newest_durable: 0,

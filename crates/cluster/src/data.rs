@@ -3,13 +3,15 @@
 use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::host::{Host, Outcome};
 use super::service::{self, MEMBER};
-use etcd_base::disk::RealDisk;
+use etcd_base::disk::{REBUILD, RealDisk, parent_of};
 use etcd_config::Config;
-use etcd_datadir::migration::{StoredMember, summarize};
+use etcd_datadir::migration::{StoredMember, summarize, summarize_database};
 use etcd_pki::files::{self, FileAccess};
+use etcd_storage::store::StoreError;
 
 /// The member's identity according to its data; `None`: it has none.
 pub(super) fn stored(config: &Config) -> Outcome<Option<StoredMember>> {
@@ -23,6 +25,36 @@ pub(super) fn stored(config: &Config) -> Outcome<Option<StoredMember>> {
             member_dir.display()
         )
     })?)
+}
+
+/// Like [`stored`], also for a stopped member with a corrupt WAL.
+pub(super) fn salvaged(config: &Config) -> Outcome<Option<StoredMember>> {
+    let error = match stored(config) {
+        Err(error) => error,
+        stored => return stored,
+    };
+    let (member_dir, wal_dir) = (config.member.member_dir(), config.member.wal_dir());
+    let read = summarize_database(
+        Arc::new(RealDisk),
+        &member_dir,
+        &wal_dir,
+        config.learners_max(),
+    );
+    let advice = match &read {
+        Err(error) if matches!(error.downcast_ref(), Some(StoreError::InUse(_))) => {
+            "If the cluster has a quorum, run etcdctl scrub. Otherwise run systemctl stop etcd, and repeat this command".to_owned()
+        }
+        _ => format!(
+            "Recover on another member, or save what is readable with etcdutl snapshot save FILE --data-dir {} --wal-dir {} \
+             --omit-damaged and restore that",
+            parent_of(&member_dir).display(),
+            wal_dir.display()
+        ),
+    };
+    let cause = error.to_string();
+    let cause = cause.strip_suffix(REBUILD).unwrap_or(&cause);
+    let cause = cause.trim_end_matches(", then ").trim_end_matches(", or ");
+    Ok(Some(read.map_err(|_| format!("{cause}. {advice}"))?))
 }
 
 /// The member's directory and, if it is elsewhere, that of its WAL, which comes first.

@@ -50,7 +50,7 @@ pub(super) async fn run(host: &Host, omit_damaged: bool) -> Outcome {
     service::require(&[MEMBER]).await?;
     let config = host.service_config()?.config;
     let is_managed = host.store.load()?.is_some();
-    let stored = data::stored(&config);
+    let stored = data::salvaged(&config);
     let has_others = matches!(&stored, Ok(Some(stored)) if !others(stored).is_empty() || stored.membership.witness().is_some());
     let earlier = host.read_journal::<Progress>(JOURNAL)?;
     let is_staged = staging(&config).iter().any(|(_, data)| data.exists());
@@ -163,7 +163,7 @@ async fn stage(
         .collect();
     let create = async {
         // Its log may have grown until it stopped.
-        let stored = data::stored(config)?.ok_or("this host's member has no data")?;
+        let stored = data::salvaged(config)?.ok_or("this host's member has no data")?;
         clear(config)?;
         let staged: Vec<_> = staging(config).into_iter().map(|(_, data)| data).collect();
         let (member_dir, wal_dir) = match &staged[..] {

@@ -68,14 +68,14 @@ impl Recovery<'_> {
         let member = membership
             .member(own)
             .ok_or("this member has been removed")?;
-        let start = wal::last_snapshot(&RealDisk, self.source.1)?.unwrap_or_default();
-        let log = wal::read(&RealDisk, self.source.1, &start)?;
+        let (wal_dir, last_entry) = (self.source.1, self.stored.last_entry);
+        let state = wal::salvage(&RealDisk, wal_dir, last_entry)?.log.hard_state;
         let others = membership
             .members()
             .map(|it| MemberId(it.id))
             .filter(|id| *id != own);
         Ok(NewCluster {
-            cluster_id: log.metadata.cluster_id,
+            cluster_id: wal::metadata(&RealDisk, wal_dir)?.cluster_id,
             own,
             members: vec![Member {
                 is_learner: false,
@@ -83,7 +83,7 @@ impl Recovery<'_> {
                 ..member.clone()
             }],
             removed: membership.removed().chain(others).collect(),
-            term: log.hard_state.term.saturating_add(TERM_MARGIN),
+            term: state.term.max(last_entry.1).saturating_add(TERM_MARGIN),
         })
     }
 }

@@ -181,7 +181,7 @@ impl Files {
             )
             .into());
         }
-        let reason = match self.read_log(wal_dir, applied) {
+        let reason = match self.read_log(wal_dir, (applied, loaded.applied_term)) {
             Ok(Ok(entries)) => return Ok(entries),
             Ok(Err(reason)) => reason,
             Err(WalError::Corrupt { path, offset, what }) => {
@@ -196,13 +196,10 @@ impl Files {
         if !self.omit_damaged {
             return Err(mismatch(&reason).into());
         }
-        let entries =
-            wal::read_until_corruption(&RealDisk, wal_dir, applied).or_else(
-                |error| match error {
-                    WalError::NotFound { .. } => Ok(Vec::new()),
-                    error => Err(error),
-                },
-            )?;
+        let entries = match wal::salvage(&RealDisk, wal_dir, (applied, loaded.applied_term)) {
+            Err(WalError::NotFound { .. }) => Vec::new(),
+            salvaged => salvaged?.log.entries,
+        };
         let last = entries.last().map_or(applied, |entry| entry.index);
         log(Line::warn("omitted the damaged part of the WAL: later changes are lost, even if they were acknowledged")
             .with("last-entry", last)
@@ -214,13 +211,29 @@ impl Files {
     fn read_log(
         &self,
         wal_dir: &Path,
-        applied: u64,
+        (applied, applied_term): (u64, u64),
     ) -> Result<Result<Vec<Entry>, String>, WalError> {
-        let Some(start) = wal::newest_snapshot(&RealDisk, wal_dir, applied)? else {
-            return Ok(Err(format!("it starts after entry {applied}")));
+        let read = wal::newest_snapshot(&RealDisk, wal_dir, applied).and_then(|start| {
+            let read = |start| Ok((wal::read_with_end(&RealDisk, wal_dir, &start)?, start));
+            start.map(read).transpose()
+        });
+        let (mut recovered, last, is_torn) = match read {
+            Ok(None) => return Ok(Err(format!("it starts after entry {applied}"))),
+            Ok(Some(((log, is_torn), start))) => {
+                let last = log.entries.last().map_or(start.index, |it| it.index);
+                (log, last, is_torn)
+            }
+            Err(error) if error.is_corruption() => {
+                let salvaged = wal::salvage(&RealDisk, wal_dir, (applied, applied_term))?;
+                salvaged.loss.map_or(Ok(()), Err)?;
+                log(
+                    Line::warn("skipped a damaged part of the WAL that the database has applied")
+                        .with("error", error.without_remedy()),
+                );
+                (salvaged.log, salvaged.last_index, false)
+            }
+            Err(error) => return Err(error),
         };
-        let (mut recovered, is_torn) = wal::read_with_end(&RealDisk, wal_dir, &start)?;
-        let last = recovered.entries.last().map_or(start.index, |it| it.index);
         let commit = recovered.hard_state.commit;
         let required = if self.needs_log {
             applied.max(commit)

@@ -177,7 +177,7 @@ impl World {
         member.disk.put(&path, &content).unwrap();
     }
 
-    fn corrupt_log(&mut self, id: u64, deletes: bool) {
+    pub(super) fn corrupt_log(&mut self, id: u64, deletes: bool) {
         let member = &self.members[&id];
         let dir = &member.settings.wal_dir;
         let names = member.disk.names(dir).unwrap_or_default();
@@ -277,6 +277,7 @@ impl World {
         let scrubbed = scrub();
         self.summary.repaired_values += store.corruption().take_repaired().len() as u64;
         self.summary.retired_segments += retired;
+        (0..retired).for_each(|_| self.reach("retired_segment"));
         let again = Event::Scrub(id, self.members[&id].incarnation);
         self.after(SECOND, 3 * SECOND, again);
         self.unless_failed(id, "scrubs", scrubbed);
@@ -325,7 +326,10 @@ impl World {
                         installed => installed.map(|_| true),
                     }
                 }
-                None => Ok(false),
+                None => match rebuild.has_every_entry() {
+                    Ok(true) => rebuild.empty_database(suffix).map(|_| true),
+                    lacks_entries => lacks_entries,
+                },
             },
         };
         if let Some(is_rebuilt) = self.unless_failed(id, "rebuilds its database", rebuilt) {

@@ -96,6 +96,8 @@ impl World {
                     Completion::Defragmented(node.defragment().await.is_ok())
                 });
             }
+            FaultKind::TearRecord => self.propose_large_entry(victim),
+            FaultKind::CorruptOpenLog => self.corrupt_open_log(victim),
             FaultKind::ChangeUsers => self.change_users(victim),
             FaultKind::FailDisk => {
                 if let Some(member) = self.members.get_mut(&victim) {

@@ -281,6 +281,10 @@ impl World {
             return self.at(stalled_until, Event::Step(id, incarnation, thread, time));
         }
         up.scheduled[thread as usize] = None;
+        if thread == Thread::Wal && self.tears(id) {
+            return;
+        }
+        let Some(up) = self.up(id) else { return };
         let (outputs, outcome) = up.pipeline.step(thread);
         let has_stopped = up.pipeline.has_stopped();
         if thread == Thread::Apply && up.pipeline.is_blocked(thread) {

@@ -11,10 +11,11 @@ use super::snap_file;
 use super::v2_keys::V2Keys;
 use etcd_base::disk::{Access, Disk, DiskFile};
 use etcd_base::pb::raftpb::{ConfState, Entry};
+use etcd_base::types::RestoreId;
 use etcd_core::membership::{Member, Membership};
-use etcd_storage::bbolt::{BboltError, File};
+use etcd_storage::bbolt::{BboltError, File, has_sha256};
 use etcd_storage::store::{
-    Bucket, Checkpoint, Edit, Imported, Importer, StoreError, applied_index,
+    Bucket, Checkpoint, Edit, Imported, Importer, StoreError, applied_index, staged_path,
 };
 use etcd_storage::wal::{self, Metadata, Recovered, Wal, WalError, WalSnapshot};
 
@@ -111,8 +112,22 @@ pub fn read(disk: &dyn Disk, member_dir: &Path, wal_dir: &Path) -> Result<Found,
     }
     let log = Log::new(disk, wal_dir, member_dir, database.applied)?;
     let newest = log.newest(u64::MAX).cloned().unwrap_or_default();
+    // Only a snapshot file ends with a checksum, and only this server makes the link.
+    let size = disk
+        .open(&database.path, Access::Read)
+        .and_then(|it| it.size());
+    let size = size.map_err(Rejection::io("read", &database.path, member_dir))?;
+    let is_placed = has_sha256(size) || staged_path(member_dir).is_symlink();
     if newest.index > database.applied {
-        database = database.received(disk, &newest, member_dir)?;
+        match database.received(disk, &newest, member_dir) {
+            Err(Rejection::SnapshotMissing { .. }) if is_placed => {
+                let start = log.newest(database.applied);
+                if start.is_none_or(|start| log.read(start).is_err()) {
+                    return Err(database.unrelated("it is older than the log"));
+                }
+            }
+            received => database = received?,
+        }
     }
     if database.applied == 0 {
         return if database.has_keys()? {
@@ -121,23 +136,51 @@ pub fn read(disk: &dyn Disk, member_dir: &Path, wal_dir: &Path) -> Result<Found,
             Ok(Found::Unused)
         };
     }
-    member(&log, database, &snap_dir).map(|member| Found::Member(Box::new(member)))
+    member(&log, database, is_placed, &snap_dir).map(|member| Found::Member(Box::new(member)))
 }
 
-fn member(log: &Log<'_>, database: Database, snap_dir: &Path) -> Result<UpstreamMember, Rejection> {
+/// `is_placed`: an operator has put the database there, so it says nothing about what the log should have.
+fn member(
+    log: &Log<'_>,
+    database: Database,
+    is_placed: bool,
+    snap_dir: &Path,
+) -> Result<UpstreamMember, Rejection> {
     let applied = database.applied;
     let start = log.newest(applied).cloned().unwrap_or_default();
-    let recovered = log.read(&start)?;
+    let mut recovered = log.read(&start)?;
     let last_index = (recovered.entries.last()).map_or(start.index, |entry| entry.index);
     let reached = applied.max(recovered.hard_state.commit);
     let is_alone = |conf_state: &ConfState| {
         conf_state.voters == [log.metadata.node_id.0] && conf_state.learners.is_empty()
     };
+    let commit = recovered.hard_state.commit;
+    let term_at = |index| {
+        let entry = recovered.entries.iter().find(|entry| entry.index == index);
+        entry
+            .map(|entry| entry.term)
+            .or((index == start.index).then_some(start.term))
+    };
     // The end of the log can get lost in a power failure. A single member loses nothing if its
     // database has all of it: no peer depends on the log indices.
-    let is_log_behind = applied > last_index
-        && applied >= recovered.hard_state.commit
+    let mut is_log_behind = applied > last_index
+        && applied >= commit
         && database.conf_state.as_ref().is_some_and(is_alone);
+    if is_placed && !is_log_behind && database.term > 0 && term_at(applied) != Some(database.term) {
+        if applied <= commit || term_at(commit.max(start.index)) > Some(database.term) {
+            return Err(database.unrelated("it contradicts the log"));
+        }
+        if log
+            .metadata
+            .restore_id
+            .is_some_and(RestoreId::is_of_snapshot)
+        {
+            return Err(database.unrelated("it may predate the restore of this cluster"));
+        }
+        // It counts as a snapshot from the leader.
+        is_log_behind = commit <= last_index;
+        recovered.entries.retain(|entry| entry.index <= commit);
+    }
     if reached > last_index && !is_log_behind {
         return Err(Rejection::LogTooShort {
             last: last_index,
@@ -280,6 +323,21 @@ impl UpstreamMember {
         wal.append_snapshot(index, term, &self.conf_state)?;
         wal.append(Some(&hard_state), &[])?;
         wal.sync().map(drop)
+    }
+
+    /// Writes the `.snap` file for the record of [`UpstreamMember::extend_log`], if any. Tools cannot read the log from an earlier one.
+    pub fn write_snap_file(&self, disk: &dyn Disk, snap_dir: &Path) -> std::io::Result<()> {
+        if self.log_start.is_none() {
+            return Ok(());
+        }
+        let members = Membership::from_iter(self.members.iter().cloned()).to_tree();
+        snap_file::write(
+            disk,
+            snap_dir,
+            self.applied,
+            self.conf_state.clone(),
+            members,
+        )
     }
 
     /// Rejects data with keys of the v2 API, unless they may be dropped.
@@ -459,9 +517,14 @@ impl Database {
         Ok(this)
     }
 
+    fn unrelated(&self, reason: &'static str) -> Rejection {
+        let database = self.path.clone();
+        Rejection::Unrelated { database, reason }
+    }
+
     /// The database of a snapshot from the leader, which replaces this one.
     fn received(
-        self,
+        &self,
         disk: &dyn Disk,
         snapshot: &WalSnapshot,
         member_dir: &Path,
@@ -471,7 +534,7 @@ impl Database {
         let mut received = match Self::open(disk, path.clone(), member_dir) {
             Err(Rejection::Io { error, .. }) if error.kind() == std::io::ErrorKind::NotFound => {
                 return Err(Rejection::SnapshotMissing {
-                    database: self.path,
+                    database: self.path.clone(),
                     applied: self.applied,
                     index: snapshot.index,
                     missing: path,

@@ -58,6 +58,14 @@ pub enum Rejection {
     )]
     LogTooShort { last: u64, reached: u64 },
     #[error(
+        "{} has replaced this member's database, but {reason}. Remove it: the next start rebuilds the database from another \
+         member or from the log. To take the whole cluster back to this file, use etcdutl snapshot restore", .database.display()
+    )]
+    Unrelated {
+        database: PathBuf,
+        reason: &'static str,
+    },
+    #[error(
         "cannot determine the cluster membership: {0}. Start the previous etcd again and stop it after a snapshot \
          (--snapshot-count=10, then a few writes), or {REBUILD}"
     )]

@@ -2,6 +2,7 @@
 //! running: nothing is locked.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use super::members::History;
 use super::snap_file;
@@ -10,7 +11,8 @@ use etcd_base::pb::raftpb::{Entry, EntryType};
 use etcd_base::types::{BoxError, MemberId, RestoreId};
 use etcd_core::machine::{Command, Request};
 use etcd_core::membership::Membership;
-use etcd_storage::wal::{self, WalSnapshot};
+use etcd_storage::store::{self, Rescue};
+use etcd_storage::wal::{self, WalError, WalSnapshot};
 
 #[derive(Debug)]
 pub struct StoredMember {
@@ -63,6 +65,49 @@ pub fn summarize(
             && is_alone
             && log.entries.iter().all(is_housekeeping),
     }))
+}
+
+/// Like [`summarize`], for a stopped member with a corrupt WAL: reads its database, and the intact entries after it.
+pub fn summarize_database(
+    disk: Arc<dyn Disk>,
+    member_dir: &Path,
+    wal_dir: &Path,
+    learners_max: usize,
+) -> Result<StoredMember, BoxError> {
+    let loaded = Rescue::open(disk.clone(), &store::locate(&*disk, member_dir))?.loaded;
+    let applied = (loaded.applied_index, loaded.applied_term);
+    let entries = wal::salvage(&*disk, wal_dir, applied)?.log.entries;
+    let mut history = History::new(None, learners_max);
+    for row in &loaded.buckets {
+        history.membership.restore(row.bucket, &row.key, &row.value);
+    }
+    history.follow(entries.iter());
+    Ok(StoredMember {
+        member_id: wal::metadata(&*disk, wal_dir)?.node_id,
+        membership: history.membership,
+        is_unused: false,
+        last_entry: entries.last().map_or(applied, |it| (it.index, it.term)),
+    })
+}
+
+/// Whether replaying the WAL on an empty database gives the member's state.
+pub fn has_every_entry(disk: &dyn Disk, wal_dir: &Path) -> Result<bool, WalError> {
+    let log = match wal::read(disk, wal_dir, &WalSnapshot::default()) {
+        Err(error @ WalError::Io { .. }) => return Err(error),
+        Err(_) => return Ok(false),
+        Ok(log) => log,
+    };
+    // A restore begins its log with entries that do not lead to its data. That of etcd shows only by a snapshot record in term 1.
+    let is_restored = log
+        .metadata
+        .restore_id
+        .is_some_and(RestoreId::is_of_snapshot);
+    let follows_from_entries = |mark: &WalSnapshot| {
+        let entry = log.entries.get(mark.index as usize - 1);
+        mark.term > 1 && entry.is_some_and(|entry| entry.term == mark.term)
+    };
+    let mut marks = log.snapshots.iter().filter(|mark| mark.index > 0);
+    Ok(!is_restored && marks.all(follows_from_entries))
 }
 
 fn is_housekeeping(entry: &Entry) -> bool {

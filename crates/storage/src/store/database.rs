@@ -11,12 +11,13 @@ use redb::{ReadTransaction, ReadableDatabase, WriteTransaction};
 use super::blocks::{BlockFile, Traffic};
 use super::paths::DatabasePaths;
 use super::schema::{
-    ABOUT, ABOUT_CONTENT_BYTES, ABOUT_FORMAT, ABOUT_RESTORE, BUCKETS, FORMAT, RECORDS, ROWS,
+    ABOUT, ABOUT_CONTENT_BYTES, ABOUT_FORMAT, ABOUT_OWNER, ABOUT_RESTORE, BUCKETS, FORMAT, RECORDS,
+    ROWS,
 };
 use super::write_behind::WriteBehind;
 use super::{Corruption, DiskUse, StoreError};
 use etcd_base::disk::DiskFile;
-use etcd_base::types::RestoreId;
+use etcd_base::types::{MemberId, RestoreId};
 
 /// Size of the page cache for tools that open a database for a moment; up to half of it may be dirty pages.
 pub const PAGE_CACHE_BYTES: usize = 16 << 20;
@@ -100,6 +101,9 @@ impl Database {
             if let Some(restore_id) = paths.restore_id() {
                 about.insert(ABOUT_RESTORE, restore_id.0)?;
             }
+            if let Some(owner) = paths.owner {
+                about.insert(ABOUT_OWNER, owner.0)?;
+            }
             Ok(())
         })?;
         database.commit(txn)?;
@@ -167,10 +171,22 @@ impl Database {
     }
 
     pub(super) fn set_restore_id(&self, restore_id: RestoreId) -> Result<(), StoreError> {
+        self.set_about(ABOUT_RESTORE, restore_id.0)
+    }
+
+    pub(super) fn owner(&self) -> Result<Option<MemberId>, StoreError> {
+        Ok(self.about(ABOUT_OWNER)?.map(MemberId))
+    }
+
+    pub(super) fn set_owner(&self, owner: MemberId) -> Result<(), StoreError> {
+        self.set_about(ABOUT_OWNER, owner.0)
+    }
+
+    fn set_about(&self, name: &str, number: u64) -> Result<(), StoreError> {
         let txn = self.begin_write()?;
         self.check(|| {
             let mut about = txn.open_table(ABOUT)?;
-            about.insert(ABOUT_RESTORE, restore_id.0)?;
+            about.insert(name, number)?;
             Ok(())
         })?;
         self.commit(txn)

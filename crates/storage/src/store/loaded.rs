@@ -10,7 +10,7 @@ use super::schema::{
 };
 use super::{Bucket, StoreError};
 use etcd_base::pb::raftpb::ConfState;
-use etcd_base::types::{RestoreId, Revision};
+use etcd_base::types::{MemberId, RestoreId, Revision};
 
 /// The state as of the last checkpoint, except for the revisions.
 #[derive(Clone, Debug, Default)]
@@ -31,6 +31,8 @@ pub struct Loaded {
     pub last_revision: Option<Revision>,
     /// The restore that has created the database, together with its log.
     pub restore_id: Option<RestoreId>,
+    /// The member that last started with it, if known.
+    pub owner: Option<MemberId>,
 }
 
 impl Loaded {
@@ -75,6 +77,7 @@ pub(super) fn load_by(
         Ok(last.map(|(key, _)| revision_of(key.value())))
     })?;
     loaded.restore_id = database.restore_id()?;
+    loaded.owner = database.owner()?;
     loaded.buckets = latest_bucket_rows(database)?;
     let malformed = |key: &[u8]| {
         let reason = format!("meta row {} is malformed", String::from_utf8_lossy(key));

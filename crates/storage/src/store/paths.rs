@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::{Corruption, StoreError, location};
 use etcd_base::disk::{Access, Disk, DiskFile, Overlay, RealDisk, with_suffix};
-use etcd_base::types::RestoreId;
+use etcd_base::types::{MemberId, RestoreId};
 
 /// Added to the name of a database being built to replace the current one.
 const NEW: &str = ".new";
@@ -32,6 +32,8 @@ pub(super) struct DatabasePaths {
     corruption: Arc<Corruption>,
     /// The restore that has created the database. Its successors have the same.
     restore_id: Option<RestoreId>,
+    /// The member that its successors belong to.
+    pub(super) owner: Option<MemberId>,
 }
 
 impl DatabasePaths {
@@ -44,6 +46,7 @@ impl DatabasePaths {
             path,
             corruption: Arc::default(),
             restore_id: None,
+            owner: None,
         }
     }
 
@@ -56,6 +59,7 @@ impl DatabasePaths {
             path: path.to_owned(),
             corruption: Arc::default(),
             restore_id: None,
+            owner: None,
         }
     }
 

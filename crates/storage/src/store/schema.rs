@@ -31,6 +31,8 @@ pub(super) const ABOUT_CONTENT_BYTES: &str = "content_bytes";
 /// In [`ABOUT`]: the [`RestoreId`](etcd_base::types::RestoreId) of the log that goes with the database. Missing unless a restore
 /// has created both.
 pub(super) const ABOUT_RESTORE: &str = "restore";
+/// In [`ABOUT`]: the ID of the member that last started with the database. Missing in those of earlier releases.
+pub(super) const ABOUT_OWNER: &str = "owner";
 
 /// Main and sub revision, both big-endian.
 pub(super) type RevisionKey = [u8; REVISION_KEY_BYTES];

@@ -17,7 +17,7 @@ use super::{
 };
 use etcd_base::disk::Disk;
 use etcd_base::failpoint;
-use etcd_base::types::RestoreId;
+use etcd_base::types::{MemberId, RestoreId};
 
 /// Statistics of writing a checkpoint.
 #[derive(Clone, Copy, Debug, Default)]
@@ -246,6 +246,16 @@ impl Store {
             prepare: took.saturating_sub(write + sync),
             commit: write + sync,
         })
+    }
+
+    /// Records the member that uses the database, so that another one recognises a copy.
+    pub fn set_owner(&mut self, owner: MemberId) -> Result<(), StoreError> {
+        self.paths.owner = Some(owner);
+        let database = self.shared.current.load();
+        if database.owner()? == Some(owner) {
+            return Ok(());
+        }
+        database.set_owner(owner)
     }
 
     /// Assigns the database to a new cluster: the checkpoint is the first of its log, which belongs

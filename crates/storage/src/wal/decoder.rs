@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use super::error::{WalError, io_error};
 use super::record::{FRAME_BYTES, Length, Record, RecordKind};
 use super::segment_reader::SegmentReader;
-use super::tail::{self, Tail, TailRepair};
+use super::tail::{self, Tail};
+use etcd_base::disk::SECTOR_BYTES;
 use etcd_base::fault::{Fault, is_planted};
 
 /// How far the zeros after the last complete record are searched for a sync marker. Searching all would slow every start.
@@ -22,7 +23,6 @@ pub(super) struct Decoder<'a> {
     /// Current value of the chain; `None` until it is known from the first segment read.
     crc: Option<u32>,
     torn: bool,
-    tail_repairs: Vec<TailRepair>,
 }
 
 /// The state at the end of a segment.
@@ -34,8 +34,6 @@ pub(super) struct Ending {
     pub(super) crc: u32,
     /// Whether an incompletely written record follows.
     pub(super) torn: bool,
-    /// Changes needed before others can read the segment.
-    pub(super) tail_repairs: Vec<TailRepair>,
 }
 
 impl<'a> Decoder<'a> {
@@ -54,7 +52,6 @@ impl<'a> Decoder<'a> {
             records: 0,
             crc,
             torn: false,
-            tail_repairs: Vec::new(),
         }
     }
 
@@ -124,6 +121,22 @@ impl<'a> Decoder<'a> {
         }
     }
 
+    /// Whether the records end as they do in a copy that the writer has overtaken: in the middle of a sector, whose rest is zeros.
+    pub(super) fn ends_like_copy(&self) -> bool {
+        !self.torn && !self.at.is_multiple_of(SECTOR_BYTES)
+    }
+
+    /// Skips to the end of the next frame with an intact header, and takes the chain from there. Returns whether there is one.
+    pub(super) fn skip(&mut self) -> Result<bool, WalError> {
+        let found = tail::next_header(&mut self.source, self.at, u64::MAX);
+        let Some((frame, header)) = found.map_err(io_error("read", &self.path))? else {
+            return Ok(false);
+        };
+        self.go_to(frame.end, header.crc);
+        self.torn = false;
+        Ok(true)
+    }
+
     fn corruption(
         &self,
         at: u64,
@@ -143,7 +156,6 @@ impl<'a> Decoder<'a> {
                 offset: self.at,
                 crc,
                 torn: self.torn,
-                tail_repairs: self.tail_repairs,
             }),
             _ => Err(self.corrupt(self.at, "the segment ends before its metadata")),
         }
@@ -170,18 +182,11 @@ impl<'a> Decoder<'a> {
             Frame::Broken(what) if !self.last => return Err(self.corrupt(at, what)),
             Frame::Broken(what) => what,
         };
-        let crc = self.crc.unwrap_or_default();
-        match tail::classify_frame(&mut self.source, at, crc)
-            .map_err(io_error("read", &self.path))?
-        {
+        match tail::classify_frame(&mut self.source, at).map_err(io_error("read", &self.path))? {
             Tail::End => Ok(None),
             Tail::Torn => {
                 self.torn = true;
                 Ok(None)
-            }
-            Tail::Kept(record, length, mend) => {
-                self.tail_repairs.push(mend);
-                Ok(Some((record, length)))
             }
             Tail::Damaged => self.corruption(at, what),
         }

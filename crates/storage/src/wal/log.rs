@@ -114,6 +114,18 @@ impl Wal {
         at: &WalSnapshot,
         options: Options,
     ) -> Result<(Self, Recovered), WalError> {
+        Self::open_copy(disk, dir, at, options, |_| false)
+    }
+
+    /// Like [`Wal::open`], for a log that may have been copied while it was written. Such a copy has zeros where the log ended when
+    /// that part was read, and later records behind them. The log ends at the zeros if `may_truncate` accepts what precedes them.
+    pub fn open_copy(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        at: &WalSnapshot,
+        options: Options,
+        may_truncate: impl FnOnce(&Recovered) -> bool,
+    ) -> Result<(Self, Recovered), WalError> {
         let names = segment::needed(dir, &segment::list(&*disk, dir)?, at.index)?;
         let segments = open_all(&*disk, dir, &names, Access::Write)?;
         for segment in &segments {
@@ -122,9 +134,15 @@ impl Wal {
                 return Err(WalError::Locked { path });
             }
         }
-        let (replay, ending) = Replay::run(dir, &segments, Keep::Behind(at.index))?;
+        let (mut replay, mut ending) = Replay::run(dir, &segments, Keep::Behind(at.index))?;
         let (metadata, last_index) = (replay.metadata.clone(), replay.last_index);
-        let mut recovered = replay.finish(dir, at)?;
+        let hole = replay.hole.take();
+        ending.torn |= hole.is_some();
+        let mut recovered = match (replay.finish(dir, at), hole) {
+            (Ok(recovered), Some(_)) if may_truncate(&recovered) => recovered,
+            (_, Some(hole)) => return Err(hole),
+            (recovered, None) => recovered?,
+        };
         remove_temporary(&*disk, dir)?;
         let mut last_block = LastBlock::new(&[]);
         if let Some(tail) = segments.last() {

@@ -43,8 +43,8 @@ pub use error::WalError;
 pub use log::Wal;
 pub use reader::LogReader;
 pub use replay::{
-    Decoded, Recovered, decode_segment, exists, last_snapshot, metadata, newest_snapshot, read,
-    read_until_corruption, read_with_end, valid_snapshots,
+    Decoded, Recovered, Salvaged, decode_segment, exists, last_snapshot, metadata, newest_snapshot,
+    read, read_with_end, salvage, valid_snapshots,
 };
 pub use scrub::{CorruptSegment, LogScrub};
 pub use segment::set_aside;

@@ -150,11 +150,6 @@ impl Record {
             data: bytes.slice(header.bytes as usize..),
         })
     }
-
-    /// Whether the stored checksum continues the chain from `previous`; a checksum record repeats it.
-    pub(super) fn continues(&self, previous: u32) -> bool {
-        crc32c::crc32c_append(previous, &self.data) == self.crc
-    }
 }
 
 /// Encodes consecutive records into one buffer and maintains the checksum chain.
@@ -519,7 +514,8 @@ mod tests {
                 Length::from_field(u64::from_le_bytes(bytes[..8].try_into().unwrap())).unwrap();
             let body = bytes.split_to((8 + length.body()) as usize);
             let record = Record::decode(&body.slice(8..8 + length.record as usize)).unwrap();
-            assert!(record.kind == RecordKind::Entry && record.continues(crc));
+            assert!(record.kind == RecordKind::Entry);
+            assert_eq!(crc32c::crc32c_append(crc, &record.data), record.crc);
             assert!(
                 body[8 + length.record as usize..]
                     .iter()

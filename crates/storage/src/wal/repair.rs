@@ -38,11 +38,6 @@ pub(super) fn prepare(
     } else {
         None
     };
-    for mend in &ending.tail_repairs {
-        tail.file
-            .write_at(&mend.bytes, mend.offset)
-            .map_err(io_error("repair", &path))?;
-    }
     let size = segment_bytes.max(ending.offset);
     tail.file
         .clear_from(ending.offset, size)

@@ -150,21 +150,75 @@ fn marks_of(disk: &dyn Disk, dir: &Path, name: Name, is_last: bool) -> Result<Re
     Ok(replay)
 }
 
-/// The entries after `applied` that precede the first corrupt record. For rescuing data, never for
-/// starting a member.
-pub fn read_until_corruption(
+/// What [`salvage`] has read.
+#[derive(Debug)]
+pub struct Salvaged {
+    /// With the entries after the applied one, up to the first that may be lost.
+    pub log: Recovered,
+    /// Index of the last entry or snapshot read.
+    pub last_index: u64,
+    /// The corruption that may have cost later entries.
+    pub loss: Option<WalError>,
+}
+
+/// Reads the entries after the one that a database has applied, and skips corruption before them. For rescuing data, never
+/// for starting a member: what is skipped may be a vote.
+pub fn salvage(
     disk: &dyn Disk,
     dir: &Path,
-    applied: u64,
-) -> Result<Vec<Entry>, WalError> {
+    (applied, applied_term): (u64, u64),
+) -> Result<Salvaged, WalError> {
     let names = segment::list(disk, dir)?;
+    if names.is_empty() {
+        return Err(WalError::NotFound {
+            dir: dir.to_owned(),
+        });
+    }
     let start = names.iter().rposition(|name| name.first_index <= applied);
     let segments = open_all(disk, dir, &names[start.unwrap_or(0)..], Access::Read)?;
-    let mut replay = Replay::new(Keep::Behind(applied));
-    match replay.segments(dir, &segments, true) {
-        Err(error) if !error.is_corruption() => Err(error),
-        _ => Ok(replay.entries),
+    let (mut replay, mut loss, mut crc) = (Replay::new(Keep::Behind(applied)), None, None);
+    for segment in &segments {
+        let path = segment.name.path(dir);
+        let source = SegmentReader::of_file(&*segment.file).map_err(io_error("read", &path))?;
+        let mut decoder = Decoder::new(source, path, crc, names.last() == Some(&segment.name));
+        loop {
+            let (at, record) = match decoder.next() {
+                Ok(Some(found)) => found,
+                ended => {
+                    let end = decoder.position().0;
+                    match ended.and_then(|_| decoder.check_end()) {
+                        Err(error) if !error.is_corruption() => return Err(error),
+                        Err(error) => loss = loss.or(Some(error)),
+                        Ok(()) if names.last() == Some(&segment.name) => break,
+                        Ok(()) => {}
+                    }
+                    if !decoder.skip()? {
+                        break;
+                    }
+                    loss = loss.or(Some(decoder.corrupt(end, "a record is missing")));
+                    continue;
+                }
+            };
+            let kind = record.kind;
+            if loss.is_some() && kind == RecordKind::Entry {
+                // An entry replaces all from its index on, so none that was skipped counts.
+                let entry = record::decode_entry(record.data.clone());
+                if entry.is_none_or(|entry| entry.index.saturating_sub(1) > applied) {
+                    continue;
+                }
+                (loss, replay.start_term) = (None, Some(applied_term));
+            }
+            if let Err(what) = replay.record(record) {
+                loss = loss.or(Some(decoder.corrupt(at, what)));
+                // The rest is another member's.
+                if kind == RecordKind::Metadata {
+                    return Ok(replay.salvaged(loss));
+                }
+            }
+        }
+        crc = Some(decoder.position().1);
     }
+    Ok(replay.salvaged(loss))
 }
 
 /// Decodes a segment as if it were the only one of a log. Never panics, whatever the bytes.
@@ -173,6 +227,7 @@ pub fn decode_segment(bytes: &[u8]) -> Result<Decoded, WalError> {
     let decoder = Decoder::new(source, PathBuf::from("segment"), None, true);
     let mut replay = Replay::new(Keep::All);
     let ending = replay.segment(decoder)?;
+    replay.hole.take().map_or(Ok(()), Err)?;
     Ok(Decoded {
         recovered: replay.recovered(),
         end: ending.offset,
@@ -202,6 +257,8 @@ pub(super) struct Replay {
     pub(super) last_index: u64,
     /// The term of the entry before the first one kept, if known.
     start_term: Option<u64>,
+    /// Records are missing as in a copy that the writer has overtaken. [`Replay::finish`] fails unless this is taken.
+    pub(super) hole: Option<WalError>,
 }
 
 impl Replay {
@@ -209,6 +266,7 @@ impl Replay {
         Self {
             keep,
             start_term: None,
+            hole: None,
             entries: Vec::new(),
             hard_state: HardState::default(),
             metadata: Bytes::new(),
@@ -255,7 +313,12 @@ impl Replay {
         }
         // Callers that need the entries check this.
         if self.keep != Keep::Nothing {
-            decoder.check_end()?;
+            match decoder.check_end() {
+                Err(error @ WalError::Corrupt { .. }) if decoder.ends_like_copy() => {
+                    self.hole = Some(error);
+                }
+                checked => checked?,
+            }
         }
         decoder.ending()
     }
@@ -282,6 +345,7 @@ impl Replay {
                     // The leader had other entries up to this index, so the following ones are invalid.
                     if term != Some(snapshot.term) {
                         self.entries.clear();
+                        self.last_index = snapshot.index;
                     }
                 }
                 self.snapshots.push(snapshot);
@@ -344,6 +408,9 @@ impl Replay {
 
     /// Returns the contents if the snapshot they should start from is among them.
     pub(super) fn finish(self, dir: &Path, at: &WalSnapshot) -> Result<Recovered, WalError> {
+        if let Some(hole) = self.hole {
+            return Err(hole);
+        }
         let found = self.snapshots.iter().filter(|mark| mark.index == at.index);
         let terms = found.map(|mark| mark.term).collect::<Vec<_>>();
         match terms.first() {
@@ -359,6 +426,14 @@ impl Replay {
                 index: at.index,
                 term: at.term,
             }),
+        }
+    }
+
+    fn salvaged(self, loss: Option<WalError>) -> Salvaged {
+        Salvaged {
+            last_index: self.last_index,
+            log: self.recovered(),
+            loss,
         }
     }
 

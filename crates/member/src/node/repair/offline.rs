@@ -18,7 +18,7 @@ use crate::node::repair::state::{
 };
 use crate::node::settings::{AutoRepair, Settings};
 use crate::node::startup::bootstrap::Bootstrap;
-use crate::node::startup::open::check_log;
+use crate::node::startup::log_end::check_intact;
 use crate::node::tasks::snapshot_receiver::read_blocking;
 use etcd_base::disk::{Disk, RealDisk, ReserveDisk, create_dir_all, parent_of};
 use etcd_base::types::{ClusterId, MemberId};
@@ -220,10 +220,17 @@ impl Repairer {
     fn explain(&self, corruption: &str, failure: RepairError) -> StartError {
         let data_dir = parent_of(&self.settings.member_dir).display();
         let (name, urls) = (&self.settings.name, self.settings.peer_urls.join(","));
-        let rescue = format!(
-            "restore a backup, or save what is readable with etcdutl snapshot save FILE --data-dir {data_dir} --omit-damaged and \
-             restore that"
-        );
+        let wal_dir = &self.settings.wal_dir;
+        let mut directories = format!("--data-dir {data_dir}");
+        if *wal_dir != self.settings.member_dir.join("wal") {
+            directories += &format!(" --wal-dir {}", wal_dir.display());
+        }
+        let mut rescue = "restore a backup".to_owned();
+        if Store::exists(&*self.disk, &self.settings.member_dir) {
+            rescue += &format!(
+                ", or save what is readable with etcdutl snapshot save FILE {directories} --omit-damaged and restore that"
+            );
+        }
         let replace = format!(
             "move {} away, run etcdctl member replace {name} {name} --peer-urls={urls}, and start this member with the settings \
              that it prints",
@@ -236,7 +243,8 @@ impl Repairer {
             RepairError::Log(reason) => (
                 &**reason,
                 format!(
-                    "This member must not vote again: run etcd cluster repair on this host, or {replace}"
+                    "This member must not vote again: run etcd cluster repair on this host, or {replace}. If the other members \
+                     are lost, {rescue}"
                 ),
             ),
             RepairError::Alone => (corruption, format!("There is no other member: {rescue}")),
@@ -305,7 +313,18 @@ impl Repairer {
             let client = self.client((metadata.cluster_id, metadata.node_id), metadata.restore_id);
             let rebuild = Arc::new(parking_lot::Mutex::new(rebuild));
             let download = |url: String| self.download(&client, url, &rebuild);
-            self.try_each(&self.others(), download).await?
+            match self.try_each(&self.others(), download).await {
+                // Last, because a replay holds the whole log in memory.
+                Err(RepairError::Alone | RepairError::Unsupported | RepairError::Peers(_))
+                    if rebuild.lock().has_every_entry()? =>
+                {
+                    (
+                        "the log".to_owned(),
+                        rebuild.lock().empty_database(&suffix())?,
+                    )
+                }
+                downloaded => downloaded?,
+            }
         };
         let kept = aside.map(|path| format!("; the damaged file is {}", path.display()));
         self.record(
@@ -621,11 +640,8 @@ pub fn diagnose(
     let applied = database.as_ref().map_or(0, |it| it.loaded.applied_index);
     let read = || {
         let at = log_start(&*disk, wal_dir)?;
-        check_log(
-            &wal::read(&*disk, wal_dir, &at)?,
-            &at,
-            applied.max(at.index),
-        )?;
+        let loaded = database.as_ref().ok().map(|it| &it.loaded);
+        check_intact(&wal::read(&*disk, wal_dir, &at)?, &at, loaded)?;
         Ok(at.index)
     };
     // A running member may delete a file while it is being read.

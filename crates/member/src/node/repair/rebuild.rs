@@ -7,13 +7,12 @@ use std::sync::Arc;
 
 use crate::node::error::{Diagnosis, StartError, failed};
 use crate::node::settings::Settings;
-use crate::node::startup::open::{check_log, term_at};
+use crate::node::startup::log_end::{check_intact, check_log, record_snapshot, term_at};
 use etcd_base::disk::{Disk, with_suffix};
 use etcd_base::fault::{Fault, is_planted};
 use etcd_base::pb::raftpb::HardState;
-use etcd_core::membership::Membership;
-use etcd_datadir::migration::snap_file;
-use etcd_storage::store::{self, Edit, Importer, Loaded, Rescue, Store, StoreError, StreamReader};
+use etcd_datadir::migration::has_every_entry;
+use etcd_storage::store::{self, Edit, Importer, Rescue, Store, StoreError, StreamReader};
 use etcd_storage::wal::{self, Metadata, Recovered, Wal, WalSnapshot};
 
 /// The rebuild of a database. Term, vote and log stay, so the member keeps its ID.
@@ -44,17 +43,16 @@ impl Rebuild {
     pub fn begin(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Self, StartError> {
         let at = log_start(&**disk, &settings.wal_dir)?;
         let (wal, log) = Wal::open(disk.clone(), &settings.wal_dir, &at, settings.wal_options())?;
-        let applied = if Store::exists(&**disk, &settings.member_dir) {
+        let database = if Store::exists(&**disk, &settings.member_dir) {
             match Rescue::open(disk.clone(), &store::locate(&**disk, &settings.member_dir)) {
-                Ok(database) => database.loaded.applied_index,
-                Err(StoreError::Damaged { .. }) => 0,
+                Ok(database) => Some(database.loaded),
+                Err(StoreError::Damaged { .. }) => None,
                 Err(error) => return Err(error.into()),
             }
         } else {
-            0
+            None
         };
-        // The database may be the only evidence that the log has lost its end.
-        check_log(&log, &at, applied.max(at.index))?;
+        check_intact(&log, &at, database.as_ref())?;
         Ok(Self {
             disk: disk.clone(),
             settings: settings.clone(),
@@ -68,9 +66,26 @@ impl Rebuild {
         self.log.metadata
     }
 
-    /// Whether the log has every entry, so that a start without a database replays it.
+    /// Whether the log has no snapshot record, so that a start without a database replays it.
     pub fn is_log_complete(&self) -> bool {
         self.at.index == 0
+    }
+
+    /// Whether [`Rebuild::empty_database`] is possible.
+    pub fn has_every_entry(&self) -> Result<bool, StartError> {
+        Ok(has_every_entry(&*self.disk, &self.settings.wal_dir)?)
+    }
+
+    /// Replaces the database by an empty one, on which the next start replays the log. Returns where the old one is kept.
+    pub fn empty_database(&self, suffix: &str) -> Result<Option<PathBuf>, StartError> {
+        let (aside, settings) = (self.set_aside(suffix)?, &self.settings);
+        let created = Store::create(
+            self.disk.clone(),
+            &settings.member_dir,
+            settings.page_cache_bytes_max,
+        );
+        created.and_then(Store::close).map_err(failed)?;
+        Ok(aside)
     }
 
     /// Adds a suffix to the name of the database. Returns its path, if there is one.
@@ -114,18 +129,17 @@ impl Rebuild {
             (state.term, state.vote) = (term_min, 0);
         }
         if !keeps_log {
-            // Tools that read the log begin at the newest snapshot record that has such a file.
-            self.write_snap_file(imported.loaded(), (index, index_term))?;
-            let commit = self.log.hard_state.commit;
-            self.wal.append(
-                Some(&HardState {
-                    commit,
-                    ..state.clone()
-                }),
-                &[],
+            let before = HardState {
+                commit: self.log.hard_state.commit,
+                ..state.clone()
+            };
+            record_snapshot(
+                &*self.disk,
+                &self.settings,
+                &mut self.wal,
+                &before,
+                imported.loaded(),
             )?;
-            self.wal
-                .append_snapshot(index, index_term, &imported.loaded().conf_state)?;
         } else if is_planted(Fault::RebuildDropsLog)
             && let Some(last) = self.log.entries.iter().find(|it| it.index == state.commit)
         {
@@ -135,22 +149,6 @@ impl Rebuild {
         self.wal.sync()?;
         imported.install().and_then(Store::close).map_err(failed)?;
         Ok(aside)
-    }
-
-    fn write_snap_file(&self, loaded: &Loaded, at: (u64, u64)) -> Result<(), StartError> {
-        let mut membership = Membership::default();
-        for row in &loaded.buckets {
-            membership.restore(row.bucket, &row.key, &row.value);
-        }
-        let (dir, conf_state) = (self.settings.member_dir.join("snap"), &loaded.conf_state);
-        snap_file::write(
-            &*self.disk,
-            &dir,
-            at,
-            conf_state.clone(),
-            membership.to_tree(),
-        )
-        .map_err(|error| failed(format!("write to {}: {error}", dir.display())))
     }
 
     /// Whether the log has the last entry of a snapshot. Fails if the snapshot cannot be used.

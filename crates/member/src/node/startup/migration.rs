@@ -56,17 +56,20 @@ pub(crate) fn migrate(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<(), S
     }
     let lock = migration::lock(&**disk, member_dir, &settings.wal_dir)?;
     match migration::read(&**disk, member_dir, &settings.wal_dir)? {
-        Found::Nothing => return Ok(()),
+        Found::Nothing => Ok(()),
         // The log alone is enough, and opened as if there had never been a database.
-        Found::Unused => return set_aside(&**disk, member_dir).map(drop),
+        Found::Unused => set_aside(&**disk, member_dir).map(drop),
         Found::Member(member) => {
             convert(disk, settings, &member, lock)?;
             for note in &member.notes {
                 tracing::warn!("{note}");
             }
+            move_aside(&**disk, member_dir)?;
+            let snap_dir = member_dir.join("snap");
+            let written = member.write_snap_file(&**disk, &snap_dir);
+            written.map_err(|error| failed(format!("write to {}: {error}", snap_dir.display())))
         }
     }
-    move_aside(&**disk, member_dir)
 }
 
 /// Rejects a database without its log, which would otherwise count as that of a new member.

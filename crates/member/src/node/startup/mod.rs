@@ -5,6 +5,7 @@ mod configuration;
 pub(crate) mod first_run;
 pub(crate) mod foreign_data;
 pub(crate) mod lines;
+pub(crate) mod log_end;
 pub(crate) mod migration;
 pub(crate) mod open;
 pub(crate) mod pipeline;

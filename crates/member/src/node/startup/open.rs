@@ -2,8 +2,7 @@
 //!
 //! For a new member the log is created first, with the entries that bootstrap the cluster, and the database last. A
 //! database without a log therefore never belongs to a new member: files are missing, and recreating them would serve
-//! an empty cluster. A log without a database is only valid until the first snapshot record; up to then it has all
-//! entries, which are replayed.
+//! an empty cluster. A log without a database is replayed if it has no snapshot record; otherwise a repair decides.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,13 +17,15 @@ use crate::node::startup::bootstrap::{
 };
 use crate::node::startup::foreign_data::reject_foreign_data;
 use crate::node::startup::lines;
+use crate::node::startup::log_end::{check_log, check_term, continue_after, may_lose_end};
 use crate::node::startup::migration::{migrate, reject_without_log};
 use crate::node::startup::state::{finish_install, load_state};
 use crate::node::threads::defragmentation::Defragmentation;
 use etcd_base::disk::{Disk, REBUILD, create_dir_all};
 use etcd_base::types::RestoreId;
 use etcd_core::membership::Membership;
-use etcd_core::raft::{CoreError, Restored};
+use etcd_core::raft::Restored;
+use etcd_datadir::migration::has_every_entry;
 use etcd_datadir::state::State;
 use etcd_platform::logging::HumanBytes;
 use etcd_storage::store::{Defragmented, Loaded, Store, StoreError, Values, database_path};
@@ -124,6 +125,7 @@ pub fn open(disk: &Arc<dyn Disk>, settings: &Settings) -> Result<Opened, StartEr
     if !settings.force_new_cluster {
         configuration::check_voters(&state.machine, &loaded.conf_state)?;
     }
+    store.set_owner(metadata.node_id)?;
     let is_corrected = loaded.applied_index > 0
         && configuration::reconcile(&mut state.machine, &loaded.conf_state);
     let published = state.machine.publish();
@@ -200,7 +202,10 @@ fn open_store(
     reject_foreign_data(&**disk, member_dir)?;
     if wal::exists(&**disk, &settings.wal_dir).map_err(failed)? {
         let mark = wal::last_snapshot(&**disk, &settings.wal_dir)?;
-        if mark.is_none_or(|mark| mark.index > 0) {
+        // There are no repairs with --force-new-cluster.
+        if mark.is_none_or(|mark| mark.index > 0)
+            && !(settings.force_new_cluster && has_every_entry(&**disk, &settings.wal_dir)?)
+        {
             let cause = format!(
                 "{} is missing, but the log in {} continues from a snapshot: restore the file",
                 database_path(member_dir).display(),
@@ -311,7 +316,19 @@ fn open_log(
         );
         StartError::Corrupt(Diagnosis::rebuild(cause, ", or "))
     })?;
-    let (wal, recovered) = Wal::open(disk.clone(), dir, &at, settings.wal_options())?;
+    let may_truncate = |log: &Recovered| {
+        let is_accepted = database.is_some_and(|database| may_lose_end(settings, database, log));
+        if is_accepted {
+            tracing::warn!(
+                "last-index" = log.entries.last().map_or(at.index, |entry| entry.index),
+                fix = "if this is no copy, check the disk",
+                "the write-ahead log has a gap, as in a copy of a running member: the writes behind it are lost unless the database has them"
+            );
+        }
+        is_accepted
+    };
+    let options = settings.wal_options();
+    let (mut wal, recovered) = Wal::open_copy(disk.clone(), dir, &at, options, may_truncate)?;
     let is_of_restore = recovered
         .metadata
         .restore_id
@@ -322,41 +339,20 @@ fn open_log(
     if database.is_some() && restore_id.is_none() && is_of_restore && is_unused {
         return Err(do_not_match(settings));
     }
-    check_log(&recovered, &at, applied_index)?;
     if let Some(repair) = &recovered.repair {
-        tracing::warn!(repair = ?repair, "truncated an incomplete write at the end of the write-ahead log");
+        tracing::warn!(
+            repair = ?repair,
+            fix = "unless the member has crashed or this is a copy, check the disk and run etcd cluster repair --replace, or restore a backup",
+            "truncated an incomplete write at the end of the write-ahead log"
+        );
     }
+    if let Some(database) = database {
+        if continue_after(&**disk, settings, &mut wal, (&recovered, &at), database)? {
+            drop((wal, recovered));
+            return open_log(disk, settings, Some(database));
+        }
+        check_term(&recovered, &at, database)?;
+    }
+    check_log(&recovered, &at, applied_index)?;
     Ok((wal, recovered, at))
-}
-
-/// Fails unless a log that was read from `at` has everything that is known to be committed after the entry `applied`.
-pub(crate) fn check_log(log: &Recovered, at: &WalSnapshot, applied: u64) -> Result<(), StartError> {
-    let last_index = log.entries.last().map_or(at.index, |entry| entry.index);
-    let commit = log.hard_state.commit;
-    let is_unapplied = |mark: &&WalSnapshot| mark.index > applied && mark.index <= commit;
-    let mut marks = log.snapshots.iter().filter(is_unapplied);
-    // A snapshot from the leader has replaced the entries before it.
-    let replaced = marks.find(|mark| term_at(log, at, mark.index) != Some(mark.term));
-    let error = match replaced {
-        _ if applied > last_index => CoreError::AppliedBeyondLog {
-            applied,
-            last_index,
-        },
-        Some(mark) => CoreError::AppliedBelowLog {
-            applied,
-            snapshot_index: mark.index,
-        },
-        None if commit > last_index => CoreError::CommitBeyondLog { commit, last_index },
-        None => return Ok(()),
-    };
-    let diagnosis = Diagnosis::new(error.without_remedy(), error);
-    Err(StartError::Corrupt(diagnosis))
-}
-
-/// The term of an entry in a log that was read from `at`.
-pub(crate) fn term_at(log: &Recovered, at: &WalSnapshot, index: u64) -> Option<u64> {
-    match index.checked_sub(at.index)? {
-        0 => Some(at.term),
-        distance => Some(log.entries.get(distance as usize - 1)?.term),
-    }
 }

@@ -1,5 +1,5 @@
-//! Interrupted writes and flipped bits are either repaired or rejected with file and offset; the log never returns
-//! anything that was not written.
+//! Interrupted writes are dropped, and flipped bits are rejected with file and offset; the log never returns anything that
+//! was not written.
 
 use crate::wal::record::{FRAME_BYTES, Length};
 use crate::wal::tests::*;
@@ -97,6 +97,13 @@ fn sectors_missing_from_the_last_record_lose_just_that() {
     }
 }
 
+/// Adds a write, whose marker proves that all before it was synced. In the last write, a flipped bit beside a sector of zeros
+/// looks like a tear.
+fn seal(mut wal: Wal) {
+    wal.append(Some(&state(9, 1)), &[]).unwrap();
+    wal.sync().unwrap();
+}
+
 /// Opens a log with a flipped bit: it must either be rejected with file and offset, or read correctly.
 fn check_flip(disk: &SimulatedDisk, path: &Path, corrupt: &[u8], expected: &Recovered) -> bool {
     let disk = disk.fork();
@@ -133,7 +140,7 @@ fn check_flip(disk: &SimulatedDisk, path: &Path, corrupt: &[u8], expected: &Reco
 #[test]
 fn every_flipped_bit_is_harmless_or_rejected() {
     let disk = disk();
-    drop(rich(&disk));
+    seal(rich(&disk));
     let expected = open(&disk).unwrap().1;
     let (mut harmless, mut rejected) = (0, 0);
     // `FLIP_EVERY=1` tests all of them.
@@ -185,12 +192,12 @@ fn corruption_before_an_intact_record_is_not_mistaken_for_the_end() {
         wal.append(None, &[entry(1, 2, vec![8; 43]), entry(1, 3, vec![0; 580])])
             .unwrap();
         wal.sync().unwrap();
-        drop(wal);
-        let expected = open(&disk).unwrap().1;
         let path = last_segment(&disk);
+        let starts = record_starts(&disk.content(&path).unwrap());
+        let end = starts[starts.len() - 1];
+        seal(wal);
+        let expected = open(&disk).unwrap().1;
         let whole = disk.content(&path).unwrap();
-        let end = last_record(&whole).1;
-        let starts = record_starts(&whole);
         let heads = starts[starts.len() - 3..starts.len() - 1]
             .iter()
             .flat_map(|&start| start..start + 20);
@@ -292,8 +299,7 @@ fn a_hole_before_a_later_write_is_corruption_and_changes_nothing() {
     let stale = starts[2..]
         .iter()
         .map(|at| *at..(at + 1).next_multiple_of(512));
-    // A record that has only lost its length is recovered.
-    let stale = stale.filter(|hole| hole.end <= last_write && hole.len() > 8);
+    let stale = stale.filter(|hole| hole.end <= last_write);
     for hole in sectors.chain(stale) {
         let (disk, mut corrupt) = (disk.fork(), whole.clone());
         corrupt[hole.clone()].fill(0);
@@ -309,6 +315,99 @@ fn a_hole_before_a_later_write_is_corruption_and_changes_nothing() {
             "{hole:?}"
         );
     }
+}
+
+/// The checksum of such a record cannot tell a lost sector from one flipped bit.
+#[test]
+fn a_sector_with_a_single_bit_is_not_guessed() {
+    let mut data = vec![0; 2000];
+    data[1000] = 4;
+    for is_synced in [false, true] {
+        let (disk, entries) = ending_in(data.clone());
+        let path = last_segment(&disk);
+        let (start, end) = last_record(&disk.content(&path).unwrap());
+        if is_synced {
+            seal(open(&disk).unwrap().0);
+        }
+        let mut content = disk.content(&path).unwrap();
+        let bit = content[start..end].iter().rposition(|it| *it == 4).unwrap();
+        content[start + bit] = 0;
+        disk.put(&path, &content).unwrap();
+        match open(&disk) {
+            Ok((_, log)) => assert!(!is_synced && log.entries == entries[..2]),
+            Err(error) => assert!(is_synced && error.is_corruption(), "{error}"),
+        }
+    }
+}
+
+#[test]
+fn only_the_hole_of_an_overtaken_copy_can_be_truncated() {
+    let disk = disk();
+    drop(synced_one_by_one(&disk, 1 << 20));
+    let (path, expected) = (last_segment(&disk), open(&disk).unwrap().1.entries);
+    let whole = disk.content(&path).unwrap();
+    let open_with = |hole: std::ops::Range<usize>| {
+        let (disk, mut content) = (disk.fork(), whole.clone());
+        content[hole].fill(0);
+        disk.put(&path, &content).unwrap();
+        let at = WalSnapshot::default();
+        let opened = Wal::open_copy(shared(&disk), dir(), &at, SMALL, |_| true);
+        let log = opened.ok()?.1;
+        assert!(log.repair.is_some_and(|it| it.copy.is_some()));
+        assert_eq!(open(&disk).unwrap().1.entries, log.entries);
+        Some(log.entries)
+    };
+    // A marker, an entry and a hard state per write.
+    for (count, &end) in record_starts(&whole)[3..]
+        .iter()
+        .step_by(3)
+        .take(20)
+        .enumerate()
+    {
+        let found = open_with(end..8192);
+        assert_eq!(
+            found.as_deref(),
+            (end % 512 != 0).then(|| &expected[..count])
+        );
+    }
+    for sector in (512..8192).step_by(512) {
+        assert_eq!(open_with(sector..sector + 512), None, "{sector}");
+    }
+}
+
+#[test]
+fn salvage_skips_only_corruption_that_precedes_the_entries_it_needs() {
+    let disk = disk();
+    drop(synced_one_by_one(&disk, 4096));
+    let all = open(&disk).unwrap().1.entries;
+    let mut skipped = 0;
+    for path in segments(&disk) {
+        let whole = disk.content(&path).unwrap();
+        let starts = record_starts(&whole);
+        // Not the last write, which may be torn.
+        let end = starts[starts.len().saturating_sub(4)];
+        for (at, bytes, filler) in (0..end)
+            .step_by(37)
+            .flat_map(|at| [(at, 4, b'X'), (at - at % 512, 512, 0)])
+        {
+            let (disk, mut content) = (disk.fork(), whole.clone());
+            content[at..end.min(at + bytes)].fill(filler);
+            disk.put(&path, &content).unwrap();
+            let intact = salvage(&disk, dir(), (0, 0)).unwrap().log.entries.len();
+            for applied in 0..40 {
+                let found = salvage(&disk, dir(), (applied as u64, 1)).unwrap();
+                let (entries, context) = (&found.log.entries, (&path, at, applied));
+                assert!(all[applied..].starts_with(entries), "{context:?}");
+                assert!(
+                    found.loss.is_some() || entries.len() == 40 - applied,
+                    "{context:?}"
+                );
+                assert!(found.loss.is_none() || applied < intact + 8, "{context:?}");
+                skipped += usize::from(found.loss.is_none() && applied > intact);
+            }
+        }
+    }
+    assert!(skipped > 1000, "{skipped}");
 }
 
 #[test]

@@ -139,6 +139,7 @@ fn payload(random: &mut SmallRng) -> Vec<u8> {
         0 => 0,
         1..5 => random.random_range(0..80),
         5..9 => random.random_range(0..1200),
+        _ if random.random_ratio(1, 100) => random.random_range(0..200_000),
         _ => random.random_range(0..6000),
     };
     let mut payload = vec![0; size];
